@@ -16,8 +16,9 @@ const TCP_LISTEN: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
 /// The size of `nlmsghdr` and `inet_diag_req_v2`.
 const REQUEST_BYTES: u32 = 72;
-/// The offsets of `idiag_state`, `idiag_uid` and `idiag_inode` in a response.
+/// The offsets of `idiag_state`, `idiag_retrans`, `idiag_uid` and `idiag_inode` in a response.
 const STATE_OFFSET: usize = 17;
+const RETRANS_OFFSET: usize = 19;
 const UID_OFFSET: usize = 80;
 const INODE_OFFSET: usize = 84;
 /// The loopback interface has this index in every network namespace.
@@ -29,6 +30,8 @@ pub(crate) struct LocalSocket {
     pub(crate) uid: u32,
     /// As `/proc/PID/fd` shows it. 0 once its process has closed it.
     pub(crate) inode: u32,
+    /// Consecutive probes or retransmissions that the peer has not acknowledged.
+    pub(crate) unacknowledged: u8,
 }
 
 /// The socket that is connected from `local` to `peer`. `None` if it is closed. The kernel responds at once.
@@ -45,7 +48,11 @@ pub(crate) fn find(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Loc
     }
     // A closed socket has no inode, and the kernel may report UID 0 for it. Without the socket, it finds a listener on its port.
     let is_known = response[STATE_OFFSET] != TCP_LISTEN && (number(INODE_OFFSET) != 0 || number(UID_OFFSET) != 0);
-    Ok(is_known.then(|| LocalSocket { uid: number(UID_OFFSET), inode: number(INODE_OFFSET) }))
+    Ok(is_known.then(|| LocalSocket {
+        uid: number(UID_OFFSET),
+        inode: number(INODE_OFFSET),
+        unacknowledged: response[RETRANS_OFFSET],
+    }))
 }
 
 fn request(local: SocketAddr, peer: SocketAddr) -> Vec<u8> {

@@ -212,12 +212,9 @@ impl RouteTable {
         self.virtual_host(authority).is_some_and(|host| host.routes.iter().any(is_request))
     }
 
-    /// The route of all requests to this authority, unless it has several.
-    pub fn only_request_route(&self, authority: &str) -> Option<&Route> {
-        let all = self.virtual_host(authority)?.routes.iter();
-        let mut routes = all.filter(|(matcher, _)| !matches!(matcher.path, PathMatch::Connect));
-        let (_, first) = routes.next()?;
-        routes.next().is_none().then_some(first)
+    /// All routes of this authority, for requests and for tunnels.
+    pub fn routes_of(&self, authority: &str) -> impl Iterator<Item = &Route> {
+        self.virtual_host(authority).into_iter().flat_map(|host| &host.routes).map(|(_, route)| &**route)
     }
 
     /// Whether it lets a sidecar call hosts outside the service registry: `ALLOW_ANY`.

@@ -4,9 +4,7 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use http::{Method, Request, header::HOST};
 use tokio::time::{sleep, timeout};
-use types::names::{
-    ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, ClusterName, DEFAULT_ROUTE, PASSTHROUGH_CLUSTER, VERSION_SUBSET_PREFIX,
-};
+use types::names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, PASSTHROUGH_CLUSTER};
 use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 
 use super::CaptureState;
@@ -14,7 +12,7 @@ use crate::{
     downstream::Destination,
     resolve::HostFailure,
     tcp::{self, Attempt},
-    upstream::Cluster,
+    upstream::{Cluster, Endpoint},
     worker::ProxyShared,
 };
 
@@ -113,58 +111,57 @@ impl CapturedRoutes<'_> {
             && self.shared.snapshot.load().services().port(destination.host(), destination.port).is_none()
     }
 
-    /// The cluster whose endpoints decide whether `connect` succeeds on a port that may carry HTTP: that of an instance, or of a host
-    /// without routes that could respond in their place.
-    ///
-    /// An application that waits for a port to open, or fails over to another server, has to be refused. One that has sent HTTP/1.1 to a
-    /// service gets 503 instead, which counts for the service's SLOs.
-    pub(super) fn direct_cluster(self, destination: &Destination) -> Option<Arc<Cluster>> {
-        let snapshot = self.shared.snapshot.load();
-        let port = snapshot.services().port(destination.host(), destination.port)?;
-        let table = snapshot.route_table(self.routes, &destination.authority);
-        let is_default = |route: &Route| {
-            let is_own = matches!(&route.action, Action::Forward(to) if is_whole_port(&to.pick_cluster().cluster, &port.cluster.config.name));
-            is_own && &*route.name == DEFAULT_ROUTE
-        };
-        let is_direct = destination.is_instance()
-            || (destination.address.is_none()
-                && self.state.http_destinations.get(&destination.authority).is_none()
-                && table.and_then(|table| table.only_request_route(&destination.authority)).is_some_and(is_default));
-        is_direct.then(|| port.cluster.clone())
+    /// The clusters whose endpoints decide whether `connect` succeeds on a port that may carry HTTP. An application that waits for a
+    /// port to open, or fails over to another server, has to be refused. `None` if the proxy may respond without them.
+    pub(super) async fn backends(self, destination: &Destination) -> Option<Vec<Arc<Cluster>>> {
+        if !destination.is_instance() {
+            return self.service_backends(destination);
+        }
+        let routed = self.routed_cluster(destination).await.ok()?;
+        destination.instance_in(&routed.config.name).map(|_| vec![routed])
     }
 
-    /// Waits until the [direct cluster](Self::direct_cluster) of an HTTP connection loses the called instance, or its last endpoint. A
+    /// The clusters of all routes to a virtual IP, at least one. `None` if a route has a local reply.
+    fn service_backends(self, destination: &Destination) -> Option<Vec<Arc<Cluster>>> {
+        let snapshot = self.shared.snapshot.load();
+        let table =
+            snapshot.route_table(self.routes, &destination.authority).filter(|_| destination.address.is_none())?;
+        let mut clusters = Vec::new();
+        for route in table.routes_of(&destination.authority) {
+            let (Action::Forward(forward), None) = (&route.action, route.filters.injected_abort()) else { return None };
+            for (entry, _) in forward.weights() {
+                let cluster = snapshot.clusters.get(&entry.cluster)?;
+                if !clusters.iter().any(|known| Arc::ptr_eq(known, cluster)) {
+                    clusters.push(cluster.clone());
+                }
+            }
+        }
+        // A dynamic forward proxy cluster has no endpoints of its own.
+        let has_own_endpoints = clusters.iter().all(|one| one.config.dynamic_forward_proxy_family().is_none());
+        (has_own_endpoints && !clusters.is_empty()).then_some(clusters)
+    }
+
+    /// Waits until the [backends](Self::backends) of an HTTP connection lose the called instance, or their last endpoint. A
     /// client fails over, or waits for the server, only when its connection closes.
     pub(crate) async fn server_down(self, destination: &Destination) {
-        if !destination.is_instance() && self.state.http_destinations.get(&destination.authority).is_some() {
+        let can_refuse = self.state.has_network_namespace();
+        // The next connection of an HTTP/1.1 client would get the same 503.
+        if !can_refuse && self.state.has_sent_http(destination) {
             return std::future::pending().await;
         }
-        let mut was_up = false;
+        // Where `connect` succeeds without a server, closing a connection that never had one would make its client reconnect in a loop.
+        let mut was_up = can_refuse;
         loop {
             let replaced = self.shared.awaited_hosts.snapshot_replaced.notified();
-            let is_up =
-                self.direct_cluster(destination).map(|cluster| match destination.instance_in(&cluster.config.name) {
-                    Some(instance) => cluster.instance(instance).is_some(),
-                    None => !has_no_endpoints(&cluster),
-                });
-            // Where `connect` succeeds without a server, closing a connection that never had one would make its client reconnect in a loop.
-            if is_up == Some(false) && (was_up || self.connect_needs_server(destination).await) {
-                return;
+            if let Some(clusters) = self.backends(destination).await {
+                let is_up = clusters.iter().any(|cluster| endpoints_for(cluster, destination).next().is_some());
+                if was_up && !is_up {
+                    return;
+                }
+                was_up = is_up;
             }
-            was_up |= is_up == Some(true);
             replaced.await;
         }
-    }
-
-    /// Whether the [direct cluster](Self::direct_cluster) decides the application's handshakes, so that an accepted connection has had a
-    /// server. It does not under `--capture`, nor if a TCP route has another destination.
-    async fn connect_needs_server(self, destination: &Destination) -> bool {
-        let Some(direct) = self.direct_cluster(destination) else { return false };
-        self.state.has_network_namespace()
-            && self
-                .routed_cluster(destination)
-                .await
-                .is_ok_and(|routed| is_whole_port(&routed.config.name, &direct.config.name))
     }
 
     /// Whether the mesh has routes of its own for requests or connections to this host and port.
@@ -201,6 +198,9 @@ impl CapturedRoutes<'_> {
             return;
         }
         let is_empty = || {
+            if let Some(clusters) = self.service_backends(destination) {
+                return clusters.iter().all(|cluster| has_no_endpoints(cluster));
+            }
             let snapshot = self.shared.snapshot.load();
             let declared = snapshot.services().port(destination.host(), destination.port);
             declared.is_some_and(|port| has_no_endpoints(&port.cluster))
@@ -251,7 +251,17 @@ impl CapturedRoutes<'_> {
     }
 }
 
-pub(super) fn has_no_endpoints(cluster: &Cluster) -> bool {
+/// The endpoints of a cluster that can serve a destination: the called instance, or else all.
+pub(super) fn endpoints_for<'a>(
+    cluster: &'a Cluster,
+    to: &Destination,
+) -> impl Iterator<Item = &'a Arc<Endpoint>> + use<'a> {
+    let instance = to.instance_in(&cluster.config.name);
+    let all = instance.is_none().then(|| cluster.balancer.endpoints());
+    instance.and_then(|instance| cluster.instance(instance)).into_iter().chain(all.into_iter().flatten())
+}
+
+fn has_no_endpoints(cluster: &Cluster) -> bool {
     cluster.config.dynamic_forward_proxy_family().is_none() && cluster.endpoints.is_empty()
 }
 
@@ -285,17 +295,6 @@ pub(crate) async fn original_dst_cluster(
     };
     // The application's own listener is on loopback, which it cannot reach this way.
     shared.dynamic_forward_proxy.cluster(&cluster.config, family, &authority, (Ipv4Addr::UNSPECIFIED, 0).into()).await
-}
-
-/// Whether a route to the cluster `routed` stands for `port`, the cluster with all endpoints. The cluster of a rollout's version does: it
-/// has endpoints as long as any version has.
-pub(super) fn is_whole_port(routed: &str, port: &str) -> bool {
-    match ClusterName::parse(routed) {
-        Some(ClusterName::Outbound { port: number, subset, host }) if subset.starts_with(VERSION_SUBSET_PREFIX) => {
-            ClusterName::parse(port) == Some(ClusterName::Outbound { port: number, subset: "", host })
-        }
-        _ => routed == port,
-    }
 }
 
 #[cfg(test)]

@@ -2,11 +2,11 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
-use xds::{ConnectionInfo, EndpointConfig, PeerLabels, TcpConfig, Transport};
+use xds::{ConnectionInfo, PeerLabels, TcpConfig, Transport};
 
 use super::{
     CaptureState, CapturedRoutes,
-    destination::has_no_endpoints,
+    destination::endpoints_for,
     dns::{self, DnsTransport},
 };
 use crate::{
@@ -84,6 +84,7 @@ impl Egress {
             },
             Some(_) => Handshake::Refuse,
         };
+        let is_request = state.has_sent_http(&destination);
         let downstream = Downstream {
             info,
             client_cert: None,
@@ -92,7 +93,7 @@ impl Egress {
             peer_metadata: Arc::default(),
             destination: Some(destination),
         };
-        tcp::report_refusal(shared, &TcpConfig::from_http(&listener), &downstream, &attempt);
+        tcp::report_refusal(shared, &TcpConfig::from_http(&listener), &downstream, &attempt, is_request);
         handshake
     }
 
@@ -136,34 +137,25 @@ impl Egress {
 /// its own route, and for workloads it is enough that a sidecar is reachable.
 async fn attempt_early(routes: CapturedRoutes<'_>, destination: &Destination) -> Option<Attempt> {
     let may_be_http = !routes.is_opaque(destination).await && !routes.is_closed_port(destination).await;
-    if may_be_http && routes.direct_cluster(destination).is_none() {
-        return None;
+    if may_be_http {
+        routes.backends(destination).await?;
     }
     routes.await_endpoint(destination).await;
-    let cluster = match routes.cluster(destination).await {
-        Ok(cluster) => cluster,
-        Err(_) if may_be_http => return None,
-        Err(failure) => return Some(routes.connect_to(Err(failure), destination).await),
+    let clusters = if may_be_http {
+        routes.backends(destination).await?
+    } else {
+        match routes.cluster(destination).await {
+            Ok(cluster) => vec![cluster],
+            Err(failure) => return Some(routes.connect_to(Err(failure), destination).await),
+        }
     };
-    // A TCP route has another destination than the requests would have.
-    if may_be_http
-        && !super::destination::is_whole_port(&cluster.config.name, &routes.direct_cluster(destination)?.config.name)
-    {
-        return None;
-    }
-    let instance = destination.instance_in(&cluster.config.name).map(|instance| cluster.instance(instance));
+    let first = clusters.first()?.clone();
+    let endpoints: Vec<_> = clusters.iter().flat_map(|cluster| endpoints_for(cluster, destination)).collect();
     // A workload is an endpoint only while its port is open.
-    let (is_down, has_workloads) = match instance {
-        Some(one) => (one.is_none(), one.is_some_and(|one| one.connector.settings.is_proxy)),
-        None => (has_no_endpoints(&cluster), cluster.endpoints.iter().any(EndpointConfig::is_proxy)),
-    };
-    if is_down || !(may_be_http || has_workloads) {
-        return Some(routes.connect_to(Ok(cluster.clone()), destination).await);
+    let has_workloads = endpoints.iter().any(|one| one.connector.settings.is_proxy);
+    if endpoints.is_empty() || !(may_be_http || has_workloads) {
+        return Some(routes.connect_to(Ok(first), destination).await);
     }
-    let endpoints: Vec<_> = match instance {
-        Some(one) => one.into_iter().collect(),
-        None => cluster.balancer.endpoints().collect(),
-    };
-    let (address, failure) = routes.state.reachable.check(&endpoints).await.err()?;
-    Some(Attempt::failed(cluster.clone(), address, failure))
+    let (address, failure) = routes.state.reachable.check(endpoints).await.err()?;
+    Some(Attempt::failed(first, address, failure))
 }

@@ -203,6 +203,10 @@ impl CaptureState {
         }
     }
 
+    fn has_sent_http(&self, destination: &Destination) -> bool {
+        !destination.is_instance() && self.http_destinations.get(&destination.authority).is_some()
+    }
+
     fn record_resolved(&self, name: &str, address: IpAddr) {
         let earlier = self.resolved.get(&address).unwrap_or_default().into_iter().filter(|other| **other != *name);
         self.resolved.insert(address, [name.into()].into_iter().chain(earlier).take(RESOLVED_NAMES_MAX).collect());

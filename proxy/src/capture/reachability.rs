@@ -4,6 +4,7 @@
 //! - A probe is a TCP handshake and a reset. It sends no byte, so the sidecar neither reports it nor passes it to its workload.
 
 use std::{
+    cmp::Reverse,
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -11,52 +12,77 @@ use std::{
 
 use futures_util::future::select_ok;
 use quick_cache::sync::Cache;
+use rand::seq::SliceRandom;
 use socket2::SockRef;
-use tokio::{net::TcpSocket, time::timeout};
+use tokio::{
+    net::TcpSocket,
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
 
 use crate::upstream::{ConnectFailure, Endpoint};
 
-/// More endpoints than this are unlikely to fail together, and are not probed.
-const ENDPOINTS_MAX: usize = 3;
+/// Of more endpoints, a sample of this size decides.
+const ENDPOINTS_MAX: usize = 32;
+/// Each probe starts this long after the one before, as in RFC 8305. So a healthy service gets only one.
+const PROBE_DELAY: Duration = Duration::from_millis(10);
+/// Probes of all pending handshakes. Beyond that, `connect` succeeds.
+const PROBES_MAX: usize = 4_096;
 /// How long a successful probe is cached.
 const PROBE_TTL: Duration = Duration::from_secs(1);
 const ADDRESSES_MAX: usize = 1_024;
 
-/// The time of the last successful probe of each address.
-pub(super) struct ReachableSidecars(Cache<SocketAddr, Instant>);
+/// What is known about the reachability of other sidecars.
+pub(super) struct ReachableSidecars {
+    /// The time of the last successful probe of each address.
+    reached: Cache<SocketAddr, Instant>,
+    probes: Semaphore,
+}
 
 impl ReachableSidecars {
     pub(super) fn new() -> Self {
-        Self(Cache::new(ADDRESSES_MAX))
+        Self { reached: Cache::new(ADDRESSES_MAX), probes: Semaphore::new(PROBES_MAX) }
     }
 
-    /// Probes the endpoints concurrently, if they are few, and all are proxies with mTLS.
+    /// Probes the endpoints until one is reachable, if all are proxies with mTLS. The most recently reached one is first.
     ///
     /// # Errors
     /// None is reachable: the address that has failed last, and why.
-    pub(super) async fn check(&self, endpoints: &[&Arc<Endpoint>]) -> Result<(), (SocketAddr, ConnectFailure)> {
-        let is_cached = |address: SocketAddr| self.0.get(&address).is_some_and(|probed| probed.elapsed() < PROBE_TTL);
-        if !(1..=ENDPOINTS_MAX).contains(&endpoints.len())
+    pub(super) async fn check(&self, mut endpoints: Vec<&Arc<Endpoint>>) -> Result<(), (SocketAddr, ConnectFailure)> {
+        let is_cached = |address| self.reached.get(&address).is_some_and(|probed| probed.elapsed() < PROBE_TTL);
+        if endpoints.is_empty()
             || endpoints.iter().any(|one| !one.connector.settings.is_proxy || is_cached(one.address))
         {
             return Ok(());
         }
-        let probes: Vec<_> =
-            endpoints.iter().map(|one| Box::pin(probe(one.address, one.connector.settings.connect_timeout))).collect();
+        // Subsets overlap.
+        endpoints.sort_by_key(|one| one.address);
+        endpoints.dedup_by_key(|one| one.address);
+        endpoints.shuffle(&mut rand::rng());
+        endpoints.sort_by_cached_key(|one| Reverse(self.reached.get(&one.address)));
+        endpoints.truncate(ENDPOINTS_MAX);
+        let Ok(_permits) = self.probes.try_acquire_many(endpoints.len().try_into().unwrap_or(u32::MAX)) else {
+            return Ok(());
+        };
+        let probes: Vec<_> = (0..).zip(endpoints).map(|(at, one)| Box::pin(probe(one, PROBE_DELAY * at))).collect();
         let (address, _slower) = select_ok(probes).await?;
-        self.0.insert(address, Instant::now());
+        self.reached.insert(address, Instant::now());
         Ok(())
     }
 }
 
-async fn probe(address: SocketAddr, limit: Duration) -> Result<SocketAddr, (SocketAddr, ConnectFailure)> {
+async fn probe(endpoint: &Endpoint, delay: Duration) -> Result<SocketAddr, (SocketAddr, ConnectFailure)> {
+    if !delay.is_zero() {
+        sleep(delay).await;
+    }
+    let address = endpoint.address;
     let connect = async {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         // Before `connect`, so that a cancelled probe ends with a reset, too.
         SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
         socket.connect(address).await
     };
-    match timeout(limit, connect).await {
+    match timeout(endpoint.connector.settings.connect_timeout, connect).await {
         Ok(Ok(_stream)) => Ok(address),
         Ok(Err(error)) => Err((address, ConnectFailure::Io(error))),
         Err(_) => Err((address, ConnectFailure::Timeout)),

@@ -4,6 +4,7 @@
 //! - A reset of one side resets the other. So does a policy or a revocation that terminates the connection.
 //! - A connection without traffic for the idle timeout is closed.
 
+mod outage;
 mod relayed;
 mod report;
 pub(crate) mod request_line;
@@ -13,10 +14,11 @@ use std::{future::poll_fn, net::SocketAddr, sync::Arc};
 use futures_util::{FutureExt, future::OptionFuture};
 use http1::BufferedSocket;
 use net::{ByteStream, Io};
+use parking_lot::Mutex;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
 
-use self::{relayed::RelayedStream, report::Report};
+use self::{outage::OutageWatch, relayed::RelayedStream, report::Report};
 use crate::{
     downstream::{Downstream, Instance},
     resolve::{HostFailure, is_own},
@@ -84,7 +86,8 @@ struct Upstream {
     socket: BufferedSocket,
     labels: PeerLabelsId,
     timeouts: TcpTimeouts,
-    _counted: (Permit, InFlightGuard),
+    busy: InFlightGuard,
+    _permit: Permit,
 }
 
 impl Upstream {
@@ -119,7 +122,8 @@ impl Upstream {
                 labels: endpoint.labels(connected.peer.map(|peer| peer.to_string())),
                 socket: BufferedSocket::new(connected.io),
                 timeouts: cluster.config.tcp.timeouts,
-                _counted: (permit, busy),
+                busy,
+                _permit: permit,
             });
         }
     }
@@ -193,9 +197,10 @@ pub(crate) async fn serve(
     let mut report = Report::begin(shared, worker, config, downstream, &name);
     report.attempted(&attempt);
     match attempt.outcome {
-        Ok(Upstream { socket, mut timeouts, _counted, .. }) => {
+        Ok(Upstream { socket, mut timeouts, busy, _permit, .. }) => {
             timeouts.idle = timeouts.idle.or(config.idle_timeout);
-            let is_reset = relay(shared, client, socket, timeouts, &report.counters).await;
+            let outages = OutageWatch { shared, direction: config.direction, cluster: &name, endpoint: &busy.0 };
+            let is_reset = relay(shared, client, socket, timeouts, &report.counters, Some(outages)).await;
             // Later resets are common: some servers close that way. And a client that has sent nothing is a probe.
             report.is_reset = is_reset && matches!(report.counters.bytes(), (1.., 0));
         }
@@ -204,10 +209,20 @@ pub(crate) async fn serve(
     }
 }
 
-/// Reports a failed attempt whose client was never accepted.
-pub(crate) fn report_refusal(shared: &ProxyShared, config: &TcpConfig, downstream: &Downstream, attempt: &Attempt) {
+/// Reports a failed attempt whose client was never accepted. `is_request`: the client is known to speak HTTP there.
+pub(crate) fn report_refusal(
+    shared: &ProxyShared,
+    config: &TcpConfig,
+    downstream: &Downstream,
+    attempt: &Attempt,
+    is_request: bool,
+) {
     let name = attempt.cluster.as_ref().map_or("", |cluster| &cluster.config.name);
-    Report::begin(shared, 0, config, downstream, name).attempted(attempt);
+    let mut report = Report::begin(shared, 0, config, downstream, name);
+    report.attempted(attempt);
+    if is_request {
+        report.count_failed_request();
+    }
 }
 
 /// Copies bytes both ways until both sides have closed, or one of the timeouts expires. Returns whether the endpoint has reset the connection.
@@ -217,7 +232,12 @@ pub(crate) async fn relay(
     endpoint: impl ByteStream,
     timeouts: TcpTimeouts,
     counters: &ByteCounters,
+    outages: Option<OutageWatch<'_>>,
 ) -> bool {
+    // Only this task locks them: to copy, and to set socket options.
+    let client = &Mutex::new(client);
+    let endpoint = &Mutex::new(endpoint);
+    let watched = OptionFuture::from(outages.map(|watch| Box::pin(watch.run(client, endpoint, counters))));
     let mut client = RelayedStream::new(client, None);
     let mut endpoint = RelayedStream::new(endpoint, Some(&shared.upload_backlogs));
     let idle = timeouts.idle.or(Some(shared.limits.tcp_idle_timeout).filter(|limit| !limit.is_zero()));
@@ -225,6 +245,7 @@ pub(crate) async fn relay(
         let (mut client, mut endpoint) = counters.wrap(&mut client, &mut endpoint);
         tokio::select! {
             copied = tokio::io::copy_bidirectional(&mut client, &mut endpoint) => copied.map(drop),
+            Some(never) = watched => match never {},
             Some(()) = OptionFuture::from(idle.map(|limit| counters.idle(limit))) => Ok(()),
             Some(()) = OptionFuture::from(timeouts.max_connection_duration.map(tokio::time::sleep)) => Ok(()),
         }
@@ -233,8 +254,8 @@ pub(crate) async fn relay(
         Ok(()) => {
             // After a timeout, a peer with TLS still needs `close_notify`. One that does not read gets none.
             let _closed = (client.shutdown().now_or_never(), endpoint.shutdown().now_or_never());
-            client.stream.reset_on_close(false);
-            endpoint.stream.reset_on_close(false);
+            client.stream.lock().reset_on_close(false);
+            endpoint.stream.lock().reset_on_close(false);
         }
         Err(error) => tracing::debug!(%error, "connection closed"),
     }

@@ -11,7 +11,9 @@ use xds::{Record, ResponseFlags, TcpConfig};
 use super::Attempt;
 use crate::{
     downstream::Downstream,
-    telemetry::{ByteCounters, Call, OpenCall, OpenId, PeerLabelsId, TagsId, TcpKey},
+    telemetry::{
+        ByteCounters, Call, OpenCall, OpenId, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId, TcpKey,
+    },
     worker::ProxyShared,
 };
 
@@ -93,6 +95,24 @@ impl<'a> Report<'a> {
             request: None,
             is_rejected: attempt.cluster.is_none(),
         });
+    }
+
+    /// Also counts the request that a refused connection would have carried. SLOs count only requests, and must not miss an outage.
+    pub(super) fn count_failed_request(&self) {
+        let TcpKey { direction, source, destination, flags, tags, is_denied } = self.key;
+        let key = RequestKey {
+            direction,
+            source,
+            destination,
+            protocol: RequestProtocol::Http,
+            status: http::StatusCode::SERVICE_UNAVAILABLE.as_u16(),
+            grpc_status: None,
+            flags,
+            tags,
+            is_denied,
+            routes: [0; 2],
+        };
+        self.shared.telemetry.shard(self.worker).request(None, key, [""; 2], &RequestStats::default());
     }
 
     fn record(&self) -> Record {

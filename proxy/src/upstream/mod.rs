@@ -29,7 +29,7 @@ mod tunnel;
 pub(crate) use balancer::{LoadBalancer, LoadBalancerContext};
 pub(crate) use breaker::{CircuitBreakers, Permit, Resource};
 pub(crate) use build::{Cluster, ClusterBuilder};
-pub(crate) use connect::{ConnectFailure, SLOW_KEEPALIVE, keep_alive};
+pub(crate) use connect::{ConnectFailure, RELAY_KEEPALIVE, SLOW_KEEPALIVE, keep_alive};
 pub(crate) use endpoint::{Endpoint, InFlightGuard};
 pub(crate) use http2_client::H2Upload;
 pub(crate) use outlier::REFUSED_BACKOFF;
