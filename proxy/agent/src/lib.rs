@@ -9,6 +9,7 @@
 
 mod agent;
 mod app_network;
+mod authority_rewriter;
 mod counters;
 mod error;
 mod health;
@@ -28,6 +29,7 @@ mod workload_api;
 
 pub use agent::Agent;
 pub use app_network::AppNetwork;
+pub use authority_rewriter::AuthorityRewriter;
 pub use counters::IssuanceCounters;
 pub use error::{ProxyError, cannot};
 pub use hot_restart::{HotRestart, NamedFds};

@@ -142,7 +142,8 @@ fn take(input: &mut BytesMut, left: &mut u64) -> Decoded {
     Decoded::Data(input.split_to(bytes).freeze())
 }
 
-/// Parses a chunk-size line: the length in hexadecimal digits, then perhaps extensions.
+/// Parses a chunk-size line: the length in hexadecimal digits, then perhaps extensions. Some servers pad it with spaces.
+/// That cannot smuggle a request, since the next hop gets chunks of our own.
 fn chunk_line(input: &mut BytesMut) -> Result<Option<u64>, Malformed> {
     let Some(end) = memchr::memchr(b'\n', input) else {
         return if input.len() > CHUNK_LINE_MAX { Err(Malformed::Chunk) } else { Ok(None) };
@@ -150,7 +151,7 @@ fn chunk_line(input: &mut BytesMut) -> Result<Option<u64>, Malformed> {
     let line = input[..end].strip_suffix(b"\r").ok_or(Malformed::Chunk)?;
     let digits = line.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
     let extension = line[digits..].trim_ascii_start();
-    let plain = line.len() == digits || extension.starts_with(b";");
+    let plain = line[digits..].iter().all(|byte| b" \t".contains(byte)) || extension.starts_with(b";");
     let control = extension.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t');
     if digits == 0 || !plain || control || end > CHUNK_LINE_MAX {
         return Err(Malformed::Chunk);
@@ -211,7 +212,10 @@ mod tests {
             "5\nhello\r\n",
             "+5\r\nhello\r\n",
             "0x5\r\nhello\r\n",
-            "5 \r\nhello\r\n",
+            "5 5\r\nhello\r\n",
+            " 5\r\nhello\r\n",
+            "5 \r\r\nhello\r\n",
+            "5 \nhello\r\n",
             "5;a\rb\r\nhello\r\n",
             "5\r\nhelloXX0\r\n\r\n",
             "5\r\nhello\n0\r\n\r\n",

@@ -293,12 +293,27 @@ fn unfold(value: &[u8]) -> Result<HeaderValue, Malformed> {
 
 /// Whether a message keeps its connection alive.
 fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
-    let has = |wanted: &[u8]| {
-        let mut options =
-            headers.get_all(CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-        options.any(|option| option.trim_ascii().eq_ignore_ascii_case(wanted))
-    };
-    !has(b"close") && (version == Version::HTTP_11 || has(b"keep-alive"))
+    let has = |option| has_connection_option(headers, option);
+    !has("close") && (version == Version::HTTP_11 || has("keep-alive"))
+}
+
+fn has_connection_option(headers: &HeaderMap, wanted: &str) -> bool {
+    let mut options = headers.get_all(CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    options.any(|option| option.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes()))
+}
+
+/// The extension of a response whose origin server has sent `Connection: close`. Between sidecars it is a connection option of
+/// its own, so that their connection stays open. Other proxies drop that option (RFC 9110, section 7.6.1).
+#[derive(Clone, Copy, Debug)]
+pub struct OriginCloses;
+
+impl OriginCloses {
+    pub(crate) const OPTION: &str = "meshstore-origin-close";
+
+    /// Reads it from the headers of a response. A proxy's own `close` says nothing about the origin server.
+    pub fn of(headers: &HeaderMap, is_from_proxy: bool) -> Option<Self> {
+        has_connection_option(headers, if is_from_proxy { Self::OPTION } else { "close" }).then_some(Self)
+    }
 }
 
 /// What can be parsed of a malformed request, for the access log: its method and target.

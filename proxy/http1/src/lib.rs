@@ -21,7 +21,8 @@ pub use deadline::DeadlineTimer;
 pub use decoder::{Decoded, Decoder};
 pub use framing::{BodyLength, Malformed};
 pub use head::{
-    HeadLimits, MalformedHead, RequestHead, ResponseHead, expects_continue, request_line, take_request, take_response,
+    HeadLimits, MalformedHead, OriginCloses, RequestHead, ResponseHead, expects_continue, request_line, take_request,
+    take_response,
 };
 pub use outgoing::{AbsoluteForm, Outgoing, ResponseContext, date};
 pub use preserved_case::OriginalHead;

@@ -19,6 +19,7 @@ use tokio::io::AsyncWrite;
 
 use super::{
     framing::BodyLength,
+    head::OriginCloses,
     preserved_case::{OriginalHead, PreservedCase},
 };
 use net::Io;
@@ -126,6 +127,8 @@ impl Outgoing {
             self.header(&CONNECTION, b"close");
         } else if to.version == Version::HTTP_10 {
             self.header(&CONNECTION, b"keep-alive");
+        } else if head.extensions.get::<OriginCloses>().is_some() {
+            self.header(&CONNECTION, OriginCloses::OPTION.as_bytes());
         }
         self.end_head();
         keep_alive

@@ -19,8 +19,8 @@ use super::{
     exchange::{Exchange, Outcome},
     filters, grpc_web,
     headers::{
-        HOPS, HOPS_MAX, RETRYING_HOPS_MAX, client_address, concatenate_cookies, set_forwarded, strip_hop_by_hop,
-        strip_internal, take_hops, upgrade,
+        HOPS, HOPS_MAX, RETRYING_HOPS_MAX, client_address, concatenate_cookies, restore_cookies, set_forwarded,
+        strip_hop_by_hop, strip_internal, take_hops, upgrade,
     },
     http2_server,
     layers::{self, Handle},
@@ -55,6 +55,8 @@ struct NormalizedRequest {
     hops: Option<u8>,
     /// Only if the endpoint should get the target in absolute form, as the client has sent it.
     scheme: Option<Scheme>,
+    /// The `cookie` metadata of a gRPC call, if it has several values. Routes and policies see them concatenated.
+    cookies: Vec<HeaderValue>,
 }
 
 /// The cluster that was chosen for a request.
@@ -175,6 +177,9 @@ fn receive(
         && let Ok(host) = HeaderValue::try_from(&*to.authority)
     {
         head.headers.insert(header::HOST, host);
+        if let Some(target) = head.uri.path_and_query().filter(|_| head.version == Version::HTTP_2) {
+            head.uri = target.clone().into();
+        }
         normalized = normalize(&mut head, rules);
     }
     normalized.map_err(Failure::Malformed)?;
@@ -191,8 +196,9 @@ fn receive(
     }
     strip_internal(&mut head.headers, connection.config.edge);
     connection.config.gateway_headers.sanitize(&mut head.headers, connection.downstream.is_gateway);
-    if head.version == Version::HTTP_2 {
-        concatenate_cookies(&mut head.headers);
+    let mut cookies = if head.version == Version::HTTP_2 { concatenate_cookies(&mut head.headers) } else { Vec::new() };
+    if !is_grpc(&head.headers) {
+        cookies.clear();
     }
     interim.begin(!body.is_end_stream() && http1::expects_continue(&head));
     let hops = take_hops(&mut head.headers, &connection.config).map(|before| before.saturating_add(1));
@@ -209,7 +215,7 @@ fn receive(
         }
         None => RequestBody::Empty,
     };
-    Ok(NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme })
+    Ok(NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies })
 }
 
 /// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
@@ -377,7 +383,7 @@ async fn forward(
     report: &mut Report,
 ) -> Outcome {
     let Destination { forward, cluster_entry, cluster } = destination;
-    let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme } = received;
+    let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies } = received;
     // Such a policy could not check the paths inside the tunnel.
     if head.method == Method::CONNECT && forward.forwards_connect && connection.config.filters_read_path(route) {
         return Err(Failure::UpgradeRejected);
@@ -410,6 +416,9 @@ async fn forward(
         mirror::send_mirrors(connection, forward, &mut request, hops);
     }
     let (hash, cookie) = cluster.as_ref().ok().and_then(|cluster| hash(connection, cluster, &request)).unzip();
+    if cluster.as_ref().is_ok_and(|to| matches!(to.config.http.protocol, Protocol::Http2 | Protocol::Downstream)) {
+        restore_cookies(request.headers_mut(), cookies);
+    }
     // An HTTP/2 connection may carry the requests of many clients.
     let pinned = (request.version() != Version::HTTP_2).then(|| connection.pinned.clone());
     let is_upload = body_stats.is_some() || upgrade.is_some();

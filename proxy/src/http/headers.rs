@@ -76,13 +76,28 @@ pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 /// Concatenates the fields into which HTTP/2 may split the `cookie` header (RFC 9113, section 8.2.3).
-pub(crate) fn concatenate_cookies(headers: &mut HeaderMap) {
-    let parts: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if parts.len() > 1
-        && let Ok(whole) = HeaderValue::from_bytes(&parts.join(&b"; "[..]))
-    {
-        headers.insert(COOKIE, whole);
+/// Returns these fields, if there were several.
+pub(crate) fn concatenate_cookies(headers: &mut HeaderMap) -> Vec<HeaderValue> {
+    let parts: Vec<_> = headers.get_all(COOKIE).iter().cloned().collect();
+    let Some(whole) = joined_cookies(&parts) else { return Vec::new() };
+    headers.insert(COOKIE, whole);
+    parts
+}
+
+/// Undoes [`concatenate_cookies`], unless a filter or a route has changed the header.
+pub(crate) fn restore_cookies(headers: &mut HeaderMap, parts: Vec<HeaderValue>) {
+    if joined_cookies(&parts).is_some_and(|whole| headers.get_all(COOKIE).iter().eq([&whole])) {
+        headers.remove(COOKIE);
+        headers.extend(parts.into_iter().map(|part| (COOKIE, part)));
     }
+}
+
+fn joined_cookies(parts: &[HeaderValue]) -> Option<HeaderValue> {
+    if parts.len() < 2 {
+        return None;
+    }
+    let parts: Vec<_> = parts.iter().map(HeaderValue::as_bytes).collect();
+    HeaderValue::from_bytes(&parts.join(&b"; "[..])).ok()
 }
 
 /// Removes hop-by-hop headers.
@@ -273,9 +288,12 @@ mod tests {
         for cookie in ["a=1", "b=2; c=3"] {
             headers.append(COOKIE, HeaderValue::from_static(cookie));
         }
-        concatenate_cookies(&mut headers);
+        let parts = concatenate_cookies(&mut headers);
         let cookies: Vec<_> = headers.get_all(COOKIE).iter().collect();
         assert_eq!(cookies, ["a=1; b=2; c=3"]);
+        headers.insert(COOKIE, HeaderValue::from_static("a=1"));
+        restore_cookies(&mut headers, parts);
+        assert!(headers.get_all(COOKIE).iter().eq(["a=1"]), "a cookie that a filter has removed stays removed");
     }
 
     #[test]

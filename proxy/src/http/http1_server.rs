@@ -20,8 +20,8 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame};
 use http1::{
-    BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, Outgoing, RequestHead,
-    ResponseContext, request_line, take_request,
+    BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, OriginCloses, Outgoing,
+    RequestHead, ResponseContext, request_line, take_request,
 };
 use net::ByteStream;
 use tokio::time::Instant;
@@ -317,7 +317,7 @@ impl Server {
         keep_alive: bool,
         access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
-        let (head, mut body) = response.into_parts();
+        let (mut head, mut body) = response.into_parts();
         let is_probed = self.is_probed();
         if matches!(self.fin, ClientFin::Arrived(_)) {
             // If the client has closed its socket, it resets the connection when the response arrives.
@@ -330,7 +330,12 @@ impl Server {
         } else {
             self.shared.finish_request()
         };
-        let keep_alive = keep_alive && readable && !self.connection.drains();
+        // Another proxy is told, and a captured application gets the `close`. Other clients keep their connection, as with Envoy.
+        let client = &self.connection.downstream;
+        let closes = client.info.peer_identity.is_none()
+            && head.extensions.remove::<OriginCloses>().is_some()
+            && client.destination.is_some();
+        let keep_alive = keep_alive && readable && !closes && !self.connection.drains();
         let length = body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Exact);
         self.timer.set(self.connection.idle_timeout());
         poll_fn(|cx| match self.shared.0.lock().poll_interim(cx) {

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use agent::AuthorityRewriter;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use h2::{
@@ -76,7 +77,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     // A connection may carry the requests of many clients, which must not wait for each other's uploads.
     let windows = limits.h2_windows(streams_max);
     let meter = FrameMeter::downstream(limits.h2_control_frames_max, windows, client.shared.window_budget.clone());
-    let socket = meter.wrap(LingeringSocket { socket, end: None }, ping_relay(&client));
+    let rewriter = client.downstream.destination.is_some().then(AuthorityRewriter::default);
+    let socket = meter.wrap(LingeringSocket { socket, rewriter, end: None }, ping_relay(&client));
     let handshake = builder(&client, streams_max, windows).handshake(socket);
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let mut is_dead =
@@ -282,14 +284,21 @@ fn builder(connection: &HttpConnection, streams_max: u32, windows: Windows) -> B
 /// lose the GOAWAY frame.
 struct LingeringSocket {
     socket: BufferedSocket,
-
+    /// Only for a captured application, whose `:authority` does not choose the service.
+    rewriter: Option<AuthorityRewriter>,
     /// When it stops discarding.
     end: Option<Pin<Box<Sleep>>>,
 }
 
 impl AsyncRead for LingeringSocket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().socket).poll_read(cx, buffer)
+        let Self { socket, rewriter, .. } = self.get_mut();
+        let before = buffer.filled().len();
+        ready!(Pin::new(socket).poll_read(cx, buffer))?;
+        if let Some(rewriter) = rewriter {
+            rewriter.rewrite(&mut buffer.filled_mut()[before..]);
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -7,7 +7,6 @@
 //! - Callers present no credentials: the kernel's peer credentials identify them.
 //! - Keys go to workloads only by the Unix socket.
 
-mod authority_rewriter;
 mod caller;
 mod entries;
 mod identities;

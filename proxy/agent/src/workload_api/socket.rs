@@ -27,7 +27,8 @@ use tokio::{
 };
 use tonic::transport::server::Connected;
 
-use super::{authority_rewriter::AuthorityRewriter, caller::Caller};
+use super::caller::Caller;
+use crate::authority_rewriter::AuthorityRewriter;
 use crate::hot_restart::HotRestart;
 
 /// Backoff after an accept that failed, for example for lack of file descriptors.

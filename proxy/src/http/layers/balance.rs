@@ -1,6 +1,7 @@
 //! The innermost layer: chooses an endpoint and sends the request.
 
 use http::{HeaderValue, Response, StatusCode, header::UPGRADE};
+use http1::OriginCloses;
 use xds::Transport;
 
 use super::Handle;
@@ -63,6 +64,9 @@ impl Handle for Balance {
                 }
                 if sent.response.headers_mut().remove(WORKLOAD_CLOSED).is_some() {
                     endpoint.health.mark_unreachable(REFUSED_BACKOFF);
+                }
+                if let Some(closes) = OriginCloses::of(sent.response.headers(), endpoint.connector.settings.is_proxy) {
+                    sent.response.extensions_mut().insert(closes);
                 }
                 respond(exchange, sent)
             }

@@ -1,6 +1,7 @@
-//! Rewrites the `:authority` of requests on a Unix socket.
+//! Rewrites the `:authority` of a local application's HTTP/2 requests.
 //!
-//! Clients in C, C++, Python and Java send the path of the socket there, as `tmp%2Fspiffe.sock` or `/tmp/spiffe.sock`.
+//! Clients in C, C++, Python and Java send the path of a Unix socket there, as `tmp%2Fspiffe.sock` or `/tmp/spiffe.sock`.
+//! For gRPC's target `ipv4:A,B`, they send the list of addresses.
 //! `h2` rejects such requests, since no host has that name. So the characters that a host cannot have are replaced
 //! before it parses them. All lengths stay the same, and with them the frames (RFC 9113) and header compression
 //! (RFC 7541).
@@ -8,7 +9,7 @@
 //! - Huffman-encoded strings are left alone. Those clients do not use it here.
 
 /// The client's side of one HTTP/2 connection, byte by byte.
-pub(super) struct AuthorityRewriter {
+pub struct AuthorityRewriter {
     /// Bytes that are left of the connection's preface.
     preface: usize,
     /// The header of the current frame, and how much of it has arrived.
@@ -45,9 +46,16 @@ impl Default for AuthorityRewriter {
 
 impl AuthorityRewriter {
     /// Rewrites the next bytes that the client sent.
-    pub(super) fn rewrite(&mut self, bytes: &mut [u8]) {
-        for byte in bytes {
-            self.read(byte);
+    pub fn rewrite(&mut self, bytes: &mut [u8]) {
+        let mut at = 0;
+        while at < bytes.len() {
+            self.read(&mut bytes[at]);
+            at += 1;
+            if !self.has_fields {
+                let skipped = self.payload.min(bytes.len() - at);
+                self.payload -= skipped;
+                at += skipped;
+            }
         }
     }
 
@@ -109,6 +117,8 @@ enum StringKind {
     Name(Option<usize>),
     Value,
     Authority,
+    /// What follows an invalid character. A second port or IPv6 address would be invalid, too.
+    InvalidAuthority,
 }
 
 #[derive(Clone, Copy)]
@@ -149,9 +159,13 @@ impl FieldState {
                     }
                     StringKind::Authority if !byte.is_ascii_alphanumeric() && !b".-_:[]".contains(byte) => {
                         *byte = b'-';
+                        StringKind::InvalidAuthority
+                    }
+                    StringKind::InvalidAuthority if !byte.is_ascii_alphanumeric() && !b"._".contains(byte) => {
+                        *byte = b'-';
                         text
                     }
-                    StringKind::Value | StringKind::Authority => text,
+                    StringKind::Value | StringKind::Authority | StringKind::InvalidAuthority => text,
                 };
                 if left > 1 { Self::String { left: left - 1, text } } else { Self::after_string(text) }
             }
@@ -181,7 +195,7 @@ impl FieldState {
         match text {
             StringKind::Name(Some(read)) if read == AUTHORITY.len() => Self::Length(StringKind::Authority),
             StringKind::Name(_) => Self::Length(StringKind::Value),
-            StringKind::Value | StringKind::Authority => Self::Field,
+            StringKind::Value | StringKind::Authority | StringKind::InvalidAuthority => Self::Field,
         }
     }
 }
