@@ -7,6 +7,7 @@ mod graceful_shutdown;
 pub(crate) mod host;
 mod killed;
 mod languages;
+mod network_changes;
 mod previous_release;
 mod protocols;
 mod reload;

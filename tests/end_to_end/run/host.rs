@@ -168,6 +168,12 @@ impl Host {
         harness::outcome(Command::new(&argv[0]).args(&argv[1..])).await
     }
 
+    /// Runs a command as root, whichever user the host has.
+    pub(crate) async fn administer(&self, command: &str) -> Result<String, String> {
+        let argv = self.network.within(self.index);
+        harness::outcome(Command::new(&argv[0]).args(&argv[1..]).args(["sh", "-c", command])).await
+    }
+
     /// A process that [`start`](Self::start) has started.
     pub(crate) fn process(&mut self, name: &str) -> &mut Process {
         self.processes.get_mut(name).unwrap()
@@ -176,6 +182,11 @@ impl Host {
     /// The output of a process so far.
     pub(crate) fn log(&self, name: &str) -> String {
         self.processes[name].log()
+    }
+
+    /// Waits until a process has printed this text.
+    pub(crate) async fn printed(&self, name: &str, text: &str) {
+        eventually(&format!("{name} prints {text:?}"), || async { self.log(name).contains(text).then_some(()) }).await;
     }
 
     /// SIGTERM. Waits until it has exited.

@@ -8,7 +8,8 @@ use super::host::{Host, User};
 const CASES: &str = "addresses server_resets client_resets client_closes half_close refused header_case early_hints \
                      half_closed_request upgrade latin1 options paths not_modified expect_continue early_response \
                      half_closed_slow_requests absolute_form bare_lf single_threaded_server post_after_a_pause \
-                     half_close_during_response upgrade_required bound_source post_without_length invalid_hosts";
+                     half_close_during_response upgrade_required bound_source post_without_length invalid_hosts \
+                     server_closes padded_chunk_size";
 
 /// Nothing serves the last port.
 const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, spec: {selector: {app: peer},
@@ -16,7 +17,7 @@ const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, 
          {name: tcp-closed, port: 7004, targetPort: closed}]}}";
 
 /// A server on the first host, and a second host that has joined.
-async fn two_hosts(user: User) -> Option<[Host; 2]> {
+pub(super) async fn two_hosts(user: User) -> Option<[Host; 2]> {
     let [mut first, mut second] = Host::several(user)?;
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     first.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
@@ -84,11 +85,18 @@ async fn connect_fails_if_no_endpoint_is_reachable() {
     let Some([mut first, second]) = two_hosts(User::Root).await else { return };
     first.apply(SERVICES).await;
     first.serve("peer", "--name one --port 7001 --port 7002 -- python3 transparency.py serve").await;
+    for name in ["two", "three", "four"] {
+        let flags = format!("--service peer --name {name} --port 7001 --port 7002");
+        first.start(name, &format!("meshstore run {flags} -- python3 transparency.py serve"));
+        first.registered(name).await;
+    }
     let call = |host: &str| format!("python3 transparency.py call {host} connect_errors");
     let in_mesh = |host: &str| format!("meshstore run --service shop -- {}", call(host));
     second.expect(&in_mesh("one.peer"), "connect_errors: ['Success', 'Success']").await;
-    // The workload stays registered.
+    // The workloads stay registered.
     second.run("ip rule add to 10.0.0.1 ipproto tcp dport 7001-7002 unreachable").await.unwrap();
+    second.expect(&in_mesh("peer"), "connect_errors: ['Success', 'Success']").await;
+    second.run("ip rule add to 10.0.0.1 ipproto tcp dport 15100-15399 unreachable").await.unwrap();
     let direct = second.run(&call("10.0.0.1")).await.unwrap();
     assert!(!direct.contains("Success"), "{direct}");
     for host in ["peer", "one.peer", "10.0.0.1"] {
@@ -314,6 +322,35 @@ async fn nginx_is_a_reverse_proxy_through_a_rolling_update() {
     assert_eq!(host.run(call).await.unwrap(), "python, called by front");
 }
 
+const TWO_ROUTES: &str = "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: web}, spec: {hosts: [web],
+ http: [{match: [{uri: {prefix: /api}}], timeout: 9s, route: [{destination: {host: web}}]}, {route: [{destination: {host: web}}]}]}}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nginx_fails_over_from_a_service_with_routes_to_its_backup() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    if let Err(error) = host.run("/usr/sbin/nginx -v").await {
+        return skip(Requirement::NGINX, &error);
+    }
+    host.start("server", "meshstore server");
+    host.write("index.html", "the backup");
+    host.serve("spare", "--port 8082 -- python3 -m http.server 8082").await;
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    host.apply(TWO_ROUTES).await;
+    host.write("nginx.conf", &NGINX.replace("keepalive 4", "server spare:8082 backup; keepalive 4"));
+    host.serve("front", "--port 8000 --metrics 127.0.0.1:9100 -- /usr/sbin/nginx -e stderr -p . -c nginx.conf").await;
+    let call = |host| format!("meshstore run --service shop -- curl --silent http://{host}/");
+    host.expect(&call("front:8000"), "python, called by front").await;
+    host.terminate("web").await;
+    assert_eq!(host.run(&call("front:8000")).await.unwrap(), "the backup");
+    // SLOs count requests.
+    let failed = r#"grep '^istio_requests_total.*response_code="503"' | grep 'service_name="web"' | grep -o '[0-9]*$'"#;
+    host.expect(&format!("curl --silent 127.0.0.1:9100/metrics | {failed}"), "1").await;
+    // A route that needs no server keeps the port open.
+    let direct = "{directResponse: {status: 200, body: {string: maintenance}}}";
+    host.apply(&TWO_ROUTES.replace("{route: [{destination: {host: web}}]}", direct)).await;
+    host.expect(&call("web:8080"), "maintenance").await;
+}
+
 /// The container shares the network namespace of `meshstore run`. Its root file system is one static binary.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_container_under_podman_serves_and_calls() {
@@ -386,11 +423,6 @@ async fn a_program_has_the_address_of_its_host_and_all_ports() {
     host.start("server", "meshstore server");
     host.write("own_ports.py", OWN_PORTS);
     host.expect("meshstore run --service shop -- python3 own_ports.py", "10.0.0.1").await;
-    // In a container, `/proc/sys` may be read-only.
-    if host.run("echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind").await.is_ok() {
-        host.write("standby.py", "import socket; print(socket.create_server(('10.0.0.99', 80)).getsockname()[0])");
-        host.expect("meshstore run --service shop -- python3 standby.py", "10.0.0.99").await;
-    }
     host.serve("own", "--port 8001 -- python3 -m http.server --bind 10.0.0.1 8001").await;
     let status = "curl --silent --output /dev/null --write-out '%{http_code}'";
     host.expect(&format!("meshstore run --service shop -- {status} http://own:8001/"), "200").await;

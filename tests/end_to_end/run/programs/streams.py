@@ -19,6 +19,10 @@ def caller(_, context):
     return dict(context.invocation_metadata())["x-forwarded-client-cert"].split("/")[-1].encode()
 
 
+def cookies(_, context):
+    return "|".join(value for name, value in context.invocation_metadata() if name == "cookie").encode()
+
+
 def echo(connection):
     for message in connection:
         connection.send(message)
@@ -27,6 +31,7 @@ def echo(connection):
 def serve():
     methods = {
         "Caller": grpc.unary_unary_rpc_method_handler(caller),
+        "Cookies": grpc.unary_unary_rpc_method_handler(cookies),
         "Split": grpc.unary_stream_rpc_method_handler(lambda text, _: iter(text.split())),
         "Join": grpc.stream_unary_rpc_method_handler(lambda words, _: b" ".join(words)),
         "Shout": grpc.stream_stream_rpc_method_handler(lambda words, _: (word.upper() for word in words)),
@@ -42,6 +47,9 @@ def serve():
 def call(host):
     channel = grpc.insecure_channel(f"{host}:7001")
     assert channel.unary_unary("/Words/Caller")(b"") == b"shop"
+    assert channel.unary_unary("/Words/Cookies")(b"", metadata=[("cookie", "a=1"), ("cookie", "b=2")]) == b"a=1|b=2"
+    listed = grpc.insecure_channel("ipv4:{0}:7009,{0}:7001".format(socket.gethostbyname(host)))
+    assert [listed.unary_unary("/Words/Caller")(b"") for _ in range(2)] == [b"shop"] * 2
     assert list(channel.unary_stream("/Words/Split")(b"a b")) == [b"a", b"b"]
     assert channel.stream_unary("/Words/Join")(iter([b"a", b"b"])) == b"a b"
     words = queue.Queue()

@@ -4,7 +4,7 @@
     transparency.py call HOST CASE...   prints one line for each case
 """
 
-import contextlib, os, queue, re, socket, struct, sys, threading, time
+import contextlib, http.client, os, queue, re, socket, struct, sys, threading, time
 
 TCP, HTTP, UDP, CLOSED, UNDECLARED, SERIAL = 7001, 7002, 7003, 7004, 7005, 7006
 # More than the socket buffers hold.
@@ -96,6 +96,10 @@ def serve_http(connection):
             return connection.sendall(b"two\n")
         if b"/websocket-only" in request[0]:
             return connection.sendall(b"HTTP/1.1 426 No\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 0\r\n\r\n")
+        if b"/last" in request[0]:
+            return connection.sendall(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 3\r\n\r\nbye")
+        if b"/padded" in request[0]:
+            return connection.sendall(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2  \r\nhi\r\n0 \r\n\r\n")
         if b"/unchanged" in request[0]:
             return connection.sendall(b"HTTP/1.1 304 Not Modified\r\nContent-Length: 7\r\n\r\n")
         if b"/too-large" in request[0]:
@@ -215,6 +219,15 @@ class Cases:
         accepted = head(connection)
         connection.sendall(b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n")
         return accepted, response(connection), read_to_eof(send(host, TCP, b"report\n"))
+
+    def server_closes(host):
+        data, end = read_to_eof(request(host, b"/last"))
+        return re.findall(rb"connection: .*", data.lower()), end
+
+    def padded_chunk_size(host):
+        client = http.client.HTTPConnection(host, HTTP, timeout=30)
+        client.request("GET", "/padded")
+        return client.getresponse().read()
 
     def not_modified(host):
         return head(request(host, b"/unchanged"))

@@ -1,0 +1,96 @@
+//! A program sees network outages and changes of its host's addresses as it does without the mesh.
+
+use super::{
+    host::{Host, User},
+    transparency::two_hosts,
+};
+
+/// The control plane stays reachable.
+const OUTAGE: &str = "nft 'table inet outage { chain input { type filter hook input priority 0; \
+                      tcp dport 7001-7003 drop; tcp sport 7001-7003 drop; }; }'";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_its_own_keepalive_ends_a_programs_connection_in_an_outage() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    first.start("outside", "python3 outage.py serve 7002");
+    first.serve("db", "--port 7001 -- python3 outage.py serve 7001").await;
+    // They decide how long the outage lasts.
+    let probes = harness::quick_or_long(2, 35);
+    let clients = [
+        ("direct", "", "10.0.0.1 7002"),
+        ("egress", "meshstore run --service shop --name egress --", "10.0.0.1 7002"),
+        ("mesh", "meshstore run --service shop --name mesh --", "db 7001"),
+    ];
+    for (name, run, server) in clients {
+        second.start(name, &format!("{run} python3 outage.py call {server} {probes}"));
+        second.printed(name, "all are idle").await;
+    }
+    for host in [&first, &second] {
+        host.administer(OUTAGE).await.unwrap();
+    }
+    for name in ["outside", "db"] {
+        first.printed(name, "with keepalive: Connection timed out").await;
+    }
+    for (name, ..) in clients {
+        second.printed(name, "with keepalive: Connection timed out").await;
+    }
+    for host in [&first, &second] {
+        host.administer("nft delete table inet outage").await.unwrap();
+    }
+    second.write("restored", "");
+    for (name, ..) in clients {
+        second.printed(name, "without keepalive: 2000 bytes").await;
+    }
+}
+
+/// Keeps its addresses in a file, and serves on 10.0.0.99 once it has that.
+const FOLLOWER: &str =
+    "while sleep 0.1; do ip -o address show scope global | awk '{print $2, $4}' | sort > next; mv next seen; done &
+until grep -qs 10.0.0.99 seen; do sleep 0.1; done
+exec python3 -m http.server --bind 10.0.0.99 8001";
+const CALL: &str = "meshstore run --service shop -- curl --silent http://web:8001/";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_follows_the_addresses_of_its_host() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    let has_ipv6 = host.administer("ip address add fd00::1/64 dev eth0 nodad").await.is_ok();
+    host.start("server", "meshstore server");
+    host.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
+    host.write("follower.sh", FOLLOWER);
+    host.write("index.html", "served");
+    host.start("web", "meshstore run --service web --port 8001 -- sh follower.sh");
+    let ipv4 = "grep /32 seen";
+    host.expect(ipv4, "eth0 10.0.0.1/32").await;
+    // keepalived adds it to an interface of the host, or with `use_vmac` to one of its own.
+    host.administer("ip link add vrrp type veth").await.unwrap();
+    for device in ["eth0", "vrrp", "vrrp"] {
+        host.administer(&format!("ip address add 10.0.0.99/32 dev {device}")).await.unwrap();
+        host.expect(ipv4, &format!("eth0 10.0.0.1/32\n{device} 10.0.0.99/32")).await;
+        host.expect(CALL, "served").await;
+        host.administer(&format!("ip address del 10.0.0.99/32 dev {device}")).await.unwrap();
+        host.expect(ipv4, "eth0 10.0.0.1/32").await;
+        host.expect(CALL, "served").await;
+    }
+    if has_ipv6 {
+        host.administer("ip address add fd00::2/64 dev eth0 nodad && ip address del fd00::1/64 dev eth0")
+            .await
+            .unwrap();
+        host.expect("grep fd00 seen", "lo fd00::2/128").await;
+    }
+    assert!(!host.log("web").contains("new addresses"), "{}", host.log("web"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_gets_connections_on_a_standby_virtual_ip() {
+    let Some([mut host, other]) = Host::several(User::Nobody) else { return };
+    // In a container, `/proc/sys` may be read-only.
+    if let Err(error) = host.administer("echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind").await {
+        return harness::skip(harness::Requirement::MOUNT, &error);
+    }
+    host.start("server", "meshstore server --mtls permissive --listen-mesh-addr 0.0.0.0:15012");
+    host.write("index.html", "served");
+    host.serve("web", "--address 10.0.0.1 --port 8001 -- python3 -m http.server --bind 10.0.0.99 8001").await;
+    host.expect(CALL, "served").await;
+    host.administer("ip address add 10.0.0.99/32 dev eth0").await.unwrap();
+    other.expect("curl --silent http://10.0.0.99:8001/", "served").await;
+}
