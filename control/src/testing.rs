@@ -38,12 +38,21 @@ struct StoreState {
 pub(crate) struct Store {
     state: Arc<Mutex<StoreState>>,
     changed: watch::Sender<i64>,
+    /// The number of transactions that have arrived.
+    pub(crate) transactions: watch::Sender<usize>,
+    /// Transactions wait while a test holds the write lock.
+    pub(crate) pause: Arc<tokio::sync::RwLock<()>>,
 }
 
 impl Store {
     pub(crate) fn new() -> Self {
         let state = StoreState { revision: 1, ..StoreState::default() };
-        Self { state: Arc::new(Mutex::new(state)), changed: watch::channel(1).0 }
+        Self {
+            state: Arc::new(Mutex::new(state)),
+            changed: watch::channel(1).0,
+            transactions: watch::Sender::new(0),
+            pause: Arc::default(),
+        }
     }
 
     pub(crate) fn client(&self) -> Client {
@@ -147,6 +156,9 @@ impl StoreState {
     }
 
     fn holds(&self, compare: &pb::Compare) -> bool {
+        if let Some(TargetUnion::Value(value)) = &compare.target_union {
+            return self.keys.get(&compare.key).is_some_and(|kv| kv.value == *value);
+        }
         let Some(TargetUnion::ModRevision(operand)) = compare.target_union else { panic!("{compare:?}") };
         let revision = self.keys.get(&compare.key).map_or(0, |kv| kv.mod_revision);
         match compare.result() {
@@ -185,6 +197,8 @@ impl kv_server::Kv for Store {
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let request = request.into_inner();
+        self.transactions.send_modify(|count| *count += 1);
+        let _running = self.pause.read().await;
         self.change(|state| {
             let succeeded = request.compare.iter().all(|compare| state.holds(compare));
             let mut responses = Vec::new();

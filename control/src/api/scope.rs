@@ -28,7 +28,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct WriteBudgets {
     bytes: Arc<Mutex<RateLimiter<SpiffeId>>>,
-    /// A commit's cost is known only afterwards, so editors commit one at a time. Strict commits do that anyway.
+    /// A commit's cost is known only afterwards, so editors commit one at a time.
     commit_lock: Arc<Semaphore>,
     jwks_bytes_max: usize,
 }

@@ -8,24 +8,23 @@
 //! - A strict commit is validated against the configuration that this member has compiled, once that has the last strict
 //!   commit. So its cost does not depend on the size of the mesh. If the compiled configuration lags, all resources
 //!   are read from the store: a configuration that cannot be compiled can still be repaired.
+//! - Strict commits that queue up are stored together: see [`group_commit`].
 //! - A per-object commit looks at no other resource. So it waits for no compilation, and many run at the same time.
 //! - Unchanged resources are not written.
 //! - Each transaction also writes its entry of the [`History`](crate::History).
 
 mod change;
+mod group_commit;
 mod plan;
 mod transactions;
 
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Code, Comparison, Get, KeyValue, Txn};
-use config::{Compiled, Dependents, Mesh, Snapshot};
+use config::{Compiled, Snapshot};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use resources::{Diagnostic, Id, KEY_PREFIX, Key, Owner, Record};
-use tokio::{
-    sync::{Mutex, watch},
-    time::timeout,
-};
+use tokio::{sync::watch, time::timeout};
 use types::{Revision, TrustDomain};
 
 use crate::{
@@ -34,7 +33,8 @@ use crate::{
     schemas::OlderMembers,
     source,
 };
-use plan::{Plan, Planner};
+use group_commit::CommitQueue;
+use plan::Planner;
 use transactions::{Guard, batches, last_change, store};
 
 pub use change::Change;
@@ -43,8 +43,6 @@ pub use change::Change;
 const ATTEMPTS: usize = 16;
 /// How long a call waits until this member has compiled the last change.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A commit that writes this many resources indexes them itself, so that the next small one does not pay for that.
-const MANY_WRITES: usize = 100;
 /// Reads of one commit that run at the same time. The store confirms them with one round trip to the leader.
 pub(crate) const CONCURRENT_READS: usize = 64;
 
@@ -101,8 +99,7 @@ pub struct ConfigStore {
     txn_ops_max: usize,
     trust_domain: TrustDomain,
     compiled: watch::Receiver<Option<Arc<Compiled>>>,
-    /// The configuration that the last strict commit used. The lock serializes commits: of two concurrent ones, one would fail.
-    known: Arc<Mutex<Option<Arc<Dependents>>>>,
+    queue: CommitQueue,
 }
 
 impl ConfigStore {
@@ -113,7 +110,7 @@ impl ConfigStore {
             txn_ops_max,
             trust_domain: source.trust_domain.clone(),
             compiled: source.publish.subscribe(),
-            known: Arc::default(),
+            queue: CommitQueue::default(),
         }
     }
 
@@ -131,14 +128,12 @@ impl ConfigStore {
         let attribution = author.into();
         let older_members = OlderMembers::find(&self.client, self.compiled()).await;
         let planner = Arc::new(Planner { changes, attribution, older_members, cipher: self.cipher.clone() });
-        let outcome = match mode {
+        match mode {
             Mode::Strict { dry_run, require_references } => {
-                self.commit_strict(&planner, dry_run, require_references).await?
+                self.commit_strict(planner, dry_run, require_references).await
             }
-            Mode::PerObject { fence } => self.commit_per_object(&planner, &fence).await?,
-        };
-        let text = "other clients kept changing the configuration at the same time, try again";
-        outcome.ok_or_else(|| ClientError::Rejected { code: Code::Aborted, text: text.to_owned() })
+            Mode::PerObject { fence } => self.commit_per_object(&planner, &fence).await,
+        }
     }
 
     /// Reads one resource from the store, which may be ahead of the compiled configuration. `revision`: `None` is the newest.
@@ -184,81 +179,30 @@ impl ConfigStore {
         blocking(move || Arc::new(Compiled::new(snapshot, &trust_domain, None))).await
     }
 
-    async fn commit_strict(
-        &self,
-        planner: &Arc<Planner>,
-        dry_run: bool,
-        require_references: bool,
-    ) -> Result<Option<Outcome>, ClientError> {
-        let mut known = self.known.lock().await;
-        let mut outdated = None;
+    async fn commit_per_object(&self, planner: &Arc<Planner>, fence: &[Comparison]) -> Result<Outcome, ClientError> {
         for _ in 0..ATTEMPTS {
-            let revision = last_change(&self.client).await?.max(outdated.map(Revision::next));
-            let before = match self.dependents_at(revision, &mut known).await? {
-                Some(compiled) => compiled,
-                None => self.load().await?,
-            };
-            let validated = before.mesh.snapshot.revision;
-            let plan = self
-                .plan(planner, move |planner, current| planner.strict(current, &before, require_references))
-                .await?;
-            let batches = batches(&plan.writes, self.txn_ops_max.saturating_sub(1 + OPS_PER_ENTRY));
-            if dry_run {
-                return Ok(Some(plan.outcome(&batches, &[])));
-            }
-            if let Some(revisions) =
-                store(&self.client, &batches, Guard::ValidatedAt(validated), &planner.attribution, &self.cipher).await?
-            {
-                if plan.writes.len() >= MANY_WRITES {
-                    // The change is stored. If indexing fails, the next commit says so.
-                    let _indexed = self.dependents_at(revisions.last().copied(), &mut known).await;
-                }
-                return Ok(Some(plan.outcome(&batches, &revisions)));
-            }
-            outdated = Some(validated);
-        }
-        Ok(None)
-    }
-
-    async fn commit_per_object(
-        &self,
-        planner: &Arc<Planner>,
-        fence: &[Comparison],
-    ) -> Result<Option<Outcome>, ClientError> {
-        for _ in 0..ATTEMPTS {
-            let plan = self.plan(planner, Planner::per_object).await?;
+            let values = self.stored_values(planner).await?;
+            let shared = planner.clone();
+            let plan = blocking(move || shared.plan(values, |current| shared.per_object(current))).await?;
             let batches = batches(&plan.writes, self.txn_ops_max.saturating_sub(fence.len().max(OPS_PER_ENTRY)));
             if let Some(revisions) =
                 store(&self.client, &batches, Guard::Fence(fence), &planner.attribution, &self.cipher).await?
             {
-                return Ok(Some(plan.outcome(&batches, &revisions)));
+                return Ok(plan.outcome(&batches, &revisions));
             }
             if !self.client.txn(fence.iter().cloned().fold(Txn::new(), Txn::when)).await?.succeeded {
                 let text = "another member has taken over, or the reason for this change is gone".to_owned();
                 return Err(ClientError::Rejected { code: Code::FailedPrecondition, text });
             }
         }
-        Ok(None)
+        Err(too_many_conflicts())
     }
 
-    /// Reads what the store has for each change, and lets `decide` plan the writes.
-    async fn plan(
-        &self,
-        planner: &Arc<Planner>,
-        decide: impl FnOnce(&Planner, &[Option<Record>]) -> Plan + Send + 'static,
-    ) -> Result<Plan, ClientError> {
+    /// Reads what the store has for each change.
+    async fn stored_values(&self, planner: &Planner) -> Result<Vec<Option<KeyValue>>, ClientError> {
         let keys: Vec<_> = planner.changes.iter().map(|change| change.key.path()).collect();
         let read = |key| async move { self.client.get(Get::key(key)).await.map(|mut found| found.kvs.pop()) };
-        let values: Vec<Option<KeyValue>> =
-            stream::iter(keys).map(read).buffered(CONCURRENT_READS).try_collect().await?;
-        let planner = planner.clone();
-        blocking(move || {
-            let current: Vec<_> = values.iter().map(|value| planner.cipher.read(value.as_ref()?)).collect();
-            let mut plan = decide(&planner, &current);
-            plan.keep_replaced(values.into_iter().flatten());
-            plan
-        })
-        .await
+        stream::iter(keys).map(read).buffered(CONCURRENT_READS).try_collect().await
     }
 
     fn compiled(&self) -> Option<Arc<Compiled>> {
@@ -271,39 +215,20 @@ impl ConfigStore {
         let is_recent = |now: &Option<Arc<Compiled>>| now.as_ref().is_some_and(|now| Some(now.revision()) >= revision);
         timeout(COMPILE_TIMEOUT, async { compiled.wait_for(is_recent).await.ok()?.clone() }).await.ok()?
     }
-
-    /// Advances `known` to `revision` or a later one, and returns it. `None` if that is not compiled in time.
-    async fn dependents_at(
-        &self,
-        revision: Option<Revision>,
-        known: &mut Option<Arc<Dependents>>,
-    ) -> Result<Option<Arc<Dependents>>, ClientError> {
-        let Some(compiled) = self.compiled_at(revision).await else { return Ok(None) };
-        let earlier = known.take().and_then(Arc::into_inner);
-        let trust_domain = self.trust_domain.clone();
-        let advanced = blocking(move || match earlier {
-            Some(mut dependents) => {
-                dependents.advance_to(Mesh::clone(&compiled));
-                dependents
-            }
-            None => Dependents::new(Mesh::clone(&compiled), &trust_domain),
-        });
-        *known = Some(Arc::new(advanced.await?));
-        Ok(known.clone())
-    }
-
-    async fn load(&self) -> Result<Arc<Dependents>, ClientError> {
-        let snapshot = source::load(&self.client, &self.cipher).await?;
-        let trust_domain = self.trust_domain.clone();
-        blocking(move || Arc::new(Dependents::new(Mesh::new(snapshot, None), &trust_domain))).await
-    }
 }
 
 /// Runs blocking work, which takes seconds for a large file, without delaying the proxies' streams.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ClientError> {
-    let failed =
-        |error| ClientError::Rejected { code: Code::Internal, text: format!("the control plane has failed: {error}") };
-    tokio::task::spawn_blocking(work).await.map_err(failed)
+    tokio::task::spawn_blocking(work).await.map_err(internal_error)
+}
+
+fn internal_error(error: impl std::error::Error) -> ClientError {
+    ClientError::Rejected { code: Code::Internal, text: format!("the control plane has failed: {error}") }
+}
+
+fn too_many_conflicts() -> ClientError {
+    let text = "other clients kept changing the configuration at the same time, try again".to_owned();
+    ClientError::Rejected { code: Code::Aborted, text }
 }
 
 #[cfg(test)]

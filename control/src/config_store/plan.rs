@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use client::KeyValue;
-use config::{Dependents, Snapshot, ValidationResult, resource_name, validate_affected};
+use config::{Dependents, Mesh, Snapshot, ValidationResult, resource_name, validate_affected};
 use proto::mesh::change::Action;
 use resources::{CipherError, Diagnostic, Key, Kind, Parsed, Record, Resource, Status, Stored, Version, did_you_mean};
 use types::Revision;
@@ -31,6 +31,8 @@ pub(super) struct Planner {
 pub(super) struct Plan {
     /// In the order in which several transactions would store them.
     pub(super) writes: Vec<Write>,
+    /// The configuration after a valid strict commit.
+    pub(super) result: Option<Mesh>,
     actions: Vec<(Key, Action, Option<Version>)>,
     errors: Vec<Diagnostic>,
     warnings: Vec<Diagnostic>,
@@ -38,21 +40,35 @@ pub(super) struct Plan {
 }
 
 impl Planner {
-    /// All changes or none. `current`: what the store has for each change.
-    pub(super) fn strict(&self, current: &[Option<Record>], known: &Dependents, require_references: bool) -> Plan {
-        let before = &known.mesh.snapshot;
+    /// Decodes the `values` that the store has for each change, and lets `decide` plan the writes.
+    pub(super) fn plan(&self, values: Vec<Option<KeyValue>>, decide: impl FnOnce(&[Option<Record>]) -> Plan) -> Plan {
+        let current: Vec<_> = values.iter().map(|value| self.cipher.read(value.as_ref()?)).collect();
+        let mut plan = decide(&current);
+        plan.keep_replaced(values.into_iter().flatten());
+        plan
+    }
+
+    /// All changes or none. `current`: what the store has for each change. `before`: `base` with the commit's predecessors.
+    pub(super) fn strict(
+        &self,
+        current: &[Option<Record>],
+        base: &Dependents,
+        before: &Mesh,
+        require_references: bool,
+    ) -> Plan {
         let mut plan = Plan::default();
         for (change, current) in self.changes.iter().zip(current) {
             let planned = match (&change.put, current) {
-                (None, None) if !change.ignore_not_found => Err(not_found(change, before).into()),
+                (None, None) if !change.ignore_not_found => Err(not_found(change, &before.snapshot).into()),
                 _ => self.add(change, current.as_ref(), &mut plan),
             };
             plan.errors.extend(planned.err().map(|diagnostic| *diagnostic));
         }
         if plan.errors.is_empty() {
             let parsed: Vec<Parsed> = self.changes.iter().filter_map(|change| change.put.clone()).collect();
-            let ValidationResult { errors, unresolved, warnings } =
-                validate_affected(&parsed, known, self.result(before, current));
+            let after = Mesh::new(self.result(&before.snapshot, current), Some(before));
+            let ValidationResult { errors, unresolved, warnings } = validate_affected(&parsed, base, [before, &after]);
+            plan.result = Some(after);
             plan.errors = errors;
             plan.warnings = warnings;
             if require_references { &mut plan.errors } else { &mut plan.warnings }.extend(unresolved);
@@ -189,7 +205,7 @@ impl Planner {
 
 impl Plan {
     /// Gives each recorded write the value that it replaces.
-    pub(super) fn keep_replaced(&mut self, current: impl Iterator<Item = KeyValue>) {
+    fn keep_replaced(&mut self, current: impl Iterator<Item = KeyValue>) {
         let mut current: HashMap<_, _> = current.map(|kv| (kv.key.clone(), kv)).collect();
         for write in self.writes.iter_mut().filter(|write| write.is_recorded) {
             write.replaced = current.remove(write.key.path().as_bytes());

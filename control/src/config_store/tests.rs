@@ -1,7 +1,8 @@
-//! Per-object commits and owners, against an in-memory store. The tests of the mesh API make strict commits.
+//! Per-object commits, group commits and owners, against an in-memory store. The tests of the mesh API make single strict commits.
 
 use client::{Compare, Put};
 use config::testing::{istio, read};
+use futures_util::{future::join_all, poll};
 use resources::Resource;
 
 use resources::Author;
@@ -158,4 +159,78 @@ async fn an_administrator_cannot_delete_the_substitute_of_a_mirrored_policy() {
     config_store.commit(vec![change], controller(), Mode::PER_OBJECT).await.unwrap();
     config_store.commit(vec![Change::delete(&policy.id)], administrator(), Mode::STRICT).await.unwrap();
     assert!(stored(&config_store, &policy).await.status.never_valid);
+}
+
+fn service(name: &str) -> Resource {
+    let text =
+        format!("{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{ports: [{{port: 80}}]}}}}");
+    read(&text).remove(0).resource
+}
+
+/// It needs the Service with its name.
+fn route_to(name: &str) -> Resource {
+    let spec = format!("hosts: [{name}], http: [{{route: [{{destination: {{host: {name}}}}}]}}]");
+    read(&istio("VirtualService", name, &spec)).remove(0).resource
+}
+
+#[tokio::test]
+async fn each_commit_of_a_group_sees_its_predecessors_and_has_its_own_outcome() {
+    let (store, config_store) = start();
+    let dry_run = Mode::Strict { dry_run: true, require_references: true };
+    let commits = [
+        (vec![service("a")], Mode::STRICT, Some(2)),
+        (vec![service("b"), route("invalid", 7)], Mode::STRICT, None),
+        (vec![service("c")], dry_run, None),
+        (vec![route_to("a")], Mode::STRICT, Some(3)),
+        (vec![route_to("b")], Mode::STRICT, None),
+        (vec![route_to("c")], Mode::STRICT, None),
+        (vec![route("a", 200)], Mode::STRICT, Some(4)),
+        ((0..130).map(|number| service(&format!("s{number}"))).collect(), Mode::STRICT, Some(6)),
+        (vec![route_to("s129")], Mode::STRICT, Some(7)),
+    ];
+    join_all(commits.map(async |(resources, mode, expected)| {
+        let changes = resources.into_iter().map(Change::put).collect();
+        let outcome = config_store.commit(changes, administrator(), mode).await.unwrap();
+        assert_eq!(outcome.revision.map(Revision::get), expected, "{outcome:?}");
+    }))
+    .await;
+    assert_eq!(*store.transactions.borrow(), 6, "none was retried");
+}
+
+// Time is paused, so that a slow machine does not split the group.
+#[tokio::test(start_paused = true)]
+async fn a_group_is_pipelined_and_outlives_the_caller_that_started_it() {
+    let (store, config_store) = start();
+    let paused = store.pause.write().await;
+    let services = ["a", "b", "c"].map(service);
+    let mut commits = services.each_ref().map(|one| Box::pin(put(&config_store, one, administrator(), Mode::STRICT)));
+    for commit in &mut commits {
+        assert!(poll!(commit).is_pending());
+    }
+    let [started, queued, last] = commits;
+    drop(queued);
+    store.transactions.subscribe().wait_for(|count| *count == 2).await.unwrap();
+    drop(started);
+    drop(paused);
+    assert_eq!(last.await.revision, Revision::new(3));
+    assert!(store.get(&services[1].id.key()).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_is_validated_again_if_its_predecessor_is_not_stored() {
+    let (store, config_store) = start();
+    let paused = store.pause.write().await;
+    let changes = vec![Change::put(service("a")), Change::put(service("b")).if_revision(None)];
+    let route = route_to("a");
+    let (first, second, ()) = tokio::join!(
+        config_store.commit(changes, administrator(), Mode::STRICT),
+        put(&config_store, &route, administrator(), Mode::STRICT),
+        async {
+            store.transactions.subscribe().wait_for(|count| *count == 2).await.unwrap();
+            store.client().put(Put::new(service("b").id.key(), "")).await.unwrap();
+            drop(paused);
+        }
+    );
+    assert_eq!(first.unwrap().revision, None);
+    assert!(second.revision.is_none() && !second.errors.is_empty(), "{second:?}");
 }

@@ -70,9 +70,30 @@ pub(super) fn batches(mut writes: &[Write], writes_max: usize) -> Vec<&[Write]> 
 /// What must hold for a transaction, besides the revisions of the values that it replaces.
 #[derive(Clone, Copy)]
 pub(super) enum Guard<'a> {
-    /// No strict commit has followed this revision.
-    ValidatedAt(Revision),
+    /// The last strict commit is the `predecessor`. Then this one is, by its `id`.
+    Strict {
+        predecessor: Predecessor,
+        id: CommitId,
+    },
     Fence(&'a [Comparison]),
+}
+
+/// The last strict commit in the configuration that a commit was validated against.
+#[derive(Clone, Copy)]
+pub(super) enum Predecessor {
+    AtOrBefore(Revision),
+    /// One of the same group, whose revision is not known yet.
+    Commit(CommitId),
+}
+
+/// Identifies an attempt of a strict commit. Once all of it is stored, this is the value of [`LAST_CHANGE_KEY`].
+#[derive(Clone, Copy, derive_more::Display)]
+pub(super) struct CommitId(u64);
+
+impl CommitId {
+    pub(super) fn random() -> Self {
+        Self(rand::random())
+    }
 }
 
 /// Stores batches. Returns the revision of each; `None` if a comparison has failed, and nothing was stored.
@@ -90,7 +111,8 @@ pub(super) async fn store(
     for batch in batches {
         let recorded: Vec<_> = batch.iter().filter_map(Write::recorded).collect();
         let entry = attribution.record_changes(&recorded, cipher);
-        let txn = entry.into_iter().fold(transaction(batch, guard, revisions.last().copied()), Txn::then);
+        let is_last = revisions.len() + 1 == batches.len();
+        let txn = entry.into_iter().fold(transaction(batch, guard, revisions.last().copied(), is_last), Txn::then);
         let reason = match client.txn(txn).await {
             Ok(response) if response.succeeded => {
                 revisions.push(response.revision);
@@ -111,7 +133,7 @@ pub(super) async fn store(
 }
 
 /// `previous`: the revision of the commit's last transaction, if this is not its first.
-fn transaction(writes: &[Write], guard: Guard<'_>, previous: Option<Revision>) -> Txn {
+fn transaction(writes: &[Write], guard: Guard<'_>, previous: Option<Revision>, is_last: bool) -> Txn {
     let txn = writes.iter().fold(Txn::new(), |txn, Write { key, value, lease, replaces, .. }| {
         let put = |value| Op::Put(Put { lease: *lease, ..Put::new(key.path(), value) });
         let op = value.clone().map_or_else(|| Op::delete(key.path()), put);
@@ -119,10 +141,14 @@ fn transaction(writes: &[Write], guard: Guard<'_>, previous: Option<Revision>) -
     });
     match guard {
         Guard::Fence(fence) => fence.iter().cloned().fold(txn, Txn::when),
-        Guard::ValidatedAt(validated) => {
-            let is_latest = Compare::mod_revision(LAST_CHANGE_KEY)
-                .is(CompareResult::Less, previous.unwrap_or(validated).next().get());
-            txn.when(is_latest).then(Op::put(LAST_CHANGE_KEY, ""))
+        Guard::Strict { predecessor, id } => {
+            let is_latest = match previous.map_or(predecessor, Predecessor::AtOrBefore) {
+                Predecessor::AtOrBefore(revision) => {
+                    Compare::mod_revision(LAST_CHANGE_KEY).is(CompareResult::Less, revision.next().get())
+                }
+                Predecessor::Commit(id) => Compare::value(LAST_CHANGE_KEY).equal(id.to_string()),
+            };
+            txn.when(is_latest).then(Op::put(LAST_CHANGE_KEY, if is_last { id.to_string() } else { String::new() }))
         }
     }
 }

@@ -248,9 +248,10 @@ proptest! {
                 after.remove(&id(&RESOURCES[row]));
             }
             let expected = validate(&changed, &known.mesh.snapshot, &after, &trust_domain());
-            let found = validate_affected(&changed, &known, after.clone());
+            let after = Mesh::new(after, Some(&known.mesh));
+            let found = validate_affected(&changed, &known, [&known.mesh, &after]);
             prop_assert_eq!((found.errors, found.warnings), (expected.errors, expected.warnings));
-            known.advance_to(Mesh::new(after, Some(&known.mesh)));
+            known.advance_to(after);
         }
     }
 

@@ -51,9 +51,10 @@ pub(crate) fn validate(
 }
 
 /// Validates the resources `changed`, which turn `before` into `after`. Runs only the checks that the change can affect.
-pub fn validate_affected(changed: &[Parsed], before: &Dependents, after: Snapshot) -> ValidationResult {
-    let after = Mesh::new(after, Some(&before.mesh));
-    run_checks(changed, [&before.mesh, &after], &before.affected(&after), &before.trust_domain)
+///
+/// `before` is the mesh of `base`, or was [made](Mesh::new) from it. `after` was made from `before`.
+pub fn validate_affected(changed: &[Parsed], base: &Dependents, [before, after]: [&Mesh; 2]) -> ValidationResult {
+    run_checks(changed, [before, after], &base.affected(after), &base.trust_domain)
 }
 
 fn run_checks(
