@@ -37,7 +37,7 @@ pub use identity::{
 };
 pub use node::{metadata, node};
 pub use problems::{ProblemSource, Problems};
-pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable, saved_servers};
+pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable, keep_connected, saved_servers};
 pub use settings::{
     AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck,
     InvalidPodProbe, InvalidServerAddress, JoinToken, Limits, OutboundUser, PodProbe, Program, Role, ServerAddress,

@@ -117,6 +117,8 @@ impl Client {
             self.shared.telemetry.gauges.xds_connected.set(false);
             match end {
                 Ok(()) => break,
+                // The agent logs why it has left the member.
+                Err(session::SessionError::Lost) => {}
                 Err(_) if connection.has_expired() => {}
                 Err(error) => tracing::warn!(%error, "xDS stream closed, serving the last configuration"),
             }

@@ -2,8 +2,9 @@
 //!
 //! - The member sends the list of all members on this connection. If that stream closes, the member is down or delivers
 //!   no changes, and the proxy fails over to another one.
-//! - After a stable connection, the next member is tried at once. Only repeated failures back off, and not for long: the
-//!   proxy reconnects soon after an outage of the whole cluster.
+//! - After a stable connection, another member is tried after a short jitter. Only repeated failures back off, and not for
+//!   long: the proxy reconnects soon after an outage of the whole cluster.
+//! - A member with more than its share of proxies redirects some. The proxy leaves only once it has connected to the other member.
 
 use std::{
     net::SocketAddr,
@@ -12,7 +13,7 @@ use std::{
 
 use proto::mesh::{ServersRequest, workloads_client::WorkloadsClient};
 use tasks::{Backoff, TaskGroup};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
 
@@ -20,8 +21,10 @@ use super::{Connection, Servers};
 
 /// Initial and maximum backoff between attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-/// After a connection of this length, the next attempt does not wait.
+/// After a connection of this length, the next attempt does not back off.
 const STABLE: Duration = Duration::from_secs(2);
+/// The proxies of a member that fails reconnect within this time. It is short, since requests may wait for the control plane.
+const JITTER: Duration = Duration::from_millis(250);
 /// How often a persistent failure is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -69,7 +72,7 @@ impl ServerConnections {
 }
 
 /// Keeps a connection to the control plane until `tasks` stop.
-pub(crate) fn keep_connected(servers: Servers, tasks: &TaskGroup) -> ServerConnections {
+pub fn keep_connected(servers: Servers, tasks: &TaskGroup) -> ServerConnections {
     let (publish, receiver) = watch::channel(None);
     tasks.spawn("control-plane-connection", async move { reconnect(&servers, &publish).await });
     ServerConnections(receiver)
@@ -85,9 +88,11 @@ async fn reconnect(servers: &Servers, publish: &watch::Sender<Option<ServerConne
         }
         let started = Instant::now();
         match servers.connect().await {
-            Ok(connection) => {
+            Ok(mut connection) => {
                 reported = None;
-                use_connection(servers, publish, connection).await;
+                while let Some(next) = use_connection(servers, publish, connection).await {
+                    connection = next;
+                }
             }
             Err(error) => {
                 if reported.is_none_or(|time| time.elapsed() > REPORT_INTERVAL) {
@@ -98,14 +103,19 @@ async fn reconnect(servers: &Servers, publish: &watch::Sender<Option<ServerConne
         }
         if reported.is_none() && started.elapsed() > STABLE {
             backoff.reset();
+            sleep(JITTER.mul_f64(rand::random())).await;
         } else {
             backoff.sleep().await;
         }
     }
 }
 
-/// Offers the connection to the proxy's streams until it is lost.
-async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<ServerConnection>>, connection: Connection) {
+/// Offers the connection to the proxy's streams until it is lost. After a redirect, returns the connection that replaces it.
+async fn use_connection(
+    servers: &Servers,
+    publish: &watch::Sender<Option<ServerConnection>>,
+    connection: Connection,
+) -> Option<Connection> {
     let channel = connection.channel.clone();
     let address = connection.address;
     let expires = connection.expires;
@@ -113,17 +123,40 @@ async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Server
     let lost = shared.lost.clone();
     tracing::info!(server = %connection.server, "connected to the control plane");
     publish.send_replace(Some(shared.clone()));
-    let reason = tokio::select! {
-        () = lost.cancelled() => Status::unavailable("a stream closed"),
-        status = watch_members(servers, &connection) => status,
-    };
+    let redirected = lost.run_until_cancelled(until_redirected(servers, &connection)).await;
     lost.cancel();
     publish.send_replace(None);
+    let reason = match redirected {
+        Some(Ok(next)) => {
+            tracing::info!(server = %next.server, "moving to a member with less load");
+            return Some(next);
+        }
+        Some(Err(status)) => status,
+        None => Status::unavailable("a stream closed"),
+    };
     if shared.has_expired() {
-        return tracing::info!("reconnecting to the control plane with the new certificate");
+        tracing::info!("reconnecting to the control plane with the new certificate");
+        return None;
     }
     tracing::warn!(server = %connection.server, reason = net::call_error(&reason), "lost the control plane, failing over to another member");
     servers.mark_failed(connection.server);
+    None
+}
+
+/// Watches the members until the connected one redirects the proxy to another that it can reach.
+async fn until_redirected(servers: &Servers, connection: &Connection) -> Result<Connection, Status> {
+    loop {
+        let status = watch_members(servers, connection).await;
+        let location = status.metadata().get("location").and_then(|value| value.to_str().ok()?.parse().ok());
+        let Some(server) = location else { return Err(status) };
+        // The known servers lack the loopback addresses of other hosts.
+        if servers.all().contains(&server) {
+            match servers.try_server(server).await {
+                Ok(next) => return Ok(next),
+                Err(error) => tracing::info!(%error, "cannot reach the member with less load, staying connected"),
+            }
+        }
+    }
 }
 
 /// Watches the addresses of all members until the member closes the stream.

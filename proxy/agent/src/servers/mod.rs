@@ -34,8 +34,7 @@ use types::SpiffeId;
 
 use crate::{settings::ServerAddress, state_dir::StateDir};
 
-pub(crate) use connection::keep_connected;
-pub use connection::{ServerConnection, ServerConnections};
+pub use connection::{ServerConnection, ServerConnections, keep_connected};
 
 /// The addresses of all members, one in each line.
 const FILE: &str = "servers";
@@ -117,7 +116,7 @@ fn parse_saved(saved: &[u8]) -> Vec<ServerAddress> {
 
 impl Servers {
     /// The configured servers, and those that an earlier run discovered. `host_dir`: that of the joined host, if any.
-    pub(crate) fn load(
+    pub fn load(
         configured: &[ServerAddress],
         credentials: &Credentials,
         dir: StateDir,
