@@ -2,16 +2,17 @@
 //!
 //! Owns: the entry of this member below `/mesh/servers/`, and its lease.
 //! In:   the store, which is read each second.
-//! Out:  [`Directory`]: the mesh addresses of all members, and the signal to close streams.
+//! Out:  [`Directory`]: the mesh addresses and the load of all members, and the signal to close streams.
 //!
 //! - A member that has been down for a minute is not listed any more.
 //! - A member that cannot read the directory has lost its leader. It delivers no changes, so it closes its streams, and
 //!   proxies fail over to another member. It still accepts new streams: if no member has a leader, a proxy that starts
 //!   gets the last configuration.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Delete, Get, Op, Put, Txn};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tasks::TaskGroup;
 use tokio::{
@@ -45,6 +46,34 @@ pub struct ServerEntry {
     pub address: String,
 }
 
+/// The value of an entry in the store.
+#[derive(Debug, Serialize, Deserialize)]
+struct StoredEntry {
+    #[serde(flatten)]
+    server: ServerEntry,
+    /// The number of its proxies. Members of release 0.2 do not write it.
+    proxies: Option<usize>,
+}
+
+/// The number of proxies at another member, to within its [`load_resolution`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MemberLoad {
+    pub(crate) address: String,
+    pub(crate) proxies: usize,
+}
+
+/// A member writes its number of proxies again when that differs by this much from the `stored` one.
+pub(crate) fn load_resolution(stored: usize) -> usize {
+    (stored / 100).max(4)
+}
+
+/// It is apart from the [`DirectoryState`], whose changes wake every stream.
+#[derive(Debug, Default)]
+struct Loads {
+    own: usize,
+    others: Vec<MemberLoad>,
+}
+
 /// This member in the directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnServer {
@@ -58,6 +87,7 @@ pub struct OwnServer {
 #[derive(Clone, Debug)]
 pub struct Directory {
     state: watch::Receiver<DirectoryState>,
+    loads: Arc<Mutex<Loads>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +119,13 @@ impl Directory {
         self.state.borrow().has_leader
     }
 
+    /// Sets the number of this member's proxies, and returns those of the other members.
+    pub(crate) fn exchange_load(&self, proxies: usize) -> Vec<MemberLoad> {
+        let mut loads = self.loads.lock();
+        loads.own = proxies;
+        loads.others.clone()
+    }
+
     /// Waits until the servers differ from `known`.
     pub(crate) async fn changed(&mut self, known: &BTreeMap<String, ServerEntry>) -> BTreeMap<String, ServerEntry> {
         let changed = self.state.wait_for(|state| state.servers != *known).await;
@@ -115,14 +152,23 @@ impl Directory {
 /// Starts the task that reads the directory each second, and keeps this member in it.
 pub(crate) fn watch(client: Client, own: Option<OwnServer>, tasks: &TaskGroup) -> Directory {
     let (publish, state) = watch::channel(DirectoryState { servers: BTreeMap::new(), has_leader: true });
+    let loads = Arc::<Mutex<Loads>>::default();
+    let directory = Directory { state, loads: loads.clone() };
     tasks.spawn_restarting("mesh-directory", move || {
-        DirectoryTask { client: client.clone(), own: own.clone(), renewed: None, publish: publish.clone() }.run()
+        DirectoryTask {
+            client: client.clone(),
+            own: own.clone(),
+            renewed: None,
+            publish: publish.clone(),
+            loads: loads.clone(),
+        }
+        .run()
     });
-    Directory { state }
+    directory
 }
 
 /// By the ID of the member: its entry, and the entry's lease.
-type Entries = BTreeMap<String, (ServerEntry, Option<LeaseId>)>;
+type Entries = BTreeMap<String, (StoredEntry, Option<LeaseId>)>;
 
 struct DirectoryTask {
     client: Client,
@@ -130,6 +176,7 @@ struct DirectoryTask {
     /// When the lease of this member's entry was last renewed.
     renewed: Option<Instant>,
     publish: watch::Sender<DirectoryState>,
+    loads: Arc<Mutex<Loads>>,
 }
 
 impl DirectoryTask {
@@ -140,7 +187,8 @@ impl DirectoryTask {
                 Ok(Ok(entries)) => {
                     last_read = Instant::now();
                     let servers =
-                        entries.iter().map(|(member, (server, _))| (member.clone(), server.clone())).collect();
+                        entries.iter().map(|(member, (entry, _))| (member.clone(), entry.server.clone())).collect();
+                    self.loads.lock().others = self.other_loads(&entries);
                     self.set(|state| *state = DirectoryState { servers, has_leader: true });
                     if let Err(error) = self.register_self(&entries).await {
                         warn!(%error, "cannot write this member's mesh address to the store, will try again");
@@ -155,6 +203,16 @@ impl DirectoryTask {
             }
             sleep(INTERVAL).await;
         }
+    }
+
+    fn other_loads(&self, entries: &Entries) -> Vec<MemberLoad> {
+        let Some(own) = &self.own else { return Vec::new() };
+        let others = entries.values().filter(|(entry, _)| entry.server.address != own.server.address);
+        others
+            .filter_map(|(entry, _)| {
+                Some(MemberLoad { address: entry.server.address.clone(), proxies: entry.proxies? })
+            })
+            .collect()
     }
 
     fn set(&self, change: impl FnOnce(&mut DirectoryState)) {
@@ -183,20 +241,28 @@ impl DirectoryTask {
     /// is reused.
     async fn register_self(&mut self, entries: &Entries) -> Result<(), ClientError> {
         let Some(own) = &self.own else { return Ok(()) };
-        let lease = entries.get(&own.member).filter(|(server, _)| *server == own.server).and_then(|(_, lease)| *lease);
+        let stored = entries.get(&own.member).filter(|(entry, _)| entry.server == own.server);
+        let proxies = self.loads.lock().own;
+        let put = |lease| {
+            let entry = StoredEntry { server: own.server.clone(), proxies: Some(proxies) };
+            let value = serde_json::to_vec(&entry).expect("names are written as JSON");
+            Put { lease: Some(lease), ..Put::new(format!("{KEY_PREFIX}{}", own.member), value) }
+        };
         // After a restart, this may be another release.
         let schema = if self.renewed.is_none() { schemas::publish(&self.client, &own.member).await? } else { None };
-        if let (Some(lease), None) = (lease, &schema) {
+        if let (Some(&(ref entry, Some(lease))), None) = (stored, &schema) {
             if self.renewed.is_none_or(|renewed| renewed.elapsed() > TTL / 3) {
                 self.client.lease_keep_alive_once(lease).await?;
                 self.renewed = Some(Instant::now());
             }
+            let is_outdated = entry.proxies.is_none_or(|stored| stored.abs_diff(proxies) >= load_resolution(stored));
+            if is_outdated && entries.len() > 1 {
+                self.client.put(put(lease)).await?;
+            }
             return Ok(());
         }
         let lease = self.client.lease_grant(TTL, None).await?.id;
-        let value = serde_json::to_vec(&own.server).expect("names are written as JSON");
-        let entry = Put { lease: Some(lease), ..Put::new(format!("{KEY_PREFIX}{}", own.member), value) };
-        self.client.txn(schema.into_iter().fold(Txn::new().then(Op::Put(entry)), Txn::then)).await?;
+        self.client.txn(schema.into_iter().fold(Txn::new().then(Op::Put(put(lease))), Txn::then)).await?;
         self.renewed = Some(Instant::now());
         Ok(())
     }
@@ -233,7 +299,7 @@ mod tests {
     #[tokio::test]
     async fn a_stream_is_closed_when_the_member_loses_its_leader() {
         let (publish, state) = watch::channel(DirectoryState { servers: BTreeMap::new(), has_leader: true });
-        let directory = Directory { state };
+        let directory = Directory { state, loads: Arc::default() };
         let stream = tokio::spawn(directory.clone().leader_lost());
         publish.send_modify(|state| state.has_leader = false);
         stream.await.expect("closed");

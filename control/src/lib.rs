@@ -30,10 +30,12 @@ mod hosts;
 mod jwks;
 mod metrics;
 mod peer;
+mod rebalancer;
 mod registry;
 mod schemas;
 mod source;
 mod status;
+mod sync_admission;
 mod telemetry;
 #[cfg(test)]
 mod testing;
@@ -110,6 +112,8 @@ types::limits! {
         pub certificate_streams_max: usize = 8,
         /// Maximum number of new streams per minute, per certificate and gRPC method.
         pub stream_opens_max: u64 = 120,
+        /// Maximum number of proxies per second that a member with more than its share redirects to another member. 0 turns rebalancing off.
+        pub rebalanced_proxies_max: usize = 200,
         /// Maximum number of log lines per hour about the proxies of one service account or joined host. Further lines are suppressed.
         pub account_log_lines_max: u64 = 10_000,
         /// How often the control plane fetches the JWKS of each JWT issuer again.
@@ -226,7 +230,7 @@ impl Control {
         tasks.spawn_restarting("telemetry-settings", move || telemetry::watch(watched.clone(), settings.clone()));
         let newest = compiled.clone();
         let log = LogLimiter::new(&limits);
-        Self {
+        let control = Self {
             registrations: RegistrationAuthorizer(compiled.clone()),
             description: MeshDescription::new(move || newest.borrow().clone()),
             federation: FederationWatch(compiled.clone()),
@@ -268,7 +272,9 @@ impl Control {
             limits,
             tasks,
             telemetry,
-        }
+        };
+        control.workloads.start(control.ads.streams.clone(), &control.tasks);
+        control
     }
 
     /// Envoy's aggregated discovery service, delta and state-of-the-world. Callers need the certificate of their workload.

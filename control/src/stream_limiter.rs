@@ -30,7 +30,7 @@ pub(crate) const KEYS_MAX: usize = 10_000;
 
 /// The certificate of a caller.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Certificate {
+pub(crate) struct Certificate {
     account: SpiffeId,
     /// See [`OpenStream::quota_identity`].
     quota_identity: SpiffeId,
@@ -139,6 +139,14 @@ impl StreamLimiter {
         drop(open);
         Ok(OpenStream { limiter: self.clone(), certificate, number, replaced, bytes: 0 })
     }
+
+    /// Closes the streams of a certificate. `is_needed` is called only if it has any.
+    pub(crate) fn close_unless(&self, certificate: &Certificate, is_needed: impl FnOnce() -> bool) {
+        let streams = self.0.open.lock().certificates.get(certificate).cloned();
+        for (_, replaced) in streams.filter(|_| !is_needed()).unwrap_or_default() {
+            replaced.cancel();
+        }
+    }
 }
 
 /// Why streams are closed when the member shuts down.
@@ -170,6 +178,10 @@ impl OpenStream {
     /// The identity whose limits the caller uses: the joined host that its certificate descends from, else its own.
     pub fn quota_identity(&self) -> &SpiffeId {
         &self.certificate.quota_identity
+    }
+
+    pub(crate) fn certificate(&self) -> &Certificate {
+        &self.certificate
     }
 
     /// The serial number of the caller's certificate, if the mesh's CA has issued it.

@@ -34,6 +34,7 @@ use proto::mesh::{
 };
 use resources::kinds::workload_entry::GATEWAY_TLS_MODE;
 use resources::{Author, Id, Kind, Record, Resource, Spec, kinds::workload_entry::WorkloadEntry};
+use tasks::TaskGroup;
 use tls::PeerInfo;
 use tokio::{
     sync::{Semaphore, watch},
@@ -50,12 +51,14 @@ use crate::{
     certificates::{IssuedCertificate, SharedLedger},
     config_store::{Change, ConfigStore, Mode, Outcome},
     directory::{Directory, NO_LEADER, ServerEntry},
+    rebalancer::Rebalancer,
     registry::Registry,
     status::status,
     stream_limiter::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, rate_limited, stopping},
 };
 use address::{check_address, check_own_address};
 use owner::{INSTANCE, check_owner};
+use watch_stream::Watchers;
 
 pub use registration_entries::RegistrationAuthorizer;
 
@@ -129,6 +132,8 @@ struct WorkloadsState {
     identities: StreamLimiter,
     probes: StreamLimiter,
     proxy_waits: StreamLimiter,
+    watchers: Watchers,
+    rebalancer: Rebalancer,
     /// The bytes that each account has written.
     written: Mutex<RateLimiter<SpiffeId>>,
     /// One at a time, so that the quota of each new Service counts those before it.
@@ -146,9 +151,22 @@ impl Workloads {
             identities: streams(),
             probes: streams(),
             proxy_waits: streams(),
+            watchers: Watchers::default(),
+            rebalancer: Rebalancer::default(),
             written: Mutex::new(RateLimiter::new(written, Duration::from_hours(1), KEYS_MAX)),
             config,
         }))
+    }
+
+    /// Starts the tasks that notify its streams of changes, and that redirect proxies to other members.
+    pub(crate) fn start(&self, xds_streams: StreamLimiter, tasks: &TaskGroup) {
+        let state = self.0.clone();
+        tasks.spawn_restarting("agent-settings", move || state.watchers.clone().run(state.config.compiled.clone()));
+        let state = self.0.clone();
+        tasks.spawn_restarting("proxy-rebalancer", move || {
+            let Config { directory, limits, .. } = &state.config;
+            state.rebalancer.clone().run(directory.clone(), xds_streams.clone(), limits.rebalanced_proxies_max)
+        });
     }
 }
 
@@ -189,17 +207,19 @@ impl workloads_server::Workloads for Workloads {
         let open = self.0.server_lists.open(&request)?;
         let directory = &self.0.config.directory;
         let leader_lost = Box::pin(directory.clone().leader_lost());
-        let state = (directory.clone(), BTreeMap::new(), leader_lost, open);
+        let redirected = Box::pin(self.0.rebalancer.redirected(&open));
+        let state = (directory.clone(), BTreeMap::new(), leader_lost, redirected, open);
         let responses = stream::unfold(Some(state), |state| async {
-            let (mut directory, known, mut leader_lost, open) = state?;
+            let (mut directory, known, mut leader_lost, mut redirected, open) = state?;
             let servers = tokio::select! {
                 closed = open.closed() => return Some((Err(closed), None)),
                 () = &mut leader_lost => return Some((Err(Status::unavailable(NO_LEADER)), None)),
+                redirect = &mut redirected => return Some((Err(redirect), None)),
                 servers = directory.changed(&known) => servers,
             };
             let wire = |server: &ServerEntry| Server { name: server.name.clone(), address: server.address.clone() };
             let response = ServersResponse { servers: servers.values().map(wire).collect() };
-            Some((Ok(response), Some((directory, servers, leader_lost, open))))
+            Some((Ok(response), Some((directory, servers, leader_lost, redirected, open))))
         });
         Ok(Response::new(Box::pin(responses)))
     }
@@ -209,7 +229,7 @@ impl workloads_server::Workloads for Workloads {
         request: Request<RegistrationEntriesRequest>,
     ) -> Result<Response<Self::RegistrationEntriesStream>, Status> {
         let open = self.0.identities.open(&request)?;
-        Ok(Response::new(registration_entries::watch(&self.0.config, open)))
+        Ok(Response::new(registration_entries::watch(&self.0, open)))
     }
 
     async fn probes(&self, request: Request<ProbesRequest>) -> Result<Response<Self::ProbesStream>, Status> {
@@ -223,7 +243,7 @@ impl workloads_server::Workloads for Workloads {
         if let Some(certificate) = &certificate {
             self.0.config.check_labels(certificate, &labels).await?;
         }
-        Ok(Response::new(watch_stream::watch(&self.0.config, open, move |compiled, proxy| {
+        Ok(Response::new(watch_stream::watch(&self.0, open, move |compiled, proxy| {
             // If its labels are no longer bound, the proxy calls again, and is denied above.
             if let Some(certificate) = &certificate {
                 check_claims(certificate, &compiled.snapshot, &labels, false)
@@ -443,7 +463,12 @@ impl Registration {
             return Ok(());
         }
         let _permit = self.shared.service_creation.acquire().await;
-        own_service::check_quota(&service, &config.newest().await?.snapshot)?;
+        let compiled = config.newest().await?;
+        // The instances of a new service start together, and the first has created it.
+        if compiled.snapshot.get(&service.id).is_some() {
+            return Ok(());
+        }
+        own_service::check_quota(&service, &compiled.snapshot)?;
         // A Service that exists by now stays, which the commit reports as an error.
         if let Some(revision) = self.commit(Change::put(service).if_revision(None)).await?.revision {
             let has_it =

@@ -36,6 +36,7 @@ pub use describe::{
 };
 pub use lookup::ServiceHost;
 pub use mesh::acme::{AcmeRequest, acme_requests};
+pub use mesh::agents::affected_agents;
 pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};
 pub use mesh::{
     Learned, Mesh, Peer, ResolvedEntry, Snapshot, complete_entry, grant_of, granting, named_objects, namespace_trust,

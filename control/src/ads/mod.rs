@@ -31,6 +31,7 @@ use crate::{
     directory::Directory,
     metrics::Metrics,
     stream_limiter::{LogLimiter, StreamLimiter},
+    sync_admission::SyncAdmission,
     trust_bundle::TrustBundleSecret,
 };
 
@@ -41,7 +42,8 @@ pub use session::fuzzing::discovery;
 #[derive(Clone, Debug)]
 pub struct Ads {
     config: Arc<Config>,
-    streams: StreamLimiter,
+    pub(crate) streams: StreamLimiter,
+    admission: SyncAdmission,
 }
 
 /// What the service needs.
@@ -61,15 +63,17 @@ impl Ads {
     pub(crate) fn new(config: Config) -> Self {
         Self {
             streams: StreamLimiter::new(&config.limits, &config.stop).by_host(config.ledger.clone()),
+            admission: SyncAdmission::new(),
             config: Arc::new(config),
         }
     }
 
-    fn open<F: wire::XdsVariant>(
+    async fn open<F: wire::XdsVariant>(
         &self,
         request: Request<Streaming<F::Request>>,
     ) -> Result<Responses<F::Response>, Status> {
         let open = self.streams.open(&request)?;
+        self.admission.admit().await;
         Ok(Box::pin(stream::responses::<F>(request.into_inner(), open, self.config.clone())))
     }
 }
@@ -85,14 +89,14 @@ impl AggregatedDiscoveryService for Ads {
         &self,
         request: Request<Streaming<DiscoveryRequest>>,
     ) -> Result<Response<Self::StreamAggregatedResourcesStream>, Status> {
-        self.open::<wire::StateOfTheWorld>(request).map(Response::new)
+        self.open::<wire::StateOfTheWorld>(request).await.map(Response::new)
     }
 
     async fn delta_aggregated_resources(
         &self,
         request: Request<Streaming<DeltaDiscoveryRequest>>,
     ) -> Result<Response<Self::DeltaAggregatedResourcesStream>, Status> {
-        self.open::<wire::Delta>(request).map(Response::new)
+        self.open::<wire::Delta>(request).await.map(Response::new)
     }
 }
 

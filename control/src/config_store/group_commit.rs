@@ -40,7 +40,7 @@ const GROUP_CHANGES_MAX: usize = 100;
 /// After validating for this long, a group stores what it has, and leaves the other commits to the next group.
 const VALIDATION_TIME_MAX: Duration = Duration::from_millis(100);
 /// The lock by which members take turns.
-const LOCK: &str = "/mesh/locks/commit";
+const LOCK: &str = "/mesh/commit/lock";
 /// A member queues for the lock once a commit has had this many conflicts.
 const CONFLICTS_BEFORE_LOCK: usize = 2;
 /// The TTL of the lock, and the longest wait for it.

@@ -173,7 +173,8 @@ fn route_to(name: &str) -> Resource {
     read(&istio("VirtualService", name, &spec)).remove(0).resource
 }
 
-#[tokio::test]
+// In these tests time is paused, so that a slow machine does not split the group.
+#[tokio::test(start_paused = true)]
 async fn each_commit_of_a_group_sees_its_predecessors_and_has_its_own_outcome() {
     let (store, config_store) = start();
     let dry_run = Mode::Strict { dry_run: true, require_references: true };
@@ -197,7 +198,6 @@ async fn each_commit_of_a_group_sees_its_predecessors_and_has_its_own_outcome() 
     assert_eq!(*store.transactions.borrow(), 6, "none was retried");
 }
 
-// Time is paused, so that a slow machine does not split the group.
 #[tokio::test(start_paused = true)]
 async fn a_group_is_pipelined_and_outlives_the_caller_that_started_it() {
     let (store, config_store) = start();

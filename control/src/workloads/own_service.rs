@@ -35,15 +35,12 @@ pub(super) fn wanted(workload: &Resource) -> Option<Resource> {
     errors.is_empty().then_some(service)
 }
 
-/// Checks that the namespace of a [`wanted`] Service can take it, unless it exists.
+/// Checks that the namespace of a [`wanted`] Service can take it.
 pub(super) fn check_quota(wanted: &Resource, snapshot: &Snapshot) -> Result<(), Status> {
     let Spec::Service(new) = &wanted.spec else { return Ok(()) };
-    if snapshot.get(&wanted.id).is_some() {
-        return Ok(());
-    }
     let namespace = &wanted.id.namespace;
-    let existing = snapshot.all::<Service>().filter(|(stored, _)| stored.id().namespace == *namespace);
-    let ports = new.ports.len() + existing.map(|(_, service)| service.ports.len()).sum::<usize>();
+    let existing = snapshot.all_in::<Service>(namespace).filter_map(|stored| stored.spec::<Service>());
+    let ports = new.ports.len() + existing.map(|service| service.ports.len()).sum::<usize>();
     if ports <= NAMESPACE_PORTS_MAX {
         return Ok(());
     }
@@ -70,7 +67,7 @@ mod tests {
             )
         };
         let full = config::testing::mesh(&(0..4).map(service).collect::<String>());
-        for (namespace, name, fits) in [("default", "new", false), ("default", "s0", true), ("other", "new", true)] {
+        for (namespace, name, fits) in [("default", "new", false), ("other", "new", true)] {
             let spec = Service { ports: vec![ServicePort::default()], ..Service::default() };
             let wanted = Resource::new(Id::new(Kind::Service, namespace, name), Spec::Service(spec));
             assert_eq!(check_quota(&wanted, &full).is_ok(), fits, "{namespace}/{name}");

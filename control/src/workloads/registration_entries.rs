@@ -7,7 +7,7 @@ use proto::mesh::{RegistrationEntriesResponse, RegistrationEntry};
 use tokio::sync::watch;
 use types::SpiffeId;
 
-use super::{Config, Responses};
+use super::{Responses, WorkloadsState};
 use crate::stream_limiter::OpenStream;
 
 /// Decides which identity a proxy may issue, by the `RegistrationEntry` and `HostGrant` resources.
@@ -32,8 +32,8 @@ impl RegistrationAuthorizer {
 }
 
 /// The entries for one proxy: at once, and again after each change.
-pub(super) fn watch(config: &Config, open: OpenStream) -> Responses<RegistrationEntriesResponse> {
-    super::watch_stream::watch(config, open, |compiled, proxy| {
+pub(super) fn watch(shared: &WorkloadsState, open: OpenStream) -> Responses<RegistrationEntriesResponse> {
+    super::watch_stream::watch(shared, open, |compiled, proxy| {
         Ok(RegistrationEntriesResponse { entries: registered(&compiled.snapshot, proxy).iter().map(wire).collect() })
     })
 }

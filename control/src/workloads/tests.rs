@@ -35,6 +35,7 @@ async fn serve_with(store: &Store, caller: &str, stop: &CancellationToken, limit
         ledger: None,
         stop: stop.clone(),
     });
+    workloads.start(StreamLimiter::new(&Limits::default(), stop), &tasks);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
     let addr = listener.local_addr().expect("bound");
     let spiffe_id = Some(SpiffeId::parse(caller).expect("valid"));

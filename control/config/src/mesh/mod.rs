@@ -4,6 +4,7 @@
 //! - Of two resources in conflict the older one wins, then the one with the lexicographically first name, then namespace.
 
 pub(crate) mod acme;
+pub(crate) mod agents;
 mod attachments;
 pub(crate) mod destination_rules;
 mod endpoints;

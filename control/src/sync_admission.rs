@@ -1,0 +1,49 @@
+//! Admits new xDS streams a few at a time, when thousands of proxies connect at once.
+//!
+//! Otherwise their first syncs would fill the runtime's queues. Connected proxies would then get no response to their pings in
+//! time, and would reconnect too.
+//!
+//! - A slot is freed by a task of the member, so no client can hold one.
+//! - That task queues behind the work of the admitted streams. So a busy member admits fewer streams, and an idle one delays none.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{sync::Semaphore, time::sleep};
+
+/// Streams that are admitted at a time.
+const SLOTS: usize = 16;
+/// The minimum time for which a stream takes a slot.
+const SLOT_TIME: Duration = Duration::from_millis(10);
+
+/// The queue of new streams, which `account-streams-max` bounds for each account. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct SyncAdmission(Arc<Semaphore>);
+
+impl SyncAdmission {
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Semaphore::new(SLOTS)))
+    }
+
+    /// Waits until a stream may start.
+    pub(crate) async fn admit(&self) {
+        let slot = self.0.clone().acquire_owned().await;
+        tokio::spawn(async move {
+            sleep(SLOT_TIME).await;
+            drop(slot);
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn slots_are_bounded_and_free_themselves() {
+        let admission = SyncAdmission::new();
+        assert_eq!((0..2 * SLOTS).filter_map(|_| admission.admit().now_or_never()).count(), SLOTS);
+        admission.admit().await;
+    }
+}
