@@ -87,7 +87,7 @@ pub struct Settings {
 }
 
 /// All limits of a server that have no flag of their own.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct ServerLimits {
     ports: net::Limits,
     requests: RequestLimits,
@@ -96,6 +96,21 @@ pub struct ServerLimits {
     observe: observe::Limits,
     federation: federation::Limits,
     rate_limits: ratelimit::Limits,
+}
+
+impl Default for ServerLimits {
+    fn default() -> Self {
+        Self {
+            // Two members serve 10,000 proxies. An Envoy needs a connection for xDS, one for its agent, and some for telemetry.
+            ports: net::Limits { connections_max: 30_000, ..net::Limits::default() },
+            requests: RequestLimits::default(),
+            issuing: ca::Limits::default(),
+            control: control::Limits::default(),
+            observe: observe::Limits::default(),
+            federation: federation::Limits::default(),
+            rate_limits: ratelimit::Limits::default(),
+        }
+    }
 }
 
 impl ServerLimits {
@@ -336,7 +351,13 @@ fn check_plaintext(address: SocketAddr, is_allowed: bool) -> anyhow::Result<()> 
 
 /// Opens a port. `flag` is the flag that gave its address, for the error.
 fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address).map_err(|error| anyhow!(bind_error(address, flag, &error)))
+    // The standard library's backlog is 128. When thousands of clients fail over, the kernel would drop their SYNs.
+    const BACKLOG: i32 = 4096;
+    let with_backlog = |listener: TcpListener| {
+        socket2::SockRef::from(&listener).listen(BACKLOG)?;
+        Ok(listener)
+    };
+    TcpListener::bind(address).and_then(with_backlog).map_err(|error| anyhow!(bind_error(address, flag, &error)))
 }
 
 fn bind_error(address: SocketAddr, flag: &str, error: &io::Error) -> String {
