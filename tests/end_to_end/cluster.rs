@@ -1,5 +1,6 @@
 //! Clusters of real processes: forming, growing, upgrading, faults and recovery.
 
+mod bursts;
 mod copied_disk;
 mod corrupt_check;
 mod corrupt_disk;

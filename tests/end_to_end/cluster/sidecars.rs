@@ -1,4 +1,4 @@
-//! Sidecars in a cluster of three: no request fails when a member dies, an application dies or a sidecar stops.
+//! Sidecars in a cluster of three: no request fails when a member dies, sidecars move, an application dies or a sidecar stops.
 
 use std::{
     net::SocketAddr,
@@ -10,6 +10,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use client::Get;
+use futures_util::future::join_all;
 use harness::{Cluster, Process, eventually, free_port, listening, meshstore};
 use http_body_util::Empty;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
@@ -70,6 +72,10 @@ impl Mesh {
 
     /// Starts a sidecar that knows only one member. `serves`: with an instance of the service.
     async fn workload(&self, name: &str, member: usize, serves: bool) -> Workload {
+        self.workload_with(name, member, serves, &[]).await
+    }
+
+    async fn workload_with(&self, name: &str, member: usize, serves: bool, more: &[String]) -> Workload {
         let dir = std::path::PathBuf::from(self.cluster.path(""));
         let (outbound, inbound, app, admin) = (free_port(), free_port(), free_port(), free_port());
         let token = self.admin(&["cluster", "token", "create", "default/details"]).await.unwrap();
@@ -93,10 +99,23 @@ impl Mesh {
         if serves {
             flags.push(format!("--inbound=http={inbound}:{}", app.port()));
         }
-        let args = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(flags);
+        let args = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(flags).chain(more.to_vec());
         let sidecar = Process::start(name, meshstore(), args, &dir);
         listening(outbound).await;
         Workload { app: app_process, sidecar, outbound }
+    }
+
+    async fn metric(&self, member: usize, name: &str) -> usize {
+        let metrics = self.cluster.client_of(member).metrics().await.unwrap();
+        metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap()
+    }
+
+    /// Waits until the numbers of xDS streams at these members pass a test.
+    async fn has_streams(&self, members: &[usize], test: impl Fn(&[usize]) -> bool) {
+        eventually("the distribution of the proxies", || async {
+            test(&join_all(members.iter().map(|member| self.metric(*member, "pilot_xds"))).await).then_some(())
+        })
+        .await;
     }
 
     async fn entries(&self) -> usize {
@@ -198,4 +217,58 @@ async fn an_application_that_died_gets_no_requests() {
     drop(load.failures());
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(load.failures(), [] as [String; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proxies_spread_over_a_restarted_member_and_are_sent_only_what_they_lack() {
+    const PROXIES: usize = 24;
+    const SENT: &str = "pilot_xds_config_size_bytes_sum";
+    let mut mesh = Mesh::start().await;
+    // The oldest proxies move first: the Envoy, an instance of the service, and its caller.
+    let flags = [format!("--envoy={}", harness::tools().join("envoy").display())];
+    let envoy = mesh.workload_with("envoy", 0, false, &flags).await;
+    let instance = mesh.workload("details-1", 0, true).await;
+    let caller = mesh.workload("caller", 0, false).await;
+    let loads = [Load::start(envoy.outbound).await, Load::start(caller.outbound).await];
+    let resources = mesh.cluster.client().get(Get::prefix(resources::KEY_PREFIX)).await.unwrap().kvs;
+    let first_sync = mesh.metric(0, SENT).await / 3;
+
+    let _others = join_all((3..PROXIES).map(async |number| mesh.workload(&format!("p{number}"), 0, false).await)).await;
+    // The agent of the Envoy has a stream of its own.
+    let are_all = |streams: &[usize]| streams.iter().sum::<usize>() == PROXIES + 1;
+    let are_spread = |streams: &[usize]| are_all(streams) && streams.iter().all(|count| *count >= 2);
+    mesh.has_streams(&[0, 1, 2], are_spread).await;
+    for moved in [&envoy, &instance, &caller] {
+        eventually("a move", || async { moved.sidecar.log().contains("moving to a member").then_some(()) }).await;
+    }
+    eventually("Envoy follows its agent", || async {
+        envoy.sidecar.log().contains("config stream to mesh closed").then_some(())
+    })
+    .await;
+    mesh.has_streams(&[0, 1, 2], are_spread).await;
+
+    mesh.cluster.kill(0);
+    mesh.has_streams(&[1, 2], are_all).await;
+    mesh.cluster.start(0).await;
+    mesh.has_streams(&[0, 1, 2], are_spread).await;
+
+    let sent: usize = join_all([0, 1, 2].map(|member| mesh.metric(member, SENT))).await.into_iter().sum();
+    assert!(sent < first_sync, "all reconnects took {sent} bytes, and one first sync {first_sync}");
+    assert_eq!(loads.map(|load| load.failures()).concat(), [] as [String; 0]);
+    let now = mesh.cluster.client().get(Get::prefix(resources::KEY_PREFIX)).await.unwrap().kvs;
+    assert_eq!(now, resources, "the registration has continued");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_stays_connected_if_it_cannot_reach_the_member_with_less_load() {
+    let mut mesh = Mesh { cluster: Cluster::of(2).await };
+    mesh.cluster.kill(1);
+    mesh.cluster.member_mut(1).add_flag(&format!("--advertise-mesh-addr={}", free_port()));
+    mesh.cluster.start(1).await;
+    mesh.cluster.leader().await;
+    let proxies = join_all((0..10).map(async |number| mesh.workload(&format!("p{number}"), 0, false).await)).await;
+    let logs = || proxies.iter().map(|proxy| proxy.sidecar.log());
+    let log = eventually("a redirect", || async { logs().find(|log| log.contains("staying connected")) }).await;
+    assert_eq!(log.matches("connected to the control plane").count(), 1, "{log}");
+    mesh.has_streams(&[0, 1], |streams| streams == [10, 0]).await;
 }

@@ -20,6 +20,8 @@ const EXISTING: &str = "--initial-cluster-state=existing";
 pub struct Cluster {
     members: Vec<Member>,
     dir: TempDir,
+    /// The binary of all members and commands.
+    program: String,
 }
 
 /// One member: its process, data directory and addresses.
@@ -65,13 +67,13 @@ impl Member {
 
     /// The program to run, and the flag that makes it act as the previous release. A real previous release needs no
     /// flag.
-    fn program(&self) -> (String, Option<String>) {
+    fn program(&self, current: &str) -> (String, Option<String>) {
         if !self.is_previous_release {
-            return (meshstore().to_owned(), None);
+            return (current.to_owned(), None);
         }
         match std::env::var("MESHSTORE_PREVIOUS_RELEASE") {
             Ok(program) => (program, None),
-            Err(_) => (meshstore().to_owned(), Some(format!("--as-release={}", Release::CURRENT.previous()))),
+            Err(_) => (current.to_owned(), Some(format!("--as-release={}", Release::CURRENT.previous()))),
         }
     }
 
@@ -114,7 +116,11 @@ impl Member {
 impl Cluster {
     /// A cluster of one member, made by `cluster bootstrap`. Others can join it.
     pub async fn bootstrap() -> Self {
-        let mut cluster = Self { members: Vec::new(), dir: tempfile::tempdir().unwrap() };
+        Self::bootstrap_program(meshstore()).await
+    }
+
+    async fn bootstrap_program(program: &str) -> Self {
+        let mut cluster = Self { members: Vec::new(), dir: tempfile::tempdir().unwrap(), program: program.to_owned() };
         let member = Member::new(cluster.dir.path(), "a", &[EXISTING.to_owned()]);
         let credentials = cluster.path("credentials");
         let (url, mesh) = (member.peer_url(), member.mesh.to_string());
@@ -135,7 +141,12 @@ impl Cluster {
 
     /// A cluster of `count` voters.
     pub async fn of(count: usize) -> Self {
-        let mut cluster = Self::bootstrap().await;
+        Self::of_program(meshstore(), count).await
+    }
+
+    /// Like [`of`](Self::of), with another binary.
+    pub async fn of_program(program: &str, count: usize) -> Self {
+        let mut cluster = Self::bootstrap_program(program).await;
         for name in ["b2", "c", "d", "e", "f", "g"].into_iter().take(count - 1) {
             let command = cluster.join_command(&["add", name]).await.unwrap();
             cluster.join(&command, name).await.unwrap();
@@ -164,7 +175,8 @@ impl Cluster {
 
     /// Like [`prepare`](Self::prepare), with an IP address for each member.
     pub fn prepare_at(members: &[(&str, IpAddr)], flags: &[String]) -> Self {
-        let mut cluster = Self { members: Vec::new(), dir: tempfile::tempdir().unwrap() };
+        let mut cluster =
+            Self { members: Vec::new(), dir: tempfile::tempdir().unwrap(), program: meshstore().to_owned() };
         let members = members.iter().map(|(name, address)| Member::new(cluster.dir.path(), name, flags).at(*address));
         let members: Vec<_> = members.collect();
         let all: Vec<_> = members.iter().map(|member| format!("{}={}", member.name, member.peer_url())).collect();
@@ -277,7 +289,7 @@ impl Cluster {
         member.starts += 1;
         let url = format!("http://{}", member.etcd);
         let mesh = member.mesh.to_string();
-        let (program, acting) = member.program();
+        let (program, acting) = member.program(&self.program);
         let common =
             [program.as_str(), "server", "--data-dir", member.data.to_str().unwrap(), "--listen-mesh-addr", &mesh];
         let clients = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
@@ -325,6 +337,11 @@ impl Cluster {
         Client::connect(&Config::new([self.members[at].etcd.to_string()])).unwrap()
     }
 
+    /// A client of one member's mesh API, with the administrator's certificate.
+    pub fn administrator(&self, at: usize) -> Client {
+        super::mesh::administrator(self.dir.path(), self.members[at].mesh)
+    }
+
     /// The JSON report of `meshstore cluster members`, if there is a quorum.
     pub async fn report(&self) -> Option<Value> {
         let endpoints = self.endpoints();
@@ -364,6 +381,6 @@ impl Cluster {
 
     /// Runs `meshstore` with these arguments. Returns its output, or its stderr if it fails.
     pub async fn run(&self, args: &[&str]) -> Result<String, String> {
-        super::outcome(Command::new(meshstore()).args(args).current_dir(self.dir.path())).await
+        super::outcome(Command::new(&self.program).args(args).current_dir(self.dir.path())).await
     }
 }

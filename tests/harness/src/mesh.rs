@@ -85,12 +85,7 @@ impl Mesh {
 
     /// A client of the mesh API with the administrator's certificate.
     pub fn administrator(&self) -> Client {
-        let [chain, key, roots] =
-            ["admin.crt", "admin.key", "ca.crt"].map(|name| self.path(&format!("credentials/{name}")));
-        let credentials = Credentials::from_files(chain.as_ref(), key.as_ref(), roots.as_ref()).unwrap();
-        let tls = Some(tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2));
-        Client::connect(&Config { tls, request_timeout: 3 * DEADLINE, ..Config::new([self.address.to_string()]) })
-            .unwrap()
+        administrator(self.dir.path(), self.address)
     }
 
     /// SIGKILL.
@@ -270,4 +265,12 @@ impl Drop for Mesh {
     fn drop(&mut self) {
         while self.processes.pop().is_some() {}
     }
+}
+
+/// A client of the mesh port at `address`, with the credentials that `cluster bootstrap` has written below `dir`.
+pub(crate) fn administrator(dir: &Path, address: SocketAddr) -> Client {
+    let [chain, key, roots] = ["admin.crt", "admin.key", "ca.crt"].map(|name| dir.join("credentials").join(name));
+    let credentials = Credentials::from_files(chain.as_ref(), key.as_ref(), roots.as_ref()).unwrap();
+    let tls = Some(tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2));
+    Client::connect(&Config { tls, request_timeout: 3 * DEADLINE, ..Config::new([address.to_string()]) }).unwrap()
 }
