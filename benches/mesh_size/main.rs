@@ -10,15 +10,13 @@
 #![expect(clippy::print_stdout, reason = "a benchmark prints what it measured")]
 #![expect(clippy::unwrap_used, reason = "the tests' harness fails by panicking")]
 
-#[path = "../../tests/end_to_end/envoy/identity.rs"]
-mod identity;
 #[expect(dead_code, reason = "the tests use the rest")]
 #[path = "../../tests/end_to_end/large_mesh/setup.rs"]
 mod setup;
-mod subscribers;
+#[path = "../xds/mod.rs"]
+mod xds;
 
 use std::{
-    fs,
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -27,9 +25,12 @@ use anyhow::{Context, ensure};
 use clap::Parser;
 use client::Client;
 use harness::Mesh;
-use proto::mesh::{ApplyRequest, Source};
 use setup::Sidecar;
-use subscribers::Subscribers;
+use xds::{
+    apply, milliseconds, percentiles,
+    subscribers::{Profile, Subscriber, Subscribers},
+    usage::{CpuClock, memory_mib},
+};
 
 /// The services that each proxy calls.
 const CALLED: usize = 10;
@@ -74,9 +75,7 @@ async fn main() -> anyhow::Result<()> {
 /// The cells of one row.
 async fn measure(args: &Args, services: usize) -> anyhow::Result<Vec<String>> {
     let program = args.binary.canonicalize().context("--binary")?;
-    // All subscribers share one certificate.
-    let limits = ["--limit=certificate-streams-max=2000", "--limit=stream-opens-max=2000"];
-    let mesh = Mesh::start_program(program, &["caller", subscribers::ACCOUNT], &limits).await;
+    let mesh = Mesh::start_program(program, &["caller"], &[]).await;
     let admin = mesh.administrator();
     let whole = apply(&admin, setup::services(services) + &setup::workloads(CALLED).await).await?;
     let mut cells = vec![format!("{:.2} s", whole.as_secs_f64())];
@@ -94,9 +93,11 @@ async fn with_sidecar(mesh: &Mesh, admin: &Client, changes: u32) -> anyhow::Resu
         first_calls.push(sent.elapsed());
         ensure!(response == "200 v1", "s{number} returns {response}");
     }
-    let server = mesh.server_id();
+    let mut server_cpu = CpuClock::new(mesh.server_id());
     let proxy = sidecar.process.id();
-    let (server_before, proxy_before) = (cpu(server)?, cpu(proxy)?);
+    let mut proxy_cpu = CpuClock::new(proxy);
+    let server_before = server_cpu.read()?;
+    let proxy_before = proxy_cpu.read()?;
     let mut applies = Vec::new();
     for percent in (1..100).cycle().take(changes as usize) {
         applies.push(apply(admin, setup::route(0, percent)).await?);
@@ -105,8 +106,8 @@ async fn with_sidecar(mesh: &Mesh, admin: &Client, changes: u32) -> anyhow::Resu
     let cells = [
         percentiles(first_calls, &[50]),
         percentiles(applies, &[50, 100]),
-        milliseconds(cpu(server)?.saturating_sub(server_before) / changes),
-        milliseconds(cpu(proxy)?.saturating_sub(proxy_before) / changes),
+        milliseconds(server_cpu.read()?.saturating_sub(server_before) / changes),
+        milliseconds(proxy_cpu.read()?.saturating_sub(proxy_before) / changes),
         format!("{} / {} MiB", memory_mib(proxy, "RssAnon:")?, memory_mib(proxy, "VmRSS:")?),
     ];
     apply(admin, setup::route(0, 0)).await?;
@@ -116,47 +117,27 @@ async fn with_sidecar(mesh: &Mesh, admin: &Client, changes: u32) -> anyhow::Resu
 
 /// Times are from sending the change until a subscriber has it.
 async fn with_subscribers(mesh: &Mesh, admin: &Client, args: &Args, services: usize) -> anyhow::Result<[String; 2]> {
-    let mut subscribers = Subscribers::connect(mesh, args.subscribers, services).await?;
-    let before = cpu(mesh.server_id())?;
+    // Each calls `s0`, and other services than its neighbours.
+    let profiles = (0..args.subscribers).map(|number| {
+        let called = (1..CALLED).map(|at| (number * CALLED + at) % services).chain([0]);
+        Profile {
+            name: format!("subscriber-{number}"),
+            namespace: "default".to_owned(),
+            account: "subscriber".to_owned(),
+            hosts: called.map(|service| format!("s{service}")).collect(),
+        }
+    });
+    let mut subscribers = Subscribers::default();
+    subscribers.connect(Subscriber::issue_all(admin, profiles).await?, mesh.address()).await?;
+    let mut cpu = CpuClock::new(mesh.server_id());
+    let before = cpu.read()?;
     let mut delays = Vec::new();
     for percent in (1..100).cycle().take(args.changes as usize) {
         let sent = Instant::now();
         apply(admin, setup::route(0, percent)).await?;
-        delays.extend(subscribers.next_routes().await?.into_iter().map(|arrived| arrived - sent));
+        subscribers.updated(args.subscribers, sent).await?;
+        delays.extend(subscribers.delays(sent));
         tokio::time::sleep(5 * PAUSE).await;
     }
-    Ok([percentiles(delays, &[50, 99]), milliseconds(cpu(mesh.server_id())?.saturating_sub(before) / args.changes)])
-}
-
-/// Applies a file. Returns how long that took.
-async fn apply(admin: &Client, text: String) -> anyhow::Result<Duration> {
-    let request = ApplyRequest { sources: vec![Source { name: "mesh.yaml".to_owned(), text }], ..Default::default() };
-    let sent = Instant::now();
-    let applied = admin.mesh_apply(request).await?;
-    ensure!(applied.errors.is_empty(), "{:?}", applied.errors.first());
-    Ok(sent.elapsed())
-}
-
-/// The CPU time of a process so far, with that of threads that have exited. Source: proc(5), in ticks of 10 ms.
-fn cpu(process: u32) -> anyhow::Result<Duration> {
-    let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
-    let (_, fields) = stat.rsplit_once(')').context("no name in stat")?;
-    let ticks: Result<u64, _> = fields.split_whitespace().skip(11).take(2).map(str::parse::<u64>).sum();
-    Ok(Duration::from_millis(10 * ticks?))
-}
-
-fn memory_mib(process: u32, field: &str) -> anyhow::Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-    let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());
-    Ok(kib.with_context(|| format!("no {field} in status"))?.parse::<u64>()? >> 10)
-}
-
-fn percentiles(mut times: Vec<Duration>, percents: &[usize]) -> String {
-    times.sort_unstable();
-    let at = |percent: &usize| times.get(times.len() * percent / 100).or(times.last()).copied().unwrap_or_default();
-    percents.iter().map(at).map(milliseconds).collect::<Vec<_>>().join(" / ")
-}
-
-fn milliseconds(time: Duration) -> String {
-    format!("{:.1} ms", time.as_secs_f64() * 1e3)
+    Ok([percentiles(delays, &[50, 99]), milliseconds(cpu.read()?.saturating_sub(before) / args.changes)])
 }
