@@ -43,8 +43,10 @@ const VALIDATION_TIME_MAX: Duration = Duration::from_millis(100);
 const LOCK: &str = "/mesh/commit/lock";
 /// A member queues for the lock once a commit has had this many conflicts.
 const CONFLICTS_BEFORE_LOCK: usize = 2;
-/// The TTL of the lock, and the longest wait for it.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The lock of a member that has crashed expires after this time.
+const LOCK_TTL: Duration = Duration::from_secs(3);
+/// The longest wait for the lock. Its holder may validate a very large commit.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The strict commits of a member. Clones share them.
 #[derive(Clone, Default, derive_more::Debug)]
@@ -150,7 +152,7 @@ impl ConfigStore {
             let queued = Get { serializable: true, count_only: true, ..Get::prefix(LOCK) };
             self.client.get(queued).await.ok().filter(|queued| queued.count > 0)?;
         }
-        let session = self.client.session(LOCK_TIMEOUT).await.ok()?;
+        let session = self.client.session(LOCK_TTL).await.ok()?;
         if !matches!(timeout(LOCK_TIMEOUT, session.lock(LOCK)).await, Ok(Ok(_))) {
             debug!("cannot acquire the lock for commits, continuing without it");
         }

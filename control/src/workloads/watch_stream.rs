@@ -66,7 +66,7 @@ pub(super) fn watch<T: Clone + PartialEq + Send + 'static>(
             tokio::select! {
                 closed = open.closed() => return Some((Err(closed), None)),
                 () = &mut leader_lost => return Some((Err(Status::unavailable(NO_LEADER)), None)),
-                changed = changes.changed() => if changed.is_err() {
+                notified = changes.changed() => if notified.is_err() {
                     return Some((Err(stopping()), None));
                 },
             }
