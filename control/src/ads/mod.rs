@@ -29,6 +29,7 @@ use crate::{
     directory::Directory,
     metrics::Metrics,
     stream_limiter::{LogLimiter, StreamLimiter},
+    sync_admission::SyncAdmission,
     trust_bundle::TrustBundleSecret,
 };
 
@@ -39,7 +40,8 @@ pub use session::fuzzing::discovery;
 #[derive(Clone, Debug)]
 pub struct Ads {
     config: Arc<Config>,
-    streams: StreamLimiter,
+    pub(crate) streams: StreamLimiter,
+    admission: SyncAdmission,
 }
 
 /// What the service needs.
@@ -59,15 +61,17 @@ impl Ads {
     pub(crate) fn new(config: Config) -> Self {
         Self {
             streams: StreamLimiter::new(&config.limits, &config.stop).by_host(config.ledger.clone()),
+            admission: SyncAdmission::new(),
             config: Arc::new(config),
         }
     }
 
-    fn open<F: wire::XdsVariant>(
+    async fn open<F: wire::XdsVariant>(
         &self,
         request: Request<Streaming<F::Request>>,
     ) -> Result<Responses<F::Response>, Status> {
         let open = self.streams.open(&request)?;
+        self.admission.admit().await;
         Ok(Box::pin(stream::responses::<F>(request.into_inner(), open, self.config.clone())))
     }
 }

@@ -5,12 +5,11 @@
 
 use std::{
     convert::Infallible,
-    future::{Ready, ready},
     task::{Context, Poll},
 };
 
 use bytes::{BufMut, Bytes};
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future::BoxFuture, stream};
 use http::{HeaderMap, HeaderValue, header::CONTENT_TYPE};
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -36,28 +35,31 @@ impl NamedService for Ads {
 impl tower::Service<http::Request<Body>> for Ads {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Ready<Result<Self::Response, Infallible>>;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let response = match request.uri().path().rsplit('/').next() {
-            Some("DeltaAggregatedResources") => self.respond::<Delta>(request),
-            Some("StreamAggregatedResources") => self.respond::<StateOfTheWorld>(request),
-            _ => Err(Status::unimplemented("ADS has no such method")),
-        };
-        ready(Ok(response.unwrap_or_else(Status::into_http)))
+        let ads = self.clone();
+        Box::pin(async move {
+            let response = match request.uri().path().rsplit('/').next() {
+                Some("DeltaAggregatedResources") => ads.respond::<Delta>(request).await,
+                Some("StreamAggregatedResources") => ads.respond::<StateOfTheWorld>(request).await,
+                _ => Err(Status::unimplemented("ADS has no such method")),
+            };
+            Ok(response.unwrap_or_else(Status::into_http))
+        })
     }
 }
 
 impl Ads {
-    fn respond<F: XdsVariant>(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
+    async fn respond<F: XdsVariant>(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
         let decoder = ProstDecoder::new(BufferSettings::new(REQUEST_BUFFER_BYTES, REQUEST_BUFFER_BYTES));
         let bytes_max = Some(self.config.limits.xds_request_bytes_max);
         let request = request.map(|body| Streaming::new_request(decoder, body, None, bytes_max));
-        let frames = stream::unfold(Some(self.open::<F>(Request::from_http(request))?), |responses| async {
+        let frames = stream::unfold(Some(self.open::<F>(Request::from_http(request)).await?), |responses| async {
             let mut responses = responses?;
             let status = match responses.next().await.map(|response| length_prefixed(&response?)) {
                 Some(Ok(data)) => return Some((Ok(Frame::data(data)), Some(responses))),
