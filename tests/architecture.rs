@@ -22,7 +22,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Maximum number of lines of a crate, without tests and generated code.
 const LINES_MAX: usize = 21_000;
 /// Crates that are functions of their input, and what they must not depend on.
-const PURE: [&str; 5] = ["config", "explain", "resources", "tls", "xds"];
+const PURE: [&str; 6] = ["config", "explain", "proxyless", "resources", "tls", "xds"];
 const IMPURE: [&str; 3] = ["tokio", "tonic", "client"];
 
 #[test]

@@ -55,6 +55,10 @@ fn with_stale_trust_bundle(all: ProxiesResponse, entries: u64) -> Result<Vec<Str
     let mut versions = BTreeMap::<(String, String), i64>::new();
     for state in all.proxies.into_iter().filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state)
     {
+        // gRPC never subscribes to the trust bundle. Without an agent that does, there is no ACK to wait for.
+        if observe::is_proxyless(&state) && !state.types.iter().any(|one| one.type_url.ends_with(".Secret")) {
+            continue;
+        }
         let version = versions.entry((state.spiffe_id, state.id)).or_default();
         *version = (*version).max(state.trust_bundle_version);
     }
@@ -80,6 +84,17 @@ mod tests {
                 is_ready,
                 "{version}"
             );
+        }
+    }
+
+    #[test]
+    fn a_rotation_waits_for_proxyless_grpc_only_if_it_has_an_agent() {
+        for (type_url, lagging) in [("envoy.Listener", 0), ("envoy.Secret", 1)] {
+            let types = vec![proto::mesh::TypeStatus { type_url: type_url.to_owned(), ..Default::default() }];
+            let state = Some(ProxyState { client_version: "gRPC Go/1.85.0".to_owned(), types, ..Default::default() });
+            let all =
+                ProxiesResponse { proxies: vec![ObservedProxy { state, ..Default::default() }], ..Default::default() };
+            assert_eq!(with_stale_trust_bundle(all, 8).unwrap().len(), lagging, "{type_url}");
         }
     }
 

@@ -438,6 +438,11 @@ impl EndpointConfig {
         self.transport_labels.contains_key(TLS_MODE_KEY)
     }
 
+    /// Whether a proxyless gRPC server accepts it in place of a sidecar.
+    pub fn is_proxyless(&self) -> bool {
+        self.transport_labels.contains_key(crate::proxyless::PROXYLESS_LABEL)
+    }
+
     /// Whether it is an east-west gateway of another cluster.
     pub fn is_remote_gateway(&self) -> bool {
         self.transport_labels.contains_key(PEER_KEY)

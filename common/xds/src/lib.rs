@@ -38,6 +38,7 @@ mod normalize;
 mod peer;
 mod proxy_headers;
 mod proxy_protocol;
+pub mod proxyless;
 mod query;
 mod rate_limits;
 mod rbac;

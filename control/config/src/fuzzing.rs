@@ -118,6 +118,7 @@ pub fn proxy(role: Role) -> Proxy {
         trusted_proxies: None,
         secrets_dir: None,
         agent_cluster: None,
+        is_proxyless: false,
     }
 }
 

@@ -44,3 +44,11 @@ pub use mesh::{
 pub use proxy::{Pod, Proxy, Role};
 pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};
 pub use wire::{diagnostic, resource_diff, resource_name, sources, warnings};
+
+/// Constructors of Envoy's messages, for code that derives resources from compiled ones.
+pub mod messages {
+    pub use crate::compile::{
+        http_filters::filter as http_filter,
+        wire::{any, exact_matcher, from_ads, ip_socket, metadata, number, text, transport_socket},
+    };
+}

@@ -179,6 +179,7 @@ impl From<ProxyProperties> for Proxy {
             trusted_proxies: None,
             secrets_dir: None,
             agent_cluster: None,
+            is_proxyless: false,
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
@@ -60,6 +60,8 @@ pub struct Proxy {
     pub secrets_dir: Option<String>,
     /// The cluster of an Envoy's bootstrap file that checks its connections: see [`crate::with_connection_checks`].
     pub agent_cluster: Option<String>,
+    /// Whether it is a gRPC library, which gets a translation of a sidecar's configuration.
+    pub is_proxyless: bool,
 }
 
 /// What the API server says of a proxy's pod, besides its labels.
@@ -124,7 +126,7 @@ impl Proxy {
         };
         let text = |name| metadata.fields.get(name).and_then(as_text);
         let http_proxy_port = metadata.fields.get("HTTP_PROXY_PORT").map(as_port);
-        Ok(Self {
+        let mut proxy = Self {
             id: node.id.clone(),
             role,
             namespace: text("NAMESPACE").ok_or_else(|| error("metadata NAMESPACE is missing"))?.to_owned(),
@@ -147,7 +149,25 @@ impl Proxy {
             trusted_proxies: trusted_proxies(metadata),
             agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),
-        })
+            is_proxyless: text("GENERATOR") == Some("grpc") || node.user_agent_name.starts_with("gRPC"),
+        };
+        if proxy.is_proxyless {
+            if role != Role::Sidecar || proxy.is_envoy {
+                return Err(error("a gRPC node is neither a gateway nor an Envoy: its id must start with sidecar~"));
+            }
+            proxy.set_grpc_listeners(BTreeSet::new(), &BTreeSet::new());
+        }
+        Ok(proxy)
+    }
+
+    /// Replaces its listeners by those of a gRPC library: the hosts of its channels, and the ports of its servers.
+    pub fn set_grpc_listeners(&mut self, hosts: BTreeSet<Arc<str>>, ports: &BTreeSet<u16>) {
+        let bind = Ipv4Addr::UNSPECIFIED.into();
+        let inbound = |&port| Inbound { name: String::new(), protocol: "grpc".to_owned(), bind, port, app_port: port };
+        self.inbound = ports.iter().map(inbound).collect();
+        self.on_demand = Some(OnDemandState { hosts, ..OnDemandState::new(0) });
+        self.http_proxy_port = None;
+        self.tcp_outbound.clear();
     }
 }
 

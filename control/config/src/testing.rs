@@ -116,6 +116,7 @@ pub fn sidecar(app: &str) -> Proxy {
         trusted_proxies: None,
         secrets_dir: None,
         agent_cluster: None,
+        is_proxyless: false,
     }
 }
 

@@ -55,7 +55,7 @@ pub use counts::{error_percent, mean_latency, quantile, refused_connections, req
 pub use explain_service::ExplainService;
 pub use history::TRAFFIC_RETENTION;
 pub use objectives::Clients;
-pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, proxy_problems};
+pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, is_proxyless, proxy_problems};
 
 use self::{
     api::ResponseCaches,

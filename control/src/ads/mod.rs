@@ -9,6 +9,7 @@
 //! - The memory and the request rate of each proxy are limited.
 //! - A slow proxy does not delay others. When it is ready, it gets the newest revision.
 
+mod proxyless;
 mod session;
 mod stream;
 mod wire;
@@ -30,6 +31,7 @@ use crate::{
     certificates::SharedLedger,
     directory::Directory,
     metrics::Metrics,
+    registry::Protocol,
     stream_limiter::{LogLimiter, StreamLimiter},
     trust_bundle::TrustBundleSecret,
 };
@@ -37,11 +39,16 @@ use crate::{
 #[cfg(any(test, feature = "fuzzing"))]
 pub use session::fuzzing::discovery;
 
+/// A certificate may have this many times more state-of-the-world streams than others.
+const SOTW_STREAMS_FACTOR: usize = 8;
+
 /// The aggregated discovery service. Source: Envoy's xDS protocol, v3.
 #[derive(Clone, Debug)]
 pub struct Ads {
     config: Arc<Config>,
     streams: StreamLimiter,
+    /// For state-of-the-world streams, of which gRPC opens one for each target.
+    sotw_streams: StreamLimiter,
 }
 
 /// What the service needs.
@@ -59,7 +66,13 @@ pub(crate) struct Config {
 
 impl Ads {
     pub(crate) fn new(config: Config) -> Self {
+        let sotw_limits = Limits {
+            certificate_streams_max: config.limits.certificate_streams_max.saturating_mul(SOTW_STREAMS_FACTOR),
+            stream_opens_max: config.limits.stream_opens_max.saturating_mul(SOTW_STREAMS_FACTOR as u64),
+            ..config.limits.clone()
+        };
         Self {
+            sotw_streams: StreamLimiter::new(&sotw_limits, &config.stop).by_host(config.ledger.clone()),
             streams: StreamLimiter::new(&config.limits, &config.stop).by_host(config.ledger.clone()),
             config: Arc::new(config),
         }
@@ -69,7 +82,8 @@ impl Ads {
         &self,
         request: Request<Streaming<F::Request>>,
     ) -> Result<Responses<F::Response>, Status> {
-        let open = self.streams.open(&request)?;
+        let streams = if F::PROTOCOL == Protocol::Delta { &self.streams } else { &self.sotw_streams };
+        let open = streams.open(&request)?;
         Ok(Box::pin(stream::responses::<F>(request.into_inner(), open, self.config.clone())))
     }
 }

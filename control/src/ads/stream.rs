@@ -16,6 +16,7 @@ use types::{RateLimiter, SpiffeId, names::service_of_host};
 
 use super::{
     Config,
+    proxyless::ProxylessStream,
     session::{ResourceNames, Session},
     wire::XdsVariant,
 };
@@ -72,6 +73,7 @@ pub(super) fn responses<F: XdsVariant>(
         leader_lost: Box::pin(config.directory.clone().leader_lost()),
         config,
         state: None,
+        proxyless: None,
         certificate: None,
         warming_deadline: None,
         unsupported: VecDeque::new(),
@@ -95,6 +97,8 @@ struct Connection<F: XdsVariant> {
     leader_lost: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Set by the first request, which has the node.
     state: Option<(Proxy, Session)>,
+    /// Set by the first request, if the node is a gRPC library.
+    proxyless: Option<ProxylessStream>,
     /// Set by the first request, if there is a ledger.
     certificate: Option<IssuedCertificate>,
     /// Set while the session waits for new clusters. Further ones do not extend it.
@@ -187,13 +191,18 @@ impl<F: XdsVariant> Connection<F> {
                 warn!(peer = %self.peer(), resource_type = ?resource_type, %reason, "a proxy rejected its configuration");
             }
         }
-        if resource_type == ResourceType::Route {
+        if let (Some(grpc), Some((proxy, _))) = (&mut self.proxyless, &mut self.state) {
+            if grpc.subscribe(proxy, resource_type, &request.names, &self.config.limits)? {
+                self.recompile()?;
+            }
+        } else if resource_type == ResourceType::Route {
             self.update_on_demand(&request.names)?;
         }
         if let Some((proxy, session)) = &mut self.state {
             session.request(resource_type, request);
             let unknown_names = session.config().unknown_names().saturating_sub(UNKNOWN_NAMES_FREE);
-            self.open.keep(port_bytes(proxy) + session.missing_bytes() + unknown_names * BYTES_PER_UNKNOWN_NAME)?;
+            let listeners = port_bytes(proxy) + self.proxyless.as_ref().map_or(0, ProxylessStream::bytes);
+            self.open.keep(listeners + session.missing_bytes() + unknown_names * BYTES_PER_UNKNOWN_NAME)?;
         }
         Ok(())
     }
@@ -261,7 +270,11 @@ impl<F: XdsVariant> Connection<F> {
         self.entry.set_node(&proxy.id, &client_version(node));
         self.entry.set_verified(self.peer(), &proxy);
         let secrets = self.trust_bundle.borrow_and_update().secrets.clone();
-        let config = compiled.for_proxy(&proxy, None).with_shared_secrets(secrets);
+        self.proxyless = proxy.is_proxyless.then(ProxylessStream::default);
+        let config = match &mut self.proxyless {
+            Some(grpc) => grpc.compile(&compiled, &proxy),
+            None => compiled.for_proxy(&proxy, None).with_shared_secrets(secrets),
+        };
         self.state = Some((proxy, Session::new(F::PROTOCOL, Arc::new(config))));
         Ok(())
     }
@@ -288,7 +301,10 @@ impl<F: XdsVariant> Connection<F> {
                 self.entry.set_verified(self.open.spiffe_id(), proxy);
             }
             let started = Instant::now();
-            let config = compiled.for_proxy(proxy, Some(session.config()));
+            let config = match &mut self.proxyless {
+                Some(grpc) => grpc.compile(&compiled, proxy),
+                None => compiled.for_proxy(proxy, Some(session.config())),
+            };
             self.config.metrics.compiled(started.elapsed());
             session.set_config(Arc::new(config));
         }

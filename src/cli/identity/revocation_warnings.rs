@@ -51,6 +51,13 @@ pub(super) async fn warn_of_editor_grants(client: &Client, account: &str) -> io:
 
 fn warnings(response: &ProxiesResponse) -> Vec<String> {
     let states = response.proxies.iter().filter_map(|proxy| proxy.state.as_ref());
+    let proxyless = states.clone().filter(|state| observe::is_proxyless(state)).map(|state| proxy_name(&state.id));
+    let proxyless = listed(proxyless).map(|names| {
+        format!(
+            "these proxyless gRPC workloads accept a revoked certificate until it expires: {names}. Deny its principal with an \
+             AuthorizationPolicy"
+        )
+    });
     let envoys = states.filter(|state| state.client_version.starts_with("envoy/")).map(|state| proxy_name(&state.id));
     let unhealthy =
         response.members.iter().filter(|member| !member.problem.is_empty()).map(|member| member.name.clone());
@@ -59,7 +66,7 @@ fn warnings(response: &ProxiesResponse) -> Vec<String> {
     });
     let unhealthy = listed(unhealthy)
         .map(|names| format!("these members are unhealthy, and may not have the revocation yet: {names}"));
-    envoys.into_iter().chain(unhealthy).collect()
+    envoys.into_iter().chain(proxyless).chain(unhealthy).collect()
 }
 
 fn listed(names: impl Iterator<Item = String>) -> Option<String> {

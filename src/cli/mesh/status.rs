@@ -115,7 +115,7 @@ fn print_table(status: &ProxiesResponse, wide: bool, now: Time, out: &mut dyn Wr
 fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -> Vec<String> {
     let empty = ProxyState::default();
     let state = proxy.state.as_ref().unwrap_or(&empty);
-    let node = ProxyNode::parse(&state.id);
+    let node = ProxyNode::of(state);
     let mut row = vec![
         node.full_name(),
         // A proxy chooses its name. Its service account is that of its certificate.
@@ -166,7 +166,7 @@ pub(crate) fn document(status: &ProxiesResponse) -> Value {
 
 fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
     let state = proxy.state.clone().unwrap_or_default();
-    let node = ProxyNode::parse(&state.id);
+    let node = ProxyNode::of(&state);
     let sync = SyncStatus::of(proxy, revisions);
     let behind = if let SyncStatus::Behind(count) = sync { count } else { 0 };
     let expiry = u64::try_from(proxy.certificate_not_after).ok().filter(|expiry| *expiry > 0).and_then(Time::new);

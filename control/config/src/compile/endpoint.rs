@@ -15,7 +15,7 @@ use resources::{
     kinds::{
         destination_rule::{Distance, Locality},
         peer_authentication::MutualTlsMode,
-        workload_entry::{WorkloadEntry, app_ports},
+        workload_entry::{PROXYLESS_LABEL, WorkloadEntry, app_ports},
     },
     selects,
 };
@@ -167,7 +167,8 @@ fn endpoint(
         entries.push((DISCOVERY_METADATA, fields(app_port.into_iter().chain(unverified))));
     }
     if accepts_tls {
-        entries.push((SOCKET_MATCH, fields([(TLS_MODE_KEY, text(TLS_MODE))])));
+        let proxyless = workload.labels.contains_key(PROXYLESS_LABEL).then(|| (PROXYLESS_LABEL, text("true")));
+        entries.push((SOCKET_MATCH, fields([(TLS_MODE_KEY, text(TLS_MODE))].into_iter().chain(proxyless))));
     }
     if let Some(id) = id {
         entries.push(telemetry_metadata(registered_name(id, workload), &id.namespace, workload));

@@ -55,7 +55,8 @@ fn forward() -> FilterConfig {
     FilterConfig { implementation_specifier: Some(cache), ..Default::default() }
 }
 
-pub(super) fn filter(name: &str, config: Any) -> HttpFilter {
+/// An HTTP filter with its configuration.
+pub fn filter(name: &str, config: Any) -> HttpFilter {
     let config_type = Some(http_filter::ConfigType::TypedConfig(config));
     HttpFilter { name: name.to_owned(), config_type, ..Default::default() }
 }

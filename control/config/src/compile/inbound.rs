@@ -98,7 +98,7 @@ pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Auth
             };
             (tls::downstream(trust_domain, served, &snapshot.mesh_config), filters)
         };
-        let accepts = accepts(mode(&policies, &proxy.labels, &ports), protocol);
+        let accepts = accepts(mode(&policies, &proxy.labels, &ports), protocol, proxy);
         protocol_detection::inbound((inbound.bind, inbound.port), protocol, accepts, snapshot, serve)
     };
     let hosts = |inbound| serving(registry, proxy, inbound).map(|(host, _)| host);
@@ -180,8 +180,11 @@ pub(super) fn services(registry: &ServiceRegistry, proxy: &Proxy, inbound: &Inbo
     serving(registry, proxy, inbound).map(|(host, _)| host.name.clone()).collect()
 }
 
-fn accepts(mode: MutualTlsMode, protocol: Protocol) -> AcceptedTransports {
+fn accepts(mode: MutualTlsMode, protocol: Protocol, proxy: &Proxy) -> AcceptedTransports {
     match mode {
+        // A gRPC server cannot detect TLS. It accepts what callers with automatic mTLS send.
+        MutualTlsMode::Disable if proxy.is_proxyless => AcceptedTransports::Plain,
+        _ if proxy.is_proxyless => AcceptedTransports::Tls,
         MutualTlsMode::Strict => AcceptedTransports::Tls,
         // Clients receive the new mode slightly before or after this proxy, so their mTLS connections must still
         // succeed. On a TCP port that is not possible: the TLS may be the application's own.

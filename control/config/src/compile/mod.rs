@@ -123,6 +123,15 @@ impl ProxyConfig {
         config
     }
 
+    /// The same configuration with other resources, which were derived from its own. `resources` has every type.
+    #[must_use]
+    pub fn with_resources(&self, resources: &BTreeMap<ResourceType, Arc<ResourceMap>>) -> Self {
+        // Sessions compare pointers, and would take a new empty map for a change.
+        static EMPTY: std::sync::LazyLock<Resources> = std::sync::LazyLock::new(Resources::default);
+        let resources = resources.iter().map(|(kind, own)| (*kind, Resources { own: own.clone(), ..EMPTY.clone() }));
+        Self { resources: resources.collect(), ..self.clone() }
+    }
+
     /// The number of on-demand subscriptions that match no host.
     pub fn unknown_names(&self) -> usize {
         if let Coverage::OnDemand(used) = &self.coverage { used.unknown_names() } else { 0 }

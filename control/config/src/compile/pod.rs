@@ -48,7 +48,7 @@ pub(super) fn target_port(pod: &Pod, port: &Port) -> Option<u16> {
 
 /// The proxy with the inbound ports of its pod, if it is the sidecar of one. The last stands for all other ports.
 pub(super) fn with_ports(compiled: &Compiled, proxy: &Proxy) -> Proxy {
-    let Some(pod) = proxy.sidecar_pod() else { return proxy.clone() };
+    let Some(pod) = proxy.sidecar_pod().filter(|_| !proxy.is_proxyless) else { return proxy.clone() };
     let mut ports = exceptions(&compiled.peer_authentications.of(&proxy.namespace), &proxy.labels);
     let hosts = compiled.registry.serving(&proxy.namespace, &proxy.labels);
     ports.extend(hosts.iter().flat_map(|host| &host.ports).filter_map(|port| target_port(pod, port)));

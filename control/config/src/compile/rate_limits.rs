@@ -84,6 +84,8 @@ pub(super) fn add(
 ) -> (Vec<Arc<EncodedResource>>, Vec<TypedExtensionConfig>) {
     let snapshot = &compiled.snapshot;
     let limits = snapshot.policies::<RateLimit>(&proxy.namespace);
+    // A gRPC server would deny all calls because of the filter.
+    let limits = limits.filter(|(_, spec)| !(proxy.is_proxyless && spec.dry_run));
     let limits: Vec<_> = limits.filter(|(stored, spec)| is_for(snapshot, stored, spec, proxy)).collect();
     let api = (proxy.role == Role::Gateway).then(|| compiled.api()).filter(|api| !api.filter.products.is_empty());
     if limits.is_empty() && api.is_none() && !proxy.is_envoy {

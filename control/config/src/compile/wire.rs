@@ -24,7 +24,7 @@ use resources::StringMatch;
 use super::canonical::canonical;
 
 /// Packs a message into an `Any`. Equal messages give equal bytes.
-pub(crate) fn any<M: Name>(message: &M) -> Any {
+pub fn any<M: Name>(message: &M) -> Any {
     Any { type_url: M::type_url(), value: canonical(&M::full_name(), &message.encode_to_vec()) }
 }
 
@@ -44,8 +44,7 @@ pub(crate) fn duration(value: Duration) -> pb::Duration {
 }
 
 /// A protobuf wrapper value.
-#[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
-pub(crate) fn number(value: u32) -> Option<UInt32Value> {
+pub fn number(value: u32) -> Option<UInt32Value> {
     Some(UInt32Value { value })
 }
 
@@ -56,7 +55,7 @@ pub(crate) fn boolean(value: bool) -> Option<BoolValue> {
 }
 
 /// The config source for the same ADS stream.
-pub(crate) fn from_ads() -> ConfigSource {
+pub fn from_ads() -> ConfigSource {
     ConfigSource {
         resource_api_version: ApiVersion::V3.into(),
         config_source_specifier: Some(config_source::ConfigSourceSpecifier::Ads(AggregatedConfigSource {})),
@@ -70,16 +69,19 @@ pub(crate) fn socket(host: impl Into<String>, port: u16) -> Address {
     Address { address: Some(address::Address::SocketAddress(socket)) }
 }
 
-pub(crate) fn ip_socket(ip: IpAddr, port: u16) -> Address {
+/// A socket address.
+pub fn ip_socket(ip: IpAddr, port: u16) -> Address {
     socket(ip.to_string(), port)
 }
 
-pub(crate) fn transport_socket<M: Name>(name: &str, config: &M) -> TransportSocket {
+/// A transport socket with its configuration.
+pub fn transport_socket<M: Name>(name: &str, config: &M) -> TransportSocket {
     let config_type = Some(transport_socket::ConfigType::TypedConfig(any(config)));
     TransportSocket { name: name.to_owned(), config_type }
 }
 
-pub(crate) fn metadata(entries: impl IntoIterator<Item = (&'static str, Struct)>) -> Metadata {
+/// Filter metadata, by namespace.
+pub fn metadata(entries: impl IntoIterator<Item = (&'static str, Struct)>) -> Metadata {
     let filter_metadata = entries.into_iter().map(|(name, fields)| (name.to_owned(), fields)).collect();
     Metadata { filter_metadata, typed_filter_metadata: HashMap::new() }
 }
@@ -88,7 +90,8 @@ pub(crate) fn fields(entries: impl IntoIterator<Item = (&'static str, Value)>) -
     Struct { fields: entries.into_iter().map(|(name, value)| (name.to_owned(), value)).collect() }
 }
 
-pub(crate) fn text(text: &str) -> Value {
+/// A string value.
+pub fn text(text: &str) -> Value {
     Value { kind: Some(value::Kind::StringValue(text.to_owned())) }
 }
 
@@ -100,7 +103,8 @@ pub(crate) fn structure(fields: Struct) -> Value {
     Value { kind: Some(value::Kind::StructValue(fields)) }
 }
 
-pub(crate) fn exact_matcher(text: impl Into<String>) -> StringMatcher {
+/// Matches exactly this string.
+pub fn exact_matcher(text: impl Into<String>) -> StringMatcher {
     StringMatcher { ignore_case: false, match_pattern: Some(string_matcher::MatchPattern::Exact(text.into())) }
 }
 

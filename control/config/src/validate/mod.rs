@@ -10,6 +10,7 @@ mod dependents;
 #[cfg(test)]
 mod documentation;
 mod empty_subsets;
+mod proxyless;
 mod references;
 mod shared_proxies;
 mod unprotected_hosts;
@@ -93,6 +94,8 @@ fn run_checks(
         result.warnings.extend(warnings);
         let conflicts = shared_proxies::errors(&parsed.resource, &before.snapshot, &after.snapshot);
         result.errors.extend(conflicts.into_iter().map(|error| parsed.origin.locate(error)));
+        let unenforceable = proxyless::warnings(&parsed.resource.id, &after.snapshot);
+        result.warnings.extend(unenforceable.into_iter().map(|warning| parsed.origin.locate(warning)));
         let empty_subsets = empty_subsets::warnings(&parsed.resource, after);
         result.warnings.extend(empty_subsets.into_iter().map(|warning| parsed.origin.locate(warning)));
     }

@@ -43,7 +43,7 @@ pub(super) async fn status(shared: &ObserveState, all: &ProxiesResponse) -> Mesh
 
 fn describe(proxy: &ObservedProxy, revisions: &[i64]) -> ProxyStatus {
     let state = proxy.state.clone().unwrap_or_default();
-    let node = ProxyNode::parse(&state.id);
+    let node = ProxyNode::of(&state);
     ProxyStatus {
         namespace: node.namespace.to_owned(),
         name: node.name.to_owned(),

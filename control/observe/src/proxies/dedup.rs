@@ -2,6 +2,8 @@
 
 use proto::mesh::ObservedProxy;
 
+use super::is_proxyless;
+
 /// The xDS type of certificates and roots.
 const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 
@@ -14,9 +16,25 @@ pub(crate) fn dedup_proxies(mut proxies: Vec<ObservedProxy>) -> Vec<ObservedProx
     };
     proxies.sort_by_cached_key(|proxy| (id(proxy), proxy.disconnected_seconds));
     proxies.dedup_by(|later, earlier| {
-        id(later) == id(earlier) && (later.disconnected_seconds > 0 || merge_streams(later, earlier))
+        id(later) == id(earlier)
+            && (later.disconnected_seconds > 0 || merge_proxyless(later, earlier) || merge_streams(later, earlier))
     });
     proxies
+}
+
+/// Merges two streams of a proxyless workload into `earlier`, if they are such. Its agent has one, and gRPC one for each target.
+fn merge_proxyless(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bool {
+    let (Some(later), Some(merged)) = (&mut later.state, &mut earlier.state) else { return false };
+    if !is_proxyless(later) || !is_proxyless(merged) {
+        return false;
+    }
+    // The version of the library says more than that of the agent.
+    if later.protocol == "sotw" {
+        std::mem::swap(later, merged);
+    }
+    merged.trust_bundle_version = merged.trust_bundle_version.max(later.trust_bundle_version);
+    merged.types.append(&mut later.types);
+    true
 }
 
 /// Merges the two streams of an Envoy: its own, and that of the proxy which started it and gets the roots for it. Returns

@@ -16,7 +16,7 @@ use types::SpiffeId;
 
 pub(crate) use dedup::dedup_proxies;
 pub use propagation::{Propagation, UnsyncedProxy};
-pub use state::{ProxyNode, SyncStatus, proxy_problems};
+pub use state::{ProxyNode, SyncStatus, is_proxyless, proxy_problems};
 
 /// Problems of one proxy that are kept.
 const PROBLEMS_MAX: usize = 16;

@@ -1,6 +1,6 @@
 //! The sync status and the problems of a proxy, as `mesh status` shows them.
 
-use proto::mesh::{ObservedProxy, TypeStatus};
+use proto::mesh::{ObservedProxy, ProxyState, TypeStatus};
 
 /// The xDS sync status of a proxy. It displays as `mesh status` shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
@@ -42,7 +42,7 @@ impl SyncStatus {
 /// The parts of a node ID, `TYPE~IP~NAME.NAMESPACE~DOMAIN`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProxyNode<'a> {
-    /// `sidecar`, `gateway`, or `-`.
+    /// `sidecar`, `gateway`, `proxyless`, or `-`.
     pub kind: &'static str,
     /// Its IP address.
     pub address: &'a str,
@@ -67,10 +67,21 @@ impl<'a> ProxyNode<'a> {
         Self { kind, address, namespace, name }
     }
 
+    /// The node of a stream. The ID of a proxyless workload is that of a sidecar.
+    pub fn of(state: &'a ProxyState) -> Self {
+        let node = Self::parse(&state.id);
+        if is_proxyless(state) { Self { kind: "proxyless", ..node } } else { node }
+    }
+
     /// `NAMESPACE/NAME`.
     pub fn full_name(&self) -> String {
         if self.namespace.is_empty() { self.name.to_owned() } else { format!("{}/{}", self.namespace, self.name) }
     }
+}
+
+/// Whether a stream is that of a gRPC library, or of its agent.
+pub fn is_proxyless(state: &ProxyState) -> bool {
+    ["gRPC", "meshstore-grpc-agent/"].iter().any(|name| state.client_version.starts_with(name))
 }
 
 /// The problems of a proxy, as messages.

@@ -39,6 +39,8 @@ message! {
     }
 }
 
+pub use xds::proxyless::PROXYLESS_LABEL;
+
 /// The label with the network of a workload.
 pub(super) const NETWORK_LABEL: &str = "topology.istio.io/network";
 
@@ -56,13 +58,14 @@ const APP_PORT_PREFIX: &str = "app-port.meshstore.io/";
 pub fn is_self_assignable_label(key: &str) -> bool {
     ["version", ISTIO_LOCALITY_LABEL, TLS_MODE_LABEL, GROUP_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL]
         .contains(&key)
+        || key == PROXYLESS_LABEL
         || LOCALITY_LABELS.contains(&key)
         || key.starts_with(APP_PORT_PREFIX)
 }
 
 /// Whether a label is only how a proxy passes its own settings to the control plane, or the mirror those of a pod.
 pub fn is_internal_label(key: &str) -> bool {
-    [TLS_MODE_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL].contains(&key)
+    [TLS_MODE_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL, PROXYLESS_LABEL].contains(&key)
         || POD_LABELS.contains(&key)
         || key.starts_with(APP_PORT_PREFIX)
 }
