@@ -21,7 +21,7 @@
 //! `reports`. Below it is what several steps share: `authz_cache`, `body`, `reauthentication`, `generations`, and the crate `http1`.
 //!
 //! Beside it, the crate `agent` keeps the proxy's settings, identity, connection to the control plane, registration and Workload API.
-//! `envoy` runs an Envoy with the same agent in place of our data plane.
+//! `envoy` runs an Envoy with the same agent in place of our data plane, and `proxyless` runs the agent alone.
 //!
 //! `capture` handles the redirected connections of an unmodified application, and `resolve` looks up DNS names.
 
@@ -37,6 +37,7 @@ pub mod fuzzing;
 mod generations;
 mod http;
 mod listener;
+mod proxyless;
 mod rate_limits;
 mod reauthentication;
 mod reports;
@@ -52,10 +53,10 @@ mod websocket;
 mod worker;
 
 pub use agent::{
-    AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, HotRestart, IdentityError, InboundPort,
-    InvalidHealthCheck, InvalidServerAddress, JoinToken, Limits, NamedFds, OutboundUser, PodProbe, Program, ProxyError,
-    Role, ServerAddress, ServersUnreachable, SocketRequest, StateDir, TcpOutbound, TokenSource, host_credentials,
-    keep_host_renewed, outbound_sockets, renew_host, saved_servers,
+    AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, GRPC_BOOTSTRAP_FILE, HealthCheck, HotRestart,
+    IdentityError, InboundPort, InvalidHealthCheck, InvalidServerAddress, JoinToken, Limits, NamedFds, OutboundUser,
+    PodProbe, Program, ProxyError, Role, ServerAddress, ServersUnreachable, SocketRequest, StateDir, TcpOutbound,
+    TokenSource, host_credentials, keep_host_renewed, outbound_sockets, renew_host, saved_servers,
 };
 pub use capture::{Egress, Handshake, Unreachable};
 pub use listener::{listen, local_users::is_own_user};

@@ -28,7 +28,7 @@ use crate::{
     envoy,
     generations::{Predecessors, serve_successor},
     listener::Listeners,
-    rate_limits,
+    proxyless, rate_limits,
     reauthentication::InboundBindings,
     reports::Reporter,
     resolve::{DnsClusters, DynamicForwardProxy, Resolver},
@@ -69,6 +69,9 @@ pub async fn run_captured(
     if let Some(program) = config.envoy.clone() {
         return Box::pin(envoy::run(config, &program, stop)).await;
     }
+    if let Some(dir) = config.proxyless.clone() {
+        return Box::pin(proxyless::run(config, &dir, stop)).await;
+    }
     // Each process saves its usage in a file of its own, also after it is replaced.
     let usage_dir =
         StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
@@ -90,7 +93,7 @@ pub async fn run_captured(
     let mut agent =
         Agent::start(&config, &dir, identity, telemetry.gauges.issuance.clone(), &tasks, &exclusive, &stop).await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
-    let status = StatusPort::start(&config, &ready, &shared, &agent.servers, &tasks)
+    let status = StatusPort::start(&config, &ready, Some(&shared), &agent.servers, &tasks)
         .await
         .map_err(cannot("open the status port"))?;
     rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);

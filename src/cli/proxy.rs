@@ -106,6 +106,10 @@ pub(crate) struct SidecarArgs {
     /// Probe of a container that the sidecar runs for the kubelet, repeatable; JSON is a Probe of Kubernetes
     #[arg(long, value_name = "NAME=JSON", requires = "pod")]
     probe: Vec<PodProbe>,
+    /// Carry no traffic, and write the bootstrap file and the certificates of the pod's proxyless gRPC to this directory
+    #[arg(long, value_name = "DIR", requires = "pod",
+        conflicts_with_all = ["probe", "tcp_outbound", "outbound_user", "workload_api", "metrics", "access_log"])]
+    proxyless: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -290,9 +294,10 @@ impl SidecarArgs {
             tcp_outbound: self.tcp_outbound,
             outbound_users: self.outbound_user,
             pod_probes: self.probe,
+            proxyless: self.proxyless,
             ..config
         };
-        if config.is_in_pod() {
+        if config.is_in_pod() && config.proxyless.is_none() {
             capture::pod::prepare(&mut config)?;
         }
         if self.capture.is_empty() && self.capture_user.is_none() {

@@ -1,5 +1,6 @@
 //! `run`: a program in the mesh, unchanged.
 
+mod proxyless;
 mod reload;
 mod secrets;
 mod service;
@@ -33,6 +34,7 @@ use std::{
     ops::RangeInclusive,
     os::unix::process::ExitStatusExt,
     path::PathBuf,
+    process::ExitStatus,
     time::Duration,
 };
 use tokio::{
@@ -57,11 +59,14 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 /// while the program runs.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
-#[command(after_help = "Examples: a program that serves on port 9080; one that only calls others
+#[command(
+    after_help = "Examples: a program that serves on port 9080; one that only calls others; an xDS-enabled gRPC server
   meshstore run --service reviews --version v1 --port 9080 -- python3 -m http.server 9080
   meshstore run --service shop -- curl http://reviews:9080/
+  meshstore run --proxyless --service greeter --port 50051 -- python3 server.py
 
-On another host than that of the server, run 'meshstore host join' first.")]
+On another host than that of the server, run 'meshstore host join' first."
+)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent flags")]
 pub(crate) struct Args {
     /// Service of the program, by whose name others call it; created if there is none
@@ -91,6 +96,9 @@ pub(crate) struct Args {
     /// User as whom the program runs, with its groups and HOME; needs root, as whom the sidecar keeps running
     #[arg(long, value_name = "USER")]
     user: Option<String>,
+    /// Run no sidecar: the program's gRPC library gets routes, certificates and policies by xDS; its other traffic is outside the mesh
+    #[arg(long, conflicts_with_all = proxyless::SIDECAR_FLAGS)]
+    proxyless: bool,
     /// Run only the proxy, as the new process of a hot restart
     #[arg(long, hide = true)]
     proxy_only: bool,
@@ -193,9 +201,11 @@ impl Args {
         let user = user.map_err(|error| Failure::bad_args(format!("--user: {error:#}")))?;
         let needs_host = self.trust_bundle.is_none() && !self.admin.has_credentials();
         let host = if needs_host { self.host.joined().await? } else { None };
+        if self.proxyless {
+            return Box::pin(self.run_proxyless(user, host, restarter)).await;
+        }
         let (join_config, ports) = self.join_config(host.as_ref()).await?;
-        let named = self.admin.server_flag().addresses()?;
-        let servers = if named.is_empty() { join_config.servers.clone() } else { named };
+        let servers = self.servers(&join_config)?;
         let own = own_addresses(self.address, &servers).await;
         let network = self.network(workers, &own, &hot_restart).await?;
         let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports)?;
@@ -233,18 +243,13 @@ impl Args {
             waits_for_daemon: self.wait_for_daemon,
         };
         let status = Box::pin(host::renewing(host, capture::run(config, launch, network, sockets, restarter))).await;
-        match status.map_err(|error| Failure::error(types::error_chain(error.as_ref())))? {
-            Some(status) if status.success() => Ok(()),
-            Some(status) => {
-                let byte = |number: i32| u8::try_from(number).unwrap_or(u8::MAX);
-                let exit = match status.signal() {
-                    Some(signal) => Exit::Signal(byte(signal)),
-                    None => Exit::Command(status.code().map_or(u8::MAX, byte)),
-                };
-                Err(Failure::already_printed(exit))
-            }
-            None => Err(Failure::new(Exit::Interrupted, "stopped before the program was started")),
-        }
+        exit_as(status)
+    }
+
+    /// The servers of `--server`, else those with which the program joins.
+    fn servers(&self, join_config: &Config) -> Result<Vec<ServerAddress>, Failure> {
+        let named = self.admin.server_flag().addresses()?;
+        Ok(if named.is_empty() { join_config.servers.clone() } else { named })
     }
 
     fn limits(&self) -> Result<Limits, Failure> {
@@ -451,6 +456,22 @@ impl Args {
         let parts = [Some(self.service.as_str()), self.version.as_deref(), Some(&suffix)];
         let name = parts.into_iter().flatten().collect::<Vec<_>>().join("-").to_ascii_lowercase();
         name.chars().map(|one| if one.is_ascii_alphanumeric() { one } else { '-' }).collect()
+    }
+}
+
+/// Exits as the program has.
+fn exit_as(status: anyhow::Result<Option<ExitStatus>>) -> Result<(), Failure> {
+    match status.map_err(|error| Failure::error(types::error_chain(error.as_ref())))? {
+        Some(status) if status.success() => Ok(()),
+        Some(status) => {
+            let byte = |number: i32| u8::try_from(number).unwrap_or(u8::MAX);
+            let exit = match status.signal() {
+                Some(signal) => Exit::Signal(byte(signal)),
+                None => Exit::Command(status.code().map_or(u8::MAX, byte)),
+            };
+            Err(Failure::already_printed(exit))
+        }
+        None => Err(Failure::new(Exit::Interrupted, "stopped before the program was started")),
     }
 }
 

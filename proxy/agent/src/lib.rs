@@ -4,7 +4,7 @@
 //! In:   SVIDs and the trust bundle from the mesh's CA, results of health checks, calls of the Workload API.
 //! Out:  credentials for the data plane, the workload's registration, SVIDs for applications.
 //!
-//! - It does not know the data plane, so it serves both ours and an Envoy.
+//! - It does not know the data plane, so it serves ours, an Envoy, and proxyless gRPC.
 //! - [`Agent`] starts its tasks, and reports the first failure that makes the proxy exit.
 
 mod agent;
@@ -19,8 +19,10 @@ mod node;
 pub mod outbound_sockets;
 pub mod probe;
 mod problems;
+mod proxyless;
 mod readiness;
 mod register;
+mod roots;
 mod servers;
 mod settings;
 mod state_dir;
@@ -37,6 +39,8 @@ pub use identity::{
 };
 pub use node::{metadata, node};
 pub use problems::{ProblemSource, Problems};
+pub use proxyless::{GRPC_BOOTSTRAP_FILE, serve_proxyless};
+pub use roots::{accept_roots, watch_roots};
 pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable, saved_servers};
 pub use settings::{
     AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck,

@@ -23,7 +23,7 @@ pub fn node(config: &Config, address: IpAddr) -> Node {
         id: format!("{role}~{address}~{name}.{namespace}~{namespace}.svc.{}", config.cluster_domain),
         cluster: format!("{app}.{namespace}"),
         metadata: Some(to_struct(&metadata(config, address))),
-        user_agent_name: "meshstore-proxy".to_owned(),
+        user_agent_name: if config.proxyless.is_some() { "meshstore-grpc-agent" } else { "meshstore-proxy" }.to_owned(),
         user_agent_version_type: Some(UserAgentVersionType::UserAgentVersion(env!("CARGO_PKG_VERSION").to_owned())),
         ..Node::default()
     }
@@ -38,6 +38,11 @@ pub fn metadata(config: &Config, address: IpAddr) -> Json {
         "LABELS": config.labels,
         "INSTANCE_IPS": address,
     });
+    // gRPC names its hosts and ports in its requests, and its agent needs none.
+    if config.proxyless.is_some() {
+        metadata["MESHSTORE_PRELOADED_HOSTS"] = "0".into();
+        return metadata;
+    }
     if let Some(port) = config.http_outbound {
         metadata["HTTP_PROXY_PORT"] = port.to_string().into();
     }

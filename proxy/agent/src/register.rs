@@ -265,7 +265,8 @@ fn labels(config: &Config) -> HashMap<String, String> {
     // Whether a gateway's port expects TLS is up to its Gateway resource.
     let tls_mode =
         (config.role == Role::Gateway).then(|| ("security.istio.io/tlsMode".to_owned(), "disabled".to_owned()));
-    config.labels.clone().into_iter().chain(app_ports(config)).chain(tls_mode).collect()
+    let proxyless = config.proxyless.is_some().then(|| (xds::proxyless::PROXYLESS_LABEL.to_owned(), "true".to_owned()));
+    config.labels.clone().into_iter().chain(app_ports(config)).chain(tls_mode).chain(proxyless).collect()
 }
 
 /// The labels by which clients know the workload's own ports. A `PeerAuthentication` may name them.

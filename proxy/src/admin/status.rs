@@ -61,22 +61,22 @@ pub(crate) struct StatusPort {
 }
 
 impl StatusPort {
-    /// Serves until `tasks` stop. `None` unless the proxy is in a pod.
+    /// Serves until `tasks` stop. `None` unless the proxy is in a pod. `shared` is its data plane, if it has one.
     pub(crate) async fn start(
         config: &Config,
         ready: &Arc<SharedFlag>,
-        shared: &ProxyShared,
+        shared: Option<&ProxyShared>,
         servers: &Servers,
         tasks: &TaskGroup,
     ) -> io::Result<Option<Arc<Self>>> {
         let Some(address) = config.address.filter(|_| config.is_in_pod()) else { return Ok(None) };
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STATUS_PORT)).await?;
-        let port =
-            Arc::new(Self { app_stopping: shared.app_stopping.clone(), ..Self::new(config, address, ready.clone()) });
+        let app_stopping = shared.and_then(|shared| shared.app_stopping.clone());
+        let port = Arc::new(Self { app_stopping, ..Self::new(config, address, ready.clone()) });
         let served = port.clone();
-        let telemetry = shared.telemetry.clone();
-        let reply = move |request: Request<Incoming>, _: SocketAddr| match request.uri().path() {
-            METRICS_PATH => std::future::ready(metrics(&telemetry, request.headers())).left_future(),
+        let telemetry = shared.map(|shared| shared.telemetry.clone());
+        let reply = move |request: Request<Incoming>, _: SocketAddr| match (request.uri().path(), &telemetry) {
+            (METRICS_PATH, Some(telemetry)) => std::future::ready(metrics(telemetry, request.headers())).left_future(),
             _ => served.clone().reply(request.map(drop)).right_future(),
         };
         tasks.spawn_graceful("status-port", serve(listener, "status port", reply, tasks.stop_token().clone()));
@@ -88,7 +88,7 @@ impl StatusPort {
         Self {
             address,
             ready,
-            needs_rules: config.role == Role::Sidecar,
+            needs_rules: config.role == Role::Sidecar && config.proxyless.is_none(),
             has_rules: OnceLock::new(),
             app: AppNetwork::new(config),
             probes: config.pod_probes.iter().map(|probe| (probe.clone(), Mutex::default())).collect(),

@@ -17,11 +17,9 @@ use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Ins
 
 use agent::{Config, ProblemSource, Role, ServerConnections, StateDir, TrustStore};
 use futures_util::future::OptionFuture;
-use proto::google::protobuf::Any;
 use tokio::{sync::watch, time::sleep_until};
 use tokio_util::sync::CancellationToken;
-use types::names::ROOTS_SECRET;
-use xds::{EXTERNAL_CAS_SECRET, MeshRoots, SecretContent, XdsError, unpack};
+use xds::{EXTERNAL_CAS_SECRET, SecretContent};
 
 use crate::{
     listener::Listeners,
@@ -146,7 +144,7 @@ impl Client {
 
     fn accept(&mut self, mut resource: NamedResource) -> Result<(), ResourceError> {
         if resource.is_roots() {
-            accept_roots(&self.trust_store, &resource.any)?;
+            agent::accept_roots(&self.trust_store, &resource.any)?;
             self.resources.insert(resource);
             return Ok(());
         }
@@ -216,10 +214,4 @@ impl Client {
         let open = self.listeners.addresses();
         self.open.send_if_modified(|known| std::mem::replace(known, open) != *known);
     }
-}
-
-/// Applies the secret [`ROOTS_SECRET`], and saves it.
-pub(crate) fn accept_roots(trust_store: &TrustStore, any: &Any) -> Result<(), XdsError> {
-    let MeshRoots { roots, crls } = MeshRoots::compile(unpack(any)?)?;
-    trust_store.replace(&roots, &crls).map_err(|error| XdsError::invalid(ROOTS_SECRET, error))
 }

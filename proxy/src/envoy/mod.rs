@@ -10,13 +10,13 @@
 
 mod bootstrap;
 mod connections;
-mod roots;
 mod sockets;
 
 use std::{collections::BTreeSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use agent::{
     Agent, Config, Identity, InboundPort, Problems, ProxyError, ServerConnections, StateDir, cannot, metadata, node,
+    watch_roots,
 };
 use tokio::{
     net::TcpStream,
@@ -70,7 +70,7 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
     let mut envoy = start(binary, &path)?;
 
     tasks.spawn("envoy-failover", watch_connection(connections.clone(), dir.clone()));
-    tasks.spawn("envoy-roots", roots::watch(node, trust_store, connections));
+    tasks.spawn("envoy-roots", watch_roots(node, trust_store, connections, || async {}));
     let (publish, open) = watch::channel(BTreeSet::new());
     tasks.spawn("envoy-listeners", watch_listeners(config.inbound.clone(), publish));
     agent.register(open, Problems::default(), Arc::default())?;

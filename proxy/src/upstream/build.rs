@@ -263,7 +263,7 @@ impl ClusterBuilder {
             context.sni = Some(name.clone());
         }
         ConnectionSettings {
-            is_proxy: endpoint.is_proxy() && matches!(transport, Transport::Tls(_)),
+            is_proxy: endpoint.is_proxy() && !endpoint.is_proxyless() && matches!(transport, Transport::Tls(_)),
             protocol: config.http.protocol,
             connect_timeout: config.connect_timeout,
             keepalive: config.keepalive,

@@ -286,6 +286,8 @@ pub struct Config {
     pub access_log: Option<AccessLogTarget>,
     /// An Envoy binary that runs in place of our data plane; `None` for ours. Default none.
     pub envoy: Option<PathBuf>,
+    /// For proxyless gRPC, where no data plane runs: the directory of its bootstrap file, certificates and xDS socket. Default none.
+    pub proxyless: Option<PathBuf>,
     /// Limits.
     pub limits: Limits,
 }
@@ -328,6 +330,7 @@ impl Default for Config {
             dns_resolver: None,
             access_log: None,
             envoy: None,
+            proxyless: None,
             limits: Limits::default(),
         }
     }

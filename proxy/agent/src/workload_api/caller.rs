@@ -11,7 +11,7 @@ use tokio::net::UnixStream;
 /// A workload that connected.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 #[display("{}", selectors.join(", "))]
-pub(super) struct Caller {
+pub(crate) struct Caller {
     /// The effective UID.
     pub(super) uid: u32,
     /// What is known of it, in the form of SPIRE's selectors: `unix:uid:70`. The path is missing if this proxy may not read

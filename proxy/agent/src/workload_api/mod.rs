@@ -29,9 +29,10 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, transport::Server};
 
+pub(crate) use self::socket::Socket;
 use self::{
     caller::Caller, entries::Entries, identities::Identities, issued::SvidCache, jwt_svids::JwtSvids,
-    sds::SecretDiscovery, service::WorkloadApi, socket::Socket,
+    sds::SecretDiscovery, service::WorkloadApi,
 };
 use crate::{
     counters::IssuanceCounters,

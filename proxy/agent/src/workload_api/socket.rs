@@ -34,7 +34,7 @@ use crate::hot_restart::HotRestart;
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The socket. Its file is removed with it, unless the other process of a hot restart serves on it.
-pub(super) struct Socket {
+pub(crate) struct Socket {
     listener: UnixListener,
     path: PathBuf,
     hot_restart: HotRestart,
@@ -46,7 +46,7 @@ type OpenByUser = Arc<Mutex<HashMap<u32, usize>>>;
 
 impl Socket {
     /// Takes over the socket of a parent process, or creates it.
-    pub(super) fn bind(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
+    pub(crate) fn bind(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
         let listener = UnixListener::from_std(hot_restart.open("workload-api", || Self::create(path))?)?;
         Ok(Self { listener, path: path.to_owned(), hot_restart: hot_restart.clone(), open: OpenByUser::default() })
     }
@@ -72,7 +72,7 @@ impl Socket {
     }
 
     /// The accepted connections. `per_user`: the most of one user at once; more are closed.
-    pub(super) fn connections(self, per_user: usize) -> impl Stream<Item = io::Result<Connection>> {
+    pub(crate) fn connections(self, per_user: usize) -> impl Stream<Item = io::Result<Connection>> {
         stream::unfold(self, move |socket| async move {
             loop {
                 match socket.listener.accept().await {
@@ -101,7 +101,7 @@ impl Drop for Socket {
 }
 
 /// A connection of a known caller.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: UnixStream,
     caller: Caller,
     rewriter: AuthorityRewriter,
@@ -109,6 +109,11 @@ pub(super) struct Connection {
 }
 
 impl Connection {
+    /// The caller's user.
+    pub(crate) fn uid(&self) -> u32 {
+        self.caller.uid
+    }
+
     /// `None` if the caller is unknown, or has too many connections.
     fn open(stream: UnixStream, open: &OpenByUser, per_user: usize) -> Option<Self> {
         let caller = Caller::of(&stream);

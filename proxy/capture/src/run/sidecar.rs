@@ -89,7 +89,12 @@ impl Sidecar {
         config.capture.clone_from(&capture);
         let ready = config.ready.clone();
         let (decisions, egress) = oneshot::channel();
+        let is_proxyless = config.proxyless.is_some();
         let when_ready = async {
+            if is_proxyless {
+                restarter.refuse("the agent of a proxyless program has no hot restart").await;
+                return Ok(());
+            }
             ready.cancelled().await;
             let egress = egress.await.ok();
             if let Some((sockets, egress)) = sockets.as_ref().zip(egress.as_ref()) {
