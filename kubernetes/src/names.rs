@@ -1,5 +1,8 @@
 //! The names of our objects, labels and annotations in Kubernetes.
 
+/// The argument, before its value, by which the sidecar's container runs only the agent for proxyless gRPC.
+pub(crate) const PROXYLESS_FLAG: &str = "--proxyless=";
+
 /// The field manager of our writes to the API server.
 pub(crate) const FIELD_MANAGER: &str = "meshstore";
 /// The name of the servers' `StatefulSet`, `Service` and `ServiceAccount` in [`types::SYSTEM_NAMESPACE`], and of both webhook configurations.

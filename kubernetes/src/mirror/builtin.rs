@@ -8,13 +8,16 @@ use resources::{
         gateway_api::{GATEWAY_LABEL, GROUP, GatewayAddress},
         secret::is_used_key,
         service::EXPORT_TO,
-        workload_entry::{GATEWAY_TLS_MODE, GROUP_LABEL, TLS_MODE_LABEL, WorkloadEntry, is_internal_label},
+        workload_entry::{
+            GATEWAY_TLS_MODE, GROUP_LABEL, PROXYLESS_LABEL, TLS_MODE_LABEL, WorkloadEntry, is_internal_label,
+        },
     },
 };
 use serde_json::{Value, json};
 use types::pod::{CONTAINER, STATE_LABEL, TERMINATING, UID_LABEL, UNREADY, entry_name};
 
 use super::object::{Details, id, items, pick, text};
+use crate::names::PROXYLESS_FLAG;
 
 /// The labels of a node that have its region, zone and subzone. Source: Istio.
 const LOCALITY_LABELS: [&str; 3] =
@@ -101,7 +104,12 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, Details)> {
     let mut labels: BTreeMap<_, _> = own.map(|(key, value)| (key.clone(), text(value).to_owned())).collect();
     let tls_mode = tls_mode(spec);
     let state = state(pod);
-    let added = [(UID_LABEL, Some(text(&metadata["uid"]))), (TLS_MODE_LABEL, tls_mode), (STATE_LABEL, state)];
+    let added = [
+        (UID_LABEL, Some(text(&metadata["uid"]))),
+        (TLS_MODE_LABEL, tls_mode),
+        (STATE_LABEL, state),
+        (PROXYLESS_LABEL, is_proxyless(spec).then_some("true")),
+    ];
     labels.extend(added.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned()))));
 
     let is_gateway = tls_mode == Some(GATEWAY_TLS_MODE);
@@ -134,6 +142,11 @@ fn tls_mode(spec: &Value) -> Option<&'static str> {
     } else {
         has_proxy("containers").then_some(GATEWAY_TLS_MODE)
     }
+}
+
+fn is_proxyless(spec: &Value) -> bool {
+    let ours = items(&spec["initContainers"]).iter().filter(|container| container["name"] == CONTAINER);
+    ours.flat_map(|container| items(&container["args"])).any(|flag| text(flag).starts_with(PROXYLESS_FLAG))
 }
 
 /// `None` if the pod is ready.

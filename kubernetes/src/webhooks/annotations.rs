@@ -27,6 +27,8 @@ pub(super) struct Annotations {
     pub(super) limits: BTreeMap<&'static str, String>,
     /// The kubelet probes the application itself.
     pub(super) keeps_probes: bool,
+    /// The pod gets the agent for proxyless gRPC in place of a sidecar.
+    pub(super) is_proxyless: bool,
     pub(super) warnings: Vec<String>,
 }
 
@@ -36,6 +38,9 @@ impl Annotations {
         for (key, value) in annotations {
             let invalid = |expected| InvalidValue { key: key.clone(), value: value.clone(), expected };
             parsed.add(key, value.trim()).map_err(invalid)?;
+        }
+        if parsed.is_proxyless && !parsed.redirect_flags.is_empty() {
+            parsed.warnings.push("the traffic.sidecar.istio.io annotations have no effect with grpc-agent".to_owned());
         }
         Ok(parsed)
     }
@@ -56,6 +61,7 @@ impl Annotations {
             "sidecar.istio.io/proxyMemoryLimit" => self.limits.extend([("memory", quantity(value)?)]),
             "sidecar.istio.io/logLevel" => self.sidecar_flags.push(format!("--log-level={}", log_level(value)?)),
             "sidecar.istio.io/rewriteAppHTTPProbers" => self.keeps_probes = !boolean(value)?,
+            "inject.istio.io/templates" if value == "grpc-agent" => self.is_proxyless = true,
             "proxy.istio.io/config" => self.warnings.push(format!(
                 "the annotation {key} has no effect: set numTrustedProxies and the like in a ProxySettings or the MeshConfig"
             )),

@@ -4,6 +4,8 @@
 //! - Injecting again only covers the containers that other webhooks have added. Their changes to ours stay.
 //! - The pod stays JSON, which keeps the fields of a newer Kubernetes.
 
+mod proxyless;
+
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -63,10 +65,12 @@ impl Injector<'_> {
         if pod["spec"]["hostNetwork"] == true || is_gateway || !wants_sidecar(&metadata)? {
             return Ok(Injected { pod, warnings: Vec::new() });
         }
-        if let Some(standard) = self.standard {
+        let mut annotations = Annotations::parse(&metadata.annotations.unwrap_or_default())?;
+        let is_proxyless = annotations.is_proxyless;
+        if let Some(standard) = self.standard.filter(|_| !is_proxyless) {
             return Err(Refusal::PodSecurity(standard.to_owned()));
         }
-        let mut annotations = Annotations::parse(&metadata.annotations.unwrap_or_default())?;
+        annotations.sidecar_flags.extend(is_proxyless.then(proxyless::flag));
         // They name the workload in its telemetry. For everything else, the control plane takes labels from the API server.
         let labels = metadata.labels.into_iter().flatten();
         let names = labels.filter(|(key, value)| ["app", "version"].contains(&key.as_str()) && !value.is_empty());
@@ -75,11 +79,16 @@ impl Injector<'_> {
         let mut init = items(&spec["initContainers"]).to_vec();
         let mut containers = items(&spec["containers"]).to_vec();
         let mut sidecar = remove(&mut init, CONTAINER).unwrap_or_else(|| self.sidecar(&annotations));
-        let redirect = remove(&mut init, REDIRECT).unwrap_or_else(|| self.redirect(&annotations, &sidecar));
+        let redirect =
+            remove(&mut init, REDIRECT).or_else(|| (!is_proxyless).then(|| self.redirect(&annotations, &sidecar)));
 
         let mut warnings = annotations.warnings;
         let mut flags = items(&sidecar["args"]).to_vec();
         for container in init.iter_mut().chain(&mut containers) {
+            if is_proxyless {
+                warnings.extend(proxyless::configure(container));
+                continue;
+            }
             check_user(container, &spec["securityContext"])?;
             warnings.extend(warnings_of(container));
             if !annotations.keeps_probes {
@@ -93,12 +102,12 @@ impl Injector<'_> {
             container["lifecycle"]["preStop"] = json!({"httpGet": {"path": PRE_STOP_PATH, "port": STATUS_PORT}});
         }
         let mut volumes = items(&spec["volumes"]).to_vec();
-        for ours in proxy_container::volumes() {
+        for ours in proxy_container::volumes().into_iter().chain(is_proxyless.then(proxyless::volume)) {
             if !volumes.iter().any(|volume| volume["name"] == ours["name"]) {
                 volumes.push(ours);
             }
         }
-        spec["initContainers"] = [redirect, sidecar].into_iter().chain(init).collect();
+        spec["initContainers"] = redirect.into_iter().chain([sidecar]).chain(init).collect();
         spec["containers"] = containers.into();
         spec["volumes"] = volumes.into();
         Ok(Injected { pod, warnings })
@@ -107,6 +116,9 @@ impl Injector<'_> {
     fn sidecar(&self, annotations: &Annotations) -> Value {
         let mut sidecar = proxy_container::container(self.settings, "sidecar", &annotations.sidecar_flags);
         sidecar["restartPolicy"] = json!("Always");
+        if annotations.is_proxyless {
+            proxyless::mount_for_agent(&mut sidecar);
+        }
         let resources = &mut sidecar["resources"];
         for (resource, limit) in &annotations.limits {
             // The default request might exceed the limit. Source: Istio.

@@ -155,3 +155,19 @@ fn a_refusal_says_why() {
     let own_user = json!({"name": "web", "securityContext": {"runAsUser": 1000}});
     injected(&json!({"spec": {"securityContext": as_proxy, "containers": [own_user]}}));
 }
+
+#[test]
+fn a_proxyless_pod_gets_the_agent_and_needs_no_privileges() {
+    let original = with_metadata(&json!({"annotations": {"inject.istio.io/templates": "grpc-agent"}}));
+    let Injected { pod, warnings } = inject_under(Some("restricted"), &original).unwrap();
+    assert!(warnings.is_empty(), "{warnings:?}");
+    let spec = &pod["spec"];
+    assert_eq!(names(&spec["initContainers"]), [CONTAINER]);
+    assert!(items(&spec["initContainers"][0]["args"]).contains(&json!("--proxyless=/var/run/meshstore/grpc")));
+    assert_eq!(names(&spec["initContainers"][0]["volumeMounts"]), names(&spec["volumes"]));
+    let web = &spec["containers"][0];
+    assert_eq!(web["env"], json!([{"name": "GRPC_XDS_BOOTSTRAP", "value": "/var/run/meshstore/grpc/bootstrap.json"}]));
+    assert_eq!(names(&web["volumeMounts"]), ["meshstore-grpc"]);
+    assert_eq!(web["livenessProbe"], original["spec"]["containers"][0]["livenessProbe"]);
+    assert_eq!(injected(&pod), pod);
+}
