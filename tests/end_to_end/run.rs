@@ -9,6 +9,7 @@ mod killed;
 mod languages;
 mod previous_release;
 mod protocols;
+mod proxyless;
 mod reload;
 mod system;
 mod transparency;

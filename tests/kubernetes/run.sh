@@ -33,6 +33,11 @@ start_cluster() {
   cluster load "$KUBE_DIR/state/image.tar"
   case $SUITE in
     conformance) conformance images ;;
+    proxyless)
+      export GRPC_IMAGE=grpc-echo:local
+      go build -C "$HERE/../end_to_end/run/grpc_echo" -buildvcs=false -o "$KUBE_DIR/state/grpc-echo"
+      cluster image $GRPC_IMAGE "$KUBE_DIR/state/grpc-echo"
+      ;;
     behaviours | scale) export TOOLS_IMAGE=tools:local; conformance tools $TOOLS_IMAGE ;;
   esac
   conformance crds
