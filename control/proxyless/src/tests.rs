@@ -217,7 +217,7 @@ fn a_cluster_never_falls_back_to_plaintext() {
         (plain.clone(), true, 1),
         (plain + &rule("tls: {mode: DISABLE}"), false, 2),
         (rule("tls: {mode: SIMPLE}"), false, 0),
-        (rule("proxyProtocol: {version: V2}"), false, 0),
+        (rule("tls: {mode: DISABLE}, proxyProtocol: {version: V2}"), false, 0),
     ] {
         let config = translate(&mut subscribed(TARGET), &resources);
         let cluster: Cluster = get(&config, CLUSTER);

@@ -33,7 +33,7 @@ spec:
   hosts: [echo]
   http:
   - {match: [{uri: {exact: /echo.Echo/Slow}}], timeout: 20ms, route: [{destination: {host: echo}}]}
-  - {match: [{uri: {regex: .*/Flaky}}], retries: {attempts: 3, retryOn: unavailable, backoff: 1ms}, route: [{destination: {host: echo}}]}
+  - {match: [{uri: {regex: .*/Flaky}}], retries: {attempts: 3, retryOn: unavailable, backoff: 1ms}, route: [{destination: {host: echo, subset: go}}]}
   - {match: [{uri: {regex: .*/Fault}}], fault: {abort: {grpcStatus: DATA_LOSS, percentage: {value: 100}}}, route: [{destination: {host: echo}}]}
   - {match: [{uri: {regex: .*/Sticky}}], route: [{destination: {host: echo, subset: sticky}}]}
   - {match: [{uri: {regex: .*/Impostor}}], route: [{destination: {host: echo, subset: impostor}}]}
@@ -117,7 +117,7 @@ async fn open_channels_follow_routes_and_endpoints() {
         ("Name?user=ann", "python"),
         ("Split", "go python"),
         ("Slow", "deadlineexceeded"),
-        ("Flaky", "go python"),
+        ("Flaky", "go"),
         ("Fault", "dataloss"),
         ("Impostor", "unavailable"),
         ("Missing", "unavailable"),

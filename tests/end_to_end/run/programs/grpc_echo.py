@@ -1,11 +1,10 @@
 """A grpcio server and client for the tests of proxyless gRPC. ../grpc_echo/main.go is the same for grpc-go.
 
-serve PORT NAME      responds with NAME. The method Slow takes 30 s, and every second call of Flaky fails.
+serve PORT NAME      responds with NAME. The method Slow takes 30 s. In Go, every second call of Flaky fails.
 call TARGET METHOD   prints the response, or the status
 client PORT          GET /TARGET/METHOD?HEADER=VALUE makes 10 calls on a channel that stays open, and returns the distinct outcomes
 """
 import functools
-import itertools
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -17,14 +16,10 @@ import grpc.experimental
 
 
 def serve(port, name):
-    flaky = itertools.count(1)
-
     def respond(method, _request, context):
         ended = threading.Event()
         if method.endswith("/Slow") and context.add_callback(ended.set):
             ended.wait(30)
-        if method.endswith("/Flaky") and next(flaky) % 2:
-            context.abort(grpc.StatusCode.UNAVAILABLE, "flaky")
         return name.encode()
 
     class Handler(grpc.GenericRpcHandler):
