@@ -40,6 +40,8 @@ use crate::{
 const FAULT: &str = "envoy.filters.http.fault";
 /// The longest DNS name with a port.
 const TARGET_BYTES_MAX: usize = 259;
+/// A shorter backoff gets gRPC's default of 25 ms. With 1 ms, some retries of grpcio 1.85 hang.
+const BACKOFF_NANOS_MIN: i32 = 10_000_000;
 /// The denominator of the compiler's runtime fractions.
 const MILLION: u64 = 1_000_000;
 
@@ -182,10 +184,11 @@ fn retry_policy(sidecar: &RetryPolicy) -> Option<RetryPolicy> {
         _ => None,
     });
     let retry_on = statuses.collect::<Vec<_>>().join(",");
+    let is_long_enough = |base: Duration| base.seconds > 0 || base.nanos >= BACKOFF_NANOS_MIN;
     (!retry_on.is_empty()).then(|| RetryPolicy {
         retry_on,
         num_retries: sidecar.num_retries,
-        retry_back_off: sidecar.retry_back_off,
+        retry_back_off: sidecar.retry_back_off.filter(|backoff| backoff.base_interval.is_some_and(is_long_enough)),
         ..Default::default()
     })
 }

@@ -24,10 +24,10 @@ use xds::proxyless::{UNSUPPORTED_METADATA, server_address};
 
 use crate::{servers::ServerConnections, settings::Config, workload_api::Socket};
 
-/// Maximum number of connections of one user. gRPC opens one for each target.
+/// Maximum number of connections of one user. grpc-go opens one for each target.
 const CONNECTIONS_MAX: usize = 1024;
-/// Maximum number of streams on one connection. gRPC opens one.
-const STREAMS_MAX: u32 = 4;
+/// Maximum number of streams on one connection. gRPC's C core shares one among all targets.
+const STREAMS_MAX: u32 = 1024;
 
 /// The xDS service on the socket.
 #[derive(Clone)]
