@@ -10,6 +10,7 @@ mod languages;
 mod network_changes;
 mod previous_release;
 mod protocols;
+mod proxyless;
 mod reload;
 mod system;
 mod transparency;

@@ -119,6 +119,7 @@ pub fn proxy(role: Role) -> Proxy {
         secrets_dir: None,
         uses_vhds: false,
         agent_cluster: None,
+        is_proxyless: false,
     }
 }
 

@@ -180,6 +180,7 @@ impl From<ProxyProperties> for Proxy {
             secrets_dir: None,
             uses_vhds: false,
             agent_cluster: None,
+            is_proxyless: false,
         }
     }
 }

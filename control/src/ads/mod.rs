@@ -10,6 +10,7 @@
 //! - A change wakes only the streams that it affects: see [`crate::registry`].
 //! - A slow proxy does not delay others. When it is ready, it gets the newest revision.
 
+mod proxyless;
 mod service;
 mod session;
 mod stream;
@@ -28,6 +29,7 @@ use crate::{
     certificates::SharedLedger,
     directory::Directory,
     metrics::Metrics,
+    registry::Protocol,
     stream_limiter::{LogLimiter, StreamLimiter},
     sync_admission::SyncAdmission,
     trust_bundle::TrustBundleSecret,
@@ -36,12 +38,17 @@ use crate::{
 #[cfg(any(test, feature = "fuzzing"))]
 pub use session::fuzzing::discovery;
 
+/// A certificate may have this many times more state-of-the-world streams than others.
+const SOTW_STREAMS_FACTOR: usize = 8;
+
 /// The aggregated discovery service. Source: Envoy's xDS protocol, v3.
 #[derive(Clone, Debug)]
 pub struct Ads {
     config: Arc<Config>,
     pub(crate) streams: StreamLimiter,
     admission: SyncAdmission,
+    /// For state-of-the-world streams, of which gRPC opens one for each target.
+    sotw_streams: StreamLimiter,
 }
 
 /// What the service needs.
@@ -59,7 +66,13 @@ pub(crate) struct Config {
 
 impl Ads {
     pub(crate) fn new(config: Config) -> Self {
+        let sotw_limits = Limits {
+            certificate_streams_max: config.limits.certificate_streams_max.saturating_mul(SOTW_STREAMS_FACTOR),
+            stream_opens_max: config.limits.stream_opens_max.saturating_mul(SOTW_STREAMS_FACTOR as u64),
+            ..config.limits.clone()
+        };
         Self {
+            sotw_streams: StreamLimiter::new(&sotw_limits, &config.stop).by_host(config.ledger.clone()),
             streams: StreamLimiter::new(&config.limits, &config.stop).by_host(config.ledger.clone()),
             admission: SyncAdmission::new(),
             config: Arc::new(config),
@@ -70,7 +83,8 @@ impl Ads {
         &self,
         request: Request<Streaming<F::Request>>,
     ) -> Result<Responses<F::Response>, Status> {
-        let open = self.streams.open(&request)?;
+        let streams = if F::PROTOCOL == Protocol::Delta { &self.streams } else { &self.sotw_streams };
+        let open = streams.open(&request)?;
         self.admission.admit().await;
         Ok(Box::pin(stream::responses::<F>(request.into_inner(), open, self.config.clone())))
     }

@@ -130,6 +130,14 @@ impl ProxyConfig {
         config
     }
 
+    /// The same configuration with other resources, which were derived from its own. `resources` has every type.
+    #[must_use]
+    pub fn with_resources(&self, resources: &BTreeMap<ResourceType, Arc<ResourceMap>>) -> Self {
+        let resources =
+            resources.iter().map(|(kind, own)| (*kind, Resources { own: own.clone(), shared: Arc::default() }));
+        Self { resources: resources.collect(), ..self.clone() }
+    }
+
     /// The number of on-demand subscriptions that match no host.
     pub fn unknown_names(&self) -> usize {
         self.coverage.tables.iter().filter(|tables| tables.content.is_unknown).count()

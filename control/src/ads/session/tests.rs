@@ -17,6 +17,7 @@ const LISTENER: &str = "127.0.0.1_15001";
 struct Fixture {
     snapshot: Snapshot,
     compiled: Compiled,
+    proxy: config::Proxy,
     session: Session,
 }
 
@@ -25,7 +26,7 @@ impl Fixture {
         let snapshot = mesh(MESH);
         let compiled = Compiled::new(snapshot.clone(), &trust_domain(), None);
         let session = Session::new(protocol, Arc::new(compiled.for_proxy(&sidecar("x"), None)));
-        Self { snapshot, compiled, session }
+        Self { snapshot, compiled, proxy: sidecar("x"), session }
     }
 
     fn apply(&mut self, text: &str) {
@@ -45,7 +46,7 @@ impl Fixture {
     fn replace(&mut self, snapshot: Snapshot) {
         self.compiled = Compiled::new(snapshot.clone(), &trust_domain(), Some(&self.compiled));
         self.snapshot = snapshot;
-        let config = self.compiled.for_proxy(&sidecar("x"), Some(self.session.config()));
+        let config = self.compiled.for_proxy(&self.proxy, Some(self.session.config()));
         self.session.set_config(Arc::new(config));
     }
 
@@ -471,4 +472,43 @@ fn the_trust_bundle_has_its_own_version() {
         fixture.apply(ROUTE);
         assert_eq!(fixture.ack_all(), []);
     }
+}
+
+#[test]
+fn rejected_virtual_hosts_and_removals_are_repeated_with_the_next_change() {
+    let mut fixture = Fixture::new(Protocol::Delta);
+    fixture.proxy.uses_vhds = true;
+    fixture.session.set_config(Arc::new(fixture.compiled.for_proxy(&fixture.proxy, None)));
+    fixture.start();
+    fixture.subscribe(ResourceType::VirtualHost, &[]);
+    let all = fixture.ack_all().remove(0);
+    fixture.subscribe(ResourceType::Route, &["http_proxy"]);
+    assert_eq!(fixture.ack_all()[1], all, "they follow their route table");
+
+    fixture.delete("b");
+    let rejected = fixture.session.next().expect("a response");
+    assert_eq!(rejected.removed, ["http_proxy/b.default.svc.cluster.local:80"]);
+    fixture.acknowledge(&rejected, Some("no"));
+    assert!(fixture.ack_all().is_empty());
+    fixture.apply(&ROUTE.replace("host: b", "host: a"));
+    let (_, sent, removed) = fixture.ack_all().remove(0);
+    assert_eq!((sent.len(), removed), (all.1.len() - 1, rejected.removed));
+    assert_eq!(fixture.progress(ResourceType::VirtualHost).rejected, None);
+}
+
+#[test]
+fn endpoints_that_keep_a_slow_client_busy_do_not_starve_its_routes() {
+    let mut fixture = Fixture::new(Protocol::Delta);
+    fixture.apply(WORKLOAD);
+    fixture.start();
+    let mut unacked = Vec::new();
+    for number in 0..2 * UNACKED_MAX {
+        fixture.apply(&WORKLOAD.replace("127.0.0.1", &format!("10.0.1.{number}")));
+        unacked.extend(fixture.session.next());
+    }
+    assert_eq!(unacked.len(), UNACKED_MAX);
+    fixture.apply(ROUTE);
+    fixture.acknowledge(&unacked[0], None);
+    let sent: Vec<_> = std::iter::from_fn(|| fixture.session.next()).map(|response| response.resource_type).collect();
+    assert_eq!(sent, [ResourceType::Endpoints, ResourceType::Route]);
 }

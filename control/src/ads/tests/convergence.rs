@@ -3,7 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::testing::variants::{RESOURCES, SPECS_MAX, changed};
+use config::{
+    Stage,
+    testing::variants::{RESOURCES, SPECS_MAX, changed},
+};
 use futures_util::{StreamExt, stream::BoxStream};
 use proptest::prelude::*;
 use prost::Message;
@@ -13,7 +16,7 @@ use proto::{
             cluster::v3::Cluster,
             core::v3::{BuildVersion, node::UserAgentVersionType},
             listener::v3::{Listener, filter::ConfigType},
-            route::v3::{RouteConfiguration, VirtualHost},
+            route::v3::{RouteConfiguration, VirtualHost, route::Action, route_action::ClusterSpecifier},
         },
         extensions::filters::network::http_connection_manager::v3::{
             HttpConnectionManager, http_connection_manager::RouteSpecifier,
@@ -37,15 +40,16 @@ enum ClientKind {
     StateOfTheWorldEnvoy,
     Gateway,
     OnDemandSidecar,
+    Grpc,
 }
 use ClientKind::*;
 
-const KINDS: [ClientKind; 5] = [DeltaEnvoy, VhdsEnvoy, StateOfTheWorldEnvoy, Gateway, OnDemandSidecar];
+const KINDS: [ClientKind; 6] = [DeltaEnvoy, VhdsEnvoy, StateOfTheWorldEnvoy, Gateway, OnDemandSidecar, Grpc];
 const CALLED: [&str; 3] = ["a", "a.other", "web.example.com"];
 
 impl ClientKind {
     fn is_delta(self) -> bool {
-        self != StateOfTheWorldEnvoy
+        !matches!(self, StateOfTheWorldEnvoy | Grpc)
     }
 
     fn node(self) -> Node {
@@ -56,6 +60,7 @@ impl ClientKind {
         fields.insert("LABELS".to_owned(), Value { kind: Some(Kind::StructValue(labels)) });
         match self {
             DeltaEnvoy => {}
+            Grpc => "gRPC Go".clone_into(&mut node.user_agent_name),
             VhdsEnvoy | StateOfTheWorldEnvoy => {
                 let version = Some(SemanticVersion { major_number: 1, minor_number: 40, patch: 0 });
                 node.user_agent_version_type =
@@ -121,6 +126,14 @@ impl Client {
 
     fn wanted(&self, resource_type: ResourceType) -> BTreeSet<String> {
         match resource_type {
+            ResourceType::Listener if self.kind == Grpc => CALLED
+                .iter()
+                .chain(&["xds.istio.io/grpc/lds/inbound/0.0.0.0"])
+                .map(|name| format!("{name}:80"))
+                .collect(),
+            ResourceType::Cluster if self.kind == Grpc => {
+                self.decoded(ResourceType::Route).flat_map(cluster_names).collect()
+            }
             ResourceType::Cluster | ResourceType::Listener => ["*".to_owned()].into(),
             ResourceType::Endpoints => self
                 .decoded(ResourceType::Cluster)
@@ -141,7 +154,7 @@ impl Client {
     }
 
     fn subscribe(&mut self) {
-        for resource_type in ResourceType::all().rev() {
+        for resource_type in [Stage::Referring, Stage::Referenced].into_iter().flat_map(ResourceType::of_stage) {
             let wanted = self.wanted(resource_type);
             self.resources
                 .retain(|(of, name), _| *of != resource_type || wanted.contains("*") || wanted.contains(name));
@@ -204,10 +217,23 @@ fn route_names(listener: Listener) -> impl Iterator<Item = String> {
     let filters =
         listener.filter_chains.into_iter().flat_map(|chain| chain.filters).filter_map(|filter| filter.config_type);
     let filters = filters.filter_map(|config| if let ConfigType::TypedConfig(any) = config { Some(any) } else { None });
-    let managers = filters.filter(|any| any.type_url.ends_with("HttpConnectionManager"));
+    let managers = filters
+        .chain(listener.api_listener.and_then(|api| api.api_listener))
+        .filter(|any| any.type_url.ends_with("HttpConnectionManager"));
     managers.filter_map(|any| match HttpConnectionManager::decode(&*any.value).ok()?.route_specifier? {
         RouteSpecifier::Rds(rds) => Some(rds.route_config_name),
         _ => None,
+    })
+}
+
+fn cluster_names(table: RouteConfiguration) -> impl Iterator<Item = String> {
+    table.virtual_hosts.into_iter().flat_map(|host| host.routes).flat_map(|route| {
+        let Some(Action::Route(action)) = route.action else { return Vec::new() };
+        match action.cluster_specifier {
+            Some(ClusterSpecifier::Cluster(name)) => vec![name],
+            Some(ClusterSpecifier::WeightedClusters(all)) => all.clusters.into_iter().map(|one| one.name).collect(),
+            _ => Vec::new(),
+        }
     })
 }
 
