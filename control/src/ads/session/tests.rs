@@ -157,7 +157,7 @@ fn endpoints_do_not_wait_for_the_acknowledgement_of_their_cluster() {
     let cluster = fixture.session.next().expect("the identity is new");
     assert_eq!(cluster.resource_type, ResourceType::Cluster);
     let endpoints = fixture.session.next().expect("Envoy ACKs the cluster only after these");
-    assert_eq!((endpoints.resource_type, endpoints.resources[0].name.as_str()), (ResourceType::Endpoints, A));
+    assert_eq!((endpoints.resource_type, &*endpoints.resources[0].name), (ResourceType::Endpoints, A));
     fixture.acknowledge(&endpoints, None);
     fixture.acknowledge(&cluster, None);
     assert!(fixture.session.next().is_none());

@@ -137,7 +137,7 @@ impl Client {
             ResourceType::Cluster | ResourceType::Listener => ["*".to_owned()].into(),
             ResourceType::Endpoints => self
                 .decoded(ResourceType::Cluster)
-                .filter_map(|one: Cluster| one.eds_cluster_config.and(Some(one.name)))
+                .filter_map(|one: Cluster| one.eds_cluster_config.map(|eds| eds.service_name))
                 .collect(),
             ResourceType::Route => {
                 let called =
