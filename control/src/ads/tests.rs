@@ -217,7 +217,7 @@ impl Proxy {
 
 #[tokio::test]
 async fn a_proxy_that_subscribes_to_too_many_missing_resources_is_rejected() {
-    let limits = Limits { account_names_bytes_max: 100_000, ..Limits::default() };
+    let limits = Limits { account_names_bytes_max: 30_000, ..Limits::default() };
     let fixture = Fixture::with_limits(RATINGS, limits).await;
     let mut proxy = Proxy::open(&fixture, delta(ResourceType::Route, &["http_proxy"], Some(node("bookinfo-ratings"))))
         .await
@@ -234,7 +234,7 @@ async fn a_proxy_that_subscribes_to_too_many_missing_resources_is_rejected() {
         }
     };
     assert_eq!(rejected.code(), tonic::Code::ResourceExhausted, "{rejected}");
-    assert!((3..10).contains(&sent), "rejected after {sent} requests");
+    assert_eq!(sent, 3, "each takes about 11 kB");
 }
 
 #[tokio::test]

@@ -89,6 +89,7 @@ pub(crate) struct Context<'a> {
 pub(crate) fn http_routes(entries: &[HttpRoute], context: Context<'_>) -> Vec<Route> {
     let mut routes = Vec::new();
     for (index, entry) in entries.iter().enumerate() {
+        let first = routes.len();
         if let Some(delegate) = &entry.delegate {
             let entries = delegated_entries(delegate, context.snapshot, context.service, entry);
             routes.extend(http_routes(&entries, Context { service: &delegate.id(context.service), ..context }));
@@ -98,9 +99,11 @@ pub(crate) fn http_routes(entries: &[HttpRoute], context: Context<'_>) -> Vec<Ro
             let matches = entry.r#match.iter().filter(|matched| applies(matched, context));
             routes.extend(matches.map(|matched| http_route(entry, index, Some(matched), context)));
         }
-    }
-    if let Some(last) = routes.iter().position(is_catch_all) {
-        routes.truncate(last + 1);
+        // Compiling later entries would also give the proxy their clusters.
+        if let Some(last) = routes[first..].iter().position(is_catch_all) {
+            routes.truncate(first + last + 1);
+            break;
+        }
     }
     routes
 }

@@ -305,9 +305,9 @@ fn another_namespace_captures_neither_an_instance_name_nor_an_external_name() {
         table.virtual_hosts.iter().flat_map(|host| &host.domains).any(|known| known == domain)
     };
     let proxy = sidecar("web");
-    let first = compiled(mesh(&[service("db", "db-0"), service("dev", "other"), grant("db")].concat()));
-    let before = first.for_proxy(&proxy, None);
     for (change, namespace, name) in [(service("default", "db"), "db", "db-0.db"), (grant("dev"), "dev", "other.dev")] {
+        let first = compiled(mesh(&[service("db", "db-0"), service("dev", "other"), grant("db")].concat()));
+        let before = first.for_proxy(&proxy, None);
         let second = Compiled::new(with(&first.snapshot, &change), &trust_domain(), Some(&first));
         let after = second.for_proxy(&proxy, Some(&before));
         let within = second.for_proxy(&Proxy { namespace: namespace.to_owned(), ..sidecar("web") }, None);

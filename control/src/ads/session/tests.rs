@@ -192,8 +192,8 @@ fn a_changed_route_sends_only_routes() {
         fixture.apply(ROUTE);
         assert_eq!(fixture.ack_all(), [(ResourceType::Route, names(&["http_proxy"]), vec![])]);
         let at = Some(fixture.snapshot.revision);
-        // A sidecar subscribes to no secrets, and only an Envoy uses ECDS.
-        let unused = [ResourceType::Secret, ResourceType::ExtensionConfig];
+        // A sidecar subscribes to no secrets, and only an Envoy uses ECDS and VHDS.
+        let unused = [ResourceType::Secret, ResourceType::ExtensionConfig, ResourceType::VirtualHost];
         for resource_type in ResourceType::all().filter(|resource_type| !unused.contains(resource_type)) {
             assert_eq!(
                 fixture.progress(resource_type).acknowledged,

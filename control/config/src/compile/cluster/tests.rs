@@ -96,6 +96,7 @@ fn localities_get_priorities_and_weights_by_caller() {
 fn callers_share_a_host_whose_rules_do_not_distinguish_them() {
     for (more, is_shared) in [(String::new(), true), (policy("outlierDetection: {}"), false)] {
         let compiled = compiled(&more);
+        let _connected = compiled.for_proxy(&at("eu"), None);
         let [one, other] = ["eu", "us"].map(|region| resource(&compiled, &at(region), ResourceType::Endpoints));
         assert_eq!(Arc::ptr_eq(&one, &other), is_shared);
     }
