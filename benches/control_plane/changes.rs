@@ -30,8 +30,9 @@ pub(crate) async fn envoys(args: &Args, is_scoped: bool) -> anyhow::Result<()> {
     bench.change("one endpoint", count, |generation| mesh::endpoint(0, 2, generation)).await?;
     bench.change("the policy of one workload", 1, mesh::workload_policy).await?;
     bench.change("the policy of the mesh", count, mesh::mesh_policy).await?;
-    bench.burst("100 endpoints in 1 s", Duration::from_secs(1), 1).await?;
-    bench.burst("100 endpoints at once", Duration::ZERO, 2).await
+    let reach = if is_scoped { ", 99 of them outside every scope" } else { "" };
+    bench.burst(&format!("100 endpoints in 1 s{reach}"), Duration::from_secs(1), 1).await?;
+    bench.burst(&format!("100 endpoints at once{reach}"), Duration::ZERO, 2).await
 }
 
 pub(crate) async fn unreached(args: &Args) -> anyhow::Result<()> {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use agent::{HotRestart, ServerAddress, Servers, StateDir, keep_connected};
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use client::Get;
 use futures_util::{StreamExt, stream};
 use harness::Cluster;
@@ -55,7 +55,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     storm.subscribers.start(issued, |subscriber| follow(subscriber, members.clone(), dir.clone())).await?;
     let elapsed = started.elapsed();
     storm.last_move().await;
-    storm.print("first sync", elapsed).await?;
+    storm.print("first sync, a few at a time", elapsed).await?;
     let resources = Get { keys_only: true, ..Get::prefix(resources::KEY_PREFIX) };
     let before = storm.cluster.client().get(resources.clone()).await?;
 
@@ -69,6 +69,9 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     storm.cluster.start(follower).await;
     let elapsed = storm.last_move().await;
     storm.print("it has started again, until the last move", elapsed).await?;
+    let spread = storm.distribution();
+    ensure!(spread.iter().sum::<usize>() == args.proxies, "some proxies are not synced");
+    ensure!(spread[follower] >= args.proxies / (MEMBERS + 1), "the proxies have not spread over the members");
     let after = storm.cluster.client().get(resources).await?;
     let kept = after.kvs.iter().filter(|kv| kv.mod_revision <= before.revision).count();
     println!("\nRegistrations that expired: {}", before.kvs.len() - kept);

@@ -1,4 +1,4 @@
-//! The client's side of delta xDS. It subscribes in Envoy's order (CDS, EDS, LDS, RDS), and acknowledges every response.
+//! The client's side of delta xDS. It subscribes in Envoy's order (CDS, EDS, LDS, RDS, VHDS), and acknowledges every response.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use proto::envoy::{
         cluster::v3::Cluster,
         endpoint::v3::ClusterLoadAssignment,
         listener::v3::{Listener, filter::ConfigType},
-        route::v3::RouteConfiguration,
+        route::v3::{RouteConfiguration, VirtualHost},
     },
     extensions::filters::network::http_connection_manager::v3::{
         HttpConnectionManager, http_connection_manager::RouteSpecifier,
@@ -27,6 +27,8 @@ pub(super) struct Session {
     endpoints: Versions,
     listeners: Versions,
     routes: Versions,
+    /// `None` unless a route table refers to VHDS.
+    virtual_hosts: Option<Versions>,
     stage: Stage,
 }
 
@@ -48,6 +50,13 @@ struct ClusterSummary {
     eds_cluster_config: Option<Bytes>,
 }
 
+/// The same for a `RouteConfiguration`.
+#[derive(Message)]
+struct RoutesSummary {
+    #[prost(bytes = "bytes", optional, tag = "9")]
+    vhds: Option<Bytes>,
+}
+
 impl Session {
     /// `hosts`: those that the client loads by on-demand xDS.
     pub(super) fn new(hosts: &[String]) -> Self {
@@ -63,7 +72,13 @@ impl Session {
         self.stage = Stage::Clusters;
         let routes = resubscribe::<RouteConfiguration>(&self.routes);
         let endpoints = resubscribe::<ClusterLoadAssignment>(&self.endpoints);
-        routes.into_iter().chain([first_request::<Cluster>(&self.clusters)]).chain(endpoints).collect()
+        let virtual_hosts = self.virtual_hosts.as_ref().map(first_request::<VirtualHost>);
+        routes
+            .into_iter()
+            .chain([first_request::<Cluster>(&self.clusters)])
+            .chain(endpoints)
+            .chain(virtual_hosts)
+            .collect()
     }
 
     /// The requests that follow from a response.
@@ -89,7 +104,14 @@ impl Session {
             self.advance(Stage::Listeners, Stage::Routes);
             &mut self.listeners
         } else if type_url == RouteConfiguration::type_url() {
+            for (_, body) in bodies {
+                if RoutesSummary::decode(body)?.vhds.is_some() && self.virtual_hosts.is_none() {
+                    requests.push(first_request::<VirtualHost>(self.virtual_hosts.get_or_insert_default()));
+                }
+            }
             &mut self.routes
+        } else if type_url == VirtualHost::type_url() {
+            self.virtual_hosts.get_or_insert_default()
         } else {
             &mut self.endpoints
         };
@@ -98,7 +120,8 @@ impl Session {
             self.stage = Stage::Listeners;
             requests.push(first_request::<Listener>(&self.listeners));
         }
-        if self.stage == Stage::Routes && self.routes.values().all(Option::is_some) {
+        let has_virtual_hosts = self.virtual_hosts.as_ref().is_none_or(|hosts| !hosts.is_empty());
+        if self.stage == Stage::Routes && has_virtual_hosts && self.routes.values().all(Option::is_some) {
             self.stage = Stage::Synced;
         }
         Ok(requests)

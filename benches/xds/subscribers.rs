@@ -15,8 +15,9 @@ use prost::Message;
 use proto::{
     ca::IssueCertificateRequest,
     envoy::{
-        config::core::v3::Node,
+        config::core::v3::{BuildVersion, Node, node::UserAgentVersionType},
         service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
+        r#type::v3::SemanticVersion,
     },
     mesh::{ProbesRequest, workloads_client::WorkloadsClient},
 };
@@ -42,7 +43,7 @@ pub(crate) struct Profile {
     pub(crate) namespace: String,
     /// Also its label `app`.
     pub(crate) account: String,
-    /// The hosts that it loads on demand, as our proxy. Without any, it subscribes to everything, as an Envoy.
+    /// The hosts that it loads on demand, as our proxy. Without any, it subscribes to everything, as Envoy 1.40.
     pub(crate) hosts: Vec<String>,
 }
 
@@ -68,6 +69,9 @@ impl Profile {
         let mut node = agent::node(&config, bind.ip());
         if self.hosts.is_empty() {
             "envoy".clone_into(&mut node.user_agent_name);
+            let version = Some(SemanticVersion { major_number: 1, minor_number: 40, patch: 0 });
+            node.user_agent_version_type =
+                Some(UserAgentVersionType::UserAgentBuildVersion(BuildVersion { version, metadata: None }));
         }
         Ok(node)
     }

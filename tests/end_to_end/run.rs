@@ -12,6 +12,7 @@ mod previous_release;
 mod protocols;
 mod proxyless;
 mod reload;
+mod sidecar_scope;
 mod system;
 mod transparency;
 mod zero_downtime;

@@ -27,7 +27,10 @@ use std::{
 
 use crate::registry::{Progress, Protocol};
 use config::{EncodedResource, ProxyConfig, ResourceType, Resources, Stage};
-use types::{Revision, names::ROOTS_SECRET};
+use types::{
+    Revision,
+    names::{ClusterName, ROOTS_SECRET},
+};
 
 /// Maximum number of unacknowledged responses of one type. After that, sending waits for an ACK or NACK.
 const UNACKED_MAX: usize = 4;
@@ -39,6 +42,8 @@ const RESPONSE_BYTES_MAX: usize = 2 << 20;
 const DIRTY_MAX: usize = 1000;
 /// The estimated memory overhead of each name that a session keeps.
 const BYTES_PER_NAME: usize = 100;
+/// Nonces count the responses of a stream.
+const FIRST_NONCE: &str = "1";
 /// The name that subscribes to all resources of a type.
 const WILDCARD: &str = "*";
 
@@ -211,6 +216,21 @@ impl Session {
         self.subscriptions.values().map(|subscription| subscription.missing_bytes).sum()
     }
 
+    /// Whether the client uses old listeners or routes, since it has rejected the current ones.
+    pub(super) fn has_rejected_referrers(&self) -> bool {
+        ResourceType::of_stage(Stage::Referring)
+            .any(|resource_type| self.subscriptions[&resource_type].progress.rejected.is_some())
+    }
+
+    /// The hosts of the clusters that the client has.
+    pub(super) fn hosts(&self) -> BTreeSet<String> {
+        let clusters = self.subscriptions[&ResourceType::Cluster].client_resources.values().flatten();
+        let names = clusters.filter_map(|cluster| ClusterName::parse(&cluster.name));
+        names
+            .filter_map(|name| if let ClusterName::Outbound { host, .. } = name { Some(host.to_owned()) } else { None })
+            .collect()
+    }
+
     /// Whether listeners and routes wait for the client to warm new clusters.
     pub(super) fn is_warming(&self) -> bool {
         let unacked = &self.subscriptions[&ResourceType::Cluster].unacked;
@@ -343,10 +363,12 @@ impl Session {
 
     /// Whether the client has accepted all listeners and routes that were sent.
     fn referrers_are_acked(&self) -> bool {
-        ResourceType::of_stage(Stage::Referring).all(|resource_type| {
-            let subscription = &self.subscriptions[&resource_type];
-            subscription.unacked.is_empty() && subscription.progress.rejected.is_none()
-        })
+        // A client that reconnects subscribes to all types before its first ACK. Until then, its routes may be unknown and outdated.
+        let mut oldest = self.subscriptions.values().filter_map(|subscription| subscription.unacked.front());
+        !oldest.any(|response| response.nonce == FIRST_NONCE)
+            && !self.has_rejected_referrers()
+            && ResourceType::of_stage(Stage::Referring)
+                .all(|resource_type| self.subscriptions[&resource_type].unacked.is_empty())
     }
 
     fn response(

@@ -215,6 +215,10 @@ impl<F: XdsVariant> Connection<F> {
             let unknown_names = session.config().unknown_names().saturating_sub(UNKNOWN_NAMES_FREE);
             let listeners = port_bytes(proxy) + self.proxyless.as_ref().map_or(0, ProxylessStream::bytes);
             self.open.keep(listeners + session.missing_bytes() + unknown_names * BYTES_PER_UNKNOWN_NAME)?;
+            if session.has_rejected_referrers() != proxy.retained_hosts.is_some() {
+                proxy.retained_hosts = session.has_rejected_referrers().then(|| session.hosts());
+                self.recompile()?;
+            }
         }
         Ok(())
     }

@@ -72,7 +72,10 @@ impl MeshNames {
         let services = snapshot.services();
         let instance = || {
             let (instance, service) = name.split_once('.')?;
-            let name = MeshName { instance: Some(instance.to_owned()), ..self.host(snapshot, service)? };
+            let name = MeshName {
+                instance: Some(instance.to_owned()),
+                ..self.host(snapshot, service, instance == self.own_name)?
+            };
             let exists = || instance_names(services.ports(&name.host)).contains(instance);
             (name.is_service && (self.is_own(services, &name) || exists())).then_some(name)
         };
@@ -85,12 +88,14 @@ impl MeshNames {
             has_endpoints.then(|| self.of_host(name))
         };
         // As in Kubernetes' search order, `INSTANCE.SERVICE` comes before `SERVICE.NAMESPACE`.
-        instance().or_else(|| self.host(snapshot, name)).or_else(below_wildcard)
+        instance().or_else(|| self.host(snapshot, name, false)).or_else(below_wildcard)
     }
 
-    fn host(&self, snapshot: &Snapshot, name: &str) -> Option<MeshName> {
+    /// `or_own`: the application's own Services count even if its `Sidecar` does not import them.
+    fn host(&self, snapshot: &Snapshot, name: &str, or_own: bool) -> Option<MeshName> {
         let Self { namespace, domain, .. } = self;
-        let existing = |host: String| (!snapshot.services().ports(&host).is_empty()).then_some(host);
+        let is_own = |host: &str| or_own && snapshot.services().own_hosts().any(|own| own == host);
+        let existing = |host: String| (is_own(&host) || !snapshot.services().ports(&host).is_empty()).then_some(host);
         let host = existing(name.to_owned())
             .or_else(|| existing(format!("{name}.{namespace}.svc.{domain}")))
             .or_else(|| existing(format!("{name}.svc.{domain}")).filter(|_| snapshot.is_service_name(name)))

@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use resources::kinds::config_map::parts;
+
 use super::{
     Compiled, ResourceMap, named,
     selection::Selection,
@@ -13,7 +15,7 @@ use super::{
     view::View,
 };
 use crate::{
-    mesh::ReadSet,
+    mesh::{Read, ReadSet, Snapshot, record_read},
     proxy::{Proxy, Role},
 };
 
@@ -25,29 +27,39 @@ pub(super) struct Coverage {
     /// Those of all parts.
     pub(super) routes: Arc<ResourceMap>,
     pub(super) view: Arc<View>,
-    /// What the listeners were compiled from.
-    listeners: ReadSet,
+    /// What the rest of the proxy's configuration was compiled from.
+    own: [ReadSet; 2],
 }
 
 impl Coverage {
     /// What the proxy's resources were compiled from.
     pub(super) fn reads(&self) -> impl Iterator<Item = &ReadSet> {
-        referrers(&self.listeners, &self.tables).chain([&self.view.selected.reads, &self.view.common.reads])
+        referrers(&self.own, &self.tables).chain([&self.view.selected.reads, &self.view.common.reads])
     }
 }
 
 /// The reads of the resources that refer to clusters.
-fn referrers<'a>(listeners: &'a ReadSet, tables: &'a [Arc<Tables>]) -> impl Iterator<Item = &'a ReadSet> {
-    tables.iter().map(|tables| &tables.provenance.reads).chain([listeners])
+fn referrers<'a>(own: &'a [ReadSet], tables: &'a [Arc<Tables>]) -> impl Iterator<Item = &'a ReadSet> {
+    tables.iter().map(|tables| &tables.provenance.reads).chain(own)
+}
+
+/// Records references to the clusters that a proxy may still use after its configuration has stopped referring to them.
+pub(super) fn retain_clusters(snapshot: &Snapshot, proxy: &Proxy) {
+    // When a `CUSTOM` policy is deleted, Envoy's draining connections keep calling its provider.
+    let providers = snapshot.mesh_config.extension_providers.iter().filter(|_| proxy.is_envoy);
+    let authorizers = providers.filter_map(|provider| Some(parts(provider.authorizer()?.service().name).1));
+    for host in authorizers.chain(proxy.retained_hosts.iter().flatten().map(String::as_str)) {
+        record_read(|| Read::Clusters(host.to_owned()));
+    }
 }
 
 impl Compiled {
-    /// `listeners`: what the listeners of `proxy` were compiled from. What did not change is taken from `last`.
+    /// `own`: what the listeners and the properties of `proxy` were compiled from. What did not change is taken from `last`.
     pub(super) fn coverage(
         &self,
         proxy: &Proxy,
         is_on_demand: bool,
-        listeners: &ReadSet,
+        own: [ReadSet; 2],
         last: Option<&Coverage>,
     ) -> Coverage {
         let subscribed = proxy.on_demand.iter().filter(|_| is_on_demand || proxy.sidecar_pod().is_some());
@@ -70,16 +82,16 @@ impl Compiled {
             }
         };
         let has_same_references = |last: &&Coverage| {
-            let before = referrers(&last.listeners, &last.tables).map(ReadSet::fingerprint);
-            last.tables[0].part == tables[0].part && before.eq(referrers(listeners, &tables).map(ReadSet::fingerprint))
+            let before = referrers(&last.own, &last.tables).map(ReadSet::fingerprint);
+            last.tables[0].part == tables[0].part && before.eq(referrers(&own, &tables).map(ReadSet::fingerprint))
         };
         let selection = match last.filter(has_same_references) {
             Some(last) => last.view.selection.clone(),
             // As in Istio. So the cluster of a new route is warm already.
             None if proxy.role == Role::Gateway && !is_on_demand => Arc::new(Selection::All),
-            None => Arc::new(Selection::referenced_by(referrers(listeners, &tables))),
+            None => Arc::new(Selection::referenced_by(referrers(&own, &tables))),
         };
         let view = self.view(proxy, &selection, last.map(|last| &last.view));
-        Coverage { tables, routes, view, listeners: listeners.clone() }
+        Coverage { tables, routes, view, own }
     }
 }

@@ -79,7 +79,6 @@ use crate::{
 use coverage::Coverage;
 use gateway::Gateways;
 use outbound::HostRoutes;
-use selection::Selection;
 use tables::{RouteKey, RoutePart, Tables};
 use view::{HostCache, View};
 use weak_map::WeakMap;
@@ -105,8 +104,6 @@ pub struct ProxyConfig {
     pub revision: Revision,
     resources: BTreeMap<ResourceType, Resources>,
     generation: u64,
-    /// What has decided on the proxy's labels, and on its use of on-demand xDS.
-    profile: ReadSet,
     own: Arc<OwnResources>,
     coverage: Coverage,
     /// The labels of the proxy, with those that its `WorkloadGroup` adds.
@@ -145,7 +142,7 @@ impl ProxyConfig {
 
     /// Everything that it was compiled from.
     fn reads(&self) -> impl Iterator<Item = &ReadSet> {
-        self.coverage.reads().chain([&self.profile])
+        self.coverage.reads()
     }
 
     /// Its resources of one type.
@@ -200,7 +197,8 @@ pub struct Compiled {
 struct Caches {
     own: WeakMap<Proxy, OwnResources>,
     hosts: HostCache,
-    views: WeakMap<(Caller, Arc<Selection>), View>,
+    /// By the hash of their selection, since a key outlives its value.
+    views: WeakMap<(Caller, u64), View>,
     /// By the hashes of their dependencies and of their content.
     host_routes: WeakMap<(u64, u64), HostRoutes>,
     tables: WeakMap<(RoutePart, RouteKey), Tables>,
@@ -266,9 +264,10 @@ impl Compiled {
 
     /// Compiles the configuration of `proxy`. Resources that did not change are taken from `last`, its last configuration.
     pub fn for_proxy(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> ProxyConfig {
-        let ((proxy, is_on_demand), profile) = recording(|| {
+        let ((proxy, is_on_demand), properties) = recording(|| {
             let proxy = complete_proxy(&self.snapshot, proxy);
             let is_on_demand = on_demand::is_used(self, &proxy);
+            coverage::retain_clusters(&self.snapshot, &proxy);
             (proxy, is_on_demand)
         });
         // Labels are an input that dependency tracking does not see, and a `WorkloadGroup` can change them while the
@@ -279,8 +278,12 @@ impl Compiled {
             Some(last) => last.own.clone(),
             None => self.shared_own(&proxy, last),
         };
-        let coverage =
-            self.coverage(&proxy, is_on_demand, &own.provenance.reads, same_proxy.map(|last| &last.coverage));
+        let coverage = self.coverage(
+            &proxy,
+            is_on_demand,
+            [own.provenance.reads.clone(), properties],
+            same_proxy.map(|last| &last.coverage),
+        );
         let resources = ResourceType::all().map(|resource_type| {
             // This keeps the shared secrets. And empty maps keep their allocations, which sessions compare first.
             let earlier = last.map(|last| last.resources(resource_type).clone()).unwrap_or_default();
@@ -302,7 +305,6 @@ impl Compiled {
             revision: self.revision(),
             resources: resources.collect(),
             generation: self.changes.generation(),
-            profile,
             own,
             coverage,
             labels,
@@ -313,7 +315,8 @@ impl Compiled {
     /// The listeners of `proxy`, compiled once for all replicas of its workload.
     fn shared_own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> Arc<OwnResources> {
         // They are compiled from the key, so they cannot depend on what it omits.
-        let replica = Proxy { id: String::new(), on_demand: None, secrets_dir: None, ..proxy.clone() };
+        let replica =
+            Proxy { id: String::new(), on_demand: None, retained_hosts: None, secrets_dir: None, ..proxy.clone() };
         let is_current = |own: &OwnResources| own.provenance.is_current(&self.changes);
         self.caches.own.get_or_insert_with(replica.clone(), is_current, || {
             let (resources, provenance) = self.compile(|| self.own(&replica, last));

@@ -36,9 +36,10 @@ use super::{
 };
 use crate::{
     mesh::{
-        Host, Mesh, Port,
+        Host, Mesh, Port, Read,
         gateway_api::Resolver,
         namespace_trust::{is_confined, is_tenant_of_other, namespace_of_host},
+        record_read,
         sidecars::Scope,
         virtual_services::BoundVirtualService,
     },
@@ -195,6 +196,8 @@ impl<'a> Router<'a> {
 
     /// The part of the table that one host contributes.
     fn host_table(&self, host: &'a Host) -> Table {
+        // No route refers to the clusters of an alias, but our proxy resolves only names that have clusters.
+        record_read(|| Read::Clusters(host.name.clone()));
         let mut table = Table::default();
         let target = self.target(host);
         let addresses = host.addresses();

@@ -13,7 +13,7 @@ use crate::mesh::{
 };
 
 /// Some or all hosts of the mesh.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) enum Selection {
     All,
     /// Those with these full names.

@@ -7,6 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     sync::{Arc, Weak},
 };
 
@@ -141,12 +142,17 @@ fn host(caller: &Caller, name: &str, inputs: &Compiled) -> Option<Arc<CompiledHo
 impl Compiled {
     /// The view of `proxy`. `last`: that of its last configuration.
     pub(super) fn view(&self, proxy: &Proxy, selection: &Arc<Selection>, last: Option<&Arc<View>>) -> Arc<View> {
-        let is_current = |view: &View| view.selected.is_current(&self.changes) && view.common.is_current(&self.changes);
-        if let Some(last) = last.filter(|last| last.selection == *selection && is_current(last)) {
+        let is_current = |view: &View| {
+            view.selection == *selection
+                && view.selected.is_current(&self.changes)
+                && view.common.is_current(&self.changes)
+        };
+        if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
         }
         let caller = self.caller(proxy);
-        self.caches.views.get_or_insert_with((caller.clone(), selection.clone()), is_current, || {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(selection);
+        self.caches.views.get_or_insert_with((caller.clone(), hash), is_current, || {
             View::new(&caller, selection, self, last.map(Arc::as_ref))
         })
     }

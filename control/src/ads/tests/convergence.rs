@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::{
     Stage,
-    testing::variants::{RESOURCES, SPECS_MAX, changed},
+    testing::{
+        istio,
+        variants::{RESOURCES, SPECS_MAX, changed},
+    },
 };
 use futures_util::{StreamExt, stream::BoxStream};
 use proptest::prelude::*;
@@ -154,7 +157,11 @@ impl Client {
     }
 
     fn subscribe(&mut self) {
-        for resource_type in [Stage::Referring, Stage::Referenced].into_iter().flat_map(ResourceType::of_stage) {
+        // When it reconnects, Envoy begins with the clusters.
+        let first = (self.kind != OnDemandSidecar).then_some(Stage::Referenced);
+        for resource_type in
+            first.into_iter().chain([Stage::Referring, Stage::Referenced]).flat_map(ResourceType::of_stage)
+        {
             let wanted = self.wanted(resource_type);
             self.resources
                 .retain(|(of, name), _| *of != resource_type || wanted.contains("*") || wanted.contains(name));
@@ -322,9 +329,7 @@ proptest! {
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_proxy_lags_only_behind_changes_that_affect_it() {
-    let scope =
-        config::testing::istio("Sidecar", "default/own", "egress: [{hosts: ['./reviews.default.svc.cluster.local']}]");
-    let mut fixture = server(with(&mesh(BOOKINFO), &scope)).await;
+    let mut fixture = server(scoped_to_reviews()).await;
     let mut client = Client::connect(VhdsEnvoy, &fixture.ads, BTreeMap::new()).await;
     client.read(100).await;
     fixture.publish(with(&fixture.snapshot, CIRCUIT_BREAKER));
@@ -334,4 +339,54 @@ async fn a_stalled_proxy_lags_only_behind_changes_that_affect_it() {
     assert!(fixture.registry.have_endpoints(unrelated) && !fixture.registry.have_endpoints(fixture.snapshot.revision));
     assert_eq!(client.read(100).await, 1, "one virtual host");
     assert!(fixture.registry.have_endpoints(fixture.snapshot.revision));
+}
+
+/// A server whose sidecars import only `reviews`, which is routed to `details`.
+async fn with_destination_outside_the_scope() -> (Fixture, Client) {
+    let route =
+        istio("VirtualService", "reviews", "hosts: [reviews], http: [{route: [{destination: {host: details}}]}]");
+    let fixture = server(with(&scoped_to_reviews(), &route)).await;
+    let mut client = Client::connect(DeltaEnvoy, &fixture.ads, BTreeMap::new()).await;
+    client.read(100).await;
+    (fixture, client)
+}
+
+fn scoped_to_reviews() -> Snapshot {
+    with(
+        &mesh(BOOKINFO),
+        &istio("Sidecar", "default/own", "egress: [{hosts: ['./reviews.default.svc.cluster.local']}]"),
+    )
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_destination_of_an_old_route_gets_endpoints_while_the_new_route_is_rejected() {
+    let (mut fixture, mut client) = with_destination_outside_the_scope().await;
+    fixture.publish(with(&fixture.snapshot, FLIP));
+    let response_nonce = client.responses.next().await.expect("the route").nonce;
+    let error_detail = Some(proto::google::rpc::Status::default());
+    client
+        .requests
+        .send(DeltaDiscoveryRequest { response_nonce, error_detail, ..delta(ResourceType::Route, &[], None) })
+        .expect("open");
+    assert_eq!(client.read(100).await, 0);
+    fixture.publish(with(
+        &fixture.snapshot,
+        &istio("WorkloadEntry", "new", "address: 10.0.0.7, ports: {http: 80}, labels: {app: details}"),
+    ));
+    assert!(client.read(100).await > 0 && fixture.registry.have_endpoints(fixture.snapshot.revision));
+    fixture.publish(with(&fixture.snapshot, &FLIP.replace("v3", "v2")));
+    compare(&fixture, &mut [client]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_reconnect_a_cluster_outlives_the_route_that_refers_to_it() {
+    let (mut fixture, client) = with_destination_outside_the_scope().await;
+    fixture.publish(with(&fixture.snapshot, FLIP));
+    let mut client = Client::connect(DeltaEnvoy, &fixture.ads, client.resources).await;
+    for _ in 0..10 {
+        client.read(1).await;
+        for name in client.decoded(ResourceType::Route).flat_map(cluster_names) {
+            assert!(client.of_type(ResourceType::Cluster).any(|cluster| cluster.name == name), "{name}");
+        }
+    }
 }

@@ -4,7 +4,7 @@ use types::names::ClusterName;
 
 use super::*;
 use crate::{
-    compile::outbound::http_proxy_routes,
+    compile::{outbound::http_proxy_routes, selection::Selection},
     mesh::{ServiceRegistry, sidecars::Scope},
     testing::istio,
 };
@@ -27,13 +27,15 @@ pub(super) fn assert_exact(compiled: &Compiled, proxy: &Proxy, config: &ProxyCon
             else {
                 return false;
             };
-            target.name == host && target.ports.iter().any(|port| scope.imports(own.namespace(), name, port.number))
+            (name == host || target.name == host)
+                && target.ports.iter().any(|port| scope.imports(own.namespace(), name, port.number))
         };
         if config.resources(ResourceType::Cluster).get(name).is_some() {
             let may_have = referring.contains(&format!("|{host}")) || compiled.registry.names().any(is_imported);
             assert!(may_have, "{name} is outside the scope of {proxy:?}");
         } else {
             assert!(!referring.contains(&**name), "{name} is missing");
+            assert!(proxy.on_demand.is_some() || !is_imported(host), "{name} is imported");
             assert!(config.resources(ResourceType::Endpoints).get(name).is_none(), "{name}");
         }
     }
@@ -97,5 +99,20 @@ fn equal_resources_are_shared_across_namespaces() {
     ] {
         let [left, right] = [&first, &other].map(|config| config.resources(resource_type).get(name).expect(name));
         assert!(Arc::ptr_eq(left, right), "{resource_type:?}");
+    }
+}
+
+#[test]
+fn a_scoped_envoy_has_the_clusters_of_all_external_authorizers() {
+    let providers = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system}, data: {mesh: \
+        'extensionProviders: [{name: opa, envoyExtAuthzGrpc: {service: opa.x.svc.cluster.local, port: 80}}]'}}\n---\n";
+    let text = [providers, &service("x", "opa"), &istio("Sidecar", "y/own", "egress: [{hosts: ['./*']}]")].concat();
+    let compiled = Compiled::new(mesh(&text), &trust_domain(), None);
+    for is_envoy in [false, true] {
+        let config = compiled.for_proxy(&Proxy { is_envoy, ..sidecar_in("y") }, None);
+        assert_eq!(
+            config.resources(ResourceType::Cluster).get("outbound|80||opa.x.svc.cluster.local").is_some(),
+            is_envoy
+        );
     }
 }
