@@ -53,8 +53,8 @@ pub struct Proxy {
     pub(crate) tcp_outbound: Vec<TcpOutbound>,
     /// `None` if it needs all hosts that it imports, as Envoy does.
     pub on_demand: Option<OnDemandState>,
-    /// While it rejects its listeners or routes, the hosts that its old ones may refer to. Their endpoints stay up to date.
-    pub retained_hosts: Option<BTreeSet<String>>,
+    /// The hosts that its earlier listeners and routes may still use. It keeps their clusters and endpoints.
+    pub retained_hosts: BTreeSet<String>,
     /// Whether it is an Envoy, which does not send its own telemetry reports.
     pub is_envoy: bool,
     /// Whether it has Envoy's `filter_chain` filter, which older Envoys lack.
@@ -143,7 +143,7 @@ impl Proxy {
                 .to_owned(),
             labels: labels(metadata),
             pod: None,
-            retained_hosts: None,
+            retained_hosts: BTreeSet::new(),
             http_proxy_port: http_proxy_port
                 .map(|port| port.ok_or_else(|| error("metadata HTTP_PROXY_PORT is not a port")))
                 .transpose()?,

@@ -117,7 +117,7 @@ pub fn sidecar(app: &str) -> Proxy {
         has_filter_chain: false,
         trusted_proxies: None,
         secrets_dir: None,
-        retained_hosts: None,
+        retained_hosts: [].into(),
         uses_vhds: false,
         agent_cluster: None,
         is_proxyless: false,

@@ -11,6 +11,7 @@
 //! - A slow proxy does not delay others. When it is ready, it gets the newest revision.
 
 mod proxyless;
+mod retention;
 mod service;
 mod session;
 mod stream;

@@ -19,6 +19,7 @@ use types::{RateLimiter, SpiffeId, names::service_of_host};
 use super::{
     Config,
     proxyless::ProxylessStream,
+    retention::Retention,
     session::{ResourceNames, Session},
     wire::XdsVariant,
 };
@@ -85,6 +86,7 @@ pub(super) fn responses<F: XdsVariant>(
         proxyless: None,
         certificate: None,
         warming_deadline: None,
+        retention: Retention::default(),
         unsupported: VecDeque::new(),
         unsupported_count: 0,
     };
@@ -114,6 +116,7 @@ struct Connection<F: XdsVariant> {
     certificate: Option<IssuedCertificate>,
     /// Set while the session waits for new clusters. Further ones do not extend it.
     warming_deadline: Option<Instant>,
+    retention: Retention,
     /// Responses to requests for unsupported types.
     unsupported: VecDeque<F::Response>,
     unsupported_count: u64,
@@ -128,6 +131,7 @@ impl<F: XdsVariant> Connection<F> {
             }
             let has_proxy = self.state.is_some();
             let warming = OptionFuture::from(self.warming_deadline.map(sleep_until));
+            let drained = OptionFuture::from(self.retention.deadline().map(sleep_until));
             let request = async {
                 not_before(self.next_request).await;
                 self.requests.message().await
@@ -144,6 +148,7 @@ impl<F: XdsVariant> Connection<F> {
                     None => return Ok(None),
                 },
                 () = invalidated => self.recompile()?,
+                Some(()) = drained => self.recompile()?,
                 Ok(()) = self.trust_bundle.changed(), if has_proxy => self.replace_trust_bundle(),
                 Some(()) = warming => self.state.iter_mut().for_each(|(_, session)| session.end_warming()),
             }
@@ -208,6 +213,7 @@ impl<F: XdsVariant> Connection<F> {
                 self.recompile()?;
             }
         } else if resource_type == ResourceType::Route {
+            self.keep_inline_virtual_hosts(&request.names)?;
             self.update_on_demand(&request.names)?;
         }
         if let Some((proxy, session)) = &mut self.state {
@@ -215,10 +221,25 @@ impl<F: XdsVariant> Connection<F> {
             let unknown_names = session.config().unknown_names().saturating_sub(UNKNOWN_NAMES_FREE);
             let listeners = port_bytes(proxy) + self.proxyless.as_ref().map_or(0, ProxylessStream::bytes);
             self.open.keep(listeners + session.missing_bytes() + unknown_names * BYTES_PER_UNKNOWN_NAME)?;
-            if session.has_rejected_referrers() != proxy.retained_hosts.is_some() {
-                proxy.retained_hosts = session.has_rejected_referrers().then(|| session.hosts());
+            if self.retention.follow_nacks(session) {
                 self.recompile()?;
             }
+        }
+        Ok(())
+    }
+
+    /// Turns VHDS off for an Envoy that reconnects with another route table, as after an upgrade of the server. It would use the
+    /// new table before it has the virtual hosts, and respond with 404.
+    fn keep_inline_virtual_hosts(&mut self, tables: &ResourceNames) -> Result<(), Status> {
+        let (ResourceNames::Change { client_resources, .. }, Some((proxy, session))) = (tables, &mut self.state) else {
+            return Ok(());
+        };
+        let current = session.config().resources(ResourceType::Route);
+        let differs =
+            |(name, version): &(String, String)| current.get(name).is_some_and(|table| !table.version.matches(version));
+        if proxy.uses_vhds && client_resources.iter().any(differs) {
+            proxy.uses_vhds = false;
+            self.recompile()?;
         }
         Ok(())
     }
@@ -324,10 +345,18 @@ impl<F: XdsVariant> Connection<F> {
                 self.entry.set_verified(self.open.spiffe_id(), proxy);
             }
             let started = Instant::now();
-            let config = match &mut self.proxyless {
+            proxy.retained_hosts = self.retention.hosts();
+            let mut config = match &mut self.proxyless {
                 Some(grpc) => grpc.compile(&compiled, proxy),
                 None => compiled.for_proxy(proxy, Some(session.config())),
             };
+            let has_fixed_scope = proxy.is_envoy && proxy.on_demand.is_none();
+            let unreferenced = if has_fixed_scope { session.config().unreferenced_in(&config) } else { Vec::new() };
+            if !unreferenced.is_empty() {
+                self.retention.drain(unreferenced);
+                proxy.retained_hosts = self.retention.hosts();
+                config = compiled.for_proxy(proxy, Some(&config));
+            }
             self.config.metrics.compiled(started.elapsed());
             let fan_out = u32::try_from(self.entry.set_config(&config, &checks)).unwrap_or(u32::MAX);
             self.next_push = started + PUSH_INTERVAL_PER_PROXY.saturating_mul(fan_out).min(PUSH_INTERVAL_MAX);

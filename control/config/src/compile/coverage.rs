@@ -9,7 +9,7 @@ use std::sync::Arc;
 use resources::kinds::config_map::parts;
 
 use super::{
-    Compiled, ResourceMap, named,
+    Compiled, ProxyConfig, ResourceMap, named,
     selection::Selection,
     tables::{RoutePart, Tables},
     view::View,
@@ -38,6 +38,27 @@ impl Coverage {
     }
 }
 
+impl ProxyConfig {
+    /// The hosts that it has only because its listeners or routes refer to them, and that those of `next` do not refer to.
+    pub fn unreferenced_in(&self, next: &Self) -> Vec<String> {
+        if Arc::ptr_eq(&self.own, &next.own) && Arc::ptr_eq(&self.coverage.tables[0], &next.coverage.tables[0]) {
+            return Vec::new();
+        }
+        let referenced = |config: &Self| {
+            Selection::referenced_by(referrers(
+                std::slice::from_ref(&config.own.provenance.reads),
+                &config.coverage.tables,
+            ))
+        };
+        let (Selection::Only(before), after) = (referenced(self), referenced(next)) else { return Vec::new() };
+        let imported = self.coverage.tables[0].content.outbound.as_ref();
+        before
+            .into_iter()
+            .filter(|name| !after.contains(name) && !imported.is_some_and(|table| table.has_host(name)))
+            .collect()
+    }
+}
+
 /// The reads of the resources that refer to clusters.
 fn referrers<'a>(own: &'a [ReadSet], tables: &'a [Arc<Tables>]) -> impl Iterator<Item = &'a ReadSet> {
     tables.iter().map(|tables| &tables.provenance.reads).chain(own)
@@ -45,10 +66,10 @@ fn referrers<'a>(own: &'a [ReadSet], tables: &'a [Arc<Tables>]) -> impl Iterator
 
 /// Records references to the clusters that a proxy may still use after its configuration has stopped referring to them.
 pub(super) fn retain_clusters(snapshot: &Snapshot, proxy: &Proxy) {
-    // When a `CUSTOM` policy is deleted, Envoy's draining connections keep calling its provider.
+    // When a `CUSTOM` policy is deleted, Envoy's draining connections keep calling its provider, for a time that we do not know.
     let providers = snapshot.mesh_config.extension_providers.iter().filter(|_| proxy.is_envoy);
     let authorizers = providers.filter_map(|provider| Some(parts(provider.authorizer()?.service().name).1));
-    for host in authorizers.chain(proxy.retained_hosts.iter().flatten().map(String::as_str)) {
+    for host in authorizers.chain(proxy.retained_hosts.iter().map(String::as_str)) {
         record_read(|| Read::Clusters(host.to_owned()));
     }
 }

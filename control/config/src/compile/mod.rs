@@ -109,6 +109,7 @@ pub struct ProxyConfig {
     /// The labels of the proxy, with those that its `WorkloadGroup` adds.
     labels: Arc<BTreeMap<String, String>>,
     pod: Option<Pod>,
+    uses_vhds: bool,
 }
 
 /// The listeners of a workload's proxies, with the clusters, secrets and filters that only these need.
@@ -272,7 +273,8 @@ impl Compiled {
         });
         // Labels are an input that dependency tracking does not see, and a `WorkloadGroup` can change them while the
         // stream stays open. With other labels, no earlier result is known to be current.
-        let same_proxy = last.filter(|last| *last.labels == proxy.labels && last.pod == proxy.pod);
+        let same_proxy = last
+            .filter(|last| *last.labels == proxy.labels && last.pod == proxy.pod && last.uses_vhds == proxy.uses_vhds);
         let labels = same_proxy.map_or_else(|| Arc::new(proxy.labels.clone()), |last| last.labels.clone());
         let own = match same_proxy.filter(|last| last.own.provenance.is_current(&self.changes)) {
             Some(last) => last.own.clone(),
@@ -309,14 +311,20 @@ impl Compiled {
             coverage,
             labels,
             pod: proxy.pod.clone(),
+            uses_vhds: proxy.uses_vhds,
         }
     }
 
     /// The listeners of `proxy`, compiled once for all replicas of its workload.
     fn shared_own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> Arc<OwnResources> {
         // They are compiled from the key, so they cannot depend on what it omits.
-        let replica =
-            Proxy { id: String::new(), on_demand: None, retained_hosts: None, secrets_dir: None, ..proxy.clone() };
+        let replica = Proxy {
+            id: String::new(),
+            on_demand: None,
+            retained_hosts: BTreeSet::new(),
+            secrets_dir: None,
+            ..proxy.clone()
+        };
         let is_current = |own: &OwnResources| own.provenance.is_current(&self.changes);
         self.caches.own.get_or_insert_with(replica.clone(), is_current, || {
             let (resources, provenance) = self.compile(|| self.own(&replica, last));

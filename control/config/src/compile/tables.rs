@@ -46,7 +46,7 @@ pub(super) struct TableContent {
     /// Whether the part is a name that matches no host.
     pub(super) is_unknown: bool,
     /// What the next version of `http_proxy` is updated from.
-    outbound: Option<OutboundTable>,
+    pub(super) outbound: Option<OutboundTable>,
 }
 
 /// The properties of a proxy that its route tables depend on.

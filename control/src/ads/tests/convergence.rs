@@ -286,6 +286,8 @@ async fn compare(fixture: &Fixture, clients: &mut [Client]) {
     let other = server(fixture.snapshot.clone()).await;
     for client in clients {
         client.read(RESPONSES_MAX).await;
+        tokio::time::advance(retention::DRAIN_TIME).await;
+        client.read(RESPONSES_MAX).await;
         let mut new = Client::connect(client.kind, &other.ads, BTreeMap::new()).await;
         new.read(RESPONSES_MAX).await;
         assert!(
@@ -369,6 +371,7 @@ async fn the_destination_of_an_old_route_gets_endpoints_while_the_new_route_is_r
         .send(DeltaDiscoveryRequest { response_nonce, error_detail, ..delta(ResourceType::Route, &[], None) })
         .expect("open");
     assert_eq!(client.read(100).await, 0);
+    tokio::time::advance(retention::DRAIN_TIME).await;
     fixture.publish(with(
         &fixture.snapshot,
         &istio("WorkloadEntry", "new", "address: 10.0.0.7, ports: {http: 80}, labels: {app: details}"),
@@ -389,4 +392,22 @@ async fn after_a_reconnect_a_cluster_outlives_the_route_that_refers_to_it() {
             assert!(client.of_type(ResourceType::Cluster).any(|cluster| cluster.name == name), "{name}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_envoy_keeps_the_destination_of_an_old_route_while_it_drains() {
+    let (mut fixture, mut client) = with_destination_outside_the_scope().await;
+    fixture.publish(with(&fixture.snapshot, FLIP));
+    for expected in [true, false] {
+        client.read(100).await;
+        assert_eq!(client.of_type(ResourceType::Cluster).any(|cluster| cluster.name.contains("details")), expected);
+        tokio::time::advance(retention::DRAIN_TIME).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_envoy_is_not_switched_to_vhds() {
+    let (fixture, client) = with_destination_outside_the_scope().await;
+    let mut client = Client::connect(VhdsEnvoy, &fixture.ads, client.resources).await;
+    assert_eq!(client.read(100).await, 0);
 }

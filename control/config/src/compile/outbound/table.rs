@@ -188,9 +188,17 @@ impl OutboundTable {
         Self { virtual_hosts, hosts, scope }
     }
 
+    fn host(&self, name: &str) -> Option<&Arc<HostRoutes>> {
+        self.hosts.get(self.hosts.binary_search_by(|host| host.name.as_str().cmp(name)).ok()?)
+    }
+
+    pub(in crate::compile) fn has_host(&self, name: &str) -> bool {
+        self.host(name).is_some()
+    }
+
     /// The routes of a host, if they are current. The running computation then depends on what they were compiled from.
     pub(super) fn unchanged(&self, name: &str, changes: &Changes) -> Option<Arc<HostRoutes>> {
-        let host = &self.hosts[self.hosts.binary_search_by(|host| host.name.as_str().cmp(name)).ok()?];
+        let host = self.host(name)?;
         (self.scope.is_current(changes) && host.provenance.is_current(changes)).then(|| {
             host.provenance.reads.record_read();
             host.clone()

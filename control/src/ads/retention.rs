@@ -1,0 +1,55 @@
+//! Keeps the clusters that a proxy may still use after its configuration has stopped referring to them.
+//!
+//! - Envoy looks up a cluster for each retry, and for each `ext_authz` check of a draining connection. Without the cluster, such
+//!   a request fails, or passes unchecked.
+//! - A proxy that has rejected its listeners or routes keeps using its old ones.
+//! - The clusters of a deleted host are not retained.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::session::Session;
+
+/// Longer than the 45 seconds for which our agent, like Istio's, lets Envoy drain a listener.
+pub(super) const DRAIN_TIME: Duration = Duration::from_mins(1);
+
+/// The retained hosts of one stream.
+#[derive(Default)]
+pub(super) struct Retention {
+    /// Each with its deadline.
+    draining: BTreeMap<String, Instant>,
+    /// While the proxy rejects listeners or routes, the hosts that it had at that time.
+    rejected: Option<BTreeSet<String>>,
+}
+
+impl Retention {
+    /// Retains hosts for the [`DRAIN_TIME`].
+    pub(super) fn drain(&mut self, hosts: Vec<String>) {
+        self.draining.extend(hosts.into_iter().map(|host| (host, Instant::now() + DRAIN_TIME)));
+    }
+
+    /// Follows the NACKs of a session. Returns whether that has changed the hosts.
+    pub(super) fn follow_nacks(&mut self, session: &Session) -> bool {
+        let is_rejected = session.has_rejected_referrers();
+        let has_changed = is_rejected != self.rejected.is_some();
+        if has_changed {
+            self.rejected = is_rejected.then(|| session.hosts());
+        }
+        has_changed
+    }
+
+    /// When the next host expires.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.draining.values().min().copied()
+    }
+
+    /// Removes the expired hosts, and returns the others.
+    pub(super) fn hosts(&mut self) -> BTreeSet<String> {
+        self.draining.retain(|_, deadline| *deadline > Instant::now());
+        self.draining.keys().chain(self.rejected.iter().flatten()).cloned().collect()
+    }
+}
