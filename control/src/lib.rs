@@ -105,7 +105,7 @@ types::limits! {
         pub proxy_hosts_max: usize = 4096,
         /// Maximum number of open streams per service account or joined host, and gRPC method. A proxy needs one for each method.
         pub account_streams_max: usize = 2000,
-        /// Maximum number of open streams per certificate and gRPC method. A new stream evicts the oldest. Proxyless gRPC, which opens an xDS stream for each target, gets eight times as many.
+        /// Maximum number of open streams per certificate and gRPC method. A new stream evicts the oldest. Proxyless gRPC, which opens an xDS stream for each target, gets 32 times as many, and further ones are refused.
         pub certificate_streams_max: usize = 8,
         /// Maximum number of new streams per minute, per certificate and gRPC method.
         pub stream_opens_max: u64 = 120,

@@ -28,6 +28,13 @@ use crate::{Limits, certificates::SharedLedger, peer};
 /// Accounts and certificates that a rate limiter tracks.
 pub(crate) const KEYS_MAX: usize = 10_000;
 
+/// What happens when a certificate opens one stream too many.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Overflow {
+    EvictOldest,
+    Refuse,
+}
+
 /// The certificate of a caller.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Certificate {
@@ -102,6 +109,10 @@ impl StreamLimiter {
     /// # Errors
     /// `Unauthenticated` for a caller without a certificate of the mesh, `ResourceExhausted` for one with too many streams.
     pub fn open<T>(&self, request: &Request<T>) -> Result<OpenStream, Status> {
+        self.open_with(request, Overflow::EvictOldest)
+    }
+
+    pub(crate) fn open_with<T>(&self, request: &Request<T>, overflow: Overflow) -> Result<OpenStream, Status> {
         let account = peer::caller(request)?;
         let info = request.extensions().get::<PeerInfo>();
         let serial = info.and_then(|info| info.serial);
@@ -124,6 +135,12 @@ impl StreamLimiter {
                 certificate.quota_identity
             );
             return Err(Status::resource_exhausted(text));
+        }
+        let streams = open.certificates.get(&certificate).map_or(0, VecDeque::len);
+        if overflow == Overflow::Refuse && streams >= limits.certificate_streams_max.max(1) {
+            return Err(Status::resource_exhausted(format!(
+                "this certificate has {streams} open streams: close unused gRPC channels, or raise --limit certificate-streams-max"
+            )));
         }
         open.accounts.entry(certificate.quota_identity.clone()).or_default().streams += 1;
         open.last_number += 1;

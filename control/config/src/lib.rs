@@ -51,6 +51,6 @@ pub use wire::{diagnostic, resource_diff, resource_name, sources, warnings};
 pub mod messages {
     pub use crate::compile::{
         http_filters::filter as http_filter,
-        wire::{any, exact_matcher, from_ads, ip_socket, metadata, number, text, transport_socket},
+        wire::{any, from_ads, ip_socket, metadata, number, safe_regex_matcher, text, transport_socket},
     };
 }

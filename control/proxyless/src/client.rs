@@ -53,11 +53,14 @@ pub(crate) fn host(target: &str) -> Option<String> {
 }
 
 /// `None` if the name is no target.
-pub(crate) fn translate(target: &str, mut part: PartBuilder<'_>) -> Option<Part> {
+pub(crate) fn translate(target: &str, is_c_core: bool, mut part: PartBuilder<'_>) -> Option<Part> {
     let tables = [format!("{HTTP_PROXY_ROUTES}/{}", host(target)?), HTTP_PROXY_ROUTES.to_owned()];
     let found = tables.iter().find_map(|table| virtual_host(part.read(table)?, &target.to_ascii_lowercase()));
     let mut sidecar = found.unwrap_or_default().routes;
     make_fractions_independent(&mut sidecar);
+    if is_c_core {
+        sidecar.iter_mut().for_each(extend_timeout);
+    }
     let mut routes: Vec<_> = sidecar.into_iter().flat_map(|one| route(one, target, &mut part)).collect();
     if routes.is_empty() {
         routes = route(Route { r#match: Some(route_match::every_call()), ..Default::default() }, target, &mut part);
@@ -95,6 +98,15 @@ fn virtual_host(table: RouteConfiguration, authority: &str) -> Option<VirtualHos
     let ranked =
         table.virtual_hosts.into_iter().filter_map(|host| Some((host.domains.iter().filter_map(rank).max()?, host)));
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, host)| host)
+}
+
+/// The timeouts of gRPC's C core expire one to two seconds early, so a short one would fail every call. Measured with grpcio 1.85 and 1.86.
+fn extend_timeout(route: &mut Route) {
+    if let Some(Action::Route(RouteAction { timeout: Some(timeout), .. })) = &mut route.action
+        && *timeout != Duration::default()
+    {
+        timeout.seconds += 2;
+    }
 }
 
 /// Envoy draws one random number for a request, so the fractions of consecutive routes are cumulative. gRPC draws one for each route.
@@ -168,7 +180,10 @@ fn hash_policy_of(cluster: &Cluster) -> Option<HashPolicy> {
     let mut options = cluster.typed_extension_protocol_options.values();
     let options: HttpProtocolOptions = options.find_map(|options| xds::unpack(options).ok())?;
     let specifier = match options.hash_policy.into_iter().next()?.policy_specifier? {
-        header @ PolicySpecifier::Header(_) => header,
+        PolicySpecifier::Header(mut header) => {
+            header.header_name.make_ascii_lowercase();
+            PolicySpecifier::Header(header)
+        }
         // gRPC has no cookies, query or source address. Its nearest thing to a session is the channel.
         _ => PolicySpecifier::FilterState(FilterState { key: "io.grpc.channel_id".to_owned() }),
     };

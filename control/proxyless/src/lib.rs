@@ -33,6 +33,8 @@ const UNROUTED_CLUSTERS_MAX: usize = 256;
 /// The subscriptions of one gRPC stream, and their translated resources.
 #[derive(Debug, Default)]
 pub struct Translator {
+    /// Whether the library is gRPC's C core, as in C++, Python, Ruby and PHP.
+    is_c_core: bool,
     listener_names: BTreeSet<String>,
     cluster_names: BTreeSet<String>,
     listeners: BTreeMap<String, Part>,
@@ -41,6 +43,11 @@ pub struct Translator {
 }
 
 impl Translator {
+    /// For the library with this `user_agent_name` in its xDS node.
+    pub fn new(user_agent: &str) -> Self {
+        Self { is_c_core: user_agent.starts_with("gRPC C-core"), ..Self::default() }
+    }
+
     /// Replaces the subscription to a type. Returns whether that can change the translation.
     pub fn subscribe(&mut self, resource_type: ResourceType, names: &[String]) -> bool {
         let subscribed = match resource_type {
@@ -86,7 +93,7 @@ impl Translator {
             let current = earlier.remove(name).filter(|part| part.is_current(sidecar));
             let part = current.or_else(|| match server_address(name) {
                 Some(address) => server::translate(name, address, PartBuilder::new(sidecar)),
-                None => client::translate(name, PartBuilder::new(sidecar)),
+                None => client::translate(name, self.is_c_core, PartBuilder::new(sidecar)),
             });
             self.listeners.extend(part.map(|part| (name.clone(), part)));
         }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use config::messages::exact_matcher;
+use config::messages::safe_regex_matcher;
 use proto::envoy::{
     config::{
         rbac::v3::{
@@ -16,21 +16,38 @@ use proto::envoy::{
         },
         route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
     },
-    r#type::matcher::v3::StringMatcher,
+    r#type::matcher::v3::{PathMatcher, StringMatcher, path_matcher, string_matcher::MatchPattern},
 };
+use types::RESERVED_NAMESPACES;
 use xds::proxyless::can_authorize_by_header;
 
-/// Rules that allow only these SPIFFE IDs. Without any, they deny every call.
-pub(crate) fn allow_only(peers: Vec<StringMatcher>) -> Rbac {
-    let principal =
-        |peer| Principal { identifier: Some(Identifier::Authenticated(Authenticated { principal_name: Some(peer) })) };
-    let policy = (!peers.is_empty()).then(|| Policy {
-        permissions: vec![Permission { rule: Some(Rule::Any(true)) }],
-        principals: peers.into_iter().map(principal).collect(),
-        ..Default::default()
+/// A path that normalization would not change. gRPC matches paths as they are sent.
+const NORMALIZED_PATH: &str = r"(/[^/?#%;\\.][^/?#%;\\]*)+";
+
+/// Rules without policies: `ALLOW` denies every call, and `DENY` none.
+pub(crate) fn empty(action: Action) -> Rbac {
+    Rbac { action: action.into(), ..Default::default() }
+}
+
+/// What a sidecar checks before any policy. `peers`: the SPIFFE IDs that its mutual TLS accepts, if it has that.
+pub(crate) fn preconditions(peers: Option<Vec<StringMatcher>>) -> Rbac {
+    let principal = |identifier| Principal { identifier: Some(identifier) };
+    let named = |name| principal(Identifier::Authenticated(Authenticated { principal_name: Some(name) }));
+    // Hosts and users have certificates of the mesh too, but are no workloads.
+    let reserved = named(safe_regex_matcher(&format!("spiffe://[^/]+/ns/({})/.*", RESERVED_NAMESPACES.join("|"))));
+    let caller = peers.map_or(Identifier::Any(true), |peers| {
+        let accepted = Identifier::OrIds(principal::Set { ids: peers.into_iter().map(named).collect() });
+        Identifier::AndIds(principal::Set {
+            ids: [accepted, Identifier::NotId(Box::new(reserved))].map(principal).into(),
+        })
     });
-    let policies = policy.map(|policy| ("mutual-tls".to_owned(), policy)).into_iter().collect();
-    Rbac { action: Action::Allow.into(), policies, ..Default::default() }
+    let path = PathMatcher { rule: Some(path_matcher::Rule::Path(safe_regex_matcher(NORMALIZED_PATH))) };
+    let policy = Policy {
+        permissions: vec![Permission { rule: Some(Rule::UrlPath(path)) }],
+        principals: vec![principal(caller)],
+        ..Default::default()
+    };
+    Rbac { policies: [("preconditions".to_owned(), policy)].into(), ..empty(Action::Allow) }
 }
 
 /// Translates `ALLOW` or `DENY` rules. Adds the names of those with an unsupported condition to `unsupported`.
@@ -67,7 +84,7 @@ impl Conditions {
             }
             Some(Rule::OrRules(set)) => Rule::OrRules(permission::Set { rules: self.permissions(set.rules, assumed) }),
             Some(Rule::NotRule(inner)) => Rule::NotRule(Box::new(self.permission(*inner, !assumed))),
-            Some(Rule::Header(matcher)) if can_authorize_by_header(&matcher.name) => header(matcher),
+            Some(Rule::Header(matcher)) if can_authorize_by_header(&matcher.name) => header(matcher, assumed),
             Some(same @ (Rule::Any(_) | Rule::UrlPath(_) | Rule::DestinationIp(_) | Rule::DestinationPort(_))) => same,
             _ => {
                 self.has_unsupported = true;
@@ -103,13 +120,30 @@ impl Conditions {
     }
 }
 
-fn header(mut matcher: HeaderMatcher) -> Rule {
+/// `denies`: a match leads to a denial.
+fn header(mut matcher: HeaderMatcher, denies: bool) -> Rule {
+    use MatchPattern::{Contains, Exact, Prefix, Suffix};
     matcher.name.make_ascii_lowercase();
-    if matcher.header_match_specifier != Some(HeaderMatchSpecifier::PresentMatch(true)) {
-        return Rule::Header(matcher);
-    }
-    // For grpc-go, a header with an empty value is not present.
-    let is_empty = Some(HeaderMatchSpecifier::StringMatch(exact_matcher("")));
-    let both = [HeaderMatcher { header_match_specifier: is_empty, ..matcher.clone() }, matcher];
-    Rule::OrRules(permission::Set { rules: both.map(|one| Permission { rule: Some(Rule::Header(one)) }).into() })
+    let alternatives = match &matcher.header_match_specifier {
+        // For grpc-go, a header with an empty value is not present.
+        Some(HeaderMatchSpecifier::PresentMatch(true)) => vec![Exact(String::new())],
+        // A sidecar matches each value of a repeated header, while gRPC joins them with commas.
+        Some(HeaderMatchSpecifier::StringMatch(string)) if denies && !matcher.name.starts_with(':') => {
+            match &string.match_pattern {
+                Some(Exact(value)) => {
+                    vec![Prefix(format!("{value},")), Contains(format!(",{value},")), Suffix(format!(",{value}"))]
+                }
+                Some(Prefix(value)) => vec![Contains(format!(",{value}"))],
+                Some(Suffix(value)) => vec![Contains(format!("{value},"))],
+                _ => vec![Contains(",".to_owned())],
+            }
+        }
+        _ => return Rule::Header(matcher),
+    };
+    let with_pattern = |pattern| {
+        let string = StringMatcher { match_pattern: Some(pattern), ignore_case: false };
+        HeaderMatcher { header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(string)), ..matcher.clone() }
+    };
+    let all = alternatives.into_iter().map(with_pattern).chain([matcher.clone()]);
+    Rule::OrRules(permission::Set { rules: all.map(|one| Permission { rule: Some(Rule::Header(one)) }).collect() })
 }

@@ -48,7 +48,9 @@ fn alternatives(header: &HeaderMatcher, target: &str) -> Option<Vec<Option<Heade
         ":method" => "POST",
         ":scheme" => "http",
         // gRPC routes a call before it adds these.
-        name if name.starts_with(':') || name == "user-agent" || is_hidden_header(name) => return None,
+        name if name.starts_with(':') || ["content-type", "user-agent"].contains(&name) || is_hidden_header(name) => {
+            return None;
+        }
         name => {
             let present = HeaderMatcher { treat_missing_header_as_empty: false, ..header.clone() };
             // In gRPC, a missing header fails every value matcher, also an inverted one.

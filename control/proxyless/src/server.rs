@@ -1,11 +1,12 @@
-//! The listener of an xDS-enabled gRPC server. Source: gRFC A36.
+//! The listener and the routes of an xDS-enabled gRPC server. Source: gRFC A36.
 //!
 //! - Each filter of the sidecar is translated, or is known not to affect which calls are served, or denies every call.
+//! - Policies are in the routes. A changed listener makes gRPC drain its connections, and end their streams after ten minutes.
 //! - The listener's metadata names what gRPC cannot enforce, for the agent's log.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
-use config::messages::{any, http_filter, ip_socket, metadata, text};
+use config::messages::{any, from_ads, http_filter, ip_socket, metadata, text};
 use proto::{
     envoy::{
         config::{
@@ -15,9 +16,13 @@ use proto::{
             route::v3::{NonForwardingAction, Route, RouteConfiguration, VirtualHost, route},
         },
         extensions::filters::{
-            http::{rbac::v3::Rbac as RbacFilter, router::v3::Router},
+            http::{
+                rbac::v3::{Rbac as RbacFilter, RbacPerRoute},
+                router::v3::Router,
+            },
             network::http_connection_manager::v3::{
-                HttpConnectionManager, HttpFilter, http_connection_manager::RouteSpecifier, http_filter::ConfigType,
+                HttpConnectionManager, HttpFilter, Rds, http_connection_manager::RouteSpecifier,
+                http_filter::ConfigType,
             },
         },
     },
@@ -39,6 +44,8 @@ const IGNORED_FILTERS: [&str; 5] = [
     "envoy.filters.http.header_mutation",
     "envoy.filters.http.router",
 ];
+/// A listener has at least this many RBAC filters for policies, so that it need not change with them: `CUSTOM`, `DENY`, `ALLOW` and a spare.
+const POLICY_FILTERS: usize = 4;
 const EXT_AUTHZ: &str = "envoy.filters.http.ext_authz";
 
 /// `None` if the sidecar has no such listener. The server then accepts no connection.
@@ -47,18 +54,19 @@ pub(crate) fn translate(name: &str, address: SocketAddr, mut part: PartBuilder<'
     // The other chains are for callers from other clusters, whose roots gRPC does not have.
     let chain = sidecar.filter_chains.into_iter().find(|chain| chain.filter_chain_match.is_none())?;
     let mut authorization = Authorization::default();
-    if let Some(socket) = &chain.transport_socket {
-        // This replaces the SAN check. It also denies plaintext at a server that was created without xDS credentials.
-        authorization.rules.push(rbac::allow_only(tls::accepted_peers(socket)?));
-    }
+    // This replaces the SAN check. It also denies plaintext at a server that was created without xDS credentials.
+    let peers = if let Some(socket) = &chain.transport_socket { Some(tls::accepted_peers(socket)?) } else { None };
     for filter in chain.filters {
         authorization.add_network_filter(filter);
     }
-    let Authorization { rules, unsupported } = authorization;
+    let Authorization { mut rules, unsupported } = authorization;
+    rules.resize(rules.len().max(POLICY_FILTERS), rbac::empty(Action::Deny));
+    // So no listener is ever combined with rules for which it lacks a filter.
+    let routes_name = format!("{name}/{}", rules.len());
     let unsupported = Struct { fields: unsupported.into_iter().map(|name| (name, text("denies"))).collect() };
     let chain = FilterChain {
         name: "inbound".to_owned(),
-        filters: vec![connection_manager(rules)],
+        filters: vec![connection_manager(rbac::preconditions(peers), &routes_name, rules.len())],
         transport_socket: chain.transport_socket.map(|_| tls::downstream()),
         ..Default::default()
     };
@@ -71,6 +79,7 @@ pub(crate) fn translate(name: &str, address: SocketAddr, mut part: PartBuilder<'
         ..Default::default()
     };
     part.write(name, &listener);
+    part.write(&routes_name, &routes(&routes_name, rules));
     Some(part.finish())
 }
 
@@ -120,12 +129,22 @@ impl Authorization {
     }
 
     fn deny_all(&mut self, filter: String) {
-        self.rules.push(rbac::allow_only(Vec::new()));
+        self.rules.push(rbac::empty(Action::Allow));
         self.unsupported.insert(filter);
     }
 }
 
-fn connection_manager(rules: Vec<Rbac>) -> Filter {
+/// gRPC rejects two filters with one name.
+fn filter_name(index: usize) -> String {
+    format!("rbac.{index}")
+}
+
+fn rbac_filter(rules: Rbac) -> RbacFilter {
+    RbacFilter { rules: Some(rules), ..Default::default() }
+}
+
+fn routes(name: &str, rules: Vec<Rbac>) -> RouteConfiguration {
+    let overrides = rules.into_iter().map(|rules| any(&RbacPerRoute { rbac: Some(rbac_filter(rules)) }));
     let route = Route {
         r#match: Some(route_match::every_call()),
         action: Some(route::Action::NonForwardingAction(NonForwardingAction {})),
@@ -135,15 +154,22 @@ fn connection_manager(rules: Vec<Rbac>) -> Filter {
         name: "inbound".to_owned(),
         domains: vec!["*".to_owned()],
         routes: vec![route],
+        typed_per_filter_config: (0..).map(filter_name).zip(overrides).collect(),
         ..Default::default()
     };
-    let routes = RouteConfiguration { name: "inbound".to_owned(), virtual_hosts: vec![host], ..Default::default() };
-    // gRPC rejects two filters with one name.
-    let filters = rules.into_iter().enumerate().map(|(index, rules)| {
-        http_filter(&format!("rbac.{index}"), any(&RbacFilter { rules: Some(rules), ..Default::default() }))
-    });
+    RouteConfiguration { name: name.to_owned(), virtual_hosts: vec![host], ..Default::default() }
+}
+
+fn connection_manager(preconditions: Rbac, routes: &str, policy_filters: usize) -> Filter {
+    // They deny every call unless the routes override them.
+    let policies = (0..policy_filters).map(|index| (filter_name(index), rbac::empty(Action::Allow)));
+    let filters = [("rbac.preconditions".to_owned(), preconditions)].into_iter().chain(policies);
+    let filters = filters.map(|(name, rules)| http_filter(&name, any(&rbac_filter(rules))));
     let manager = HttpConnectionManager {
-        route_specifier: Some(RouteSpecifier::RouteConfig(routes)),
+        route_specifier: Some(RouteSpecifier::Rds(Rds {
+            config_source: Some(from_ads()),
+            route_config_name: routes.to_owned(),
+        })),
         http_filters: filters.chain([http_filter("router", any(&Router::default()))]).collect(),
         ..Default::default()
     };

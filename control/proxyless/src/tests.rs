@@ -12,7 +12,7 @@ use proto::envoy::{
         route::v3::{Route, RouteConfiguration, route::Action, route_action::ClusterSpecifier},
     },
     extensions::filters::{
-        http::rbac::v3::Rbac,
+        http::rbac::v3::{Rbac, RbacPerRoute},
         network::http_connection_manager::v3::{HttpConnectionManager, http_filter},
     },
     r#type::matcher::v3::path_matcher,
@@ -100,7 +100,12 @@ fn is_shop(principal: &Principal) -> bool {
 /// Checks which of the paths `/a` and `/b` a server serves with a resource, and whether `apply` and the agent warn of it.
 fn assert_serves(group: &str, kind: &str, spec: &str, paths: &str, is_unsupported: bool) {
     let resource = istio(kind, "one", spec).replace("networking.istio.io/v1", group);
-    let listener: Listener = get(&translate(&mut subscribed(SERVER), &resource), SERVER);
+    let config = translate(&mut subscribed(SERVER), &resource);
+    let listener: Listener = get(&config, SERVER);
+    let without_policy: Listener = get(&translate(&mut subscribed(SERVER), ""), SERVER);
+    assert_eq!(listener.filter_chains, without_policy.filter_chains, "gRPC would drain its connections");
+    let overrides =
+        get::<RouteConfiguration>(&config, &format!("{SERVER}/4")).virtual_hosts.remove(0).typed_per_filter_config;
     let Some(filter::ConfigType::TypedConfig(manager)) = &listener.filter_chains[0].filters[0].config_type else {
         panic!()
     };
@@ -109,12 +114,18 @@ fn assert_serves(group: &str, kind: &str, spec: &str, paths: &str, is_unsupporte
     let is_served = |path: &&str| {
         filters.iter().all(|filter| {
             let Some(http_filter::ConfigType::TypedConfig(config)) = &filter.config_type else { panic!() };
-            let rules = unpack::<Rbac>(config).unwrap().rules.unwrap();
+            let overridden =
+                overrides.get(&filter.name).and_then(|config| unpack::<RbacPerRoute>(config).unwrap().rbac);
+            let rules = overridden.unwrap_or_else(|| unpack::<Rbac>(config).unwrap()).rules.unwrap();
             let is_match = |one: &Policy| permits(&one.permissions[0], path) && is_shop(&one.principals[0]);
             rules.policies.values().any(is_match) == (rules.action() == rbac::Action::Allow)
         })
     };
-    assert_eq!(["/a", "/b"].into_iter().filter(is_served).collect::<String>(), paths, "{spec}");
+    assert_eq!(
+        ["/a", "/b", "//a", "/a?b", "/b/../a", "/%61"].into_iter().filter(is_served).collect::<String>(),
+        paths,
+        "{spec}"
+    );
     let is_reported = !listener.metadata.unwrap().filter_metadata[UNSUPPORTED_METADATA].fields.is_empty();
     let is_warned = warnings(&mesh(MESH), &resource).iter().any(|warning| warning.message.contains("proxyless"));
     assert_eq!((is_reported, is_warned), (is_unsupported, is_unsupported), "{spec}");

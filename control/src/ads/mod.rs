@@ -31,7 +31,7 @@ use crate::{
     directory::Directory,
     metrics::Metrics,
     registry::Protocol,
-    stream_limiter::{LogLimiter, StreamLimiter},
+    stream_limiter::{LogLimiter, Overflow, StreamLimiter},
     sync_admission::SyncAdmission,
     trust_bundle::TrustBundleSecret,
 };
@@ -40,7 +40,7 @@ use crate::{
 pub use session::fuzzing::discovery;
 
 /// A certificate may have this many times more state-of-the-world streams than others.
-const SOTW_STREAMS_FACTOR: usize = 8;
+const SOTW_STREAMS_FACTOR: usize = 32;
 
 /// The aggregated discovery service. Source: Envoy's xDS protocol, v3.
 #[derive(Clone, Debug)]
@@ -84,8 +84,11 @@ impl Ads {
         &self,
         request: Request<Streaming<F::Request>>,
     ) -> Result<Responses<F::Response>, Status> {
-        let streams = if F::PROTOCOL == Protocol::Delta { &self.streams } else { &self.sotw_streams };
-        let open = streams.open(&request)?;
+        let open = match F::PROTOCOL {
+            Protocol::Delta => self.streams.open(&request)?,
+            // gRPC would reopen an evicted stream at once, and so evict the next.
+            Protocol::StateOfTheWorld => self.sotw_streams.open_with(&request, Overflow::Refuse)?,
+        };
         self.admission.admit().await;
         Ok(Box::pin(stream::responses::<F>(request.into_inner(), open, self.config.clone())))
     }

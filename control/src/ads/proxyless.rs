@@ -16,7 +16,6 @@ const SERVER_PORTS_MAX: usize = 64;
 const BYTES_FREE: usize = 64 << 10;
 
 /// The state of a gRPC library's stream.
-#[derive(Default)]
 pub(super) struct ProxylessStream {
     translator: Translator,
     /// The last configuration before its translation.
@@ -24,6 +23,10 @@ pub(super) struct ProxylessStream {
 }
 
 impl ProxylessStream {
+    pub(super) fn new(user_agent: &str) -> Self {
+        Self { translator: Translator::new(user_agent), sidecar: None }
+    }
+
     /// Handles the names of a request. Returns whether the configuration has to be compiled again.
     pub(super) fn subscribe(
         &mut self,

@@ -33,9 +33,9 @@ use types::{
 };
 
 /// Maximum number of unacknowledged responses of one type. After that, sending waits for an ACK or NACK.
-const UNACKED_MAX: usize = 4;
-/// The same for clusters. Envoy delays their ACKs while one warms, and listeners with new policies must not wait for that.
-const UNACKED_CLUSTERS_MAX: usize = 32;
+const UNACKED_MAX: usize = 32;
+/// Maximum number of revisions among them. A slow client skips the following ones.
+const UNACKED_REVISIONS_MAX: usize = 4;
 /// Maximum number of bytes of resources in one delta response. gRPC clients usually accept messages of up to 4 MB.
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
 /// Maximum number of names of changed resources that a session tracks. After that, it compares all resources.
@@ -124,7 +124,7 @@ struct Subscription {
     needs_response: bool,
     /// The nonces and revisions of the responses without an ACK or NACK.
     unacked: VecDeque<Unacked>,
-    unacked_max: usize,
+    unacked_revisions_max: usize,
     /// The resources of the last NACK, until it is resolved.
     nacked: Vec<Arc<EncodedResource>>,
     /// The names that the same response removed.
@@ -427,13 +427,14 @@ fn truncate(resources: &mut Vec<Arc<EncodedResource>>) {
 
 impl Subscription {
     fn new(resource_type: ResourceType) -> Self {
-        let unacked_max = match resource_type {
-            ResourceType::Cluster => UNACKED_CLUSTERS_MAX,
+        let unacked_revisions_max = match resource_type {
+            // Envoy delays their ACKs while one warms, and listeners with new policies must not wait for that.
+            ResourceType::Cluster => UNACKED_MAX,
             // What the next response has to contain depends on whether the last was accepted.
             ResourceType::VirtualHost => 1,
-            _ => UNACKED_MAX,
+            _ => UNACKED_REVISIONS_MAX,
         };
-        Self { unacked_max, ..Self::default() }
+        Self { unacked_revisions_max, ..Self::default() }
     }
 
     fn resend_all(&mut self) {
@@ -447,7 +448,8 @@ impl Subscription {
 
     /// Whether the client must ACK or NACK before it gets more.
     fn is_full(&self) -> bool {
-        self.unacked.len() >= self.unacked_max
+        let revisions: BTreeSet<_> = self.unacked.iter().map(|response| response.revision).collect();
+        self.unacked.len() >= UNACKED_MAX || revisions.len() >= self.unacked_revisions_max
     }
 
     /// Records what differs between `resources` and those that were compared last.

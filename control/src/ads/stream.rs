@@ -310,7 +310,7 @@ impl<F: XdsVariant> Connection<F> {
         self.entry.set_node(&proxy.id, &client_version(node));
         self.entry.set_verified(self.peer(), &proxy);
         let secrets = self.trust_bundle.borrow_and_update().secrets.clone();
-        self.proxyless = proxy.is_proxyless.then(ProxylessStream::default);
+        self.proxyless = proxy.is_proxyless.then(|| ProxylessStream::new(&node.user_agent_name));
         let config = match &mut self.proxyless {
             Some(grpc) => grpc.compile(&compiled, &proxy),
             None => compiled.for_proxy(&proxy, None).with_shared_secrets(secrets),

@@ -39,6 +39,7 @@ spec:
   - {match: [{uri: {regex: .*/Impostor}}], route: [{destination: {host: echo, subset: impostor}}]}
   - {match: [{uri: {regex: .*/Missing}}], route: [{destination: {host: echo, subset: missing}}]}
   - match: [{uri: {regex: .*/Split}}]
+    timeout: 900ms
     route: [{destination: {host: echo, subset: go}, weight: 50}, {destination: {host: echo, subset: python}, weight: 50}]
   - {match: [{withoutHeaders: {user: {exact: ann}}}], route: [{destination: {host: echo, subset: go}}]}
   - route: [{destination: {host: echo, subset: python}}]
@@ -154,6 +155,14 @@ async fn servers_follow_policies_and_deny_what_grpc_cannot_enforce() {
     let Some(host) = with_programs().await else { return };
     let plaintext = "echo $(grpc-echo call 127.0.0.1:7001 Name) $(grpc-echo call 127.0.0.1:7002 Name)";
     host.expect(plaintext, "unavailable unavailable").await;
+    host.run("meshstore identity issue default/shop --out tls && head -c 5 /dev/zero > message").await.unwrap();
+    for (name, status) in [("tls/tls", 0), ("credentials/admin", 7)] {
+        let call = format!(
+            "curl -ski --cert {name}.crt --key {name}.key -H te:trailers -H content-type:application/grpc --data-binary @message \
+             'https://127.0.0.1:[7001-7002]/echo.Echo/Name' | grep -ac 'grpc-status: {status}'"
+        );
+        host.expect(&call, "2").await;
+    }
     for (action, rule, allowed, denied) in [
         ("ALLOW", "from: [{source: {serviceAccounts: [shop]}}], to: [{operation: {paths: ['*/A']}}]", "A", "B"),
         (
@@ -169,6 +178,12 @@ async fn servers_follow_policies_and_deny_what_grpc_cannot_enforce() {
             "B",
         ),
         ("DENY", "when: [{key: 'request.headers[User]', values: ['*']}]", "B", "B?user="),
+        (
+            "DENY",
+            "when: [{key: 'request.headers[user]', values: [eve]}]",
+            "A?user=ann&user=steve",
+            "A?user=ann&user=eve&user=bob",
+        ),
         ("DENY", "from: [{source: {requestPrincipals: [a/b]}}], to: [{operation: {paths: ['*/A']}}]", "B", "A"),
     ] {
         host.apply(&policy("AuthorizationPolicy", &format!("action: {action}, rules: [{{{rule}}}]"))).await;

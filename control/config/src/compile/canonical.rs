@@ -41,6 +41,7 @@ static CONNECTION_MANAGER: MapFields = MapFields(&[(4, Message(&ROUTES))]);
 static RBAC: MapFields = MapFields(&[(2, Map(&LEAF))]);
 /// The filter for HTTP, and that for connections, have the rules in the same fields.
 static RBAC_FILTER: MapFields = MapFields(&[(1, Message(&RBAC)), (2, Message(&RBAC))]);
+static RBAC_PER_ROUTE: MapFields = MapFields(&[(2, Message(&RBAC_FILTER))]);
 
 /// `envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication`
 static JWT_AUTHN: MapFields = MapFields(&[(1, Map(&LEAF))]);
@@ -56,6 +57,7 @@ pub(super) fn canonical(name: &str, message: &[u8]) -> Vec<u8> {
         "envoy.config.route.v3.VirtualHost" => &VIRTUAL_HOST,
         "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager" => &CONNECTION_MANAGER,
         "envoy.extensions.filters.http.rbac.v3.RBAC" | "envoy.extensions.filters.network.rbac.v3.RBAC" => &RBAC_FILTER,
+        "envoy.extensions.filters.http.rbac.v3.RBACPerRoute" => &RBAC_PER_ROUTE,
         "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication" => &JWT_AUTHN,
         _ => return message.to_vec(),
     };

@@ -104,7 +104,7 @@ pub(crate) fn structure(fields: Struct) -> Value {
 }
 
 /// Matches exactly this string.
-pub fn exact_matcher(text: impl Into<String>) -> StringMatcher {
+pub(crate) fn exact_matcher(text: impl Into<String>) -> StringMatcher {
     StringMatcher { ignore_case: false, match_pattern: Some(string_matcher::MatchPattern::Exact(text.into())) }
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn short_regex(regex: &str) -> RegexMatcher {
 }
 
 /// Matches a whole string with an RE2 expression.
-pub(crate) fn safe_regex_matcher(expression: &str) -> StringMatcher {
+pub fn safe_regex_matcher(expression: &str) -> StringMatcher {
     let pattern = string_matcher::MatchPattern::SafeRegex(regex(expression));
     StringMatcher { ignore_case: false, match_pattern: Some(pattern) }
 }

@@ -439,7 +439,7 @@ fn a_slow_client_skips_revisions() {
         fixture.apply(&ROUTE.replace("host: b}", &format!("host: b}}, weight: {weight}")));
         sent += usize::from(fixture.session.next().is_some());
     }
-    assert!(sent <= UNACKED_MAX, "{sent}");
+    assert!(sent <= UNACKED_REVISIONS_MAX, "{sent}");
     let last = fixture.session.subscriptions[&ResourceType::Route].unacked.back().cloned();
     if let Some(Unacked { nonce, .. }) = last {
         fixture.session.request(ResourceType::Route, Request { nonce, ..Request::default() });
@@ -502,11 +502,11 @@ fn endpoints_that_keep_a_slow_client_busy_do_not_starve_its_routes() {
     fixture.apply(WORKLOAD);
     fixture.start();
     let mut unacked = Vec::new();
-    for number in 0..2 * UNACKED_MAX {
+    for number in 0..2 * UNACKED_REVISIONS_MAX {
         fixture.apply(&WORKLOAD.replace("127.0.0.1", &format!("10.0.1.{number}")));
         unacked.extend(fixture.session.next());
     }
-    assert_eq!(unacked.len(), UNACKED_MAX);
+    assert_eq!(unacked.len(), UNACKED_REVISIONS_MAX);
     fixture.apply(ROUTE);
     fixture.acknowledge(&unacked[0], None);
     let sent: Vec<_> = std::iter::from_fn(|| fixture.session.next()).map(|response| response.resource_type).collect();

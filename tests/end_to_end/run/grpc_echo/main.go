@@ -86,7 +86,9 @@ func client(port string) {
 		channel, _ := channels.LoadOrStore(request.PathValue("target"), dial("xds:///"+request.PathValue("target")))
 		var headers, outcomes []string
 		for name, values := range request.URL.Query() {
-			headers = append(headers, name, values[0])
+			for _, value := range values {
+				headers = append(headers, name, value)
+			}
 		}
 		for range 10 {
 			outcomes = append(outcomes, call(channel.(*grpc.ClientConn), request.PathValue("method"), headers...))

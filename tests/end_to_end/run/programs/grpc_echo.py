@@ -50,7 +50,7 @@ class Client(BaseHTTPRequestHandler):
         url = urlsplit(self.path)
         _, target, method = url.path.split("/")
         headers = parse_qsl(url.query, keep_blank_values=True)
-        outcomes = {call(f"xds:///{target}", method, headers) for _ in range(10)}
+        outcomes = {call(f"xds:///{target}", method, headers) for _ in range(1 if method == "Slow" else 10)}
         self.send_response_only(200)
         self.end_headers()
         self.wfile.write(" ".join(sorted(outcomes)).encode() + b"\n")
