@@ -10,12 +10,17 @@ use std::{
     time::Duration,
 };
 
+use config::{Mesh, ProxyConfig, ResourceType};
 use tokio::time::Instant;
 
-use super::session::Session;
+use super::session::{Session, host_of};
 
 /// Longer than the 45 seconds for which our agent, like Istio's, lets Envoy drain a listener.
 pub(super) const DRAIN_TIME: Duration = Duration::from_mins(1);
+
+/// Maximum number of hosts, and the longest name, that are retained because a client says that it has them.
+const RESUMED_HOSTS_MAX: usize = 256;
+const NAME_BYTES_MAX: usize = 253;
 
 /// The retained hosts of one stream.
 #[derive(Default)]
@@ -30,6 +35,20 @@ impl Retention {
     /// Retains hosts for the [`DRAIN_TIME`].
     pub(super) fn drain(&mut self, hosts: Vec<String>) {
         self.draining.extend(hosts.into_iter().map(|host| (host, Instant::now() + DRAIN_TIME)));
+    }
+
+    /// Retains the hosts of the `clusters` with which an Envoy reconnects, if `config` lacks them: one may be the previous external
+    /// authorizer. Returns whether there are any.
+    pub(super) fn resume(&mut self, clusters: &[(String, String)], config: &ProxyConfig, mesh: &Mesh) -> bool {
+        let mut providers = mesh.snapshot.mesh_config.extension_providers.iter();
+        if !self.draining.is_empty() || !providers.any(|provider| provider.authorizer().is_some()) {
+            return false;
+        }
+        let lacking = clusters.iter().filter(|(name, _)| config.resources(ResourceType::Cluster).get(name).is_none());
+        let hosts: BTreeSet<_> =
+            lacking.filter_map(|(name, _)| host_of(name)).filter(|host| host.len() <= NAME_BYTES_MAX).collect();
+        self.drain(hosts.into_iter().take(RESUMED_HOSTS_MAX).collect());
+        !self.draining.is_empty()
     }
 
     /// Follows the NACKs of a session. Returns whether that has changed the hosts.

@@ -225,10 +225,7 @@ impl Session {
     /// The hosts of the clusters that the client has.
     pub(super) fn hosts(&self) -> BTreeSet<String> {
         let clusters = self.subscriptions[&ResourceType::Cluster].client_resources.values().flatten();
-        let names = clusters.filter_map(|cluster| ClusterName::parse(&cluster.name));
-        names
-            .filter_map(|name| if let ClusterName::Outbound { host, .. } = name { Some(host.to_owned()) } else { None })
-            .collect()
+        clusters.filter_map(|cluster| host_of(&cluster.name)).collect()
     }
 
     /// Whether listeners and routes wait for the client to warm new clusters.
@@ -412,6 +409,11 @@ impl Session {
             }
         }
     }
+}
+
+/// The host of an outbound cluster.
+pub(super) fn host_of(cluster: &str) -> Option<String> {
+    if let ClusterName::Outbound { host, .. } = ClusterName::parse(cluster)? { Some(host.to_owned()) } else { None }
 }
 
 /// Limits resources to the size of one response. The rest follows in the next one.

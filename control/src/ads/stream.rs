@@ -215,6 +215,8 @@ impl<F: XdsVariant> Connection<F> {
         } else if resource_type == ResourceType::Route {
             self.keep_inline_virtual_hosts(&request.names)?;
             self.update_on_demand(&request.names)?;
+        } else if resource_type == ResourceType::Cluster {
+            self.resume_retention(&request.names)?;
         }
         if let Some((proxy, session)) = &mut self.state {
             session.request(resource_type, request);
@@ -224,6 +226,18 @@ impl<F: XdsVariant> Connection<F> {
             if self.retention.follow_nacks(session) {
                 self.recompile()?;
             }
+        }
+        Ok(())
+    }
+
+    fn resume_retention(&mut self, clusters: &ResourceNames) -> Result<(), Status> {
+        let compiled = self.compiled.borrow().clone();
+        if let ResourceNames::Change { client_resources, .. } = clusters
+            && let (Some((proxy, session)), Some(compiled)) = (&self.state, compiled)
+            && proxy.is_envoy
+            && self.retention.resume(client_resources, session.config(), &compiled)
+        {
+            self.recompile()?;
         }
         Ok(())
     }

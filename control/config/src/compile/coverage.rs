@@ -39,23 +39,21 @@ impl Coverage {
 }
 
 impl ProxyConfig {
-    /// The hosts that it has only because its listeners or routes refer to them, and that those of `next` do not refer to.
+    /// The hosts that its listeners or routes refer to, and that those of `next` do not. A `Sidecar` that stops importing a host
+    /// does not count as that.
     pub fn unreferenced_in(&self, next: &Self) -> Vec<String> {
-        if Arc::ptr_eq(&self.own, &next.own) && Arc::ptr_eq(&self.coverage.tables[0], &next.coverage.tables[0]) {
-            return Vec::new();
-        }
-        let referenced = |config: &Self| {
-            Selection::referenced_by(referrers(
-                std::slice::from_ref(&config.own.provenance.reads),
-                &config.coverage.tables,
-            ))
+        let lost = |before: &ReadSet, after: &ReadSet| {
+            if before.fingerprint() == after.fingerprint() {
+                return Vec::new();
+            }
+            let lost = before.iter().filter(|read| !after.contains(read));
+            lost.filter_map(|read| if let Read::Clusters(name) = read { Some(name.clone()) } else { None }).collect()
         };
-        let (Selection::Only(before), after) = (referenced(self), referenced(next)) else { return Vec::new() };
-        let imported = self.coverage.tables[0].content.outbound.as_ref();
-        before
-            .into_iter()
-            .filter(|name| !after.contains(name) && !imported.is_some_and(|table| table.has_host(name)))
-            .collect()
+        let [before, after] = [self, next].map(|config| &config.coverage.tables[0]);
+        let mut hosts = lost(&before.provenance.reads, &after.provenance.reads);
+        hosts.retain(|name| !before.content.outbound.as_ref().is_some_and(|table| table.has_host(name)));
+        hosts.extend(lost(&self.own.provenance.reads, &next.own.provenance.reads));
+        hosts
     }
 }
 

@@ -411,3 +411,21 @@ async fn a_running_envoy_is_not_switched_to_vhds() {
     let mut client = Client::connect(VhdsEnvoy, &fixture.ads, client.resources).await;
     assert_eq!(client.read(100).await, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_envoy_that_reconnects_keeps_its_previous_external_authorizer() {
+    let provider = |name| {
+        format!(
+            "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{mesh: \
+             'extensionProviders: [{{name: opa, envoyExtAuthzGrpc: {{service: {name}.default.svc.cluster.local, port: 9080}}}}]'}}}}"
+        )
+    };
+    let mut fixture = server(with(&scoped_to_reviews(), &provider("details"))).await;
+    let mut client = Client::connect(DeltaEnvoy, &fixture.ads, BTreeMap::new()).await;
+    client.read(100).await;
+    fixture.publish(with(&fixture.snapshot, &provider("productpage")));
+    client = Client::connect(DeltaEnvoy, &fixture.ads, client.resources).await;
+    client.read(100).await;
+    assert!(client.of_type(ResourceType::Cluster).any(|cluster| cluster.name.contains("details")));
+    compare(&fixture, &mut [client]).await;
+}

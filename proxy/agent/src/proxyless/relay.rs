@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use proto::envoy::{
-    config::listener::v3::Listener,
+    config::{listener::v3::Listener, route::v3::RouteConfiguration},
     service::discovery::v3::{
         DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest, DiscoveryResponse,
         aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
@@ -37,7 +37,7 @@ pub(super) struct Relay {
     pub(super) address: IpAddr,
     /// The workload's inbound ports.
     pub(super) ports: Vec<SocketAddr>,
-    /// Those whose server has got its listener.
+    /// Those whose server has got its listener and its routes.
     pub(super) open: watch::Sender<BTreeSet<SocketAddr>>,
 }
 
@@ -56,7 +56,7 @@ impl Relay {
         }
     }
 
-    /// Notes the listeners of gRPC servers in a response.
+    /// Notes the listeners and routes of gRPC servers in a response.
     fn inspect(&self, response: &DiscoveryResponse) {
         for listener in response.resources.iter().map_while(|resource| xds::unpack::<Listener>(resource).ok()) {
             let Some(bound) = server_address(&listener.name) else { continue };
@@ -69,6 +69,12 @@ impl Relay {
                      narrow the policy's selector"
                 );
             }
+        }
+        // A server needs its routes, too. Their name is that of its listener, with one more segment.
+        for routes in response.resources.iter().map_while(|resource| xds::unpack::<RouteConfiguration>(resource).ok()) {
+            let Some(bound) = routes.name.rsplit_once('/').and_then(|(listener, _)| server_address(listener)) else {
+                continue;
+            };
             let Some(port) = self.ports.iter().find(|port| port.port() == bound.port()) else { continue };
             if bound.ip().is_unspecified() || bound.ip().to_canonical() == self.address {
                 self.open.send_if_modified(|open| open.insert(*port));
