@@ -270,7 +270,7 @@ async fn run(first: Vec<Option<usize>>, steps: Vec<Step>) {
             Step::Change(row, spec) => fixture.publish(changed(&fixture.snapshot, [(row, spec)])),
             Step::Read(at, count) => _ = clients[at].read(count).await,
             Step::Reconnect(at) => {
-                clients[at] = Client::connect(KINDS[at], &fixture.ads, clients[at].resources.clone()).await
+                clients[at] = Client::connect(KINDS[at], &fixture.ads, clients[at].resources.clone()).await;
             }
             Step::Compare => compare(&fixture, &mut clients).await,
         }
