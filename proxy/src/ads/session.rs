@@ -103,7 +103,7 @@ impl Session {
     /// Sends the first requests, which say what the proxy has already.
     fn open(&mut self, client: &mut Client) -> Result<(), SessionError> {
         // The control plane has to know the loaded hosts first, or it would remove their clusters. New hosts come last, or their routes
-        // would arrive before their clusters: the calls that wait for them request them again.
+        // would arrive before their clusters: the downstream requests that wait for them subscribe again.
         client.builder.unsubscribe_unresolved_hosts();
         client.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         if let Some(routes) = ResourceType::find(&RouteConfiguration::type_url())
@@ -127,7 +127,7 @@ impl Session {
         Ok(())
     }
 
-    /// Subscribes to the hosts that calls wait for.
+    /// Subscribes to the hosts that downstream requests wait for.
     fn subscribe_to_hosts(&mut self, client: &mut Client) -> Result<(), SessionError> {
         for host in client.shared.awaited_hosts.take() {
             self.awaits_hosts |= client.builder.hosts.add(&host);

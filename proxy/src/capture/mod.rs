@@ -1,6 +1,6 @@
 //! Transparent proxying: handles the redirected traffic of an unmodified application.
 //!
-//! Owns: the addresses that names of the mesh have for the application, its DNS server, and the connections that were opened before
+//! Owns: the virtual IPs that mesh hostnames have for the application, its DNS server, and the connections that were opened before
 //!       the application's handshake completed.
 //! In:   connections that the kernel redirects to the proxy, and the application's DNS queries.
 //! Out:  the original destination of each connection and datagram.
@@ -8,9 +8,9 @@
 //! - The proxy stays in the host's network namespace. If the application has its own, the sockets were created there.
 //! - The address that the application has connected to chooses the service. `Host` and SNI only choose among the names that DNS
 //!   gives that address.
-//! - A name of the mesh gets an address of 240.0.0.0/4, which no host has. All other names keep theirs.
+//! - A mesh hostname gets a virtual IP in 240.0.0.0/4, which no host has. All other names keep theirs.
 //! - In a Kubernetes pod, the names and addresses of the cluster come first: see [`pod`].
-//! - A connection to an address outside the mesh is passed through as it is, unless the mesh forbids it.
+//! - A connection to an address outside the mesh is passed through as it is, unless the outbound traffic policy is `REGISTRY_ONLY`.
 
 mod addresses;
 mod destination;
@@ -112,7 +112,7 @@ impl CaptureState {
         }))
     }
 
-    /// The listeners of the application's outgoing connections.
+    /// The listeners of the application's outbound connections.
     pub(crate) fn listeners(&self) -> io::Result<Vec<StdListener>> {
         self.sockets.connections.iter().map(StdListener::try_clone).collect()
     }
@@ -133,7 +133,7 @@ impl CaptureState {
         if self.has_network_namespace() { stream.local_addr().ok() } else { redirected_from(stream) }
     }
 
-    /// What an address maps to: a name of the mesh, an instance, or itself.
+    /// What an address maps to: a mesh hostname, an instance, or itself.
     pub(crate) fn destination(&self, shared: &ProxyShared, address: SocketAddr) -> Destination {
         let snapshot = shared.snapshot.load();
         let services = snapshot.services();

@@ -1,12 +1,12 @@
 //! The accepted resources, and the configuration that they make up.
 //!
 //! - A snapshot is immutable. A request uses one snapshot from start to end.
-//! - Make before break: a new route table waits for the endpoints of the clusters that it names, and the old table stays active
+//! - Make before break: a new route table waits for the endpoints of the clusters that it references, and the old table stays active
 //!   meanwhile, with its clusters even if they were removed. So does a listener for its route tables and secrets.
-//! - As xDS demands, the control plane sends clusters before the routes that name them, and removes them after these. So a
+//! - As xDS demands, the control plane sends clusters before the routes that reference them, and removes them after these. So a
 //!   cluster that has not arrived does not exist, and its requests get 503.
 //! - That order holds only once a new stream has responded for all types. Until then, tables wait for all of their
-//!   clusters, and none that they name is removed.
+//!   clusters, and none that they reference is removed.
 
 mod on_demand;
 mod resource_type;

@@ -50,7 +50,7 @@ pub(crate) enum Operation {
     AuthOp(AuthOp),
 }
 
-/// Zero bytes, prefixes of each other and the ends of the order: typical errors in escapes and bounds.
+/// Zero bytes, prefixes of each other and the bounds of the keyspace: typical errors in escapes and bounds.
 const KEYS: [&[u8]; 16] = [
     b"\0",
     b"a",
@@ -122,7 +122,7 @@ impl Generate for Generator<'_> {
         }
     }
 
-    /// Single keys, intervals and open ends. Inverted intervals only without users: for these, etcd's permission check
+    /// Single keys, ranges and from-key ranges. Inverted ranges only with auth disabled: for these, etcd's permission check
     /// depends on the shape of its tree.
     fn range_end(&mut self, key: &[u8]) -> Bytes {
         match self.below(20) {
@@ -150,7 +150,7 @@ impl Generator<'_> {
         if self.state.users && self.one_in(8) {
             return Operation::AuthOp(self.auth_op());
         }
-        // Not with users: while an alarm is raised, etcd does not check their permissions.
+        // Not with auth enabled: while an alarm is raised, etcd does not check permissions.
         if !self.state.users && self.one_in(if self.state.alarm.is_some() { 8 } else { 800 }) {
             return Operation::Alarm(self.alarm());
         }

@@ -1,9 +1,9 @@
 //! The traffic that this member's proxies reported, by caller and callee.
 //!
-//! - The last minutes are in memory ([`buckets`]), and 30 days on disk ([`archive`]), coarser with age ([`tiers`]). Each edge also has
+//! - The last minutes are in memory ([`buckets`]), and 30 days on disk ([`archive`]), downsampled with age ([`tiers`]). Each edge also has
 //!   cumulative counters.
 //! - Counts are bounded where they enter, so that no sum of them overflows: see [`COUNTS_PER_SECOND_MAX`].
-//! - When there are too many edges, those that have been idle for a minute are evicted. Their past stays.
+//! - When there are too many edges, those that have been idle for a minute are evicted. Their history stays.
 
 mod archive;
 mod block;
@@ -237,7 +237,7 @@ impl History {
     }
 
     fn remove_used_before(&mut self, time: u64) {
-        // An instance shares its series with the others of its workload, whose counters must not fall.
+        // An instance shares its series with the others of its workload, whose counters must be monotonic.
         let mut evicted = HashMap::<_, CumulativeCounters>::new();
         for (_, TrackedEdge { key, totals, .. }) in self.edges.extract_if(.., |_, tracked| tracked.last_used < time) {
             evicted.entry(key.of_workloads()).or_default().add(&totals.traffic, &totals.responses());
