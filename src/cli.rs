@@ -61,6 +61,9 @@ use std::{
     process::ExitCode,
 };
 
+/// The threads of a proxy for xDS, DNS and its admin port. Its workers have their own runtimes.
+const PROXY_CONTROL_THREADS: usize = 2;
+
 /// A service mesh in one binary, on a replicated etcd v3 store
 #[derive(Debug, Parser)]
 #[command(name = "meshstore", version, subcommand_required = true, arg_required_else_help = true)]
@@ -125,12 +128,24 @@ enum Command {
 }
 
 /// Parses the command line, runs the command, and prints its error.
-pub(crate) async fn run() -> ExitCode {
+pub(crate) fn run() -> ExitCode {
     let cli = match parse(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => return print_parse_error(&error),
     };
-    exit_code(Box::pin(execute(cli)).await)
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    match cli.command {
+        Command::Proxy(_) | Command::Run(_) => {
+            runtime.worker_threads(PROXY_CONTROL_THREADS);
+        }
+        Command::Server(_) => {}
+        // These may start the user's programs.
+        _ => capture::huge_pages::restore(),
+    }
+    match runtime.enable_all().build() {
+        Ok(runtime) => exit_code(runtime.block_on(Box::pin(execute(cli)))),
+        Err(error) => exit_code(Err(Failure::error(format!("cannot start the runtime: {error}")))),
+    }
 }
 
 /// Runs a helper process of `run` or of a hot restart, if the command line names one.

@@ -19,7 +19,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use net::expiry;
+use net::{ReadAhead, expiry};
 use parking_lot::Mutex;
 use tls::{Credentials, RevocationWatch, RootId};
 use tokio::{
@@ -139,7 +139,7 @@ impl InboundBindings {
     /// The client names no open connection of its own identity, or the connection fails.
     pub(crate) async fn serve(
         &self,
-        mut stream: server::TlsStream<TcpStream>,
+        mut stream: server::TlsStream<ReadAhead>,
         credentials: &Credentials,
         predecessors: &Predecessors,
     ) -> io::Result<()> {

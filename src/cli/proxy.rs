@@ -12,7 +12,7 @@ use super::{
     signals,
     token::label,
 };
-use crate::{allocator, host_address};
+use crate::host_address;
 use capture::{FailClosedRules, HotRestarter, Rules, pod::Redirect};
 use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
 use futures_util::future::OptionFuture;
@@ -295,6 +295,7 @@ impl SidecarArgs {
             outbound_users: self.outbound_user,
             pod_probes: self.probe,
             proxyless: self.proxyless,
+            limits: config.limits.for_sidecar(),
             ..config
         };
         if config.is_in_pod() && config.proxyless.is_none() {
@@ -385,7 +386,6 @@ fn failed(error: proxy::ProxyError) -> Failure {
 impl ProxyArgs {
     /// Prepares the process. Returns the settings with which the proxy joins the mesh, and its host if that has joined.
     async fn start(&self) -> Result<(Config, Option<JoinedHost>, HotRestarter), Failure> {
-        allocator::disable_huge_pages();
         let restarter = HotRestarter::open().await?;
         self.logging.start()?;
         let host = if self.trust_bundle.is_none() { self.host.joined().await? } else { None };

@@ -18,7 +18,7 @@ use super::{
     proxy::{own_addresses, report_failure, request_service, token_config, wildcard_address},
     token::{label, token_source},
 };
-use crate::{allocator, host_address};
+use crate::host_address;
 use capture::{
     HotRestarter, Launch, NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramUser, port_candidates,
     reserve_port,
@@ -190,7 +190,6 @@ impl Args {
         // Neither a trial on an operator's laptop nor a joined host may start a workload with the production's administrator.
         self.admin.ignores_current_context = true;
         self.logging.start()?;
-        allocator::disable_huge_pages();
         let restarter = HotRestarter::open_for_program(self.proxy_only_arguments()).await?;
         if self.proxy_only {
             return Box::pin(self.run_proxy_only(restarter)).await.inspect_err(report_failure);
@@ -255,7 +254,7 @@ impl Args {
     fn limits(&self) -> Result<Limits, Failure> {
         let mut limits = Limits::default();
         change_limits(&self.limits, &mut [&mut limits])?;
-        Ok(limits)
+        Ok(limits.for_sidecar())
     }
 
     /// The settings of the proxy, which are the same after a hot restart.

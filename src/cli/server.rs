@@ -46,7 +46,6 @@ use super::{
     addresses::SavedAddresses, empty_values, failure::Failure, file_flags::FileFlags, limits::change_limits,
     logging::Logging, signals,
 };
-use crate::allocator;
 
 /// Runs a server: a member of the etcd store, and the control plane of the mesh
 ///
@@ -142,7 +141,6 @@ impl Args {
             None => (self, unknown_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))),
         };
         args.logging.start()?;
-        allocator::disable_huge_pages();
         args.feature_gates.warn();
         for variable in &unknown {
             warn!(variable, "ignoring an unknown environment variable");

@@ -8,6 +8,7 @@
 //!   another stream.
 //! - One task drives both directions of a request. Dropping it resets the stream.
 
+mod cork;
 mod incoming;
 mod meter;
 mod outgoing;
@@ -15,12 +16,10 @@ mod ping_relay;
 mod tunnel;
 mod window;
 
-use http::{
-    HeaderMap,
-    header::{CONNECTION, TE, TRANSFER_ENCODING, UPGRADE},
-};
+use http::{HeaderMap, header::TE};
 
 pub use self::{
+    cork::Cork,
     incoming::Incoming,
     meter::FrameMeter,
     outgoing::{Outgoing, SendBodyError},
@@ -31,11 +30,11 @@ pub use self::{
 
 /// Removes the connection-specific (hop-by-hop) headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.
 pub fn strip_connection_headers(headers: &mut HeaderMap) {
-    for name in [CONNECTION, TRANSFER_ENCODING, UPGRADE] {
+    const NAMES: [&str; 5] = ["connection", "transfer-encoding", "upgrade", "keep-alive", "proxy-connection"];
+    // One scan is cheaper than hashing each name, and nearly always finds none.
+    while let Some(name) = headers.keys().find(|name| NAMES.contains(&name.as_str())).cloned() {
         headers.remove(name);
     }
-    headers.remove("keep-alive");
-    headers.remove("proxy-connection");
     if headers.get(TE).is_some_and(|te| te != "trailers") {
         headers.remove(TE);
     }

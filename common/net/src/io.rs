@@ -14,7 +14,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsStream, rustls::pki_types::CertificateDer};
 
-use crate::Revocable;
+use crate::{ReadAhead, Revocable};
 
 /// A whole connection, or one stream of HTTP/2.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
@@ -40,7 +40,7 @@ pub enum Io {
     /// Without TLS.
     Plain(TcpStream),
     /// With TLS, as its client or its server.
-    Tls(Box<Revocable<TlsStream<TcpStream>>>),
+    Tls(Box<Revocable<TlsStream<ReadAhead>>>),
 }
 
 impl Io {
@@ -48,7 +48,7 @@ impl Io {
     pub fn socket(&self) -> SockRef<'_> {
         match self {
             Self::Plain(tcp) => SockRef::from(tcp),
-            Self::Tls(tls) => SockRef::from(tls.get_ref().get_ref().0),
+            Self::Tls(tls) => SockRef::from(&tls.get_ref().get_ref().0.socket),
         }
     }
 

@@ -12,6 +12,7 @@ mod address;
 mod balance;
 mod connection_table;
 mod connector;
+mod copy;
 mod free_ports;
 mod grpc_messages;
 mod happy_eyeballs;
@@ -21,6 +22,8 @@ mod http_server;
 mod incoming;
 mod io;
 mod listen_error;
+mod read_ahead;
+mod read_buffer;
 mod revocable;
 mod stream;
 
@@ -28,6 +31,7 @@ pub use activity::{ActiveRequestGuard, Activity};
 pub use address::{AddressFilter, source_address, special_address_kind};
 pub use connection_table::{ClientKey, ConnectionTable, Evicted, Slot};
 pub use connector::{ClientStream, Connector, ConnectorError, call_error, connect_error};
+pub use copy::copy_bidirectional;
 pub use free_ports::FreePorts;
 pub use grpc_messages::{DecodeLimit, LimitedMessages};
 pub use happy_eyeballs::happy_eyeballs;
@@ -36,6 +40,8 @@ pub use http_server::{BodyKind, ConnectionBudget, Http2Config, HttpServer, Reque
 pub use incoming::{Incoming, Limits, Security};
 pub use io::{ByteStream, Io};
 pub use listen_error::listen_error;
+pub use read_ahead::ReadAhead;
+pub use read_buffer::with_read_buffer;
 pub use revocable::{Revocable, expiry};
 pub use stream::Connection;
 

@@ -10,7 +10,7 @@
 //! - Credentials are read at each handshake. Rotating them needs no new configuration and no restart.
 //! - A revoked certificate is rejected, and connections that use it are closed: see [`Revocations`] and [`RevocationWatch`].
 //! - A certificate whose root has left the trust bundle counts as revoked, since no CRL lists it any more.
-//! - Sessions are never resumed: each connection is checked against the current roots.
+//! - Sessions are resumed only through a [`SessionCache`], which discards them when roots or revocations change.
 //! - Inside the mesh TLS 1.3 only. The aws-lc provider is passed explicitly; rustls's process-wide default is not used.
 //! - Private keys are never printed: `Debug` shows the identity, and errors name files, not their content.
 //!
@@ -28,6 +28,7 @@ mod pem;
 mod pinned;
 mod policy;
 mod provider;
+mod resumption;
 mod revocation_watch;
 mod revocations;
 mod svid;
@@ -50,6 +51,7 @@ pub use pem::{
 pub use pinned::{CaCertHash, pinned_client_config};
 pub use policy::{Policy, Version};
 pub use provider::provider;
+pub use resumption::SessionCache;
 pub use revocation_watch::RevocationWatch;
 pub use revocations::{LINEAGE_ID_BYTES, Revocations};
 #[doc(hidden)]

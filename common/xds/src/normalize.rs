@@ -118,6 +118,13 @@ pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed
     if origin && matches!(path, Cow::Borrowed(same) if same.len() == parts.uri.path().len()) {
         return Ok(());
     }
+    if let (Cow::Borrowed(_), Some(target)) = (&path, parts.uri.path_and_query())
+        && target.as_str().starts_with('/')
+    {
+        // As for nearly every request over HTTP/2, only the scheme and the authority have to be removed.
+        parts.uri = target.clone().into();
+        return Ok(());
+    }
     let is_changed = matches!(&path, Cow::Owned(path) if path != parts.uri.path());
     let target = match parts.uri.query() {
         Some(query) => format!("{path}?{query}"),

@@ -2,7 +2,7 @@
 
 use std::{mem, num::NonZeroU32, time::Duration};
 
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, HeaderName, StatusCode};
 use proto::envoy::{
     config::route::v3::{
         RetryPolicy as WireRetry,
@@ -24,6 +24,7 @@ const BASE_INTERVAL: Duration = Duration::from_millis(25);
 const MAX_INTERVAL_FACTOR: u32 = 10;
 /// Marks a rate-limited response, which is retried only with `envoy-ratelimited`.
 const RATE_LIMITED: &str = "x-envoy-ratelimited";
+static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const PREVIOUS_HOSTS: &str = "envoy.retry_host_predicates.previous_hosts";
 
 /// A route's retry policy.
@@ -115,16 +116,19 @@ impl RetryPolicy {
     /// Whether to retry after a response with this status and these headers.
     pub fn retries_response(&self, status: StatusCode, headers: &HeaderMap) -> bool {
         let on = self.on;
-        if headers.contains_key(RATE_LIMITED) {
-            return on.rate_limited;
-        }
-        let grpc: Option<u32> = headers.get("grpc-status").and_then(|status| status.to_str().ok()?.parse().ok());
-        (on.any_5xx && status.is_server_error())
+        let grpc: Option<u32> = headers.get(&GRPC_STATUS).and_then(|status| status.to_str().ok()?.parse().ok());
+        let is_retriable = (on.any_5xx && status.is_server_error())
             || (on.gateway_error && matches!(status.as_u16(), 502..=504))
             || (on.retriable_4xx && status == StatusCode::CONFLICT)
             || (on.retriable_status_codes && self.statuses.contains(&status))
             || (on.retriable_headers && self.headers.iter().any(|header| header.matches_response(headers)))
-            || grpc.is_some_and(|grpc| grpc < 32 && on.grpc & (1 << grpc) != 0)
+            || grpc.is_some_and(|grpc| grpc < 32 && on.grpc & (1 << grpc) != 0);
+        // The usual response needs no second lookup.
+        if is_retriable != on.rate_limited && headers.contains_key(RATE_LIMITED) {
+            on.rate_limited
+        } else {
+            is_retriable
+        }
     }
 }
 

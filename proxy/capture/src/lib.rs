@@ -16,6 +16,7 @@ mod helper_process;
 mod host_capture;
 mod host_network;
 mod hot_restart;
+pub mod huge_pages;
 pub mod open_files;
 pub mod pod;
 mod reserved_port;

@@ -23,8 +23,6 @@ use crate::{host_capture::open_sockets, host_network::host_route, subprocess::nf
 
 /// The virtual IPs that the sidecar's DNS proxy gives to names of the mesh.
 const VIRTUAL_IPS: &str = "240.0.0.0/4";
-/// The default number of a sidecar's workers, which does not grow with the node. Source: Istio's `concurrency`.
-const WORKERS_MAX: usize = 2;
 
 /// Which connections of a pod go through its sidecar.
 #[derive(Debug, Default, clap::Args)]
@@ -156,9 +154,6 @@ pub fn prepare(config: &mut Config) -> anyhow::Result<()> {
     let route = host_route(config.address, false);
     if config.address != Some(IpAddr::V4(route.destination)) {
         bail!("--address is not an IPv4 address of this pod: give its status.podIP");
-    }
-    if config.limits.workers == 0 {
-        config.limits.workers = config.limits.worker_count().min(WORKERS_MAX);
     }
     config.app_route = Some(AppRoute { source: INBOUND_SOURCE, ..route });
     config.http_outbound = Some(OUTBOUND_PORT);

@@ -1,25 +1,24 @@
-//! A byte stream with a bounded read buffer.
+//! A byte stream with a bounded read buffer, which exists only while it holds data.
 
 use std::{
     future::poll_fn,
     io,
     mem::MaybeUninit,
-    pin::Pin,
+    pin::{Pin, pin},
     task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
 use bytes::{Buf, BytesMut};
-use net::{ByteStream, Io};
+use net::{ByteStream, Io, with_read_buffer};
 use tokio::{
     io::{AsyncRead, AsyncWriteExt, ReadBuf},
+    task::unconstrained,
     time::{Instant, timeout_at},
 };
-use tokio_util::io::poll_read_buf;
 
-/// The size of one read: at first, and after reads that filled the buffer.
-const READ_MIN: usize = 8 << 10;
-const READ_MAX: usize = 32 << 10;
+/// The size of one read, which bounds the memory of a body whose recipient is slow.
+const READ_BYTES: usize = 32 << 10;
 
 /// A peer that sends nothing for this time while its bytes are discarded has finished.
 const LINGER_IDLE: Duration = Duration::from_secs(3);
@@ -30,47 +29,45 @@ pub struct BufferedSocket {
     pub io: Io,
     /// Read, and not consumed yet.
     pub input: BytesMut,
-    read_bytes: usize,
 }
 
 impl BufferedSocket {
     /// With an empty buffer.
     pub fn new(io: Io) -> Self {
-        Self { io, input: BytesMut::new(), read_bytes: READ_MIN }
+        Self { io, input: BytesMut::new() }
     }
 
     /// Reads more bytes into the buffer. 0 means EOF.
     pub fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if self.input.capacity() - self.input.len() < self.read_bytes / 2 {
-            self.input.reserve(self.read_bytes);
-        }
-        let spare = self.input.capacity() - self.input.len();
-        let read = ready!(poll_read_buf(Pin::new(&mut self.io), cx, &mut self.input))?;
-        self.read_bytes = if read == spare { (self.read_bytes * 2).min(READ_MAX) } else { self.read_bytes };
-        Poll::Ready(Ok(read))
+        self.shrink();
+        with_read_buffer(READ_BYTES, |buffer| {
+            ready!(Pin::new(&mut self.io).poll_read(cx, buffer))?;
+            self.input.extend_from_slice(buffer.filled());
+            Poll::Ready(Ok(buffer.filled().len()))
+        })
     }
 
-    /// Releases the memory that a long message needed, before the connection is idle.
+    /// Releases the buffer if all of it was consumed.
     pub fn shrink(&mut self) {
-        if self.input.is_empty() && self.read_bytes > READ_MIN {
-            (self.input, self.read_bytes) = (BytesMut::new(), READ_MIN);
+        if self.input.is_empty() {
+            self.input = BytesMut::new();
         }
     }
 
-    /// Whether the peer has neither closed the connection nor sent anything unexpected, and its certificate is not revoked.
+    /// Whether the peer has neither closed the connection nor sent anything unexpected, and its certificate is still valid.
+    ///
+    /// It makes no system call, so it misses what has arrived since the runtime has last polled for I/O events.
     pub fn is_idle(&mut self) -> bool {
-        let is_revoked = matches!(&self.io, Io::Tls(tls) if tls.is_revoked());
-        if is_revoked || !self.input.is_empty() {
-            return false;
-        }
-        let tls = matches!(self.io, Io::Tls(_));
+        let was_empty = self.input.is_empty();
+        // Otherwise a task that has used up its cooperative budget would find every socket pending.
+        let read = unconstrained(poll_fn(|cx| self.poll_fill(cx)));
+        was_empty && pin!(read).poll(&mut Context::from_waker(Waker::noop())).is_pending()
+    }
+
+    /// Asks the kernel whether bytes, a FIN or a reset have arrived.
+    pub fn is_readable(&self) -> bool {
         let peeked = self.io.socket().peek(&mut [MaybeUninit::uninit()]);
-        match peeked {
-            Err(error) => error.kind() == io::ErrorKind::WouldBlock,
-            // TLS has messages of its own.
-            Ok(1..) if tls => self.poll_fill(&mut Context::from_waker(Waker::noop())).is_pending(),
-            Ok(_) => false,
-        }
+        !peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// Waits until bytes are buffered. Returns false on EOF. Cancel-safe.
@@ -116,7 +113,7 @@ impl BufferedSocket {
     pub async fn close(mut self, sending: bool, limit: Duration) -> io::Result<()> {
         self.io.shutdown().await?;
         let end = Instant::now() + limit;
-        while sending || !self.is_idle() {
+        while sending || !self.is_idle() || self.is_readable() {
             self.input.clear();
             let deadline = end.min(Instant::now() + LINGER_IDLE);
             match timeout_at(deadline, poll_fn(|cx| self.poll_fill(cx))).await {
@@ -138,9 +135,7 @@ impl AsyncRead for BufferedSocket {
         let bytes = this.input.len().min(buffer.remaining());
         buffer.put_slice(&this.input[..bytes]);
         this.input.advance(bytes);
-        if this.input.is_empty() {
-            this.input = BytesMut::new();
-        }
+        this.shrink();
         Poll::Ready(Ok(()))
     }
 }

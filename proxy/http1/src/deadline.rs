@@ -12,25 +12,30 @@ use tokio::time::{Instant, Sleep, sleep_until};
 pub struct DeadlineTimer {
     timer: Pin<Box<Sleep>>,
     deadline: Instant,
+    /// It replaces the deadline at the next poll. Most steps finish without one, and so need not read the clock.
+    limit: Option<Duration>,
 }
 
 impl DeadlineTimer {
     /// A deadline `limit` from now.
     pub fn after(limit: Duration) -> Self {
         let deadline = Instant::now() + limit;
-        Self { timer: Box::pin(sleep_until(deadline)), deadline }
+        Self { timer: Box::pin(sleep_until(deadline)), deadline, limit: None }
     }
 
-    /// Sets the deadline to `limit` from now.
+    /// Sets the deadline to `limit` after the next poll.
     pub fn set(&mut self, limit: Duration) {
-        self.deadline = Instant::now() + limit;
-        if self.deadline < self.timer.deadline() || self.timer.is_elapsed() {
-            self.timer.as_mut().reset(self.deadline);
-        }
+        self.limit = Some(limit);
     }
 
     /// Waits until the deadline has passed.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Some(limit) = self.limit.take() {
+            self.deadline = Instant::now() + limit;
+            if self.deadline < self.timer.deadline() || self.timer.is_elapsed() {
+                self.timer.as_mut().reset(self.deadline);
+            }
+        }
         loop {
             ready!(self.timer.as_mut().poll(cx));
             if self.deadline <= self.timer.deadline() {

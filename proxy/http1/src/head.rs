@@ -17,6 +17,8 @@ use super::{
 
 /// Maximum number of headers of one message, whatever the settings say.
 const HEADERS_MAX: usize = 512;
+/// Spare capacity for the headers that a proxy adds, such as `x-request-id`.
+const ADDED_HEADERS: usize = 6;
 
 /// Limits of a head.
 #[derive(Clone, Copy, Debug)]
@@ -85,6 +87,9 @@ pub fn take_request(
     searched: &mut usize,
     limits: HeadLimits,
 ) -> Result<Option<RequestHead>, MalformedHead> {
+    if input.is_empty() {
+        return Ok(None);
+    }
     // Some clients send an empty line after the body of the request before.
     loop {
         match (*searched, &input[..]) {
@@ -275,7 +280,7 @@ fn parse_error(error: httparse::Error) -> Malformed {
 
 /// The headers, whose values share the memory of `head`.
 fn headers(head: &Bytes, read: &[Header<'_>]) -> Result<HeaderMap, Malformed> {
-    let mut headers = HeaderMap::with_capacity(read.len());
+    let mut headers = HeaderMap::with_capacity(read.len() + ADDED_HEADERS);
     for line in read {
         let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| Malformed::Syntax)?;
         let value = if line.value.is_empty() { Bytes::new() } else { head.slice_ref(line.value) };

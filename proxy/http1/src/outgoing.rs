@@ -24,6 +24,9 @@ use super::{
 };
 use net::Io;
 
+/// Most heads fit into this many bytes.
+const HEAD_CAPACITY: usize = 1 << 10;
+
 /// Among the extensions of a request, it makes the target a URL with this scheme, as for an HTTP proxy (RFC 9112, section 3.2.2).
 #[derive(Clone, Debug)]
 pub struct AbsoluteForm(pub Scheme);
@@ -140,7 +143,7 @@ impl Outgoing {
     }
 
     fn begin(&mut self, length: BodyLength) {
-        self.head.clear();
+        self.head = BytesMut::with_capacity(HEAD_CAPACITY);
         (self.data, self.tail, self.begun) = (Bytes::new(), b"", false);
         self.chunked = length == BodyLength::Chunked;
         self.until_close = length == BodyLength::UntilClose;
@@ -174,17 +177,10 @@ impl Outgoing {
 
     fn length(&mut self, length: BodyLength) {
         match length {
-            BodyLength::Exact(length) => {
-                self.head.put_slice(self.preserved_case.name(&CONTENT_LENGTH));
-                self.line(format_args!(": {length}"));
-            }
+            BodyLength::Exact(length) => self.header(&CONTENT_LENGTH, itoa::Buffer::new().format(length).as_bytes()),
             BodyLength::Chunked => self.header(&TRANSFER_ENCODING, b"chunked"),
             BodyLength::UntilClose => {}
         }
-    }
-
-    fn line(&mut self, line: std::fmt::Arguments<'_>) {
-        write!((&mut self.head).writer(), "{line}\r\n").expect("a buffer in memory takes any text");
     }
 
     /// Adds the next part of the body. What was added before must have been written.
@@ -199,7 +195,7 @@ impl Outgoing {
             *left = left.checked_sub(data.len() as u64).ok_or(io::ErrorKind::InvalidData)?;
         }
         if self.chunked {
-            self.line(format_args!("{:x}", data.len()));
+            write!((&mut self.head).writer(), "{:x}\r\n", data.len())?;
             self.tail = b"\r\n";
         }
         self.data = data;
@@ -253,13 +249,21 @@ impl Outgoing {
         self.is_writing = true;
         while !self.is_empty() {
             let parts = [IoSlice::new(&self.head), IoSlice::new(&self.data), IoSlice::new(self.tail)];
-            let written = ready!(Pin::new(&mut *io).poll_write_vectored(cx, &parts))?;
+            let written = if self.data.is_empty() && self.tail.is_empty() {
+                // `send` is cheaper than `writev`, which passes the kernel's file system layer.
+                ready!(Pin::new(&mut *io).poll_write(cx, &self.head))?
+            } else {
+                ready!(Pin::new(&mut *io).poll_write_vectored(cx, &parts))?
+            };
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.begun = true;
             (&mut self.head).chain(&mut self.data).chain(&mut self.tail).advance(written);
         }
+        // Although empty, they would keep their memory while the connection is idle.
+        self.head = BytesMut::new();
+        self.data = Bytes::new();
         let flushed = ready!(Pin::new(io).poll_flush(cx));
         self.is_writing = false;
         Poll::Ready(flushed)

@@ -24,7 +24,7 @@ impl PreservedCase {
         let Some(OriginalHead(head)) = extensions.get() else { return };
         for end in memchr::memchr_iter(b'\n', head) {
             let line = &head[end + 1..];
-            let length = line.iter().take_while(|byte| **byte != b':' && byte.is_ascii_graphic()).count();
+            let length = line.iter().position(|byte| *byte == b':' || *byte <= b' ').unwrap_or_default();
             if line[..length].iter().any(u8::is_ascii_uppercase) {
                 self.names.push(end + 1..end + 1 + length);
             }
@@ -40,7 +40,8 @@ impl PreservedCase {
 
     pub(crate) fn name<'a>(&'a self, name: &'a HeaderName) -> &'a [u8] {
         let name = name.as_str().as_bytes();
-        let mut original_case = self.names.iter().map(|range| &self.head[range.clone()]);
+        let mut original_case =
+            self.names.iter().filter(|range| range.len() == name.len()).map(|range| &self.head[range.clone()]);
         original_case.find(|original_case| original_case.eq_ignore_ascii_case(name)).unwrap_or(name)
     }
 

@@ -126,11 +126,7 @@ impl SharedSocket {
     /// As [`Self::finish_request`], after the response. The request's body cannot be read any more.
     pub(crate) fn end_request(&self) -> bool {
         self.0.lock().request += 1;
-        let finished = self.finish_request();
-        if let Some(socket) = &mut self.0.lock().socket {
-            socket.shrink();
-        }
-        finished
+        self.finish_request()
     }
 }
 

@@ -368,7 +368,7 @@ pub(crate) enum RequestBody {
     Empty,
     /// From the proxy itself.
     Full(Bytes),
-    Streaming(Upload),
+    Streaming(Box<Upload>),
     /// Kept, up to a limit, for another attempt.
     Replay(Replay),
     /// For a mirror.

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use http::request::Parts;
+use http::{HeaderValue, request::Parts};
 use http1::BufferedSocket;
 use net::{Activity, http2::ActiveUpstreams};
 use tokio::{sync::watch, time::timeout};
@@ -25,6 +25,8 @@ pub(crate) struct HttpConnection {
     /// The same for versions that differ only in their routes.
     pub(crate) policy_version: u64,
     pub(crate) downstream: Downstream,
+    /// The client's address, formatted once for all requests.
+    pub(crate) peer_ip: HeaderValue,
     /// Cancelled when the connection should close after its current requests.
     pub(crate) drain: CancellationToken,
     /// Cancelled when the server of a captured connection is gone. The connection then takes no new request, but has no drain timeout.

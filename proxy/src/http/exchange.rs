@@ -102,7 +102,7 @@ impl Exchange {
         let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
         *request.body_mut() = match body {
             RequestBody::Streaming(body) => {
-                let replay = Replay::new(body, self.retry_buffer_bytes_max);
+                let replay = Replay::new(*body, self.retry_buffer_bytes_max);
                 self.replay = Some(replay.handle());
                 RequestBody::Replay(replay)
             }

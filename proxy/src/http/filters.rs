@@ -51,7 +51,7 @@ pub(super) async fn run(
                     if authz_check.authorizer.body.is_some() {
                         interim.send_continue();
                     }
-                    decide(connection, &authz_check, &mut request, body, checks).await?
+                    Box::pin(decide(connection, &authz_check, &mut request, body, checks)).await?
                 }
                 Decision::ApiProducts(products) => {
                     let secrets = &connection.shared.snapshot.load().secrets;
@@ -78,7 +78,7 @@ pub(super) async fn run(
         }
     }
     if !charges.is_empty() {
-        limits::charge(&connection.shared, &charges, request.head).await?;
+        Box::pin(limits::charge(&connection.shared, &charges, request.head)).await?;
     }
     if let Some(reply) = api_denial {
         return Err(Failure::Filter(reply));

@@ -2,10 +2,11 @@
 
 use std::{pin::pin, sync::Arc, time::Instant};
 
-use futures_util::future::OptionFuture;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts, uri::Scheme};
+use http::{
+    Extensions, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts,
+    uri::Scheme,
+};
 use http_body::Body;
-use tokio::time::sleep;
 use types::names::BLOCK_ALL_ROUTE;
 use xds::{
     Action, ClusterEntry, DirectResponse, Direction, Forward, GrpcWebCall, Malformed, OriginalPath, Protocol, Redirect,
@@ -23,7 +24,7 @@ use super::{
         strip_hop_by_hop, strip_internal, take_hops, upgrade,
     },
     http2_server,
-    layers::{self, Handle},
+    layers::{self, Handle, within},
     limits::UsageGuard,
     mirror,
     reply::{Failure, direct_reply, plain},
@@ -40,7 +41,7 @@ use crate::{
     websocket::mark_upgrade,
 };
 
-const UPSTREAM_TIME: &str = "x-envoy-upstream-service-time";
+const UPSTREAM_TIME: HeaderName = HeaderName::from_static("x-envoy-upstream-service-time");
 
 /// A normalized request.
 struct NormalizedRequest {
@@ -99,11 +100,10 @@ pub(super) async fn handle(
     let coding = connection.config.filters.accepted_coding(request.headers()).filter(|_| gets_body);
     let outcome = match receive(&connection, request, interim, &mut report) {
         // The deadline is the client's choice, so it does not count for outlier detection.
-        Ok(received) => tokio::select! {
-            biased;
-            response = serve(&connection, access, received, grpc, &mut report) => Ok(response),
-            Some(()) = OptionFuture::from(allowed.map(sleep)) => Err(Failure::DeadlineExceeded),
-        },
+        Ok(received) => {
+            let served = pin!(serve(&connection, access, received, grpc, &mut report));
+            within(allowed, served).await.ok_or(Failure::DeadlineExceeded)
+        }
         Err(failure) => Err(failure),
     };
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc, &mut report));
@@ -133,7 +133,7 @@ pub(crate) fn reject_malformed(
     finish_response(response, report)
 }
 
-fn finish_response(response: Response<ResponseBody>, mut report: Report) -> Response<ResponseBody> {
+fn finish_response(response: Response<ResponseBody>, mut report: Box<Report>) -> Response<ResponseBody> {
     report.responded(response.status(), response.headers());
     if response.body().is_end_stream() {
         report.complete();
@@ -197,7 +197,7 @@ fn receive(
     strip_internal(&mut head.headers, connection.config.edge);
     connection.config.gateway_headers.sanitize(&mut head.headers, connection.downstream.is_gateway);
     let mut cookies = if head.version == Version::HTTP_2 { concatenate_cookies(&mut head.headers) } else { Vec::new() };
-    if !is_grpc(&head.headers) {
+    if !cookies.is_empty() && !is_grpc(&head.headers) {
         cookies.clear();
     }
     interim.begin(!body.is_end_stream() && http1::expects_continue(&head));
@@ -205,13 +205,13 @@ fn receive(
     if hops.is_some_and(|hops| hops > HOPS_MAX) {
         return Err(Failure::Loop);
     }
-    set_forwarded(&mut head.headers, &connection.config, &connection.downstream);
+    set_forwarded(&mut head.headers, connection);
     let body_stats = (!body.is_end_stream()).then(|| Arc::new(BodyStats::default()));
     report.accepted(&mut head, body_stats.as_ref());
     let idle_timeout = connection.shared.limits.body_timeout;
     let body = match &body_stats {
         Some(body_stats) => {
-            RequestBody::Streaming(Upload::new(body, body_stats.clone(), idle_timeout, is_grpc(&head.headers)))
+            RequestBody::Streaming(Upload::new(body, body_stats.clone(), idle_timeout, is_grpc(&head.headers)).into())
         }
         None => RequestBody::Empty,
     };
@@ -252,7 +252,7 @@ async fn serve(
     let mut checks = Vec::new();
     let message = (&mut received.head, &mut received.body, &*received.interim);
     let passed = filters::run(connection, table, route.clone(), message, &mut checks, report).await;
-    let filter_state = received.head.extensions.clone();
+    let filter_state = filter_state(&received.head);
     report.record_filter_state(&filter_state);
     let mut usage = filter_state.get().map(|call| UsageGuard::new(&connection.shared.usage, call));
     let web_call = filter_state.get::<GrpcWebCall>();
@@ -313,6 +313,12 @@ async fn serve(
     }
     filters::respond(connection, last.as_deref(), &filter_state, &mut response);
     response
+}
+
+/// What the filters have left in a request's extensions. It needs no copy if that is nothing.
+fn filter_state(head: &Parts) -> Extensions {
+    let is_empty = head.extensions.len() == 1 && head.extensions.get::<http1::OriginalHead>().is_some();
+    if is_empty { Extensions::new() } else { head.extensions.clone() }
 }
 
 /// Gives a request the path that its client has sent, where the configuration allows that. Returns whether that has changed it.
@@ -493,16 +499,14 @@ async fn dynamic_forward_proxy_cluster(
         return Ok(connection.shared.dynamic_forward_proxy.inbound(cluster, port));
     };
     if let Some(destination) = &connection.downstream.destination {
-        return capture::original_dst_cluster(&connection.shared, cluster, destination).await.map_err(Failure::Host);
+        return Box::pin(capture::original_dst_cluster(&connection.shared, cluster, destination))
+            .await
+            .map_err(Failure::Host);
     }
     let authority = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let own = connection.downstream.info.local_address;
-    connection
-        .shared
-        .dynamic_forward_proxy
-        .cluster(&cluster.config, family, authority, own)
-        .await
-        .map_err(Failure::Host)
+    let resolved = connection.shared.dynamic_forward_proxy.cluster(&cluster.config, family, authority, own);
+    Box::pin(resolved).await.map_err(Failure::Host)
 }
 
 /// Accepts an upgrade, where the listener allows a WebSocket. Envoy's configuration cannot name all protocols.

@@ -4,10 +4,12 @@ use std::net::IpAddr;
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
-    header::{CONNECTION, COOKIE, TE, TRANSFER_ENCODING, UPGRADE},
+    header::{CONNECTION, COOKIE, UPGRADE},
 };
+use net::http2::strip_connection_headers;
 use xds::{ConnectionInfo, Direction, HttpConfig, X_FORWARDED_PROTO};
 
+use super::connection::HttpConnection;
 use crate::downstream::Downstream;
 
 pub(crate) static X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -20,8 +22,6 @@ pub(crate) const HOPS_MAX: u8 = 5;
 pub(crate) const RETRYING_HOPS_MAX: u8 = 2;
 static X_ENVOY_EXTERNAL_ADDRESS: HeaderName = HeaderName::from_static("x-envoy-external-address");
 static X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
-static PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 
 /// How the SNI of a proxy of the mesh begins. Source: Istio.
 const MESH_SNI_PREFIX: &str = "outbound_.";
@@ -102,26 +102,20 @@ fn joined_cookies(parts: &[HeaderValue]) -> Option<HeaderValue> {
 
 /// Removes hop-by-hop headers.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
-    if headers.contains_key(CONNECTION) {
-        let listed: Vec<HeaderName> = headers
-            .get_all(CONNECTION)
-            .iter()
-            .filter_map(|value| value.to_str().ok())
-            .flat_map(|value| value.split(','))
-            .filter_map(|token| token.trim().parse().ok())
-            .filter(|name: &HeaderName| !PROTECTED.contains(&name.as_str()))
-            .collect();
-        for name in listed {
-            headers.remove(name);
-        }
-        headers.remove(CONNECTION);
-    }
-    for name in [&KEEP_ALIVE, &PROXY_CONNECTION, &UPGRADE, &TRANSFER_ENCODING] {
+    let listed: Vec<HeaderName> = headers
+        .get_all(CONNECTION)
+        .iter()
+        // The usual value names a header that is removed anyway.
+        .filter(|value| *value != "keep-alive")
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .filter_map(|token| token.trim().parse().ok())
+        .filter(|name: &HeaderName| !PROTECTED.contains(&name.as_str()))
+        .collect();
+    for name in listed {
         headers.remove(name);
     }
-    if headers.get(TE).is_some_and(|te| te != "trailers") {
-        headers.remove(TE);
-    }
+    strip_connection_headers(headers);
 }
 
 /// Sanitizes Envoy's internal headers. `edge`: the request comes from outside the mesh.
@@ -147,17 +141,14 @@ const OTHER_SCHEME_HEADERS: [&str; 2] = ["x-forwarded-ssl", "x-forwarded-protoco
 
 /// Sets the `x-forwarded-…` headers. A gateway appends the peer's address to `x-forwarded-for`.
 /// It trusts `x-forwarded-proto` only if a trusted proxy is in front of it.
-pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downstream: &Downstream) {
+pub(crate) fn set_forwarded(headers: &mut HeaderMap, connection: &HttpConnection) {
+    let HttpConnection { config, downstream, peer_ip, .. } = connection;
     if config.edge {
-        let peer = downstream.info.peer_address.ip().to_canonical();
         let forwarded = forwarded_for(headers);
-        let client = trusted_client(&forwarded, config.xff_num_trusted_hops).unwrap_or(peer);
-        let all = if forwarded.is_empty() { peer.to_string() } else { format!("{forwarded},{peer}") };
-        for (name, value) in [(&X_FORWARDED_FOR, all), (&X_ENVOY_EXTERNAL_ADDRESS, client.to_string())] {
-            if let Ok(value) = HeaderValue::try_from(value) {
-                headers.insert(name, value);
-            }
-        }
+        let client = trusted_client(&forwarded, config.xff_num_trusted_hops);
+        let all = (!forwarded.is_empty()).then(|| [forwarded.as_bytes(), b",", peer_ip.as_bytes()].concat());
+        headers.insert(&X_FORWARDED_FOR, all.and_then(|all| all.try_into().ok()).unwrap_or_else(|| peer_ip.clone()));
+        headers.insert(&X_ENVOY_EXTERNAL_ADDRESS, client.map_or_else(|| peer_ip.clone(), ip_header));
     }
     let is_first_proxy = config.edge && config.xff_num_trusted_hops == 0;
     if config.headers.forwarded_port && (is_first_proxy || !headers.contains_key(&X_FORWARDED_PORT)) {
@@ -165,7 +156,7 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
     }
     // A front proxy may have named the scheme by another header. gunicorn rejects a request in which they disagree.
     let has_other_scheme_header =
-        || !config.edge && OTHER_SCHEME_HEADERS.iter().any(|name| headers.contains_key(*name));
+        || !config.edge && headers.keys().any(|name| OTHER_SCHEME_HEADERS.contains(&name.as_str()));
     if is_first_proxy || !(headers.contains_key(&X_FORWARDED_PROTO) || has_other_scheme_header()) {
         let scheme = client_scheme(&downstream.info, config.edge || downstream.is_gateway);
         headers.insert(&X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
@@ -176,6 +167,11 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
     if config.headers.request_id && (config.edge || !headers.contains_key(&X_REQUEST_ID)) {
         headers.insert(&X_REQUEST_ID, request_id());
     }
+}
+
+/// An address as the value of a header.
+pub(crate) fn ip_header(address: IpAddr) -> HeaderValue {
+    address.to_string().try_into().expect("an address is ASCII")
 }
 
 /// The scheme that the client itself has used. Its sidecar may have forwarded its plaintext as TCP, and so without `x-forwarded-proto`.
@@ -216,6 +212,8 @@ fn request_id() -> HeaderValue {
 
 #[cfg(test)]
 mod tests {
+    use http::header::TE;
+
     use super::*;
 
     #[test]

@@ -24,6 +24,7 @@ use http1::{
     RequestHead, ResponseContext, request_line, take_request,
 };
 use net::ByteStream;
+use tasks::PollOnWake;
 use tokio::time::Instant;
 
 use super::{
@@ -52,7 +53,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let server_down = connection.server_down.clone();
     let limits = &connection.shared.limits;
     let linger = limits.lingering_close_timeout;
-    let mut drained = pin!(server_down.run_until_cancelled(drain.cancelled()));
+    let drained = pin!(server_down.run_until_cancelled(drain.cancelled()));
+    let mut drained = pin!(PollOnWake::new(drained));
     let mut server = Server {
         shared: SharedSocket::new(socket),
         limits: HeadLimits {
@@ -77,7 +79,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         let next = match request {
             // Without a proxy, the client would find the connection closed, and fail over.
             NextRequest::Request(_) if server_down.is_cancelled() => AfterResponse::Close { sending: false },
-            NextRequest::Request(head) => server.respond_to(head, &mut access).await?,
+            // Boxed, so that an idle connection does not hold the memory of a request.
+            NextRequest::Request(head) => Box::pin(server.respond_to(head, &mut access)).await?,
             NextRequest::MalformedHead(malformed) => server.reject_head(&malformed, &mut access).await?,
             NextRequest::TimedOut => server.time_out(&mut access).await?,
             NextRequest::Closed => AfterResponse::Close { sending: false },
@@ -306,7 +309,7 @@ impl Server {
     ) -> io::Result<AfterResponse> {
         let to = ResponseContext { method: Method::GET, version: Version::HTTP_11 };
         let response = reject_malformed(&self.connection, line, status, why);
-        self.respond(response, &to, false, access).await?;
+        Box::pin(self.respond(response, &to, false, access)).await?;
         Ok(AfterResponse::Close { sending: true })
     }
 

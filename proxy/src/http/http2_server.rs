@@ -28,7 +28,7 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use http1::{BufferedSocket, date};
 use net::http2::{
-    FrameMeter, Incoming, Outgoing, PingRelay, SendBodyError, TunnelStream, Windows, strip_connection_headers,
+    Cork, FrameMeter, Incoming, Outgoing, PingRelay, SendBodyError, TunnelStream, Windows, strip_connection_headers,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -78,7 +78,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let windows = limits.h2_windows(streams_max);
     let meter = FrameMeter::downstream(limits.h2_control_frames_max, windows, client.shared.window_budget.clone());
     let rewriter = client.downstream.destination.is_some().then(AuthorityRewriter::default);
-    let socket = meter.wrap(LingeringSocket { socket, rewriter, end: None }, ping_relay(&client));
+    let cork = Cork::new(LingeringSocket { socket, rewriter, end: None });
+    let socket = meter.wrap(cork.clone(), ping_relay(&client));
     let handshake = builder(&client, streams_max, windows).handshake(socket);
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let mut is_dead =
@@ -89,9 +90,11 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let mut ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
     let mut streams = JoinSet::new();
     let ended = loop {
+        let served =
+            poll_fn(|cx| cork.batch(cx, |cx| poll_streams(cx, &mut connection, &meter, &versions, &mut streams)));
         tokio::select! {
             biased;
-            ended = poll_fn(|cx| poll_streams(cx, &mut connection, &meter, &versions, &mut streams)) => break ended,
+            ended = served => break ended,
             _ = &mut drains => connection.graceful_shutdown(),
             () = &mut is_dead => return Ok(()),
             () = &mut ignores_goaway => return Ok(()),
@@ -103,7 +106,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         // A client that does not read gets no GOAWAY.
         let _closed = timeout(2 * LINGER, poll_fn(|cx| connection.poll_closed(cx))).await;
     }
-    drop(connection);
+    drop((connection, cork));
     // A stream may still have bytes for its endpoint.
     while streams.join_next().await.is_some() {}
     ended
@@ -144,7 +147,9 @@ fn poll_streams(
             meter.stream_started();
             let (head, stream) = request.into_parts();
             let incoming = Incoming::new(stream, &head.headers, meter);
-            streams.spawn(serve_stream(RequestAuthorization::of_stream(versions.clone()), head, incoming, respond));
+            let access = RequestAuthorization::of_stream(versions.clone());
+            // Boxed, since spawning and completing a task copy its future several times.
+            streams.spawn(Box::pin(serve_stream(access, head, incoming, respond)));
         }
     }
     if meter.is_flooded() { Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into())) } else { Poll::Pending }

@@ -8,6 +8,7 @@
 //! - Every request passes the listener's filters before the proxy acts on its route.
 //! - A request begins under the current configuration, and continues only while the current policies and routes allow it.
 //! - Every request is reported once, whatever its outcome.
+//! - A future is as large as its largest step, and is copied when it moves. So rare steps and large values are boxed.
 
 mod access;
 mod compression;
@@ -32,4 +33,5 @@ mod tunnel;
 
 pub(crate) use connection::{HttpConnection, serve};
 pub(crate) use ext_authz::check_authorization;
+pub(crate) use headers::ip_header;
 pub(crate) use http1_server::DRAIN_GRACE;

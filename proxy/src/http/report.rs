@@ -80,8 +80,8 @@ impl Report {
         connection: &Arc<HttpConnection>,
         request: &Request<B>,
         active: net::ActiveRequestGuard,
-    ) -> Self {
-        let mut report = Self {
+    ) -> Box<Self> {
+        let mut report = Box::new(Self {
             connection: connection.clone(),
             started: Instant::now(),
             source: connection.downstream.labels,
@@ -95,7 +95,7 @@ impl Report {
             bytes_tunnelled: 0,
             body_stats: None,
             complete: false,
-            is_body_due: request.headers().contains_key("grpc-timeout"),
+            is_body_due: request.headers().keys().any(|name| name.as_str() == "grpc-timeout"),
             stalled: None,
             _active: active,
             record: None,
@@ -105,7 +105,7 @@ impl Report {
             call: None,
             open: None,
             summary: Summary::default(),
-        };
+        });
         if connection.config.records_requests() || report.telemetry().records_all() {
             report.record(request.method(), request.uri(), request.version(), request.headers());
         }
@@ -318,9 +318,9 @@ impl Report {
         self.grpc_status(headers);
         self.is_body_due = if self.grpc { self.is_body_due } else { headers.contains_key(header::CONTENT_LENGTH) };
         self.update_active();
-        let elapsed = self.started.elapsed();
+        let started = self.started;
         if let Some(http) = self.http() {
-            (http.response_time, http.response_headers) = (Some(elapsed), headers.clone());
+            (http.response_time, http.response_headers) = (Some(started.elapsed()), headers.clone());
         }
     }
 

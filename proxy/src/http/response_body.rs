@@ -27,7 +27,7 @@ pub(crate) struct ResponseBody {
     deadline: Option<Pin<Box<Sleep>>>,
     /// Runs while the request continues after its response.
     upload_timer: Option<Pin<Box<Sleep>>>,
-    report: Option<Report>,
+    report: Option<Box<Report>>,
     /// Only for a client of gRPC-Web.
     encoder: Option<Box<ResponseEncoder>>,
     /// Until the end of a compressed body.
@@ -197,7 +197,7 @@ impl ResponseBody {
     }
 
     /// Reports the request when the body has ended.
-    pub(crate) fn report(mut self, report: Report) -> Self {
+    pub(crate) fn report(mut self, report: Box<Report>) -> Self {
         self.report = Some(report);
         self
     }

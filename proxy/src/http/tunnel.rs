@@ -25,7 +25,7 @@ use crate::{
 pub(crate) struct Tunnel {
     pub(super) endpoint: Box<dyn ByteStream>,
     pub(super) pooled: Option<PooledConnection>,
-    pub(super) report: Option<Report>,
+    pub(super) report: Option<Box<Report>>,
 }
 
 impl Tunnel {

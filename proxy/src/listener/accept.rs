@@ -12,6 +12,7 @@ use std::{
 use arc_swap::ArcSwap;
 use futures_util::future::OptionFuture;
 use net::{Io, Revocable, Slot, expiry};
+use tasks::PollOnWake;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
@@ -218,10 +219,11 @@ impl AcceptLoop {
             tcp_cluster: None,
             requested: None,
         };
+        let deadline = pin!(self.deadline(&drain, &http_drain, certificate, binding));
         tokio::select! {
             biased;
-            reason = self.deadline(&drain, &http_drain, certificate, binding) => Err(reason),
-            Some(never) = OptionFuture::from(app_stopping) => match never {},
+            reason = PollOnWake::new(deadline) => Err(reason),
+            Some(never) = OptionFuture::from(app_stopping.map(PollOnWake::new)) => match never {},
             served = active.serve(io) => served,
         }
     }
@@ -313,7 +315,7 @@ impl AcceptLoop {
         };
         let ProxyShared { credentials, bindings, predecessors, limits, .. } = &*self.shared;
         let server = generation.tls.get(context).ok_or(CloseReason::NoChain)?;
-        let handshake = timeout(limits.tls_handshake_timeout, server.accept(stream)).await;
+        let handshake = timeout(limits.tls_handshake_timeout, server.accept(stream, credentials)).await;
         let mut stream = handshake.map_err(|_| CloseReason::TlsTimeout)??;
         let (_, session) = stream.get_ref();
         // Certificates of other CAs prove no identity in the mesh.
@@ -331,6 +333,10 @@ impl AcceptLoop {
         }
         let verified = presented.filter(|_| is_in_mesh || verifies_edge_clients(chain));
         let certificate = verified.and_then(|chain| PeerCertificate::new(chain, is_in_mesh.then_some(credentials)));
+        // A resumed handshake has not checked that.
+        if certificate.as_ref().is_some_and(|certificate| certificate.not_after < SystemTime::now()) {
+            return Err(CloseReason::Expired);
+        }
         let binding = identity.clone().and_then(|identity| Some(bindings.add(ChannelBinding::of(session)?, identity)));
         let server_name = session.server_name().map(Into::into);
         let metadata = if is_in_mesh && session.alpn_protocol() == Some(peer_metadata::ALPN) {

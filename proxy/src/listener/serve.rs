@@ -14,6 +14,7 @@ use std::{
 use futures_util::future::select;
 use http1::BufferedSocket;
 use net::Io;
+use tasks::PollOnWake;
 use tokio::{sync::watch, time::timeout};
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::sync::CancellationToken;
@@ -92,9 +93,8 @@ impl ActiveConnection<'_> {
                     server_down.cancel();
                     std::future::pending().await
                 });
-                // Boxed as well, since it would be a second copy of the largest state.
-                let served = Box::pin(self.serve_http(BufferedSocket::new(io)));
-                return select(watch_server, served).await.factor_first().0;
+                let served = pin!(self.serve_http(BufferedSocket::new(io)));
+                return select(PollOnWake::new(watch_server), served).await.factor_first().0;
             }
             (TerminalFilter::Http(_), ..) => BufferedSocket::new(io),
             (TerminalFilter::Tcp(config), ..) => {
@@ -160,7 +160,8 @@ impl ActiveConnection<'_> {
             // A later version of the listener may match by it.
             self.start = as_http(&self.start);
         }
-        let served = self.watch(pin!(http::serve(current, socket))).await?;
+        // Boxed, so that TCP connections do not grow by it.
+        let served = self.watch(Box::pin(http::serve(current, socket)).as_mut()).await?;
         if let Err(error) = served {
             tracing::debug!(peer = %self.downstream.info.peer_address, %error, "client connection closed");
         }
@@ -178,6 +179,7 @@ impl ActiveConnection<'_> {
             config: config.clone(),
             policy_version: self.generation.policy_version,
             downstream: Downstream { client_cert, ..self.downstream.clone() },
+            peer_ip: http::ip_header(self.downstream.info.peer_address.ip().to_canonical()),
             drain: self.http_drain.clone(),
             server_down: self.server_down.clone(),
             activity: self.slot.activity().clone(),
@@ -196,20 +198,21 @@ impl ActiveConnection<'_> {
             // The routes may have changed while it connected.
             self.check_route().await?;
         }
-        self.watch(pin!(tcp::serve(&listener.shared, listener.worker, config, &downstream, client, attempt))).await
+        // Boxed, so that HTTP connections do not grow by it.
+        let mut served = Box::pin(tcp::serve(&listener.shared, listener.worker, config, &downstream, client, attempt));
+        self.watch(served.as_mut()).await
     }
 
     /// Runs `work` for as long as the listener admits the connection.
     async fn watch<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> Result<T, CloseReason> {
         loop {
-            // A child has its own lock, which each poll takes.
-            let replaced = self.generation.replaced.child_token();
+            let replaced = pin!(self.generation.replaced.clone().cancelled_owned());
             tokio::select! {
                 biased;
-                () = replaced.cancelled() => {}
+                () = PollOnWake::new(replaced) => {}
                 done = work.as_mut() => return Ok(done),
             }
-            self.readmit().await?;
+            Box::pin(self.readmit()).await?;
         }
     }
 

@@ -2,7 +2,8 @@
 
 use std::{io, sync::Arc};
 
-use tls::ClientAuth;
+use net::ReadAhead;
+use tls::{ClientAuth, Credentials, SessionCache};
 use tokio::net::TcpStream;
 use tokio_rustls::{
     LazyConfigAcceptor,
@@ -28,6 +29,8 @@ pub(super) struct TlsServer {
     config: Arc<ServerConfig>,
     /// Only with the mesh's mTLS: one for each protocol between our proxies, by precedence.
     internal: Vec<Arc<ServerConfig>>,
+    /// Only for TCP connections from our proxies, which cannot be pooled as those of HTTP are.
+    sessions: SessionCache<ServerConfig>,
     /// Only if it validates the certificates of clients outside the mesh.
     clients: Option<Arc<EdgeClientVerifier>>,
 }
@@ -39,6 +42,7 @@ impl TlsServer {
             let ca_certificates = CurrentSecret::new(&rules.ca_certificates, shared);
             Arc::new(EdgeClientVerifier { ca_certificates, rules: rules.clone() })
         });
+        let sessions = SessionCache::default();
         match context {
             DownstreamTls::Mesh { require_client_certificate, alpn, peers } => {
                 let config = |auth, alpn: &[&[u8]]| {
@@ -53,22 +57,32 @@ impl TlsServer {
                 }
                 let internal =
                     [reauthentication::ALPN, peer_metadata::ALPN].map(|one| config(ClientAuth::Required, &[one]));
-                Self { config: config(auth, &alpn), internal: internal.into(), clients }
+                Self { config: config(auth, &alpn), internal: internal.into(), sessions, clients }
             }
-            DownstreamTls::Edge(edge) => {
-                Self { config: Arc::new(edge_config(edge, clients.clone(), shared)), internal: Vec::new(), clients }
-            }
+            DownstreamTls::Edge(edge) => Self {
+                config: Arc::new(edge_config(edge, clients.clone(), shared)),
+                internal: Vec::new(),
+                sessions,
+                clients,
+            },
         }
     }
 
     /// Performs the handshake. Internal protocols have configurations of their own: a server with any ALPN protocol rejects the clients that offer only others.
-    pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+    pub(super) async fn accept(
+        &self,
+        stream: TcpStream,
+        credentials: &Credentials,
+    ) -> io::Result<TlsStream<ReadAhead>> {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
         let is_offered = |config: &&Arc<ServerConfig>| {
             start.client_hello().alpn().is_some_and(|mut all| all.any(|one| one == config.alpn_protocols[0]))
         };
-        let config = self.internal.iter().find(is_offered).unwrap_or(&self.config);
-        start.into_stream(config.clone()).await
+        let config = match self.internal.iter().find(is_offered) {
+            Some(tcp) if tcp.alpn_protocols[0] == peer_metadata::ALPN => self.sessions.server_config(tcp, credentials),
+            other => other.unwrap_or(&self.config).clone(),
+        };
+        start.into_stream(config).await
     }
 
     /// The CAs and CRLs of clients outside the mesh, if they are in files.

@@ -15,6 +15,7 @@ use futures_util::{FutureExt, future::OptionFuture};
 use http1::BufferedSocket;
 use net::{ByteStream, Io};
 use parking_lot::Mutex;
+use tasks::PollOnWake;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
 
@@ -237,14 +238,15 @@ pub(crate) async fn relay(
     // Only this task locks them: to copy, and to set socket options.
     let client = &Mutex::new(client);
     let endpoint = &Mutex::new(endpoint);
-    let watched = OptionFuture::from(outages.map(|watch| Box::pin(watch.run(client, endpoint, counters))));
+    let watched =
+        OptionFuture::from(outages.map(|watch| PollOnWake::new(Box::pin(watch.run(client, endpoint, counters)))));
     let mut client = RelayedStream::new(client, None);
     let mut endpoint = RelayedStream::new(endpoint, Some(&shared.upload_backlogs));
     let idle = timeouts.idle.or(Some(shared.limits.tcp_idle_timeout).filter(|limit| !limit.is_zero()));
     let copied = {
-        let (mut client, mut endpoint) = counters.wrap(&mut client, &mut endpoint);
+        let (client, endpoint) = counters.wrap(&mut client, &mut endpoint);
         tokio::select! {
-            copied = tokio::io::copy_bidirectional(&mut client, &mut endpoint) => copied.map(drop),
+            copied = net::copy_bidirectional(client, endpoint) => copied,
             Some(never) = watched => match never {},
             Some(()) = OptionFuture::from(idle.map(|limit| counters.idle(limit))) => Ok(()),
             Some(()) = OptionFuture::from(timeouts.max_connection_duration.map(tokio::time::sleep)) => Ok(()),

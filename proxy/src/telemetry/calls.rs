@@ -6,10 +6,11 @@
 
 use std::{
     collections::HashMap,
-    hash::{BuildHasher, Hash, Hasher, RandomState},
+    hash::{BuildHasher, Hash, Hasher},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
+use foldhash::quality::RandomState;
 use parking_lot::Mutex;
 use proto::mesh::ReportedCall;
 use xds::{ConnectionInfo, Direction, RequestView};
@@ -72,7 +73,7 @@ pub(crate) struct CallTable {
 impl Default for CallTable {
     fn default() -> Self {
         let slots = (0..SLOTS).map(|_| Slot::default()).collect();
-        Self { hasher: RandomState::new(), slots, descriptions: Mutex::default(), dropped: AtomicU64::default() }
+        Self { hasher: RandomState::default(), slots, descriptions: Mutex::default(), dropped: AtomicU64::default() }
     }
 }
 

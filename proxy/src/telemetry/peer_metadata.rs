@@ -44,6 +44,8 @@ pub(crate) async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result
 
 /// Removes the header from a request and returns it.
 pub(crate) fn take(headers: &mut HeaderMap) -> Option<HeaderValue> {
+    // Cheaper than hashing two long names that most requests lack.
+    headers.keys().find(|name| **name == METADATA || **name == METADATA_ID)?;
     headers.remove(&METADATA_ID);
     headers.remove(&METADATA)
 }

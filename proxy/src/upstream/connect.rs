@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use net::{Io, Revocable, expiry};
+use net::{Io, ReadAhead, Revocable, expiry};
 use socket2::{SockRef, Socket, TcpKeepalive};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -157,7 +157,9 @@ impl Endpoint {
         let metadata = self.telemetry.own_metadata().filter(|_| is_mesh_tcp);
         offered.extend(metadata.map(|_| peer_metadata::ALPN.to_vec()));
         let offered = [self.connector.istio_alpn(http), offered].concat();
-        let mut tls = connector.with_alpn(offered).connect(name.clone(), tcp).await.map_err(ConnectFailure::Tls)?;
+        let resuming = metadata.map(|_| self.tls_sessions.client_config(connector.config(), credentials).into());
+        let connector = resuming.as_ref().unwrap_or(connector).with_alpn(offered);
+        let mut tls = connector.connect(name.clone(), ReadAhead::new(tcp)).await.map_err(ConnectFailure::Tls)?;
         if let Transport::Origination(_) = self.connector.settings.transport {
             return Ok(Connected {
                 io: Io::Tls(Box::new(Revocable::new(tls.into(), None))),
@@ -173,6 +175,10 @@ impl Endpoint {
             return Err(tls::PeerError::Unexpected(peer).into());
         }
         let not_after = tls::not_after(presented);
+        // A resumed handshake has not checked that.
+        if not_after.is_none_or(|not_after| not_after < SystemTime::now()) {
+            return Err(ConnectFailure::Tls(io::Error::other("the endpoint's certificate has expired")));
+        }
         let certificates = own.as_ref().zip(not_after).map(|(own, peer)| {
             CertificateExpiry::new(own.validity().not_after, peer, tls::RootId::of_chain(presented))
         });

@@ -12,8 +12,11 @@ use std::{
 
 use agent::AppNetwork;
 use net::http2::{WindowBudget, Windows};
-use tls::Credentials;
-use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
+use tls::{Credentials, SessionCache};
+use tokio_rustls::{
+    TlsConnector,
+    rustls::{ClientConfig, pki_types::ServerName},
+};
 use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{
@@ -97,6 +100,7 @@ pub(crate) struct Endpoint {
     pub(crate) health: OutlierState,
     /// One for each worker.
     pub(crate) pools: Arc<[Pool]>,
+    pub(super) tls_sessions: SessionCache<ClientConfig>,
     pub(crate) telemetry: Arc<Telemetry>,
     last_labels: parking_lot::Mutex<Option<PeerLabelsId>>,
 }
@@ -126,6 +130,7 @@ impl Endpoint {
             active: AtomicU32::new(0),
             health: OutlierState::new(epoch),
             pools,
+            tls_sessions: SessionCache::default(),
             telemetry,
             last_labels: parking_lot::Mutex::default(),
         }

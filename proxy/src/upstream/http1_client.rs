@@ -82,6 +82,11 @@ impl Client {
         self.is_complete() && self.closes_at.is_none_or(|closes_at| Instant::now() < closes_at) && self.socket.is_idle()
     }
 
+    /// Whether the endpoint has just closed the idle connection, or sent something unexpected.
+    pub(crate) fn is_readable(&self) -> bool {
+        self.socket.is_readable()
+    }
+
     /// Releases buffers before the connection is idle.
     pub(crate) fn release_buffers(&mut self) {
         self.last_part = Bytes::new();

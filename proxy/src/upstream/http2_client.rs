@@ -26,7 +26,7 @@ use http::{
 use http_body::Body;
 use net::{
     Io,
-    http2::{FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, strip_connection_headers},
+    http2::{Cork, FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, strip_connection_headers},
 };
 
 use super::{
@@ -71,7 +71,8 @@ impl Client {
     ) -> Result<(Self, impl Future<Output = Result<(), h2::Error>> + Send + use<>), h2::Error> {
         let settings = &connector.settings;
         let meter = FrameMeter::upstream(settings.h2_windows, connector.window_budget.clone());
-        let (sender, mut connection) = builder(settings).handshake(meter.wrap(io, None)).await?;
+        let cork = Cork::new(io);
+        let (sender, mut connection) = builder(settings).handshake(meter.wrap(cork.clone(), None)).await?;
         poll_fn(|cx| {
             meter.begin_poll(|_| false);
             match Pin::new(&mut connection).poll(cx) {
@@ -95,7 +96,7 @@ impl Client {
                     connection.set_target_window_size(windows.connection);
                     connection.set_initial_window_size(windows.stream).is_ok()
                 });
-                Pin::new(&mut connection).poll(cx)
+                cork.batch(cx, |cx| Pin::new(&mut connection).poll(cx))
             });
             tokio::select! {
                 biased;

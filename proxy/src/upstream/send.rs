@@ -62,7 +62,7 @@ pub(crate) async fn send(
     let pinned = requester.pinned.as_ref();
     let is_connect = request.method() == Method::CONNECT;
     if is_connect && !requester.forwards_connect {
-        return connect(cluster, endpoint, worker, request, permit, client).await;
+        return Box::pin(connect(cluster, endpoint, worker, request, permit, client)).await;
     }
     let busy = endpoint.track_in_flight();
     let version = match endpoint.connector.settings.protocol {
@@ -85,8 +85,7 @@ pub(crate) async fn send(
                 return Err(SendFailure::Connect(request, failure));
             }
         };
-        // Such a request could not be sent again, and a new connection to the workload is cheap.
-        if matches!(&held, Checkout::H1(connection) if !request.method().is_idempotent() && connection.is_stale()) {
+        if matches!(&held, Checkout::H1(connection) if connection.might_lose(&request)) {
             continue;
         }
         if let Checkout::H1(connection) = &mut held

@@ -66,8 +66,7 @@ impl HttpFilter for Fault {
     }
 
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
-        let view = request.view();
-        if !self.headers.iter().all(|header| header.matches(&view)) {
+        if !self.headers.iter().all(|header| header.matches(&request.view())) {
             return Decision::Continue;
         }
         let abort = self.abort.as_ref().filter(|(fraction, _)| fraction.sample());

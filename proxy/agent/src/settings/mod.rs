@@ -391,7 +391,7 @@ types::limits! {
     /// Limits of one proxy. They apply to the whole proxy unless they say otherwise.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Limits {
-        /// Worker threads; 0 starts one for each core.
+        /// Worker threads; 0 starts one for each core, but at most two in a sidecar.
         pub workers: usize = 0,
         /// Concurrent client connections for each worker, and in total at most half the open file limit. At the limit,
         /// an idle connection is evicted, or one of a client with far more connections than others.
@@ -520,6 +520,12 @@ impl Limits {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let files = files.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX);
         self.connections_max.saturating_mul(self.worker_count()).min(files / 2)
+    }
+
+    /// The same with a sidecar's default number of workers, which does not grow with the host. Source: Istio's `concurrency`.
+    #[must_use]
+    pub fn for_sidecar(self) -> Self {
+        if self.workers == 0 { Self { workers: self.worker_count().min(2), ..self } } else { self }
     }
 
     /// The number of worker threads to start.

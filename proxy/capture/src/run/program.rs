@@ -18,7 +18,7 @@ use rustix::{
 use tokio::process::Child;
 
 use super::{Launch, NetworkNamespace, ProgramUser, namespaces};
-use crate::{open_files, subprocess};
+use crate::{huge_pages, open_files, subprocess};
 
 /// The arguments of the helper process that executes the program.
 #[derive(Debug, clap::Args)]
@@ -29,6 +29,9 @@ pub struct Args {
     /// Its limit of open files (`RLIMIT_NOFILE`)
     #[arg(long)]
     open_files: Option<u64>,
+    /// It may use transparent huge pages
+    #[arg(long)]
+    huge_pages: bool,
     /// The PID of the namespace holder, whose namespaces it enters
     #[arg(long)]
     holder: Option<u32>,
@@ -69,6 +72,7 @@ pub(super) fn start(
     if let Some(files) = open_files::initial() {
         helper.arg("--open-files").arg(files.to_string());
     }
+    helper.args(huge_pages::were_enabled().then_some("--huge-pages"));
     helper.arg("--").args(launch.command).envs(launch.variables.iter().map(|(name, value)| (name, value)));
     if std::env::var_os("LISTEN_FDS").is_some() {
         tracing::warn!(
@@ -117,6 +121,9 @@ fn prepare(args: &Args) -> anyhow::Result<()> {
     if let Some(files) = args.open_files {
         // This process has raised its own limit, which the program must not inherit.
         let _kept = setrlimit(Resource::Nofile, Rlimit { current: Some(files), ..getrlimit(Resource::Nofile) });
+    }
+    if args.huge_pages {
+        huge_pages::enable();
     }
     if let Some(user) = user {
         user.assume()?;

@@ -1,6 +1,6 @@
 //! The innermost layer: chooses an endpoint and sends the request.
 
-use http::{HeaderValue, Response, StatusCode, header::UPGRADE};
+use http::{HeaderName, HeaderValue, Response, StatusCode, header::UPGRADE};
 use http1::OriginCloses;
 use xds::Transport;
 
@@ -17,7 +17,7 @@ use crate::{
     websocket::mark_upgrade,
 };
 
-const ATTEMPT_COUNT: &str = "x-envoy-attempt-count";
+const ATTEMPT_COUNT: HeaderName = HeaderName::from_static("x-envoy-attempt-count");
 
 pub(crate) struct Balance;
 

@@ -10,6 +10,7 @@ mod timeout;
 
 use tower::ServiceBuilder;
 
+pub(super) use self::timeout::within;
 use super::exchange::{Exchange, Outcome};
 
 /// What one layer does with a request.

@@ -1,6 +1,11 @@
 //! The request timeout and the per-try timeout.
 
-use tokio::time::{Instant, timeout, timeout_at};
+use std::{
+    pin::{Pin, pin},
+    time::Duration,
+};
+
+use tokio::time::{Instant, timeout};
 
 use super::Handle;
 use crate::http::{
@@ -8,17 +13,25 @@ use crate::http::{
     reply::Failure,
 };
 
+/// Runs `step` with an optional timeout. `None` if that expires. The step is pinned by its caller, so it is never copied.
+pub(crate) async fn within<F: Future>(limit: Option<Duration>, step: Pin<&mut F>) -> Option<F::Output> {
+    match limit {
+        None => Some(step.await),
+        Some(limit) => timeout(limit, step).await.ok(),
+    }
+}
+
 /// Covers all attempts, the backoff between them, and the whole response.
 pub(crate) struct WithTimeout<S>(pub(super) S);
 
 impl<S: Handle> Handle for WithTimeout<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
-        let Some(limit) = exchange.timeout else { return self.0.handle(exchange).await };
-        let deadline = Instant::now() + limit;
-        let mut response = timeout_at(deadline, self.0.handle(exchange))
-            .await
-            .map_err(|_| exchange.record_no_response(Failure::Timeout))??;
-        response.body_mut().set_deadline(deadline);
+        let deadline = exchange.timeout.map(|limit| Instant::now() + limit);
+        let outcome = within(exchange.timeout, pin!(self.0.handle(exchange))).await;
+        let mut response = outcome.ok_or_else(|| exchange.record_no_response(Failure::Timeout))??;
+        if let Some(deadline) = deadline {
+            response.body_mut().set_deadline(deadline);
+        }
         Ok(response)
     }
 }
@@ -28,11 +41,8 @@ pub(crate) struct WithPerTryTimeout<S>(pub(super) S);
 
 impl<S: Handle> Handle for WithPerTryTimeout<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
-        match exchange.retry.as_ref().and_then(|policy| policy.per_try_timeout) {
-            None => self.0.handle(exchange).await,
-            Some(limit) => timeout(limit, self.0.handle(exchange))
-                .await
-                .map_err(|_| exchange.record_no_response(Failure::PerTryTimeout))?,
-        }
+        let limit = exchange.retry.as_ref().and_then(|policy| policy.per_try_timeout);
+        let outcome = within(limit, pin!(self.0.handle(exchange))).await;
+        outcome.ok_or_else(|| exchange.record_no_response(Failure::PerTryTimeout))?
     }
 }

@@ -3,13 +3,14 @@
 //! - What is open counts while it lasts: each scrape and each report first collects its progress.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     hash::Hash,
     mem,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use foldhash::HashMap;
 use proto::mesh::{Responses, Traffic};
 use slab::Slab;
 use xds::{Direction, ResponseFlags};
@@ -111,9 +112,9 @@ pub(crate) struct Shard {
 impl Default for Shard {
     fn default() -> Self {
         Self {
-            requests: HashMap::new(),
-            streams: HashMap::new(),
-            connections: HashMap::new(),
+            requests: HashMap::default(),
+            streams: HashMap::default(),
+            connections: HashMap::default(),
             active: Slab::new(),
             open: Slab::new(),
             routes: [(); 2].map(|()| LabelTable::new("", ROUTES_MAX)),

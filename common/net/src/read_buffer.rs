@@ -1,0 +1,21 @@
+//! One read buffer for all connections of a thread. An idle connection needs none of its own, and this one stays in the CPU's cache.
+
+use std::cell::Cell;
+
+use tokio::io::ReadBuf;
+
+/// The size of a read or write during a bulk transfer: what rustls accepts in one write, and the kernel sends as one segment.
+pub(crate) const BULK_BYTES: usize = 64 << 10;
+
+/// Lends an empty buffer of this many bytes to `read`, which copies what it needs to keep.
+pub fn with_read_buffer<T>(bytes: usize, read: impl FnOnce(&mut ReadBuf<'_>) -> T) -> T {
+    thread_local! {
+        static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    }
+    // A nested call finds none, and allocates its own.
+    let mut buffer = BUFFER.take();
+    buffer.reserve(bytes);
+    let result = read(&mut ReadBuf::uninit(&mut buffer.spare_capacity_mut()[..bytes]));
+    BUFFER.set(buffer);
+    result
+}

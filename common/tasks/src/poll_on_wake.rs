@@ -1,0 +1,104 @@
+//! Lets a busy task wait for rare events at almost no cost.
+
+use std::{
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{
+            AtomicBool,
+            Ordering::{Acquire, Relaxed, Release},
+        },
+    },
+    task::{Context, Poll, Wake, Waker},
+};
+
+/// A future that is polled only after it has woken its task itself.
+///
+/// `select!` polls all branches whenever one of them wakes the task. For a connection that waits for a drain, a revocation and
+/// its timeouts, that would be a dozen locks and timers on each read.
+pub struct PollOnWake<F> {
+    future: F,
+    waker: Option<Arc<FlaggingWaker>>,
+}
+
+struct FlaggingWaker {
+    is_woken: AtomicBool,
+    task: Waker,
+}
+
+impl Wake for FlaggingWaker {
+    fn wake(self: Arc<Self>) {
+        self.is_woken.store(true, Release);
+        self.task.wake_by_ref();
+    }
+}
+
+impl<F> PollOnWake<F> {
+    /// `future` must not share a source that stores only one waker, such as a socket, with other futures of the task.
+    pub fn new(future: F) -> Self {
+        Self { future, waker: None }
+    }
+}
+
+impl<F: Future + Unpin> Future for PollOnWake<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
+        let Self { future, waker } = self.get_mut();
+        waker.take_if(|waker| !waker.task.will_wake(cx.waker()));
+        let waker =
+            waker.get_or_insert_with(|| Arc::new(FlaggingWaker { is_woken: true.into(), task: cx.waker().clone() }));
+        // The load spares the usual case an atomic write.
+        if !(waker.is_woken.load(Relaxed) && waker.is_woken.swap(false, Acquire)) {
+            return Poll::Pending;
+        }
+        let polled = Pin::new(future).poll(&mut Context::from_waker(&waker.clone().into()));
+        if polled.is_ready() {
+            // Some futures may be polled again, and stay ready.
+            waker.is_woken.store(true, Relaxed);
+        }
+        polled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use futures_util::FutureExt;
+    use tokio::{sync::oneshot, task::yield_now};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn other_wakeups_of_the_task_do_not_poll_it() {
+        let task = tokio::spawn(async {
+            let (sender, mut receiver) = oneshot::channel();
+            let mut polls = 0;
+            let rare = PollOnWake::new(poll_fn(|cx| {
+                polls += 1;
+                receiver.poll_unpin(cx)
+            }));
+            let busy = async {
+                for _ in 0..10 {
+                    yield_now().await;
+                }
+                sender.send(()).unwrap();
+            };
+            tokio::join!(rare, busy).0.unwrap();
+            polls
+        });
+        assert_eq!(task.await.unwrap(), 2);
+    }
+
+    #[tokio::test]
+    async fn it_wakes_the_task_that_has_polled_it_last() {
+        let (sender, receiver) = oneshot::channel();
+        let mut moved = PollOnWake::new(receiver);
+        assert!((&mut moved).now_or_never().is_none());
+        let task = tokio::spawn(moved);
+        yield_now().await;
+        sender.send(7).unwrap();
+        assert_eq!(task.await.unwrap(), Ok(7));
+    }
+}
