@@ -27,7 +27,8 @@ help: ## Shows this list
 
 # Installs what is missing, for building or for testing.
 SETUP := build
-test test-long test-upgrade bench: SETUP := test
+test test-long test-upgrade: SETUP := test
+bench: SETUP := bench
 lint: SETUP := lint
 docs: SETUP := docs
 dist: SETUP := dist
@@ -96,9 +97,16 @@ test-upgrade: setup $(dashboard) ## Builds the previous release, and upgrades se
 	previous=$$(scripts/previous-release.sh) && MESHSTORE_PREVIOUS_RELEASE=$$previous \
 	  $(call within,$(TEST_TIME_LIMIT)) cargo test $(CARGO_FLAGS) --test end_to_end -- --include-ignored upgrades:: previous_release::
 
+bench: PROFILE := release
 bench: export ETCD := $(or $(ETCD),$(TOOLS)/etcd)
-bench: setup $(dashboard) ## Runs the benchmarks beside etcd and Envoy; one alone by BENCH=store BENCH_ARGS='--cluster put:64'
+bench: setup $(dashboard) ## Runs the benchmarks beside etcd and other proxies; one alone by BENCH=proxy, or BENCH=store BENCH_ARGS='--cluster put:64'
+ifneq ($(BENCH),proxy)
 	cargo bench $(CARGO_FLAGS) $(if $(BENCH),--bench $(BENCH)) $(if $(BENCH_ARGS),-- $(BENCH_ARGS))
+endif
+ifeq ($(or $(BENCH),proxy),proxy)
+	cargo build $(CARGO_FLAGS) --release --bin meshstore
+	benches/proxy/run.py $(BINARY) $(if $(BENCH),$(BENCH_ARGS))
+endif
 
 FUZZ_SECONDS ?= 60
 FUZZ_TARGETS ?= $(patsubst tests/fuzz/fuzz_targets/%.rs,%,$(wildcard tests/fuzz/fuzz_targets/*.rs))
