@@ -21,7 +21,7 @@ use std::{
 
 use net::{ReadAhead, expiry};
 use parking_lot::Mutex;
-use tls::{Credentials, RevocationWatch, RootId};
+use tls::{Credentials, PeerSvid, RevocationWatch, RootId};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
@@ -71,10 +71,15 @@ pub(crate) struct PeerCertificate {
 }
 
 impl PeerCertificate {
-    /// Of a chain that a handshake has verified. `mesh`: the credentials that have verified it, if any.
-    pub(crate) fn new(chain: &[CertificateDer<'_>], mesh: Option<&Credentials>) -> Option<Self> {
-        let revocation = mesh.and_then(|credentials| credentials.watch_revocation(chain));
-        Some(Self { not_after: tls::not_after(chain)?, root: RootId::of_chain(chain), revocation })
+    /// Of a peer that these credentials have verified.
+    pub(crate) fn in_mesh(peer: &PeerSvid, credentials: &Credentials) -> Self {
+        let revocation = credentials.watch_revocation_of(peer.id.trust_domain(), peer.serial, peer.root);
+        Self { not_after: peer.not_after, root: peer.root, revocation: Some(revocation) }
+    }
+
+    /// Of a client that a gateway has verified by other CAs.
+    pub(crate) fn outside_mesh(chain: &[CertificateDer<'_>]) -> Option<Self> {
+        Some(Self { not_after: tls::not_after(chain)?, root: RootId::default(), revocation: None })
     }
 
     /// Waits until it is revoked.
@@ -163,13 +168,14 @@ impl InboundBindings {
         chain: &[CertificateDer<'_>],
         credentials: &Credentials,
     ) -> Option<Secret> {
-        self.renew(key, &tls::peer_id(chain).ok()?, PeerCertificate::new(chain, Some(credentials)))
+        let peer = PeerSvid::parse(chain).ok()?;
+        self.renew(key, &peer.id, PeerCertificate::in_mesh(&peer, credentials))
     }
 
-    fn renew(&self, key: &Secret, identity: &SpiffeId, certificate: Option<PeerCertificate>) -> Option<Secret> {
+    fn renew(&self, key: &Secret, identity: &SpiffeId, certificate: PeerCertificate) -> Option<Secret> {
         let mut all = self.0.lock();
         let connection = all.get_mut(key).filter(|connection| connection.identity == *identity)?;
-        connection.renewed = Some(certificate?);
+        connection.renewed = Some(certificate);
         connection.is_renewed.notify_one();
         Some(connection.response)
     }
@@ -299,9 +305,8 @@ impl OutboundBinding {
             return Err(Failure::Unsupported);
         }
         let chain = session.peer_certificates().unwrap_or_default();
-        let is_same = tls::peer_id(chain).is_ok_and(|identity| identity == self.server);
-        let certificate = PeerCertificate::new(chain, Some(&self.credentials)).filter(|_| is_same);
-        let certificate = certificate.ok_or(Failure::OtherServer)?;
+        let peer = PeerSvid::parse(chain).ok().filter(|peer| peer.id == self.server).ok_or(Failure::OtherServer)?;
+        let certificate = PeerCertificate::in_mesh(&peer, &self.credentials);
         write_secret(&mut stream, &self.binding.client).await?;
         // Each guess costs a handshake, and only this proxy can start one. So the comparison's timing reveals nothing.
         if read_secret(&mut stream).await? == self.binding.server { Ok(certificate) } else { Err(Failure::OtherServer) }
@@ -342,11 +347,11 @@ mod tests {
         let bindings = InboundBindings::default();
         let [own, stolen] = [1, 2]
             .map(|byte| bindings.add(ChannelBinding { client: [byte; 32], server: [!byte; 32] }, identity("shop")));
-        assert_eq!(bindings.renew(&[1; 32], &identity("blog"), Some(expiring_at(20))), None);
-        assert_eq!(bindings.renew(&[3; 32], &identity("shop"), Some(expiring_at(20))), None);
+        assert_eq!(bindings.renew(&[1; 32], &identity("blog"), expiring_at(20)), None);
+        assert_eq!(bindings.renew(&[3; 32], &identity("shop"), expiring_at(20)), None);
         assert!(own.renewed(&expiring_at(10)).now_or_never().is_none());
 
-        assert_eq!(bindings.renew(&[1; 32], &identity("shop"), Some(expiring_at(20))), Some([!1; 32]));
+        assert_eq!(bindings.renew(&[1; 32], &identity("shop"), expiring_at(20)), Some([!1; 32]));
         assert!(stolen.renewed(&expiring_at(10)).now_or_never().is_none());
         assert!(own.renewed(&expiring_at(10)).now_or_never().is_some());
         drop((own, stolen));

@@ -6,6 +6,9 @@ use tokio::io::ReadBuf;
 
 /// The size of a read or write during a bulk transfer: what rustls accepts in one write, and the kernel sends as one segment.
 pub(crate) const BULK_BYTES: usize = 64 << 10;
+/// Large allocations are page-aligned, and rustls copies to five bytes past the start of one. On AMD Zen, `memcpy` is several
+/// times slower between addresses that are so close within their pages. Source: glibc bug 30994.
+const OFFSET: usize = 1 << 10;
 
 /// Lends an empty buffer of this many bytes to `read`, which copies what it needs to keep.
 pub fn with_read_buffer<T>(bytes: usize, read: impl FnOnce(&mut ReadBuf<'_>) -> T) -> T {
@@ -14,8 +17,8 @@ pub fn with_read_buffer<T>(bytes: usize, read: impl FnOnce(&mut ReadBuf<'_>) -> 
     }
     // A nested call finds none, and allocates its own.
     let mut buffer = BUFFER.take();
-    buffer.reserve(bytes);
-    let result = read(&mut ReadBuf::uninit(&mut buffer.spare_capacity_mut()[..bytes]));
+    buffer.reserve(OFFSET + bytes);
+    let result = read(&mut ReadBuf::uninit(&mut buffer.spare_capacity_mut()[OFFSET..][..bytes]));
     BUFFER.set(buffer);
     result
 }

@@ -10,7 +10,7 @@ use rustls::pki_types::CertificateDer;
 use types::{SpiffeId, TrustDomain};
 
 use crate::{
-    CredentialsError, RevocationWatch, Revocations, RootId, Svid, TrustBundle, TrustBundles, peer,
+    CredentialsError, PeerSvid, RevocationWatch, Revocations, RootId, Svid, TrustBundle, TrustBundles, peer,
     revocation_watch::{CertificateStatus, RevocationWatches, WatchedCertificate},
 };
 
@@ -197,11 +197,11 @@ impl Credentials {
     }
 
     /// The same, but not for the removal of its root: for a connection that can get a certificate of another CA.
-    pub fn watch_crl(&self, chain: &[CertificateDer<'_>]) -> Option<RevocationWatch> {
-        let root = RootId::of_chain(chain);
+    pub fn watch_crl(&self, peer: &PeerSvid) -> RevocationWatch {
+        let root = peer.root;
         // Only its CA shows that the trust domain of an external peer is trusted.
         let is_external = self.0.state.load().bundles.external.iter().any(|bundle| bundle.root_ids.contains(&root));
-        self.watch_chain(chain, Vec::from_iter(is_external.then_some(root)))
+        self.watch(peer.id.trust_domain(), peer.serial, Vec::from_iter(is_external.then_some(root)))
     }
 
     /// The same as [`Self::watch_revocation`] for a leaf of our own trust domain without its intermediate, as Envoy reports it.
@@ -233,10 +233,8 @@ impl Credentials {
     }
 
     fn watch_chain(&self, chain: &[CertificateDer<'_>], roots: Vec<RootId>) -> Option<RevocationWatch> {
-        let leaf = peer::parse(chain.first()?).ok()?;
-        // Another trust domain chooses its own serial numbers, of any length. Its connections must still close when it is removed.
-        let serial = leaf.raw_serial().try_into().unwrap_or_default();
-        Some(self.watch(peer::leaf_id(&leaf).ok()?.trust_domain(), serial, roots))
+        let peer = PeerSvid::parse(chain).ok()?;
+        Some(self.watch(peer.id.trust_domain(), peer.serial, roots))
     }
 
     fn watch(&self, trust_domain: &TrustDomain, serial: [u8; 16], roots: Vec<RootId>) -> RevocationWatch {

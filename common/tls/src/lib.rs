@@ -43,7 +43,7 @@ pub use handshake_error::{
     CERTIFICATE_REQUIRED, PLAINTEXT_SERVER, UNKNOWN_CA, handshake_error, is_rejected_as_revoked,
     is_rejected_as_untrusted, mentions_revocation, mentions_untrusted,
 };
-pub use peer::{ISSUING_CA_NAME, PeerError, PeerInfo, RootId, not_after, peer_id, subject_key_identifier};
+pub use peer::{ISSUING_CA_NAME, PeerError, PeerInfo, PeerSvid, RootId, not_after, peer_id, subject_key_identifier};
 pub use pem::{
     certificate_pem, certificate_request_pem, certificates, certificates_in_file, private_key, private_key_pem,
     read_pem_file, revocation_list_pem, spki_hash, write_private, write_public,

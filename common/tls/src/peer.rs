@@ -27,6 +27,9 @@ pub enum PeerError {
     /// Invalid DER or X.509, or a repeated extension.
     #[error("malformed certificate")]
     Malformed,
+    /// The certificate of a resumed session is no longer valid.
+    #[error("the certificate has expired")]
+    Expired,
     /// The certificate must have exactly one URI SAN, the SPIFFE ID.
     #[error("the certificate has {0} URI SANs, but needs exactly one, a SPIFFE ID")]
     UriSans(usize),
@@ -72,8 +75,11 @@ impl RootId {
     }
 
     pub(crate) fn of_leaf(leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Self {
-        let Ok(leaf) = parse(leaf) else { return Self::default() };
-        if let Some(direct) = Self::of_directly_issued(&leaf) {
+        parse(leaf).map_or_else(|_| Self::default(), |leaf| Self::of_parsed_leaf(&leaf, intermediates))
+    }
+
+    fn of_parsed_leaf(leaf: &X509Certificate<'_>, intermediates: &[CertificateDer<'_>]) -> Self {
+        if let Some(direct) = Self::of_directly_issued(leaf) {
             return direct;
         }
         let issuer = leaf.issuer().as_raw();
@@ -112,6 +118,42 @@ impl RootId {
 
     fn of_name(name: &[u8]) -> Self {
         Self(*digest(&SHA256, name).as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+    }
+}
+
+/// What a connection needs of its peer's X.509-SVID. Parsing is a large part of a resumed handshake, so it is done once.
+#[derive(Clone, Debug)]
+pub struct PeerSvid {
+    /// The peer's identity.
+    pub id: SpiffeId,
+    /// Zero unless it has 16 bytes: another trust domain chooses its own serial numbers.
+    pub serial: [u8; 16],
+    /// The root of its chain.
+    pub root: RootId,
+    /// When the leaf expires.
+    pub not_after: SystemTime,
+}
+
+impl PeerSvid {
+    /// Parses a chain, leaf first. Like [`peer_id`], it checks neither signatures nor validity.
+    pub fn parse(chain: &[CertificateDer<'_>]) -> Result<Self, PeerError> {
+        let (leaf, intermediates) = chain.split_first().ok_or(PeerError::Missing)?;
+        let leaf = parse(leaf)?;
+        Ok(Self {
+            id: leaf_id(&leaf)?,
+            serial: leaf.raw_serial().try_into().unwrap_or_default(),
+            root: RootId::of_parsed_leaf(&leaf, intermediates),
+            not_after: leaf_not_after(&leaf).ok_or(PeerError::Malformed)?,
+        })
+    }
+
+    /// Parses the chain of a handshake that has just completed, perhaps by resuming a session.
+    ///
+    /// # Errors
+    /// As [`Self::parse`], and [`PeerError::Expired`] if the certificate has expired since the session began.
+    pub fn of_handshake(chain: &[CertificateDer<'_>]) -> Result<Self, PeerError> {
+        let peer = Self::parse(chain)?;
+        if peer.not_after < SystemTime::now() { Err(PeerError::Expired) } else { Ok(peer) }
     }
 }
 
@@ -167,6 +209,10 @@ pub(crate) fn serial(chain: &[CertificateDer<'_>]) -> Option<[u8; 16]> {
 /// When the leaf expires. `None` without a parsable one.
 pub fn not_after(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
+    leaf_not_after(&leaf)
+}
+
+fn leaf_not_after(leaf: &X509Certificate<'_>) -> Option<SystemTime> {
     let seconds = u64::try_from(leaf.validity().not_after.timestamp()).ok()?;
     SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))
 }

@@ -2,7 +2,7 @@
 //!
 //! - Any change of the [`Credentials`] discards all sessions: of the own certificate, a trust bundle or a CRL. So a resumed
 //!   session was verified against the current ones.
-//! - rustls does not notice that the peer's certificate has expired since. The caller has to check that.
+//! - rustls does not notice that the peer's certificate has expired since. [`crate::PeerSvid::of_handshake`] does.
 //! - A ticket is valid once, and only in the process that has issued it. There is no early data.
 
 use std::{

@@ -186,7 +186,10 @@ mod tests {
 
             trust(&[&new]);
             assert!(open[0].is_revoked() && open[1].is_revoked() && watch(&padded).is_revoked());
-            assert!(!renewed.is_revoked() && !server.watch_crl(stolen.chain()).unwrap().is_revoked());
+            assert!(
+                !renewed.is_revoked()
+                    && !server.watch_crl(&crate::PeerSvid::parse(stolen.chain()).unwrap()).is_revoked()
+            );
         }
     }
 

@@ -8,6 +8,7 @@
 //! - A connection holds one head and one part of a body for each direction. It reads more only after that was forwarded.
 //! - A connection is reused only if both messages of the last exchange were complete.
 
+mod batch;
 mod buffered_socket;
 mod deadline;
 mod decoder;
@@ -16,6 +17,7 @@ mod head;
 mod outgoing;
 mod preserved_case;
 
+pub use batch::yield_before_write;
 pub use buffered_socket::BufferedSocket;
 pub use deadline::DeadlineTimer;
 pub use decoder::{Decoded, Decoder};

@@ -154,7 +154,7 @@ fn receive(
     request: Request<ClientBody>,
     interim: Arc<InterimResponses>,
     report: &mut Report,
-) -> Result<NormalizedRequest, Failure> {
+) -> Result<Box<NormalizedRequest>, Failure> {
     let (mut head, body) = request.into_parts();
     let rules = connection.config.request_rules(connection.shared.limits.uri_bytes_max);
     // The workload may be an HTTP proxy. Over HTTP/2, every request has a scheme.
@@ -215,14 +215,14 @@ fn receive(
         }
         None => RequestBody::Empty,
     };
-    Ok(NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies })
+    Ok(Box::new(NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies }))
 }
 
 /// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
 async fn serve(
     connection: &HttpConnection,
     access: &mut RequestAuthorization,
-    mut received: NormalizedRequest,
+    mut received: Box<NormalizedRequest>,
     grpc: bool,
     report: &mut Report,
 ) -> Response<ResponseBody> {
@@ -356,7 +356,7 @@ async fn run_action(
     connection: &HttpConnection,
     route: &Route,
     destination: Option<Destination<'_>>,
-    received: NormalizedRequest,
+    received: Box<NormalizedRequest>,
     report: &mut Report,
 ) -> Outcome {
     match (&route.action, destination) {
@@ -385,11 +385,11 @@ async fn forward(
     connection: &HttpConnection,
     route: &Route,
     destination: Destination<'_>,
-    received: NormalizedRequest,
+    received: Box<NormalizedRequest>,
     report: &mut Report,
 ) -> Outcome {
     let Destination { forward, cluster_entry, cluster } = destination;
-    let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies } = received;
+    let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies } = *received;
     // Such a policy could not check the paths inside the tunnel.
     if head.method == Method::CONNECT && forward.forwards_connect && connection.config.filters_read_path(route) {
         return Err(Failure::UpgradeRejected);

@@ -21,7 +21,7 @@ use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame};
 use http1::{
     BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, OriginCloses, Outgoing,
-    RequestHead, ResponseContext, request_line, take_request,
+    RequestHead, ResponseContext, request_line, take_request, yield_before_write,
 };
 use net::ByteStream;
 use tasks::PollOnWake;
@@ -354,6 +354,7 @@ impl Server {
         if self.ended {
             body.finish();
         }
+        yield_before_write().await;
         let sending = async {
             poll_fn(|cx| self.poll_send(cx, &mut body)).await?;
             if body.is_end_stream() && body.takes_request() {

@@ -321,7 +321,8 @@ impl AcceptLoop {
         // Certificates of other CAs prove no identity in the mesh.
         let is_in_mesh = context.peers().is_some();
         let presented = session.peer_certificates();
-        let identity = presented.filter(|_| is_in_mesh).map(tls::peer_id).transpose()?;
+        let svid = presented.filter(|_| is_in_mesh).map(tls::PeerSvid::of_handshake).transpose()?;
+        let identity = svid.as_ref().map(|svid| svid.id.clone());
         if let Some(peer) = identity.as_ref().filter(|peer| !context.peers().is_some_and(|peers| peers.accept(peer))) {
             return Err(tls::PeerError::Unexpected(peer.clone()).into());
         }
@@ -331,12 +332,10 @@ impl AcceptLoop {
             exchange.map_err(|_| CloseReason::TlsTimeout)??;
             return Ok(None);
         }
-        let verified = presented.filter(|_| is_in_mesh || verifies_edge_clients(chain));
-        let certificate = verified.and_then(|chain| PeerCertificate::new(chain, is_in_mesh.then_some(credentials)));
-        // A resumed handshake has not checked that.
-        if certificate.as_ref().is_some_and(|certificate| certificate.not_after < SystemTime::now()) {
-            return Err(CloseReason::Expired);
-        }
+        let certificate = match &svid {
+            Some(svid) => Some(PeerCertificate::in_mesh(svid, credentials)),
+            None => presented.filter(|_| verifies_edge_clients(chain)).and_then(PeerCertificate::outside_mesh),
+        };
         let binding = identity.clone().and_then(|identity| Some(bindings.add(ChannelBinding::of(session)?, identity)));
         let server_name = session.server_name().map(Into::into);
         let metadata = if is_in_mesh && session.alpn_protocol() == Some(peer_metadata::ALPN) {

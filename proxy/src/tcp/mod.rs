@@ -246,20 +246,21 @@ pub(crate) async fn relay(
     let copied = {
         let (client, endpoint) = counters.wrap(&mut client, &mut endpoint);
         tokio::select! {
-            copied = net::copy_bidirectional(client, endpoint) => copied,
+            copied = net::copy_bidirectional(client, endpoint) => Some(copied),
             Some(never) = watched => match never {},
-            Some(()) = OptionFuture::from(idle.map(|limit| counters.idle(limit))) => Ok(()),
-            Some(()) = OptionFuture::from(timeouts.max_connection_duration.map(tokio::time::sleep)) => Ok(()),
+            Some(()) = OptionFuture::from(idle.map(|limit| counters.idle(limit))) => None,
+            Some(()) = OptionFuture::from(timeouts.max_connection_duration.map(tokio::time::sleep)) => None,
         }
     };
     match copied {
-        Ok(()) => {
+        Some(Ok(())) => {}
+        None => {
             // After a timeout, a peer with TLS still needs `close_notify`. One that does not read gets none.
             let _closed = (client.shutdown().now_or_never(), endpoint.shutdown().now_or_never());
             client.stream.lock().reset_on_close(false);
             endpoint.stream.lock().reset_on_close(false);
         }
-        Err(error) => tracing::debug!(%error, "connection closed"),
+        Some(Err(error)) => tracing::debug!(%error, "connection closed"),
     }
     endpoint.has_read_error
 }

@@ -168,34 +168,26 @@ impl Endpoint {
             });
         }
         let presented = tls.get_ref().1.peer_certificates().unwrap_or_default();
-        let peer = tls::peer_id(presented)?;
+        let peer = tls::PeerSvid::of_handshake(presented)?;
         if let Transport::Tls(context) = &self.connector.settings.transport
-            && !context.peers.accept(&peer)
+            && !context.peers.accept(&peer.id)
         {
-            return Err(tls::PeerError::Unexpected(peer).into());
+            return Err(tls::PeerError::Unexpected(peer.id).into());
         }
-        let not_after = tls::not_after(presented);
-        // A resumed handshake has not checked that.
-        if not_after.is_none_or(|not_after| not_after < SystemTime::now()) {
-            return Err(ConnectFailure::Tls(io::Error::other("the endpoint's certificate has expired")));
-        }
-        let certificates = own.as_ref().zip(not_after).map(|(own, peer)| {
-            CertificateExpiry::new(own.validity().not_after, peer, tls::RootId::of_chain(presented))
-        });
+        let certificates =
+            own.as_ref().map(|own| CertificateExpiry::new(own.validity().not_after, peer.not_after, peer.root));
         let binding = self.connector.settings.is_proxy.then(|| ChannelBinding::of(tls.get_ref().1)).flatten();
-        let bound = binding.zip(own).and_then(|(binding, own)| {
-            Some(OutboundBinding {
-                binding,
-                server: peer.clone(),
-                credentials: credentials.clone(),
-                own_not_after: own.validity().not_after,
-                own_rotation: credentials.watch_rotation(&own),
-                server_certificate: PeerCertificate::new(presented, Some(credentials))?,
-            })
+        let bound = binding.zip(own).map(|(binding, own)| OutboundBinding {
+            binding,
+            server: peer.id.clone(),
+            credentials: credentials.clone(),
+            own_not_after: own.validity().not_after,
+            own_rotation: credentials.watch_rotation(&own),
+            server_certificate: PeerCertificate::in_mesh(&peer, credentials),
         });
         // The binding watches the CA, which reauthentication can change.
         let revocation =
-            if bound.is_some() { credentials.watch_crl(presented) } else { credentials.watch_revocation(presented) };
+            if bound.is_some() { Some(credentials.watch_crl(&peer)) } else { credentials.watch_revocation(presented) };
         if let Some(metadata) = metadata.filter(|_| tls.get_ref().1.alpn_protocol() == Some(peer_metadata::ALPN)) {
             peer_metadata::send(&mut tls, metadata).await?;
         }
@@ -208,9 +200,9 @@ impl Endpoint {
             let maintained = tokio::spawn(bound.maintain(connect, self.connector.settings.connect_timeout));
             stream.with_expiry(AbortOnDropHandle::new(maintained).map(drop))
         } else {
-            stream.with_expiry(expiry(not_after))
+            stream.with_expiry(expiry(Some(peer.not_after)))
         };
-        Ok(Connected { io: Io::Tls(Box::new(stream)), peer: Some(peer), certificates })
+        Ok(Connected { io: Io::Tls(Box::new(stream)), peer: Some(peer.id), certificates })
     }
 }
 

@@ -19,6 +19,7 @@ use http::{HeaderMap, HeaderName, Method, Request, StatusCode, response};
 use http_body::{Body, Frame};
 use http1::{
     BodyLength, BufferedSocket, Decoded, Decoder, HeadLimits, Malformed, Outgoing, ResponseHead, take_response,
+    yield_before_write,
 };
 use net::Io;
 use tokio::io::AsyncWrite;
@@ -82,11 +83,6 @@ impl Client {
         self.is_complete() && self.closes_at.is_none_or(|closes_at| Instant::now() < closes_at) && self.socket.is_idle()
     }
 
-    /// Whether the endpoint has just closed the idle connection, or sent something unexpected.
-    pub(crate) fn is_readable(&self) -> bool {
-        self.socket.is_readable()
-    }
-
     /// Releases buffers before the connection is idle.
     pub(crate) fn release_buffers(&mut self) {
         self.last_part = Bytes::new();
@@ -112,6 +108,12 @@ impl Client {
         let (head, body) = request.into_parts();
         let length = length_of(&body);
         self.outgoing.request(&head, length);
+        yield_before_write().await;
+        // Only a request that could not be sent again is worth a system call, to see whether the endpoint has just closed.
+        let is_repeatable = head.method.is_idempotent() && body.is_end_stream();
+        if self.reused && !is_repeatable && self.socket.is_readable() {
+            return Err(ExchangeFailure::Unsent(Request::from_parts(head, body)));
+        }
         self.upload = Some(body);
         let mut searched = 0;
         let mut has_interim = false;
@@ -310,7 +312,7 @@ fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use tokio::{
-        io::AsyncWriteExt,
+        io::{AsyncReadExt, AsyncWriteExt},
         net::{TcpListener, TcpStream},
     };
 
@@ -329,17 +331,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_is_returned_only_if_it_is_safe_to_retry() {
-        for (method, is_reset_before, expected) in [("POST", true, true), ("POST", false, false), ("PUT", false, true)]
+        for (method, is_closed_before, expected) in [("POST", true, true), ("POST", false, false), ("PUT", false, true)]
         {
             let (mut client, mut endpoint) = used("").await;
-            if is_reset_before {
-                // The first request is unread, so the kernel resets the connection.
-                endpoint.readable().await.expect("the request");
-                drop(endpoint);
-                assert!(!client.socket.has_input().await);
-            } else {
+            if is_closed_before {
                 endpoint.shutdown().await.expect("closed");
+                assert!(!client.socket.has_input().await);
             }
+            tokio::spawn(async move {
+                let mut received = Vec::new();
+                while !received.ends_with(b"order") && endpoint.read_buf(&mut received).await.is_ok_and(|read| read > 0)
+                {
+                }
+            });
             let request = Request::builder().method(method).body(RequestBody::Full("order".into())).expect("valid");
             let outcome = client.exchange(request, None).await;
             let is_whole = |request: &Request<RequestBody>| request.body().size_hint().exact() == Some(5);

@@ -19,8 +19,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use http::Request;
-use http_body::Body;
 use http1::BufferedSocket;
 use net::http2::ActiveUpstreamGuard;
 use parking_lot::Mutex;
@@ -40,7 +38,7 @@ use super::{
     http1_client::Client,
     http2_client,
 };
-use crate::{body::RequestBody, telemetry::PeerLabelsId};
+use crate::telemetry::PeerLabelsId;
 
 /// A connection to the workload that has been idle this long may be about to close: keep-alive timeouts begin at one second.
 const STALE_AFTER: Duration = Duration::from_millis(500);
@@ -126,17 +124,8 @@ impl H1 {
         !connector.should_drain(self.served, self.opened, self.certificates.as_ref()) && self.client.is_reusable()
     }
 
-    /// Whether it may be closing, and the request could not be sent again. Only such a request is worth a system call.
-    pub(super) fn might_lose(&self, request: &Request<RequestBody>) -> bool {
-        let is_idempotent = request.method().is_idempotent();
-        if !self.client.was_used() || (is_idempotent && request.body().is_end_stream()) {
-            return false;
-        }
-        (!is_idempotent && self.is_stale()) || self.client.is_readable()
-    }
-
     /// Whether the workload might close it while a request is in flight, and a new connection can replace it.
-    fn is_stale(&self) -> bool {
+    pub(super) fn is_stale(&self) -> bool {
         self.accepted.is_some() && self.owner.is_none() && self.since.elapsed() >= STALE_AFTER
     }
 }

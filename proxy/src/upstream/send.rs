@@ -85,7 +85,8 @@ pub(crate) async fn send(
                 return Err(SendFailure::Connect(request, failure));
             }
         };
-        if matches!(&held, Checkout::H1(connection) if connection.might_lose(&request)) {
+        // Such a request could not be sent again, and a new connection to the workload is cheap.
+        if matches!(&held, Checkout::H1(connection) if !request.method().is_idempotent() && connection.is_stale()) {
             continue;
         }
         if let Checkout::H1(connection) = &mut held
