@@ -70,23 +70,23 @@ mod tests {
     async fn small_reads_get_all_bytes_in_order_and_leave_no_buffer() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut sender = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let mut receiver = ReadAhead::new(listener.accept().await.unwrap().0);
+        let mut reader = ReadAhead::new(listener.accept().await.unwrap().0);
         let mut has_read_ahead = false;
         for length in [1, 4096, 4097, 300_000, 7] {
             let sent: Vec<u8> = (0..251).cycle().take(length).collect();
             let mut received = vec![0; length];
             let read = async {
                 for part in received.chunks_mut(4096) {
-                    receiver.read_exact(part).await.unwrap();
-                    has_read_ahead |= !receiver.unread.is_empty();
+                    reader.read_exact(part).await.unwrap();
+                    has_read_ahead |= !reader.unread.is_empty();
                 }
             };
             tokio::join!(sender.write_all(&sent), read).0.unwrap();
             assert!(received == sent, "{length} bytes");
-            assert_eq!(receiver.unread.capacity(), 0);
+            assert_eq!(reader.unread.capacity(), 0);
         }
         assert!(has_read_ahead);
         drop(sender);
-        assert_eq!(receiver.read(&mut [0; 1]).await.unwrap(), 0);
+        assert_eq!(reader.read(&mut [0; 1]).await.unwrap(), 0);
     }
 }

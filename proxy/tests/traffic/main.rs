@@ -24,6 +24,7 @@ mod pools;
 mod protected;
 mod requests;
 mod resources;
+mod resumption;
 mod revoked_routes;
 mod routing;
 mod secrets;

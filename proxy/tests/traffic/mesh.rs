@@ -144,8 +144,19 @@ impl State {
 
     /// New credentials for an identity.
     pub(crate) fn credentials(&self, id: &str) -> tls::Credentials {
+        self.sign(&self.profile(CertificateParams::default(), id))
+    }
+
+    /// The same with another lifetime than that of the proxies' certificates.
+    pub(crate) fn expiring_credentials(&self, id: &str, lifetime: Duration) -> tls::Credentials {
+        let mut params = self.profile(CertificateParams::default(), id);
+        params.not_after = (SystemTime::now() + lifetime).into();
+        self.sign(&params)
+    }
+
+    fn sign(&self, params: &CertificateParams) -> tls::Credentials {
         let key = KeyPair::generate().unwrap();
-        let chain = self.profile(CertificateParams::default(), id).signed_by(&key, &self.issuer).unwrap().pem();
+        let chain = params.signed_by(&key, &self.issuer).unwrap().pem();
         let svid = tls::Svid::from_pem(chain.as_bytes(), key.serialize_pem().as_bytes()).unwrap();
         let bundle = tls::TrustBundle::from_pem(self.issuer.pem().as_bytes()).unwrap();
         tls::Credentials::new(bundle, Some(svid)).unwrap()

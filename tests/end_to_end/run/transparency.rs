@@ -406,6 +406,15 @@ async fn a_service_sees_the_client_certificate_from_a_gateway_but_not_from_a_wor
     host.expect(&clients("--cert shop/tls.crt --key shop/tls.key https://127.0.0.1:8080"), "shop").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_keeps_the_transparent_huge_pages_that_its_sidecar_disables() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    let read = "grep THP_enabled /proc/self/status";
+    let direct = host.run(read).await.unwrap();
+    host.expect(&format!("meshstore run --service shop -- {read}"), direct.trim()).await;
+}
+
 /// Listens on the ports of a sidecar and of DNS, and on its own address, and calls itself there.
 const OWN_PORTS: &str = "import socket
 udp = socket.socket(type=socket.SOCK_DGRAM)
