@@ -109,9 +109,8 @@ impl Client {
         let length = length_of(&body);
         self.outgoing.request(&head, length);
         yield_before_write().await;
-        // Only a request that could not be sent again is worth a system call, to see whether the endpoint has just closed.
-        let is_repeatable = head.method.is_idempotent() && body.is_end_stream();
-        if self.reused && !is_repeatable && self.socket.is_readable() {
+        // The endpoint may just have closed, or sent stray bytes, which would be mistaken for this request's response.
+        if self.reused && self.socket.is_readable() {
             return Err(ExchangeFailure::Unsent(Request::from_parts(head, body)));
         }
         self.upload = Some(body);
