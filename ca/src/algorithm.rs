@@ -22,7 +22,7 @@ pub(crate) enum Algorithm {
 impl Algorithm {
     pub(crate) const ALL: [Self; 3] = [Self::P256Sha256, Self::P384Sha384, Self::RsaSha256];
 
-    /// That of a public key; `None` if it is not supported.
+    /// The algorithm of a public key; `None` if it is not supported.
     pub(crate) fn of(key: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
         match key.parsed().ok()? {
             PublicKey::EC(point) if point.key_size() == 256 => Some(Self::P256Sha256),

@@ -147,7 +147,7 @@ impl CertificateService {
         workloads::allowing(&self.policy, host, id, &[]).map(drop)
     }
 
-    /// A proxy that was disconnected while its certificate expired cannot know of a revocation.
+    /// A proxy that was disconnected while its certificate expired may have missed a revocation.
     fn check_not_revoked(&self, expired: &[u8; 16]) -> Result<(), Status> {
         match self.issuer.ledger().revocation(expired).map_err(|error| status(error.into()))? {
             Some(_) => Err(Status::permission_denied(Rejection::CertificateRevoked.to_string())),

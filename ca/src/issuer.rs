@@ -5,8 +5,8 @@
 //! - A request gets its response only after this member has applied its ledger entry.
 //! - A request with an unknown token is rejected without a log entry.
 //! - Each identity is rate limited; see [`rate_limits`].
-//! - When too many requests are in flight, further ones are rejected at once. Signing runs on the blocking thread pool, on
-//!   at most as many threads as there are cores.
+//! - When too many requests are in flight, further ones are rejected immediately. Signing runs on the blocking thread
+//!   pool, on at most as many threads as there are cores.
 
 mod admin;
 mod bundle_clients;
@@ -92,7 +92,7 @@ types::limits! {
 /// Why no certificate or token was issued.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// The certificate signing request is unusable. Do not repeat it.
+    /// The certificate signing request is unusable. Do not retry it.
     #[error(transparent)]
     Csr(#[from] CsrError),
     /// The caller's credential is not a join token.

@@ -17,7 +17,7 @@ use crate::{
     Outcome, Time, ledger::CaInit,
 };
 
-/// A log of one member. It applies commands at once.
+/// A log of one member. It applies commands immediately.
 pub(crate) struct TestLog {
     pub(crate) engine: Engine,
     applied: Mutex<(Ledger, u64)>,

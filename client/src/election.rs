@@ -70,8 +70,8 @@ impl Leadership {
     }
 
     async fn while_leading(&self, op: Op) -> Result<(), ClientError> {
-        let leads = Compare::create_revision(self.key.clone()).equal(self.created.get());
-        let done = self.client.txn(Txn::new().when(leads).then(op)).await?;
+        let is_leader = Compare::create_revision(self.key.clone()).equal(self.created.get());
+        let done = self.client.txn(Txn::new().when(is_leader).then(op)).await?;
         if done.succeeded {
             return Ok(());
         }

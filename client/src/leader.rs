@@ -1,6 +1,6 @@
 //! Leader election for singleton tasks of a cluster.
 //!
-//! - The leader of the work holds a [`Lock`](crate::Lock). It need not be Raft's leader.
+//! - The elected leader holds a [`Lock`](crate::Lock). It need not be Raft's leader.
 //! - A leader may lose the lock without noticing in time. So each of its writes carries a fencing token: the condition that it
 //!   still holds the lock. The store rejects the writes of a deposed leader.
 //! - A process that stops calls [`Client::resign_all`], so that its successors do not wait for a TTL.

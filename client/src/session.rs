@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use std::time::Duration;
 use types::{KeyRange, LeaseId, Revision};
 
-/// A lease that is renewed until dropped. Its locks and leaderships expire with it, or are released at once by
+/// A lease that is renewed until dropped. Its locks and leaderships expire with it, or are released immediately by
 /// [`Session::close`].
 #[derive(Debug)]
 pub struct Session {
@@ -94,7 +94,7 @@ impl Session {
         Ok((QueueEntry { key, created, revision: response.revision }, is_first))
     }
 
-    /// Waits until `entry` is first. Fails if its key is gone by then.
+    /// Waits until `entry` is first. Fails if its key was deleted by then.
     async fn wait_for_predecessors(&self, prefix: &[u8], entry: &QueueEntry) -> Result<Revision, ClientError> {
         let is_delete = |event: &Event| matches!(event, Event::Delete { .. });
         loop {

@@ -12,7 +12,7 @@ use crate::{
     transport::{Retry, rpc},
 };
 
-/// The versions that a member knows.
+/// The versions that a member reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versions {
     /// The member's own version, `MAJOR.MINOR.PATCH`.
@@ -26,7 +26,7 @@ pub struct Versions {
 }
 
 impl Client {
-    /// The versions that the preferred endpoint knows. `None` for etcd and meshstore 0.1.
+    /// The versions that the preferred endpoint reports. `None` for etcd and meshstore 0.1.
     ///
     /// # Errors
     /// See [`ClientError`].

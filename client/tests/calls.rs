@@ -158,7 +158,7 @@ async fn leases_are_granted_renewed_and_revoked() {
     assert_eq!(client.lease_time_to_live(id, false).await.unwrap().remaining, Some(Duration::from_secs(9)));
     client.lease_revoke(id).await.unwrap();
     assert_eq!(client.lease_time_to_live(id, false).await.unwrap().remaining, None);
-    for gone in [client.lease_revoke(id).await.map(drop), client.lease_keep_alive_once(id).await.map(drop)] {
-        assert!(matches!(gone, Err(ClientError::Rejected { code: Code::NotFound, .. })), "{gone:?}");
+    for result in [client.lease_revoke(id).await.map(drop), client.lease_keep_alive_once(id).await.map(drop)] {
+        assert!(matches!(result, Err(ClientError::Rejected { code: Code::NotFound, .. })), "{result:?}");
     }
 }

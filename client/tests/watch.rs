@@ -168,7 +168,7 @@ async fn a_dropped_watch_is_canceled_on_the_server() {
         let watch = watch_from(&client, None).await;
         wait_until("the watch is open", || fake.live_watches.load(Ordering::SeqCst) == 1).await;
         drop(watch);
-        wait_until("the watch is gone", || fake.live_watches.load(Ordering::SeqCst) == 0).await;
+        wait_until("the watch is canceled", || fake.live_watches.load(Ordering::SeqCst) == 0).await;
     }
 }
 

@@ -71,8 +71,8 @@ pub(crate) struct Identity {
     pub(crate) disk: Disk,
 }
 
-/// A member's last boot IDs, the latest first. Stored beside the identity, because release 0.1 does not
-/// know them.
+/// A member's last boot IDs, the latest first. Stored separately from the identity, because release 0.1 cannot decode
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BootIds {
     /// The member's boot count when this was written. Release 0.1 increments it without updating this.

@@ -27,7 +27,7 @@ pub trait Dialer: Send + Sync + 'static {
     /// Apply [`tune_endpoint`] to the endpoint, so that a dead connection is noticed in time.
     ///
     /// # Errors
-    /// If the member's URLs are unusable. The member then counts as unreachable, and is dialed again later.
+    /// If the member's URLs are unusable. The member is then considered unreachable, and is dialed again later.
     fn dial(&self, member: MemberId, node: &Node, class: ConnectionClass) -> Result<Channel, DialError>;
 }
 

@@ -4,7 +4,7 @@
 //! In:   entries, votes, truncations and purges from openraft, one after another.
 //! Out:  entries, for replication and for the apply thread.
 //!
-//! - An appended entry can be read at once. openraft is notified when the entry is on stable storage.
+//! - An appended entry can be read immediately. openraft is notified when the entry is on stable storage.
 //! - One thread does all writes, in their order.
 //! - Entries that are not written yet are always in memory. The disk is read only for older entries.
 

@@ -78,8 +78,8 @@ struct Running {
 
 impl<M: StateMachine> Inner<M> {
     /// Whether `leader`, the last leader known to this member, is still one. This member is the leader if a quorum
-    /// has acknowledged it recently; another member is the leader if it has sent something recently. openraft keeps a leader's
-    /// name until it learns the next one.
+    /// has acknowledged it recently; another member is the leader if it has sent something recently. openraft reports
+    /// the old leader until the next one is known.
     fn is_active(&self, leader: u64, metrics: &RaftMetrics<Types>) -> bool {
         // An election begins after one to two timeouts.
         let window = self.election_timeout * 2;
@@ -105,9 +105,9 @@ impl<M: StateMachine> fmt::Debug for Raft<M> {
 
 impl<M: StateMachine> Raft<M> {
     /// Starts a member on the log in `log`. On an empty log it does what [`Config::initial_state`] says. The only voter of
-    /// a cluster returns when it is the leader and has applied all committed entries. Any other member returns at once: then
-    /// mount [`Raft::service`], and wait for [`Raft::leadership`] or [`Raft::read_barrier`]. `log` must have
-    /// [`crate::KEYSPACES`], and may be the state machine's own engine.
+    /// a cluster returns when it is the leader and has applied all committed entries. Any other member returns
+    /// immediately: then mount [`Raft::service`], and wait for [`Raft::leadership`] or [`Raft::read_barrier`]. `log`
+    /// must have [`crate::KEYSPACES`], and may be the state machine's own engine.
     ///
     /// # Errors
     /// [`RaftError::WrongOwner`] if the log belongs to another member or cluster, [`RaftError::Corrupt`] if it is
@@ -266,8 +266,8 @@ impl<M: StateMachine> Raft<M> {
 
     /// Returns when this member's state includes everything that was acknowledged before the call, so that a read of it
     /// is linearizable. Works on any member. Calls that wait at the same time share one request to the leader, and the
-    /// leader's check of its quorum. The only voter of a cluster returns at once: it acknowledges nothing before it has
-    /// applied it.
+    /// leader's check of its quorum. The only voter of a cluster returns immediately: it acknowledges nothing before it
+    /// has applied it.
     ///
     /// # Errors
     /// If there is no leader, or the leader cannot confirm in time that it is still the leader.

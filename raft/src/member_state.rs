@@ -34,7 +34,7 @@ pub(crate) struct MemberState {
     is_learner: AtomicBool,
     /// One write has kept this member's disk busy for so long that requests should go to other members.
     is_stalled: AtomicBool,
-    /// Number of voter changes in progress. Meanwhile `is_sole_leader` does not count.
+    /// Number of voter changes in progress. Meanwhile `is_sole_leader` is ignored.
     changes: AtomicU64,
     /// The last time when a leader sent something, and the leader's term.
     leader_contact: Mutex<Option<(u64, Instant)>>,

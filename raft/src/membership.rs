@@ -38,8 +38,8 @@ pub(crate) struct MemberSet {
 impl MemberSet {
     /// The member set after an entry changed the membership.
     pub(crate) fn next(&self, log_id: LogId, membership: crate::types::Membership) -> Self {
-        let gone = self.membership.nodes().map(|(id, _)| *id).filter(|id| membership.get_node(id).is_none());
-        let removed = self.removed.iter().copied().chain(gone).collect();
+        let newly_removed = self.membership.nodes().map(|(id, _)| *id).filter(|id| membership.get_node(id).is_none());
+        let removed = self.removed.iter().copied().chain(newly_removed).collect();
         Self { membership: StoredMembership::new(Some(log_id), membership), removed }
     }
 

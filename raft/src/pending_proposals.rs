@@ -102,8 +102,8 @@ impl<A> PendingProposals<A> {
         Tag { member: self.member, boot_id: self.boot_id, sequence }
     }
 
-    /// Adds the callers of an entry, before the entry can be applied. If the apply thread has exited, they fail at
-    /// once.
+    /// Adds the callers of an entry, before the entry can be applied. If the apply thread has exited, they fail
+    /// immediately.
     pub(crate) fn add(&self, sequence: u64, entry: PendingEntry<A>) {
         let mut entries = self.entries.lock();
         if self.is_closed.load(Ordering::Relaxed) {
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_added_after_close_fail_at_once() {
+    fn entries_added_after_close_fail_immediately() {
         let slots = Arc::new(Semaphore::new(2));
         let pending = PendingProposals::new(7, 2);
         let (early, mut early_responses) = entry(&slots);

@@ -165,11 +165,11 @@ impl Inner {
     }
 
     fn check_proposal(&self, sender: u64, proposal: &Proposal) -> Result<(), Status> {
-        let is_its_own = proposal.tag.member == sender;
+        let is_from_sender = proposal.tag.member == sender;
         let fits = proposal.commands.len() <= self.config.entry_commands_max
             && proposal.commands.iter().all(|command| command.len() <= self.config.command_bytes_max)
             && proposal.bytes() <= self.config.entry_bytes_max + self.config.command_bytes_max;
-        if is_its_own && fits { Ok(()) } else { Err(invalid(InvalidMessage::Inconsistent("proposal"))) }
+        if is_from_sender && fits { Ok(()) } else { Err(invalid(InvalidMessage::Inconsistent("proposal"))) }
     }
 
     /// Appends the proposals of a stream, and reports those that were not appended and never will be.
@@ -247,7 +247,7 @@ impl Inner {
         )
         .await?;
         if progress_sender.send(pb::SnapshotProgress { bytes }).is_err() {
-            return Err(Status::cancelled("the sender is gone"));
+            return Err(Status::cancelled("the sender has disconnected"));
         }
         let received = snapshot_receiver::receive_chunks(&offer.parts, received, &mut requests, &end).await?;
         let (vote, snapshot) = offer.snapshot(received);

@@ -60,8 +60,8 @@ pub trait StateMachine: Send + 'static {
         Err(StateMachineError::new("this state machine does not create snapshots"))
     }
 
-    /// Starts or resumes receiving another member's snapshot, beside the current state. If the same snapshot was
-    /// received in part before, that part is still there. Parts of other snapshots are deleted. Called only on the
+    /// Starts or resumes receiving another member's snapshot, without changing the current state. If the same snapshot
+    /// was received in part before, that part is still there. Parts of other snapshots are deleted. Called only on the
     /// apply thread.
     ///
     /// `id` is the snapshot's [`StateSnapshot::id`] as another member sent it. Do not trust it as part of a path.

@@ -154,7 +154,7 @@ impl Member {
             publish_member::publish(core, &identity)
                 .await
                 .map_err(|error| error.map_or(ServerError::NotInLog, Into::into))?;
-            // A new cluster of one member has its release at once.
+            // A new single-member cluster gets its cluster version immediately.
             cluster_version::raise_if_due(core).await;
         }
         if core.config.force_new_cluster {

@@ -64,7 +64,7 @@ async fn a_follower_whose_disk_hangs_delays_no_other_member() {
     };
     eventually("the member rejects requests, so that clients try another", rejected).await;
     for _ in 0..5 {
-        run.wait_for_writes("beside a follower whose disk hangs").await;
+        run.wait_for_writes("while a follower's disk hangs").await;
     }
     drop(fault);
     run.finish().await;

@@ -240,7 +240,7 @@ impl Run {
     /// Puts a key through a member, in addition to the load.
     pub(crate) async fn put(&self, at: usize) -> Outcome {
         let number = self.puts.fetch_add(1, Ordering::Relaxed);
-        let request = Request::put("beside", format!("beside-{number}"));
+        let request = Request::put("extra", format!("extra-{number}"));
         let call = self.recorder.call(u32::MAX, &self.name_and_address(at).0, request.clone());
         let outcome = conversion::send(&self.client_of(at), &request).await;
         self.recorder.returned(call, outcome.clone());
@@ -267,12 +267,12 @@ impl Run {
     /// The index of the leader among the members that are not in `except`.
     pub(crate) async fn leader_except(&self, except: &[usize]) -> usize {
         let candidates: Vec<_> = self.members().into_iter().filter(|at| !except.contains(at)).collect();
-        let leads = |status: &StatusResponse| status.leader != 0 && status.leader == status.header.member_id;
+        let is_leader = |status: &StatusResponse| status.leader != 0 && status.leader == status.header.member_id;
         let leading = || async {
             let mut newest = None;
             for at in &candidates {
                 if let Ok(status) = self.client_of(*at).status().await
-                    && leads(&status)
+                    && is_leader(&status)
                 {
                     newest = newest.max(Some((status.raft_term, *at)));
                 }

@@ -1,5 +1,5 @@
 //! What unauthorized or malicious clients can cost a server. `benches/attacks` measures the same with a
-//! well-behaved client beside it.
+//! concurrent well-behaved client.
 
 #[path = "attacks/caller.rs"]
 mod caller;

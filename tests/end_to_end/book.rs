@@ -3,7 +3,7 @@
 //! A page's code blocks say what a test does with them:
 //! - `sh` has commands, and `sh 10.0.0.1` commands for that host.
 //! - `yaml NAME` is a file that the reader saves.
-//! - `text` is output. `…` stands for any text within a word.
+//! - `text` is output. `…` matches any text within a word.
 //! - All others, such as `console`, are only shown.
 //!
 //! The pages about operations are followed in `cluster/manual.rs`, and those with manual sidecars in `hosts/guide.rs`.
@@ -30,7 +30,7 @@ pub(crate) fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
     page.split("\n```").skip(1).step_by(2).map(|block| block.split_once('\n').expect("a line with the language"))
 }
 
-/// Whether an output has the words of the text. In those, `…` stands for anything.
+/// Whether an output has the words of the text. In those, `…` matches anything.
 pub(crate) fn matches_pattern(printed: &str, text: &str) -> bool {
     let matches_word = |(printed, text): (&str, &str)| match text.split_once('…') {
         Some((start, end)) => printed.starts_with(start) && printed.ends_with(end),

@@ -143,7 +143,7 @@ pub(crate) struct Envoy {
 }
 
 impl Envoy {
-    /// Starts Envoy beside the app reviews, and waits until it has its listeners.
+    /// Starts Envoy as the sidecar of the app reviews, and waits until it has its listeners.
     pub(crate) async fn start(mesh: &mut Mesh, protocol: Protocol) -> Self {
         let envoy = Self { outbound: free_port(), inbound: free_port(), admin: free_port() };
         let app = mesh.start_app("reviews", envoy.outbound).await;

@@ -27,7 +27,7 @@ use crate::envoy::{envoy_binary, headers::start_proxy};
 
 /// Cases that run at the same time.
 const PARALLEL: usize = 16;
-/// The labels of the sidecars' workloads, beside `client=ours` or `client=envoy`.
+/// The labels of the sidecars' workloads, in addition to `client=ours` or `client=envoy`.
 const LABELS: &str = "--labels=app=client,version=v1";
 /// Our proxies use on-demand xDS however few files run, and must still behave like Envoy with the whole mesh.
 const ON_DEMAND: &str = "--limit=preloaded-hosts-max=0";

@@ -136,7 +136,7 @@ async fn a_revoked_sidecar_needs_a_new_token() {
     assert!(log.contains("the certificate of this proxy was revoked, so it needs a new join token"), "{log}");
     assert!(log.contains("make another: meshstore cluster token create default/orders"), "{log}");
 
-    // While a proxy is stopped, it does not learn that it is revoked.
+    // While a proxy is stopped, it is not notified of its revocation.
     let state = mesh.path("orders-state");
     let flags = ["--state-dir", &*state];
     let token = mesh.create_token("default/orders", &[]).await;

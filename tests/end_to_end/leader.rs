@@ -27,7 +27,7 @@ async fn a_stale_leaders_write_fails() {
     store.write_fenced(&first, vec![Op::put("state", "first")]).await.unwrap();
     let queued = || async { store.get(Get::prefix("lock/")).await.ok().filter(|found| found.count == 2) };
     let queue = eventually("both candidates", queued).await.kvs;
-    assert!(fences.is_empty(), "only one candidate leads");
+    assert!(fences.is_empty(), "only one candidate is the leader");
 
     // As after a long pause: the first leader has lost the lock, and does not know it.
     let holder = queue.into_iter().min_by_key(|kv| kv.create_revision).unwrap();

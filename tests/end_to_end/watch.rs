@@ -133,7 +133,7 @@ async fn a_slow_client_delays_no_other_and_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_client_learns_of_a_compaction_and_misses_no_event_before() {
+async fn a_slow_client_is_notified_of_a_compaction_and_misses_no_event_before() {
     let server = Server::start().await;
     let mut slow = Stream::open(connect(&server).await, create("large", 7)).await;
     let mut kv = KvClient::new(connect(&server).await);

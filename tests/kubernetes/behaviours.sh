@@ -90,7 +90,7 @@ run_behaviour() ( # FUNCTION
   set -e
   DEFERRED=
   trap clean_up EXIT
-  # The previous behaviour's routes and policies are gone.
+  # The previous behaviour's routes and policies are deleted.
   expect Hostname=web call client http://web/
   "$1"
 )

@@ -3,7 +3,7 @@
 # Only the name of the image is replaced. As in tests/end_to_end/book.rs, a code block says what to do with it:
 # - `sh` has commands. `sh until Ctrl-C` keeps running.
 # - `yaml NAME` is a file that the reader saves.
-# - `text` is the output of the commands before it, which are repeated until they print it. `…` stands for any text within a line.
+# - `text` is the output of the commands before it, which are repeated until they print it. `…` matches any text within a line.
 # - All others are only shown.
 set -euo pipefail
 ROOT=$(realpath "$(dirname "$(realpath "$0")")/../..") DEADLINE=$((SECONDS + 300)) BACKGROUND=

@@ -43,7 +43,7 @@ def wait_until(what, condition, interval):
     end = time.monotonic() + TIMEOUT
     while not condition():
         if time.monotonic() > end:
-            raise TimeoutError(f"gave up waiting until {what}")
+            raise TimeoutError(f"timed out waiting until {what}")
         time.sleep(interval)
 
 

@@ -35,7 +35,7 @@ step "plaintext is refused"
 expect plain get plain http://127.0.0.1:8080/
 ! get plain http://web/ || fail "a pod without a sidecar has reached web"
 
-step "an init container is in the mesh, and its Job ends"
+step "an init container is in the mesh, and its Job completes"
 k wait --timeout "${TIMEOUT}s" --for condition=Complete job/once
 
 step "kubectl shows our message for a misspelled field"

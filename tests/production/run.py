@@ -156,7 +156,7 @@ def follow_page(hosts, package, directory):
     for name in NAMES[:3]:
         hosts[name].run("systemctl start --no-block meshstore-server")
 
-    print("\n== A joined host learns of a new server, and needs none of the first three")
+    print("\n== A joined host discovers a new server, and needs none of the first three")
     hosts["admin"].run(eventually(lambda: hosts["admin"].run("meshstore cluster add server-4 2>/dev/null")))
     eventually(lambda: hosts["app-2"].run("meshstore doctor | grep 10.0.0.7"))
     hosts["app-2"].run("""for last in 1 2 3; do

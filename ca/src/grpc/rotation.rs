@@ -13,7 +13,7 @@ const NAMES_MAX: usize = 20;
 /// The same for hosts and users, each of which needs an action.
 const LOCKED_OUT_MAX: usize = 1000;
 
-/// Takes the step that `administrator` requests.
+/// Performs the rotation step that `administrator` requests.
 pub(super) async fn rotate(
     issuer: &Issuer,
     request: RotateCaRequest,

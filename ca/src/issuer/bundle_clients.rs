@@ -1,4 +1,4 @@
-//! Gives the clients of the SPIFFE bundle endpoint time to learn a new root. They poll, and acknowledge nothing.
+//! Gives the clients of the SPIFFE bundle endpoint time to fetch a new root. They poll, and acknowledge nothing.
 //!
 //! - The ledger records that there are such clients, since any member may activate a CA.
 //! - They are not authenticated. So they cause at most one entry in a refresh hint, and cannot extend the wait.

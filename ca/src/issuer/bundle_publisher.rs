@@ -33,7 +33,7 @@ pub async fn publish_trust_bundle<T: Send + Sync + 'static>(
         let mut backoff = RETRY;
         while changes.changed().await.is_ok() {
             match read(&issuer).await {
-                // The version of equal content stays, so that no proxy has to acknowledge it again.
+                // Unchanged content keeps its version, so that no proxy has to acknowledge it again.
                 Ok(trust_bundle) if last.has_same_content(&trust_bundle) => {}
                 Ok(trust_bundle) => {
                     match apply(&trust_bundle, &credentials) {

@@ -1,7 +1,8 @@
 //! Rate limits per identity, so that one caller cannot exhaust the CA or fill its ledger.
 //!
 //! - A rejected request reaches neither the log nor a signing thread.
-//! - Each member counts for itself, and resets at a restart. So an identity can get this many certificates from each.
+//! - The limits are local to each member, and reset at a restart. So an identity can get this many certificates from
+//!   each.
 
 use std::{
     net::IpAddr,

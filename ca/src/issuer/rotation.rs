@@ -299,7 +299,7 @@ impl Issuer {
 
     /// Why the active CA must be rotated now; `None` if it need not.
     pub(crate) fn is_due(&self, active: &TrustedCa) -> Option<String> {
-        // Verifiers outside the mesh depend on its root, so only an administrator replaces it.
+        // External verifiers depend on its root, so only an administrator replaces it.
         if active.plugged_in.is_some() {
             return None;
         }

@@ -82,7 +82,7 @@ impl ServerIdentity {
         let mut replaced = credentials.rotations();
         let mut backoff = RENEWAL_RETRY;
         loop {
-            // A revoked certificate is rotated at once.
+            // A revoked certificate is rotated immediately.
             let _either = timeout(CHECK_INTERVAL, replaced.changed()).await;
             // The expiry of a plugged-in CA can shorten it.
             let lifetime = credentials.svid().map_or(self.ttl, |svid| svid.validity().lifetime());

@@ -391,7 +391,7 @@ async fn a_restored_ledger_continues_with_the_ca_that_all_trust() {
         }
         let restored = Issuer::new(Arc::new(log), ledger.clone(), ca, Limits::default());
         if entries == 0 {
-            assert!(restored.renew(id("default", "a"), None, csr(), None).await.is_err(), "the earlier key is gone");
+            assert!(restored.renew(id("default", "a"), None, csr(), None).await.is_err(), "the earlier key is deleted");
         }
         restored.adopt_newer_ca(&setup.keys).await.unwrap();
         restored.adopt_newer_ca(&setup.keys).await.expect("nothing to do");

@@ -33,7 +33,7 @@ impl Issuer {
         trusted_cas.sort_by_key(|one| one.phase != CaPhase::Active);
         let roots = trusted_cas.iter().map(|one| tls::certificate_pem(&one.root)).collect();
         let mut revoked = self.ledger.revoked()?;
-        // After a restore, the entry for a removed CA's certificate may stand for a renewal by a later CA.
+        // After a restore, the entry for a removed CA's certificate may cover a renewal by a later CA.
         if let Some(active) = trusted_cas.first() {
             for entry in &mut revoked {
                 if trusted_cas.iter().all(|ca| ca.issuer_key_id != entry.issuer_key_id) {

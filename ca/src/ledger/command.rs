@@ -45,7 +45,7 @@ pub enum LedgerCommand {
     AdvanceRotation(AdvanceRotation),
     /// Stores the key for a plugged-in CA, unless there is one.
     CreateCaCsr(PendingCsr),
-    /// Tells all members that the SPIFFE bundle endpoint has clients, for which a rotation waits.
+    /// Records that the SPIFFE bundle endpoint has clients, for which a rotation waits.
     BundleFetched {
         /// The proposer's clock.
         time: Time,

@@ -5,7 +5,7 @@
 //! - A certificate that a host or a proxy obtains for a workload starts a new lineage. Its record names the *delegator*, and the
 //!   delegator's delegators. Renewals inherit them, and the join token.
 //! - A revocation covers the whole lineage, and all that it has delegated. A lineage has branches only if two clients hold one
-//!   key. Either may be the attacker, so both count.
+//!   key. Either may be the attacker, so both are revoked.
 //! - The key of a certificate with descendants is retained for [`KEY_LIFETIMES`] times its lifetime. So the rate limit that
 //!   bounds the records bounds these rows, too.
 
@@ -93,7 +93,7 @@ impl IssuedRecord {
         self.host().filter(|_| self.delegators().len() == 1)
     }
 
-    /// Its lineage, if `target` names its key. [`named_by`] knows only the keys of certificates with descendants.
+    /// Its lineage, if `target` names its key. [`named_by`] finds only the keys of certificates with descendants.
     pub(super) fn lineage_with_key(&self, target: &RevocationTarget) -> Option<LineageId> {
         (*target == RevocationTarget::Key(self.spki_hash)).then(|| lineage_id(&self.serial))
     }

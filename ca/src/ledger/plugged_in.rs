@@ -85,7 +85,7 @@ impl Ledger {
         Ok(self.rows.get(key::PENDING_CSR)?.as_deref().map(PendingCsr::decode).transpose()?)
     }
 
-    /// The first request stays: it may be with the external CA already.
+    /// The first CSR is retained: it may have been submitted to the external CA already.
     pub(super) fn check_csr(&self, new: &PendingCsr) -> Result<Accepted, CheckError> {
         let time = self.time_after(new.time)?;
         require_valid("CSR", new.sealed_key.len() <= SEALED_BYTES_MAX && new.csr.len() <= CA_BYTES_MAX)?;

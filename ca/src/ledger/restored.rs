@@ -1,7 +1,7 @@
 //! Recognizes certificates that were renewed after the backup from which the ledger was restored.
 //!
 //! - The ledger has no record of such a certificate. Its serial number names its [lineage](super::lineage), and all certificates
-//!   of a lineage have the same labels and delegators. So the record of an ancestor stands in for it.
+//!   of a lineage have the same labels and delegators. So the record of an ancestor is used instead.
 //! - The ancestor may have expired long ago. A restore therefore keeps its record for one more lifetime. Until then it can be revoked,
 //!   and its CRL entry covers the whole lineage.
 //! - Only a restore writes these rows, before the new cluster has a log. Entries of other ledgers apply as they always did.

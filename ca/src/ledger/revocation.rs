@@ -6,8 +6,8 @@
 //! - The unused join tokens of a revoked identity are deleted, so that it needs a new one to rejoin.
 //! - A revoked key never gets a certificate again.
 //! - A revoked certificate does not authenticate its holder: it cannot be renewed.
-//! - The row of a revoked certificate is deleted with the certificate's record, and the revocation with the last of them. That
-//!   of a key stays.
+//! - The row of a revoked certificate is deleted with the certificate's record, and the revocation with the last of
+//!   them. That of a key is never deleted.
 //! - Certificates are found by the proposer, which names where it has searched. Apply checks what it found, and searches the
 //!   rest, so that it does not read a long ledger.
 
@@ -258,10 +258,10 @@ impl Ledger {
                 matching.push(record);
             }
         })?;
-        // Of those that are revoked already, the first revocation counts.
+        // Those that are revoked already keep their first revocation.
         let mut all = Vec::with_capacity(matching.len());
         for record in matching {
-            // An expired certificate of a restored backup stands for its renewals.
+            // An expired certificate of a restored backup represents its renewals.
             let is_in_use = record.not_after > time || self.rows.get(&key::restored(&record.serial))?.is_some();
             if is_in_use && !self.is_revoked(&record.serial)? {
                 all.push(record);

@@ -269,7 +269,7 @@ fn expired_rows_are_pruned_a_few_at_a_time() {
     let full = log.rows().len();
     wait_until(&log, START + 24 * 3600);
     assert_eq!(latest(&view, 100).len(), 40);
-    assert_eq!(log.rows().len(), full - 2, "the token is gone");
+    assert_eq!(log.rows().len(), full - 2, "the token is pruned");
     wait_until(&log, START + 24 * 3600 + 1);
     assert_eq!(latest(&view, 100), [], "expired, and within the grace period");
     assert_eq!(log.rows().len(), full - 2);

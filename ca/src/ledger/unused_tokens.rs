@@ -1,7 +1,7 @@
 //! Revokes join tokens and member tokens after a backup was restored, or after writes were lost.
 //!
 //! - A token that is unused in the restored state may have been used since, so that it could be replayed.
-//! - Used tokens stay, and so do the records of issued certificates.
+//! - Used tokens are retained, and so are the records of issued certificates.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Read access to the ledger: its applied and written state.
 //!
-//! - Each read uses one engine. When a snapshot replaces the engine, all clones of the view switch at once.
+//! - Each read uses one engine. When a snapshot replaces the engine, all clones of the view switch atomically.
 
 use std::sync::Arc;
 
@@ -84,8 +84,8 @@ impl LedgerView {
         Ok(self.engine().get(KEYSPACE, &key::issued(leaf_index))?.as_deref().map(IssuedRecord::decode).transpose()?)
     }
 
-    /// The identity that a join token is for; `None` if the token is unknown or has expired. Used tokens count, since a
-    /// repeated request gets the same certificate again.
+    /// The identity that a join token is for; `None` if the token is unknown or has expired. Used tokens are included,
+    /// since a repeated request gets the same certificate again.
     pub(crate) fn token_identity(&self, hash: &[u8; 32], now: Time) -> Result<Option<types::SpiffeId>, LedgerError> {
         let token = self.engine().get(KEYSPACE, &key::token(hash))?.as_deref().map(Token::decode).transpose()?;
         Ok(token.filter(|token| token.used || token.expires > now).map(|token| token.spiffe_id))

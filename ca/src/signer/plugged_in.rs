@@ -1,4 +1,4 @@
-//! A plugged-in CA: an issuing CA whose certificate comes from outside the mesh, usually from a company's root.
+//! A plugged-in CA: an issuing CA whose certificate is signed by an external CA, usually a company's root.
 //!
 //! - That root never enters the trust bundle, since it also signs other CAs. The bundle gets a trust anchor instead: a self-signed
 //!   certificate with the plugged-in CA's name and key. It verifies the certificates of this CA and of no other. It also names the

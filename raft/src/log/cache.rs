@@ -9,9 +9,9 @@ use openraft::EntryPayload;
 
 use crate::{codec::payload_bytes, types::Entry};
 
-/// Approximate memory that an entry takes beside its payload.
+/// Approximate memory that an entry takes in addition to its payload.
 const ENTRY_BYTES: usize = 128;
-/// Approximate memory that a command takes beside its bytes.
+/// Approximate memory that a command takes in addition to its bytes.
 const COMMAND_BYTES: usize = 96;
 
 /// Indexes from `start` up to `end`, exclusive.

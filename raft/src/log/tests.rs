@@ -168,7 +168,7 @@ async fn a_read_that_starts_at_a_purged_entry_returns_nothing() {
     let (mut store, _) = open(Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap(), Fatal::new());
     append(&mut store, (0..20).map(|index| entry(1, index))).await.unwrap();
     let purged = store.purged();
-    assert!(!purged.is_after(None), "nothing is gone");
+    assert!(!purged.is_after(None), "nothing is purged");
     store.purge(log_id(1, 9)).await.unwrap();
     let mut reader = store.get_log_reader().await;
     for (start, indexes) in [(4, 0..0), (9, 0..0), (10, 10..15), (12, 12..15)] {

@@ -115,8 +115,8 @@ pub(super) fn openraft_config(config: &Config) -> Result<Arc<openraft::Config>, 
         cluster_name: config.cluster.to_string(),
         heartbeat_interval: millis(config.heartbeat),
         // A follower waits for the leader's lease, which is the longer of these two, and then for a random time between
-        // them. The further apart they are, the sooner a lost leader is replaced, and the less often two members campaign
-        // at once.
+        // them. The further apart they are, the sooner a lost leader is replaced, and the less often two members
+        // campaign concurrently.
         election_timeout_min: millis((config.election_timeout / 8).max(config.heartbeat * 5 / 4)),
         election_timeout_max: millis(config.election_timeout / 2),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_count),

@@ -193,7 +193,8 @@ impl Peers {
         }
     }
 
-    /// Calls `Ping`: both sides learn the other's disk, and this one learns what the other knows of the other members.
+    /// Calls `Ping`: both sides exchange their boot histories, and the response has the callee's records of the other
+    /// members.
     pub(super) async fn ping(
         &self,
         member: u64,

@@ -12,8 +12,8 @@
 //! - Both sides of a call compare. The caller's header is checked against what is known of the caller, and contains
 //!   what the caller knows of the other side. So a member on an older disk cannot vote for, or acknowledge entries to,
 //!   a member that remembers the newer one.
-//! - A member that learns that its disk is older refuses to start on it again.
-//! - If a copy is started beside the running member, it looks like the member's next boot. Therefore a new boot is
+//! - A member that detects that its disk is older refuses to start on it again.
+//! - If a copy is started while the member is running, it looks like the member's next boot. Therefore a new boot is
 //!   accepted only if the previous one no longer responds at the member's address. Otherwise the copy is rejected, and
 //!   the member continues.
 //! - A member whose release is older than the cluster's version is rejected, and stops when it is notified.
@@ -233,7 +233,7 @@ impl KnownPeers {
         }
     }
 
-    /// Saves what was learned since the last call.
+    /// Saves the records that have changed since the last call.
     pub(crate) async fn save_changes(&self) {
         let _saving = self.saving.lock().await;
         for (member, record) in self.known.lock().iter_mut().filter(|(_, record)| !record.is_saved) {
@@ -241,7 +241,7 @@ impl KnownPeers {
         }
     }
 
-    /// Learns from another member what it knows of the others, and of this member.
+    /// Merges another member's records of the others, and of this member.
     pub(crate) async fn merge(&self, from: u64, known: impl IntoIterator<Item = (u64, LastSeen)>) {
         for (member, theirs) in known {
             if member == self.member {
@@ -255,7 +255,7 @@ impl KnownPeers {
         }
     }
 
-    /// Learns about one member. Its boot is taken over only if this member has no record of it.
+    /// Merges the record of one member. Its boot is adopted only if this member has no record of it.
     async fn merge_peer(&self, member: u64, theirs: LastSeen) -> Result<(), Rejection> {
         let _saving = self.saving.lock().await;
         let known = self.known.lock().get(&member).map(|record| record.known);

@@ -1,10 +1,10 @@
 //! The network that openraft sends its requests on.
 //!
 //! - Entries are sent on one pipelined stream for each session. openraft gets the outcomes in order.
-//! - If a member does not respond for two election timeouts, it counts as unreachable, and a new stream is opened.
+//! - If a member does not respond for two election timeouts, it is considered unreachable, and a new stream is opened.
 //! - If the next entries of a stream are purged, the stream is closed, and the member gets a snapshot. openraft may
 //!   otherwise wait for a stream that it has already abandoned.
-//! - A member that lost entries which it had acknowledged to the leader of this term also counts as unreachable. It
+//! - A member that lost entries which it had acknowledged to the leader of this term is also considered unreachable. It
 //!   cannot be trusted with further entries, and openraft assumes that this never happens.
 
 use std::{

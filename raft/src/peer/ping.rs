@@ -1,4 +1,4 @@
-//! Pings the other members, to learn whether they are reachable and what they know.
+//! Pings the other members, to check that they are reachable and to fetch their records of other members.
 //!
 //! - Every member pings all others soon after startup, and regularly after that. So if a member is later started on
 //!   another disk under the same id, this member knows it, or one that it pings.
@@ -65,7 +65,7 @@ pub(crate) async fn ping_peers(
         let pause = if all { PING_INTERVAL } else { pause };
         let mut server = server.clone();
         let changed = async {
-            // A new member is pinged at once.
+            // A new member is pinged immediately.
             let before = others.len();
             loop {
                 if server.changed().await.is_err() {

@@ -126,7 +126,7 @@ impl LeaderConnection {
                 let term = proposal_stream.term;
                 let outcome = proposal_stream.next().await;
                 if outcome.is_none() {
-                    // The leader may have appended what was sent: the apply thread will find out.
+                    // The leader may have appended what was sent: the apply thread determines the outcome.
                     self.state = self.connect(leader, term, self.retry_backoff);
                 }
                 outcome

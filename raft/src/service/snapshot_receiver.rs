@@ -1,7 +1,7 @@
 //! Receives snapshots of the state from other members.
 //!
 //! - One snapshot is received at a time. A new offer cancels the previous transfer, whose sender may have failed. An
-//!   invalid chunk aborts the transfer too. What was received before stays for the next attempt.
+//!   invalid chunk aborts the transfer too. What was received before is retained for the next attempt.
 //! - Snapshots are written without blocking the async threads.
 //! - openraft decides whether a complete snapshot is still needed. An older one changes nothing.
 

@@ -104,7 +104,7 @@ async fn an_entry_at_a_wrong_index_is_detected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_log_beside_existing_state_is_rejected() {
+async fn an_empty_log_with_existing_state_is_rejected() {
     let used = used_disk().await;
     let emptied = Disk { log: Disk::in_memory().log, ..used };
     assert_eq!(rejected(&emptied).await, "vote");

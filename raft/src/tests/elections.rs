@@ -124,7 +124,7 @@ async fn responses_to_earlier_requests_do_not_confirm_the_leader() {
         async move { raft.read_barrier().await }
     });
     tokio::time::sleep(cluster.config.heartbeat).await;
-    // The first response commits the entry. The leader wants to notify both followers, and then the second response
+    // The first response commits the entry. The leader tries to notify both followers, and then the second response
     // arrives.
     cluster.net.reconnect(others[0], leader);
     with_timeout("response", proposed).await.unwrap().unwrap();
@@ -176,7 +176,7 @@ async fn a_follower_that_voted_for_another_does_not_confirm_the_leader() {
     assert!(!is_confirmed(leader, follower, term - 1).await, "it does not know this leader yet");
     assert!(!is_confirmed(leader, follower, term + 1).await, "it has voted for a later leader");
     assert!(!is_confirmed(leader, 4, term).await, "it is no voter");
-    assert!(!is_confirmed(follower, leader, term).await, "it does not lead");
+    assert!(!is_confirmed(follower, leader, term).await, "it is not the leader");
     cluster.shutdown().await;
 }
 

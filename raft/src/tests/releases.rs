@@ -80,7 +80,7 @@ async fn a_member_older_than_the_clusters_version_is_rejected() {
         matches!(rejected, RaftError::TooOld { release, version } if (release, version) == (FIRST, CURRENT)),
         "{rejected}"
     );
-    // A new member learns the version from the others.
+    // A new member gets the version from the others.
     cluster.raft(cluster.leader().await).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
     let error = fatal(&cluster.raft(4)).await;
@@ -94,7 +94,7 @@ async fn a_member_too_new_for_the_clusters_version_stops() {
     let follower = cluster.follower().await;
     cluster.stop(follower).await.unwrap();
     cluster.config.release = later();
-    // It learns the version after startup, or during it.
+    // It gets the version after startup, or during it.
     let initial_state = cluster.new_cluster();
     let error = match cluster.try_start(follower, initial_state).await {
         Ok(()) => fatal(&cluster.raft(follower)).await,

@@ -125,7 +125,7 @@ async fn a_copy_made_while_the_member_ran_is_rejected() {
     cluster.shutdown().await;
 }
 
-/// The leader that received the acknowledgements is down. Another member has learned of them, and has restarted since.
+/// The leader that received the acknowledgements is down. Another member has recorded them, and has restarted since.
 #[tokio::test(flavor = "multi_thread")]
 async fn other_members_remember_the_entries_that_a_member_had() {
     let mut cluster = Cluster::with_members(3).await;
@@ -137,7 +137,7 @@ async fn other_members_remember_the_entries_that_a_member_had() {
         cluster.raft(leader).propose(command(number)).await.unwrap();
     }
     cluster.wait_for_agreement(&[1, 2, 3], 20).await;
-    // It pings the leader when it starts, and saves what it learns.
+    // It pings the leader when it starts, and saves the records in the response.
     restart(&mut cluster, other).await;
     let known = |raft: crate::Raft<super::Journal>| raft.known().into_iter().find(|(id, _)| *id == member).unwrap().1;
     cluster.until("acknowledged entries", || known(cluster.raft(other)).acknowledged.map(drop)).await;
@@ -194,17 +194,17 @@ async fn a_member_that_lost_acknowledged_entries_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_started_beside_the_running_member_is_rejected() {
-    // A member that is too busy to respond would count as stopped.
+async fn a_copy_started_while_the_member_runs_is_rejected() {
+    // A member that is too busy to respond would be considered stopped.
     let slow_elections = |config| Config { election_timeout: Duration::from_secs(4), ..config };
     let mut cluster = Cluster::with_config(3, slow_elections).await;
     cluster.all_pinged().await;
     for member in [cluster.follower().await, cluster.leader().await] {
         let copy = cluster.disks[&member].copy();
         let fatal = match cluster.launch(member, cluster.new_cluster(), &copy).await {
-            Ok(beside) => {
-                let fatal = with_timeout("end", beside.fatal()).await;
-                drop(beside.shutdown().await);
+            Ok(duplicate) => {
+                let fatal = with_timeout("end", duplicate.fatal()).await;
+                drop(duplicate.shutdown().await);
                 fatal
             }
             Err(fatal) => fatal,

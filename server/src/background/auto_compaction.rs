@@ -2,7 +2,7 @@
 //!
 //! Source: etcd `server/etcdserver/api/v3compactor`.
 //!
-//! - Every member records revisions, but only the leader compacts. So a new leader knows at once what to keep.
+//! - Every member records revisions, but only the leader compacts. So a new leader can compact immediately.
 //! - With a retention period, a revision is compacted when it has been outdated for that long. With a number of
 //!   revisions, the task compacts every five minutes.
 //! - Without a configured retention, only a mesh that is running out of space compacts. etcd would wait for NOSPACE.
@@ -107,8 +107,8 @@ impl Schedule {
                 while samples.len() as u128 > kept {
                     samples.pop_front();
                 }
-                let is_time = done_at.is_none_or(|at| now.saturating_sub(at) >= (*period).min(PERIOD_MAX));
-                samples.front().copied().filter(|past| is_time && past != done)
+                let is_due = done_at.is_none_or(|at| now.saturating_sub(at) >= (*period).min(PERIOD_MAX));
+                samples.front().copied().filter(|past| is_due && past != done)
             }
             Self::Revisions { kept, done } => Some(revision - *kept).filter(|past| *past > 0 && past != done),
         }

@@ -1,8 +1,8 @@
 //! Publishes the name and the addresses of this member to the cluster.
 //!
 //! - The name and the client URLs come from the current settings. The peer URLs do too, if they differ from those of
-//!   the last boot. Otherwise the cluster's own record stays, because an operator may have changed it with `member
-//!   update`.
+//!   the last boot. Otherwise the cluster's own record is left unchanged, because an operator may have changed it with
+//!   `member update`.
 //! - The task retries until the cluster has the data. If another member has the same name, this member stops.
 
 use std::{sync::Arc, time::Duration};

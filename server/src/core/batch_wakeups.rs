@@ -1,6 +1,6 @@
 //! Wakes the tasks of a thread in batches.
 //!
-//! Owns: for each thread that runs [`batch_wakeups`], the tasks that other threads have woken since its last turn.
+//! Owns: for each thread that runs [`batch_wakeups`], the tasks that other threads have woken since it was last polled.
 //!
 //! - Waking a task of another thread costs a system call, even if that thread is running. A batch of log entries wakes
 //!   hundreds of callers at once: the first one wakes the thread, and the thread then wakes its other tasks itself.

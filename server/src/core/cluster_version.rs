@@ -1,4 +1,4 @@
-//! The cluster's version: the oldest release that any member runs, as the log knows it.
+//! The cluster's version: the oldest release that any member runs, as recorded in the log.
 //!
 //! - A member proposes only commands that every member can decode: see [`Core::replicate`].
 //! - Until a version was agreed on, it is the first release.
@@ -81,7 +81,7 @@ impl Core {
     }
 }
 
-/// Which members keep the cluster from a release, and why.
+/// Which members block the upgrade to a release, and why.
 fn reasons(members: &[MemberRelease], needed: Release) -> String {
     let name =
         |member: &MemberRelease| if member.name.is_empty() { member.id.to_string() } else { member.name.clone() };

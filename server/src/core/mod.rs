@@ -56,7 +56,7 @@ pub(crate) struct Core {
     /// The tasks that services start. Each exits when its client's stream closes, or when `stop` is cancelled.
     pub(crate) tasks: TaskTracker,
     pub(crate) stop: CancellationToken,
-    /// Knows the long-running tasks of the whole process.
+    /// Supervises the long-running tasks of the whole process.
     pub(crate) supervisor: Supervisor,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) calls: Arc<Calls>,

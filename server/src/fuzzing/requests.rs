@@ -75,7 +75,8 @@ impl InMemory {
             5 => {
                 let pb::LeaseGrantRequest { id, ttl } = decode(message)?;
                 let ttl = self.limits.lease_ttl(ttl);
-                let id = LeaseId::new(id).ok_or_else(|| Status::invalid_argument("the member would choose"))?;
+                let id =
+                    LeaseId::new(id).ok_or_else(|| Status::invalid_argument("the member would generate the id"))?;
                 self.propose(&Command::LeaseGrant(store::LeaseGrant { id, ttl }))?;
                 Vec::new()
             }

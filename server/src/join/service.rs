@@ -109,7 +109,7 @@ impl Membership for JoinService {
 
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         self.require_admin(&request)?;
-        // A member without a leader would deliver an old state, night after night.
+        // A member without a leader would return stale state for every scheduled backup.
         self.core.wait_for_read_index().await?;
         // The keys first: if a rotation replaces them meanwhile, the snapshot has the later ones.
         let keys = Some(export(workload_ca_keys(&self.core.config.data_dir)).await?);

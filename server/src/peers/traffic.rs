@@ -21,7 +21,7 @@ use raft::MemberId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::body::Body;
 
-/// Counters for each member. Member 0 stands for members whose certificates do not name them.
+/// Counters for each member. Member 0 aggregates the members whose certificates do not name them.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic(Mutex<BTreeMap<MemberId, Arc<Counts>>>);
 

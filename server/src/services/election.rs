@@ -232,6 +232,6 @@ impl Observer {
     }
 
     async fn notify(&self, leader: LeaderResponse) -> Result<(), Status> {
-        self.leaders.send(Ok(leader)).await.map_err(|_gone| server_stopped())
+        self.leaders.send(Ok(leader)).await.map_err(|_disconnected| server_stopped())
     }
 }

@@ -36,7 +36,7 @@ impl Upgrade for UpgradeService {
     }
 
     async fn probe(&self, _request: Request<pb::ProbeRequest>) -> Result<Response<pb::ProbeResponse>, Status> {
-        // The probe tells an operator that a rolling upgrade is complete.
+        // An operator uses the probe to verify that a rolling upgrade is complete.
         let newest = self.0.member_releases().iter().filter_map(|member| member.release).max();
         let upgraded = self.0.require_version(newest.unwrap_or(self.0.config.release));
         upgraded.map_err(|error| replicate_error(&error.into()))?;

@@ -230,8 +230,8 @@ impl raft::StateMachine for StateMachine {
         // Tokens are revoked before the revision that revokes them is published. So a caller who is authenticated at that revision
         // has no revoked token.
         self.token_changes.drain(..).for_each(|token_changes| self.tokens.apply(token_changes));
-        // Held until readers see the batch. So a lease whose revocation is reported is gone for readers, and a new leader that
-        // reads the leases misses no grant.
+        // Held until readers see the batch. So a lease whose revocation is reported is no longer visible to readers,
+        // and a new leader that reads the leases misses no grant.
         let lessor = Arc::clone(&self.lessor);
         let mut lessor = lessor.lock();
         self.update_lessor(&mut lessor, &results);

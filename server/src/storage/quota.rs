@@ -4,7 +4,7 @@
 //! - There are two limits: the quota, which counts live data, and the disk, which other processes fill, too. Beyond a
 //!   limit nothing may grow, but deletes and reads continue.
 //! - Space is reclaimed automatically: a manual RocksDB compaction drops deleted history when that is worth it,
-//!   and at once when space runs out. Reads and writes continue meanwhile.
+//!   and immediately when space runs out. Reads and writes continue meanwhile.
 
 use std::{
     path::PathBuf,
@@ -147,11 +147,11 @@ impl SpaceQuota {
     /// Reclaims the space of rows that were deleted since the last time, and waits as long as a request may. Returns
     /// whether there were any.
     pub(crate) async fn reclaim_compacted(self: &Arc<Self>, view: &View) -> bool {
-        let is_any = self.compacted_rows(view) > 0;
-        if is_any {
+        let has_compacted_rows = self.compacted_rows(view) > 0;
+        if has_compacted_rows {
             let _elapsed = timeout(RECLAIM_WAIT, self.reclaim(view)).await.is_err();
         }
-        is_any
+        has_compacted_rows
     }
 
     /// Rows deleted since the last compaction of the database.
@@ -174,10 +174,10 @@ impl SpaceQuota {
     /// runs out.
     pub(crate) fn is_worth_reclaiming(&self, view: &View) -> bool {
         let compacted_rows = self.compacted_rows(view);
-        let is_out =
+        let is_out_of_space =
             self.quota_bytes.is_some_and(|quota| self.measured_bytes.load(Ordering::Relaxed) >= quota / 10 * 9);
         let kept = view.history_rows().unwrap_or(u64::MAX);
-        compacted_rows > 0 && (is_out || compacted_rows >= (kept / 2).max(COMPACTED_ROWS_MIN))
+        compacted_rows > 0 && (is_out_of_space || compacted_rows >= (kept / 2).max(COMPACTED_ROWS_MIN))
     }
 }
 

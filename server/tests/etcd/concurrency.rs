@@ -193,11 +193,11 @@ async fn candidates_are_elected_in_order_and_a_former_leader_cannot_proclaim() {
         let value = value.to_owned();
         async move { client.proclaim(ProclaimRequest { leader, value: value.into() }).await.map(drop) }
     };
-    proclaim(Some(leader.clone()), "still one").await.expect("it leads");
+    proclaim(Some(leader.clone()), "still one").await.expect("it is the leader");
     let reported = server.election().leader(name()).await.expect("a leader").into_inner().kv.expect("a key");
     assert_eq!((reported.value, reported.lease, reported.version), ("still one".into(), 1, 2));
     // A second campaign of the leader changes the proclaimed value.
-    let (_, same) = finish(server.campaign(1, "one again")).await.expect("it leads");
+    let (_, same) = finish(server.campaign(1, "one again")).await.expect("it is the leader");
     assert_eq!(same.rev, leader.rev);
 
     let resign = |leader: Option<LeaderKey>| {
@@ -224,7 +224,7 @@ async fn an_observer_gets_every_leader_and_proclamation() {
     let (_, first) = finish(server.campaign(1, "one")).await.expect("alone");
     assert_eq!(next_of(&mut observed).await, "one");
     let again = ProclaimRequest { leader: Some(first.clone()), value: "one again".into() };
-    server.election().proclaim(again).await.expect("it leads");
+    server.election().proclaim(again).await.expect("it is the leader");
     assert_eq!(next_of(&mut observed).await, "one again");
     let second = server.campaign(2, "two");
     server.wait_for_keys(&["name/1", "name/2"]).await;

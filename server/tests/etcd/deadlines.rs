@@ -143,11 +143,11 @@ async fn a_lock_request_past_its_deadline_leaves_the_queue() {
     let since = Instant::now();
     let late = locks.lock(with_deadline(LockRequest { name: "name".into(), lease: 2 })).await.expect_err("it is held");
     assert_deadline_exceeded(&late, since);
-    let gone = async {
+    let deleted = async {
         while server.keys("name/", "name0").await > 1 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(WAIT_MAX, gone).await.expect("its key is deleted");
+    timeout(WAIT_MAX, deleted).await.expect("its key is deleted");
     server.stop().await;
 }

@@ -52,7 +52,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let _gone = Command::new("umount").arg("--lazy").arg(self.0.path()).status();
+        let _unmounted = Command::new("umount").arg("--lazy").arg(self.0.path()).status();
     }
 }
 

@@ -177,7 +177,7 @@ async fn a_single_member_is_the_leader_and_rejects_downgrades() {
     let status = server.status().await;
     assert_eq!((status.leader, status.db_size_quota), (status.header.expect("a header").member_id, -1));
     let move_to = |target_id| pb::MoveLeaderRequest { target_id };
-    server.maintenance().move_leader(move_to(status.leader)).await.expect("it leads already");
+    server.maintenance().move_leader(move_to(status.leader)).await.expect("it is the leader already");
     let rejected = error_of(server.maintenance().move_leader(move_to(5)).await);
     assert_eq!(rejected, (Code::FailedPrecondition, "etcdserver: bad leader transferee".to_owned()));
 

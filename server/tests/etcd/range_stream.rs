@@ -83,7 +83,7 @@ async fn the_pages_add_up_to_the_range() {
             let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
             assert!(bytes <= (3 << 19) + VALUE_BYTES + 16, "{bytes}");
         }
-        assert!(pages[0].kvs.len() <= 10, "the first page comes at once");
+        assert!(pages[0].kvs.len() <= 10, "the first page arrives immediately");
         let merged =
             pb::RangeResponse { kvs: pages.iter().flat_map(|page| page.kvs.clone()).collect(), ..last.clone() };
         assert_eq!(merged, whole, "{request:?}");

@@ -234,8 +234,8 @@ async fn the_keys_of_an_expired_lease_are_deleted() {
         tokio::time::timeout(Duration::from_secs(20), next(&mut responses)).await.expect("it expires in time");
     assert_eq!(expired.events[0].r#type(), EventType::Delete);
     let time_to_live = pb::LeaseTimeToLiveRequest { id: 42, keys: true };
-    let gone = server.lease().lease_time_to_live(time_to_live).await.expect("a response").into_inner();
-    assert_eq!((gone.ttl, gone.granted_ttl), (-1, 0));
+    let missing_lease = server.lease().lease_time_to_live(time_to_live).await.expect("a response").into_inner();
+    assert_eq!((missing_lease.ttl, missing_lease.granted_ttl), (-1, 0));
 }
 
 #[tokio::test]

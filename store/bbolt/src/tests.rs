@@ -101,7 +101,7 @@ fn many_keys_make_a_tree_of_several_levels() {
 }
 
 #[test]
-fn the_newer_meta_page_counts_and_one_is_enough() {
+fn the_newer_meta_page_is_used_and_one_is_enough() {
     let file = write(&Buckets::from([(b"key".to_vec(), BTreeMap::from([(b"a".to_vec(), b"b".to_vec())]))]));
     let expected = read(&file).expect("whole");
     for meta in [0, 1] {

@@ -1,6 +1,6 @@
 //! Receives a checkpoint from another member.
 //!
-//! Owns: the parts received so far, in a directory beside the database, until the checkpoint is installed or another
+//! Owns: the parts received so far, in a directory next to the database, until the checkpoint is installed or another
 //!       one arrives.
 //!
 //! - Receiving does not touch the current engine.

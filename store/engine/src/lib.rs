@@ -155,7 +155,7 @@ impl Engine {
         }
     }
 
-    /// Waits until the next write may begin. Returns at once unless the engine is simulated: a real disk blocks in
+    /// Waits until the next write may begin. Returns immediately unless the engine is simulated: a real disk blocks in
     /// `write` instead.
     pub async fn ready(&self) {
         if let Kind::Memory(memory) = &self.0

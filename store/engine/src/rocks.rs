@@ -37,7 +37,7 @@ const WAL_BUFFERS_MAX: usize = 2;
 const BYTES_PER_SYNC: u64 = 1 << 20;
 /// A file that exists in every RocksDB database.
 pub(crate) const ROCKSDB_FILE: &str = "CURRENT";
-/// Approximate overhead of one write in a batch, beside key and value.
+/// Approximate overhead of one write in a batch, in addition to key and value.
 const WRITE_OVERHEAD_BYTES: usize = 12;
 /// Read-ahead for reading a whole database.
 const READ_AHEAD_BYTES: usize = 2 << 20;

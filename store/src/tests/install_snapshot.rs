@@ -83,7 +83,7 @@ fn leases_alarms_and_users_are_those_of_the_new_state() {
     assert_eq!(view.alarms(), vec![alarm]);
     assert_eq!(view.auth(), other.view().auth());
     assert!(view.auth().role("r").is_some());
-    assert_eq!(fixture.run(put("c", "1")), Err(Rejection::NoSpace), "the alarm counts at apply, too");
+    assert_eq!(fixture.run(put("c", "1")), Err(Rejection::NoSpace), "the alarm is enforced at apply, too");
 }
 
 #[test]
@@ -95,8 +95,8 @@ fn an_earlier_state_is_rejected() {
     assert_eq!(fixture.pairs(one("a")), ["a=1"]);
 }
 
-/// Each transaction writes the same value to both keys, and old versions are physically compacted at once. A reader that
-/// mixes two states finds missing rows or different values.
+/// Each transaction writes the same value to both keys, and old versions are physically compacted immediately. A reader
+/// that mixes two states finds missing rows or different values.
 #[test]
 fn no_reader_sees_a_mix_of_two_states() {
     const ROUNDS: i64 = 300;

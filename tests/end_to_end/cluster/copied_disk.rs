@@ -34,7 +34,7 @@ async fn an_old_copy_is_rejected_and_no_acknowledged_write_is_lost() {
     copy(&cluster.member(2).data, &stopped);
     cluster.start(2).await;
     cluster.wait_for_voters(3).await;
-    // Two followers learn of each other's restarts only by their pings.
+    // Two followers detect each other's restarts only by their pings.
     let restarted = &*cluster.member_mut(2).process().unwrap();
     let has_pinged = || async { (restarted.log().matches("member is reachable").count() >= 2).then_some(()) };
     eventually("both other members know of the restart", has_pinged).await;
@@ -82,7 +82,7 @@ async fn an_old_copy_can_be_forced_when_no_other_member_is_left() {
     copy(&data, &old);
     cluster.start(2).await;
     cluster.wait_for_voters(3).await;
-    // With this read the leader learns of the member's restart.
+    // With this read the leader detects the member's restart.
     cluster.client_of(2).get(Get::key("k")).await.unwrap();
     cluster.kill(2);
     std::fs::remove_dir_all(&data).unwrap();

@@ -119,7 +119,7 @@ async fn assert_no_downgrade(cluster: &mut Cluster, at: usize) {
     eventually("the other members serve", || async { probe(cluster, other).await.ok() }).await;
 }
 
-/// Waits until an old member stops. It learns the version from its own state, from the others or from the log.
+/// Waits until an old member stops. It gets the version from its own state, from the others or from the log.
 async fn assert_stops(cluster: &mut Cluster, at: usize) {
     let (code, log) = cluster.wait_for_exit(at).await;
     let (this, before) = (Release::CURRENT, Release::CURRENT.previous());

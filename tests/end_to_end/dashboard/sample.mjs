@@ -23,9 +23,9 @@ export async function driveSample(page) {
     await page.goto(String(link).trim());
     await namesTheIncidents(page);
     await filtersTheMap(page);
-    await leadsToTheTrace(page);
+    await opensTheTrace(page);
     await choosesATimeRange(page);
-    await leadsToTheRevision(page);
+    await opensTheRevision(page);
   } finally {
     server.kill();
     await exit;
@@ -68,12 +68,12 @@ async function filtersTheMap(page) {
   step("a filter and the focus reduce the map, and the details take and return the keyboard focus");
 }
 
-async function leadsToTheTrace(page) {
+async function opensTheTrace(page) {
   await press(page, "link", "See why");
   await page.locator("section:focus summary").first().press("Enter", TIMEOUT);
   await page.getByRole("list", { name: "Trace" }).getByText("fraud v1").waitFor(TIMEOUT);
   await checkAccessibility(page);
-  step("“See why” leads to the slowest requests and their trace");
+  step("“See why” opens the slowest requests and their trace");
 }
 
 async function choosesATimeRange(page) {
@@ -96,10 +96,10 @@ async function choosesATimeRange(page) {
   step("pointer and keyboard choose a time range, which the next page keeps");
 }
 
-async function leadsToTheRevision(page) {
+async function opensTheRevision(page) {
   await press(page, "link", "Revision 141");
   await page.locator("details[open] ins", { hasText: 'fixedDelay: "700ms"' }).waitFor(TIMEOUT);
   await page.getByText("rolled back by 140").waitFor(TIMEOUT);
   await checkAccessibility(page);
-  step("an incident leads to its revision");
+  step("an incident links to its revision");
 }

@@ -339,7 +339,7 @@ impl Generator<'_> {
         };
         let any = self.rng.random_range(0..3);
         let alarm = self.state.alarm.filter(|_| action == AlarmAction::Activate).unwrap_or(any);
-        // Member 0 stands for all members.
+        // Member 0 means all members.
         pb::AlarmRequest { action: action.into(), member_id: 1, alarm }
     }
 

@@ -258,7 +258,7 @@ impl TestServer {
         }
     }
 
-    /// Grants a lease. If the server chose the ID, revokes it at once, since both servers choose different ones.
+    /// Grants a lease. If the server chose the ID, revokes it immediately, since both servers choose different ones.
     async fn grant(&mut self, request: pb::LeaseGrantRequest, token: Option<&str>) -> Reply {
         let named = request.id != 0;
         let granted = self.lease.lease_grant(with_token(request, token)).await;

@@ -61,7 +61,7 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    /// Opens the stream with a watch that is cancelled at once: etcd accepts the call only with the first message.
+    /// Opens the stream with a watch that is cancelled immediately: etcd accepts the call only with the first message.
     pub(crate) async fn open(channel: Channel, keeps_compacted: bool) -> Self {
         let (requests, queue) = mpsc::channel(QUEUE);
         let first = pb::WatchCreateRequest { key: "first".into(), watch_id: FIRST, ..Default::default() };

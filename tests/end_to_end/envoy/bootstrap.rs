@@ -19,7 +19,7 @@ pub(crate) enum Protocol {
 pub(super) struct Bootstrap<'a> {
     pub(super) protocol: Protocol,
     pub(super) server: SocketAddr,
-    /// The app beside this Envoy.
+    /// The app behind this Envoy.
     pub(super) app: SocketAddr,
     pub(super) envoy: &'a Envoy,
     pub(super) svid: &'a Svid,

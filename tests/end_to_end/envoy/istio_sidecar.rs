@@ -103,7 +103,7 @@ impl IstioSidecar<'_> {
     }
 }
 
-/// Starts a mesh with a plugged-in CA, beside the intermediates `istio` and `sibling`.
+/// Starts a mesh with a plugged-in CA, under the same root as the intermediates `istio` and `sibling`.
 async fn start_mesh() -> Mesh {
     let mesh = Mesh::start(&[]).await;
     for name in ["own", "istio", "sibling"] {

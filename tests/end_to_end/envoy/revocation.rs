@@ -56,7 +56,7 @@ impl Workload {
         let (sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
         let driver = tokio::spawn(async move { drop(connection.await) });
         let mut connection = Connection { sender, driver };
-        // In TLS 1.3, a client learns by the first response that it is rejected.
+        // In TLS 1.3, a client sees its rejection only when it reads the first response.
         connection.get().await.is_some_and(|status| status < 500).then_some(connection)
     }
 }
@@ -126,7 +126,7 @@ async fn only_the_revoked_workload_is_rejected() {
         .await;
     }
     for connection in [&mut unrevoked_at_ours, &mut unrevoked_at_envoy] {
-        assert_eq!(connection.get().await, Some(200), "the connection of another workload stays");
+        assert_eq!(connection.get().await, Some(200), "the connection of another workload stays open");
     }
     let sent = load.sent.load(Ordering::Relaxed);
     eventually("more requests of others", || async { (load.sent.load(Ordering::Relaxed) > sent + 20).then_some(()) })

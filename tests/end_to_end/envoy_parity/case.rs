@@ -31,8 +31,8 @@
 //! `tunnel` that v1 saw. The backends `secure` and `revoked` speak TLS. `certificates.rs` says how the configuration
 //! names certificates.
 //!
-//! Beside `requests`, `ready` lists requests that are repeated first, until they are as expected. `alone: true` gives a file a mesh
-//! of its own, for settings that would change the other cases.
+//! In addition to `requests`, `ready` lists requests that are repeated first, until they are as expected. `alone: true`
+//! gives a file a mesh of its own, for settings that would change the other cases.
 //!
 //! In the configuration, `{v1}` is a backend's port. A document with `{proxy}` is applied once for each gateway, `ours`
 //! and `envoy`. There `{port:8080}` is the port that requests name as `gateway:8080`. The Gateways `edge-ours` and

@@ -147,7 +147,7 @@ next(line for line in subscriber if line == b'hello\r\n')
 print(*urls)
 "#;
 
-/// Its servers know only one seed, and learn of each other by the addresses that they advertise. So do its clients.
+/// Its servers know only one seed, and discover each other by the addresses that they advertise. So do its clients.
 #[tokio::test(flavor = "multi_thread")]
 async fn nats_routes_messages_after_the_loss_of_its_seed() {
     let Some(mut hosts) = three_hosts("nats").await else { return };

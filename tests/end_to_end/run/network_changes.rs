@@ -10,7 +10,7 @@ const OUTAGE: &str = "nft 'table inet outage { chain input { type filter hook in
                       tcp dport 7001-7003 drop; tcp sport 7001-7003 drop; }; }'";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_its_own_keepalive_ends_a_programs_connection_in_an_outage() {
+async fn only_its_own_keepalive_closes_a_programs_connection_in_an_outage() {
     let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
     first.start("outside", "python3 outage.py serve 7002");
     first.serve("db", "--port 7001 -- python3 outage.py serve 7001").await;

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use super::host::{Host, User, exited, kill, signal};
 
 const ECHO: &str = "--protocol tcp --port 7000 --udp-port 7000 -- python3 session.py serve";
-/// A connection that got the drain timeout would be closed at once.
+/// A connection that got the drain timeout would be closed immediately.
 const NO_DRAIN: &str = "--limit drain-timeout=1ms";
 const AS_NOBODY: &str = "setpriv --reuid nobody --regid nogroup --clear-groups";
 
@@ -54,7 +54,7 @@ async fn a_sql_session_and_http_requests_survive_reloads_of_both_sides() {
         assert_eq!(table.matches(env!("CARGO_PKG_VERSION")).count(), 2 * 4, "{table}");
         served(&host).await;
     }
-    // Of eight replaced proxies, only the two with the session stay.
+    // Of eight replaced proxies, only the two with the session keep running.
     host.expect("meshstore mesh status | grep -c stopping", "2").await;
     served(&host).await;
     assert_eq!(host.run(entries).await.unwrap(), registered, "no workload was deregistered");

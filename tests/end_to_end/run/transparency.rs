@@ -129,7 +129,7 @@ async fn a_stopped_instance_refuses_connections_also_after_http() {
     harness::eventually("a refused connection", is_refused).await;
 }
 
-/// Keeps an HTTP/1.1 connection to an instance, and an HTTP/2 connection to its service, and waits until they are told to go.
+/// Keeps an HTTP/1.1 connection to an instance, and an HTTP/2 connection to its service, and waits for EOF and GOAWAY.
 const UNTIL_CLOSED: &str = r"import socket
 http1 = socket.create_connection(('one.web', 8080))
 http1.sendall(b'GET / HTTP/1.1\r\nhost: web\r\n\r\n')

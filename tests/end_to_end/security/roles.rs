@@ -146,7 +146,7 @@ async fn each_caller_reaches_only_its_methods() {
     let mut wrong = Vec::new();
     for (caller, credentials) in callers {
         for (path, allowed) in methods() {
-            // The server learns of the peer's root a moment after it is applied.
+            // The server loads the peer's root a moment after it is applied.
             let code = eventually("a response", || call(&mesh, &credentials, &path)).await;
             let is_served = ![Code::Unauthenticated, Code::PermissionDenied, Code::Unimplemented].contains(&code);
             if is_served != allowed.contains(caller) {
@@ -194,7 +194,7 @@ async fn a_session_survives_a_restart_and_is_revoked_with_its_credential() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_ends_with_the_ca_of_its_credential() {
+async fn a_session_is_revoked_with_the_ca_of_its_credential() {
     let mesh = with_users().await;
     let token = run_as(&mesh, "credentials-vera", &["dashboard", "--token"]).await.unwrap();
     let (status, mut tap) = get(&mesh, None, "/v1/mesh/tap", &token).await;

@@ -17,7 +17,7 @@ use crate::envoy::get;
 const ALERT: &str = "MeshRolloutRolledBack";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_receiver_gets_an_alert_and_its_end_once_although_the_evaluator_is_killed() {
+async fn each_receiver_gets_an_alert_and_its_resolution_once_although_the_evaluator_is_killed() {
     let mut cluster = Cluster::of_three().await;
     let alertmanager = free_port();
     let _alertmanager = start_alertmanager(&cluster, &alertmanager.to_string());

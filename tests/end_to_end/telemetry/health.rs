@@ -1,4 +1,4 @@
-//! Known load in, numbers out: the command line, the dashboard's API and the metrics agree with the truth.
+//! Known load in, numbers out: the command line, the dashboard's API and the metrics report the actual traffic.
 
 use std::{
     convert::Infallible,
@@ -198,9 +198,9 @@ async fn retries_and_waiting_requests_are_counted() {
     // Istio's buckets would give about 2,400 ms.
     let started = Instant::now();
     get(shop.outbound, "pay", "/slow?card=4111").await.unwrap();
-    let truth = started.elapsed().as_secs_f64() * 1000.0;
+    let actual = started.elapsed().as_secs_f64() * 1000.0;
     let p99 = wait_for_edge(&mesh, "pay", &json!({"requests": 22})).await["p99Ms"].as_f64().unwrap();
-    assert!((1100.0 * 0.95..truth * 1.05).contains(&p99), "{p99} ms for {truth} ms");
+    assert!((1100.0 * 0.95..actual * 1.05).contains(&p99), "{p99} ms for {actual} ms");
     let paths = api(&mesh, "requests?slowest=true").await.to_string();
     assert!(paths.contains("/slow") && !paths.contains("4111"), "{paths}");
 

@@ -97,7 +97,7 @@ one_owner() {
   expect unmirrored-route call client http://plain/
   check mirrored call client http://web/
 
-  # The new leader learns of this deletion only by comparing the store with a list.
+  # The new leader detects this deletion only by comparing the store with a list.
   stop_servers
   k delete virtualservice/web
   check mirrored call client http://web/
@@ -107,7 +107,7 @@ one_owner() {
   check NotFound k get virtualservice/plain
 }
 
-# Traffic goes on while the API server is down, and a deletion in that time arrives. `one_owner` has one during a change of leader.
+# Traffic continues while the API server is down, and a deletion in that time arrives. `one_owner` has one during a change of leader.
 outages() {
   needs_own_cluster
   local seconds=20
@@ -154,7 +154,7 @@ NFT
 # An idle cluster causes no write, in either direction. Another controller's entry in a route's status stays.
 no_needless_write() {
   local seconds=15 revision writes
-  ! is_long || seconds=130 # Each watch ends twice in that time.
+  ! is_long || seconds=130 # Each watch times out twice in that time.
   store_revision() { kubectl get --raw /api/v1/namespaces/meshstore-system/pods/meshstore-0:2381/proxy/metrics | grep ^etcd_debugging_mvcc_current_revision; }
   # Unlike a resourceVersion, these counters also show a write that changes nothing.
   api_writes() {
@@ -183,7 +183,7 @@ no_needless_write() {
   TIMEOUT=$((TIMEOUT + seconds)) eventually is_idle
 }
 
-# A Gateway serves a renewed Secret without a restart. Its Deployment returns if deleted, keeps its `replicas`, and goes with it.
+# A Gateway serves a renewed Secret without a restart. Its Deployment is recreated if deleted, keeps its `replicas`, and is garbage-collected with it.
 gateway_lifecycle() {
   local deployment=deployment/secure-meshstore url pods uid
   gateway_pods() {

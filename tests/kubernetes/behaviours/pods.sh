@@ -38,7 +38,7 @@ no_plaintext() {
   check private call guarded http://127.0.0.1:9000/
   check status=503 call client "http://$address:9000/"
 
-  # The kubelet restarts a container at once, and the second time after 10 s.
+  # The kubelet restarts a container immediately, and the second time after 10 s.
   kill_sidecar() { k exec guarded -c app -- sh -c 'pidof meshstore | xargs kill -KILL'; }
   kill_sidecar
   expect "1 true" k get pod/guarded -o jsonpath='{.status.initContainerStatuses[1].restartCount} {.status.initContainerStatuses[1].started}'

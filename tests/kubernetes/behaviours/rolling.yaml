@@ -1,4 +1,4 @@
-# The application exits at once on SIGTERM, and has no preStop hook of its own.
+# The application exits immediately on SIGTERM, and has no preStop hook of its own.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: rolling}

@@ -108,7 +108,7 @@ impl FaultInjector {
                     }
                 }
             }
-            // Clients do these.
+            // Client tasks inject these.
             Fault::Churn | Fault::Compaction => {}
         }
     }

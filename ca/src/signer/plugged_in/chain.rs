@@ -1,6 +1,7 @@
 //! The certification path from a plugged-in CA to its root. Source: RFC 5280, section 6.
 //!
-//! webpki has the last word, but its errors name no certificate, and it checks neither key usage, URI name constraints nor the root.
+//! webpki does the final verification, but its errors name no certificate, and it checks neither key usage, URI name
+//! constraints nor the root.
 
 use std::time::Duration;
 
@@ -109,8 +110,8 @@ fn check_ca(ca: &X509Certificate<'_>, below: usize, now: Time) -> Result<(), Plu
     let not_before = ca.validity.not_before;
     require(ca, not_before.timestamp() <= now.to_wire(), format!("is not valid before {not_before}"))?;
     let not_after = ca.validity.not_after;
-    let lasts = not_after.timestamp() >= now.saturating_add(VALIDITY_MIN).to_wire();
-    require(ca, lasts, format!("is valid only until {not_after}: it needs at least one more hour"))
+    let is_valid_long_enough = not_after.timestamp() >= now.saturating_add(VALIDITY_MIN).to_wire();
+    require(ca, is_valid_long_enough, format!("is valid only until {not_after}: it needs at least one more hour"))
 }
 
 /// Returns whether the CA has any. Source: RFC 5280, section 4.2.1.10.

@@ -1,4 +1,4 @@
-//! OpenSSL plays the company's CA, and verifies what the mesh issues.
+//! OpenSSL acts as the company's CA, and verifies what the mesh issues.
 
 use std::{fs, process::Command, sync::Arc, time::SystemTime};
 

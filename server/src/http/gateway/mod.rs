@@ -234,7 +234,7 @@ fn messages(
                 let status = malformed.in_request();
                 // The receiver is dropped if the response has ended.
                 let _ = failed.send(malformed);
-                // The codec collects messages that are ready, and drops them if an error follows at once.
+                // The codec collects messages that are ready, and drops them if an error follows immediately.
                 yield_now().await;
                 return Some((Err(status), None));
             }

@@ -484,7 +484,7 @@ async fn an_observer_sees_no_leader_after_losing_the_permission() {
     let revoke = pb::AuthUserRevokeRoleRequest { name: "user".into(), role: "role".into() };
     server.auth().user_revoke_role(root.with(revoke)).await.expect("granted");
     let proclaim = ProclaimRequest { leader, value: "second".into() };
-    elections.proclaim(root.with(proclaim)).await.expect("it leads");
+    elections.proclaim(root.with(proclaim)).await.expect("it is the leader");
     let end = tokio::time::timeout(Duration::from_secs(20), observed.next()).await.expect("in time");
     assert!(end.is_none(), "{end:?}");
     server.stop().await;

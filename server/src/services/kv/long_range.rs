@@ -88,7 +88,7 @@ async fn next(core: &Core, pages: PagedRange) -> Result<(PagedRange, pb::RangeRe
 
 /// Fails if the client has disconnected, which stops the task; see [`handle`].
 async fn send_to_client(frames: &Frames, frame: Frame<Bytes>) -> Result<(), Status> {
-    frames.send(Ok(frame)).await.map_err(|_gone| crate::wire::status::server_stopped())
+    frames.send(Ok(frame)).await.map_err(|_disconnected| crate::wire::status::server_stopped())
 }
 
 /// The trailers of a call, with its status.

@@ -43,9 +43,9 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let may_be_any = request.extensions().get::<AnyRange>().is_some();
+        let allows_any_range = request.extensions().get::<AnyRange>().is_some();
         let (principal, range) = self.check_range(request).await?;
-        let range = if may_be_any { range } else { range_stream::check(range)? };
+        let range = if allows_any_range { range } else { range_stream::check(range)? };
         Ok(Response::new(range_stream::start(&self.core, principal, range)))
     }
 

@@ -75,5 +75,5 @@ async fn send(core: &Core, principal: Principal, range: Range, stream: &Stream) 
 /// Fails if the client has disconnected, which stops the task; see [`start`].
 async fn send_to_client(stream: &Stream, page: pb::RangeResponse) -> Result<(), Status> {
     let sent = stream.send(Ok(pb::RangeStreamResponse { range_response: Some(page) })).await;
-    sent.map_err(|_gone| crate::wire::status::server_stopped())
+    sent.map_err(|_disconnected| crate::wire::status::server_stopped())
 }

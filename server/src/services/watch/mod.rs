@@ -76,7 +76,7 @@ struct ServerWatchStream {
     messages: response_stream::ResponseSender<Vec<WatchMessage>>,
 }
 
-/// What the stream knows of a watch.
+/// The stream's state for one watch.
 struct Options {
     keys: KeyRange,
     fragment: bool,

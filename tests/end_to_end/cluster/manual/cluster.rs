@@ -148,16 +148,16 @@ async fn add_members(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     assert!(report.contains("member-2") && report.contains("of 4 voters are healthy"), "{report}");
 
     testbed.retry(1, &manual.next("meshstore cluster transfer c")).await;
-    eventually("c leads", || async { (leader(testbed).await == "c").then_some(()) }).await;
+    eventually("c is the leader", || async { (leader(testbed).await == "c").then_some(()) }).await;
 }
 
 /// The name of the leader.
 async fn leader(testbed: &Testbed) -> String {
-    let leads = |line: &str| {
+    let leader_name = |line: &str| {
         let mut cells = line.split_whitespace();
         cells.next().filter(|_| cells.next() == Some("leader")).map(str::to_owned)
     };
-    eventually("a leader", || async { testbed.run(1, REPORT).await.ok()?.lines().find_map(leads) }).await
+    eventually("a leader", || async { testbed.run(1, REPORT).await.ok()?.lines().find_map(leader_name) }).await
 }
 
 async fn replace_member(manual: &mut Commands, hosts: &mut Hosts<'_>) {

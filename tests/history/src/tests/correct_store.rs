@@ -45,7 +45,7 @@ impl CorrectStore {
         }
     }
 
-    /// Makes a call that completes at once.
+    /// Makes a call that completes immediately.
     pub(crate) fn issue(&mut self, request: &Request) {
         let call = self.recorder.call(1, MEMBER, request.clone());
         let outcome = self.apply(request);

@@ -28,7 +28,7 @@ pub(crate) fn run(seed: u64, bug: Option<&str>, log: Option<&str>) -> RunResult 
     if !output.status.success() && log.is_none() {
         stdout.push_str(&String::from_utf8_lossy(&output.stderr));
         if stdout.is_empty() {
-            // Something outside has killed it.
+            // Another process has killed it.
             stdout = format!("seed {seed}: {}", output.status);
         }
     }
