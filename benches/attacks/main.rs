@@ -112,7 +112,7 @@ fn percentiles(mut times: Vec<Duration>) -> String {
     format!("{:.2} / {:.2}", at(50), at(99))
 }
 
-/// What an attack holds. Dropping it ends the attack.
+/// The tasks of an attack. Dropping it stops the attack.
 #[derive(Default)]
 struct Attackers {
     callers: Vec<Caller>,

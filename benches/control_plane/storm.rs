@@ -32,7 +32,7 @@ use crate::{
 const MEMBERS: usize = 3;
 /// A third of a registration's TTL, as in the agent.
 const KEEP_ALIVE: Duration = Duration::from_millis(3333);
-/// Rebalancing has ended if no proxy has moved for this long.
+/// Rebalancing is complete if no proxy has moved for this long.
 const STABLE: Duration = Duration::from_secs(10);
 const REBALANCING_MAX: Duration = Duration::from_secs(90);
 
@@ -86,7 +86,7 @@ struct Storm {
 }
 
 impl Storm {
-    /// Waits until the proxies stay where they are. Returns the time until the last one moved.
+    /// Waits until rebalancing is complete. Returns the time until the last one moved.
     async fn last_move(&self) -> Duration {
         let started = Instant::now();
         let mut moved = started;

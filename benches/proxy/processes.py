@@ -68,7 +68,7 @@ class Sandbox:
     def __init__(self) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="meshstore-bench-"))
         self.processes: dict[Path, subprocess.Popen] = {}
-        # Nothing else is inherited, so the user's contexts and host identity stay out of reach.
+        # Nothing else is inherited, so the user's contexts and host identity are not visible.
         environment = {
             "PATH": os.environ["PATH"],
             "HOME": self.directory,

@@ -55,7 +55,7 @@ def deploy(name: str, proxy: Proxy, topology: Topology, upstream: Upstream) -> I
 
 
 def interleave(topology: Topology, upstream: Upstream, sample: Callable, plan: Plan) -> Values:
-    """Returns medians after a warm-up. The columns take turns, so that the machine's noise affects them alike."""
+    """Returns medians after a warm-up. The columns are interleaved, so that the machine's noise affects them alike."""
     with ExitStack() as stack:
         deployments = {}
         for name, proxy in plan.proxies(topology).items():

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures what the proxy costs, beside Envoy, nginx and HAProxy, and prints a Markdown table.
+"""Measures what the proxy costs, compared with Envoy, nginx and HAProxy, and prints a Markdown table.
 
 All traffic is on loopback. Each proxy under load has one worker, sidecars use mTLS, and HTTP responses have 1 KiB.
 CPU time and throughput are medians of interleaved rounds. Memory and instructions are measured once.

@@ -25,7 +25,7 @@ CALLGRIND = ("env", NO_REP, "valgrind", "--tool=callgrind", "--separate-threads=
 
 @dataclass
 class Upstream:
-    """How to start a server on a port, and how to tell that the proxies reach it."""
+    """How to start a server on a port, and how to check that the proxies reach it."""
 
     start: Callable[[Sandbox, int], object]
     probe: Callable[[Deployment], object]

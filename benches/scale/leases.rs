@@ -67,7 +67,7 @@ async fn renew(client: &Client, ids: Vec<i64>) -> anyhow::Result<Vec<(Instant, I
     let mut responses = client.lease().lease_keep_alive(ReceiverStream::new(queue)).await?.into_inner();
     let mut renewed_at = Vec::with_capacity(ids.len());
     for id in ids {
-        let response = responses.message().await?.context("the stream ended")?;
+        let response = responses.message().await?.context("the stream closed")?;
         ensure!(response.id == id && response.ttl > 0, "lease {id} has expired early: {response:?}");
         renewed_at.push(Instant::now());
     }
@@ -136,8 +136,8 @@ async fn measure_expiry(program: &Program, server: &Server, leases: usize) -> an
     let mut early = 0;
     let mut late = Vec::with_capacity(leases);
     while late.len() < leases {
-        let gone = tokio::time::timeout(EXPIRY_WAIT_MAX, watch.recv()).await?.context("the watch ended")?;
-        for (id, at) in gone {
+        let expired = tokio::time::timeout(EXPIRY_WAIT_MAX, watch.recv()).await?.context("the watch closed")?;
+        for (id, at) in expired {
             let (sent_at, renewed_at) = renewed[id - 1];
             early += usize::from(at < sent_at + ttl);
             late.push(at.saturating_duration_since(renewed_at + ttl));

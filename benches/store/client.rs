@@ -108,8 +108,8 @@ impl Lease {
 }
 
 async fn renewed(responses: &mut Responses) -> anyhow::Result<()> {
-    let response: LeaseKeepAliveResponse = responses.next().await?.context("the keep-alive stream ended")?;
-    ensure!(response.ttl > 0, "lease {} is gone", response.id);
+    let response: LeaseKeepAliveResponse = responses.next().await?.context("the keep-alive stream closed")?;
+    ensure!(response.ttl > 0, "lease {} has expired", response.id);
     Ok(())
 }
 

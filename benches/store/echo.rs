@@ -1,4 +1,4 @@
-//! The upper bound: a server that stores nothing and responds at once, with the same gRPC stack and threads as a
+//! The upper bound: a server that stores nothing and responds immediately, with the same gRPC stack and threads as a
 //! member.
 
 use std::{

@@ -21,7 +21,7 @@ pub(crate) async fn count(client: Client, watchers: usize, begin: Instant, end: 
     let mut last = vec![0; watchers + 1];
     let mut events = 0;
     while let Ok(response) = timeout_at(end.into(), responses.next::<WatchResponse>()).await {
-        let response = response?.context("the watch stream ended")?;
+        let response = response?.context("the watch stream closed")?;
         ensure!(!response.canceled, "a watch was cancelled: {}", response.cancel_reason);
         let last = &mut last[usize::try_from(response.watch_id)?];
         for event in &response.events {

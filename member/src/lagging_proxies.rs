@@ -51,7 +51,7 @@ fn with_stale_trust_bundle(all: ProxiesResponse, entries: u64) -> Result<Vec<Str
     if let Some(member) = all.members.iter().find(|member| !member.problem.is_empty()) {
         return Err(LaggingUnknown::Member { name: member.name.clone(), problem: member.problem.clone() });
     }
-    // Beside an Envoy, one stream gets the configuration and another one the trust bundle.
+    // With an Envoy, one stream gets the configuration and another one the trust bundle.
     let mut versions = BTreeMap::<(String, String), i64>::new();
     for state in all.proxies.into_iter().filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state)
     {

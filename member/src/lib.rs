@@ -9,7 +9,7 @@
 //! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes last,
 //!   because the member needs it to transfer its leadership.
 //! - The member's supervisor is that of the process: every long-running task is spawned in one of its groups.
-//! - All ports are opened before the store starts, so that a port in use is reported at once.
+//! - All ports are opened before the store starts, so that a port in use is reported immediately.
 
 mod admin_credentials;
 pub mod bootstrap;

@@ -1,7 +1,8 @@
 //! The messages between the current process of a proxy and those that hot restarts have replaced, which still have connections.
 //!
 //! - The current process accepts all new connections, also those that reauthenticate a connection of a replaced one. It forwards these.
-//! - When the workload stops, the replaced processes drain, too. When the current process is gone, they exit at once.
+//! - When the workload stops, the replaced processes drain, too. When the current process has exited, they exit
+//!   immediately.
 //! - The processes may be several releases apart. A message is JSON, and an unknown one is ignored.
 
 use std::{io, time::Duration};
@@ -34,12 +35,12 @@ enum Message {
 pub(crate) struct Predecessors {
     hot_restart: HotRestart,
     /// One request at a time, so that none reads the response to another.
-    turn: Mutex<()>,
+    request_lock: Mutex<()>,
 }
 
 impl Predecessors {
     pub(crate) fn new(hot_restart: HotRestart) -> Self {
-        Self { hot_restart, turn: Mutex::default() }
+        Self { hot_restart, request_lock: Mutex::default() }
     }
 
     /// The response of the process that has the connection with the binding `key`.
@@ -55,7 +56,7 @@ impl Predecessors {
                 }
             }
         };
-        let _turn = self.turn.lock().await;
+        let _guard = self.request_lock.lock().await;
         let responses = join_all(self.sockets().into_iter().map(|socket| timeout(RESPONSE_TIMEOUT, exchange(socket))));
         responses.await.into_iter().find_map(|response| response.ok()?)
     }
@@ -93,7 +94,7 @@ pub(crate) async fn serve_successor(
         match message {
             Message::Drain => drain.cancel(),
             Message::Reauthenticate { key, chain } => {
-                // If the response is lost, the client tries again.
+                // If the response is lost, the client retries.
                 let _lost =
                     send(socket, &Message::Reauthenticated { key, response: reauthenticate(&key, chain) }).await;
             }

@@ -20,8 +20,9 @@
 //! Above that path is what drives it: `run`, the `ads` client that builds each snapshot with the crate `xds`, `admin` and
 //! `reports`. Below it is what several steps share: `authz_cache`, `body`, `reauthentication`, `generations`, and the crate `http1`.
 //!
-//! Beside it, the crate `agent` keeps the proxy's settings, identity, connection to the control plane, registration and Workload API.
-//! `envoy` runs an Envoy with the same agent in place of our data plane, and `proxyless` runs the agent alone.
+//! Alongside it, the crate `agent` keeps the proxy's settings, identity, connection to the control plane, registration
+//! and Workload API. `envoy` runs an Envoy with the same agent in place of our data plane, and `proxyless` runs the
+//! agent alone.
 //!
 //! `capture` handles the redirected connections of an unmodified application, and `resolve` looks up DNS names.
 

@@ -34,7 +34,7 @@ pub(crate) struct LocalSocket {
     pub(crate) unacknowledged: u8,
 }
 
-/// The socket that is connected from `local` to `peer`. `None` if it is closed. The kernel responds at once.
+/// The socket that is connected from `local` to `peer`. `None` if it is closed. The kernel responds immediately.
 pub(crate) fn find(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<LocalSocket>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let kernel = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(SOCK_DIAG))?;

@@ -116,7 +116,7 @@ async fn save(client: &Client, mesh: &TrustDomain, path: &Path, passphrase: &Sec
     File::open(parent(path)).and_then(|directory| directory.sync_all()).map_err(unwritten)
 }
 
-/// The backups of this mesh beside `newest` that are older than it, newest first.
+/// The backups of this mesh in the directory of `newest` that are older than it, newest first.
 fn older_backups(newest: &Path, mesh: &TrustDomain) -> io::Result<Vec<PathBuf>> {
     let time = |path: &Path| {
         let suffix = path.file_name()?.to_str()?.strip_prefix(mesh.as_str())?;
@@ -145,7 +145,7 @@ impl PassphraseFlag {
             };
         }
         if !io::stdin().is_terminal() {
-            let failure = Failure::bad_args("a backup needs a passphrase, and there is no terminal to ask for it");
+            let failure = Failure::bad_args("a backup needs a passphrase, and there is no terminal to prompt for it");
             return Err(failure.hint("give --passphrase-file or MESHSTORE_BACKUP_PASSPHRASE_FILE"));
         }
         let passphrase = password::prompt_for("Passphrase of the backup: ").await?;

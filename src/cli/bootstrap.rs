@@ -179,7 +179,7 @@ impl FirstMember {
         if let Some(staging) = staging {
             let name = self.context.clone().unwrap_or_else(|| done.trust_domain.to_string());
             let export = ContextExport::of_member(name, &self.host, staging.path())?;
-            context::announce(&config, &config.add_beside_others(export)?)?;
+            context::announce(&config, &config.add_with_unique_name(export)?)?;
         } else {
             writeln!(io::stderr(), "The administrator's credentials are in {}.", settings.credentials_dir.display())?;
         }

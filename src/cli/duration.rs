@@ -4,7 +4,7 @@ use std::time::Duration;
 
 pub(crate) use types::parse_duration as parse;
 
-/// Parses the lifetime of a secret. It is sent in whole seconds, and 0 would stand for the server's default.
+/// Parses the lifetime of a secret. It is sent in whole seconds, and 0 would mean the server's default.
 pub(crate) fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = parse(text).map_err(|error| error.to_string())?;
     if ttl < Duration::from_secs(1) { Err("it must be at least 1s".to_owned()) } else { Ok(ttl) }

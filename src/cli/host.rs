@@ -29,7 +29,8 @@ use super::{
 const PREFIX: &str = "meshstore-host-";
 /// The file in the host's directory that says which mesh it has joined.
 const FILE: &str = "host.json";
-const ADD_HINT: &str = "run 'meshstore host add' where the administrator's credentials are, and its output here";
+const ADD_HINT: &str =
+    "run 'meshstore host add' where the administrator's credentials are, and then the printed command here";
 
 /// Adds, lists, drains and removes the hosts on which 'meshstore run' works
 #[derive(Debug, clap::Subcommand)]

@@ -139,7 +139,7 @@ impl GatewayArgs {
             proxy.namespace = Namespace::parse(GATEWAY_NAMESPACE).ok();
             proxy.service_account = ServiceAccount::parse(GATEWAY_ACCOUNT).ok();
         }
-        // The gateway registers this port as a sidecar does. By that, the peers learn its address.
+        // The gateway registers this port as a sidecar does. By that, the peers discover its address.
         let port = |bind: SocketAddr| InboundPort {
             name: GATEWAY_PORT_NAME.to_owned(),
             protocol: "tcp".to_owned(),
@@ -400,7 +400,7 @@ impl ProxyArgs {
             (Some(roots), _) => token_config(roots, self.token_file.as_deref()),
             (None, Some(host)) => Ok(host.join_config()),
             (None, None) => Err(Failure::bad_args("this host has joined no mesh").hint(
-                "give --trust-bundle and --token-file, or run 'meshstore host add' beside the server and its output here",
+                "give --trust-bundle and --token-file, or run 'meshstore host add' on the server and then the printed command here",
             )),
         }
     }

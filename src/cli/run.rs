@@ -187,7 +187,8 @@ fn service_name(name: &str) -> Result<String, &'static str> {
 
 impl Args {
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
-        // Neither a trial on an operator's laptop nor a joined host may start a workload with the production's administrator.
+        // Neither a test run on an operator's laptop nor a joined host may start a workload with the production's
+        // administrator.
         self.admin.ignores_current_context = true;
         self.logging.start()?;
         let restarter = HotRestarter::open_for_program(self.proxy_only_arguments()).await?;
@@ -370,7 +371,7 @@ impl Args {
             let failure =
                 Failure::bad_args("there are no administrator's credentials here, and this host has joined no mesh");
             return Err(failure.hint(
-                "run 'meshstore server' in this directory first, or 'meshstore host add' beside the server and its output here, or give --context",
+                "run 'meshstore server' in this directory first, or 'meshstore host add' on the server and then the printed command here, or give --context",
             ));
         }
         let client = admin.client().await?;

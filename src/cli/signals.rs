@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM: the first stops a long-running command gracefully, the second at once.
+//! Ctrl-C and SIGTERM: the first stops a long-running command gracefully, the second immediately.
 
 use super::failure::{Exit, Failure};
 use std::{future::Future, pin::pin};

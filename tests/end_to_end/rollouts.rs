@@ -162,7 +162,7 @@ async fn bad_rollouts_are_rolled_back_and_a_good_one_is_promoted_while_members_d
     })
     .await;
     let waited = site.run("mesh rollout status web --wait --timeout 1s").await.unwrap_err();
-    assert!(waited.contains("has not ended in 1s"), "{waited}");
+    assert!(waited.contains("has not finished in 1s"), "{waited}");
 
     // One of the members is the controller, and each has to be replaced in the middle of a step.
     for (at, weight) in [60, 70, 80].into_iter().enumerate() {

@@ -5,7 +5,7 @@
 //! - It is renewed when half of the last granted prefetch is left. What it holds beyond two prefetches is returned:
 //!   those are the tokens of denied or cancelled requests.
 //! - A key's first request leases only its own cost. So keys that occur once hold no tokens.
-//! - A request that the bucket cannot pay in full leases nothing.
+//! - A request whose full cost the bucket cannot cover leases nothing.
 //! - Tokens expire when their bucket is refilled.
 //! - Tokens leave the lease before the call that returns them. So a failed call loses them, and none is ever used twice.
 //! - One call is in flight at a time, for all buckets that need tokens.
@@ -95,7 +95,7 @@ struct Lease {
     size: u64,
     /// Whether the bucket has granted the last prefetch.
     may_prefetch: bool,
-    /// That of the last request.
+    /// The cost of the last request.
     cost: u64,
     /// Whether the last grant had less than was needed.
     was_refused: bool,
@@ -142,7 +142,7 @@ impl Lease {
     }
 
     /// A request that leases nothing, and returns these tokens and the outdated ones.
-    fn give_up(&mut self, (limit, key): &LeaseKey, returned: u64) -> TokenRequest {
+    fn return_request(&mut self, (limit, key): &LeaseKey, returned: u64) -> TokenRequest {
         self.tokens -= returned;
         TokenRequest {
             limit: limit.to_string(),
@@ -176,20 +176,20 @@ impl Lease {
         self.waiters.retain(|(_, waiter)| !waiter.is_closed());
         let surplus = self.surplus(now);
         if surplus > 0 {
-            return self.give_up(key, surplus);
+            return self.return_request(key, surplus);
         }
         let (target, least) =
             if self.rate.is_quota() { (QUOTA_LEASE_TARGET, QUOTA_PREFETCH_MIN) } else { (LEASE_TARGET, 1) };
         let prefetch = match self.remaining {
             None => 0,
-            // No prefetch could pay for such a request. It would only leave the bucket short for another proxy.
+            // No prefetch could cover such a request. It would only leave the bucket short for another proxy.
             Some(_) if self.cost > (self.rate.burst() / PREFETCH_DIVISOR).max(1) => 0,
             Some((_, at)) if now < at + target => self.size.saturating_mul(2).max(least),
             Some(_) => (self.size / 2).max(least),
         };
         let held = self.held(now);
         let all_or_nothing = self.waiters.iter().any(|(cost, _)| *cost > 1);
-        // After a refusal, only the waiters that the bucket can pay for.
+        // After a denial, only the waiters for which the bucket has enough tokens.
         let recent = self.remaining.filter(|(_, at)| all_or_nothing && self.was_refused && now < *at + DENIAL_TTL);
         let payable = recent.map_or(u64::MAX, |(remaining, _)| remaining.saturating_add(held));
         let add = |sum: u64, cost: u64| sum.checked_add(cost).filter(|sum| *sum <= payable).unwrap_or(sum);
@@ -198,7 +198,7 @@ impl Lease {
             needed: waiting.saturating_sub(held),
             prefetch: prefetch.min(self.rate.burst()),
             all_or_nothing,
-            ..self.give_up(key, 0)
+            ..self.return_request(key, 0)
         }
     }
 
@@ -238,7 +238,8 @@ impl Leases {
         Self { state: Mutex::default(), has_queued: Notify::new(), capacity }
     }
 
-    /// Orders the charges of a request: the local ones, and then the global ones by how many such requests their buckets can pay for.
+    /// Orders the charges of a request: the local ones, and then the global ones by how many such requests their
+    /// buckets can cover.
     pub(crate) fn sort(&self, charges: &mut [&Charge]) {
         if charges.iter().filter(|charge| charge.enforcement.is_global).count() < 2 {
             return charges.sort_by_key(|charge| charge.enforcement.is_global);
@@ -313,11 +314,11 @@ impl Leases {
         Call: Future<Output = Result<LeaseTokensResponse, Status>>,
     {
         let now = Instant::now();
-        let give_up = |(key, lease): (&LeaseKey, &mut Lease)| {
+        let return_request = |(key, lease): (&LeaseKey, &mut Lease)| {
             let held = lease.held(now);
-            (held > 0).then(|| lease.give_up(key, held))
+            (held > 0).then(|| lease.return_request(key, held))
         };
-        let all: Vec<_> = self.state.lock().leases.iter_mut().filter_map(give_up).collect();
+        let all: Vec<_> = self.state.lock().leases.iter_mut().filter_map(return_request).collect();
         for buckets in all.chunks(LEASES_PER_CALL_MAX) {
             let response = timeout_at(now + WAIT_MAX, call(LeaseTokensRequest { buckets: buckets.to_vec() })).await;
             response.unwrap_or_else(|_| Err(no_response()))?;

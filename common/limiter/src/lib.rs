@@ -176,7 +176,8 @@ impl Limiter {
         tokio::join!(self.leases.run(call), prune);
     }
 
-    /// Returns all leased tokens by `call`, before the process exits. It gives up after a second, and what is left then is lost.
+    /// Returns all leased tokens by `call`, before the process exits. It times out after a second, and the remaining
+    /// tokens are lost.
     pub async fn return_leases<Call>(&self, call: impl Fn(LeaseTokensRequest) -> Call)
     where
         Call: Future<Output = Result<LeaseTokensResponse, Status>>,

@@ -19,7 +19,7 @@ fn charge(limit: &str, requests: u64, is_global: bool) -> Charge {
     }
 }
 
-/// Runs `test` beside the limiter's task.
+/// Runs `test` concurrently with the limiter's task.
 async fn with_members(
     limiter: &Limiter,
     members: impl Fn(LeaseTokensRequest) -> Result<LeaseTokensResponse, Status>,

@@ -121,7 +121,7 @@ impl Table {
         let own = count(client);
         let now = Instant::now();
         // The table is full, so it has all keys up to its length. The sample spans all of them, because a client's
-        // connections are often neighbours.
+        // connections are often adjacent.
         let stride = self.open.len().div_ceil(CANDIDATES_MAX).max(1);
         let keys = (rand::random_range(0..stride)..self.open.len()).step_by(stride);
         let evictable = keys.filter_map(|key| {

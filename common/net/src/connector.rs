@@ -35,7 +35,7 @@ use crate::{address::AddressFilter, forward_write, revocable::Revocable, stream:
 /// Timeout of the TCP connection, with the DNS lookup, and again of the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why there is no connection. No request was sent; it is safe to try again.
+/// Why there is no connection. No request was sent; it is safe to retry.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectorError {
     /// The address has no usable host.
@@ -182,7 +182,7 @@ impl Connector {
         let stream = stream.map_err(|source| ConnectorError::Handshake { endpoint: endpoint.clone(), source })?;
         let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = self.credentials.as_ref().and_then(|credentials| credentials.watch_revocation(presented));
-        // A server of another trust domain has no say about our certificate.
+        // A server of another trust domain is not authoritative for our certificate.
         let server = tls::peer_id(presented).ok();
         let own = own.filter(|own| server.is_some_and(|server| server.trust_domain() == own.id().trust_domain()));
         let own = self.credentials.zip(own);
@@ -230,7 +230,7 @@ impl Connection for ClientStream {
 impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
-        // In TLS 1.3, the client learns this after its handshake.
+        // In TLS 1.3, the client receives this alert only after its handshake.
         if let Poll::Ready(Err(error)) = &read
             && let Some((credentials, svid)) = self.own.take()
             && let Stream::Right(session) = self.stream.get_ref()

@@ -6,7 +6,7 @@
 //! - The thread with the fewest connections accepts the next.
 //! - A connection is closed when its client's certificate expires, so that a long-lived stream never outlives its
 //!   authentication. The client connects again with its renewed certificate. After a revocation, the connection is
-//!   closed at once.
+//!   closed immediately.
 //! - On a mesh listener, a flood of HTTP/2 control frames closes its connection.
 
 mod preface_timeout;

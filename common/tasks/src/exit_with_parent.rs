@@ -13,7 +13,7 @@ use rustix::process::{Signal, getpid, kill_process};
 pub const VARIABLE: &str = "MESHSTORE_EXIT_WITH_PARENT";
 /// Its only value: the pipe is standard input.
 pub const STDIN: &str = "stdin";
-/// The grace period of the shutdown after the parent has exited. Then the process exits at once.
+/// The grace period of the shutdown after the parent has exited. Then the process exits immediately.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Watches the parent from a thread, if the environment enables it. `main` calls this first.

@@ -280,8 +280,8 @@ mod tests {
     #[tokio::test]
     async fn an_error_is_the_reason_of_the_failure() {
         let supervisor = Supervisor::default();
-        supervisor.group(CancellationToken::new()).spawn_fallible("listener", async { Err("port is gone") });
-        assert_eq!(supervisor.fatal().await.to_string(), "task listener failed: port is gone");
+        supervisor.group(CancellationToken::new()).spawn_fallible("listener", async { Err("port is closed") });
+        assert_eq!(supervisor.fatal().await.to_string(), "task listener failed: port is closed");
         assert_eq!(supervisor.down(), ["listener"]);
     }
 

@@ -120,7 +120,7 @@ impl Credentials {
         Rotations(receiver)
     }
 
-    /// Replaces our certificate, and leaves the roots.
+    /// Replaces our certificate, and keeps the roots.
     ///
     /// # Errors
     /// As [`Self::replace`].
@@ -134,7 +134,7 @@ impl Credentials {
         self.change(clear).expect("the bundles are the same");
     }
 
-    /// Replaces the roots of our own trust domain, and leaves the rest.
+    /// Replaces the roots of our own trust domain, and keeps everything else.
     ///
     /// # Errors
     /// [`CredentialsError::TrustDomain`] if they are another domain's; nothing is replaced then.

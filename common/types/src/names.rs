@@ -39,7 +39,8 @@ pub const PEER_KEY: &str = "peer";
 pub const SNI_KEY: &str = "server_name";
 /// The field of an inbound listener's [`DISCOVERY_METADATA`] with the SPIFFE IDs of the mesh's gateways, separated by commas.
 pub const GATEWAYS_KEY: &str = "gateways";
-/// The field beside [`GATEWAYS_KEY`] with the request headers that pass only from those gateways, separated by commas.
+/// The sibling field of [`GATEWAYS_KEY`] with the request headers that pass only from those gateways, separated by
+/// commas.
 pub const GATEWAY_HEADERS_KEY: &str = "gateway_headers";
 /// The prefix of the dynamic metadata by which shadow rules select requests for external authorization.
 pub const EXT_AUTHZ_PREFIX: &str = "istio_ext_authz_";
@@ -73,7 +74,7 @@ pub const GRPC_CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// In the name of an xDS cluster, stands for the port of each connection's original destination.
+/// In the name of an xDS cluster, the placeholder for the port of each connection's original destination.
 pub const ANY_PORT: u16 = 0;
 /// The field of a cluster's [`DISCOVERY_METADATA`] that says that the DNS server of Kubernetes has the records of its Service.
 pub const CLUSTER_DNS_KEY: &str = "cluster_dns";

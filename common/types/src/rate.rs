@@ -233,7 +233,7 @@ pub struct Charge {
     pub limit: Arc<str>,
     /// The bucket.
     pub key: BucketKey,
-    /// The `ApiClient` that the key stands for, with the limits of an `ApiProduct`.
+    /// The `ApiClient` that the key identifies, with the limits of an `ApiProduct`.
     pub client: Option<Arc<str>>,
     /// The bucket's size and refill.
     pub rate: Rate,

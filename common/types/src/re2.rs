@@ -30,7 +30,7 @@ const REPEATS_MAX: u32 = 1_000;
 const GROUPS_MAX: u32 = 9;
 /// The lazy DFA of a substitution, bytes.
 const SUBSTITUTION_DFA_BYTES: usize = 32 << 10;
-/// The scripts in `\p{…}` that are supported beside the general categories.
+/// The scripts in `\p{…}` that are supported in addition to the general categories.
 const SCRIPTS: &[&str] =
     &["Arabic", "Cyrillic", "Devanagari", "Greek", "Han", "Hangul", "Hebrew", "Hiragana", "Katakana", "Latin", "Thai"];
 
@@ -108,7 +108,7 @@ pub enum SubstitutionError {
 }
 
 impl Substitution {
-    /// An upper bound of what searches keep in memory beside the compiled expression, bytes for each thread.
+    /// An upper bound of what searches keep in memory in addition to the compiled expression, bytes for each thread.
     pub const CACHE_BYTES: usize = 256 << 10;
 
     /// Compiles an expression, and RE2's replacement text, in which `\1` is the first group.

@@ -253,7 +253,7 @@ pub(crate) fn forward(
         other => return Err(XdsError::invalid("cluster_not_found_response_code", other)),
     };
     reject_max_stream_duration(wire.max_stream_duration.take())?;
-    // The proxy always ends a call at its `grpc-timeout` or at the route's timeout, whichever comes first.
+    // The proxy always cancels a call at its `grpc-timeout` or at the route's timeout, whichever comes first.
     #[expect(deprecated, reason = "Istio sets it")]
     wire.max_grpc_timeout.take_if(|limit| Some(*limit) == wire.timeout);
     let forwards_connect =

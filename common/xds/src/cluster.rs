@@ -229,7 +229,7 @@ impl ClusterConfig {
         matches!(ClusterName::parse(&self.name), Some(ClusterName::Inbound(_)))
     }
 
-    /// Whether it stands for all ports of one pod, the proxy's own or another. It has no endpoints.
+    /// Whether it covers all ports of one pod, the proxy's own or another. It has no endpoints.
     pub fn is_for_any_port(&self) -> bool {
         matches!(
             ClusterName::parse(&self.name),

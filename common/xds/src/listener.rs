@@ -73,7 +73,7 @@ pub struct ListenerConfig {
     gateways: BTreeSet<String>,
     chains: Vec<Arc<FilterChain>>,
     default_chain: Option<Arc<FilterChain>>,
-    /// See [`Self::for_port`]. `None` stands for the ports that no chain names. Empty if no chain names a port.
+    /// See [`Self::for_port`]. `None` is the key for the ports that no chain names. Empty if no chain names a port.
     by_port: BTreeMap<Option<u32>, Self>,
 }
 

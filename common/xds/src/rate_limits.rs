@@ -205,7 +205,7 @@ impl Limit {
     }
 }
 
-/// Whether `name` stands for the xDS route `route`. As in Istio, that has the name of its match after a dot.
+/// Whether `name` refers to the xDS route `route`. As in Istio, that has the name of its match after a dot.
 pub fn is_route(name: &str, route: &str) -> bool {
     route.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }

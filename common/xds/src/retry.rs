@@ -67,7 +67,7 @@ pub struct RetryOn {
     pub(crate) retriable_status_codes: bool,
     pub(crate) retriable_headers: bool,
     pub(crate) rate_limited: bool,
-    /// Bit N stands for gRPC status N in the response's headers.
+    /// Bit N represents gRPC status N in the response's headers.
     pub grpc: u32,
 }
 

@@ -147,7 +147,7 @@ impl Bookinfo {
         serde_json::from_slice(&output.stdout).with_context(failure)
     }
 
-    /// Writes a file beside the examples. Returns its path.
+    /// Writes a file into the examples' directory. Returns its path.
     pub(crate) fn write(&self, name: &str, text: &str) -> anyhow::Result<String> {
         let path = self.dir.examples().join(name);
         std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;

@@ -1,7 +1,7 @@
 //! All running processes of the demo.
 //!
-//! - If a process exits unexpectedly, the tour fails at once, and prints the tail of its log. The demo without a tour
-//!   only needs the server.
+//! - If a process exits unexpectedly, the tour fails immediately, and prints the tail of its log. The demo without a
+//!   tour only needs the server.
 //! - The first process is the server, which the others need. It stops last.
 
 use std::{future::Future, path::PathBuf, process::ExitStatus};

@@ -60,7 +60,7 @@ impl AppNetwork {
         }
     }
 
-    /// Connects for a caller, from what [`Self::source_for`] has returned. A loopback `address` stands for the workload.
+    /// Connects for a caller, from what [`Self::source_for`] has returned. A loopback `address` means the workload.
     ///
     /// # Errors
     /// The OS error. That of a refused connection says if the port is bound to loopback only.

@@ -3,7 +3,7 @@
 //! - The workload counts as healthy after its first successful check, and again after the next one that succeeds.
 //! - A refused connection is enough to be unhealthy. Other failures must repeat, since a busy workload may be slow.
 //! - A workload with an inbound port that is bound to loopback, and not published, does not become healthy.
-//! - If a request finds the workload's port closed, the next check is made at once.
+//! - If a request finds the workload's port closed, the next check is made immediately.
 
 use std::{
     io,

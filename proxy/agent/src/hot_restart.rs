@@ -60,7 +60,7 @@ impl HotRestart {
         !self.is_taking_over() && !self.replaced.is_cancelled()
     }
 
-    /// Leaves all file descriptors to the child process, to which `successor` is connected.
+    /// Hands all file descriptors over to the child process, to which `successor` is connected.
     pub fn mark_replaced(&self, successor: UnixDatagram) {
         *self.successor.lock() = Some(successor);
         self.replaced.cancel();

@@ -6,7 +6,7 @@
 //!
 //! - The workload is registered while it is ready: its inbound listeners are open, it is healthy, and its group's probe passes.
 //! - The registration belongs to the workload. It fails over to another member without a gap.
-//! - A workload that stops being ready is deregistered at once. Its entry does not have to expire.
+//! - A workload that stops being ready is deregistered immediately. Its entry does not have to expire.
 //! - A gateway registers too, so that a Service can select it. If the control plane rejects that, the gateway serves traffic
 //!   anyway.
 
@@ -138,7 +138,7 @@ impl Registration {
         }
     }
 
-    /// Without the control plane, the workload never learns its readiness probe. Its own health check decides then.
+    /// Without the control plane, the workload never receives its readiness probe. Its own health check decides then.
     async fn report_started_while_disconnected(&self) -> std::convert::Infallible {
         loop {
             // A brief reconnect must not count, so each connection restarts the wait.

@@ -39,7 +39,8 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const READY: &str = "ready";
 /// How long a new process may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Replaced processes that keep their connections. One more hot restart ends the oldest, as `mworker-max-reloads` does in `HAProxy`.
+/// Replaced processes that keep their connections. One more hot restart terminates the oldest, as `mworker-max-reloads`
+/// does in `HAProxy`.
 const PREDECESSORS_MAX: usize = 8;
 
 /// This process between its parent process and its child process.
@@ -83,7 +84,7 @@ impl HotRestarter {
         Ok(Self { hot_restart, parent, binary, arguments, requests, signals })
     }
 
-    /// Tells the parent process why this one has failed, if that still waits for it.
+    /// Reports to the parent process why this one has failed, if that still waits for it.
     pub fn report_failure(reason: &str) {
         if env::var_os(VARIABLE).is_some() {
             let _not_waiting = send(io::stdin(), reason, &[]);

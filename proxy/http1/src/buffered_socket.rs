@@ -64,7 +64,7 @@ impl BufferedSocket {
         was_empty && pin!(read).poll(&mut Context::from_waker(Waker::noop())).is_pending()
     }
 
-    /// Asks the kernel whether bytes, a FIN or a reset have arrived.
+    /// Checks with a system call whether bytes, a FIN or a reset have arrived.
     pub fn is_readable(&self) -> bool {
         let peeked = self.io.socket().peek(&mut [MaybeUninit::uninit()]);
         !peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
@@ -108,7 +108,7 @@ impl BufferedSocket {
     }
 
     /// Closes the connection. With `sending`, the peer has not sent its whole request. What it still sends is discarded
-    /// for `limit` at most: closing at once would make the kernel reset the connection, and the peer could lose our
+    /// for `limit` at most: closing immediately would make the kernel reset the connection, and the peer could lose our
     /// response.
     pub async fn close(mut self, sending: bool, limit: Duration) -> io::Result<()> {
         self.io.shutdown().await?;

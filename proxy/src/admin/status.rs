@@ -30,9 +30,10 @@ use types::pod::{CANARY, PRE_STOP_PATH, PROBE_PATH, READY_PATH, STATUS_PORT};
 use super::{METRICS_PATH, Reply, metrics, serve, text};
 use crate::{http::DRAIN_GRACE, telemetry::SharedFlag, worker::ProxyShared};
 
-/// The least time of the `preStop` hook, in which kube-proxy and load balancers remove the pod for callers without a proxy.
+/// The minimum duration of the `preStop` hook, in which kube-proxy and load balancers remove the pod for callers
+/// without a proxy.
 const PRE_STOP_MIN: Duration = Duration::from_secs(2);
-/// Its longest time. A container that fails its liveness probe runs it, too, and its pod does not terminate.
+/// Its maximum duration. A container that fails its liveness probe runs it, too, and its pod does not terminate.
 const PRE_STOP_MAX: Duration = Duration::from_secs(10);
 /// The pause between two calls to the control plane.
 const CALL_INTERVAL: Duration = Duration::from_millis(500);

@@ -79,7 +79,8 @@ impl MeshNames {
             let exists = || instance_names(services.ports(&name.host)).contains(instance);
             (name.is_service && (self.is_own(services, &name) || exists())).then_some(name)
         };
-        // The resolver has added a search domain of the host to a full name. It has to go on to that name.
+        // The resolver has added a search domain of the host to a full name. It has to continue its search with that
+        // name.
         if name.contains(&format!(".svc.{}.", self.domain)) {
             return None;
         }

@@ -1,6 +1,6 @@
 //! Envoy's bootstrap file, and the SDS files that name its certificate and roots.
 //!
-//! - Envoy watches the state directory, so it reloads a renewed certificate at once.
+//! - Envoy watches the state directory, so it reloads a renewed certificate immediately.
 //! - The address of the control plane is in a file of its own, which names the member that this process is connected to.
 
 use std::{net::SocketAddr, path::Path};

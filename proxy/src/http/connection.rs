@@ -29,7 +29,8 @@ pub(crate) struct HttpConnection {
     pub(crate) peer_ip: HeaderValue,
     /// Cancelled when the connection should close after its current requests.
     pub(crate) drain: CancellationToken,
-    /// Cancelled when the server of a captured connection is gone. The connection then takes no new request, but has no drain timeout.
+    /// Cancelled when the server of a captured connection is down. The connection then takes no new request, but has no
+    /// drain timeout.
     pub(crate) server_down: CancellationToken,
     pub(crate) activity: Arc<Activity>,
     pub(crate) pinned: Arc<PinnedConnections>,

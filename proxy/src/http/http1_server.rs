@@ -333,7 +333,8 @@ impl Server {
         } else {
             self.shared.finish_request()
         };
-        // Another proxy is told, and a captured application gets the `close`. Other clients keep their connection, as with Envoy.
+        // Another proxy gets the `OriginCloses` option, and a captured application gets the `close`. Other clients keep
+        // their connection, as with Envoy.
         let client = &self.connection.downstream;
         let closes = client.info.peer_identity.is_none()
             && head.extensions.remove::<OriginCloses>().is_some()

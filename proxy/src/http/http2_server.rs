@@ -63,7 +63,7 @@ const STREAM_ERRORS_MAX: usize = 10_000;
 const INTERIM_MAX: u32 = 32;
 /// How long a client may send after the last frame of the connection.
 const LINGER: Duration = Duration::from_secs(1);
-/// A body of at most one frame follows its head at once.
+/// A body of at most one frame follows its head immediately.
 const SHORT_BODY_BYTES_MAX: u64 = 16_384;
 const SHORT_BODY_WAIT: Duration = Duration::from_millis(250);
 

@@ -45,7 +45,8 @@ pub(crate) struct Report {
     bytes_tunnelled: u64,
     body_stats: Option<Arc<BodyStats>>,
     complete: bool,
-    /// More is due: the rest of a declared length, or the first message of a gRPC call with a deadline. Other streams may be idle.
+    /// More data is expected: the rest of a declared length, or the first message of a gRPC call with a deadline. Other
+    /// streams may be idle.
     is_body_due: bool,
     /// Since when the proxy has waited for that.
     stalled: Option<Instant>,

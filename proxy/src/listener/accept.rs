@@ -49,7 +49,7 @@ pub(crate) struct AcceptLoop {
     pub(crate) worker: usize,
     pub(crate) current: Arc<ArcSwap<ListenerGeneration>>,
     pub(crate) connections: TaskTracker,
-    /// Cancelled when the listener accepts no more connections. HTTP clients are asked to reconnect.
+    /// Cancelled when the listener accepts no more connections. HTTP connections are drained.
     pub(super) stop_accepting: CancellationToken,
     /// Cancelled when its connections get the drain timeout, too. A hot restart does not do that.
     pub(crate) closed: CancellationToken,
@@ -191,7 +191,7 @@ impl AcceptLoop {
         self.set_client_principals(&chain, &io, &mut downstream.info);
         let drain = self.closed.child_token();
         let http_drain = self.stop_accepting.child_token();
-        // A caller with a proxy learns from the control plane that the pod terminates.
+        // The control plane notifies callers with a proxy that the pod terminates.
         let is_plain_inbound = identity.is_none() && generation.config.direction == Direction::Inbound;
         let app_stopping = self.shared.app_stopping.as_deref().filter(|_| is_plain_inbound).map(|stopping| {
             // Boxed, so that the future of every connection does not grow by it.

@@ -35,7 +35,7 @@ impl LocalUsers {
         self
     }
 
-    /// Checks the connection from `client` to the listener at `local`. The kernel responds at once.
+    /// Checks the connection from `client` to the listener at `local`. The kernel responds immediately.
     pub(crate) fn check(&self, client: SocketAddr, local: SocketAddr) -> Result<(), UserRejected> {
         if self.0.contains(&OutboundUser::Any) {
             return Ok(());

@@ -7,7 +7,8 @@
 //! - A port that cannot be bound is retried with exponential backoff. The failure is logged once and reported.
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
 //! - The listener of an application that `meshstore run` starts stays open until the application has exited.
-//! - New configuration also applies to open connections, at once: see [`serve`]. So do the new routes of an outbound listener.
+//! - New configuration also applies to open connections, immediately: see [`serve`]. So do the new routes of an
+//!   outbound listener.
 //! - No policy reaches the connections of a removed listener, so they are closed within a second.
 
 mod accept;

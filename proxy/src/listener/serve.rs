@@ -1,7 +1,7 @@
 //! Serves a connection, through all changes of its listener.
 //!
 //! - After a change, the connection is matched and admitted again. It pauses meanwhile.
-//! - A connection that the new configuration would reject is closed at once, whatever its client does.
+//! - A connection that the new configuration would reject is closed immediately, whatever its client does.
 //! - A connection that is still allowed continues, and its requests get the new configuration. It drains only if it would now
 //!   be served in another way.
 //! - An outbound TCP connection is closed if new routes revoke its access. Each HTTP request checks that itself.
@@ -57,7 +57,7 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) is_charged: bool,
     /// Cancelled when the connection should close after its current requests.
     pub(super) drain: CancellationToken,
-    /// Follows `drain`. By itself it asks an HTTP client for a new connection, without a drain timeout.
+    /// Follows `drain`. By itself it drains an HTTP connection, without a drain timeout.
     pub(super) http_drain: CancellationToken,
     /// See [`HttpConnection::server_down`].
     pub(super) server_down: CancellationToken,

@@ -133,7 +133,7 @@ impl DynamicForwardProxy {
         Ok(cluster)
     }
 
-    /// The cluster itself, unless it stands for all other ports of the proxy's own pod. Then one for `port`.
+    /// The cluster itself, unless it covers all other ports of the proxy's own pod. Then one for `port`.
     pub(crate) fn inbound(&self, cluster: Arc<Cluster>, port: u16) -> Arc<Cluster> {
         let config = &cluster.config;
         // Ordinary requests only pay for the first test.

@@ -26,7 +26,7 @@ impl Snapshot {
         self.routing_version + u64::from(!is_same)
     }
 
-    /// Whether a sidecar's request or tunnel to `authority`, which uses `cluster`, must end.
+    /// Whether a sidecar's request or tunnel to `authority`, which uses `cluster`, must be aborted.
     pub(crate) fn revokes_egress(&self, routes: &Routes, method: &Method, authority: &str, cluster: &str) -> bool {
         let Some((base, table)) = self.settled_tables(routes, authority) else { return false };
         // The egress policy depends on nothing else of a request.
@@ -40,7 +40,7 @@ impl Snapshot {
         (is_blocked && !base.allows_any()) || (table.clusters.contains(cluster) && self.lacks_external_host(cluster))
     }
 
-    /// Whether a gateway's request, which uses `cluster`, must end.
+    /// Whether a gateway's request, which uses `cluster`, must be aborted.
     pub(crate) fn revokes_request(&self, routes: &Routes, request: &RequestView<'_>, cluster: &str) -> bool {
         let Some((_, table)) = self.settled_tables(routes, request.authority) else { return false };
         let Some(route) = table.route(request) else { return true };
@@ -48,7 +48,7 @@ impl Snapshot {
             || (table.clusters.contains(cluster) && self.lacks_external_host(cluster))
     }
 
-    /// Whether a connection of a TCP listener, which uses `cluster`, must end.
+    /// Whether a connection of a TCP listener, which uses `cluster`, must be aborted.
     pub(crate) fn revokes_connection(&self, config: &TcpConfig, cluster: &str) -> bool {
         if config.has_cluster(cluster) {
             return self.lacks_external_host(cluster);

@@ -100,7 +100,7 @@ impl CallTable {
         Some(OpenCall(at))
     }
 
-    /// Ends the call, if there is one.
+    /// Records that the call has completed, if there is one.
     pub(crate) fn end(&self, call: &mut Option<OpenCall>) {
         if let Some(OpenCall(at)) = call.take() {
             self.slots[at].open.fetch_sub(1, Relaxed);

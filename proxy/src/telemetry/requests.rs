@@ -13,7 +13,7 @@ use xds::{Direction, HttpRecord, PeerLabels, Record};
 
 use super::{Telemetry, edges::traffic_peer};
 
-/// Backoff after a stream that ended.
+/// Backoff after the stream has closed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Entries for the flight recorder in one report.
 const RECORDED_MAX: usize = 100;
@@ -34,7 +34,7 @@ impl Telemetry {
     async fn send_to(self: &Arc<Self>, connection: &ServerConnection, node: &str) {
         loop {
             if let Err(status) = self.exchange(connection, node).await {
-                tracing::debug!(error = net::call_error(&status), "the access log stream to the control plane ended");
+                tracing::debug!(error = net::call_error(&status), "the access log stream to the control plane closed");
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }

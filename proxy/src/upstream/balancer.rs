@@ -139,7 +139,7 @@ impl LoadBalancer {
         if let Some(picker) = picker.as_ref().filter(|picker| picker.is_current(changes, now)) {
             return picker.pick(&self.lb_endpoints, now, preference);
         }
-        // Several workers may do this at once. That costs less than making them wait for each other.
+        // Several workers may do this concurrently. That costs less than making them wait for each other.
         let next = Arc::new(Picker::new(&self.settings, &self.lb_endpoints, changes, now, picker.as_deref()));
         self.picker.store(Some(next.clone()));
         next.pick(&self.lb_endpoints, now, preference)

@@ -207,8 +207,9 @@ impl Endpoint {
 }
 
 impl Connector {
-    /// The ALPN protocols by which an Istio sidecar in `PERMISSIVE` mode tells mutual TLS from the application's own TLS. None unless
-    /// the endpoint can be such a sidecar. Source: `pilot/pkg/networking/core/filterchain_options.go` of Istio.
+    /// The ALPN protocols by which an Istio sidecar in `PERMISSIVE` mode distinguishes mutual TLS from the
+    /// application's own TLS. None unless the endpoint can be such a sidecar. Source:
+    /// `pilot/pkg/networking/core/filterchain_options.go` of Istio.
     fn istio_alpn(&self, http: Option<HttpVersion>) -> Vec<Vec<u8>> {
         if !matches!(self.settings.transport, Transport::Tls(_)) || !self.credentials.has_external() {
             return Vec::new();

@@ -1,6 +1,7 @@
 //! The active health checks of one endpoint.
 //!
-//! - The first check runs at once and sets the status by itself. Later changes need the threshold of consecutive results.
+//! - The first check runs immediately and sets the status by itself. Later changes need the threshold of consecutive
+//!   results.
 //! - A check opens its own connection, with the TLS that requests use. Circuit breakers and metrics do not count it.
 
 use std::{io, sync::Arc, time::Instant};
@@ -87,7 +88,7 @@ async fn check_loop(
     }
 }
 
-/// The threshold of consecutive results. An endpoint that reports itself as not serving is unhealthy at once.
+/// The threshold of consecutive results. An endpoint that reports itself as not serving is unhealthy immediately.
 fn threshold(settings: &HealthCheckConfig, outcome: &Result<(), Failure>) -> u32 {
     match outcome {
         Ok(()) => settings.healthy_threshold,

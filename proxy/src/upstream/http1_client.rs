@@ -251,7 +251,7 @@ impl Client {
         }
     }
 
-    /// Sends a FIN after the request. Returns false if that is not possible at once.
+    /// Sends a FIN after the request. Returns false if that is not possible immediately.
     pub(crate) fn half_close(&mut self, cx: &mut Context<'_>) -> bool {
         self.keep_alive = false;
         !self.is_uploading() && matches!(Pin::new(&mut self.socket.io).poll_shutdown(cx), Poll::Ready(Ok(())))

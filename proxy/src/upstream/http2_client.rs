@@ -46,13 +46,13 @@ const PING_TIMEOUT: Duration = Duration::from_secs(30);
 /// from 250 on and nghttp2 from 1,000, and would close the connection and fail all its streams.
 const CANCELLED_MAX: u32 = 200;
 
-/// Opens streams. The connection closes when this and all its streams are gone.
+/// Opens streams. The connection closes when this and all its streams are dropped.
 pub(super) struct Client {
     sender: SendRequest<Bytes>,
     pub(super) meter: FrameMeter,
     /// The requests that use the connection.
     pub(super) streams: Arc<AtomicU32>,
-    /// Requests whose response has not ended, so far or at all.
+    /// Requests that are in flight, or whose response was not read completely.
     unfinished: AtomicU32,
 }
 

@@ -82,7 +82,7 @@ impl OutlierState {
         deadline != 0 && deadline > self.millis(now)
     }
 
-    /// When its ejection ends, if it is ejected.
+    /// When its ejection expires, if it is ejected.
     pub(super) fn ejected_until(&self, now: Instant) -> Option<Instant> {
         self.is_ejected(now).then(|| self.epoch + Duration::from_millis(self.ejected_until.load(Relaxed)))
     }

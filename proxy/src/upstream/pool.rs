@@ -48,7 +48,7 @@ const STALE_AFTER: Duration = Duration::from_millis(500);
 pub(crate) struct Pool {
     state: Mutex<PoolState>,
     open: AtomicU32,
-    /// Notified when a connection returns or closes, or a stream ends.
+    /// Notified when a connection returns or closes, or a stream closes.
     freed: Arc<Notify>,
 }
 
@@ -268,7 +268,8 @@ impl Pool {
         }
     }
 
-    /// Closes a connection without requests. Returns whether its permit is free at once. That of HTTP/2 is when its task has ended.
+    /// Closes a connection without requests. Returns whether its permit is free immediately. That of HTTP/2 is when its
+    /// task has exited.
     fn evict_idle(&self) -> bool {
         let mut state = self.state.lock();
         if state.idle.pop().is_some() {
@@ -473,7 +474,7 @@ fn drive(
 ) {
     tokio::spawn(async move {
         if let Err(error) = connection.await {
-            tracing::debug!(%endpoint, %error, "upstream connection ended");
+            tracing::debug!(%endpoint, %error, "upstream connection closed");
         }
         drop(open);
     });
@@ -526,7 +527,7 @@ impl PooledConnection {
         Self { held: Some(held), worker, busy, _request: request, _active: active, tunnel: None }
     }
 
-    /// When a tunnel ends. The cluster's TCP settings apply to CONNECT, not to an upgraded request.
+    /// The timeouts of a tunnel. The cluster's TCP settings apply to CONNECT, not to an upgraded request.
     pub(crate) fn timeouts(&self) -> TcpTimeouts {
         self.tunnel.as_deref().map(|(_, timeouts)| *timeouts).unwrap_or_default()
     }

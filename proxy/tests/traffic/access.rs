@@ -154,7 +154,7 @@ async fn a_denied_request_is_aborted_before_its_response_and_without_being_read(
         .apply(&Policies { denied_requests: vec![("shop", "/hang"), ("shop", "/small")], ..Policies::default() })
         .await;
     assert_eq!(timeout(TEST_TIMEOUT, waiting).await.unwrap().unwrap().headers()["grpc-status"], "7");
-    eventually("both requests are over", async || {
+    eventually("both requests have completed", async || {
         let metrics = workload.proxy.metrics().await;
         let denied =
             |line: &&str| line.starts_with("istio_requests_total") && line.contains("grpc_response_status=\"7\"");

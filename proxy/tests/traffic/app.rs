@@ -78,7 +78,7 @@ impl App {
         .await
     }
 
-    /// Responds with its name. For `/health`, the status is the number that is returned beside the application.
+    /// Responds with its name. For `/health`, the status is the number that is returned together with the application.
     pub(crate) async fn with_health(name: &'static str, status: u16) -> (Self, Arc<AtomicU16>) {
         let status = Arc::new(AtomicU16::new(status));
         let health = status.clone();

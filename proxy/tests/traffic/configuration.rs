@@ -140,7 +140,7 @@ async fn a_route_to_a_missing_or_removed_cluster_fails_alone() {
         .await;
     assert_eq!(get(local(fixture.port), "/gone", &[]).await.unwrap().status, 503);
     fixture.mesh.state.delete::<Cluster>("b");
-    eventually("it is gone", async || get(local(fixture.port), "/", &[]).await.unwrap().status == 503).await;
+    eventually("it is removed", async || get(local(fixture.port), "/", &[]).await.unwrap().status == 503).await;
     fixture.proxy.stop().await;
 }
 

@@ -54,7 +54,7 @@ async fn one_client_cannot_starve_others() {
     let half_a_request = "POST / HTTP/1.1\r\nhost: app\r\ncontent-length: 100\r\n\r\nhalf";
     for sent in [idle, half_a_request] {
         let _open = open(local(port), 20, sent.as_bytes()).await;
-        eventually(&format!("a response beside {sent:?}"), async || {
+        eventually(&format!("a response despite {sent:?}"), async || {
             get_from_elsewhere(local(port)).await.is_some_and(|status| status.contains("200"))
         })
         .await;

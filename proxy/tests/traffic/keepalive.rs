@@ -78,7 +78,7 @@ async fn a_ping_is_not_acknowledged_while_the_server_is_stopped() {
     };
     timeout(TEST_TIMEOUT, detected).await.expect("a ping times out");
 
-    // Only the client decides to give up.
+    // Only the client's own timeout closes the connection.
     stop.send_replace(false);
     timeout(TEST_TIMEOUT, poll_fn(|cx| client.pings.poll_pong(cx))).await.expect("the acknowledgement").unwrap();
     call.assert_echoes().await;

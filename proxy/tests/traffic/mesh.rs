@@ -444,8 +444,8 @@ fn due(state: &State, proxy: &str, type_url: &str, subscription: &mut Subscripti
             response.resources.push(Resource { name, version, resource: Some(any.clone()), ..Default::default() });
         }
     }
-    let gone: Vec<_> = subscription.sent.keys().filter(|name| !known.contains_key(*name)).cloned().collect();
-    for name in gone {
+    let removed: Vec<_> = subscription.sent.keys().filter(|name| !known.contains_key(*name)).cloned().collect();
+    for name in removed {
         subscription.sent.remove(&name);
         response.removed_resources.push(name);
     }

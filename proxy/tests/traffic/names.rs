@@ -175,7 +175,7 @@ async fn a_failing_dns_server_removes_no_endpoint_and_is_shown() {
 
     fixture.names.set_addresses(NAME, &[TWO]);
     fixture.responses_come_from(&["two"]).await;
-    eventually("the failure is over", async || fixture.unresolved().await == serde_json::json!([])).await;
+    eventually("the failure is cleared", async || fixture.unresolved().await == serde_json::json!([])).await;
 
     // NXDOMAIN removes the endpoints.
     fixture.names.remove(NAME);

@@ -280,7 +280,7 @@ impl Call {
     }
 
     pub(crate) async fn assert_denied(&mut self) {
-        let trailers = timeout(TEST_TIMEOUT, self.response.trailers()).await.expect("the call ends");
+        let trailers = timeout(TEST_TIMEOUT, self.response.trailers()).await.expect("the call completes");
         assert_eq!(trailers.unwrap().unwrap()["grpc-status"], "7");
     }
 }

@@ -1,4 +1,4 @@
-//! New routes end what is open to a destination that they forbid, and nothing that they only route elsewhere.
+//! New routes close the open streams to a destination that they forbid, but not those that they only reroute.
 
 use proto::envoy::{
     config::{
@@ -51,9 +51,9 @@ impl Streams {
         self.call.assert_echoes().await;
     }
 
-    async fn assert_ended(mut self) {
+    async fn assert_closed(mut self) {
         read_until_closed(&mut self.websocket).await;
-        let trailers = timeout(TEST_TIMEOUT, self.call.response.trailers()).await.expect("the call ends");
+        let trailers = timeout(TEST_TIMEOUT, self.call.response.trailers()).await.expect("the call completes");
         assert_eq!(trailers.unwrap().unwrap()["grpc-status"], "14");
     }
 }
@@ -77,7 +77,7 @@ fn direct_response(name: &str, status: u32) -> Route {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sidecar_ends_only_the_streams_that_its_egress_policy_blocks() {
+async fn a_sidecar_closes_only_the_streams_that_its_egress_policy_blocks() {
     let fixture = start().await;
     let state = &fixture.mesh.state;
     let mut streams = Streams::open(fixture.port).await;
@@ -91,16 +91,16 @@ async fn a_sidecar_ends_only_the_streams_that_its_egress_policy_blocks() {
         streams.assert_open().await;
     }
     state.put("routes", &table("routes", vec![direct_response(BLOCK_ALL_ROUTE, 502)]));
-    streams.assert_ended().await;
+    streams.assert_closed().await;
 
     state.put("routes", &table("routes", vec![route_to(EXTERNAL)]));
     let streams = Streams::open(fixture.port).await;
     state.delete::<Cluster>(EXTERNAL);
-    streams.assert_ended().await;
+    streams.assert_closed().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_ends_only_the_streams_without_a_route_or_a_grant() {
+async fn a_gateway_closes_only_the_streams_without_a_route_or_a_grant() {
     let fixture = start().await;
     let state = &fixture.mesh.state;
     let port = free_port();
@@ -116,16 +116,16 @@ async fn a_gateway_ends_only_the_streams_without_a_route_or_a_grant() {
     eventually("the routes are active", async || status(port).await == 500).await;
     streams.assert_open().await;
     state.put("routes", &without_grant("other.example,db.example"));
-    streams.assert_ended().await;
+    streams.assert_closed().await;
 
     state.put("routes", &table("routes", vec![route_to(EXTERNAL)]));
     let streams = Streams::open(port).await;
     state.put("routes", &hosts_table("routes", vec![("other", vec![route_to(EXTERNAL)])]));
-    streams.assert_ended().await;
+    streams.assert_closed().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tcp_listener_ends_only_the_connections_without_a_route_or_a_grant() {
+async fn a_tcp_listener_closes_only_the_connections_without_a_route_or_a_grant() {
     let fixture = start().await;
     let port = free_port();
     let route = |cluster: &str| fixture.mesh.state.put("tcp", &tcp_listener("tcp", port, &[(cluster, 1)]));

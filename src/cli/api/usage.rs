@@ -23,7 +23,7 @@ const FORMATS: &[(&str, Output)] =
   meshstore api usage --by operation,status --from 2030-01-07 --to 2030-01-13
   meshstore api usage --by client,product,status --month 2030-01 -o csv > january.csv
 
-Days are in UTC. Denied requests of a known client count, too: --by status tells them apart.")]
+Days are in UTC. Denied requests of a known client count, too: --by status distinguishes them.")]
 pub(crate) struct UsageArgs {
     /// Fields to group by
     #[arg(long, value_name = "FIELD,…", value_delimiter = ',', default_value = "client,product",

@@ -258,7 +258,7 @@ pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, dir
     }
 }
 
-/// Rotates the certificate in `directory`, and the roots beside it. The key stays.
+/// Rotates the certificate in `directory`, and the roots. The key is kept.
 pub(crate) async fn renew(client: &Client, directory: &Path) -> Result<(), Failure> {
     let [certificate, key_file, roots_file] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
     let key = fs::read_to_string(&key_file)?;

@@ -1,4 +1,4 @@
-//! The file with a user's contexts, and the directory beside it with their credentials.
+//! The file with a user's contexts, and the sibling directory with their credentials.
 //!
 //! - The file has no secrets. It is replaced atomically, under a lock of that directory.
 //! - Each context has the same three files as `--credentials`, so they are renewed in the same way, and etcdctl can read them.
@@ -149,7 +149,7 @@ impl ConfigFile {
 
     /// The same for a mesh that was just created or restored. It replaces only a context of the same mesh. If another mesh has
     /// the name, a number is appended. Returns the name.
-    pub(crate) fn add_beside_others(&self, mut export: ContextExport) -> Result<String, Failure> {
+    pub(crate) fn add_with_unique_name(&self, mut export: ContextExport) -> Result<String, Failure> {
         let own = export.credentials()?.bundle();
         let is_same_mesh = |other: Credentials| {
             other.trust_domain() == *own.trust_domain()

@@ -16,8 +16,8 @@ use crate::cli::{
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl MeshContext {
-    /// Asks the servers for all members, saves them with a responding one first, and renews the certificate if that is due.
-    /// After any failure the context stays as it is, and the command itself reports what is wrong.
+    /// Fetches the member list from the servers, saves it with a responding member first, and renews the certificate
+    /// if that is due. After any failure the context stays as it is, and the command itself reports what is wrong.
     pub(crate) async fn refreshed(self) -> Self {
         let Ok(credentials) = read_credentials(&self.credentials) else { return self };
         let query = |server: String| {
@@ -36,15 +36,19 @@ impl MeshContext {
         if !servers.contains(&server) {
             return self;
         }
-        let learned = Self { servers, endpoints, ..self.clone() };
-        if learned != self {
-            // The file may be read-only. Then the next command asks again.
+        let discovered = Self { servers, endpoints, ..self.clone() };
+        if discovered != self {
+            // The file may be read-only. Then the next command fetches the list again.
             let _unsaved = ConfigFile::find().edit(|config| {
-                config.contexts.iter_mut().filter(|saved| **saved == self).for_each(|saved| saved.clone_from(&learned));
+                config
+                    .contexts
+                    .iter_mut()
+                    .filter(|saved| **saved == self)
+                    .for_each(|saved| saved.clone_from(&discovered));
                 Ok(())
             });
         }
-        learned
+        discovered
     }
 }
 
@@ -66,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_loopback_address_of_another_host_is_never_learned() {
+    fn the_loopback_address_of_another_host_is_never_discovered() {
         let member = |mesh: &str, url: &str| MemberAddresses {
             mesh_address: mesh.to_owned(),
             client_urls: vec![url.to_owned()],

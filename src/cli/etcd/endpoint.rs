@@ -86,7 +86,8 @@ pub(crate) async fn leader(context: &Context) -> Result<(u64, Client), Failure> 
     Err(failure.hint("'meshstore store endpoint status --cluster' shows the leader"))
 }
 
-/// Sends a request to all endpoints at once. Prints errors, and returns the other responses and whether there were errors.
+/// Sends a request to all endpoints concurrently. Prints errors, and returns the other responses and whether there were
+/// errors.
 async fn query_all<T>(
     context: &Context,
     endpoints: Vec<String>,

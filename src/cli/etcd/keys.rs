@@ -243,7 +243,7 @@ impl PutArgs {
   meshstore del a c
   meshstore del apple zebra --range
 
-Two words may be kubectl's kind and name, so they need --range. 'meshstore store del' is exactly etcdctl's, and does not ask for it.")]
+Two words may be kubectl's kind and name, so they need --range. 'meshstore store del' is exactly etcdctl's, and does not require it.")]
 pub(crate) struct DelArgs {
     #[command(flatten)]
     request: DelRequest,

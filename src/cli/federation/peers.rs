@@ -122,7 +122,7 @@ pub(crate) fn fail_if_lagging(lagging: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     let text = format!("the revocation is in effect here, but not yet in these clusters: {}", lagging.join(", "));
-    let hint = "'meshstore federation status' there shows why, and 'meshstore federation remove' there removes the peering at once";
+    let hint = "'meshstore federation status' there shows why, and 'meshstore federation remove' there removes the peering immediately";
     Err(Failure::error(text).hint(hint))
 }
 

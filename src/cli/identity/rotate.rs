@@ -172,7 +172,7 @@ async fn follow(mut client: Client, admin: &AdminFlags, timeout: Duration) -> Re
     }
 }
 
-/// Says how to go on with a rotation that waits.
+/// Prints how to proceed with a rotation that is waiting.
 fn print_next_steps(all: &[TrustedCa], out: &mut dyn Write) -> io::Result<()> {
     if let Some(next) = all.iter().find(|one| one.bundle_refresh_until > 0) {
         let until = timestamp(next.bundle_refresh_until);

@@ -56,7 +56,7 @@ impl KubernetesMesh {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory);
         created.map_err(|error| unwritable(&directory, &error))?;
         let mesh = Self { pod, user: user.name, announced: Once::new(), directory, address };
-        // Two commands at once would leave the key of one with the certificate of the other.
+        // Two concurrent commands would leave the key of one with the certificate of the other.
         let lock = fs::File::open(&mesh.directory)?;
         lock.lock()?;
         if !is_cached(&mesh.directory, &mesh.pod.uid) {

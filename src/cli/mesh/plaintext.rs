@@ -14,7 +14,7 @@ use crate::cli::output::table;
 /// The time window. It is short, so that a caller that has got its sidecar soon leaves the list.
 const MINUTES: u32 = 5;
 
-/// The traffic by callee. A sidecar does not report who a plaintext caller is.
+/// The traffic by callee. A sidecar reports no identity for a plaintext caller.
 #[derive(Default)]
 pub(super) struct PlaintextCalls(BTreeMap<String, Traffic>);
 

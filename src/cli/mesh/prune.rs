@@ -1,6 +1,6 @@
 //! `mesh apply --prune`: deletes the resources that are no longer in the files.
 //!
-//! - The deletions are documents of the same call, so the control plane validates and stores the whole change at once.
+//! - The deletions are documents of the same call, so the control plane validates and stores the whole change together.
 //! - Each has the listed `resourceVersion` as a precondition. If the resource changes meanwhile, nothing is applied.
 
 use std::{

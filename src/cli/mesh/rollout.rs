@@ -23,14 +23,14 @@ pub(crate) enum Rollout {
   meshstore mesh rollout start reviews --from v1 --to v2
   meshstore mesh rollout start reviews --to v3 --steps 5,20,50 --step-duration 10m --wait
 
-Run it before you start the new version, which otherwise gets its share of the traffic at once. An existing Rollout keeps the
+Run it before you start the new version, which otherwise gets its share of the traffic immediately. An existing Rollout keeps the
 settings that no flag names. For the thresholds of the analysis, apply a resource of the kind Rollout.")]
     Start(StartArgs),
     Status(status::StatusArgs),
     /// Keeps the current weight; a canary that is worse is still rolled back
     #[command(after_help = "Examples:\n  meshstore mesh rollout pause reviews -m 'over the weekend'")]
     Pause(ActionArgs),
-    /// Repeats the step of a paused rollout, and goes on
+    /// Repeats the step of a paused rollout, and continues
     #[command(after_help = "Examples:\n  meshstore mesh rollout resume reviews")]
     Resume(ActionArgs),
     /// Sends all traffic back to the stable version, also after the promotion
@@ -79,7 +79,7 @@ pub(crate) struct StartArgs {
     /// Return only when the canary is promoted; fail if it is rolled back
     #[arg(long)]
     wait: bool,
-    /// Fail if --wait takes longer; the rollout goes on [default: no limit]
+    /// Fail if --wait takes longer; the rollout continues [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
     timeout: Option<Duration>,
     #[command(flatten)]

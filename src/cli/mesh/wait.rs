@@ -35,7 +35,7 @@ pub(super) struct WaitFlags {
     timeout: Duration,
 }
 
-/// The state of a change when the waiting has ended.
+/// The state of a change at the end of the wait.
 pub(super) struct WaitResult {
     revision: i64,
     propagation: Propagation,

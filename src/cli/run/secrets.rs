@@ -37,9 +37,9 @@ impl Args {
             let _created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
         }
         let credentials = self.admin.directory().ok().filter(|directory| has_admin_key(directory));
-        let beside_credentials = credentials.as_ref().map(|directory| directory.join(".."));
+        let credentials_parent = credentials.as_ref().map(|directory| directory.join(".."));
         let searched =
-            [PathBuf::from(".")].into_iter().chain(beside_credentials).flat_map(|parent| subdirectories(&parent));
+            [PathBuf::from(".")].into_iter().chain(credentials_parent).flat_map(|parent| subdirectories(&parent));
         let usual = [CREDENTIALS]
             .into_iter()
             .chain(DATA_DIRS)

@@ -17,7 +17,7 @@ use serde_saphyr::{MessageFormatter, Spanned, UserMessageFormatter};
 use super::Args;
 use crate::cli::failure::Failure;
 
-/// Sections, and the prefix of the flags that their keys stand for.
+/// Sections, and the prefix of the flags that their keys map to.
 const SECTIONS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
 /// Keys of sections whose flags have another name.
 const RENAMED: [(&str, &str); 4] = [
@@ -76,7 +76,7 @@ impl Diagnostic {
     }
 }
 
-/// Parses a file. Reports the errors of all keys at once.
+/// Parses a file. Reports the errors of all keys together.
 fn flags(text: &str) -> Result<Args, Vec<Diagnostic>> {
     let key_flags = to_flags(text).map_err(|diagnostic| vec![diagnostic])?;
     let command = <Args as clap::Args>::augment_args(Command::new("server"));

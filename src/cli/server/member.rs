@@ -135,7 +135,7 @@ impl MemberFlags {
         self.name.is_some()
     }
 
-    /// As in etcd, 0 stands for the default, and shorter intervals are raised to the shortest.
+    /// As in etcd, 0 means the default, and shorter intervals are raised to the shortest.
     fn progress_interval(&self) -> Option<Duration> {
         let interval = self.watch_progress_notify_interval.filter(|interval| !interval.is_zero())?;
         if interval < PROGRESS_INTERVAL_MIN {

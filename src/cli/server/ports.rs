@@ -192,8 +192,8 @@ fn host_port(text: &str) -> Result<String, String> {
 /// This host's address on the default route, or loopback without one.
 fn default_route_address() -> IpAddr {
     // An address that is reserved for documentation.
-    let outside = SocketAddr::from(([192, 0, 2, 1], 1));
-    net::source_address(outside).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    let external = SocketAddr::from(([192, 0, 2, 1], 1));
+    net::source_address(external).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
 fn given(urls: Option<&Vec<String>>) -> &[String] {

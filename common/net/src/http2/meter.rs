@@ -119,7 +119,7 @@ impl FrameMeter {
         })))
     }
 
-    /// The byte stream for `h2`. Without a `relay`, `h2` acknowledges each PING at once.
+    /// The byte stream for `h2`. Without a `relay`, `h2` acknowledges each PING immediately.
     pub fn wrap<T: AsyncRead + AsyncWrite + Unpin>(
         &self,
         io: T,

@@ -1,11 +1,12 @@
 //! Delays the acknowledgement of a client's PING until the servers of its open streams have responded. So the client's own keepalive
-//! timeout detects a server that hangs. The proxy has no timeout for that, and ends no stream.
+//! timeout detects a server that hangs. The proxy has no timeout for that, and resets no stream.
 //!
 //! - The next hop is probed by a SETTINGS frame that changes nothing. Every peer has to acknowledge it, and gRPC's `too_many_pings`
-//!   policy does not count it. A proxy of the mesh relays that probe in the same way. It acknowledges the PINGs of other proxies at once.
+//!   policy does not count it. A proxy of the mesh relays that probe in the same way. It acknowledges the PINGs of
+//!   other proxies immediately.
 //! - Only a client's probe causes a probe, and at most one a second on each upstream connection. Servers such as Tomcat close a connection
 //!   that has only control frames for long.
-//! - `h2` acknowledges what it reads, so a probe is held back from its input. All other frames pass meanwhile.
+//! - `h2` acknowledges what it reads, so a probe is withheld from its input. All other frames pass meanwhile.
 
 use std::{
     mem,
@@ -34,7 +35,7 @@ const EMPTY_SETTINGS: [u8; FRAME_HEADER_BYTES] = [0, 0, 0, SETTINGS, 0, 0, 0, 0,
 
 /// For this long, data or an acknowledgement proves that a server is alive. A PING right after data estimates the bandwidth.
 const ALIVE_FOR: Duration = Duration::from_secs(1);
-/// Further probes are acknowledged at once.
+/// Further probes are acknowledged immediately.
 const HELD_BYTES_MAX: usize = 1 << 10;
 /// The bounds of the backoff between checks for the servers' responses.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(2);
@@ -76,7 +77,7 @@ impl ActiveUpstreams {
     }
 }
 
-/// Holds back the probes of one client connection.
+/// Delays the probes of one client connection.
 pub struct PingRelay {
     /// The frame type of the client's probes.
     probe_kind: u8,
@@ -152,7 +153,8 @@ impl PingRelay {
         buffer.set_filled(filled);
     }
 
-    /// Puts the held probes into `buffer` once the servers have responded, or their streams have ended. Returns whether it has.
+    /// Puts the held probes into `buffer` once the servers have responded, or their streams have closed. Returns
+    /// whether it has.
     pub(super) fn release(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> bool {
         while let Some((arrived, timer)) = &mut self.waiting {
             if timer.as_mut().poll(cx).is_pending() {

@@ -324,7 +324,7 @@ fn a_self_signed_certificate_is_kept_while_it_is_usable() {
     let third = made(&["127.0.0.1", "::1"], year).0;
     assert_ne!(third, second, "it expires within a month");
     fs::remove_file(&files.certificates[0].key).unwrap();
-    assert_ne!(made(&["127.0.0.1", "::1"], year).0, third, "its key is gone");
+    assert_ne!(made(&["127.0.0.1", "::1"], year).0, third, "its key is missing");
     let rejected = self_signed(&directory, &["no host\u{e9}".to_owned()], year).unwrap_err();
     assert!(rejected.to_string().starts_with("cannot make a certificate: "), "{rejected}");
 }

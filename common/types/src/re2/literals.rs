@@ -58,7 +58,7 @@ impl Scanner<'_> {
         self.rest = chars.as_str();
     }
 
-    /// Copies one character that stands for itself.
+    /// Copies one literal character.
     fn literal(&mut self) {
         if self.rest.starts_with(regex_syntax::is_meta_character) {
             self.text.push('\\');

@@ -193,7 +193,7 @@ impl ApiProducts {
     /// Replaces the API key of a request by its [`Credential`], and removes the headers that only the gateway may set. In a dry run,
     /// the key stays for the application.
     pub fn take_key(&self, head: &mut Parts) {
-        // On all hosts, since the route of another one may lead to the same application.
+        // On all hosts, since another host may route to the same application.
         remove_all_spellings(&mut head.headers, &API_HEADERS);
         let products = self.of_host(head);
         let mut keys = PresentedKeys(Vec::new());
@@ -334,7 +334,7 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
         if credentials.peek().is_some() {
             denial = Denial::UnknownCredential;
         }
-        // The route of such a host may lead to the other namespace's application, which trusts the client's name.
+        // Such a host may route to the other namespace's application, which trusts the client's name.
         let protects = |other: &&Product| other.namespace != product.namespace && !other.enforcement.is_dry_run;
         if !product.is_granted && products.iter().any(protects) {
             continue;

@@ -131,7 +131,8 @@ fn segments(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').filter_map(|segment| segment.split(';').next()).filter(|segment| !segment.is_empty())
 }
 
-/// The path as an application reads it that decodes it, even twice. `None` if that has a dot segment, which could lead anywhere.
+/// The path after percent-decoding, even twice, as some applications do. `None` if that has a dot segment,
+/// which allows path traversal.
 pub(super) fn decoded(path: &str) -> Option<Cow<'_, str>> {
     let decode = |path: &str| percent_decode_str(path).decode_utf8_lossy().replace('\\', "/");
     let decoded: Cow<'_, str> = if path.contains(['%', '\\']) { decode(&decode(path)).into() } else { path.into() };

@@ -23,7 +23,7 @@ const TABLE_SIZE_MAX: u32 = 5_000_011;
 pub struct LoadBalancerConfig {
     /// Envoy's `lb_policy`.
     pub algorithm: Algorithm,
-    /// `None`: a new endpoint has its full weight at once.
+    /// `None`: a new endpoint has its full weight immediately.
     pub slow_start: Option<SlowStart>,
     /// Whether locality weighted load balancing is on.
     pub locality_weighted: bool,

@@ -31,7 +31,7 @@ pub struct HealthCheckConfig {
     pub healthy_threshold: u32,
     /// Consecutive failed checks that make an endpoint unhealthy.
     pub unhealthy_threshold: u32,
-    /// Unexpected statuses that count towards the threshold. Any other marks the endpoint unhealthy at once.
+    /// Unexpected statuses that count towards the threshold. Any other marks the endpoint unhealthy immediately.
     retriable: Vec<Range<i64>>,
 }
 

@@ -45,7 +45,8 @@ impl CheckMutations {
         Ok(())
     }
 
-    /// Adds a value to those that a header of the request has. As in Envoy, a request without the header stays so.
+    /// Adds a value to those that a header of the request has. As in Envoy, a request without the header is not
+    /// changed.
     pub(super) fn join(&mut self, name: &str, value: &[u8]) -> Result<(), XdsError> {
         let name = name.parse().map_err(|error| XdsError::invalid("header name", error))?;
         if name == HOST {

@@ -96,7 +96,7 @@ fn allowed(response: OkHttpResponse) -> Result<CheckMutations, XdsError> {
         let Header { name, value, append, action } = check_result::header(option)?;
         match (append, action) {
             (Some(true), _) => mutations.join(&name, &value)?,
-            // As in Envoy, the client's own value does not stay unless the service says so.
+            // As in Envoy, the client's own value is replaced unless the service requests otherwise.
             (Some(false), _) | (None, HeaderAppendAction::AppendIfExistsOrAdd) => {
                 mutations.set(&name, &value, HeaderAppendAction::OverwriteIfExistsOrAdd)?;
             }

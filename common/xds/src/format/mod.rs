@@ -86,7 +86,7 @@ impl Format {
         Ok(Self(vec![Part::Operator(Operator::header(name, other)?, None)]))
     }
 
-    /// The text for a record. `missing` stands for values that it does not have.
+    /// The text for a record. `missing` is the placeholder for values that it does not have.
     pub(crate) fn text(&self, record: &Record, missing: &str) -> String {
         let mut budget = EXPANDED_BYTES_MAX;
         self.text_within(record, missing, &mut budget)

@@ -28,7 +28,7 @@ pub fn parse(headers: &HeaderMap) -> Option<Duration> {
 pub fn subtract(headers: &mut HeaderMap, spent: Duration) {
     let Some(allowed) = (spent >= DELAY_MIN).then(|| parse(headers)).flatten() else { return };
     let left = format!("{}m", allowed.saturating_sub(spent).as_millis());
-    // A deadline that is more than a day away stays.
+    // A deadline that is more than a day away is not changed.
     if let Some(left) = HeaderValue::try_from(left).ok().filter(|left| left.len() <= DIGITS_MAX + 1) {
         headers.insert(&GRPC_TIMEOUT, left);
     }

@@ -1,6 +1,6 @@
 //! The limit on request bodies. Source: Envoy's `envoy.filters.http.buffer`.
 //!
-//! - Nothing is buffered. A declared length is checked at once; the proxy counts any other body while it streams.
+//! - Nothing is buffered. A declared length is checked immediately; the proxy counts any other body while it streams.
 //! - gRPC calls are exempt, since a stream may carry any number of messages.
 
 use std::sync::Arc;

@@ -157,11 +157,11 @@ impl HttpFilters {
         headers: &mut HeaderMap,
         body_bytes: Option<u64>,
     ) -> Option<ContentCoding> {
-        let able: Vec<_> = self.compressors().filter(|one| one.can_compress(status, headers, body_bytes)).collect();
-        if !able.is_empty() && !has_token(headers, &VARY, ACCEPT_ENCODING.as_str()) {
+        let eligible: Vec<_> = self.compressors().filter(|one| one.can_compress(status, headers, body_bytes)).collect();
+        if !eligible.is_empty() && !has_token(headers, &VARY, ACCEPT_ENCODING.as_str()) {
             headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
         }
-        accepted.filter(|coding| able.iter().any(|compressor| compressor.coding == *coding))
+        accepted.filter(|coding| eligible.iter().any(|compressor| compressor.coding == *coding))
     }
 }
 

@@ -133,7 +133,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     Ok(Arc::new(filter))
 }
 
-/// The providers of which one must accept the JWT. `None` stands for `allow_missing`.
+/// The providers of which one must accept the JWT. `None` represents `allow_missing`.
 fn requirement(wire: &mut JwtAuthentication) -> Result<Vec<Option<String>>, XdsError> {
     let unsupported = || XdsError::Unsupported("rules other than one for all requests that requires any".to_owned());
     let [rule] = <[_; 1]>::try_from(mem::take(&mut wire.rules)).map_err(|_| unsupported())?;

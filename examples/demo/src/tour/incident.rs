@@ -1,4 +1,5 @@
-//! Applies a bad change, finds and explains it, and rolls it back. The book tells the same in `tasks/incident.md`.
+//! Applies a bad change, finds and explains it, and rolls it back. The book describes the same steps in
+//! `tasks/incident.md`.
 
 use std::time::Instant;
 

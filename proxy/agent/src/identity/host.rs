@@ -1,7 +1,8 @@
 //! The identity of a host that has joined the mesh. It attests the first certificates of the host's workloads.
 //!
 //! - No process belongs to the host. Its certificate is valid for weeks, and each of its workloads renews it when it is due.
-//! - A host has no SDS stream. It learns of a CA rotation from the proxies of its workloads, and gets the roots with a new certificate.
+//! - A host has no SDS stream. It detects a CA rotation through the proxies of its workloads, and gets the roots with a
+//!   new certificate.
 
 use std::{convert::Infallible, io, time::Duration};
 

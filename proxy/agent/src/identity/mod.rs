@@ -317,7 +317,7 @@ impl Identity {
     }
 
     /// Waits until the active CA is not this certificate's issuer, and then for a random jitter, so that not all
-    /// workloads renew at once. `known`: the root for which this has happened already.
+    /// workloads renew simultaneously. `known`: the root for which this has happened already.
     async fn ca_rotated(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
         let mut rotations = self.credentials.rotations();
         loop {
@@ -344,7 +344,7 @@ impl Identity {
         self.credentials.clear_svid();
         self.dir.remove(IDENTITY_FILE)?;
         if self.config.host.is_some() || self.config.token_source.is_some() || self.config.pod_token.is_some() {
-            // Each would get another certificate at once, and the revocation would have no effect.
+            // Each would get another certificate immediately, and the revocation would have no effect.
             return Err(IdentityError::Revoked);
         }
         self.ensure(servers, counters).await

@@ -15,7 +15,7 @@ use tls::{Credentials, CredentialsError, Revocations, TrustBundle};
 use super::IdentityError;
 use crate::state_dir::StateDir;
 
-/// The roots, PEM. An Envoy beside the proxy reads them, too.
+/// The roots, PEM. An Envoy that the proxy runs reads them, too.
 pub const ROOTS_FILE: &str = "roots.pem";
 /// The CRLs, PEM. Empty if there are none.
 pub const CRL_FILE: &str = "revocations.pem";

@@ -1,6 +1,6 @@
 //! Relays gRPC's xDS streams from a Unix socket to the member that the agent is connected to.
 //!
-//! - When the agent fails over, the streams end. gRPC keeps its configuration, and opens new ones.
+//! - When the agent fails over, the streams are closed. gRPC keeps its configuration, and opens new ones.
 //! - Only the agent's user and the application's may connect. In a pod, every container may.
 
 use std::{

@@ -5,7 +5,7 @@
 //! Out:  [`Servers::connect`] for single requests, and [`ServerConnections`] for streams.
 //!
 //! - One address is enough to discover all members.
-//! - If a member does not respond at once, the next one is tried in parallel. The first to respond is used.
+//! - If a member does not respond quickly, the next one is tried in parallel. The first to respond is used.
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
 

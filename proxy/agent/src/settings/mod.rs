@@ -33,7 +33,7 @@ pub use self::{
 /// The kind of proxy. It decides which configuration the control plane sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Runs beside one workload.
+    /// Runs alongside one workload.
     Sidecar,
     /// Serves `Gateway` resources whose selector matches its labels.
     Gateway,
@@ -414,7 +414,7 @@ types::limits! {
         /// most 16 MiB.
         pub h2_window_growth_bytes_max: usize = 256 << 20,
         /// HTTP/2 control frames a second, beyond those that a client's requests and responses need. A client that sends
-        /// five times as many at once, or more over time, is disconnected.
+        /// five times as many in a burst, or more over time, is disconnected.
         pub h2_control_frames_max: u32 = 2_000,
         /// Buckets of one `Local` rate limit, and leases of all `Global` ones. Beyond that, the least used are evicted.
         pub buckets_max: usize = 50_000,
@@ -515,7 +515,7 @@ impl Limits {
         Windows { stream, connection: stream.saturating_mul(slow).min(WINDOW_BYTES_MAX) }
     }
 
-    /// Client connections of the whole proxy at once. Upstream connections need as many file descriptors again.
+    /// Concurrent client connections of the whole proxy. Upstream connections need as many file descriptors again.
     pub fn client_connections(&self) -> usize {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let files = files.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX);

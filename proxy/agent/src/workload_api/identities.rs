@@ -124,7 +124,7 @@ pub(super) struct IdentityWatch {
 }
 
 impl IdentityWatch {
-    /// The caller's identities: at once, and then after each change. Cancel-safe.
+    /// The caller's identities: immediately, and then after each change. Cancel-safe.
     ///
     /// # Errors
     /// The status that closes the caller's stream.

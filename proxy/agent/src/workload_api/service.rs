@@ -1,6 +1,6 @@
 //! The SPIFFE Workload API. Source: `SPIFFE_Workload_API.md` and `SPIFFE_Workload_Endpoint.md`.
 //!
-//! - Each response holds the caller's full state. The first one comes at once.
+//! - Each response holds the caller's full state. The first one comes immediately.
 
 use std::{collections::HashMap, pin::Pin, sync::Arc};
 

@@ -72,7 +72,7 @@ impl Socket {
         Ok(listener)
     }
 
-    /// The accepted connections. `per_user`: the most of one user at once; more are closed.
+    /// The accepted connections. `per_user`: the limit of concurrent connections for each user; more are closed.
     pub(crate) fn connections(self, per_user: usize) -> impl Stream<Item = io::Result<Connection>> {
         stream::unfold(self, move |socket| async move {
             loop {
@@ -94,7 +94,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // Without the file, clients see at once that the API is down. It may have been removed already.
+        // Without the file, clients see immediately that the API is down. It may have been removed already.
         if self.hot_restart.is_current() {
             let _ = fs::remove_file(&self.path);
         }

@@ -1,7 +1,7 @@
 //! The nftables table that rejects traffic of a captured service that bypasses its sidecar (fail closed).
 //!
 //! - The table only filters, and sees packets after the redirects. While the sidecar runs, redirected connections pass. When it
-//!   has been killed, its redirects are gone, and the same connections are rejected.
+//!   has been killed, its redirects are removed, and the same connections are rejected.
 //! - No process owns the table. It stays until [`FailClosedRules::remove`], or until a sidecar of the same name replaces it.
 //! - Loopback stays open.
 

@@ -67,7 +67,7 @@ impl NewProcess {
         Ok(Self { socket, launcher, pid, is_released: false })
     }
 
-    /// Ends the launcher, so that the service manager adopts the process.
+    /// Kills the launcher, so that the service manager adopts the process.
     pub(super) async fn orphan(&mut self) -> io::Result<()> {
         self.launcher.kill().await
     }

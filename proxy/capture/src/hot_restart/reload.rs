@@ -95,7 +95,7 @@ impl ReloadRequest {
             Ok(reloaded) => Response::Reloaded(reloaded.clone()),
             Err(error) => Response::Failed(format!("{error:#}")),
         };
-        // It fits into the socket's buffer. The client may have given up.
+        // It fits into the socket's buffer. The client may have timed out.
         let _gone = self.0.write_all(serde_json::json!(response).to_string().as_bytes()).await;
     }
 }

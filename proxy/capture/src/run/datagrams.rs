@@ -61,7 +61,8 @@ pub(super) fn open(loopback: IpAddr) -> io::Result<Socket> {
     } else {
         setsockopt(&socket, Ipv6OrigDstAddr, &true)?;
     }
-    // The application is not slowed down by a link, so a burst arrives at once. Without root, `net.core.rmem_max` caps the size.
+    // The application is not slowed down by a link, so a burst arrives all at the same time. Without root,
+    // `net.core.rmem_max` caps the size.
     if setsockopt(&socket, RcvBufForce, &TOTAL_BYTES_MAX).is_err() {
         socket.set_recv_buffer_size(TOTAL_BYTES_MAX)?;
     }

@@ -21,7 +21,7 @@ use super::{
     rules::LOG_GROUP,
 };
 
-/// Handshakes that wait for their server. More are accepted at once.
+/// Handshakes that wait for their server. More are accepted immediately.
 const PENDING_MAX: usize = 4_096;
 /// Echo requests that wait for their reply. More are dropped.
 const ECHOES_MAX: usize = 512;

@@ -131,7 +131,7 @@ async fn remove_address(netlink: &Handle, device: u32, address: IpAddr) -> Resul
     netlink.address().del(message).execute().await
 }
 
-/// Without `addresses`, connections to other hosts fail at once.
+/// Without `addresses`, connections to other hosts fail immediately.
 async fn add_ipv6(netlink: &Handle, addresses: &[Ipv6Addr]) -> Result<(), rtnetlink::Error> {
     let add_local_route = |prefix, length| {
         let route =

@@ -142,7 +142,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn hold(args: &Args) -> anyhow::Result<()> {
-    // A supervisor that signals all processes at once, as systemd does, still gets a graceful shutdown.
+    // A supervisor that signals all processes simultaneously, as systemd does, still gets a graceful shutdown.
     let _ignored = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?];
     let proxy = parent_socket()?;
     let name_servers = match prepare(args).await {
@@ -285,7 +285,7 @@ impl FileMounts {
     }
 }
 
-/// A file that is bind-mounted over one of the host. Both stay open, since their path may lead to either.
+/// A file that is bind-mounted over one of the host. Both stay open, since their path may resolve to either.
 struct MountedFile {
     host: fs::File,
     own: fs::File,

@@ -190,7 +190,7 @@ impl NetworkNamespace {
         // The namespace holder reads EOF on its standard input.
         let _closed = shutdown(&self.socket, Shutdown::Both);
         if !matches!(timeout(CLOSE_DEADLINE, self.holder.wait()).await, Ok(Ok(status)) if status.success()) {
-            // It was killed from outside.
+            // Another process has killed it.
             let identity = self.identity.clone();
             let _exited = tokio::task::spawn_blocking(move || processes::terminate_all(&identity)).await;
         }

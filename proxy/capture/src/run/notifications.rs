@@ -10,7 +10,7 @@ use tokio::net::UnixDatagram;
 
 use super::{NamespaceSockets, NetworkNamespace, namespace_sockets::spawn};
 
-/// The file name of the socket, beside that of the Workload API.
+/// The file name of the socket, in the same directory as that of the Workload API.
 const SOCKET: &str = "notify.sock";
 /// The others concern the main process, or readiness, which is that of the workload in the mesh.
 const RELAYED: [&str; 4] = ["WATCHDOG=", "WATCHDOG_USEC=", "STATUS=", "EXTEND_TIMEOUT_USEC="];

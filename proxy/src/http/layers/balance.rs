@@ -94,7 +94,7 @@ fn respond(exchange: &Exchange, sent: UpstreamResponse) -> Outcome {
             None => return Err(Failure::BadResponse),
         }
     } else if parts.status == StatusCode::UPGRADE_REQUIRED {
-        // It tells the client which protocol to request (RFC 9110, section 15.5.22).
+        // It indicates to the client which protocol to request (RFC 9110, section 15.5.22).
         parts.headers.extend(protocol.map(|protocol| (UPGRADE, protocol)));
     }
     Ok(Response::from_parts(parts, body))

@@ -24,7 +24,7 @@ pub(crate) fn stack() -> impl Handle {
     ServiceBuilder::new()
         .layer_fn(timeout::WithTimeout) // covers all attempts together, and the response's body
         .layer_fn(retry::WithRetry) // retries failed attempts
-        .layer_fn(request_limit::WithRequestLimit) // circuit breaker: rejects at once instead of queueing
+        .layer_fn(request_limit::WithRequestLimit) // circuit breaker: rejects immediately instead of queueing
         .layer_fn(timeout::WithPerTryTimeout) // covers one attempt, up to the response's head
         .service(balance::Balance) // chooses an endpoint and sends
 }

@@ -34,7 +34,7 @@ pub(crate) struct RequestKey {
     pub(crate) routes: [u32; 2],
 }
 
-/// The properties by which requests are counted before they end.
+/// The properties by which requests are counted before they complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct StreamKey {
     pub(crate) direction: Direction,

@@ -27,7 +27,7 @@ use crate::{
 
 /// The cardinality limit of one worker. Beyond it, source and destination are `unknown`.
 const SERIES_MAX: usize = 20_000;
-/// The routes, and the gRPC methods, that a worker tells apart.
+/// The routes, and the gRPC methods, that a worker distinguishes.
 const ROUTES_MAX: usize = 500;
 /// The longest path of a gRPC method that gets a label.
 const ROUTE_BYTES_MAX: usize = 253;
@@ -45,7 +45,7 @@ pub(crate) struct OpenId(usize);
 /// A request in flight.
 pub(crate) struct ActiveRequest {
     key: StreamKey,
-    /// Since when the server owes the head of the response, or more of its body.
+    /// Since when the proxy has waited for the head of the response, or for more of its body.
     waiting_since: Option<Instant>,
     body: Option<Arc<BodyStats>>,
     response_messages: u64,
@@ -150,7 +150,8 @@ impl Shard {
         }
     }
 
-    /// The response has begun. `messages`: those of a gRPC response so far. `stalled`: since when more of it is due.
+    /// The response has begun. `messages`: those of a gRPC response so far. `stalled`: since when more of it is
+    /// expected.
     pub(crate) fn request_responds(
         &mut self,
         open: OpenId,
@@ -169,8 +170,8 @@ impl Shard {
         stream(&mut self.streams, key).retried += 1;
     }
 
-    /// Counts a request that has ended. `routes`: the label of its route and the path of its gRPC method, each perhaps empty.
-    /// Returns whether the flight recorder should get it.
+    /// Counts a request that has completed. `routes`: the label of its route and the path of its gRPC method, each
+    /// perhaps empty. Returns whether the flight recorder should get it.
     pub(crate) fn request(
         &mut self,
         open: Option<OpenId>,
@@ -225,7 +226,7 @@ impl Shard {
         (is_reset || connection.key.flags != ResponseFlags::default()) && entry.records_failure()
     }
 
-    /// Counts a connection that was closed at once. Returns whether the flight recorder should get it.
+    /// Counts a connection that was closed immediately. Returns whether the flight recorder should get it.
     pub(crate) fn tcp_denied(&mut self, key: TcpKey) -> bool {
         let entry = tcp(&mut self.connections, key);
         entry.counts.opened += 1;

@@ -22,7 +22,7 @@ const SLOW_START_STEP_MIN: Duration = Duration::from_millis(100);
 pub(super) struct Picker {
     /// The number of health changes when it was built.
     changes: u64,
-    /// When an ejection ends, or a weight grows.
+    /// When an ejection expires, or a weight grows.
     expires_at: Option<Instant>,
     /// The priorities that have usable endpoints.
     priorities: Vec<Priority>,
@@ -99,7 +99,7 @@ impl Picker {
         let priority = self.priorities.iter().cycle().nth(first + priorities_tried)?;
         let is_new = |endpoint: &Endpoint| !tried.contains(&endpoint.id());
         let is_preferred = |endpoint: &Endpoint| is_new(endpoint) && !endpoint.health.is_unreachable(now);
-        // A service that spans clusters fails over at once, not only when the entries of its dead workloads expire.
+        // A service that spans clusters fails over immediately, not only when the entries of its dead workloads expire.
         let is_remote =
             |lb_endpoint: &LbEndpoint| lb_endpoint.endpoint.connector.settings.transport.federated_bundle().is_some();
         let of_any_priority = || self.priorities.iter().find_map(|other| other.pick(lb_endpoints, hash, is_preferred));

@@ -28,8 +28,8 @@ fn scaled(weights: &[u64]) -> Vec<i64> {
     weights.iter().map(|weight| i64::try_from(scale(weight)).unwrap_or(1)).collect()
 }
 
-/// Hosts of the same weight, which take turns in order. Only the next host of each group has to be compared with other
-/// groups, so that many hosts cost little.
+/// Hosts of the same weight, which are picked in round-robin order. Only the next host of each group has to be compared
+/// with other groups, so that many hosts cost little.
 struct WeightGroup {
     weight: i64,
     hosts: Vec<u32>,

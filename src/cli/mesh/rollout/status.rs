@@ -48,7 +48,7 @@ pub(crate) struct StatusArgs {
     /// Return only when the canary is promoted; fail if it is rolled back
     #[arg(long, requires = "service")]
     wait: bool,
-    /// Fail if --wait takes longer; the rollout goes on [default: no limit]
+    /// Fail if --wait takes longer; the rollout continues [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
     timeout: Option<Duration>,
     /// Output format
@@ -105,11 +105,11 @@ pub(super) async fn wait_for_end(
                     })?;
                     return if is_rolled_back { Err(Failure::already_printed(Exit::Error)) } else { Ok(()) };
                 }
-                let is_news = |(last, at): &(RolloutStatus, Instant)| {
+                let should_print = |(last, at): &(RolloutStatus, Instant)| {
                     last.since != rollout.since
                         || (last.message != rollout.message && at.elapsed() >= PROGRESS_INTERVAL)
                 };
-                if printed.as_ref().is_none_or(is_news) {
+                if printed.as_ref().is_none_or(should_print) {
                     writeln!(io::stderr(), "{}", printable(&rollout.message))?;
                     printed = Some((rollout, Instant::now()));
                 }
@@ -119,9 +119,9 @@ pub(super) async fn wait_for_end(
         }
         if let Some(timeout) = timeout.filter(|timeout| started.elapsed() >= *timeout) {
             let RolloutsRequest { namespace, name } = request;
-            let failure = Failure::error(format!("the rollout has not ended in {}", format_duration(timeout)));
+            let failure = Failure::error(format!("the rollout has not finished in {}", format_duration(timeout)));
             return Err(failure
-                .hint(format!("it goes on; to stop it, use 'meshstore mesh rollout abort {name} -n {namespace}'")));
+                .hint(format!("it continues; to stop it, use 'meshstore mesh rollout abort {name} -n {namespace}'")));
         }
         sleep(INTERVAL).await;
     }
