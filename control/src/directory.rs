@@ -98,8 +98,8 @@ struct DirectoryState {
 }
 
 impl Directory {
-    /// Deletes all entries. Those in a restored backup would list the old members for a minute, also beside new ones at the same
-    /// addresses. A running member writes its entry again.
+    /// Deletes all entries. Those in a restored backup would list the old members for a minute, also along with new
+    /// ones at the same addresses. A running member writes its entry again.
     pub async fn clear(client: &Client) -> Result<(), ClientError> {
         client.delete(Delete::prefix(KEY_PREFIX)).await.map(drop)
     }

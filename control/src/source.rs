@@ -2,7 +2,7 @@
 //!
 //! Owns: the current [`Compiled`] revision, which streams read through a watch channel when the registry wakes them.
 //! In:   one read of all resources, then a watch from the next revision on.
-//! Out:  complete revisions in order. Several revisions that arrive at once are published as one.
+//! Out:  complete revisions in order. Several revisions that arrive together are published as one.
 //!
 //! - A change is compiled as soon as it arrives. After a change of policies for mutual TLS, the same revision is compiled
 //!   once more, when all proxies have had time to receive them.

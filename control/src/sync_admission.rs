@@ -1,4 +1,4 @@
-//! Admits new xDS streams a few at a time, when thousands of proxies connect at once.
+//! Admits new xDS streams a few at a time, when thousands of proxies connect simultaneously.
 //!
 //! Otherwise their first syncs would fill the runtime's queues. Connected proxies would then get no response to their pings in
 //! time, and would reconnect too.

@@ -12,7 +12,7 @@
 //! - Its address identifies the same host for all clients: see [`address`].
 //! - A registration belongs to the workload, not to a stream. After a stream closes, the workload stays registered
 //!   until its lease expires. If the proxy reconnects before, to this or another member, the registration continues.
-//! - If the proxy deregisters, the workload is removed at once.
+//! - If the proxy deregisters, the workload is removed immediately.
 
 mod address;
 mod own_service;
@@ -588,7 +588,7 @@ impl Registration {
             }
             Ok(None) => {
                 if self.may_log() {
-                    warn!(workload = %registered.resource.id, lease = %registered.lease, "the entry of a workload is gone, registering it again");
+                    warn!(workload = %registered.resource.id, lease = %registered.lease, "the entry of a workload is missing, registering it again");
                 }
                 self.store(registered.described).await
             }

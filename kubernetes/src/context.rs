@@ -35,7 +35,7 @@ pub struct Context {
     pub config_store: ConfigStore,
     /// The configuration that this member has compiled last. `None` before the first.
     pub configuration: watch::Receiver<Option<Arc<Compiled>>>,
-    /// Lists the proxies, to tell whether they have acknowledged a change.
+    /// Lists the proxies, to check whether they have acknowledged a change.
     pub proxies: AllProxies,
     /// The member's certificate, which also has the name of the servers' Service, and the trust bundle.
     pub credentials: Credentials,

@@ -117,7 +117,7 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
 struct Owned<'a, K: Resource<DynamicType = ()> + 'static> {
     api: &'a kube::Client,
     cache: Store<K>,
-    /// The last manifest of each, and the object that it has led to.
+    /// The last manifest of each, and the object that resulted from it.
     applied: HashMap<ObjectRef<K>, (K, Version)>,
 }
 
@@ -173,7 +173,7 @@ where
         }
         let version = Version::of(&apply(&api, &manifest).await?);
         // The name has that of the class, which can change.
-        // Anybody can name our Gateway as the owner of an object in another namespace.
+        // Any user can name our Gateway as the owner of an object in another namespace.
         let is_ours = |one: &K| one.namespace() == key.namespace && owner(one) == owner(&manifest);
         for renamed in self.cache.state_filter(|one| is_ours(one) && one.name_any() != key.name) {
             call(api.delete_opt(&renamed.name_any(), &DeleteParams::default())).await?;

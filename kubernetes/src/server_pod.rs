@@ -29,7 +29,7 @@ use crate::watched::{call, describe};
 const SELECTOR: &str = "app.kubernetes.io/name=meshstore,app.kubernetes.io/component=server";
 const CONTAINER: &str = "server";
 /// How long to look in a context that the user has not named. It may be unrelated to the command.
-const GUESS_TIMEOUT: Duration = Duration::from_secs(2);
+const DEFAULT_CONTEXT_TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(30);
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 /// Open connections of one forwarded port. More are closed.
@@ -69,7 +69,7 @@ pub struct KubernetesUser {
 impl ServerPod {
     /// Finds one in `context`, by default the current one. `None` if there is no kubeconfig, or it has no current context.
     pub async fn find(context: Option<String>) -> Result<Option<Self>, ServerPodError> {
-        let limit = if context.is_some() { TIMEOUT } else { GUESS_TIMEOUT };
+        let limit = if context.is_some() { TIMEOUT } else { DEFAULT_CONTEXT_TIMEOUT };
         let file = match Kubeconfig::read() {
             Ok(file) => file,
             Err(KubeconfigError::FindPath | KubeconfigError::ReadConfig(..)) if context.is_none() => return Ok(None),
@@ -97,7 +97,7 @@ impl ServerPod {
         Ok(Some(Self { pods, name: pod.name_any(), context, uid: pod.uid().unwrap_or_default(), url }))
     }
 
-    /// Asks the API server who the user is.
+    /// Requests the user's identity from the API server.
     pub async fn user(&self) -> Result<KubernetesUser, ServerPodError> {
         let reviews = Api::<SelfSubjectReview>::all(self.pods.clone().into_client());
         let review = call(reviews.create(&PostParams::default(), &SelfSubjectReview::default())).await;
@@ -182,7 +182,7 @@ fn choose(pods: Vec<Pod>) -> Option<Pod> {
 async fn read(stream: Option<impl AsyncRead + Unpin>) -> String {
     let mut bytes = Vec::new();
     if let Some(stream) = stream {
-        // The exit status tells whether the output is complete.
+        // The exit status shows whether the output is complete.
         let _ = stream.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).await;
     }
     String::from_utf8_lossy(&bytes).into_owned()

@@ -10,7 +10,7 @@ use tonic::Status;
 use tracing::warn;
 use types::{Namespace, ServiceAccount, pod::TOKEN_AUDIENCE};
 
-/// The reviews that run at once, so that unauthenticated callers cannot flood the API server. More wait.
+/// Maximum number of concurrent reviews, so that unauthenticated callers cannot flood the API server. More wait.
 const REVIEWS_MAX: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const TOKEN_BYTES_MAX: usize = 16 << 10;

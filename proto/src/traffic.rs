@@ -64,7 +64,7 @@ impl Traffic {
         }
     }
 
-    /// The counter of this response's status class. 0 stands for no response. `flags`: Envoy's response flags, as text.
+    /// The counter of this response's status class. 0 means no response. `flags`: Envoy's response flags, as text.
     pub fn class_mut(&mut self, status: u32, grpc_status: Option<u32>, flags: &str) -> &mut u64 {
         match (status, grpc_status) {
             (0, _) => &mut self.no_response,
@@ -100,7 +100,7 @@ impl ReportedCall {
         path.split('/').map(move |segment| (!is_id(segment)).then_some(segment))
     }
 
-    /// Whether it stands for requests whose method, authority and path are unknown.
+    /// Whether it represents requests whose method, authority and path are unknown.
     pub fn lacks_details(&self) -> bool {
         self.http && self.method.is_empty()
     }
@@ -132,7 +132,7 @@ impl LoggedRequest {
         self.classified().succeeded == 0
     }
 
-    /// With a 4xx status, or with a gRPC status that blames the client.
+    /// With a 4xx status, or with a gRPC status that is a client error.
     pub fn is_client_error(&self) -> bool {
         self.classified().client_errors > 0
     }

@@ -90,7 +90,7 @@ impl Leader<'_> {
         let ordered = timeout(ORDER_TIMEOUT, Box::pin(self.order(request, pending, account_lock))).await;
         let (chain, key) = ordered.map_err(|_| OrderError::Timeout(ORDER_TIMEOUT))??;
         tls::web::check_certificate(chain.as_bytes(), key.as_bytes())?;
-        // Such a certificate would be ordered again at once, without a backoff.
+        // Such a certificate would be ordered again immediately, without a backoff.
         let lifetime = Lifetime::of(chain.as_bytes()).filter(|lifetime| schedule::now() < lifetime.renew_at);
         let lifetime = lifetime.ok_or(OrderError::Protocol("sent a certificate that is already due for renewal"))?;
         let mut secret = Resource::new(request.secret.clone(), Spec::Secret(Secret::tls(chain, key)));

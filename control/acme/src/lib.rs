@@ -8,7 +8,7 @@
 //! - The backoff is stored before an order starts. So a crash or a new leader does not repeat the order early.
 //! - A Secret of another owner is never overwritten.
 //! - Each order has a deadline, and each response a size limit. A failing certificate does not block the others.
-//! - Each namespace has a budget of orders, and few run at once. So it cannot stop the renewals of another.
+//! - Each namespace has a budget of orders, and few run concurrently. So it cannot stop the renewals of another.
 
 mod account;
 mod certificate;

@@ -152,7 +152,8 @@ impl From<&Proxy> for ProxyProperties {
     }
 }
 
-/// The result stands for our proxy with all hosts of the mesh. Envoy gets the same routes and policies, in a form that only it reads.
+/// The result represents our proxy with all hosts of the mesh. Envoy gets the same routes and policies, in a form that
+/// only it reads.
 impl From<ProxyProperties> for Proxy {
     fn from(properties: ProxyProperties) -> Self {
         let number = |port: u32| u16::try_from(port).ok().filter(|port| *port != 0);

@@ -25,7 +25,7 @@ const VHDS_SINCE: (u32, u32) = (1, 40);
 /// The role of a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Runs beside a workload.
+    /// Runs alongside a workload.
     Sidecar,
     /// Handles ingress or egress traffic.
     Gateway,
@@ -45,7 +45,8 @@ pub struct Proxy {
     pub service_account: String,
     /// The labels of its workload.
     pub labels: BTreeMap<String, String>,
-    /// Set if its certificate is that of a Kubernetes pod. Then its labels are those of the pod, whatever its node says.
+    /// Set if its certificate is that of a Kubernetes pod. Then its labels are those of the pod, whatever its node
+    /// claims.
     pub pod: Option<Pod>,
     /// The port of the HTTP proxy for outbound requests, on loopback.
     pub(crate) http_proxy_port: Option<u16>,
@@ -72,7 +73,7 @@ pub struct Proxy {
     pub is_proxyless: bool,
 }
 
-/// What the API server says of a proxy's pod, besides its labels.
+/// What the API server reports about a proxy's pod, besides its labels.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pod {
     /// The named TCP ports of its containers.

@@ -12,7 +12,7 @@ export const unreachableSince = signal<number | null>(null);
 /** The message of the last poll's 5xx response; null if there was none. */
 export const memberFailure = signal<string | null>(null);
 
-/** A change needs this token beside the cookie. Unlike a cookie, the storage is private to this port of the host. */
+/** A change needs this token besides the cookie. Unlike a cookie, the storage is private to this port of the host. */
 const WRITE_TOKEN = "x-write-token";
 let writeToken = globalThis.window?.localStorage?.getItem(WRITE_TOKEN) ?? "";
 
@@ -91,7 +91,7 @@ function poll<T>(path: string, everyMs: number, onResult: (result: Polled<T>) =>
     if (!document.hidden) await once();
     if (!stop.signal.aborted) timer = setTimeout(next, everyMs);
   };
-  // Several polls run at once. Each clears only its own failure.
+  // Several polls run concurrently. Each clears only its own failure.
   let failure: string | null = null;
   const setFailure = (message: string | null) => {
     if (message !== null || memberFailure.value === failure) memberFailure.value = message;

@@ -53,7 +53,7 @@ function PageOrError() {
   );
 }
 
-/** The link that had the focus is gone with its page. A page that wants the focus elsewhere takes it later. */
+/** The link that had the focus is unmounted with its page. A page that wants the focus elsewhere takes it later. */
 function useFocusOnNewPage() {
   const isFirst = useRef(true);
   useLayoutEffect(() => {

@@ -171,7 +171,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Says why a cluster has no endpoints.
+    /// Reports why a cluster has no endpoints.
     fn no_endpoints(&mut self, to: &Destination<'_>) {
         let Destination { host, port, subset, .. } = *to;
         let workloads = host.workloads();

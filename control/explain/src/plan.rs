@@ -109,10 +109,10 @@ fn compare(sides: &[Proxies<'_>; 2], proxy: &Proxy, call: &ReportedCall) -> Opti
     if changed.next().is_some() {
         return Some(reason("a changed policy depends"));
     }
-    let is_blind =
+    let is_route_unknown =
         !before.is_routed && before.undecided.is_empty() || proxy.role == Role::Gateway && call.lacks_details();
     let is_changed = |resource_type| differs_in(&before_and_after(sides, proxy), resource_type);
-    if is_blind && !call.inbound && [ResourceType::Listener, ResourceType::Route].into_iter().any(is_changed) {
+    if is_route_unknown && !call.inbound && [ResourceType::Listener, ResourceType::Route].into_iter().any(is_changed) {
         return Some(not_evaluated("its proxy changes, and what was recorded does not show which route it takes"));
     }
     (before.destinations != after.destinations && !after.destinations.is_empty()).then(|| {
@@ -183,7 +183,7 @@ fn affected(proxy: &Proxy, call: &ReportedCall, (effect, reason, resource): Find
     AffectedCall { effect: effect.into(), from, to, request, count: call.count, reason, resource }
 }
 
-/// Sums up equal findings. A callee's finding is dropped if the caller's proxy has led to the same.
+/// Sums up equal findings. A callee's finding is dropped if the caller's proxy has produced the same.
 fn merge(findings: Vec<(Option<SpiffeId>, &ReportedCall, AffectedCall)>) -> Vec<AffectedCall> {
     let shape = |call: &ReportedCall| {
         let segments: Vec<_> = ReportedCall::segments(&call.path).map(Option::unwrap_or_default).collect();

@@ -88,14 +88,14 @@ impl<'a> Proxies<'a> {
 
     /// The proxy in front of a port of a workload: the connected one, or else what the workload's entry shows of it.
     pub(crate) fn of_workload(&self, name: &str, namespace: &str, entry: &WorkloadEntry, port: u16) -> Proxy {
-        let is_it = |proxy: &&Proxy| {
+        let is_its_proxy = |proxy: &&Proxy| {
             let has_port = || ProxyProperties::from(*proxy).inbound.iter().any(|one| one.port == u32::from(port));
             proxy.namespace == namespace
                 && proxy.service_account == entry.service_account
                 && workload_name(proxy).replace('.', "-") == name
                 && (proxy.role == Role::Gateway || proxy.pod.is_some() || has_port())
         };
-        self.connected.iter().find(is_it).cloned().unwrap_or_else(|| {
+        self.connected.iter().find(is_its_proxy).cloned().unwrap_or_else(|| {
             let mut entry = entry.clone();
             if !entry.ports.values().any(|own| *own == u32::from(port)) {
                 entry.ports.insert(String::new(), port.into());

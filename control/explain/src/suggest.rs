@@ -55,7 +55,9 @@ pub fn suggest(compiled: &Compiled, request: &SuggestRequest, reported: &[ProxyC
         let mut existing = compiled.allow_policies_of(&proxy);
         existing.retain(|policy| !policy.ends_with("/default-deny") && !policy.ends_with(&format!("/{name}-observed")));
         callee.notes.extend(
-            existing.iter().map(|policy| format!("ALLOW policies add up: this one lifts the conditions of {policy}.")),
+            existing
+                .iter()
+                .map(|policy| format!("ALLOW policies add up: this one bypasses the conditions of {policy}.")),
         );
         for call in calls {
             // An Envoy gateway does not report the port, so all of its listeners count.
@@ -140,7 +142,7 @@ impl Callee {
             let segments: Vec<_> = ReportedCall::segments(&call.path).map(|segment| segment.unwrap_or("{*}")).collect();
             let path = segments.join("/");
             if with_paths && path.contains("{*}") {
-                self.notes.insert("{*} stands for an ID, but matches any segment: /{*} also allows /admin.".to_owned());
+                self.notes.insert("{*} replaces an ID, but matches any segment: /{*} also allows /admin.".to_owned());
             }
             operations.paths.entry(call.method.clone()).or_default().insert(path);
         }

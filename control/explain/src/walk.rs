@@ -29,7 +29,7 @@ use xds::{
 
 use crate::proxies::{Proxies, ProxyXds, Table, display_name};
 
-/// The most proxies in a row on the path of a call, and on all of its branches. A routing loop ends there.
+/// The most proxies in a row on the path of a call, and on all of its branches. It bounds a routing loop.
 const DEPTH_MAX: usize = 6;
 const HOPS_MAX: usize = 1000;
 

@@ -139,7 +139,7 @@ impl Federation {
             .max_decoding_message_size(peering_token::BYTES_MAX)
     }
 
-    /// Makes a CA rotation wait for the proxies of the peers, beside the `own` ones.
+    /// Makes a CA rotation wait for the proxies of the peers, besides the `own` ones.
     pub fn with_lagging_peers(&self, own: LaggingProxies) -> LaggingProxies {
         let config = self.0.clone();
         Arc::new(move |entries| {

@@ -1,6 +1,7 @@
 //! Queries for proxies and traffic: of this member, and aggregated over all members.
 //!
-//! - The traffic of each origin counts once. Its member responds for it. What no response has, the queried member takes from its replicas.
+//! - The traffic of each origin counts once. Its own member reports it. The queried member fills any gaps from its
+//!   replicas.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

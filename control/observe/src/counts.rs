@@ -73,7 +73,7 @@ pub fn error_percent(traffic: &Traffic) -> Option<f64> {
     (all > 0).then(|| 100.0 * number(failures(traffic).saturating_add(refused)) / number(all))
 }
 
-/// Whether any request or connection has ended, or is open.
+/// Whether any request or connection has completed, or is open.
 pub(crate) fn is_used(traffic: &Traffic) -> bool {
     [requests(traffic), traffic.connections, traffic.open_connections, traffic.active_requests] != [0; 4]
 }

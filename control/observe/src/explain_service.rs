@@ -2,7 +2,7 @@
 //!
 //! - Calls of viewers and editors wait in the queues of the mesh API, and a plan has a time limit.
 //! - A response says which calls it may lack.
-//! - An editor learns only the paths that it could tap: those of its own namespaces.
+//! - An editor sees only the paths that it could tap: those of its own namespaces.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 

@@ -147,7 +147,7 @@ fn two_hundred_proxies_with_ten_thousand_edges() {
 }
 
 /// Adds what all edges have in `seconds`: 20 requests a second on average, in 24 buckets of latency.
-fn receive_at_once(history: &mut History, seconds: u64, now: u64) {
+fn receive_aggregated(history: &mut History, seconds: u64, now: u64) {
     for proxy in 0..PROXIES {
         let mut report = ProxyReport::decode(&*report(proxy, 0)).expect("it was encoded");
         for traffic in report.edges.iter_mut().filter_map(|edge| edge.traffic.as_mut()) {
@@ -176,11 +176,11 @@ fn ten_thousand_edges_on_disk() {
     let mut history = History::new(CAPACITY);
     let before = memory();
     let mut now = START.as_secs();
-    // One report stands for a whole hour. The last ten minutes have one each, and a last file has two five-second buckets.
+    // One report covers a whole hour. The last ten minutes have one each, and a last file has two five-second buckets.
     let hours = (0..DAYS * 24).map(|_| (HOUR, 1));
     for (seconds, reports) in hours.chain([(MINUTE, 10), (5, 2)]) {
         for _ in 0..reports {
-            receive_at_once(&mut history, seconds, now);
+            receive_aggregated(&mut history, seconds, now);
             now += seconds;
         }
         let started = cpu();

@@ -243,7 +243,7 @@ pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<TargetGroup> {
 pub(crate) fn scrape(totals: &TrafficResponse, more: Vec<Series>, domain: &TrustDomain) -> String {
     let mut all = series(&totals.edges, domain);
     all.extend(more);
-    // Prometheus wants all series of a metric together.
+    // Prometheus requires all series of a metric together.
     all.sort_by_key(|series| series.name);
     exposition(&all)
 }

@@ -90,16 +90,16 @@ impl SignOuts {
 pub(crate) enum SignOutError {
     #[error("this user has signed out too often: try again in a minute")]
     RateLimited,
-    #[error("cannot store the end of the session: {0}")]
+    #[error("cannot store the sign-out: {0}")]
     Store(#[from] ClientError),
-    #[error("cannot store the end of the session: the cluster may have no leader")]
+    #[error("cannot store the sign-out: the cluster may have no leader")]
     Timeout,
 }
 
 /// Starts and verifies sessions.
 pub(crate) struct Sessions {
     cipher: Cipher,
-    /// Knows the revoked certificates.
+    /// For revocation checks.
     credentials: Credentials,
     /// The session of each link.
     links: Mutex<Links>,

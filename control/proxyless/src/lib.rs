@@ -101,7 +101,8 @@ impl Translator {
 
     fn translate_clusters(&mut self, sidecar: &ProxyConfig) {
         let mut earlier = std::mem::take(&mut self.clusters);
-        // A client that reconnects may ask for its clusters first. A response with only some of them would delete the others.
+        // A client that reconnects may request its clusters first. A response with only some of them would delete the
+        // others.
         if self.listeners.is_empty() {
             return;
         }

@@ -120,7 +120,7 @@ impl Conditions {
     }
 }
 
-/// `denies`: a match leads to a denial.
+/// `denies`: a match denies the call.
 fn header(mut matcher: HeaderMatcher, denies: bool) -> Rule {
     use MatchPattern::{Contains, Exact, Prefix, Suffix};
     matcher.name.make_ascii_lowercase();

@@ -1,7 +1,8 @@
 //! The listener and the routes of an xDS-enabled gRPC server. Source: gRFC A36.
 //!
 //! - Each filter of the sidecar is translated, or is known not to affect which calls are served, or denies every call.
-//! - Policies are in the routes. A changed listener makes gRPC drain its connections, and end their streams after ten minutes.
+//! - Policies are in the routes. A changed listener makes gRPC drain its connections, and cancel their streams after
+//!   ten minutes.
 //! - The listener's metadata names what gRPC cannot enforce, for the agent's log.
 
 use std::{collections::BTreeSet, net::SocketAddr};

@@ -3,7 +3,7 @@
 //! - A `Local` limit has separate buckets for each Envoy, on the member that it is connected to.
 //! - An Envoy may check an API request in up to three steps, with other filters between them. Only the last one charges it.
 //!   Envoy's filters cannot refund each other. So the rate limit service defers the descriptors of such a request to that step, by dynamic metadata.
-//! - A check does not learn the status of the response, so usage has 0 for a request that is forwarded.
+//! - A check does not see the status of the response, so usage has 0 for a request that is forwarded.
 
 use std::sync::Arc;
 
@@ -296,7 +296,7 @@ fn denial(status: u16, body: &str, mut headers: Vec<HeaderValueOption>, head: &P
     decision(Code::PermissionDenied, Some(HttpResponse::DeniedResponse(denied)))
 }
 
-/// The response with the mutations that lead from `original` to `head`.
+/// The response with the mutations that turn `original` into `head`.
 fn ok_response(
     original: &Parts,
     head: &Parts,

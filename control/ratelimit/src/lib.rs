@@ -7,7 +7,7 @@
 //! - Every member serves its own proxies, and forwards their requests for tokens to the `coordinator`.
 //! - Only a proxy that enforces a limit gets its tokens. Its labels and role are those verified for its xDS stream.
 //! - For an Envoy, the member does what our proxy does by itself: see `envoy`.
-//! - Beside these, [`AuthzCacheService`] caches the responses of external authorization providers.
+//! - Besides these, [`AuthzCacheService`] caches the responses of external authorization providers.
 
 mod authz_cache;
 mod coordinator;

@@ -278,7 +278,7 @@ mod tests {
             self.lease(bucket, &request, now).tokens
         }
 
-        fn give_back(&mut self, bucket: GlobalBucket, returned: u64, refill_at: u64, now: u64) {
+        fn return_tokens(&mut self, bucket: GlobalBucket, returned: u64, refill_at: u64, now: u64) {
             let request = TokenRequest { limit: "ratelimit/a/b".to_owned(), returned, refill_at, ..Default::default() };
             self.lease(bucket, &request, now);
         }
@@ -503,7 +503,7 @@ mod tests {
         let limit = bucket(0, 10, Period::Minute, false);
         cluster.grant(limit, 10, 0, 0);
         cluster.grant(limit, 10, 0, 61 * SECOND);
-        cluster.give_back(limit, 10, 60 * SECOND, 62 * SECOND);
+        cluster.return_tokens(limit, 10, 60 * SECOND, 62 * SECOND);
         assert_eq!(cluster.grant(limit, 10, 0, 63 * SECOND), 0);
     }
 

@@ -117,7 +117,7 @@ impl Author {
     }
 }
 
-/// What the store keeps beside a resource. Unknown fields are ignored, so that a later release may add some.
+/// What the store keeps alongside a resource. Unknown fields are ignored, so that a later release may add some.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Status {

@@ -86,7 +86,7 @@ impl Ads {
     ) -> Result<Responses<F::Response>, Status> {
         let open = match F::PROTOCOL {
             Protocol::Delta => self.streams.open(&request)?,
-            // gRPC would reopen an evicted stream at once, and so evict the next.
+            // gRPC would reopen an evicted stream immediately, and so evict the next.
             Protocol::StateOfTheWorld => self.sotw_streams.open_with(&request, Overflow::Refuse)?,
         };
         self.admission.admit().await;

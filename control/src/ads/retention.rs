@@ -18,7 +18,7 @@ use super::session::{Session, host_of};
 /// Longer than the 45 seconds for which our agent, like Istio's, lets Envoy drain a listener.
 pub(super) const DRAIN_TIME: Duration = Duration::from_mins(1);
 
-/// Maximum number of hosts, and the longest name, that are retained because a client says that it has them.
+/// Maximum number of hosts, and the longest name, that are retained because a client reports that it has them.
 const RESUMED_HOSTS_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 253;
 

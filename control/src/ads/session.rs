@@ -6,8 +6,8 @@
 //!
 //! - A resource is never sent before the resources it refers to, and these are removed last ("make before break"). If the
 //!   client rejected listeners or routes, it keeps everything that its old configuration refers to.
-//! - Listeners and routes wait for the ACK of new clusters. Envoy applies a route at once, and responds with 503 while its
-//!   cluster warms, but delays that ACK until the cluster is warm.
+//! - Listeners and routes wait for the ACK of new clusters. Envoy applies a route immediately, and responds with 503
+//!   while its cluster warms, but delays that ACK until the cluster is warm.
 //! - A resource is sent again only when its content changes or the client subscribes again, also after a NACK.
 //! - After a changed cluster its endpoints are always sent again. Envoy waits for them while the cluster warms, and
 //!   with delta xDS does not request them.

@@ -13,7 +13,7 @@ pub struct Change {
     pub(super) key: Key,
     /// `None` deletes the resource.
     pub(super) put: Option<Parsed>,
-    /// Why `put` is invalid, if its author knows more than validation can tell.
+    /// Why `put` is invalid, if its author knows more than validation can detect.
     pub(super) errors: Vec<Diagnostic>,
     origin: Origin,
     /// The expected `mod_revision` of the resource; 0 if it must not exist.

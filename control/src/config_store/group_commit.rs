@@ -7,7 +7,8 @@
 //! - Each has its own transaction, and so its own revision and history entry. The transactions are pipelined, so the store
 //!   syncs them together. Each requires that its predecessor was the last change; otherwise its commit is validated again.
 //! - A group runs in its own task, so a caller that cancels its commit does not cancel the others.
-//! - Members that keep conflicting take turns by a lock. It only prevents starvation: no commit is correct because of it.
+//! - Members that keep conflicting serialize their commits by a lock. It only prevents starvation: no commit is correct
+//!   because of it.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -39,7 +40,7 @@ use crate::{history::OPS_PER_ENTRY, source};
 const GROUP_CHANGES_MAX: usize = 100;
 /// After validating for this long, a group stores what it has, and leaves the other commits to the next group.
 const VALIDATION_TIME_MAX: Duration = Duration::from_millis(100);
-/// The lock by which members take turns.
+/// The lock that serializes the commits of members.
 const LOCK: &str = "/mesh/commit/lock";
 /// A member queues for the lock once a commit has had this many conflicts.
 const CONFLICTS_BEFORE_LOCK: usize = 2;
@@ -221,7 +222,8 @@ impl ConfigStore {
             match result {
                 Ok(Some(outcome)) if has_predecessors || guard.is_some() => {
                     if plan.writes.len() >= GROUP_CHANGES_MAX && guard.is_some() {
-                        // The next small commit should not pay for indexing this one. If indexing fails, that commit says so.
+                        // The next small commit should not pay for indexing this one. If indexing fails, that commit
+                        // reports it.
                         let _indexed = self.dependents_at(outcome.revision, known).await;
                     }
                     commit.finish(Ok(outcome));

@@ -191,7 +191,8 @@ impl ConfigStore {
                 return Ok(plan.outcome(&batches, &revisions));
             }
             if !self.client.txn(fence.iter().cloned().fold(Txn::new(), Txn::when)).await?.succeeded {
-                let text = "another member has taken over, or the reason for this change is gone".to_owned();
+                let text =
+                    "another member has taken over, or the precondition of this change no longer holds".to_owned();
                 return Err(ClientError::Rejected { code: Code::FailedPrecondition, text });
             }
         }

@@ -223,7 +223,7 @@ impl Plan {
         let mut warnings = self.warnings.clone();
         if batches.len() > 1 {
             let message = format!(
-                "{} changed resources take {} transactions, so they do not take effect at once",
+                "{} changed resources take {} transactions, so they do not take effect atomically",
                 self.writes.len(),
                 batches.len()
             );

@@ -21,7 +21,7 @@ pub(crate) const OPS_PER_ENTRY: usize = 2;
 /// The longest message of an author.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1024;
 
-/// The author of a change, with what the history says about it.
+/// The author of a change, with what the history records about it.
 #[derive(Clone, Debug)]
 pub struct Attribution {
     pub(crate) author: Author,

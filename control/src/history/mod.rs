@@ -29,7 +29,7 @@ pub use audit::Audited;
 pub use entry::Attribution;
 pub(crate) use entry::{MESSAGE_BYTES_MAX, OPS_PER_ENTRY, RecordedChange, is_reported};
 
-/// Entries that are read, exported or deleted at once.
+/// Entries that are read, exported or deleted in one batch.
 const PAGE: usize = 50;
 /// The revision of the newest change whose entry has been deleted.
 const PRUNED: &str = "/mesh/history/pruned";

@@ -1,6 +1,6 @@
 //! Evicts the workloads, and revokes the certificates, that a revocation or a changed `HostGrant` no longer allows.
 //!
-//! - The registration of a revoked certificate or of a drained host is removed at once, not when its lease expires.
+//! - The registration of a revoked certificate or of a drained host is removed immediately, not when its lease expires.
 //! - A certificate that no grant covers any more is revoked, and so is that of a host without a grant.
 //! - Every member does this, so that it needs no leader. Each step is idempotent, and decides by the store and the ledger
 //!   themselves, because the compiled configuration may be behind.

@@ -21,9 +21,9 @@ async fn publishes_each_revision_and_keeps_unreadable_resources() {
     let mut compiled = source.publish.subscribe();
     tokio::spawn(source.watch());
     let mut reach = async |revision| {
-        let is_there =
+        let is_published =
             |compiled: &Option<Arc<Compiled>>| compiled.as_ref().is_some_and(|now| now.revision() >= revision);
-        let now = timeout(TIMEOUT, compiled.wait_for(is_there)).await.expect("in time").expect("alive").clone();
+        let now = timeout(TIMEOUT, compiled.wait_for(is_published)).await.expect("in time").expect("alive").clone();
         now.expect("there")
     };
     assert_eq!(reach(loaded).await.snapshot.iter().count(), 15);

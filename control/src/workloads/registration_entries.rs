@@ -31,7 +31,7 @@ impl RegistrationAuthorizer {
     }
 }
 
-/// The entries for one proxy: at once, and again after each change.
+/// The entries for one proxy: immediately, and again after each change.
 pub(super) fn watch(shared: &WorkloadsState, open: OpenStream) -> Responses<RegistrationEntriesResponse> {
     super::watch_stream::watch(shared, open, |compiled, proxy| {
         Ok(RegistrationEntriesResponse { entries: registered(&compiled.snapshot, proxy).iter().map(wire).collect() })

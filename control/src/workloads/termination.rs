@@ -1,4 +1,4 @@
-//! Tells when the configuration has the termination of a Kubernetes pod.
+//! Detects when the configuration shows the termination of a Kubernetes pod.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use types::{
 
 use crate::{certificates::IssuedCertificate, stream_limiter::stopping};
 
-/// Waits for a revision in which the pod of `certificate` is terminating or gone.
+/// Waits for a revision in which the pod of `certificate` is terminating or deleted.
 pub(super) async fn revision(
     mut compiled: watch::Receiver<Option<Arc<Compiled>>>,
     certificate: Option<IssuedCertificate>,

@@ -49,7 +49,7 @@ impl Watchers {
     }
 }
 
-/// The result of `read` for the stream's proxy: at once, and again after each change. An error closes the stream.
+/// The result of `read` for the stream's proxy: immediately, and again after each change. An error closes the stream.
 pub(super) fn watch<T: Clone + PartialEq + Send + 'static>(
     shared: &WorkloadsState,
     open: OpenStream,

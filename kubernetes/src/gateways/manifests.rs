@@ -148,8 +148,9 @@ fn forbidden_field(path: &str, value: &Value) -> Option<String> {
         _ if PATCHABLE.contains(&path) => None,
         Value::Object(fields) => fields.iter().find_map(|(name, value)| {
             let path = format!("{path}.{name}");
-            let leads_on = PATCHABLE.iter().any(|known| format!("{known}.").starts_with(&format!("{path}.")));
-            if leads_on { forbidden_field(&path, value) } else { Some(path) }
+            let has_patchable_child =
+                PATCHABLE.iter().any(|known| format!("{known}.").starts_with(&format!("{path}.")));
+            if has_patchable_child { forbidden_field(&path, value) } else { Some(path) }
         }),
         Value::Array(items) => items.iter().find_map(|item| forbidden_field(path, item)),
         _ => Some(path.to_owned()),

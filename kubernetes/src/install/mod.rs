@@ -175,7 +175,7 @@ async fn apply_all(cluster: &Cluster, manifests: &[Value], report: &dyn Fn(&str)
     Ok(())
 }
 
-/// How long `--purge` waits for the namespace to go.
+/// How long `--purge` waits for the deletion of the namespace.
 const PURGE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Removes the control plane. With `purge` also its namespace and volume, and so the CA. Returns the pods that still run a proxy.

@@ -1,4 +1,4 @@
-//! Waits until an installation works, and says why it does not yet.
+//! Waits until an installation works, and reports why it does not yet.
 
 use std::time::Duration;
 

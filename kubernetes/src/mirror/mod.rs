@@ -4,9 +4,9 @@
 //! In:   a watch of each kind; the compiled configuration; the acknowledgements of proxies.
 //! Out:  fenced per-object commits; patches of `/status`; Events.
 //!
-//! - A change is committed at once. What arrives during a commit goes into the next one.
+//! - A change is committed immediately. What arrives during a commit goes into the next one.
 //! - Nothing is committed before the policies, pods and nodes are listed. Policies are committed before Services.
-//! - A resource is deleted only if a watch says so, or a complete list lacks it.
+//! - A resource is deleted only if a watch reports that, or a complete list lacks it.
 //! - No commit waits for a write to the API server.
 
 mod builtin;
@@ -46,7 +46,8 @@ use crate::context::{Context, DeployFailures};
 const UPDATES_MAX: usize = 1024;
 /// The changes of one commit. They fit one transaction, and their reads do not delay other clients.
 const COMMIT_CHANGES_MAX: usize = 100;
-/// How often a valid object that the store has refused is tried again. The other owner or the older member may be gone.
+/// How often a valid object that the store has refused is tried again. The other owner or the older member may have
+/// been removed.
 const REFUSAL_RETRY: Duration = Duration::from_secs(30);
 
 /// What is wrong with one object by itself.

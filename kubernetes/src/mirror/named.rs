@@ -86,8 +86,8 @@ async fn reconcile(
     mirrored: &mut BTreeMap<ObjectKey, String>,
     updates: &mpsc::Sender<Update>,
 ) -> bool {
-    let gone: Vec<_> = mirrored.keys().filter(|name| !wanted.contains_key(*name)).cloned().collect();
-    for name in gone {
+    let removed: Vec<_> = mirrored.keys().filter(|name| !wanted.contains_key(*name)).cloned().collect();
+    for name in removed {
         mirrored.remove(&name);
         send(updates, Update::Object(name, None)).await;
     }

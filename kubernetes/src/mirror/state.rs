@@ -2,8 +2,8 @@
 //!
 //! - Several objects may claim one resource: the name of a pod's entry is also a valid name of a `WorkloadEntry`. A pod wins, then the
 //!   older object.
-//! - The newest Services and service entries beyond a namespace's quota stay out of the store. No earlier version of them stays either, since
-//!   it would count, too.
+//! - The newest Services and service entries beyond a namespace's quota are not stored. No earlier version of them is
+//!   retained either, since it would count, too.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +30,7 @@ const PORTS_MAX: usize = 4_000;
 pub(super) enum Update {
     /// A list begins.
     Listing(Source),
-    /// The new version of an object. `None` if it is gone.
+    /// The new version of an object. `None` if it was deleted.
     Object(ObjectKey, Option<Arc<Object>>),
     /// The list is complete.
     Listed(Source),
@@ -38,7 +38,7 @@ pub(super) enum Update {
     Unserved(Source),
 }
 
-/// An object, and what its last commit has said.
+/// An object, and the outcome of its last commit.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) object: Arc<Object>,
@@ -233,7 +233,7 @@ impl State {
         })
     }
 
-    /// Keeps what the commit of `ids`, which are of one kind, has said.
+    /// Records the outcome of the commit of `ids`, which are of one kind.
     pub(super) fn record(&mut self, ids: &[Id], outcome: &Outcome) {
         for id in ids {
             let Some(winner) = self.winner(id).map(|(name, _)| name.clone()) else { continue };

@@ -35,7 +35,7 @@ use super::{
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The backoff after a failed request.
 pub(super) const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-/// The API server ends a watch after this long. One that is silent for longer is broken.
+/// The API server closes a watch after this long. One that is silent for longer is broken.
 const WATCH_SECONDS: u32 = 60;
 /// A page is in memory in full, with the `managedFields` of its objects.
 const PAGE_SIZE: u32 = 100;

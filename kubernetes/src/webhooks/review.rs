@@ -61,7 +61,7 @@ pub(super) fn inject(request: &Value, injector: &Injector<'_>) -> Verdict {
     }
 }
 
-/// Warns of what injection will say about the pods of a workload. Only a controller sees the responses for those.
+/// Warns of what injection will report about the pods of a workload. Only a controller sees the responses for those.
 pub(super) fn warn_of_template(request: &Value, injector: &Injector<'_>) -> Verdict {
     let spec = &request["object"]["spec"];
     let template = spec.pointer("/jobTemplate/spec/template").unwrap_or(&spec["template"]);

@@ -82,7 +82,7 @@ impl Lints<'_> {
         if tls.insecure_skip_verify {
             self.report(code, field, "the server's certificate is not verified", "remove insecureSkipVerify");
         } else if tls.ca_certificates.is_empty() && tls.credential_name.is_empty() {
-            let message = "no CA is named, so every CA in the system's trust store can vouch for the server";
+            let message = "no CA is named, so every CA in the system's trust store is trusted for the server";
             self.report(code, field, message, "set caCertificates or credentialName");
         }
     }

@@ -64,7 +64,7 @@ pub(super) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::fro
 /// The interval between DNS queries. Source: Istio's `dnsRefreshRate`.
 const DNS_REFRESH: std::time::Duration = std::time::Duration::from_mins(1);
 /// The base interval of the backoff after a failed DNS query. It grows up to the refresh rate. With Istio's default, which is the
-/// refresh rate at once, one lost packet makes a host unavailable for a minute.
+/// refresh rate from the first failure on, one lost packet makes a host unavailable for a minute.
 const DNS_FAILURE_REFRESH: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// A port of a host, for a subset or for all workloads, with everything that its cluster is compiled from.
@@ -76,7 +76,7 @@ pub(super) struct Destination<'a> {
     pub(super) version: Option<RolloutVersion<'a>>,
     pub(super) policy: Policy,
     pub(super) caller: &'a Caller,
-    /// They say which endpoints accept mutual TLS.
+    /// They determine which endpoints accept mutual TLS.
     pub(super) peer_authentications: &'a Policies,
     pub(super) snapshot: &'a Snapshot,
     pub(super) trust_domain: &'a TrustDomain,

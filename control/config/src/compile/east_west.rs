@@ -48,7 +48,8 @@ const PLACEHOLDER_NAME: &str = "nothing.invalid";
 /// The encoded instances of one service. A peer's limit for the whole service leaves space for them as JSON.
 const INSTANCES_BYTES_MAX: usize = 48 << 10;
 
-/// What a gateway does if the instance that a caller names no longer exists. A caller learns of that late during a network partition.
+/// What a gateway does if the instance that a caller names no longer exists. A network partition delays the caller's
+/// endpoint updates.
 #[derive(Clone, Copy)]
 pub(super) enum Fallback {
     /// It chooses another instance.

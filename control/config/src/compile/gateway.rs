@@ -111,7 +111,7 @@ impl<'a> Gateways<'a> {
         services
     }
 
-    /// A tenant of another namespace cannot overtake older routes by its `exportTo`.
+    /// A tenant of another namespace cannot take precedence over older routes by its `exportTo`.
     fn export_scope(self, service: &BoundVirtualService<'_>) -> ExportScope {
         let snapshot = &self.compiled.snapshot;
         let of_mesh = snapshot.export_to_of_mesh_config(service.stored, &service.spec.export_to);

@@ -63,7 +63,8 @@ proptest! {
         }
     }
 
-    /// Several changes may arrive at once. A slow proxy skips some revisions, and one that is not woken keeps what it has.
+    /// Several changes may arrive together. A slow proxy skips some revisions, and one that is not woken keeps what it
+    /// has.
     #[test]
     fn changes_give_the_same_as_a_full_compilation(
         first in prop::collection::vec(prop::option::of(0..SPECS_MAX), RESOURCES.len()),

@@ -46,7 +46,7 @@ pub(super) fn target_port(pod: &Pod, port: &Port) -> Option<u16> {
     }
 }
 
-/// The proxy with the inbound ports of its pod, if it is the sidecar of one. The last stands for all other ports.
+/// The proxy with the inbound ports of its pod, if it is the sidecar of one. The last represents all other ports.
 pub(super) fn with_ports(compiled: &Compiled, proxy: &Proxy) -> Proxy {
     let Some(pod) = proxy.sidecar_pod().filter(|_| !proxy.is_proxyless) else { return proxy.clone() };
     let mut ports = exceptions(&compiled.peer_authentications.of(&proxy.namespace), &proxy.labels);
@@ -71,8 +71,9 @@ pub(super) fn merge_inbound(listeners: &mut Vec<Listener>, proxy: &Proxy) {
     }
     let mut take = |inbound: &Inbound| {
         let name = names::listener(inbound.bind, inbound.port);
-        let is_it = |one: &Listener| one.name == name && one.traffic_direction == i32::from(TrafficDirection::Inbound);
-        let at = listeners.iter().position(is_it)?;
+        let is_wanted =
+            |one: &Listener| one.name == name && one.traffic_direction == i32::from(TrafficDirection::Inbound);
+        let at = listeners.iter().position(is_wanted)?;
         Some(listeners.remove(at))
     };
     let Some(mut merged) = proxy.inbound.iter().find(|inbound| inbound.app_port == ANY_PORT).and_then(&mut take) else {

@@ -132,10 +132,11 @@ pub(crate) fn default_route(cluster: String, mesh: &MeshConfig) -> Route {
     plain_route(types::names::DEFAULT_ROUTE, every_path(), route::Action::Route(action))
 }
 
-/// An action with a timeout, of which zero is none. It also makes Envoy end a call at its `grpc-timeout`, as our proxy always does.
+/// An action with a timeout, of which zero is none. It also makes Envoy cancel a call at its `grpc-timeout`, as our
+/// proxy always does.
 #[expect(
     deprecated,
-    reason = "Envoy ignores `timeout` beside `max_stream_duration`, so Istio uses `max_grpc_timeout` too"
+    reason = "Envoy ignores `timeout` along with `max_stream_duration`, so Istio uses `max_grpc_timeout` too"
 )]
 fn with_timeout(timeout: Duration) -> RouteAction {
     let action = RouteAction { timeout: Some(timeout), ..Default::default() };

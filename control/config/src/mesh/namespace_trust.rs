@@ -1,4 +1,4 @@
-//! Keeps the users of a Kubernetes namespace from taking the traffic of another.
+//! Keeps the users of a Kubernetes namespace from hijacking the traffic of another.
 //!
 //! Kubernetes' RBAC admits them, so the checks of editors never see their resources. A resource is *confined* if it is mirrored from a
 //! namespace that is not trusted. It cannot route another namespace's Service for other callers, claim the address of its pods, or configure
@@ -39,8 +39,8 @@ pub(crate) fn is_tenant_of_other(snapshot: &Snapshot, stored: &Stored, owner: &s
 
 /// The `exportTo` of a service entry's host that lies in the cluster domain, or covers it. `None` if the entry's own, `export_to`, applies.
 ///
-/// A pod's resolver tries such names first, as `web.shop.cluster.local` for `web.shop`. No label lifts this, so that the hosts do not depend
-/// on the Namespaces.
+/// A pod's resolver tries such names first, as `web.shop.cluster.local` for `web.shop`. No label overrides this, so
+/// that the hosts do not depend on the Namespaces.
 pub(super) fn confined_export_to(entry: &Stored, host: &str, export_to: &[String]) -> Option<Vec<String>> {
     let own = entry.id().namespace.as_str();
     if !entry.resource.is_mirrored() || own == ROOT_NAMESPACE || namespace_of_host(host, &entry.domain) == Some(own) {

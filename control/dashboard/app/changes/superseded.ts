@@ -1,4 +1,4 @@
-// Tells a revision that is in effect from one that later ones have replaced.
+// Distinguishes a revision that is in effect from one that later ones have replaced.
 import type { ConfigChange } from "../api.generated";
 
 /** `VirtualService shop/reviews` of `VirtualService shop/reviews created`. */

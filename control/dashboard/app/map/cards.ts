@@ -89,7 +89,7 @@ export function draw(graph: Graph, direction: Direction): Drawing {
 
 /** Whether the layout of one drawing also fits another: that has the same cards and edges, or lacks a few. */
 export function covers(laidOut: Drawing, next: Drawing): boolean {
-  // An edge with little traffic comes and goes. Its place stays free meanwhile.
+  // An edge with little traffic is intermittent. Its slot stays reserved meanwhile.
   const isSimilar = laidOut.direction === next.direction && next.parts.size >= 0.8 * laidOut.parts.size;
   return isSimilar && [...next.parts].every((part) => laidOut.parts.has(part));
 }
@@ -128,7 +128,7 @@ function edgesBetween(graph: Graph, cards: Map<string, Card>): Edge[] {
     };
   });
   const isDrawn = (edge: Edge) => cards.has(edge.from) && cards.has(edge.to) && edge.from !== edge.to;
-  // A request in flight has no version yet. Its edge to the service says nothing, unless requests wait there.
+  // A request in flight has no version yet. Its edge to the service is meaningless, unless requests wait there.
   const isEmpty = ({ to, toRow, data: { stats } }: Edge) =>
     toRow < 0 &&
     cards.get(to)!.versions.length > 0 &&

@@ -203,7 +203,7 @@ function addRanks(
     for (const slot of path(link)) {
       const { left, right } = columns.get(slot.rank)!;
       const y = level(link.id, slot);
-      // The line goes on inside a box, but ends at a card.
+      // The line continues inside a box, but ends at a card.
       const side = (end: End, x: number) => (drawing.cards.has(link[end]) ? [x] : []);
       let xs = [left, right];
       if (slot === ofNodes.get(link.from)) xs = [...side("from", slot.x + slot.width), right];

@@ -1,4 +1,4 @@
-// What is wrong beside the incidents. The service graph must not look healthy while any of it is.
+// What is wrong besides the incidents. The service graph must not look healthy while any of it is.
 import type { Graph, MeshStatus } from "../api.generated";
 import { plural } from "../format";
 

@@ -24,7 +24,7 @@ export function Recorder({ service, workload, preferred }: Properties) {
   const [initial] = useState(preferred);
   const kind = chosen === "failed" || chosen === "slowest" ? chosen : initial;
   const section = useRef<HTMLElement>(null);
-  // "See why" leads here.
+  // "See why" links here.
   useEffect(() => {
     if (chosen) section.current?.focus();
   }, []);

@@ -30,7 +30,7 @@ use crate::{Config, dial, error::PeerCallError, ledger::VerifiedTreeHead, status
 
 /// The backoff after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
-/// Maximum number of changes that are charged to the write budget and committed at once.
+/// Maximum number of changes that are charged to the write budget and committed together.
 const CHANGES_MAX: usize = 100;
 /// The shortest wait for the write budget.
 const BUDGET_WAIT_MIN: Duration = Duration::from_millis(500);

@@ -121,7 +121,7 @@ impl Conditions {
         for (node, status) in unhealthy.filter(|(node, _)| !matches!(node, NodeKey::Version(..))) {
             let subject = [("namespace", node.namespace()), ("service", node.name()), ("peer", node.cluster())];
             let reason = status.reason.as_deref().unwrap_or_default();
-            // Clients are to blame for a 4xx status, and any client of a gateway can cause one.
+            // A 4xx status is a client error, and any client of a gateway can cause one.
             let is_failing = status.health >= Health::Failing && status.symptom != Symptom::ClientErrors;
             // A cause that gets worse, or that becomes a victim, has not recovered.
             self.held.insert(self.labels(rules::SERVICE_DEGRADED, &subject));
@@ -223,7 +223,7 @@ impl ObserveState {
         found
     }
 
-    /// By the Raft membership, since the directory forgets a member that is down.
+    /// By the Raft membership, since the directory drops a member that is down.
     async fn check_members(&self, responses: &ProxiesResponse, found: &mut Conditions) {
         let Ok(list) = self.clients.store.member_list_serializable().await else {
             return found.mark_unknown(&[rules::MEMBER_DOWN]);

@@ -1,6 +1,6 @@
 //! Alerts: evaluates their conditions, and notifies Alertmanager and webhooks.
 //!
-//! Owns: the alerts, and which receivers know of each, in the store under `/mesh/alerts/`.
+//! Owns: the alerts, and which receivers have accepted each, in the store under `/mesh/alerts/`.
 //! In:   the health of the mesh, and the receivers of the configuration.
 //! Out:  notifications, through `backends`; the conditions as metrics, for `deploy/prometheus/rules.yaml`.
 //!

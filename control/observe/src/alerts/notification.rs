@@ -22,7 +22,8 @@ pub(super) struct Notification {
 }
 
 impl Notification {
-    /// What a receiver does not know yet. Alertmanager also gets all firing alerts with that, and if `is_resend_due`.
+    /// The changes that a receiver has not accepted yet. Alertmanager also gets all firing alerts with that, and if
+    /// `is_resend_due`.
     pub(super) fn next(
         alerts: &Alerts,
         receiver: &str,

@@ -1,4 +1,4 @@
-//! The life of an alert: pending, firing, resolved, and deleted once all receivers know that.
+//! The lifecycle of an alert: pending, firing, resolved, and deleted once all receivers are notified.
 //!
 //! - It has no clock and does no I/O. All times are seconds of Unix time.
 //! - Only [`Alert`]s are stored. After a failover `for` and `keep_firing_for` start again, which delays a notification but loses none.
@@ -132,7 +132,7 @@ impl Tracker {
         }
     }
 
-    /// Forgets deleted receivers, and the resolved alerts that all others know of.
+    /// Drops deleted receivers, and the alerts whose resolution all others have accepted.
     pub(super) fn prune(&mut self, receivers: &BTreeSet<&String>) {
         self.alerts.retain(|_, alert| {
             alert.notified.retain(|name| receivers.contains(name));

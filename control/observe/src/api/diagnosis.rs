@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The earlier time ranges that latencies are compared with: the age of the end, the length, and the multiple that the end is rounded
-/// down to, so that the range can be cached. All in seconds. A slowdown shows until it has become the past in all of them.
+/// down to, so that the range can be cached. All in seconds. A slowdown shows until all of these baselines include it.
 /// The last one starts so early that it is read from six hourly buckets, which is cheap.
 const BASELINES: [(u64, u32, u64); 5] =
     [(20, 60, 10), (60, 180, 30), (180, 480, 60), (600, 3600, 300), (3600, 21_600, 3600)];
@@ -80,33 +80,35 @@ pub(crate) struct Diagnosis {
 
 impl Diagnosis {
     /// Without the incidents.
-    pub(super) fn new(catalog: &Catalog, now: &Sums, past: &[Arc<Sums>], objectives: &[ObjectiveState]) -> Self {
+    pub(super) fn new(catalog: &Catalog, now: &Sums, baselines: &[Arc<Sums>], objectives: &[ObjectiveState]) -> Self {
         let mut diagnosis = Self::default();
         for (key, edge) in &now.edges {
-            let past: Vec<_> = past.iter().filter_map(|past| Some(&past.edges.get(key)?.traffic)).collect();
-            diagnosis.edges.insert(key.clone(), explained(HealthStatus::against(&edge.traffic, &past), &edge.reason));
+            let earlier: Vec<_> = baselines.iter().filter_map(|sums| Some(&sums.edges.get(key)?.traffic)).collect();
+            diagnosis
+                .edges
+                .insert(key.clone(), explained(HealthStatus::against(&edge.traffic, &earlier), &edge.reason));
         }
         for (key, traffic) in &now.instances {
-            let past: Vec<_> = past.iter().filter_map(|past| past.instances.get(key)).collect();
-            diagnosis.instances.insert(key.clone(), HealthStatus::against(traffic, &past));
+            let earlier: Vec<_> = baselines.iter().filter_map(|sums| sums.instances.get(key)).collect();
+            diagnosis.instances.insert(key.clone(), HealthStatus::against(traffic, &earlier));
         }
         let idle = Traffic::default();
         for node in now.nodes.keys().cloned().chain(catalog.declared()) {
             let received = now.nodes.get(&node).unwrap_or(&idle);
-            let past: Vec<_> = past.iter().filter_map(|past| past.nodes.get(&node)).collect();
+            let earlier: Vec<_> = baselines.iter().filter_map(|sums| sums.nodes.get(&node)).collect();
             let endpoints = match &node {
                 NodeKey::Service(service) => catalog.endpoint_health(service, None, received),
                 NodeKey::Version(service, version) => catalog.endpoint_health(service, Some(version), received),
                 _ => HealthStatus::default(),
             };
-            diagnosis.nodes.insert(node, HealthStatus::against(received, &past).or_worse(endpoints));
+            diagnosis.nodes.insert(node, HealthStatus::against(received, &earlier).or_worse(endpoints));
         }
         diagnosis.add_callers(now);
         diagnosis.add_instances_and_objectives(catalog, now, objectives);
         diagnosis
     }
 
-    /// The health of edges between nodes, without a past.
+    /// The health of edges between nodes, without baselines.
     #[cfg(test)]
     pub(crate) fn of_edges(catalog: &Catalog, edges: &[Edge]) -> Self {
         Self::new(catalog, &Sums::new(catalog, edges), &[], &[])
@@ -178,7 +180,7 @@ fn is_evident(status: &HealthStatus, traffic: &Traffic) -> bool {
     }
 }
 
-/// Adds what a proxy says about the last failure.
+/// Adds what a proxy reports about the last failure.
 fn explained(status: HealthStatus, why: &str) -> HealthStatus {
     let applies = !why.is_empty() && matches!(status.symptom, Symptom::Errors | Symptom::Denials);
     status.map_reason(|reason| if applies { format!("{reason} ({why})") } else { reason })

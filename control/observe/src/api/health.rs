@@ -24,8 +24,9 @@ const RETRIES: [f64; 2] = [10.0, 100.0];
 /// Fewer retries are those of an instance that has stopped, and fewer denied connections those of a port scan.
 const REPEATED_MIN: u64 = 5;
 
-/// The quantiles of latency that are compared with the past: each with its name, the requests that the past must have to know it, and
-/// the share by which the slow requests must have grown. The median shows a slowdown for longest, since it takes longest to become the past.
+/// The quantiles of latency that are compared with a baseline: each with its name, the baseline's minimum number of
+/// requests, and the share by which the slow requests must have grown. The median shows a slowdown for longest, since
+/// it takes longest to shift in a baseline.
 const QUANTILES: [(f64, &str, u64, f64); 3] =
     [(0.5, "p50", 6, 0.1), (0.9, "p90", 100, 0.05), (0.99, "p99", 1000, 0.03)];
 /// A request is slow if it takes this many times as long as before, and at least [`SLOWER_BY_MIN`] longer.
@@ -129,9 +130,9 @@ impl HealthStatus {
     }
 
     /// The same, and whether it is slower than in any of several earlier time ranges.
-    pub(crate) fn against(traffic: &Traffic, past: &[&Traffic]) -> Self {
-        let slow = past.iter().find_map(|past| slowdown(traffic, past));
-        [hang(traffic, past), silence(traffic, past), slow]
+    pub(crate) fn against(traffic: &Traffic, baselines: &[&Traffic]) -> Self {
+        let slow = baselines.iter().find_map(|baseline| slowdown(traffic, baseline));
+        [hang(traffic, baselines), silence(traffic, baselines), slow]
             .into_iter()
             .flatten()
             .fold(Self::of(traffic), Self::or_worse)
@@ -158,13 +159,13 @@ impl HealthStatus {
     }
 }
 
-fn slowdown(now: &Traffic, past: &Traffic) -> Option<HealthStatus> {
-    QUANTILES.into_iter().filter(|(.., requests_min, _)| timed(past) >= *requests_min).find_map(
+fn slowdown(now: &Traffic, baseline: &Traffic) -> Option<HealthStatus> {
+    QUANTILES.into_iter().filter(|(.., requests_min, _)| timed(baseline) >= *requests_min).find_map(
         |(fraction, name, _, growth)| {
-            let before = quantile(past, fraction)?;
+            let before = quantile(baseline, fraction)?;
             let limit = (before * SLOWER_FACTOR).max(before + SLOWER_BY_MIN);
             let slow = |traffic| Proportion::new(slower_than(traffic, limit), traffic);
-            if !slow(now).exceeds(slow(past), growth) {
+            if !slow(now).exceeds(slow(baseline), growth) {
                 return None;
             }
             // At first only a part of the time range is slow, which a higher quantile shows.
@@ -172,7 +173,7 @@ fn slowdown(now: &Traffic, past: &Traffic) -> Option<HealthStatus> {
                 .into_iter()
                 .find(|(own, ..)| *own >= fraction && quantile(now, *own) > Some(limit))
                 .unwrap_or((fraction, name, 0, 0.0));
-            let [now, before] = [quantile(now, fraction)?, quantile(past, fraction)?].map(approximate);
+            let [now, before] = [quantile(now, fraction)?, quantile(baseline, fraction)?].map(approximate);
             Some(HealthStatus::new(
                 Health::Degraded,
                 Symptom::Slow(limit),
@@ -183,13 +184,13 @@ fn slowdown(now: &Traffic, past: &Traffic) -> Option<HealthStatus> {
 }
 
 /// Waiting is normal where about as many requests have waited and then succeeded after about as long, as in long polling.
-fn hang(now: &Traffic, past: &[&Traffic]) -> Option<HealthStatus> {
+fn hang(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
     let longest = Duration::from_micros(now.longest_wait_micros);
     let polls = |traffic: &&Traffic| {
         let succeeded = slower_than(traffic, longest / 2).saturating_sub(failures(traffic));
         now.waiting_requests <= 3 * succeeded.min(traffic.waiting_requests)
     };
-    if now.waiting_requests == 0 || past.iter().chain([&now]).any(polls) {
+    if now.waiting_requests == 0 || baselines.iter().chain([&now]).any(polls) {
         return None;
     }
     let health = if now.waiting_requests * 10 > requests(now) { Health::Failing } else { Health::Degraded };
@@ -203,14 +204,14 @@ fn hang(now: &Traffic, past: &[&Traffic]) -> Option<HealthStatus> {
 }
 
 /// A TCP server that used to respond, and does not although clients keep connecting. That of a one-way protocol, such as syslog, never did.
-fn silence(now: &Traffic, past: &[&Traffic]) -> Option<HealthStatus> {
+fn silence(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
     let unanswered = unanswered_connections(now);
-    (unanswered >= REPEATED_MIN && past.iter().any(|past| past.tcp_sent_bytes > 0)).then(|| {
+    (unanswered >= REPEATED_MIN && baselines.iter().any(|baseline| baseline.tcp_sent_bytes > 0)).then(|| {
         HealthStatus::new(Health::Failing, Symptom::Waiting, format!("{unanswered} connections get no response"))
     })
 }
 
-/// Formats a latency with two significant digits, which is what the histogram knows.
+/// Formats a latency with two significant digits, which is the precision of the histogram.
 pub(super) fn approximate(latency: Duration) -> String {
     let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
     let unit = 10_u64.pow(micros.max(10).ilog10() - 1);
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn latency_is_compared_with_the_past() {
+    fn latency_is_compared_with_a_baseline() {
         use crate::counts::traffic;
         let usual: &[_] = &[(2000, 0, 24)];
         let cases: &[(&str, &[_], &[_], bool)] = &[
@@ -267,13 +268,13 @@ mod tests {
             ("a new tail", usual, &[(900, 0, 24), (100, 0, 700)], true),
             ("one slow request", usual, &[(29, 0, 24), (1, 0, 5000)], false),
             ("three times as slow, but fast", usual, &[(1000, 0, 90)], false),
-            ("no past", &[(5, 0, 24)], &[(1000, 0, 2400)], false),
+            ("no baseline", &[(5, 0, 24)], &[(1000, 0, 2400)], false),
             ("the usual tail", &[(95, 0, 5), (5, 0, 500)], &[(930, 0, 5), (70, 0, 500)], false),
             ("the median falls on the other mode", &[(51, 0, 5), (49, 0, 500)], &[(45, 0, 5), (55, 0, 500)], false),
-            ("the past has the start of the incident", &[(1200, 0, 24), (800, 0, 700)], &[(200, 0, 700)], true),
+            ("the baseline has the start of the incident", &[(1200, 0, 24), (800, 0, 700)], &[(200, 0, 700)], true),
         ];
-        for (name, past, now, is_slow) in cases {
-            assert_eq!(HealthStatus::against(&traffic(now), &[&traffic(past)]).is_slow(), *is_slow, "{name}");
+        for (name, baseline, now, is_slow) in cases {
+            assert_eq!(HealthStatus::against(&traffic(now), &[&traffic(baseline)]).is_slow(), *is_slow, "{name}");
         }
     }
 
@@ -290,8 +291,9 @@ mod tests {
     fn waiting_requests_are_a_hang_unless_they_usually_succeed() {
         use crate::counts::traffic;
         let now = Traffic { waiting_requests: 150, longest_wait_micros: 25_000_000, ..Traffic::default() };
-        let reason =
-            |past| HealthStatus::against(&now, &[&Traffic { waiting_requests: 100, ..traffic(&[past]) }]).reason;
+        let reason = |baseline| {
+            HealthStatus::against(&now, &[&Traffic { waiting_requests: 100, ..traffic(&[baseline]) }]).reason
+        };
         assert_eq!(reason((100, 0, 24)).as_deref(), Some("150 requests wait for a response, for up to 25 s"));
         assert!(reason((100, 100, 30_000)).is_some(), "those have timed out");
         assert_eq!(reason((100, 0, 30_000)), None, "long polling");

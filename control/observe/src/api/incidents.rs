@@ -1,4 +1,4 @@
-//! Follows failing and slow edges to their end, to tell the cause of an incident from its victims.
+//! Follows failing and slow edges along the call chain, to distinguish the cause of an incident from its victims.
 
 use std::{
     cmp::Reverse,
@@ -60,7 +60,7 @@ fn time_above(traffic: &Traffic, limit: Duration) -> f64 {
 }
 
 /// Whether an unhealthy edge can be why its source is unhealthy. It must account for a quarter of that: a callee that fails
-/// now and then does not excuse a caller that fails half of the time.
+/// now and then does not explain a caller that fails half of the time.
 fn explains((edge, sent): (Symptom, &Traffic), (source, received): (Symptom, &Traffic)) -> bool {
     use Symptom::{ClientErrors, Denials, Errors, Retries, Slo, Slow, Waiting};
     let times_out = received.no_response > 0 || received.statuses.contains_key(&504);
@@ -87,11 +87,11 @@ fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a Sums) -> Vec<Cause<'a>> {
         if edge.is_unhealthy() {
             let received = sums.nodes.get(from);
             // A gateway only forwards.
-            let is_why = matches!(from, NodeKey::Gateway(_))
+            let explains_caller = matches!(from, NodeKey::Gateway(_))
                 || received
                     .is_some_and(|received| explains((edge.symptom, sent), (diagnosis.node(from).symptom, received)));
-            explained.extend(is_why.then_some(from));
-            callers.entry(to).or_default().push((from, is_why));
+            explained.extend(explains_caller.then_some(from));
+            callers.entry(to).or_default().push((from, explains_caller));
         }
     }
     let mut unhealthy: Vec<_> = diagnosis
@@ -217,7 +217,7 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
             best = (excess, *start);
         }
     }
-    // A request counts when it ends, or once it has waited for a step.
+    // A request counts when it completes, or once it has waited for a step.
     Some(match symptom {
         Symptom::Waiting => best.1.saturating_sub(2 * SHORT),
         _ => best.1,
@@ -290,7 +290,7 @@ impl ObserveState {
 
 #[cfg(test)]
 impl Diagnosis {
-    /// The health of these edges without a past, and their incidents without a date.
+    /// The health of these edges without baselines, and their incidents without a date.
     pub(crate) fn with_incidents(catalog: &super::Catalog, edges: &[mesh::Edge]) -> Self {
         let sums = Sums::new(catalog, edges);
         let diagnosis = Self::of_edges(catalog, edges);
@@ -329,7 +329,8 @@ mod tests {
         Edge { source: Some(peer(from)), destination: Some(destination), traffic: Some(traffic), ..Edge::default() }
     }
 
-    /// `now`: the edges that differ from a past in which web calls checkout, payments and fraud in a chain, and also ads.
+    /// `now`: the edges that differ from a baseline in which web calls checkout, payments and fraud in a chain, and
+    /// also ads.
     fn summaries(now: &[Edge]) -> Vec<String> {
         let calls = [
             ("", "web"),

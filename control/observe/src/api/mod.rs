@@ -59,7 +59,7 @@ pub(crate) use {
     graph::{Selection, draw},
 };
 
-/// Enough for the present, and for a few users who look at the past.
+/// Enough for the live view, and for a few users who query earlier time ranges.
 const BASELINES_MAX: usize = 50;
 
 /// The responses of the last second.
@@ -68,7 +68,7 @@ pub(crate) struct ResponseCaches {
     views: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
     proxies: ResponseCache<(), Arc<ProxiesResponse>>,
     documents: BodyCache,
-    /// The past that latencies are compared with.
+    /// The baselines that latencies are compared with.
     baselines: ResponseCache<TimeRange, Option<Arc<Sums>>>,
 }
 

@@ -18,7 +18,7 @@ pub(super) fn splits(
     history: &TrafficResponse,
     by_route: &[Edge],
 ) -> Vec<Split> {
-    // Envoys report no routes. There the destinations tell them apart, if they differ.
+    // Envoys report no routes. There the destinations distinguish them, if they differ.
     let is_labelled = configured.iter().any(|split| by_route.iter().any(|edge| edge.route == split.label));
     let split = |(index, split): (usize, &SplitDescription)| {
         let is_exact = is_labelled && !split.label.is_empty();
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn routes_with_the_same_destination_are_told_apart_by_their_labels() {
+    fn routes_with_the_same_destination_are_distinguished_by_their_labels() {
         let labelled = |label: &str| SplitDescription { label: label.to_owned(), ..route(vec![to("v1", 100.0)]) };
         let by_route = [Edge { route: "first".to_owned(), ..observed("v1", &[(100, 90)]) }];
         let found = splits(&["first", "second"].map(labelled), "reviews.a.svc", &TrafficResponse::default(), &by_route);

@@ -77,8 +77,8 @@ pub(crate) struct Graph {
     pub(crate) problems: Vec<MemberProblem>,
 }
 
-/// A service that is unhealthy by itself, and those that suffer from it. Like all health, it is of the last minute if the time range
-/// ends now, and of the whole range otherwise.
+/// A service that is unhealthy by itself, and those that it affects. Like all health, it is of the last minute if the
+/// time range ends now, and of the whole range otherwise.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Incident {
@@ -132,7 +132,7 @@ pub(crate) struct GraphNode {
     pub(crate) namespace: String,
     /// The trust domain of another cluster; empty for this one. Services of other clusters have no page here.
     pub(crate) cluster: String,
-    /// It is slower than in its past, or requests wait for it.
+    /// It is slower than its baseline, or requests wait for it.
     pub(crate) slow: bool,
     /// The ID of the service node that a version belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -279,7 +279,7 @@ pub(crate) struct Neighbour {
     pub(crate) stats: TrafficStats,
 }
 
-/// One route that forwards requests to this service: the configured weights, beside the observed shares.
+/// One route that forwards requests to this service: the configured weights, and the observed shares.
 #[derive(Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Split {

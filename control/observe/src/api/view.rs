@@ -57,9 +57,9 @@ impl ObserveState {
         };
         let now = unix_time().as_secs();
         let until = if is_live { now } else { until.min(now) };
-        let past = self.baselines(catalog, if is_live { until } else { until.saturating_sub(earlier) }).await;
+        let baselines = self.baselines(catalog, if is_live { until } else { until.saturating_sub(earlier) }).await;
         let objectives = if is_live { self.objectives().await } else { Vec::new() };
-        let diagnosis = Diagnosis::new(catalog, &sums, &past, &objectives);
+        let diagnosis = Diagnosis::new(catalog, &sums, &baselines, &objectives);
         Ok(Diagnosis { incidents: self.incidents(&diagnosis, &sums, until).await, ..diagnosis })
     }
 

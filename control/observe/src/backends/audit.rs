@@ -31,7 +31,7 @@ const LOCK_TTL: Duration = Duration::from_secs(10);
 const EXPORTED: &str = "/mesh/audit-export/revisions/";
 
 impl Backends {
-    /// Exports while a backend wants the audit log and this member is the leader for it. Runs until dropped.
+    /// Exports while a backend has the signal `audit` and this member is the leader for it. Runs until dropped.
     pub(crate) async fn export_audit_log(&self, store: &Client, settings: watch::Receiver<Arc<TelemetrySettings>>) {
         let needed = || async {
             if settings.clone().wait_for(|settings| !receivers(settings).is_empty()).await.is_err() {

@@ -56,7 +56,7 @@ impl Backends {
         false
     }
 
-    /// Forgets the failed deliveries to receivers, since this member no longer retries them.
+    /// Clears the failed deliveries to receivers, since this member no longer retries them.
     pub(crate) fn reset_receivers(&self) {
         for backend in self.current().values() {
             if is_receiver(&backend.settings.target) && backend.exporter.is_some() {

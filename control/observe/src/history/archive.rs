@@ -48,7 +48,7 @@ pub(crate) struct Archive {
 }
 
 impl Archive {
-    /// Lists the directory. If that fails, the member starts without a past. `now`: Unix time.
+    /// Lists the directory. If that fails, the member starts with an empty history. `now`: Unix time.
     pub(crate) fn open(directory: PathBuf, member: &str, capacity: Capacity, bytes_max: u64, now: u64) -> Self {
         let inventory = list(&directory).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
@@ -168,7 +168,7 @@ impl Archive {
     }
 
     fn select(&self, query: &TrafficQuery) -> Vec<SegmentName> {
-        // Segments that a wrong clock has put into the future are not part of the present.
+        // Segments that a wrong clock has put into the future are ignored.
         let end = query.times.end.min(query.range.until.as_secs() + MINUTE);
         self.inventory.lock().select(&Range { start: query.times.start, end }, query.resolution)
     }

@@ -1,6 +1,6 @@
 //! The five-second buckets of the last 15 minutes, in memory, aligned to Unix time.
 //!
-//! - Each bucket has the keys of its edges, so evicting an edge does not erase its past.
+//! - Each bucket has the keys of its edges, so evicting an edge does not erase its history.
 //! - Above the memory limit, the oldest buckets are evicted. Queries then read them from disk.
 
 use std::{

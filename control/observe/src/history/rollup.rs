@@ -21,7 +21,7 @@ const ACCOUNT_EDGES_FACTOR: usize = 2;
 /// An edge counts once more for each time that its names have this length.
 const KEY_BYTES: usize = 512;
 
-/// Which edges stay apart.
+/// Which edges are not merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Grouping {
     Instances,
@@ -31,7 +31,7 @@ pub(super) enum Grouping {
     Mesh,
 }
 
-/// A segment in the making.
+/// A segment that is being built.
 pub(super) struct Rollup {
     /// Seconds of a bucket; 0 for a single one.
     step: u64,

@@ -106,7 +106,7 @@ fn idle_edges_are_evicted_for_new_ones() {
     assert_eq!(counted(&mut history, START + 120).0, [1]);
     let request = ObserveRequest { seconds: 300, ..ObserveRequest::default() };
     let found = history.in_memory(request, Duration::from_secs(START + 120));
-    assert_eq!((found.edges.len(), found.seconds), (2, 120.0), "the evicted edge keeps its past");
+    assert_eq!((found.edges.len(), found.seconds), (2, 120.0), "the evicted edge keeps its history");
 }
 
 #[test]

@@ -119,7 +119,7 @@ impl Inventory {
     }
 
     /// The segments to keep: the newest that have not expired, and fit into `bytes_max`. Seconds and minutes that are covered
-    /// take half of it at most, so that they cannot displace the past.
+    /// take half of it at most, so that they cannot displace older history.
     pub(super) fn retained(&self, bytes_max: u64, now: u64) -> Self {
         let mut newest_first: Vec<_> = self.0.iter().map(|(name, bytes)| (*name, *bytes)).collect();
         // A segment outlasts those that it covers, or they would be rolled up again.

@@ -150,7 +150,7 @@ impl SloEvaluator<'_> {
         if (1..from).contains(&counted_until) {
             self.count_hours(slo, settings, counted_until / 60, from / 60).await;
         }
-        // A member that is back has the requests that it had not replicated.
+        // A member that responds again has the requests that it had not replicated.
         let has_returned = std::mem::replace(&mut slo.responders, responders) < responders;
         slo.from = if has_returned { 0 } else { (now / 60).saturating_sub(RECOUNTED_MINUTES - 1) };
     }

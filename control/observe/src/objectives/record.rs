@@ -16,7 +16,7 @@ const PREFIX: &str = "/mesh/objectives/";
 /// Maximum number of operations in one transaction.
 const TXN_OPS_MAX: usize = 100;
 
-/// The state of an SLO, beside its counts.
+/// The state of an SLO, besides its counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {

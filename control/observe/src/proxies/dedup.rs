@@ -28,7 +28,7 @@ fn merge_proxyless(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bo
     if !is_proxyless(later) || !is_proxyless(merged) {
         return false;
     }
-    // The version of the library says more than that of the agent.
+    // The version of the library is more informative than that of the agent.
     if later.protocol == "sotw" {
         std::mem::swap(later, merged);
     }

@@ -54,13 +54,13 @@ impl TapAccess {
         if let Some(session) = &self.session
             && self.shared.sessions.user(session).await.is_none()
         {
-            return Err(Status::unauthenticated("the session has ended"));
+            return Err(Status::unauthenticated("the session is no longer valid"));
         }
         check_service(&self.shared, self.user.as_ref(), &self.service).await
     }
 }
 
-/// Whether `user` may see the requests to a host. An empty one stands for all.
+/// Whether `user` may see the requests to a host. An empty one means all.
 pub(super) async fn check_service(shared: &ObserveState, user: Option<&SpiffeId>, host: &str) -> Result<(), Status> {
     let Some((UserRole::Editor, name)) = user.and_then(SpiffeId::user) else { return Ok(()) };
     let denied =

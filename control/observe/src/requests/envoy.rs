@@ -158,10 +158,10 @@ fn traffic(request: &LoggedRequest) -> Traffic {
     proto::add_latency(&mut traffic.latencies, request.duration_micros, 1);
     *traffic.class_mut(request.response_code, request.grpc_status, &request.response_flags) = 1;
     let duration = Duration::from_micros(request.duration_micros);
-    traffic.durations = one_in(DurationHistogram::MESH.iter().take_while(|bound| **bound < duration).count());
+    traffic.durations = single_count(DurationHistogram::MESH.iter().take_while(|bound| **bound < duration).count());
     traffic.duration_micros = request.duration_micros;
-    traffic.request_sizes = one_in(size_bucket(request_bytes));
-    traffic.response_sizes = one_in(size_bucket(response_bytes));
+    traffic.request_sizes = single_count(size_bucket(request_bytes));
+    traffic.response_sizes = single_count(size_bucket(response_bytes));
     traffic
 }
 
@@ -171,7 +171,7 @@ fn size_bucket(bytes: u64) -> usize {
 }
 
 /// A histogram with one count.
-fn one_in(bucket: usize) -> Vec<u64> {
+fn single_count(bucket: usize) -> Vec<u64> {
     let mut counts = vec![0; bucket];
     counts.push(1);
     counts

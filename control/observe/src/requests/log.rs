@@ -26,7 +26,7 @@ pub(crate) fn log_requests(
 ) -> Result<BoxStream<'static, Result<TapConfig, Status>>, Status> {
     let open = shared.requests.log_streams.open(&request)?;
     let mut tap_configs = shared.requests.taps.tap_configs();
-    // The first response comes at once.
+    // The first response is sent immediately.
     tap_configs.mark_changed();
     let state = LogStream { shared: Arc::clone(shared), open, requests: request.into_inner(), tap_configs };
     Ok(Box::pin(stream::try_unfold(state, |mut state| async move {

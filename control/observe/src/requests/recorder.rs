@@ -34,7 +34,7 @@ use crate::{
 const FAILED_MAX: usize = 20;
 /// The slowest requests of one edge.
 const SLOWEST_MAX: usize = 10;
-/// After this time, a slow request yields to any newer one. Otherwise one bad hour would fill the list for good.
+/// After this time, any newer request evicts a slow one. Otherwise one bad hour would fill the list permanently.
 const SLOWEST_RETENTION: Duration = Duration::from_hours(1);
 /// The entries of one report. Our proxy sends at most 100.
 const REPORTED_MAX: usize = 200;
@@ -67,7 +67,7 @@ impl EdgeRequests {
         self.all().map(|request| size_of::<LoggedRequest>() + request.encoded_len()).sum()
     }
 
-    /// When it is full, the oldest of the larger class goes. So 404s do not displace the few 500s.
+    /// When it is full, the oldest of the larger class is evicted. So 404s do not displace the few 500s.
     fn add_failed(&mut self, request: LoggedRequest) {
         self.failed.push_back(request);
         if self.failed.len() > FAILED_MAX {

@@ -2,7 +2,8 @@
 //!
 //! - Both are compared over the same time, so an outage of a dependency counts against neither.
 //! - There are three verdicts, because a few requests prove little. The canary is worse only if the excess is statistically
-//!   significant, and good only if it is within the thresholds. In between, the step goes on and collects more requests.
+//!   significant, and good only if it is within the thresholds. In between, the step continues and collects more
+//!   requests.
 
 use std::time::Duration;
 

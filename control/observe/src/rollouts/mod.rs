@@ -5,7 +5,7 @@
 //! Out:  commits of states, which the compiler turns into routes; the status of each rollout.
 //!
 //! - All progress is in the store. So any member can report it, and can take over from the controller.
-//! - Any workload can report calls that it has never made. No single caller can roll a canary back at once, or hide
+//! - Any workload can report calls that it has never made. No single caller can trigger an immediate rollback, or hide
 //!   the failures that the canary's own sidecars report.
 
 mod analysis;
@@ -97,7 +97,7 @@ impl ObserveState {
         seconds: u64,
         now: u64,
     ) -> Result<TrafficResponse, Status> {
-        // Older buckets do not tell the reporters' hosts apart.
+        // Older buckets do not distinguish the reporters' hosts.
         let seconds = u32::try_from(seconds.min(MINUTES_RETENTION)).unwrap_or(u32::MAX);
         let until = i64::try_from(now).unwrap_or(i64::MAX);
         self.all_reports(ObserveRequest { service: rollout.host.clone(), seconds, until, ..ObserveRequest::default() })
@@ -133,7 +133,7 @@ fn compare(
         {
             unconfirmed(reason)
         }
-        // Without mTLS at the service no caller can be confirmed. Their reports can then hold a step, but not pass it.
+        // Without mTLS at the service no caller can be confirmed. Their reports can then block a step, but not pass it.
         Verdict::Good if !has_identities => match analyze_reports(reports).1 {
             Verdict::Good => Verdict::Good,
             Verdict::Undecided(reason) | Verdict::Worse(reason) => unconfirmed(reason),

@@ -92,7 +92,7 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     /// Fields that a Kubernetes API server fills in. They are dropped.
     const SERVER_POPULATED: &'static [Ignored] = &[];
 
-    /// Whether the kind's fields are beside `metadata`, not in `spec`.
+    /// Whether the kind's fields are at the top level, not in `spec`.
     const HAS_NO_SPEC: bool = false;
 
     /// Whether each resource belongs to a namespace. If not, the namespace in its name is empty.

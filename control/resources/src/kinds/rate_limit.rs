@@ -189,7 +189,8 @@ impl RateLimit {
         Rate { requests: self.requests, per: self.per, burst: self.burst }
     }
 
-    /// The names that `routes` stands for in a limit of `namespace`. In xDS, a route of the Gateway API begins with its namespace.
+    /// The names that `routes` expands to in a limit of `namespace`. In xDS, a route of the Gateway API begins with its
+    /// namespace.
     pub fn route_names(&self, namespace: &str) -> Vec<String> {
         self.routes.iter().flat_map(|name| [name.clone(), format!("{namespace}.{name}")]).collect()
     }

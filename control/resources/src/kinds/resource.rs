@@ -136,7 +136,7 @@ struct StoredDocument<S> {
     _status: IgnoredAny,
 }
 
-/// The fields that every document has beside those of its kind.
+/// The fields that every document has besides those of its kind.
 const ENVELOPE: [&str; 4] = ["apiVersion", "kind", "metadata", "status"];
 const SPEC: &str = "spec";
 /// The annotation in which `kubectl apply` keeps a copy of the whole resource.

@@ -1,4 +1,4 @@
-//! `Rollout`: shifts the traffic of a Service from one version to another, in steps. `RolloutState`: how far it has come.
+//! `Rollout`: shifts the traffic of a Service from one version to another, in steps. `RolloutState`: its progress.
 //!
 //! The state is a resource of its own, so a rollout changes nothing that a user or Kubernetes has written, and xDS stays a
 //! function of the store.

@@ -176,7 +176,7 @@ impl ConfigKind for Secret {
             let message = "a certificate and its private key belong together, so no proxy gets this";
             report(check, self.field(name), message, "add the other one");
         } else if let Some((name, _)) = not_pem {
-            // The Gateway API wants such a Secret stored, and reported in the status of its listeners.
+            // The Gateway API requires that such a Secret is stored, and reported in the status of its listeners.
             check.warn(self.field(name), "this is not a certificate in PEM, so no proxy gets it", "");
         } else if certificate.is_none()
             && ca_certificates.is_none()

@@ -22,7 +22,7 @@ const ACCEPTED: &str = "Accepted";
 const PROGRAMMED: &str = "Programmed";
 const PENDING: &str = "Pending";
 
-/// The features of the conformance suite 1.6 whose tests pass, in order. The suite wants none of the mesh in a class.
+/// The features of the conformance suite 1.6 whose tests pass, in order. The suite allows no mesh features in a class.
 const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway \
     GatewayAddressEmpty GatewayBackendClientCertificate GatewayFrontendClientCertificateValidation \
     GatewayFrontendClientCertificateValidationInsecureFallback GatewayHTTPListenerIsolation \

@@ -207,7 +207,7 @@ impl Writer<'_> {
 #[derive(Default)]
 struct MissingProxies {
     pods: BTreeMap<String, Instant>,
-    /// When the current wait began. New pods do not prolong it, or one namespace could delay all others without end.
+    /// When the current wait began. New pods do not prolong it, or one namespace could delay all others indefinitely.
     waiting_since: Option<Instant>,
 }
 
@@ -259,7 +259,7 @@ async fn patch(client: Client, write: Write) -> Option<(ObjectKey, Written)> {
         Ok(Ok(object)) => object.metadata.resource_version.unwrap_or_default(),
         // The watch is about to deliver the version that has caused it.
         Ok(Err(kube::Error::Api(status))) if status.code == 409 => return None,
-        // The object is gone, or its CRD has no status.
+        // The object was deleted, or its CRD has no status.
         Ok(Err(kube::Error::Api(status))) if status.code == 404 => String::new(),
         failed => {
             warn!(kind = name.source.name(), namespace = %name.namespace, name = %name.name, ?failed, "cannot write a status to Kubernetes, will try again");

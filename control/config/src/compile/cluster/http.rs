@@ -64,7 +64,7 @@ impl Version {
         }
     }
 
-    /// `by_mesh`: whether HTTP/1.1 is upgraded if the pool says nothing.
+    /// `by_mesh`: whether HTTP/1.1 is upgraded if the pool does not specify it.
     pub(super) fn of_pool(declared: Protocol, pool: &ConnectionPoolSettings, by_mesh: bool) -> Self {
         let http = pool.http.clone().unwrap_or_default();
         match (declared, http.h2_upgrade_policy) {
@@ -86,7 +86,7 @@ impl Version {
 }
 
 /// The `typed_extension_protocol_options` of a cluster. Routes may send requests to any port, so one for TCP has them if the
-/// policy says something about HTTP.
+/// policy has HTTP settings.
 pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any> {
     let tcp = policy.pool.tcp.clone().unwrap_or_default();
     let http = policy.pool.http.clone().unwrap_or_default();

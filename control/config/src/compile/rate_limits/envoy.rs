@@ -125,7 +125,7 @@ pub(super) fn discovered_filter(name: &str) -> HttpFilter {
     }
 }
 
-/// The ECDS resource for a [`discovered_filter`]. Envoy replaces all of its filters at once.
+/// The ECDS resource for a [`discovered_filter`]. Envoy replaces all of its filters atomically.
 pub(super) fn filter_chain(name: String, filters: Vec<HttpFilter>) -> TypedExtensionConfig {
     let extension = |one: HttpFilter| match one.config_type? {
         ConfigType::TypedConfig(config) => Some(TypedExtensionConfig { name: one.name, typed_config: Some(config) }),

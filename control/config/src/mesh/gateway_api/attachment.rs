@@ -136,8 +136,8 @@ impl<'a> Resolver<'a> {
         Ok(Destination { host: host.name.clone(), port: Some(PortSelector { number }), ..Destination::default() })
     }
 
-    /// The host of a backend that lacks its `ReferenceGrant` or its `ServiceEntry`. Proxies end what is still open to it. A Service that
-    /// is merely missing is not revoked.
+    /// The host of a backend that lacks its `ReferenceGrant` or its `ServiceEntry`. Proxies close their open
+    /// connections and streams to it. A Service that is merely missing is not revoked.
     pub(crate) fn revoked_host(
         self,
         route: &Id,

@@ -227,7 +227,7 @@ message! {
         /// The duration of the first ejection. Repeated ejections last longer, up to 300 seconds or this value.
         /// Default: `30s`.
         base_ejection_time: Option<GoDuration>,
-        /// The highest percentage of endpoints ejected at once. Unlike in Istio, one endpoint can always be ejected.
+        /// The highest percentage of endpoints ejected at a time. Unlike in Istio, one endpoint can always be ejected.
         /// Default: 10.
         max_ejection_percent: u32,
         /// The panic threshold: with fewer healthy endpoints than this percentage, the proxy balances over all of them.

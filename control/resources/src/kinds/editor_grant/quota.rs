@@ -1,7 +1,7 @@
 //! The quota of a namespace that editors change: what its resources may cost the control plane and the proxies.
 //!
-//! A few bytes of YAML can generate millions of xDS clusters, or for gigabytes of hash tables. Rules for one host are merged, and a
-//! wildcard covers many hosts, so only the sum over a namespace bounds the cost.
+//! A few bytes of YAML can generate millions of xDS clusters, or gigabytes of hash tables. Rules for one host are
+//! merged, and a wildcard covers many hosts, so only the sum over a namespace bounds the cost.
 
 use std::{
     cell::OnceCell,
@@ -105,8 +105,8 @@ impl Usage {
         .contains(&resource.id.kind)
     }
 
-    /// The usage of `namespace`. `mesh` has the resources of all namespaces, since a rule may name any host. Counting ends soon
-    /// after twice the quota, which bounds its own cost.
+    /// The usage of `namespace`. `mesh` has the resources of all namespaces, since a rule may name any host. Counting
+    /// stops soon after twice the quota, which bounds its own cost.
     pub fn of(namespace: &str, mesh: &[&Resource], domain: &ClusterDomain) -> Self {
         let own = || mesh.iter().filter(|resource| resource.id.namespace == namespace);
         let clusters = own().flat_map(|resource| ports_by_host(resource, domain)).map(|(_, ports)| ports.max(1)).sum();

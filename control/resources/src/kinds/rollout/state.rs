@@ -63,7 +63,7 @@ pub enum RolloutAction {
     /// Keeps the current weight.
     #[display("paused")]
     Pause,
-    /// Repeats the step of a paused rollout, and goes on.
+    /// Repeats the step of a paused rollout, and continues.
     #[display("resumed")]
     Resume,
     /// Rolls back, also after the promotion.
