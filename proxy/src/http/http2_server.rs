@@ -78,9 +78,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let windows = limits.h2_windows(streams_max);
     let meter = FrameMeter::downstream(limits.h2_control_frames_max, windows, client.shared.window_budget.clone());
     let rewriter = client.downstream.destination.is_some().then(AuthorityRewriter::default);
-    let cork = Cork::new(LingeringSocket { socket, rewriter, end: None });
-    let socket = meter.wrap(cork.clone(), ping_relay(&client));
-    let handshake = builder(&client, streams_max, windows).handshake(socket);
+    let cork = Cork::new(meter.wrap(LingeringSocket { socket, rewriter, end: None }, ping_relay(&client)));
+    let handshake = builder(&client, streams_max, windows).handshake(cork.clone());
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let mut is_dead =
         pin!(meter.keep_alive(connection.ping_pong(), KEEP_ALIVE, || client.downstream.info.peer_identity.is_some()));

@@ -71,8 +71,8 @@ impl Client {
     ) -> Result<(Self, impl Future<Output = Result<(), h2::Error>> + Send + use<>), h2::Error> {
         let settings = &connector.settings;
         let meter = FrameMeter::upstream(settings.h2_windows, connector.window_budget.clone());
-        let cork = Cork::new(io);
-        let (sender, mut connection) = builder(settings).handshake(meter.wrap(cork.clone(), None)).await?;
+        let cork = Cork::new(meter.wrap(io, None));
+        let (sender, mut connection) = builder(settings).handshake(cork.clone()).await?;
         poll_fn(|cx| {
             meter.begin_poll(|_| false);
             match Pin::new(&mut connection).poll(cx) {

@@ -3,6 +3,7 @@
 //!
 //! - No frame waits for a later one: the buffer is flushed before the connection's task yields.
 //! - The buffer is bounded, and exists only while it holds data.
+//! - Backpressure does not keep `h2` from reading. See [`UNWRITTEN_BYTES_MAX`].
 
 use std::{
     io::{self, IoSlice},
@@ -17,6 +18,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{copy::poll_write_all, read_buffer::BULK_BYTES};
 
+/// `h2` reads nothing while a PING, a SETTINGS frame or their acknowledgement waits behind a DATA frame that it cannot write. Two
+/// peers in that state would deadlock. So the buffer grows up to this size for such a write, which `h2` makes before it reads.
+const UNWRITTEN_BYTES_MAX: usize = 8 * BULK_BYTES;
+
 /// A byte stream whose flushes are deferred during [`Self::batch`]. `h2` gets a clone, since it gives no access to its stream.
 /// The stream closes with the last clone.
 pub struct Cork<S>(Arc<Mutex<CorkState<S>>>);
@@ -25,6 +30,8 @@ struct CorkState<S> {
     io: S,
     unwritten: BytesMut,
     is_corked: bool,
+    /// Whether `h2` waits for input in this batch. It then writes DATA, which can wait.
+    is_read_pending: bool,
     /// That of a deferred flush, until the next flush returns it.
     error: Option<io::Error>,
 }
@@ -38,7 +45,8 @@ impl<S> Clone for Cork<S> {
 impl<S: AsyncWrite + Unpin> Cork<S> {
     /// Wraps a stream before the HTTP/2 handshake.
     pub fn new(io: S) -> Self {
-        Self(Arc::new(Mutex::new(CorkState { io, unwritten: BytesMut::new(), is_corked: false, error: None })))
+        let state = CorkState { io, unwritten: BytesMut::new(), is_corked: false, is_read_pending: false, error: None };
+        Self(Arc::new(Mutex::new(state)))
     }
 
     /// Calls `poll`, and then flushes what it has written. Under backpressure, the task is woken to call this again.
@@ -47,6 +55,7 @@ impl<S: AsyncWrite + Unpin> Cork<S> {
         let polled = poll(cx);
         let mut state = self.0.lock();
         state.is_corked = false;
+        state.is_read_pending = false;
         if state.error.is_none()
             && let Poll::Ready(Err(error)) = state.poll_flush(cx)
         {
@@ -67,7 +76,10 @@ impl<S: AsyncWrite + Unpin> CorkState<S> {
 
 impl<S: AsyncRead + Unpin> AsyncRead for Cork<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0.lock().io).poll_read(cx, buffer)
+        let mut state = self.0.lock();
+        let read = Pin::new(&mut state.io).poll_read(cx, buffer);
+        state.is_read_pending = read.is_pending();
+        read
     }
 }
 
@@ -82,14 +94,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Cork<S> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.0.lock();
-        // Always so for a buffer that is not allocated.
-        if state.unwritten.len() == state.unwritten.capacity() {
-            ready!(state.poll_flush(cx))?;
+        let is_blocked = state.unwritten.len() >= BULK_BYTES && state.poll_flush(cx)?.is_pending();
+        let limit = if is_blocked && !state.is_read_pending { UNWRITTEN_BYTES_MAX } else { BULK_BYTES };
+        let before = state.unwritten.len();
+        if before >= limit {
+            return Poll::Pending;
+        }
+        if before == 0 {
             state.unwritten.reserve(BULK_BYTES);
         }
-        let before = state.unwritten.len();
         for part in parts {
-            let free = state.unwritten.capacity() - state.unwritten.len();
+            let free = limit - state.unwritten.len();
             state.unwritten.extend_from_slice(&part[..part.len().min(free)]);
         }
         Poll::Ready(Ok(state.unwritten.len() - before))
@@ -119,7 +134,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Cork<S> {
 mod tests {
     use std::{future::poll_fn, pin::pin};
 
+    use bytes::Bytes;
     use futures_util::FutureExt;
+    use h2::Ping;
+    use http::{Request, Response};
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, sink};
     use tokio_util::io::InspectWriter;
 
@@ -152,7 +170,7 @@ mod tests {
     async fn a_slow_peer_causes_backpressure_and_loses_nothing() {
         let (ours, mut peer) = duplex(777);
         let cork = Cork::new(ours);
-        let sent: Vec<u8> = (0..251).cycle().take(3 * BULK_BYTES + 5000).collect();
+        let sent: Vec<u8> = (0..251).cycle().take(2 * UNWRITTEN_BYTES_MAX + 5000).collect();
         let mut sending = pin!(send(&cork, &sent));
         assert!(sending.as_mut().now_or_never().is_none());
         let closed = async {
@@ -162,6 +180,34 @@ mod tests {
         let mut received = Vec::new();
         tokio::try_join!(closed, peer.read_to_end(&mut received)).unwrap();
         assert!(received == sent);
+    }
+
+    /// With paused time, the timeout expires only when no task can make progress.
+    #[tokio::test(start_paused = true)]
+    async fn peers_that_ping_each_other_under_backpressure_do_not_deadlock() {
+        const WINDOW: u32 = 16 << 20;
+        let (near, far) = duplex(4096);
+        let [near, far] = [near, far].map(Cork::new);
+        let mut client = h2::client::Builder::new();
+        client.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+        let mut server = h2::server::Builder::new();
+        server.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+        let ((mut sender, mut client), mut server) =
+            tokio::try_join!(client.handshake(near.clone()), server.handshake(far.clone())).unwrap();
+        let [mut client_pings, mut server_pings] = [client.ping_pong().unwrap(), server.ping_pong().unwrap()];
+        tokio::spawn(poll_fn(move |cx| near.batch(cx, |cx| client.poll_unpin(cx))));
+        let (_response, mut upload) = sender.send_request(Request::post("http://a/").body(()).unwrap(), false).unwrap();
+        let (_request, mut respond) = poll_fn(|cx| far.batch(cx, |cx| server.poll_accept(cx))).await.unwrap().unwrap();
+        let mut download = respond.send_response(Response::new(()), false).unwrap();
+        tokio::spawn(poll_fn(move |cx| far.batch(cx, |cx| server.poll_closed(cx))));
+        for stream in [&mut upload, &mut download] {
+            stream.send_data(Bytes::from(vec![0; 8 << 20]), true).unwrap();
+        }
+        for _ in 0..20 {
+            let pongs =
+                async { tokio::try_join!(client_pings.ping(Ping::opaque()), server_pings.ping(Ping::opaque())) };
+            tokio::time::timeout(std::time::Duration::from_secs(1), pongs).await.expect("no deadlock").unwrap();
+        }
     }
 
     #[tokio::test]
