@@ -1,19 +1,19 @@
 //! The socket below a TLS connection of the proxy.
 
 use std::{
-    io,
+    io::{self, ErrorKind, IoSlice},
     pin::Pin,
     task::{Context, Poll, ready},
 };
 
 use bytes::{Buf, BytesMut};
 use tokio::{
-    io::{AsyncRead, ReadBuf},
+    io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
 };
 use tokio_util::io::poll_read_buf;
 
-use crate::{forward_write, read_buffer::BULK_BYTES};
+use crate::read_buffer::BULK_BYTES;
 
 /// Serves small reads from large ones: rustls reads 4 KiB at a time, so a full record would take five system calls.
 /// It has a buffer only while that holds data.
@@ -23,18 +23,21 @@ pub struct ReadAhead {
     unread: BytesMut,
     /// Whether the last read has filled its caller's buffer, so that more is probably waiting.
     expects_more: bool,
+    /// Set during a server's handshake, whose last write is a session ticket. The client may have sent its data and reset the
+    /// connection by then, and that data must still be read. An incomplete handshake fails at its next read.
+    pub ignores_reset_on_write: bool,
 }
 
 impl ReadAhead {
     /// Wraps a socket before its handshake.
     pub fn new(socket: TcpStream) -> Self {
-        Self { socket, unread: BytesMut::new(), expects_more: false }
+        Self { socket, unread: BytesMut::new(), expects_more: false, ignores_reset_on_write: false }
     }
 }
 
 impl AsyncRead for ReadAhead {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { socket, unread, expects_more } = self.get_mut();
+        let Self { socket, unread, expects_more, .. } = self.get_mut();
         if unread.is_empty() && !*expects_more {
             ready!(Pin::new(socket).poll_read(cx, buffer))?;
             *expects_more = buffer.remaining() == 0;
@@ -55,7 +58,37 @@ impl AsyncRead for ReadAhead {
     }
 }
 
-forward_write!(ReadAhead, socket);
+impl AsyncWrite for ReadAhead {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let is_reset = |error: &io::Error| matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe);
+        Poll::Ready(match ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, parts)) {
+            Err(error) if self.ignores_reset_on_write && is_reset(&error) => {
+                Ok(parts.iter().map(|part| part.len()).sum())
+            }
+            written => written,
+        })
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -74,7 +74,9 @@ impl TlsServer {
         stream: TcpStream,
         credentials: &Credentials,
     ) -> io::Result<TlsStream<ReadAhead>> {
-        let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
+        let mut stream = ReadAhead::new(stream);
+        stream.ignores_reset_on_write = true;
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let is_offered = |config: &&Arc<ServerConfig>| {
             start.client_hello().alpn().is_some_and(|mut all| all.any(|one| one == config.alpn_protocols[0]))
         };
@@ -82,7 +84,9 @@ impl TlsServer {
             Some(tcp) if tcp.alpn_protocols[0] == peer_metadata::ALPN => self.sessions.server_config(tcp, credentials),
             other => other.unwrap_or(&self.config).clone(),
         };
-        start.into_stream(config).await
+        let mut accepted = start.into_stream(config).await?;
+        accepted.get_mut().0.ignores_reset_on_write = false;
+        Ok(accepted)
     }
 
     /// The CAs and CRLs of clients outside the mesh, if they are in files.

@@ -1,6 +1,10 @@
 //! TLS session resumption for TCP connections between proxies. The test is the other proxy, and never renews its certificate.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io::{self, Write},
+    sync::Arc,
+    time::Duration,
+};
 
 use tempfile::tempdir;
 use tls::{ClientAuth, ExpectedPeer, SessionCache};
@@ -11,7 +15,7 @@ use tokio::{
 use tokio_rustls::{
     TlsAcceptor, TlsConnector,
     rustls::{
-        ClientConfig,
+        ClientConfig, ClientConnection,
         HandshakeKind::{self, Full, Resumed},
     },
 };
@@ -19,8 +23,10 @@ use tokio_rustls::{
 use crate::{
     app::{App, free_port, local},
     mesh::{Mesh, Proxy},
+    protected::TEST_TIMEOUT,
     resources::{
-        Mode, assignment, cluster, inbound_listener, mesh_assignment, mesh_cluster, route_to, table, tcp_listener,
+        Mode, assignment, cluster, inbound_listener, inbound_with, mesh_assignment, mesh_cluster, route_to, table,
+        tcp_listener,
     },
 };
 
@@ -92,4 +98,46 @@ async fn a_server_is_resumed_only_until_its_certificate_expires() {
     assert_eq!([connect().await, connect().await], [Some(Full), Some(Resumed)]);
     net::expiry(credentials.not_after()).await;
     assert_eq!(connect().await, None);
+}
+
+/// Sends the end of the handshake and `data` in one write, and resets the connection before the session ticket can arrive.
+fn send_and_reset(config: Arc<ClientConfig>, port: u16, data: &[u8]) {
+    let mut tcp = std::net::TcpStream::connect(local(port)).unwrap();
+    socket2::SockRef::from(&tcp).set_linger(Some(Duration::ZERO)).unwrap();
+    tcp.set_nodelay(true).unwrap();
+    let mut tls = ClientConnection::new(config, "server".try_into().unwrap()).unwrap();
+    tls.writer().write_all(data).unwrap();
+    loop {
+        let mut flight = Vec::new();
+        while tls.wants_write() {
+            tls.write_tls(&mut flight).unwrap();
+        }
+        tcp.write_all(&flight).unwrap();
+        if !tls.is_handshaking() {
+            return;
+        }
+        tls.read_tls(&mut tcp).unwrap();
+        tls.process_new_packets().unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_arrives_although_its_client_resets_before_the_ticket() {
+    let mesh = Mesh::start();
+    let dir = tempdir().unwrap();
+    let app = TcpListener::bind(local(0)).await.unwrap();
+    let port = free_port();
+    mesh.state.put("local", &cluster("local"));
+    mesh.state.put("local", &assignment("local", &[app.local_addr().unwrap()]));
+    let filters = tcp_listener("inbound", port, &[("local", 1)]).filter_chains.remove(0).filters;
+    mesh.state.put("inbound", &inbound_with("inbound", port, filters, Mode::Strict));
+    let _proxy = Proxy::ready(mesh.config("server", &dir)).await;
+    let config = tls::client_config(&mesh.state.credentials(PEER), ExpectedPeer::OwnTrustDomain, &[TCP_ALPN]);
+
+    for _ in 0..20 {
+        // Empty metadata, and one byte.
+        send_and_reset(config.clone(), port, &[0, 0, 7]);
+        let (mut accepted, _) = tokio::time::timeout(TEST_TIMEOUT, app.accept()).await.expect("a connection").unwrap();
+        assert_eq!(accepted.read_u8().await.unwrap(), 7);
+    }
 }
