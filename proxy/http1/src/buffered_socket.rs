@@ -13,12 +13,15 @@ use bytes::{Buf, BytesMut};
 use net::{ByteStream, Io, with_read_buffer};
 use tokio::{
     io::{AsyncRead, AsyncWriteExt, ReadBuf},
-    task::unconstrained,
+    task::{coop, unconstrained},
     time::{Instant, timeout_at},
 };
 
 /// The size of one read, which bounds the memory of a body whose recipient is slow.
 const READ_BYTES: usize = 32 << 10;
+/// Tokio lets a task make 128 operations before it has to yield, whatever their size. A read counts once more for this many bytes,
+/// so a large body delays the other connections of its worker by 256 KiB at most.
+const BYTES_PER_COOP_UNIT: usize = 2 << 10;
 
 /// A peer that sends nothing for this time while its bytes are discarded has finished.
 const LINGER_IDLE: Duration = Duration::from_secs(3);
@@ -43,6 +46,10 @@ impl BufferedSocket {
         with_read_buffer(READ_BYTES, |buffer| {
             ready!(Pin::new(&mut self.io).poll_read(cx, buffer))?;
             self.input.extend_from_slice(buffer.filled());
+            for _ in 0..buffer.filled().len() / BYTES_PER_COOP_UNIT {
+                let Poll::Ready(unit) = coop::poll_proceed(cx) else { break };
+                unit.made_progress();
+            }
             Poll::Ready(Ok(buffer.filled().len()))
         })
     }
@@ -147,3 +154,29 @@ impl ByteStream for BufferedSocket {
 }
 
 net::forward_write!(BufferedSocket, io);
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_read_uses_more_of_the_cooperative_budget() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut sender = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut socket = BufferedSocket::new(Io::Plain(listener.accept().await.unwrap().0));
+        let mut units_left = Vec::new();
+        for bytes in [1, 8 * BYTES_PER_COOP_UNIT] {
+            sender.write_all(&vec![0; bytes]).await.unwrap();
+            let read = poll_fn(|cx| {
+                assert_eq!(ready!(socket.poll_fill(cx)).unwrap(), bytes);
+                let mut spend = || coop::poll_proceed(cx).map(|unit| unit.made_progress()).is_ready();
+                Poll::Ready((0..).take_while(|_| spend()).count())
+            });
+            tokio::task::yield_now().await;
+            units_left.push(read.await);
+        }
+        assert_eq!(units_left[0] - units_left[1], 8);
+    }
+}

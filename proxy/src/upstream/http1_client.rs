@@ -355,6 +355,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn stray_bytes_are_not_the_response_to_the_next_request() {
+        let (mut client, mut endpoint) = used("").await;
+        endpoint.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("written");
+        while !client.socket.is_readable() {
+            tokio::task::yield_now().await;
+        }
+        let outcome = client.exchange(Request::new(RequestBody::Empty), None).await;
+        assert!(matches!(outcome, Err(ExchangeFailure::Unsent(_))));
+    }
+
+    #[tokio::test]
     async fn a_connection_is_drained_before_its_keep_alive_timeout() {
         for (header, expected) in [("max=5, timeout=0", false), ("timeout=600", true), ("timeout=soon", true)] {
             let (mut client, _endpoint) = used(&format!("keep-alive: {header}\r\n")).await;
