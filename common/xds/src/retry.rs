@@ -2,7 +2,7 @@
 
 use std::{mem, num::NonZeroU32, time::Duration};
 
-use http::{HeaderMap, HeaderName, StatusCode};
+use http::{HeaderMap, HeaderName, StatusCode, Version};
 use proto::envoy::{
     config::route::v3::{
         RetryPolicy as WireRetry,
@@ -101,13 +101,14 @@ impl RetryPolicy {
         self.base_interval.saturating_mul(factor).min(self.max_interval)
     }
 
-    /// Whether it may retry a request that was already sent, at least in part.
-    pub fn needs_replay(&self, protocol: Protocol) -> bool {
+    /// Whether it may retry a request that was already sent, at least in part. `version` is that of the client's request.
+    pub fn needs_replay(&self, protocol: Protocol, version: Version) -> bool {
+        let is_http1 = protocol == Protocol::Http1 || (protocol == Protocol::Downstream && version != Version::HTTP_2);
         let only_unsent = RetryOn {
             connect_failure: self.on.connect_failure,
             reset_before_request: self.on.reset_before_request,
             // HTTP/1.1 has no streams that could be refused.
-            refused_stream: self.on.refused_stream && protocol == Protocol::Http1,
+            refused_stream: self.on.refused_stream && is_http1,
             ..RetryOn::default()
         };
         self.on != only_unsent

@@ -1,7 +1,7 @@
 //! Non-HTTP protocols, and egress traffic.
 
 use super::host::{Host, User};
-use harness::eventually;
+use harness::{Requirement, eventually, skip};
 
 /// A server-first protocol, such as SMTP.
 const GREETER: &str = "import socket
@@ -123,4 +123,37 @@ async fn an_sni_does_not_open_another_address() {
     host.expect(&call("known.test", "10.0.0.1"), "refused").await;
     host.expect("meshstore run --service shop -- curl -sk -o /dev/null https://known.test/ && echo served", "served")
         .await;
+}
+
+/// Sends a GOAWAY after 20 requests of a connection, and ignores the streams that follow.
+const NGINX_WITH_GOAWAY: &str = "daemon off; pid nginx.pid; error_log stderr; master_process off; events {}
+http {
+  access_log off; keepalive_requests 20;
+  client_body_temp_path temp; proxy_temp_path temp; fastcgi_temp_path temp; scgi_temp_path temp; uwsgi_temp_path temp;
+  server { listen 8080 http2; return 200; }
+}";
+
+/// Sends 30 bursts of eight POST requests, and prints their distinct statuses.
+const HTTP2_BURSTS: &str = "import { connect } from 'node:http2';
+const session = connect('http://web:8080');
+const post = () => new Promise((done) => session.request({ ':method': 'POST' }).on('response', done).resume().end('order'));
+const statuses = new Set();
+for (let burst = 0; burst < 30; burst++) {
+  for (const headers of await Promise.all(Array.from({ length: 8 }, post))) statuses.add(headers[':status']);
+}
+console.log([...statuses].join());
+session.destroy();
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_that_cross_a_goaway_of_the_workload_are_retried() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    if let Err(error) = host.run("/usr/sbin/nginx -v").await {
+        return skip(Requirement::NGINX, &error);
+    }
+    host.write("nginx.conf", NGINX_WITH_GOAWAY);
+    host.write("bursts.mjs", HTTP2_BURSTS);
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 -- /usr/sbin/nginx -e stderr -p . -c nginx.conf").await;
+    assert_eq!(host.run("meshstore run --service shop -- node bursts.mjs").await.unwrap().trim(), "200");
 }

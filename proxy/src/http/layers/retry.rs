@@ -23,7 +23,8 @@ impl<S: Handle> Handle for WithRetry<S> {
         else {
             return self.0.handle(exchange).await;
         };
-        let replay = policy.needs_replay(cluster.config.http.protocol);
+        let protocol = cluster.config.http.protocol;
+        let replay = exchange.request.as_ref().is_some_and(|request| policy.needs_replay(protocol, request.version()));
         if replay {
             exchange.buffer_body();
         }

@@ -51,9 +51,11 @@ fn previous_priorities() -> RetryPriority {
     }
 }
 
-/// The retry policy between a sidecar and its workload, which may close an idle connection at any time.
+/// The retry policy between a sidecar and its workload, which may close an idle connection or send a GOAWAY at any time.
+/// Istio's lacks `refused-stream`, so the streams that cross a GOAWAY get a 503, where a client would have retried them.
 pub(crate) fn inbound_retry_policy() -> RetryPolicy {
-    RetryPolicy { retry_on: "reset-before-request".to_owned(), num_retries: number(ATTEMPTS), ..Default::default() }
+    let retry_on = "refused-stream,reset-before-request".to_owned();
+    RetryPolicy { retry_on, num_retries: number(ATTEMPTS), ..Default::default() }
 }
 
 fn policy(attempts: u32, retry_on: String, retriable_status_codes: Vec<u32>) -> RetryPolicy {
