@@ -5,7 +5,8 @@
 //!   [self-assignable ones](is_self_assignable_label).
 //! - A join token binds labels that the workload must have. A `HostGrant` binds labels that it may have.
 //! - A Kubernetes pod claims nothing. It has the labels that the API server has for it.
-//! - A gateway gets Secrets and plaintext traffic. So it needs one of the [`GATEWAY_LABELS`] bound, or the east-west gateway's account.
+//! - A gateway gets Secrets and plaintext traffic.
+//!   So it needs one of the [`GATEWAY_LABELS`] bound, or the east-west gateway's service account.
 
 use std::collections::BTreeMap;
 

@@ -37,8 +37,8 @@ impl IssuedCertificate {
 
 /// Certificates to revoke, each with its descendants.
 #[derive(Clone, Debug)]
-pub enum Revoke {
-    /// Those of an identity, and its unused join tokens.
+pub enum RevokeTarget {
+    /// The certificates of an identity, and its unused join tokens.
     Identity(SpiffeId),
     /// The one with this serial number.
     Serial([u8; 16]),
@@ -63,7 +63,7 @@ pub trait CertificateLedger: Debug + Send + Sync {
     async fn of_hosts(&self) -> Result<Vec<IssuedCertificate>, Status>;
 
     /// Revokes certificates at the request of `by`. Returns how many were valid; `None` if there was nothing to revoke.
-    async fn revoke(&self, target: Revoke, reason: String, by: &SpiffeId) -> Result<Option<u32>, Status>;
+    async fn revoke(&self, target: RevokeTarget, reason: String, by: &SpiffeId) -> Result<Option<u32>, Status>;
 }
 
 /// A shared [`CertificateLedger`].

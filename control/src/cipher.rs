@@ -46,7 +46,7 @@ impl Cipher {
     /// The value that the store keeps for a resource.
     pub(crate) fn write(&self, resource: &Resource, status: &Status) -> Result<Vec<u8>, CipherError> {
         let json = Record::encode(resource, status).into_bytes();
-        if resource.id.kind.is_confidential() { (self.encrypt)(&resource.id.key(), &json) } else { Ok(json) }
+        if resource.id.kind.is_encrypted_at_rest() { (self.encrypt)(&resource.id.key(), &json) } else { Ok(json) }
     }
 
     /// Decodes a value of the store. `None` if its key is not that of a resource.
@@ -54,7 +54,7 @@ impl Cipher {
         let key = Key::parse(&kv.key)?;
         let version =
             Version { created: kv.create_revision, modified: kv.mod_revision, generation: kv.version, lease: kv.lease };
-        if key.id().is_some_and(|id| id.kind.is_confidential()) {
+        if key.id().is_some_and(|id| id.kind.is_encrypted_at_rest()) {
             let json = (self.decrypt)(&key.path(), &kv.value);
             return Some(Record::decode(key, version, json.as_deref().map_err(|error| error.clone().into())));
         }

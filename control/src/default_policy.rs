@@ -4,7 +4,7 @@
 //! - It is written before the mesh has a CA. Without a CA no proxy gets a certificate, and so no configuration.
 
 use client::{Client, ClientError, Code};
-use resources::{Author, Parsed, ROOT_NAMESPACE, SourceText};
+use resources::{Author, ParsedResource, ROOT_NAMESPACE, SourceText};
 use tokio::sync::watch;
 use types::{SpiffeId, TrustDomain};
 
@@ -18,7 +18,7 @@ spec: {mtls: {mode: STRICT}}";
 
 /// The mesh-wide `PeerAuthentication` of a new mesh, `istio-system/default`.
 #[derive(Debug)]
-pub struct DefaultPolicy(Parsed);
+pub struct DefaultPolicy(ParsedResource);
 
 impl Default for DefaultPolicy {
     fn default() -> Self {

@@ -1,7 +1,7 @@
 //! The entry points of fuzz targets in `tests/fuzz/`, for untrusted input from workloads and peers.
 
 use config::{
-    Compiled, Proxy, Role,
+    CompiledMesh, Proxy, Role,
     fuzzing::{mesh, proxy, store, trust_domain},
 };
 use prost::Message;
@@ -27,7 +27,7 @@ pub fn untrusted_input(bytes: &[u8]) -> usize {
         for resource in entry.into_iter().chain(import) {
             store(&mut snapshot, &resource);
         }
-        let compiled = Compiled::new(snapshot, &trust_domain(), None);
+        let compiled = CompiledMesh::new(snapshot, &trust_domain(), None);
         let _configuration = compiled.for_proxy(&node.unwrap_or_else(|| proxy(Role::Sidecar)), None);
     }
     accepted

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 use types::{HOSTS_NAMESPACE, SpiffeId, TrustDomain};
 
 use crate::{
-    certificates::{Revoke, SharedLedger},
+    certificates::{RevokeTarget, SharedLedger},
     config_store::{Change, ConfigStore, Mode},
     peer,
     status::status,
@@ -92,7 +92,7 @@ impl hosts_server::Hosts for Hosts {
         let workloads = self.workloads_of(&name).await?;
         let event = format!("removed the host {name}: {reason}");
         // The revocation comes first: it is what removes the host's access, and a retry does the rest.
-        let revoked = self.ledger.revoke(Revoke::Identity(self.identity(&name)?), reason, &administrator).await?;
+        let revoked = self.ledger.revoke(RevokeTarget::Identity(self.identity(&name)?), reason, &administrator).await?;
         let own = self.grants().await?.into_iter().filter(|record| record.key.name == name);
         let changes: Vec<_> = own.map(|record| Change::delete(record.key).ignore_not_found(true)).collect();
         if changes.is_empty() && revoked.is_none() {

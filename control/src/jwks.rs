@@ -13,7 +13,7 @@ mod fetch;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Comparison, Op};
-use config::{Compiled, Snapshot, jwks_urls};
+use config::{CompiledMesh, Snapshot, jwks_urls};
 use futures_util::{StreamExt, stream};
 use resources::kinds::request_authentication::JwksError;
 use tasks::Backoff;
@@ -52,7 +52,7 @@ pub(crate) fn url_of_key(key: &[u8]) -> Option<&str> {
 }
 
 /// Keeps the JWKS of all issuers in the store up to date.
-pub(crate) async fn watch(client: Client, compiled: watch::Receiver<Option<Arc<Compiled>>>, limits: Limits) {
+pub(crate) async fn watch(client: Client, compiled: watch::Receiver<Option<Arc<CompiledMesh>>>, limits: Limits) {
     let needed = || async {
         while snapshot_with_issuers(&compiled).is_none() {
             sleep(INTERVAL).await;
@@ -63,7 +63,7 @@ pub(crate) async fn watch(client: Client, compiled: watch::Receiver<Option<Arc<C
 }
 
 /// The configuration, if it names an issuer or has a stored JWKS.
-fn snapshot_with_issuers(compiled: &watch::Receiver<Option<Arc<Compiled>>>) -> Option<Snapshot> {
+fn snapshot_with_issuers(compiled: &watch::Receiver<Option<Arc<CompiledMesh>>>) -> Option<Snapshot> {
     let snapshot = compiled.borrow().as_ref()?.snapshot.clone();
     (snapshot.jwks.keys().next().is_some() || !jwks_urls(&snapshot).is_empty()).then_some(snapshot)
 }
@@ -72,7 +72,7 @@ fn snapshot_with_issuers(compiled: &watch::Receiver<Option<Arc<Compiled>>>) -> O
 async fn refresh(
     client: &Client,
     fence: Comparison,
-    compiled: &watch::Receiver<Option<Arc<Compiled>>>,
+    compiled: &watch::Receiver<Option<Arc<CompiledMesh>>>,
     limits: &Limits,
 ) -> Result<(), ClientError> {
     let fetcher = &Fetcher::new(limits);

@@ -55,7 +55,7 @@ use types::TrustDomain;
 pub use access::{authorize, authorize_client_port};
 pub use ads::Ads;
 pub use api::{ConnectedProxies, MeshApi, Preview};
-pub use certificates::{CertificateLedger, IssuedCertificate, Revoke, SharedLedger};
+pub use certificates::{CertificateLedger, IssuedCertificate, RevokeTarget, SharedLedger};
 pub use cipher::Cipher;
 pub use config_store::{Change, ConfigStore, Mode, Outcome};
 pub use decode_limits::decode_limit;

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use config::{AffectedProxies, Compiled, Proxy, ProxyConfig, ReadSet, ResourceType};
+use config::{AffectedProxies, CompiledMesh, Proxy, ProxyConfig, ReadSet, ResourceType};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use types::{Revision, SpiffeId};
@@ -22,7 +22,7 @@ pub(crate) enum Protocol {
 
 /// What a client has acknowledged of one type.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct AckState {
     pub(crate) sent: Option<Revision>,
     pub(crate) acknowledged: Option<Revision>,
     /// The revision of the client's last NACK, and the reason.
@@ -31,7 +31,7 @@ pub(crate) struct Progress {
     pub(crate) is_up_to_date: bool,
 }
 
-impl Progress {
+impl AckState {
     pub(crate) fn up_to_date(revision: Revision) -> Self {
         Self { sent: Some(revision), acknowledged: Some(revision), rejected: None, is_up_to_date: true }
     }
@@ -45,7 +45,7 @@ pub(crate) struct ProxyStatus {
     pub(crate) spiffe_id: SpiffeId,
     pub(crate) client_version: String,
     pub(crate) protocol: Protocol,
-    pub(crate) types: BTreeMap<ResourceType, Progress>,
+    pub(crate) types: BTreeMap<ResourceType, AckState>,
     /// The version of the mesh's trust bundle that the proxy has acknowledged.
     pub(crate) roots: Option<Revision>,
 }
@@ -58,10 +58,10 @@ pub(crate) struct Registry(Arc<Mutex<Connected>>);
 struct Connected {
     last_key: u64,
     proxies: BTreeMap<u64, StreamState>,
-    /// Those whose labels and role are verified, by their identity and their key.
+    /// The proxies whose labels and role are verified, by their identity and their key.
     verified: HashMap<SpiffeId, BTreeMap<u64, Arc<Proxy>>>,
     affected: AffectedProxies,
-    /// That of the newest configuration.
+    /// The revision of the newest configuration.
     revision: Option<Revision>,
     /// The proxies that may lack its endpoints.
     lagging: BTreeSet<u64>,
@@ -92,9 +92,9 @@ struct StreamState {
 
 impl StreamState {
     /// `progress` with the revisions that have not affected the proxy.
-    fn effective(&self, progress: &Progress, newest: Option<Revision>) -> Progress {
+    fn effective(&self, progress: &AckState, newest: Option<Revision>) -> AckState {
         let reached = self.valid_until.or(newest).max(progress.acknowledged);
-        reached.filter(|_| progress.is_up_to_date).map_or_else(|| progress.clone(), Progress::up_to_date)
+        reached.filter(|_| progress.is_up_to_date).map_or_else(|| progress.clone(), AckState::up_to_date)
     }
 }
 
@@ -114,7 +114,7 @@ impl Registry {
     }
 
     /// Wakes the streams that a new configuration affects. They must be able to read it already.
-    pub(crate) fn advance_to(&self, compiled: &Compiled) {
+    pub(crate) fn advance_to(&self, compiled: &CompiledMesh) {
         let mut connected = self.0.lock();
         let affected = connected.affected.advance_to(compiled);
         let previous = connected.revision.replace(compiled.revision()).unwrap_or(Revision::FIRST);
@@ -137,7 +137,7 @@ impl Registry {
         let connected = self.0.lock();
         let has_them = |stream: &StreamState| {
             stream.status.types.get(&ResourceType::Endpoints).is_none_or(|progress| {
-                let Progress { acknowledged, rejected, .. } = stream.effective(progress, connected.revision);
+                let AckState { acknowledged, rejected, .. } = stream.effective(progress, connected.revision);
                 acknowledged.max(rejected.map(|(revision, _)| revision)) >= Some(revision)
             })
         };
@@ -206,7 +206,7 @@ impl Entry {
         // Until the session has compared its resources, nothing is known about this revision.
         let mut types = std::mem::take(&mut stream.status.types);
         for progress in types.values_mut() {
-            *progress = Progress { is_up_to_date: false, ..stream.effective(progress, connected.revision) };
+            *progress = AckState { is_up_to_date: false, ..stream.effective(progress, connected.revision) };
         }
         stream.status.types = types;
         stream.valid_until = None;
@@ -235,7 +235,7 @@ impl Entry {
 
     pub(crate) fn update<'a>(
         &self,
-        progress: impl Iterator<Item = (ResourceType, &'a Progress)>,
+        progress: impl Iterator<Item = (ResourceType, &'a AckState)>,
         roots: Option<Revision>,
     ) {
         self.with(|status| {
@@ -243,7 +243,7 @@ impl Entry {
             for (resource_type, progress) in progress {
                 // The session does not know the revisions that it has slept through.
                 let known = status.types.entry(resource_type).or_default();
-                *known = Progress {
+                *known = AckState {
                     sent: known.sent.max(progress.sent),
                     acknowledged: known.acknowledged.max(progress.acknowledged),
                     ..progress.clone()

@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use client::{Client, ClientError, Get, Op};
-use config::Compiled;
-use resources::{Diagnostic, Parsed, SCHEMA, SchemaSkew};
+use config::CompiledMesh;
+use resources::{Diagnostic, ParsedResource, SCHEMA, SchemaSkew};
 
 /// It shares a prefix with the configuration's, so one watch covers both. The ID of the member follows.
 const KEY_PREFIX: &str = "/mesh/config-schemas/";
@@ -32,8 +32,8 @@ pub(crate) async fn publish(client: &Client, member: &str) -> Result<Option<Op>,
 pub(crate) struct OlderMembers(Vec<(String, SchemaSkew)>);
 
 impl OlderMembers {
-    /// Those whose schemas `compiled` has. If the store does not list its members, all count as members.
-    pub(crate) async fn find(client: &Client, compiled: Option<Arc<Compiled>>) -> Self {
+    /// The members whose schemas `compiled` has. If the store does not list its members, all count as members.
+    pub(crate) async fn find(client: &Client, compiled: Option<Arc<CompiledMesh>>) -> Self {
         let skews = compiled.map(|compiled| compiled.snapshot.schema_skews.clone()).unwrap_or_default();
         if skews.is_empty() {
             return Self::default();
@@ -49,8 +49,8 @@ impl OlderMembers {
     }
 
     /// The error for storing a resource that one of them could not decode.
-    pub(crate) fn diagnostic(&self, parsed: Option<&Parsed>) -> Option<Diagnostic> {
-        let Parsed { resource, origin, .. } = parsed?;
+    pub(crate) fn diagnostic(&self, parsed: Option<&ParsedResource>) -> Option<Diagnostic> {
+        let ParsedResource { resource, origin, .. } = parsed?;
         let (member, field) = self.0.iter().find_map(|(member, skew)| Some((member, skew.first_used(resource)?)))?;
         let message = format!("the member {member} runs an earlier release, which does not know this");
         Some(origin.diagnostic(&resource.id, field, message, "upgrade all members first".to_owned()))

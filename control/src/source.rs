@@ -1,6 +1,6 @@
 //! Watches the configuration in the store and compiles each new revision.
 //!
-//! Owns: the current [`Compiled`] revision, which streams read through a watch channel when the registry wakes them.
+//! Owns: the current [`CompiledMesh`] revision, which streams read through a watch channel when the registry wakes them.
 //! In:   one read of all resources, then a watch from the next revision on.
 //! Out:  complete revisions in order. Several revisions that arrive together are published as one.
 //!
@@ -12,7 +12,7 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Event, Get, KeyValue, Watch, WatchBatch, WatchOptions};
-use config::{Compiled, Snapshot};
+use config::{CompiledMesh, Snapshot};
 use futures_util::{FutureExt, StreamExt, future::OptionFuture};
 use resources::{Key, SchemaSkew};
 use tasks::Backoff;
@@ -54,7 +54,7 @@ pub(crate) struct Source {
     pub(crate) trust_domain: TrustDomain,
     /// Counts the changes.
     pub(crate) metrics: Metrics,
-    pub(crate) publish: watch::Sender<Option<Arc<Compiled>>>,
+    pub(crate) publish: watch::Sender<Option<Arc<CompiledMesh>>>,
 }
 
 impl Source {
@@ -114,11 +114,11 @@ impl Source {
         let trust_domain = self.trust_domain.clone();
         self.metrics.set_unreadable(snapshot.unreadable().len());
         let earlier = self.publish.borrow().clone();
-        self.publish_next(move || Some(Compiled::new(snapshot, &trust_domain, earlier.as_deref()))).await;
+        self.publish_next(move || Some(CompiledMesh::new(snapshot, &trust_domain, earlier.as_deref()))).await;
     }
 
     /// Compiles on a thread for blocking work, since a large mesh takes a while.
-    async fn publish_next(&self, compile: impl FnOnce() -> Option<Compiled> + Send + 'static) {
+    async fn publish_next(&self, compile: impl FnOnce() -> Option<CompiledMesh> + Send + 'static) {
         match tokio::task::spawn_blocking(compile).await {
             Ok(None) => {}
             Ok(Some(compiled)) => {

@@ -1,10 +1,10 @@
 //! Limits what one service account can consume: open streams, their memory, and log lines.
 //!
-//! Owns: the number of open streams of each account and certificate.
+//! Owns: the number of open streams of each service account and certificate.
 //! In:   the certificate of each caller.
 //! Out:  [`OpenStream`], which a service holds as long as the stream is open.
 //!
-//! - Each proxy has a certificate of its own. An account has as many proxies as its workload has instances.
+//! - Each proxy has a certificate of its own. A service account has as many proxies as its workload has instances.
 //! - The workloads of a joined host count as one account, that of the host: it can create any service account.
 //! - If a certificate has too many streams, its oldest is evicted. After a lost connection, that stream is half-open.
 //! - The tables grow with the open streams only.
@@ -25,7 +25,7 @@ use types::{RateLimiter, SpiffeId};
 
 use crate::{Limits, certificates::SharedLedger, peer};
 
-/// Accounts and certificates that a rate limiter tracks.
+/// Service accounts and certificates that a rate limiter tracks.
 pub(crate) const KEYS_MAX: usize = 10_000;
 
 /// What happens when a certificate opens one stream too many.
@@ -38,13 +38,13 @@ pub(crate) enum Overflow {
 /// The certificate of a caller.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Certificate {
-    account: SpiffeId,
+    spiffe_id: SpiffeId,
     /// See [`OpenStream::quota_identity`].
     quota_identity: SpiffeId,
     id: CertificateId,
 }
 
-/// Distinguishes the certificates of one account.
+/// Distinguishes the certificates of one service account.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum CertificateId {
     Serial([u8; 16]),
@@ -72,7 +72,7 @@ struct OpenStreams {
     opened: RateLimiter<Certificate>,
 }
 
-/// What an account uses.
+/// What a service account uses.
 #[derive(Debug, Default)]
 struct Usage {
     streams: usize,
@@ -97,11 +97,11 @@ impl StreamLimiter {
     /// # Errors
     /// `Unauthenticated` for a caller without a certificate of the mesh.
     pub fn quota_identity_of<T>(&self, request: &Request<T>) -> Result<SpiffeId, Status> {
-        let account = peer::caller(request)?;
+        let spiffe_id = peer::caller(request)?;
         let serial = request.extensions().get::<PeerInfo>().and_then(|info| info.serial);
         let host = self.1.as_ref().zip(serial).and_then(|(ledger, serial)| ledger.host_of(&serial));
         // Another trust domain chooses its own serial numbers.
-        Ok(host.filter(|host| host.trust_domain() == account.trust_domain()).unwrap_or(account))
+        Ok(host.filter(|host| host.trust_domain() == spiffe_id.trust_domain()).unwrap_or(spiffe_id))
     }
 
     /// Counts a stream until the result is dropped.
@@ -113,11 +113,11 @@ impl StreamLimiter {
     }
 
     pub(crate) fn open_with<T>(&self, request: &Request<T>, overflow: Overflow) -> Result<OpenStream, Status> {
-        let account = peer::caller(request)?;
+        let spiffe_id = peer::caller(request)?;
         let info = request.extensions().get::<PeerInfo>();
         let serial = info.and_then(|info| info.serial);
         let id = serial.map_or_else(|| CertificateId::Address(info.map(|info| info.addr.ip())), CertificateId::Serial);
-        let certificate = Certificate { quota_identity: self.quota_identity_of(request)?, account, id };
+        let certificate = Certificate { quota_identity: self.quota_identity_of(request)?, spiffe_id, id };
         let limits = &self.0.limits;
         let mut open = self.0.open.lock();
         if let Err(wait) = open.opened.take(&certificate, 1, Instant::now()) {
@@ -172,8 +172,8 @@ pub(crate) fn stopping() -> Status {
 }
 
 /// The status for a rate-limited call that can be retried after `wait`.
-pub(crate) fn rate_limited(account: &SpiffeId, what: &str, wait: Duration) -> Status {
-    Status::resource_exhausted(format!("{account} {what}: try again in {} s", wait.as_secs().saturating_add(1)))
+pub(crate) fn rate_limited(identity: &SpiffeId, what: &str, wait: Duration) -> Status {
+    Status::resource_exhausted(format!("{identity} {what}: try again in {} s", wait.as_secs().saturating_add(1)))
 }
 
 /// A stream of a caller. Dropping it decrements the count.
@@ -189,7 +189,7 @@ pub struct OpenStream {
 impl OpenStream {
     /// The caller's SPIFFE ID.
     pub fn spiffe_id(&self) -> &SpiffeId {
-        &self.certificate.account
+        &self.certificate.spiffe_id
     }
 
     /// The identity whose limits the caller uses: the joined host that its certificate descends from, else its own.
@@ -271,12 +271,12 @@ impl LogLimiter {
     }
 
     /// Whether a line about the caller may be written now.
-    pub(crate) fn allows(&self, account: &SpiffeId) -> bool {
+    pub(crate) fn allows(&self, identity: &SpiffeId) -> bool {
         let mut lines = self.0.lock();
         let now = Instant::now();
-        let allowed = lines.allowed.take(account, 1, now).is_ok();
-        if !allowed && lines.notices.take(account, 1, now).is_ok() {
-            warn!(%account, "the proxies of a service account cause too many log lines, suppressing most of them");
+        let allowed = lines.allowed.take(identity, 1, now).is_ok();
+        if !allowed && lines.notices.take(identity, 1, now).is_ok() {
+            warn!(%identity, "the proxies of a service account cause too many log lines, suppressing most of them");
         }
         allowed
     }
@@ -302,8 +302,8 @@ mod tests {
 
     #[test]
     fn an_infinite_wait_does_not_overflow() {
-        let account = peer::caller(&request("a", 1)).unwrap();
-        assert_eq!(rate_limited(&account, "is too large", Duration::MAX).code(), tonic::Code::ResourceExhausted);
+        let spiffe_id = peer::caller(&request("a", 1)).unwrap();
+        assert_eq!(rate_limited(&spiffe_id, "is too large", Duration::MAX).code(), tonic::Code::ResourceExhausted);
     }
 
     #[test]

@@ -15,7 +15,7 @@ const SLOTS: usize = 16;
 /// The minimum time for which a stream takes a slot.
 const SLOT_TIME: Duration = Duration::from_millis(10);
 
-/// The queue of new streams, which `account-streams-max` bounds for each account. Clones share it.
+/// The queue of new streams, which `account-streams-max` bounds for each service account. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct SyncAdmission(Arc<Semaphore>);
 

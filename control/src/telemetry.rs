@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use config::{Compiled, TelemetrySettings};
+use config::{CompiledMesh, TelemetrySettings};
 use tokio::sync::watch;
 
 /// Publishes the settings whenever they change.
 pub(crate) async fn watch(
-    mut compiled: watch::Receiver<Option<Arc<Compiled>>>,
+    mut compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     publish: watch::Sender<Arc<TelemetrySettings>>,
 ) {
     compiled.mark_changed();

@@ -8,7 +8,7 @@
 //!   [`crate::bindings`].
 //! - An entry names the certificate and the host that registered it, so that a revocation or a drain can evict it.
 //! - A workload's name is unique within its service account: see [`owner`]. So accounts cannot take names from each other.
-//! - An unchanged or rejected registration writes nothing. The size and rate of an account's writes are limited.
+//! - An unchanged or rejected registration writes nothing. The size and rate of a service account's writes are limited.
 //! - Its address identifies the same host for all clients: see [`address`].
 //! - A registration belongs to the workload, not to a stream. After a stream closes, the workload stays registered
 //!   until its lease expires. If the proxy reconnects before, to this or another member, the registration continues.
@@ -24,7 +24,7 @@ mod watch_stream;
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Code, Get};
-use config::{Compiled, TLS_MODE_LABEL, complete_entry, grant_of};
+use config::{CompiledMesh, TLS_MODE_LABEL, complete_entry, grant_of};
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use proto::mesh::{
@@ -89,7 +89,7 @@ pub(crate) struct Config {
     pub(crate) client: Client,
     pub(crate) store: ConfigStore,
     pub(crate) limits: Limits,
-    pub(crate) compiled: watch::Receiver<Option<Arc<Compiled>>>,
+    pub(crate) compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     pub(crate) directory: Directory,
     pub(crate) registry: Registry,
     pub(crate) ledger: Option<SharedLedger>,
@@ -99,7 +99,7 @@ pub(crate) struct Config {
 
 impl Config {
     /// The configuration that this member has compiled. Waits for the first one.
-    async fn newest(&self) -> Result<Arc<Compiled>, Status> {
+    async fn newest(&self) -> Result<Arc<CompiledMesh>, Status> {
         let mut compiled = self.compiled.clone();
         let newest = compiled.wait_for(Option::is_some).await;
         newest.ok().and_then(|newest| newest.clone()).ok_or_else(stopping)
@@ -111,7 +111,7 @@ impl Config {
         &self,
         certificate: &IssuedCertificate,
         labels: &BTreeMap<String, String>,
-    ) -> Result<Arc<Compiled>, Status> {
+    ) -> Result<Arc<CompiledMesh>, Status> {
         let compiled = self.newest().await?;
         match check_claims(certificate, &compiled.snapshot, labels, false) {
             Err(status) if status.code() == Code::PermissionDenied && certificate.is_granted => {
@@ -134,7 +134,7 @@ struct WorkloadsState {
     proxy_waits: StreamLimiter,
     watchers: Watchers,
     rebalancer: Rebalancer,
-    /// The bytes that each account has written.
+    /// The bytes that each service account has written.
     written: Mutex<RateLimiter<SpiffeId>>,
     /// One at a time, so that the quota of each new Service counts those before it.
     service_creation: Semaphore,
@@ -301,7 +301,7 @@ impl Workloads {
 }
 
 /// A registered workload.
-struct Registered {
+struct RegisteredWorkload {
     /// As the proxy describes it.
     described: Resource,
     /// As it is stored, with what its group adds.
@@ -318,7 +318,7 @@ struct Registration {
     requests: Streaming<RegisterRequest>,
     /// When the next message is read.
     next_message: Instant,
-    registered: Option<Registered>,
+    registered: Option<RegisteredWorkload>,
 }
 
 impl Registration {
@@ -436,7 +436,7 @@ impl Registration {
             if self.may_log() {
                 info!(peer = %self.peer(), workload = %resource.id, %lease, "resumed a registration");
             }
-            self.registered = Some(Registered { described, resource, lease });
+            self.registered = Some(RegisteredWorkload { described, resource, lease });
             return Ok(ttl);
         }
         self.allow(&resource, found.as_ref())?;
@@ -452,7 +452,7 @@ impl Registration {
         if self.may_log() {
             info!(peer = %self.peer(), workload = %resource.id, lease = %granted.id, "workload registered");
         }
-        self.registered = Some(Registered { described, resource, lease: granted.id });
+        self.registered = Some(RegisteredWorkload { described, resource, lease: granted.id });
         Ok(granted.ttl)
     }
 
@@ -472,7 +472,7 @@ impl Registration {
         // A Service that exists by now stays, which the commit reports as an error.
         if let Some(revision) = self.commit(Change::put(service).if_revision(None)).await?.revision {
             let has_it =
-                |compiled: &Option<Arc<Compiled>>| compiled.as_ref().is_some_and(|one| one.revision() >= revision);
+                |compiled: &Option<Arc<CompiledMesh>>| compiled.as_ref().is_some_and(|one| one.revision() >= revision);
             let _compiled = timeout(COMPILATION_WAIT, config.compiled.clone().wait_for(has_it)).await.is_ok();
         }
         Ok(())
@@ -504,7 +504,7 @@ impl Registration {
         }
     }
 
-    /// Checks, before anything is written, that the account may write this entry now.
+    /// Checks, before anything is written, that the service account may write this entry now.
     fn allow(&self, resource: &Resource, found: Option<&Record>) -> Result<(), Status> {
         let limits = &self.shared.config.limits;
         let bytes = resource.to_json().len();
@@ -522,7 +522,7 @@ impl Registration {
         written.map_err(|wait| rate_limited(quota_identity, "has changed too many registrations", wait))
     }
 
-    /// Checks that the account or the host may have one more workload. A member counts those that it has seen.
+    /// Checks that the service account or the host may have one more workload. A member counts those that it has seen.
     fn check_count(&self, resource: &Resource) -> Result<(), Status> {
         let (Some(account), max) = (self.peer().account(), self.shared.config.limits.account_workloads_max) else {
             return Ok(());
@@ -600,7 +600,7 @@ impl Registration {
     }
 
     /// `None` if the workload has no entry.
-    async fn renew_entry(&self, registered: &Registered) -> Result<Option<Duration>, ClientError> {
+    async fn renew_entry(&self, registered: &RegisteredWorkload) -> Result<Option<Duration>, ClientError> {
         // This member has applied the registration, so a serializable read is enough.
         let entry = Get { serializable: true, count_only: true, ..Get::key(registered.resource.id.key()) };
         if self.client().get(entry).await?.count == 0 {
@@ -645,13 +645,13 @@ fn is_gateway(workload: &Workload) -> bool {
     workload.ports.is_empty() && workload.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == GATEWAY_TLS_MODE)
 }
 
-/// The entry of a workload. It is named after workload and account, `reviews-v1.reviews`.
+/// The entry of a workload. It is named after workload and service account, `reviews-v1.reviews`.
 pub(crate) fn resource(workload: Workload) -> Result<Resource, Status> {
     if !is_dns_name(&workload.name) {
         let text = format!("{:?} is not a valid --name: use a-z, 0-9 and '-'", workload.name);
         return Err(Status::invalid_argument(text));
     }
-    // Accounts may have dots. With dots in both, `a.b` of the account `c` would be `a` of the account `b.c`.
+    // Service accounts may have dots. With dots in both, `a.b` of the account `c` would be `a` of the account `b.c`.
     let name = format!("{}.{}", workload.name.replace('.', "-"), workload.service_account);
     let tls_mode = if is_gateway(&workload) { GATEWAY_TLS_MODE } else { "istio" };
     let id = Id { kind: Kind::WorkloadEntry, namespace: workload.namespace, name };

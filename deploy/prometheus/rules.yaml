@@ -57,7 +57,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.namespace }}/{{ $labels.service }} is failing."
-      description: "It is the cause of an incident. 'meshstore mesh top' names its victims."
+      description: "It is the cause of an incident. 'meshstore mesh top' names the affected services."
   - alert: MeshServiceDegraded
     expr: max by (cluster, namespace, service, peer) (meshstore_service_degraded) == 1
     for: 2m
@@ -65,7 +65,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.namespace }}/{{ $labels.service }} is degraded."
-      description: "It is the cause of an incident. 'meshstore mesh top' names its victims."
+      description: "It is the cause of an incident. 'meshstore mesh top' names the affected services."
   - alert: MeshServiceWithoutEndpoints
     expr: max by (cluster, namespace, service) (meshstore_service_without_endpoints) == 1
     for: 15s

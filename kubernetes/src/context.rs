@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use client::Client;
-use config::Compiled;
+use config::CompiledMesh;
 use control::ConfigStore;
 use futures_util::future::BoxFuture;
 use proto::mesh::ProxiesResponse;
@@ -34,7 +34,7 @@ pub struct Context {
     /// The write path of the configuration.
     pub config_store: ConfigStore,
     /// The configuration that this member has compiled last. `None` before the first.
-    pub configuration: watch::Receiver<Option<Arc<Compiled>>>,
+    pub configuration: watch::Receiver<Option<Arc<CompiledMesh>>>,
     /// Lists the proxies, to check whether they have acknowledged a change.
     pub proxies: AllProxies,
     /// The member's certificate, which also has the name of the servers' Service, and the trust bundle.

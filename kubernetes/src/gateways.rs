@@ -65,9 +65,9 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
     let (deployments, watch_deployments) = watch::<Deployment>(&context.api, ours(), &changed);
     let (services, watch_services) = watch::<Service>(&context.api, ours(), &changed);
     let deploy = async {
-        let mut accounts = Owned::synced(context, accounts).await;
-        let mut deployments = Owned::synced(context, deployments).await;
-        let mut services = Owned::synced(context, services).await;
+        let mut accounts = OwnedObjects::synced(context, accounts).await;
+        let mut deployments = OwnedObjects::synced(context, deployments).await;
+        let mut services = OwnedObjects::synced(context, services).await;
         let mut configuration = context.configuration.clone();
         // A failing Gateway must not cost the API server a call for each change of a pod.
         let mut retries = HashMap::<Id, (Revision, Instant)>::new();
@@ -114,7 +114,7 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
 }
 
 /// The objects of one kind that belong to Gateways.
-struct Owned<'a, K: Resource<DynamicType = ()> + 'static> {
+struct OwnedObjects<'a, K: Resource<DynamicType = ()> + 'static> {
     api: &'a kube::Client,
     cache: Store<K>,
     /// The last manifest of each, and the object that resulted from it.
@@ -139,7 +139,7 @@ fn owner(object: &impl Resource) -> Option<&str> {
     object.owner_references().iter().find(|owner| owner.controller == Some(true)).map(|owner| owner.uid.as_str())
 }
 
-impl<'a, K> Owned<'a, K>
+impl<'a, K> OwnedObjects<'a, K>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
         + Clone

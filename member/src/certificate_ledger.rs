@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ca::{IssueError, IssuedRecord, Issuer, Rejection, RevocationTarget};
-use control::{CertificateLedger, IssuedCertificate, Revoke, SharedLedger};
+use control::{CertificateLedger, IssuedCertificate, RevokeTarget, SharedLedger};
 use tonic::Status;
 use types::SpiffeId;
 
@@ -40,10 +40,10 @@ impl CertificateLedger for IssuerLedger {
         Ok(self.0.certificates_of_hosts().await.map_err(|error| status(&error))?.into_iter().map(certificate).collect())
     }
 
-    async fn revoke(&self, target: Revoke, reason: String, by: &SpiffeId) -> Result<Option<u32>, Status> {
+    async fn revoke(&self, target: RevokeTarget, reason: String, by: &SpiffeId) -> Result<Option<u32>, Status> {
         let target = match target {
-            Revoke::Identity(id) => RevocationTarget::Identity(id),
-            Revoke::Serial(serial) => RevocationTarget::Serial(serial),
+            RevokeTarget::Identity(id) => RevocationTarget::Identity(id),
+            RevokeTarget::Serial(serial) => RevocationTarget::Serial(serial),
         };
         match self.0.revoke(target, reason, by).await {
             Ok(revoked) => Ok(Some(revoked.certificates)),

@@ -197,12 +197,12 @@ impl MeshPort {
             connected: control.connected.clone(),
             directory: control.directory.clone(),
             description: control.description.clone(),
-            peers: federation::Statuses::new(client.clone(), control.federation.clone()),
+            peers: federation::PeerStatusReader::new(client.clone(), control.federation.clone()),
             settings: control.telemetry.clone(),
             streams: control.stream_limiter(),
             log_streams: control.stream_limiter(),
             envoy_streams: control.thread_stream_limiter(),
-            clients: observe::Clients {
+            clients: observe::StoreClients {
                 store: client.clone(),
                 config_store: control.config_store(),
                 mesh_api: control.mesh_api(),

@@ -9,7 +9,7 @@ use client::ClientError;
 use config::AcmeRequest;
 use control::Change;
 use resources::{
-    Record, Resource, Spec, Stored,
+    Record, Resource, Spec, StoredResource,
     kinds::{acme_certificate::AcmeCertificate, acme_issuer::AcmeIssuer, secret::Secret},
 };
 use tokio::{sync::Mutex, time::timeout};
@@ -122,11 +122,11 @@ fn order_annotation(request: &AcmeRequest) -> String {
 }
 
 /// Whether the Secret's certificate has the requested hosts and is from the requested server.
-fn is_ordered_for(secret: &Stored, request: &AcmeRequest) -> bool {
+fn is_ordered_for(secret: &StoredResource, request: &AcmeRequest) -> bool {
     secret.resource.annotations.get(ORDER_ANNOTATION) == Some(&order_annotation(request))
 }
 
-fn lifetime_of(secret: &Stored) -> Option<Lifetime> {
+fn lifetime_of(secret: &StoredResource) -> Option<Lifetime> {
     Lifetime::of(&secret.spec::<Secret>()?.certificate()?.chain)
 }
 

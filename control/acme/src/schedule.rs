@@ -19,7 +19,7 @@ pub(crate) struct Lifetime {
 }
 
 impl Lifetime {
-    /// That of the first certificate of a PEM chain.
+    /// The lifetime of the first certificate of a PEM chain.
     pub(crate) fn of(chain: &[u8]) -> Option<Self> {
         let (_, pem) = parse_x509_pem(chain).ok()?;
         let certificate = pem.parse_x509().ok()?;

@@ -9,11 +9,11 @@ use std::{
 };
 
 use proto::envoy::service::discovery::v3::Resource;
-use resources::{SourceText, Stored, parse};
+use resources::{SourceText, StoredResource, parse};
 use types::{Revision, TrustDomain};
 
 use crate::{
-    compile::{Compiled, ResourceType},
+    compile::{CompiledMesh, ResourceType},
     mesh::Snapshot,
     proxy::{Inbound, Proxy, Role, TcpOutbound},
     validate::validate,
@@ -34,11 +34,11 @@ pub fn documents(text: &str) {
         let resource = resources::Resource::from_json(&one.resource.id, json.as_bytes()).expect("stored JSON parses");
         assert_eq!(resource.to_json(), json);
         after.revision = after.revision.next();
-        after.put(Arc::new(Stored::new(resource, after.revision, after.revision)));
+        after.put(Arc::new(StoredResource::new(resource, after.revision, after.revision)));
     }
     let result = validate(&parsed, &before, &after, &trust_domain());
     if errors.is_empty() && result.errors.is_empty() {
-        let compiled = Compiled::new(after, &trust_domain(), None);
+        let compiled = CompiledMesh::new(after, &trust_domain(), None);
         for role in [Role::Sidecar, Role::Gateway] {
             let _configuration = compiled.for_proxy(&proxy(role), None);
         }
@@ -47,7 +47,7 @@ pub fn documents(text: &str) {
 
 /// The xDS resources of a sidecar and a gateway for the configuration `text`.
 pub fn resources(text: &str) -> Vec<Resource> {
-    let compiled = Compiled::new(mesh(text, 0), &trust_domain(), None);
+    let compiled = CompiledMesh::new(mesh(text, 0), &trust_domain(), None);
     let mut resources = Vec::new();
     for config in [Role::Sidecar, Role::Gateway].map(|role| compiled.for_proxy(&proxy(role), None)) {
         for one in ResourceType::all().flat_map(|kind| config.resources(kind).iter()) {
@@ -66,7 +66,7 @@ pub fn mesh(text: &str, changes: usize) -> Snapshot {
     assert_eq!(errors, []);
     let mut mesh = Snapshot::empty(Revision::FIRST);
     for one in parsed {
-        mesh.put(Arc::new(Stored::new(one.resource, mesh.revision, mesh.revision)));
+        mesh.put(Arc::new(StoredResource::new(one.resource, mesh.revision, mesh.revision)));
     }
     (0..changes).for_each(|_| mesh.revision = mesh.revision.next());
     mesh
@@ -78,7 +78,7 @@ pub fn mesh(text: &str, changes: usize) -> Snapshot {
 /// If its JSON does not parse.
 pub fn store(mesh: &mut Snapshot, resource: &resources::Resource) {
     let read = resources::Resource::from_json(&resource.id, resource.to_json().as_bytes()).expect("it parses");
-    mesh.put(Arc::new(Stored::new(read, mesh.revision, mesh.revision)));
+    mesh.put(Arc::new(StoredResource::new(read, mesh.revision, mesh.revision)));
 }
 
 /// `cluster.local`.

@@ -2,7 +2,7 @@
 //!
 //! Owns: the [`Snapshot`] of all resources with its indexes, the checks of references, and the compiler.
 //! In:   typed resources from the crate `resources`; the properties of a [`Proxy`].
-//! Out:  [`Compiled`], from which each proxy gets its xDS resources; errors and conditions; descriptions for the
+//! Out:  [`CompiledMesh`], from which each proxy gets its xDS resources; errors and conditions; descriptions for the
 //!       dashboard.
 //!
 //! - Everything is a pure function of a snapshot: no runtime, no store, no clock.
@@ -26,8 +26,8 @@ mod wire;
 
 pub use analyze::{Level, LiveMesh, Message, analyze, declared_resources, summarize};
 pub use compile::{
-    AffectedProxies, ApiConfig, Compiled, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources, Stage,
-    TLS_MODE_LABEL,
+    AffectedProxies, ApiConfig, CompiledMesh, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources,
+    Stage, TLS_MODE_LABEL,
     east_west::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, exports, gateways},
     hardened_for_envoy, named, roots_secret, with_connection_checks, with_secrets_from,
 };
@@ -40,7 +40,7 @@ pub use mesh::acme::{AcmeRequest, acme_requests};
 pub use mesh::agents::affected_agents;
 pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};
 pub use mesh::{
-    Learned, Mesh, Peer, ReadSet, ResolvedEntry, Snapshot, complete_entry, grant_of, granting, named_objects,
+    Mesh, Peer, PeerSyncState, ReadSet, ResolvedEntry, Snapshot, complete_entry, grant_of, granting, named_objects,
     namespace_trust, policies::jwks_urls, probe_of, recording, registered, telemetry::TelemetrySettings,
 };
 pub use proxy::{Pod, Proxy, Role};

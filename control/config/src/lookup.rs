@@ -9,7 +9,7 @@ use resources::{
 };
 
 use crate::{
-    compile::{Authorization, Compiled, registered_name},
+    compile::{Authorization, CompiledMesh, registered_name},
     mesh::{Host, Source, complete_proxy, sidecars::sidecar_of},
     proxy::{Inbound, Pod, Proxy, Role, TcpOutbound},
 };
@@ -51,7 +51,7 @@ impl<'a> ServiceHost<'a> {
     }
 }
 
-impl Compiled {
+impl CompiledMesh {
     /// The host that a client in `namespace` means by a name or an address.
     pub fn find_host(&self, name: &str, namespace: &str) -> Option<ServiceHost<'_>> {
         let candidates = self.host_names.candidates(name, namespace, &self.snapshot.domain);

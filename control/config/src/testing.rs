@@ -4,7 +4,7 @@ pub mod variants;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use resources::{Diagnostic, Id, Parsed, SourceText, Stored, kinds::gateway_api::GATEWAY_LABEL, parse};
+use resources::{Diagnostic, Id, ParsedResource, SourceText, StoredResource, kinds::gateway_api::GATEWAY_LABEL, parse};
 use types::{Revision, TrustDomain};
 
 use crate::{
@@ -27,7 +27,7 @@ pub fn revision(value: i64) -> Revision {
 }
 
 /// The resources of `text`, which must parse.
-pub fn read(text: &str) -> Vec<Parsed> {
+pub fn read(text: &str) -> Vec<ParsedResource> {
     let source = SourceText { name: "mesh.yaml".to_owned(), text: text.to_owned() };
     let (parsed, errors) = parse(&[source], "default");
     assert_eq!(errors, []);
@@ -40,7 +40,7 @@ pub fn with(before: &Snapshot, text: &str) -> Snapshot {
     for parsed in read(text) {
         after.revision = after.revision.next();
         let created = before.get(&parsed.resource.id).map_or(after.revision, |stored| stored.created);
-        after.put(Arc::new(Stored::new(parsed.resource, created, after.revision)));
+        after.put(Arc::new(StoredResource::new(parsed.resource, created, after.revision)));
     }
     after
 }

@@ -22,9 +22,9 @@ deniedPercent: number,
  */
 failedAttemptPercent: number,
 /**
- * The peaks in the time range. A request is waiting if it has had no response for five seconds.
+ * The peaks in the time range. A request is hung if it has had no response for five seconds.
  */
-activeRequests: number, waitingRequests: number, openConnections: number,
+activeRequests: number, hungRequests: number, openConnections: number,
 /**
  * Milliseconds; null without requests.
  */
@@ -57,11 +57,11 @@ export type Graph = { until: number,
  */
 seconds: number,
 /**
- * Of the whole mesh; each request counts once.
+ * The traffic of the whole mesh; each request counts once.
  */
 total: TrafficStats, nodes: Array<GraphNode>, edges: Array<GraphEdge>,
 /**
- * Of the whole mesh, whatever is selected. The one with the most victims first.
+ * The incidents of the whole mesh, whatever is selected. The one that affects the most services is first.
  */
 incidents: Array<Incident>,
 /**
@@ -77,11 +77,11 @@ export type Incident = {
 /**
  * For example "fraud is slow (700 ms of its own); it delays payments and web. It began within 5 s of revision 141."
  */
-summary: string, cause: Affected,
+summary: string, cause: IncidentNode,
 /**
  * The nearest first.
  */
-victims: Array<Affected>,
+affected: Array<IncidentNode>,
 /**
  * When it began, if that was in the last 15 minutes.
  */
@@ -91,13 +91,13 @@ since: number | null,
  */
 revision: number | null, };
 
-export type Affected = {
+export type IncidentNode = {
 /**
  * The ID of its node, which a large graph may have merged into that of its namespace.
  */
 id: string, kind: NodeKind, name: string, namespace: string, cluster: string,
 /**
- * "healthy" for a victim whose own callers do not notice.
+ * "healthy" for an affected service whose own callers do not notice.
  */
 health: Health, reason: string | null, };
 
@@ -162,7 +162,7 @@ services?: number, health: Health,
  */
 reason?: string,
 /**
- * Of the requests that it received.
+ * The statistics of the requests that it received.
  */
 stats: TrafficStats, };
 
@@ -216,7 +216,7 @@ connections: Array<number>, refusedConnections: Array<number>, receivedBytes: Ar
 /**
  * The peaks in each step.
  */
-openConnections: Array<number>, waitingRequests: Array<number>, };
+openConnections: Array<number>, hungRequests: Array<number>, };
 
 export type Neighbour = { namespace: string, name: string,
 /**

@@ -2,7 +2,7 @@
 import type { ApiUsageRow } from "./api.generated";
 
 export const DAY_SECONDS = 86_400;
-/** Of one chart. A date that is being typed may be centuries ago. */
+/** Maximum number of days in one chart. A date that is being typed may be centuries ago. */
 const DAYS_MAX = 366;
 
 export type Field = "day" | "namespace" | "client" | "product" | "operation" | "status";

@@ -86,11 +86,11 @@ function graph(mesh, until, query) {
     const [from, to] = key.split(" ");
     return { from, to, mutualTls: calls[0].mutualTls, reason: null, ...measured(calls, until) };
   });
-  const affected = (id) => node(services.get(id), callsTo(mesh, id));
-  const incident = ({ summary, cause, victims, revision }) => ({
+  const incidentNode = (id) => node(services.get(id), callsTo(mesh, id));
+  const incident = ({ summary, cause, affected, revision }) => ({
     summary: `${summary} It began within 5 s after revision ${revision}.`,
-    cause: affected(cause),
-    victims: victims.map(affected),
+    cause: incidentNode(cause),
+    affected: affected.map(incidentNode),
     since: ONSET,
     revision,
   });

@@ -52,19 +52,19 @@ const incidents = [
     summary:
       "fraud.billing is slow (700 ms of its own); it delays payments.billing, checkout.orders, web.edge and ingress.edge.",
     cause: "billing/fraud",
-    victims: ["billing/payments", "orders/checkout", "edge/web", "edge/ingress"],
+    affected: ["billing/payments", "orders/checkout", "edge/web", "edge/ingress"],
     revision: 141,
   },
   {
     summary: `inventory.stock denies calls: ${DENIAL}; it affects cart.orders and partner-api.edge.`,
     cause: "stock/inventory",
-    victims: ["orders/cart", "edge/partner-api"],
+    affected: ["orders/cart", "edge/partner-api"],
     revision: 142,
   },
   {
     summary: "search.catalog is failing: 50 % of requests fail: no healthy upstream; it affects web.edge.",
     cause: "catalog/search",
-    victims: ["edge/web"],
+    affected: ["edge/web"],
     revision: 143,
   },
 ];

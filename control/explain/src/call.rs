@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use config::{Compiled, Proxy, Role, ServiceHost, TLS_MODE_LABEL};
+use config::{CompiledMesh, Proxy, Role, ServiceHost, TLS_MODE_LABEL};
 use http::{HeaderName, HeaderValue, header::HOST, request::Parts};
 use proto::mesh::{
     ExplainRequest, ExplainStep, ObservedProxy, ProxyCalls, ProxyProperties, ReportedCall,
@@ -38,7 +38,7 @@ pub enum ExplainError {
 
 /// The steps of a call. `reported`: the connected proxies, of which `states` has the health.
 pub fn explain(
-    compiled: &Compiled,
+    compiled: &CompiledMesh,
     request: &ExplainRequest,
     reported: &[ProxyCalls],
     states: &[ObservedProxy],
@@ -89,7 +89,7 @@ struct Target<'a> {
 
 impl<'a> Target<'a> {
     fn parse(
-        compiled: &'a Compiled,
+        compiled: &'a CompiledMesh,
         call: &ExplainRequest,
         namespace: &str,
         reported: &[ProxyCalls],

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::{Compiled, Proxy, ProxyConfig, ResourceType, Role};
+use config::{CompiledMesh, Proxy, ProxyConfig, ResourceType, Role};
 use proto::mesh::{AffectedCall, ProxyCalls, ReportedCall, affected_call::Effect, explain_step::Stage};
 use types::{SpiffeId, names::ClusterName};
 use xds::{Direction, Known};
@@ -27,24 +27,29 @@ pub struct Impact {
 }
 
 /// The effect on a call, why, and the resources that decide.
-type Finding = (Effect, String, String);
+type CallEffect = (Effect, String, String);
 
 /// Compares two configurations. Once `is_late` returns true, the remaining calls count as not evaluated.
-pub fn plan(before: &Compiled, after: &Compiled, reported: &[ProxyCalls], is_late: &dyn Fn() -> bool) -> Impact {
+pub fn plan(
+    before: &CompiledMesh,
+    after: &CompiledMesh,
+    reported: &[ProxyCalls],
+    is_late: &dyn Fn() -> bool,
+) -> Impact {
     let sides = [before, after].map(|compiled| Proxies::new(compiled, reported, &[]));
     let mut impact = Impact::default();
-    let mut findings = Vec::new();
+    let mut call_effects = Vec::new();
     for ProxyCalls { proxy, calls, .. } in reported {
         let proxy = Proxy::from(proxy.clone().unwrap_or_default());
         for call in calls.iter().filter(|call| !call.rejected) {
-            let finding = if is_late() {
+            let call_effect = if is_late() {
                 Some(not_evaluated("the time limit of the plan was reached"))
             } else {
                 impact.replayed += 1;
                 compare(&sides, &proxy, call)
             };
             let caller = if call.inbound { None } else { identity(&proxy, before.trust_domain()) };
-            findings.extend(finding.map(|finding| (caller, call, affected(&proxy, call, finding))));
+            call_effects.extend(call_effect.map(|call_effect| (caller, call, affected(&proxy, call, call_effect))));
         }
     }
     for proxy in &sides[0].connected {
@@ -56,7 +61,7 @@ pub fn plan(before: &Compiled, after: &Compiled, reported: &[ProxyCalls], is_lat
     }
     impact.changed_proxies.sort();
     impact.changed_proxies.dedup();
-    impact.calls = merge(findings);
+    impact.calls = merge(call_effects);
     impact
 }
 
@@ -76,12 +81,12 @@ fn differs_in([before, after]: &[ProxyConfig; 2], resource_type: ResourceType) -
         || after.iter().any(|one| before.get(&one.name).is_none_or(|old| !old.version.is_same_content(one.version)))
 }
 
-fn not_evaluated(reason: &str) -> Finding {
+fn not_evaluated(reason: &str) -> CallEffect {
     (Effect::NotEvaluated, reason.to_owned(), String::new())
 }
 
 /// `None` if the change does not affect the call.
-fn compare(sides: &[Proxies<'_>; 2], proxy: &Proxy, call: &ReportedCall) -> Option<Finding> {
+fn compare(sides: &[Proxies<'_>; 2], proxy: &Proxy, call: &ReportedCall) -> Option<CallEffect> {
     let [before, after] = sides.each_ref().map(|side| replay(side, &side.xds(proxy), call));
     let reason = |what: &str| {
         let missing = if call.lacks_details() { "methods, paths, headers" } else { "headers, query parameters" };
@@ -164,7 +169,7 @@ fn replay(proxies: &Proxies<'_>, xds: &ProxyXds, call: &ReportedCall) -> Explana
     walk.explanation
 }
 
-fn affected(proxy: &Proxy, call: &ReportedCall, (effect, reason, resource): Finding) -> AffectedCall {
+fn affected(proxy: &Proxy, call: &ReportedCall, (effect, reason, resource): CallEffect) -> AffectedCall {
     let own = display_name(proxy);
     let client = SpiffeId::parse(&call.principal).ok();
     let client =
@@ -183,8 +188,8 @@ fn affected(proxy: &Proxy, call: &ReportedCall, (effect, reason, resource): Find
     AffectedCall { effect: effect.into(), from, to, request, count: call.count, reason, resource }
 }
 
-/// Sums up equal findings. A callee's finding is dropped if the caller's proxy has produced the same.
-fn merge(findings: Vec<(Option<SpiffeId>, &ReportedCall, AffectedCall)>) -> Vec<AffectedCall> {
+/// Sums up equal effects. A callee's effect is dropped if the caller's proxy has produced the same.
+fn merge(call_effects: Vec<(Option<SpiffeId>, &ReportedCall, AffectedCall)>) -> Vec<AffectedCall> {
     let shape = |call: &ReportedCall| {
         let segments: Vec<_> = ReportedCall::segments(&call.path).map(Option::unwrap_or_default).collect();
         (call.method.replace("CONNECT", ""), segments.join("/"))
@@ -195,10 +200,10 @@ fn merge(findings: Vec<(Option<SpiffeId>, &ReportedCall, AffectedCall)>) -> Vec<
         names.map(|name| (caller.clone(), shape(call), one.effect, name)).collect::<Vec<_>>()
     };
     let of_callers =
-        findings.iter().filter_map(|(caller, call, one)| Some(keys(caller.as_ref()?.to_string(), call, one)));
+        call_effects.iter().filter_map(|(caller, call, one)| Some(keys(caller.as_ref()?.to_string(), call, one)));
     let of_callers: BTreeSet<_> = of_callers.flatten().collect();
     let mut merged = BTreeMap::<_, AffectedCall>::new();
-    for (_, call, one) in findings {
+    for (_, call, one) in call_effects {
         let is_duplicate = || keys(call.principal.clone(), call, &one).iter().any(|key| of_callers.contains(key));
         if call.inbound && one.effect() != Effect::NotEvaluated && is_duplicate() {
             continue;

@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc};
 
-use config::{Compiled, EncodedResource, Proxy, ProxyConfig, ResourceType, Role};
+use config::{CompiledMesh, EncodedResource, Proxy, ProxyConfig, ResourceType, Role};
 use proto::{
     envoy::config::route::v3::{RouteConfiguration, VirtualHost},
     mesh::{ObservedProxy, ProxyCalls, ProxyProperties},
@@ -16,7 +16,7 @@ const CACHED_MAX: usize = 1000;
 
 /// One configuration, and the proxies that are connected to the cluster.
 pub(crate) struct Proxies<'a> {
-    pub(crate) compiled: &'a Compiled,
+    pub(crate) compiled: &'a CompiledMesh,
     pub(crate) connected: Vec<Proxy>,
     /// Their problems, and the endpoints that they avoid.
     states: &'a [ObservedProxy],
@@ -41,7 +41,7 @@ pub(crate) struct Table {
 }
 
 impl<'a> Proxies<'a> {
-    pub(crate) fn new(compiled: &'a Compiled, reported: &[ProxyCalls], states: &'a [ObservedProxy]) -> Self {
+    pub(crate) fn new(compiled: &'a CompiledMesh, reported: &[ProxyCalls], states: &'a [ObservedProxy]) -> Self {
         let connected = reported.iter().filter(|one| one.connected).filter_map(|one| one.proxy.clone());
         let connected = connected.map(Proxy::from).collect();
         Self { compiled, connected, states, by_id: RefCell::default(), tables: RefCell::default() }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::{Compiled, Proxy, Role};
+use config::{CompiledMesh, Proxy, Role};
 use proto::mesh::{ProxyCalls, ReportedCall, SuggestRequest};
 use resources::{Kind, ROOT_NAMESPACE, kinds::gateway_api::GATEWAY_LABEL};
 use serde_json::json;
@@ -35,7 +35,7 @@ struct Callee {
 }
 
 /// YAML with one ALLOW policy for each callee, and the default deny. `notes`: comments for its head.
-pub fn suggest(compiled: &Compiled, request: &SuggestRequest, reported: &[ProxyCalls], notes: &[String]) -> String {
+pub fn suggest(compiled: &CompiledMesh, request: &SuggestRequest, reported: &[ProxyCalls], notes: &[String]) -> String {
     let mut lines: Vec<_> = notes.iter().map(|note| comment(note)).collect();
     let mut callees = BTreeMap::<(String, String, Labels), Callee>::new();
     let mut unselectable = BTreeSet::new();
@@ -91,7 +91,7 @@ pub fn suggest(compiled: &Compiled, request: &SuggestRequest, reported: &[ProxyC
 }
 
 /// The name and the selector of a proxy's policy. They come from its verified labels, never from its report.
-fn selector(compiled: &Compiled, proxy: &Proxy, service: &str) -> Option<(String, Labels)> {
+fn selector(compiled: &CompiledMesh, proxy: &Proxy, service: &str) -> Option<(String, Labels)> {
     let hosts = compiled.hosts_of(proxy).into_iter().filter(|host| host.id().kind == Kind::Service);
     let hosts = hosts.filter(|host| service.is_empty() || host.id().name == service);
     let labels = compiled.labels_of(proxy);
@@ -107,7 +107,7 @@ fn selector(compiled: &Compiled, proxy: &Proxy, service: &str) -> Option<(String
     Some((value.to_ascii_lowercase().replace('_', "-"), [(key.clone(), value.clone())].into()))
 }
 
-fn listener_ports(compiled: &Compiled, proxy: &Proxy) -> Vec<u32> {
+fn listener_ports(compiled: &CompiledMesh, proxy: &Proxy) -> Vec<u32> {
     let xds = Proxies::new(compiled, &[], &[]).xds(proxy);
     xds.listeners.iter().flatten().map(|(_, listener)| listener.address.port().into()).collect()
 }

@@ -1,7 +1,7 @@
 //! A gateway and a shop call `orders`, which has an HTTP port, a TCP port and an undeclared one.
 
 use config::{
-    Compiled, Snapshot,
+    CompiledMesh, Snapshot,
     testing::{istio, mesh, trust_domain, with},
 };
 use proto::mesh::{
@@ -51,8 +51,8 @@ fn base() -> Snapshot {
     ].concat())
 }
 
-fn compile(change: &str) -> Compiled {
-    Compiled::new(with(&base(), change), &trust_domain(), None)
+fn compile(change: &str) -> CompiledMesh {
+    CompiledMesh::new(with(&base(), change), &trust_domain(), None)
 }
 
 /// The connected proxies, with the calls that they have seen.

@@ -32,7 +32,7 @@ pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Stat
 }
 
 async fn check_peer(config: &Config, peer: &Peer, digest: &str) -> Result<(), AcknowledgementError> {
-    let mut client = PeeringClient::new(dial::peer(config, peer, peer.learned().servers).await?);
+    let mut client = PeeringClient::new(dial::peer(config, peer, peer.sync_state().servers).await?);
     let response = dial::response_of(client.confirm_trust_bundle(ConfirmTrustBundleRequest {})).await?;
     match (response.digest == digest, response.acknowledged) {
         (true, true) => Ok(()),

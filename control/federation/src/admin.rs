@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use types::UserRole;
 
 use crate::{
-    Config, Statuses, acknowledgement, dial, error::VerifyError, ledger, peering_token, status::PeeringStatus,
+    Config, PeerStatusReader, acknowledgement, dial, error::VerifyError, ledger, peering_token, status::PeeringStatus,
     unavailable,
 };
 
@@ -41,7 +41,7 @@ impl Federation for AdminService {
 
     async fn list_peers(&self, request: Request<ListPeersRequest>) -> Result<Response<ListPeersResponse>, Status> {
         require_role(&request, UserRole::Viewer)?;
-        let statuses = Statuses::new(self.0.store.clone(), self.0.configuration.clone());
+        let statuses = PeerStatusReader::new(self.0.store.clone(), self.0.configuration.clone());
         statuses.read().await.map(Response::new).map_err(unavailable)
     }
 
@@ -73,7 +73,7 @@ async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyRespon
     roots.verify_chain(&chain, SystemTime::now())?;
     let known = PeeringStatus::read(&config.store, &peer).await?.ledger;
     let serial = proof::serial(&chain[0])?;
-    let mut client = ProofsClient::new(dial::peer(config, &peer, peer.learned().servers).await?);
+    let mut client = ProofsClient::new(dial::peer(config, &peer, peer.sync_state().servers).await?);
     let proofs = dial::response_of(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;
     ledger::check_included(&chain[0], &proofs, &roots, &known)?;
     let peer = peer.name().to_owned();

@@ -22,11 +22,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// can report the reason.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Connects to any server of `peer`, by mutual TLS. `learned`: the servers that the peer has advertised.
-pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> Result<Channel, PeerCallError> {
+/// Connects to any server of `peer`, by mutual TLS. `advertised`: the servers that the peer has advertised.
+pub(crate) async fn peer(config: &Config, peer: &Peer, advertised: Vec<String>) -> Result<Channel, PeerCallError> {
     let server = ExpectedPeer::OneOf(vec![SpiffeId::server(peer.trust_domain().clone())]);
     let connector = Connector::mesh(&config.credentials, server);
-    any([peer.addresses().servers, learned].concat(), &connector).await
+    any([peer.addresses().servers, advertised].concat(), &connector).await
 }
 
 /// Connects to any server of a cluster that is authenticated only by the CA hash in its peering token.

@@ -4,7 +4,7 @@
 //! In:   the configuration's peers and exports; this cluster's ledger; what peers send.
 //! Out:  the resources `PeerState` and `ServiceImport` in the local store, from which the control plane configures the proxies.
 //!
-//! - Only an update from the peer or an administrator removes something that was learned. A broken peering stream removes
+//! - Only an update from the peer or an administrator removes state that was synced. A broken peering stream removes
 //!   nothing.
 //! - A peer is authoritative for itself only. Nothing that it sends is forwarded, so trust is not transitive.
 //! - Everything from a peer is checked and bounded before it is stored.
@@ -43,7 +43,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, service::Routes};
 use types::{Namespace, ServiceAccount};
 
-pub use status::Statuses;
+pub use status::PeerStatusReader;
 
 /// The prefix of this crate's own keys in the store.
 const KEY_PREFIX: &str = "/mesh/federation/";

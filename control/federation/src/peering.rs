@@ -73,6 +73,6 @@ impl Peering for PeeringService {
     ) -> Result<Response<ConfirmTrustBundleResponse>, Status> {
         let peer = peer_of(&self.0.configuration.clone().current().await, &control::caller(&request)?)?;
         let acknowledged = acknowledgement::have_secrets(&(self.0.proxies)().await, peer.changed_at());
-        Ok(Response::new(ConfirmTrustBundleResponse { digest: peer.learned().trust_bundle.digest, acknowledged }))
+        Ok(Response::new(ConfirmTrustBundleResponse { digest: peer.sync_state().trust_bundle.digest, acknowledged }))
     }
 }

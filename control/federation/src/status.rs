@@ -48,12 +48,12 @@ pub(crate) fn now() -> u64 {
 
 /// Describes the peers of a cluster.
 #[derive(Clone, Debug)]
-pub struct Statuses {
+pub struct PeerStatusReader {
     store: Client,
     configuration: FederationWatch,
 }
 
-impl Statuses {
+impl PeerStatusReader {
     /// `store`: the local store.
     pub fn new(store: Client, configuration: FederationWatch) -> Self {
         Self { store, configuration }
@@ -72,7 +72,7 @@ impl Statuses {
                 connected,
                 problem: last_error,
                 lag_seconds: last_update_at.map(|at| if connected { 0 } else { now().saturating_sub(at) }),
-                gateways: peer.learned().gateways,
+                gateways: peer.sync_state().gateways,
                 imports: view.imports(&peer).into_iter().map(|import| import.host).collect(),
                 exports: view.export_names(&peer),
                 ledger_size: ledger.size,

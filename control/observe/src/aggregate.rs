@@ -45,7 +45,7 @@ impl ObserveState {
         }
     }
 
-    /// The same with its state in the Raft group.
+    /// This member, with its state in the Raft group.
     async fn this_member_in_raft(&self) -> ObservedMember {
         let member = self.this_member();
         let status = timeout(self.limits.member_query_timeout / 4, Box::pin(self.clients.store.status())).await;
@@ -151,7 +151,7 @@ impl ObserveState {
         Ok(all)
     }
 
-    /// The same as each proxy has reported it, so that most calls are in two edges.
+    /// The traffic as each proxy has reported it, so that most calls are in two edges.
     pub(crate) async fn all_reports(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
         let send = |mut client: ObserveClient<Channel>, request| async move { client.traffic(request).await };
         let query = self.traffic_query(request.clone(), unix_time());

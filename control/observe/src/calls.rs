@@ -2,7 +2,7 @@
 //!
 //! - A report is untrusted input. Its calls are kept with the verified properties of the proxy that has sent it.
 //! - No call is evicted before it expires, so one workload cannot remove the calls of others. A call beyond the limit of its edge
-//!   is kept without details. One beyond the limit of its account or of the member is only counted.
+//!   is kept without details. One beyond the limit of its service account or of the member is only counted.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -59,7 +59,7 @@ struct Account {
 }
 
 /// The calls of one member. Times are seconds of Unix time.
-pub(crate) struct Calls {
+pub(crate) struct CallHistory {
     max: usize,
     account_max: usize,
     hasher: RandomState,
@@ -70,7 +70,7 @@ pub(crate) struct Calls {
     last_expiry: u64,
 }
 
-impl Calls {
+impl CallHistory {
     pub(crate) fn new(max: usize, account_max: usize, now: u64) -> Self {
         let hasher = RandomState::new();
         Self {
@@ -185,14 +185,14 @@ mod tests {
 
     use super::*;
 
-    fn add(calls: &mut Calls, account: &str, paths: impl Iterator<Item = String>, now: u64) {
+    fn add(calls: &mut CallHistory, account: &str, paths: impl Iterator<Item = String>, now: u64) {
         let proxy = Arc::new(ProxyProperties { service_account: account.to_owned(), ..Default::default() }.into());
         let call = |path| ReportedCall { http: true, method: "GET".to_owned(), path, count: 1, ..Default::default() };
         let id = SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{account}")).unwrap();
         calls.add(&id, &proxy, paths.map(call).collect(), now);
     }
 
-    fn paths(calls: &Calls, seconds: u64, now: u64) -> BTreeMap<String, u64> {
+    fn paths(calls: &CallHistory, seconds: u64, now: u64) -> BTreeMap<String, u64> {
         let all = calls.query(&[], seconds, now).proxies.into_iter().flat_map(|proxy| proxy.calls);
         all.map(|call| (call.path, call.count)).collect()
     }
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn a_flood_evicts_nothing_and_is_counted() {
         for (account_max, kept, without_details, dropped) in [(10, 10, None, 290), (1000, 257, Some(44), 0)] {
-            let mut calls = Calls::new(2000, account_max, 0);
+            let mut calls = CallHistory::new(2000, account_max, 0);
             add(&mut calls, "a", ["/a/1", "/a/2"].map(str::to_owned).into_iter(), 1);
             add(&mut calls, "b", (0..300).map(|index| format!("/b{index}")), 2);
             let found = paths(&calls, 60, 3);
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn calls_leave_the_time_range_and_expire() {
-        let mut calls = Calls::new(1, 1, 0);
+        let mut calls = CallHistory::new(1, 1, 0);
         add(&mut calls, "a", std::iter::once("/a".to_owned()), 1);
         assert_eq!([60, 600].map(|seconds| paths(&calls, seconds, 100).len()), [0, 1]);
         add(&mut calls, "b", std::iter::once("/b".to_owned()), RETENTION + 2);

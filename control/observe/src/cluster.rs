@@ -56,7 +56,7 @@ impl MemberClients {
         self.fan_out_within(self.member_query_timeout, members, request, send).await
     }
 
-    /// The same with another timeout. A dead member is still detected early, by the timeouts of the connection.
+    /// Queries members with another timeout. The timeouts of the connection still detect a dead member early.
     pub(crate) async fn fan_out_within<T, F>(
         &self,
         limit: Duration,

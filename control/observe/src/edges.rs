@@ -10,8 +10,9 @@ use crate::{counts::requests, history::merge_steps};
 /// source proxy reports the same traffic. `reporting`: the service accounts whose proxies report.
 pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<Edge> {
     let reported = source_reported_counts(&all);
-    let once =
-        |edge: Edge| if edge.inbound && is_reported(&edge, reporting, &reported) { denials(edge) } else { Some(edge) };
+    let once = |edge: Edge| {
+        if edge.inbound && is_reported_by_source(&edge, reporting, &reported) { denials(edge) } else { Some(edge) }
+    };
     let mut edges: Vec<_> = all.into_iter().filter_map(once).collect();
     for edge in &mut edges {
         edge.reporter_host.clear();
@@ -64,14 +65,18 @@ fn source_reported_counts(all: &[Edge]) -> BTreeMap<AccountAndService, u64> {
 
 /// Whether the source proxy also reports this destination-reported edge: it does so now, or what it has reported accounts for most of the edge.
 /// For plaintext traffic the source is unknown, so only the latter counts.
-fn is_reported(edge: &Edge, reporting: &BTreeSet<String>, reported: &BTreeMap<AccountAndService, u64>) -> bool {
+fn is_reported_by_source(
+    edge: &Edge,
+    reporting: &BTreeSet<String>,
+    reported: &BTreeMap<AccountAndService, u64>,
+) -> bool {
     let key = account_and_service(edge);
     reporting.contains(&key.0) || reported.get(&key).is_some_and(|calls| calls * 2 > request_and_connection_count(edge))
 }
 
 fn account_and_service(edge: &Edge) -> AccountAndService {
     let source = edge.source.clone().filter(|_| edge.mutual_tls);
-    // The same account in another cluster reports there.
+    // The same service account in another cluster reports there.
     let account = source.map(|TrafficPeer { namespace, service_account, cluster, .. }| match cluster.as_str() {
         "" => format!("{namespace}/{service_account}"),
         _ => format!("{cluster}/{namespace}/{service_account}"),

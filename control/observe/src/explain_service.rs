@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
-use config::{Compiled, Proxy};
+use config::{CompiledMesh, Proxy};
 use control::{MeshApi, Preview};
 use proto::mesh::{
     CallsResponse, Edge, ExplainRequest, ExplainResponse, ObserveRequest, PlanRequest, PlanResponse, ProxyCalls,
@@ -80,7 +80,7 @@ impl ExplainService {
         let proxies = count(reported.iter().filter(|proxy| proxy.connected).count());
         let deadline = Instant::now() + self.state.limits.plan_timeout;
         let mut impact = blocking(move || {
-            let after = Compiled::new(after, before.trust_domain(), None);
+            let after = CompiledMesh::new(after, before.trust_domain(), None);
             explain::plan(&before, &after, &reported, &|| Instant::now() > deadline)
         })
         .await?;
@@ -118,7 +118,7 @@ impl ExplainService {
     async fn observed(
         &self,
         user: &SpiffeId,
-        compiled: &Arc<Compiled>,
+        compiled: &Arc<CompiledMesh>,
         seconds: u32,
     ) -> Result<(Vec<ProxyCalls>, Vec<String>), Status> {
         let (mut reported, mut gaps) = self.state.all_calls(seconds).await;
@@ -149,7 +149,7 @@ impl ObserveState {
         self.calls.lock().query(&connected, seconds.into(), unix_time().as_secs())
     }
 
-    /// The same of all members, and why some may be missing.
+    /// The proxies and calls of all members, and why some may be missing.
     async fn all_calls(&self, seconds: u32) -> (Vec<ProxyCalls>, Vec<String>) {
         let send = |mut client: ObserveClient<_>, request| async move { client.calls(request).await };
         let request = ObserveRequest { seconds, ..ObserveRequest::default() };
@@ -196,7 +196,7 @@ fn redact_other_namespaces(reported: &mut [ProxyCalls], is_granted: impl Fn(&str
 }
 
 /// Adds the edges of Envoys as calls without details: one for each port that the edge may have used.
-fn add_calls_of_envoys(compiled: &Compiled, reported: &mut [ProxyCalls], edges: &[Edge]) {
+fn add_calls_of_envoys(compiled: &CompiledMesh, reported: &mut [ProxyCalls], edges: &[Edge]) {
     let mut envoys = BTreeMap::new();
     for one in reported {
         let Some(proxy) = one.proxy.clone().filter(|proxy| proxy.envoy) else { continue };

@@ -14,7 +14,7 @@ use crate::{
     edges::deduplicate,
     history::{Capacity, History},
     metrics,
-    report::{count_edges, own_peer},
+    report::{count_edges, reporter_workload},
     requests::envoy,
 };
 
@@ -24,19 +24,23 @@ use crate::{
 /// # Panics
 /// If a sum overflows.
 pub fn telemetry(bytes: &[u8]) -> usize {
-    let account = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/a").expect("valid");
-    let own = own_peer(&account, TrafficPeer::default());
+    let identity = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/a").expect("valid");
+    let own = reporter_workload(&identity, TrafficPeer::default());
     let mut requests = LoggedRequests::decode(bytes).unwrap_or_default().requests;
-    requests.extend(envoy::logged_requests(StreamAccessLogsMessage::decode(bytes).unwrap_or_default(), &account, &own));
+    requests.extend(envoy::logged_requests(
+        StreamAccessLogsMessage::decode(bytes).unwrap_or_default(),
+        &identity,
+        &own,
+    ));
     let _logs = messages::logs(&requests.iter().collect::<Vec<_>>());
     let mut edges = ProxyReport::decode(bytes).unwrap_or_default().edges;
     edges.extend(requests.iter().map(envoy::edge));
     let mut history = History::new(Capacity { edges: 100, account_edges: 100, bytes: 1 << 20 });
     for _ in 0..2 {
-        count_edges(&mut history, &account, &own, edges.clone(), &BTreeSet::new());
+        count_edges(&mut history, &identity, &own, edges.clone(), &BTreeSet::new());
     }
     let totals = history.totals(|_| true).edges;
-    let series = metrics::series(&deduplicate(totals, &BTreeSet::new()), account.trust_domain());
+    let series = metrics::series(&deduplicate(totals, &BTreeSet::new()), identity.trust_domain());
     let _exposition = metrics::exposition(&series);
     series.len()
 }

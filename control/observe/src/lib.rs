@@ -54,18 +54,18 @@ pub use api::{Dashboard, PeerDescription, is_dashboard_path};
 pub use counts::{error_percent, mean_latency, quantile, refused_connections, requests, was_connected};
 pub use explain_service::ExplainService;
 pub use history::TRAFFIC_RETENTION;
-pub use objectives::Clients;
+pub use objectives::StoreClients;
 pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, is_proxyless, proxy_problems};
 
 use self::{
     api::ResponseCaches,
     backends::Backends,
-    calls::Calls,
+    calls::CallHistory,
     cluster::MemberClients,
     history::{Archive, Capacity, History},
     objectives::SloStates,
-    proxies::Reports,
-    requests::Requests,
+    proxies::ProxyReports,
+    requests::RequestTelemetry,
     sessions::Sessions,
 };
 
@@ -144,7 +144,7 @@ pub struct Config {
     /// The description of the configured services.
     pub description: MeshDescription,
     /// The other clusters of the federation.
-    pub peers: federation::Statuses,
+    pub peers: federation::PeerStatusReader,
     /// The backends and SLOs of the configuration.
     pub settings: watch::Receiver<Arc<TelemetrySettings>>,
     /// Counts the streams of proxies.
@@ -154,7 +154,7 @@ pub struct Config {
     /// Counts the streams of Envoys' access logs: one for each log and thread.
     pub envoy_streams: StreamLimiter,
     /// The store and the mesh API, for SLOs and sessions.
-    pub clients: Clients,
+    pub clients: StoreClients,
     /// The directory for files with telemetry.
     pub telemetry_directory: PathBuf,
     /// The directory for the history of traffic.
@@ -184,7 +184,7 @@ struct ObserveState {
     connected: ConnectedProxies,
     directory: Directory,
     description: MeshDescription,
-    peers: federation::Statuses,
+    peers: federation::PeerStatusReader,
     settings: watch::Receiver<Arc<TelemetrySettings>>,
     streams: StreamLimiter,
     others: MemberClients,
@@ -194,15 +194,15 @@ struct ObserveState {
     dashboard: DashboardAccess,
     limits: Limits,
     stop: CancellationToken,
-    reports: Mutex<Reports>,
-    requests: Requests,
+    reports: Mutex<ProxyReports>,
+    requests: RequestTelemetry,
     backends: Backends,
     objectives: SloStates,
-    clients: Clients,
+    clients: StoreClients,
     history: Mutex<History>,
     archive: Arc<Archive>,
     long_queries: Arc<Semaphore>,
-    calls: Mutex<Calls>,
+    calls: Mutex<CallHistory>,
     sessions: Sessions,
     response_cache: ResponseCaches,
 }
@@ -224,7 +224,7 @@ pub fn service(config: Config) -> ObserveService {
     };
     ObserveService(Arc::new(ObserveState {
         started: Instant::now(),
-        requests: Requests::new(log_streams, envoy_streams, &limits),
+        requests: RequestTelemetry::new(log_streams, envoy_streams, &limits),
         backends: Backends::new(backends),
         objectives: SloStates::default(),
         others: MemberClients::new(&credentials, limits.member_query_timeout),
@@ -241,11 +241,11 @@ pub fn service(config: Config) -> ObserveService {
         dashboard,
         limits,
         stop,
-        reports: Mutex::new(Reports::new(limits.proxies_max, limits.account_proxies_max)),
+        reports: Mutex::new(ProxyReports::new(limits.proxies_max, limits.account_proxies_max)),
         history: Mutex::new(History::new(capacity).after(&archive)),
         archive: Arc::new(archive),
         long_queries: Arc::new(Semaphore::new(aggregate::LONG_QUERIES_MAX)),
-        calls: Mutex::new(Calls::new(limits.calls_max, limits.account_calls_max, now)),
+        calls: Mutex::new(CallHistory::new(limits.calls_max, limits.account_calls_max, now)),
         sessions: Sessions::new(config.cipher, credentials, clients.store.clone(), limits.sessions_max),
         clients,
         response_cache: ResponseCaches::new(limits.dashboard_queries_max),

@@ -51,11 +51,11 @@ impl ReportingProxy {
     }
 
     pub(crate) fn receive(&mut self, stream: &OpenStream, mut report: ProxyReport) {
-        let account = stream.spiffe_id();
+        let spiffe_id = stream.spiffe_id();
         // A stream belongs to one proxy: the first report names it.
         let node = || ProxyKey {
             quota_identity: stream.quota_identity().clone(),
-            account: account.clone(),
+            spiffe_id: spiffe_id.clone(),
             node: truncate(&report.node),
         };
         let key = self.key.get_or_insert_with(node);
@@ -65,7 +65,7 @@ impl ReportingProxy {
         self.shared.reports.lock().put(key, self.stream, &report);
         let now = unix_time().as_secs();
         // The last report of a proxy that exits may come after its xDS stream has closed.
-        self.proxy = self.shared.connected.find(account, &key.node).or(self.proxy.take());
+        self.proxy = self.shared.connected.find(spiffe_id, &key.node).or(self.proxy.take());
         let mut calls = self.shared.calls.lock();
         match &self.proxy {
             Some(proxy) => calls.add(stream.quota_identity(), proxy, report.calls, now),
@@ -87,7 +87,7 @@ impl ReportingProxy {
         self.shared.record_reported(stream, report.recorded);
         self.shared.add_edges(
             stream.quota_identity(),
-            &own_peer(account, report.workload.unwrap_or_default()),
+            &reporter_workload(spiffe_id, report.workload.unwrap_or_default()),
             report.edges,
         );
     }
@@ -99,7 +99,8 @@ impl ObserveState {
         is_of_namespace(own, host) && self.description.may_serve(host, &own.service_account)
     }
 
-    /// Counts the traffic of a proxy against the limits of `quota_identity`. `own`: its workload, with the account of its certificate.
+    /// Counts the traffic of a proxy against the limits of `quota_identity`.
+    /// `own`: its workload, with the service account of its certificate.
     pub(crate) fn add_edges(&self, quota_identity: &SpiffeId, own: &TrafficPeer, mut edges: Vec<ReportedEdge>) {
         let mut served = BTreeMap::new();
         edges.retain(|edge| {
@@ -216,9 +217,9 @@ pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// A proxy's own workload. Its account is that of the certificate, whatever the report claims.
-pub(crate) fn own_peer(account: &SpiffeId, workload: TrafficPeer) -> TrafficPeer {
-    let account = account.account();
+/// A proxy's own workload. Its service account is that of the certificate, whatever the report claims.
+pub(crate) fn reporter_workload(spiffe_id: &SpiffeId, workload: TrafficPeer) -> TrafficPeer {
+    let account = spiffe_id.account();
     let (namespace, service_account) =
         account.map(|(namespace, account)| (namespace.to_string(), account.to_string())).unwrap_or_default();
     TrafficPeer { namespace, service_account, service: String::new(), cluster: String::new(), ..truncated(workload) }

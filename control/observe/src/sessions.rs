@@ -188,7 +188,7 @@ impl Sessions {
         timeout(SIGN_OUT_TIMEOUT, stored).await.map_err(|_| SignOutError::Timeout)?
     }
 
-    /// Those of the session's user, and the revision of their last change, or 0. A `serializable` read needs no quorum.
+    /// The user's sign-outs, and the revision of their last change, or 0. A `serializable` read needs no quorum.
     async fn sign_outs(&self, claims: &Claims, serializable: bool) -> Result<(SignOuts, i64), ClientError> {
         let found = self.store.get(Get { serializable, ..Get::key(claims.sign_outs_key()) }).await?;
         let Some(stored) = found.kvs.first() else { return Ok((SignOuts::default(), 0)) };

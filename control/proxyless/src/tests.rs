@@ -1,5 +1,5 @@
 use config::{
-    Compiled,
+    CompiledMesh,
     testing::{istio, mesh, sidecar, trust_domain, warnings},
 };
 use prost::Name;
@@ -52,7 +52,7 @@ fn compile(translator: &Translator, resources: &str) -> ProxyConfig {
     let mut proxy = sidecar("echo");
     proxy.is_proxyless = true;
     translator.configure(&mut proxy);
-    Compiled::new(mesh(&format!("{MESH}{resources}")), &trust_domain(), None).for_proxy(&proxy, None)
+    CompiledMesh::new(mesh(&format!("{MESH}{resources}")), &trust_domain(), None).for_proxy(&proxy, None)
 }
 
 fn translate(translator: &mut Translator, resources: &str) -> ProxyConfig {

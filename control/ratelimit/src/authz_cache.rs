@@ -26,7 +26,7 @@ use xds::{CacheEntries, CacheEntry, CacheKey};
 
 /// How often expired entries are removed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
-/// Of a request. The other fields of a change take less than 128 bytes.
+/// Maximum size of a request. The other fields of a change take less than 128 bytes.
 const MESSAGE_BYTES_MAX: usize = CacheEntry::CHANGES_PER_CALL_MAX * (CacheEntry::RESPONSE_BYTES_MAX + 128);
 
 /// The cache of one member. Clones share it.

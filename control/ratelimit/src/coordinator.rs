@@ -9,7 +9,7 @@ use std::{
 };
 
 use client::{Client, ClientError, Comparison, Get, Op};
-use config::{Compiled, Snapshot};
+use config::{CompiledMesh, Snapshot};
 use net::Connector;
 use parking_lot::Mutex;
 use proto::ratelimit::{
@@ -50,7 +50,7 @@ type Call = (LeaseTokensRequest, oneshot::Sender<LeaseTokensResponse>);
 
 pub(crate) struct Coordinator {
     store: Client,
-    configuration: watch::Receiver<Option<Arc<Compiled>>>,
+    configuration: watch::Receiver<Option<Arc<CompiledMesh>>>,
     own_address: String,
     connector: Connector,
     limits: Limits,
@@ -65,7 +65,7 @@ pub(crate) struct Coordinator {
 impl Coordinator {
     pub(crate) fn new(
         store: Client,
-        configuration: watch::Receiver<Option<Arc<Compiled>>>,
+        configuration: watch::Receiver<Option<Arc<CompiledMesh>>>,
         own_address: String,
         credentials: &Credentials,
         limits: Limits,
@@ -132,7 +132,7 @@ impl Coordinator {
         let needed = || {
             let mut configuration = self.configuration.clone();
             async move {
-                let has_limit = |compiled: &Option<Arc<Compiled>>| {
+                let has_limit = |compiled: &Option<Arc<CompiledMesh>>| {
                     compiled.as_ref().is_some_and(|one| any_is_global(&one.snapshot))
                 };
                 if configuration.wait_for(has_limit).await.is_err() {

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use config::{ApiConfig, Compiled};
+use config::{ApiConfig, CompiledMesh};
 use control::caller;
 use http::{HeaderMap, HeaderName, request::Parts};
 use limiter::{Denial, Verdict};
@@ -81,7 +81,7 @@ impl MemberState {
         caller: &Caller,
         (id, rule): (&str, &str),
         value: impl Fn(&str) -> &'a str,
-        compiled: &Compiled,
+        compiled: &CompiledMesh,
     ) -> Result<Option<Charge>, Status> {
         let limit = LimitId::parse(id).ok_or_else(|| Status::invalid_argument("the limit is not named"))?;
         let Some(spec) = limit.rate_limit(&compiled.snapshot).and_then(|stored| stored.spec::<RateLimit>()) else {
@@ -110,7 +110,7 @@ impl MemberState {
         &self,
         caller: &Caller,
         descriptors: impl Iterator<Item = &'a Struct>,
-        compiled: &Compiled,
+        compiled: &CompiledMesh,
     ) -> Result<Vec<Charge>, Status> {
         let mut charges = Vec::new();
         for (index, descriptor) in descriptors.enumerate() {
@@ -124,7 +124,7 @@ impl MemberState {
     }
 
     /// Decodes the configuration once for each change.
-    fn api(&self, compiled: &Compiled) -> Result<Arc<DecodedApi>, Status> {
+    fn api(&self, compiled: &CompiledMesh) -> Result<Arc<DecodedApi>, Status> {
         let source = compiled.api();
         let mut cached = self.api.lock();
         if let Some(api) = cached.as_ref().filter(|api| Arc::ptr_eq(&api.source, &source)) {

@@ -24,7 +24,7 @@ use std::{
 };
 
 use client::Client;
-use config::{Compiled, Role, namespace_trust::has_untrusted_gateways};
+use config::{CompiledMesh, Role, namespace_trust::has_untrusted_gateways};
 use control::{ConnectedProxies, caller};
 use limiter::{LEASES_PER_CALL_MAX, Limiter, UsageCounters};
 use parking_lot::Mutex;
@@ -49,7 +49,7 @@ use types::{RateLimiter, SYSTEM_NAMESPACE, SpiffeId};
 pub use self::{authz_cache::AuthzCacheService, usage::read_usage};
 use self::{coordinator::Coordinator, envoy::DecodedApi, granted::GrantedTokens, limit::LimitId};
 
-/// Of a request to any of the services. Envoy's checks have the headers of a request.
+/// Maximum size of a request to any of the services. Envoy's checks have the headers of a request.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 /// The identities whose reports are counted against their limit.
 const REPORTERS_MAX: usize = 10_000;
@@ -96,7 +96,7 @@ pub struct RateLimitService(Arc<MemberState>);
 struct MemberState {
     store: Client,
     connected: ConnectedProxies,
-    configuration: watch::Receiver<Option<Arc<Compiled>>>,
+    configuration: watch::Receiver<Option<Arc<CompiledMesh>>>,
     limits: Limits,
     coordinator: Coordinator,
     report_budgets: Mutex<RateLimiter<SpiffeId>>,
@@ -175,12 +175,12 @@ impl MemberState {
         );
     }
 
-    fn compiled(&self) -> Result<Arc<Compiled>, Status> {
+    fn compiled(&self) -> Result<Arc<CompiledMesh>, Status> {
         self.configuration.borrow().clone().ok_or_else(|| Status::unavailable("this member is starting"))
     }
 
     /// Whether the caller may take tokens of this limit.
-    fn enforces(&self, caller: &SpiffeId, limit: &LimitId<'_>, compiled: &Compiled) -> bool {
+    fn enforces(&self, caller: &SpiffeId, limit: &LimitId<'_>, compiled: &CompiledMesh) -> bool {
         match limit.rate_limit(&compiled.snapshot) {
             Some(stored) => self.connected.any(caller, |proxy| compiled.enforces(proxy, stored)),
             None => limit.is_of_product() && self.is_gateway(caller) && is_trusted(caller, limit.namespace, compiled),
@@ -203,12 +203,12 @@ impl MemberState {
 }
 
 /// Whether a gateway may charge the API clients of a namespace. An editor can run a gateway, and must not exhaust the quotas of others.
-fn is_trusted(gateway: &SpiffeId, namespace: &str, compiled: &Compiled) -> bool {
+fn is_trusted(gateway: &SpiffeId, namespace: &str, compiled: &CompiledMesh) -> bool {
     gateway.account().is_some_and(|(own, _)| own.as_str() == namespace) || !has_editors(gateway, compiled)
 }
 
 /// The users of a Kubernetes namespace count as its editors.
-fn has_editors(workload: &SpiffeId, compiled: &Compiled) -> bool {
+fn has_editors(workload: &SpiffeId, compiled: &CompiledMesh) -> bool {
     let snapshot = &compiled.snapshot;
     workload.account().is_none_or(|(own, _)| {
         snapshot.all_in::<EditorGrant>(own.as_str()).next().is_some() || has_untrusted_gateways(snapshot, own.as_str())

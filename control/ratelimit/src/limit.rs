@@ -3,7 +3,7 @@
 use config::Snapshot;
 use proto::ratelimit::TokenRequest;
 use resources::{
-    Id, Kind, Stored,
+    Id, Kind, StoredResource,
     kinds::{
         api::{ApiClient, ApiProduct},
         rate_limit::RateLimit,
@@ -38,11 +38,11 @@ impl<'a> LimitId<'a> {
         self.kind == "limit" || self.kind == "quota"
     }
 
-    pub(crate) fn rate_limit<'s>(&self, snapshot: &'s Snapshot) -> Option<&'s Stored> {
+    pub(crate) fn rate_limit<'s>(&self, snapshot: &'s Snapshot) -> Option<&'s StoredResource> {
         self.get(Kind::RateLimit, self.name, snapshot).filter(|_| self.kind == "ratelimit")
     }
 
-    fn get<'s>(&self, kind: Kind, name: &str, snapshot: &'s Snapshot) -> Option<&'s Stored> {
+    fn get<'s>(&self, kind: Kind, name: &str, snapshot: &'s Snapshot) -> Option<&'s StoredResource> {
         snapshot.get(&Id::new(kind, self.namespace, name)).map(|stored| &**stored)
     }
 

@@ -21,7 +21,7 @@ use crate::scan;
 
 const PREFIX: &str = "/mesh/api-usage/";
 const FIELDS: [&str; 5] = ["day", "client", "product", "operation", "status"];
-/// Of one response.
+/// Maximum number of rows in one response.
 const ROWS_MAX: usize = 20_000;
 /// What a row takes in the store, without its names.
 const ROW_BYTES: usize = 100;

@@ -27,9 +27,9 @@ pub use host::{
     MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, intersection, more_specific, selects, visible,
 };
 pub use kinds::{
-    CREATED_ANNOTATION, Check, CipherError, Creation, FieldError, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Kind,
-    KindFilter, Metadata, Resource, Spec, Stored, Typed, UID_ANNOTATION, UnreadableResource, is_dns_label,
+    CREATED_ANNOTATION, CipherError, Creation, FieldError, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Kind, KindFilter,
+    Metadata, Resource, ResourceCheck, Spec, StoredResource, Typed, UID_ANNOTATION, UnreadableResource, is_dns_label,
 };
-pub use parse::{Documents, Origin, Parsed, SourceText, parse};
+pub use parse::{Documents, Origin, ParsedResource, SourceText, parse};
 pub use record::{Author, Key, Owner, Record, Status, Version};
 pub use schema::{SCHEMA, SchemaSkew};

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    document::{self, Code, Diagnostic, Finding, Node, SyntaxError, Value},
+    document::{self, Code, Diagnostic, DocumentIssue, Node, SyntaxError, Value},
     kinds::{FieldError, Id, Kind, OWN_GROUP, Resource, SECURITY, other_kind, replacements, secret},
 };
 
@@ -99,7 +99,7 @@ impl Origin {
 
 /// A resource with the document that it was parsed from.
 #[derive(Clone, Debug)]
-pub struct Parsed {
+pub struct ParsedResource {
     /// What the document declares.
     pub resource: Resource,
     /// Where it was parsed.
@@ -108,13 +108,13 @@ pub struct Parsed {
     pub warnings: Vec<Diagnostic>,
 }
 
-impl From<Resource> for Parsed {
+impl From<Resource> for ParsedResource {
     fn from(resource: Resource) -> Self {
         Self { resource, origin: Origin::default(), warnings: Vec::new() }
     }
 }
 
-impl Parsed {
+impl ParsedResource {
     /// Validates the resource by itself. Returns the errors, and the warnings.
     pub fn validate(&self) -> [Vec<Diagnostic>; 2] {
         let locate =
@@ -128,9 +128,9 @@ impl Parsed {
 #[derive(Debug, Default)]
 pub struct Documents {
     /// The resources that could be parsed.
-    pub parsed: Vec<Parsed>,
-    /// Those with Kustomize's `$patch: delete`. They need no more than a name.
-    pub deleted: Vec<Parsed>,
+    pub parsed: Vec<ParsedResource>,
+    /// The resources with Kustomize's `$patch: delete`. They need no more than a name.
+    pub deleted: Vec<ParsedResource>,
     /// The warnings about documents that the mesh does not need.
     pub skipped: Vec<Diagnostic>,
     /// Why documents could not be parsed.
@@ -163,7 +163,7 @@ impl Documents {
 }
 
 /// The resources of all sources that could be parsed, and all errors.
-pub fn parse(sources: &[SourceText], default_namespace: &str) -> (Vec<Parsed>, Vec<Diagnostic>) {
+pub fn parse(sources: &[SourceText], default_namespace: &str) -> (Vec<ParsedResource>, Vec<Diagnostic>) {
     let Documents { parsed, errors, .. } = Documents::parse(sources, default_namespace);
     (parsed, errors)
 }
@@ -197,27 +197,32 @@ impl Parser<'_> {
         {
             let message = format!("duplicate key {:?}", again.key);
             let suggestion = "separate documents by a line ---".to_owned();
-            return self.reject(source, "", Finding { line: again.line, message, suggestion, ..Finding::default() });
+            return self.reject(
+                source,
+                "",
+                DocumentIssue { line: again.line, message, suggestion, ..DocumentIssue::default() },
+            );
         }
         if document.get("kind").and_then(|entry| entry.node.text()) == Some("List") {
             return self.list(source, &document);
         }
         let duplicates = document.remove_duplicate_keys();
         let text = |field| document.get(field).and_then(|entry| entry.node.text()).unwrap_or_default();
-        let other = other_kind(text("apiVersion"), text("kind")).or_else(|| secret::of_another_system(&document));
+        let other = other_kind(text("apiVersion"), text("kind")).or_else(|| secret::unsupported_type(&document));
         if let Some(other) = other {
             let label = label(text("kind"), &document, self.default_namespace);
             let line = document.line_of("kind");
             let message = other.message(&label);
             let suggestion = replacements(text("kind"), &document);
-            let finding = Finding { line, field: "kind".to_owned(), message, suggestion, is_warning: other.is_ignored };
+            let issue =
+                DocumentIssue { line, field: "kind".to_owned(), message, suggestion, is_warning: other.is_ignored };
             let list = if other.is_ignored { &mut self.found.skipped } else { &mut self.found.errors };
-            let findings = std::iter::once(finding).chain(duplicates);
-            return list.extend(findings.map(|finding| diagnostic(source, &label, finding)));
+            let issues = std::iter::once(issue).chain(duplicates);
+            return list.extend(issues.map(|issue| diagnostic(source, &label, issue)));
         }
         match kind_of(&document) {
             Ok(kind) => self.resource(source, kind, document, duplicates),
-            Err(finding) => self.reject(source, "", finding),
+            Err(issue) => self.reject(source, "", issue),
         }
     }
 
@@ -228,42 +233,42 @@ impl Parser<'_> {
             return documents.iter().for_each(|document| self.document(source, document.clone()));
         }
         let message = format!("expected a list, found {}", items.node.describe());
-        let finding = Finding { line: items.line, field: "items".to_owned(), message, ..Finding::default() };
-        self.reject(source, "", finding);
+        let issue = DocumentIssue { line: items.line, field: "items".to_owned(), message, ..DocumentIssue::default() };
+        self.reject(source, "", issue);
     }
 
-    fn resource(&mut self, source: &Arc<SourceText>, kind: Kind, mut document: Node, duplicates: Vec<Finding>) {
+    fn resource(&mut self, source: &Arc<SourceText>, kind: Kind, mut document: Node, duplicates: Vec<DocumentIssue>) {
         let is_deleted = take_deletion(&mut document);
         if kind == Kind::Secret {
             secret::remove_other_type(&mut document);
         }
-        let mut findings = Vec::new();
-        let resource = Resource::decode(kind, &document, self.default_namespace, &mut findings);
+        let mut issues = Vec::new();
+        let resource = Resource::decode(kind, &document, self.default_namespace, &mut issues);
         let label = label(kind.name(), &document, self.default_namespace);
-        let (mut warnings, mut errors): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_warning);
+        let (mut warnings, mut errors): (Vec<_>, Vec<_>) = issues.into_iter().partition(|issue| issue.is_warning);
         // Without the value that is dropped, a policy may allow more than its author meant. Our own kinds have no files
         // that were written for a more lenient parser.
         let verdict = if [SECURITY, OWN_GROUP].contains(&kind.group()) { &mut errors } else { &mut warnings };
         verdict.extend(duplicates);
-        for finding in errors {
-            self.reject(source, &label, finding);
+        for issue in errors {
+            self.reject(source, &label, issue);
         }
         if let Some(resource) = resource {
             let origin = Origin { source: source.clone(), document: Some(Arc::new(document)) };
-            let warnings = warnings.into_iter().map(|finding| diagnostic(source, &label, finding)).collect();
+            let warnings = warnings.into_iter().map(|issue| diagnostic(source, &label, issue)).collect();
             let list = if is_deleted { &mut self.found.deleted } else { &mut self.found.parsed };
-            list.push(Parsed { resource, origin, warnings });
+            list.push(ParsedResource { resource, origin, warnings });
         }
     }
 
-    fn reject(&mut self, source: &SourceText, resource: &str, finding: Finding) {
-        self.found.errors.push(diagnostic(source, resource, finding));
+    fn reject(&mut self, source: &SourceText, resource: &str, issue: DocumentIssue) {
+        self.found.errors.push(diagnostic(source, resource, issue));
     }
 
     /// A call must not contain the same resource twice.
     fn reject_duplicates(&mut self) {
         let mut first = BTreeMap::<&Id, &Origin>::new();
-        for Parsed { resource, origin, .. } in self.found.parsed.iter().chain(&self.found.deleted) {
+        for ParsedResource { resource, origin, .. } in self.found.parsed.iter().chain(&self.found.deleted) {
             let Some(earlier) = first.insert(&resource.id, origin) else { continue };
             let at = format!(
                 "{}, line {}",
@@ -284,8 +289,8 @@ fn take_deletion(document: &mut Node) -> bool {
     found.map(|index| entries.remove(index)).is_some()
 }
 
-fn diagnostic(source: &SourceText, resource: &str, finding: Finding) -> Diagnostic {
-    let Finding { line, field, message, suggestion, is_warning } = finding;
+fn diagnostic(source: &SourceText, resource: &str, issue: DocumentIssue) -> Diagnostic {
+    let DocumentIssue { line, field, message, suggestion, is_warning } = issue;
     Diagnostic {
         source: source.name.clone(),
         line,
@@ -308,10 +313,10 @@ fn label(kind: &str, document: &Node, default_namespace: &str) -> String {
     }
 }
 
-fn kind_of(document: &Node) -> Result<Kind, Finding> {
+fn kind_of(document: &Node) -> Result<Kind, DocumentIssue> {
     if !matches!(document.value, Value::Map(_)) {
         let message = format!("expected a resource, found {}", document.describe());
-        return Err(Finding { line: document.line, message, ..Finding::default() });
+        return Err(DocumentIssue { line: document.line, message, ..DocumentIssue::default() });
     }
     let text = |field: &str| {
         let (line, message) = match document.get(field) {
@@ -321,11 +326,11 @@ fn kind_of(document: &Node) -> Result<Kind, Finding> {
                 None => (entry.line, format!("expected a string, found {}", entry.node.describe())),
             },
         };
-        Err(Finding { line, field: field.to_owned(), message, ..Finding::default() })
+        Err(DocumentIssue { line, field: field.to_owned(), message, ..DocumentIssue::default() })
     };
     let api_version = text("apiVersion")?;
     let kind = text("kind")?;
-    Kind::of_document(api_version, kind).map_err(|unknown| Finding {
+    Kind::of_document(api_version, kind).map_err(|unknown| DocumentIssue {
         line: document.line_of(unknown.field),
         field: unknown.field.to_owned(),
         message: unknown.message,

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::{LeaseId, Revision};
 
-use crate::kinds::{Id, KEY_PREFIX, Kind, Resource, SECURITY, Stored, UnreadableResource, config_map, redact_document};
+use crate::kinds::{
+    Id, KEY_PREFIX, Kind, Resource, SECURITY, StoredResource, UnreadableResource, config_map, redact_document,
+};
 
 /// The name of a stored resource. Unlike an [`Id`], it may name a kind that this release does not know.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -155,7 +157,7 @@ pub struct Record {
     pub status: Status,
     /// The resource.
     pub content: Result<Resource, UnreadableResource>,
-    /// What can be seen of an unreadable resource: its JSON, or null. Never that of a confidential kind.
+    /// What can be seen of an unreadable resource: its JSON, or null. Never that of an encrypted kind.
     raw_json: Value,
 }
 
@@ -192,21 +194,24 @@ impl Record {
             }
             Ok(resource)
         });
-        let is_confidential = key.id().is_some_and(|id| id.kind.is_confidential());
+        let is_encrypted_at_rest = key.id().is_some_and(|id| id.kind.is_encrypted_at_rest());
         let content = content.map_err(|error| match error {
             // The message may quote a value.
-            UnreadableResource::Json(_) if is_confidential => UnreadableResource::Confidential,
+            UnreadableResource::Json(_) if is_encrypted_at_rest => UnreadableResource::Confidential,
             other => other,
         });
-        let is_shown = content.is_err() && !is_confidential;
+        let is_shown = content.is_err() && !is_encrypted_at_rest;
         let raw_json = if is_shown { serde_json::from_slice(bytes).unwrap_or_default() } else { Value::Null };
         Self { key, version, status, content, raw_json }
     }
 
     /// The resource with its revisions, if it can be decoded.
-    pub fn into_stored(self) -> Option<Stored> {
+    pub fn into_stored(self) -> Option<StoredResource> {
         let is_by_editor = self.is_by_editor();
-        Some(Stored { is_by_editor, ..Stored::new(self.content.ok()?, self.version.created, self.version.modified) })
+        Some(StoredResource {
+            is_by_editor,
+            ..StoredResource::new(self.content.ok()?, self.version.created, self.version.modified)
+        })
     }
 
     /// Whether its last author is an editor.

@@ -1,6 +1,6 @@
 //! Resources for tests.
 
-use crate::{Diagnostic, Documents, Kind, Parsed, SourceText};
+use crate::{Diagnostic, Documents, Kind, ParsedResource, SourceText};
 
 /// The errors in the resources of `text`, each validated by itself.
 pub(crate) fn errors(text: &str) -> Vec<Diagnostic> {
@@ -12,7 +12,7 @@ pub(crate) fn errors(text: &str) -> Vec<Diagnostic> {
 }
 
 /// A resource of this kind with this `spec`, which must parse.
-pub(crate) fn parsed(kind: &str, spec: &str) -> Parsed {
+pub(crate) fn parsed(kind: &str, spec: &str) -> ParsedResource {
     let mut documents = Documents::parse(&[SourceText { name: String::new(), text: document(kind, spec) }], "default");
     assert_eq!(documents.errors, []);
     documents.parsed.remove(0)

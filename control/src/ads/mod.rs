@@ -19,7 +19,7 @@ mod wire;
 
 use std::{pin::Pin, sync::Arc};
 
-use config::Compiled;
+use config::CompiledMesh;
 use futures_util::Stream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -56,7 +56,7 @@ pub struct Ads {
 #[derive(Debug)]
 pub(crate) struct Config {
     pub(crate) limits: Limits,
-    pub(crate) compiled: watch::Receiver<Option<Arc<Compiled>>>,
+    pub(crate) compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     pub(crate) trust_bundle: watch::Receiver<TrustBundleSecret>,
     pub(crate) ledger: Option<SharedLedger>,
     pub(crate) directory: Directory,

@@ -3,7 +3,7 @@
 //! The stream compiles the configuration of an on-demand sidecar, whose hosts and ports are the listeners that gRPC subscribes to.
 //! The session gets its translation.
 
-use config::{Compiled, Proxy, ProxyConfig, ResourceType};
+use config::{CompiledMesh, Proxy, ProxyConfig, ResourceType};
 use proxyless::Translator;
 use tonic::Status;
 
@@ -12,7 +12,7 @@ use crate::Limits;
 
 /// Maximum number of ports of the gRPC servers on one stream.
 const SERVER_PORTS_MAX: usize = 64;
-/// The memory of listeners and routes per stream that does not count against its account's limit.
+/// The memory of listeners and routes per stream that does not count against its service account's limit.
 const BYTES_FREE: usize = 64 << 10;
 
 /// The state of a gRPC library's stream.
@@ -67,12 +67,12 @@ impl ProxylessStream {
     }
 
     /// The configuration for the session.
-    pub(super) fn compile(&mut self, compiled: &Compiled, proxy: &Proxy) -> ProxyConfig {
+    pub(super) fn compile(&mut self, compiled: &CompiledMesh, proxy: &Proxy) -> ProxyConfig {
         let sidecar = compiled.for_proxy(proxy, self.sidecar.as_ref());
         self.translator.translate(self.sidecar.insert(sidecar))
     }
 
-    /// What the stream counts against its account's limit.
+    /// What the stream counts against its service account's limit.
     pub(super) fn bytes(&self) -> usize {
         self.translator.listener_bytes().saturating_sub(BYTES_FREE)
     }

@@ -24,14 +24,14 @@ const NAME_BYTES_MAX: usize = 253;
 
 /// The retained hosts of one stream.
 #[derive(Default)]
-pub(super) struct Retention {
+pub(super) struct RetainedHosts {
     /// Each with its deadline.
     draining: BTreeMap<String, Instant>,
     /// While the proxy rejects listeners or routes, the hosts that it had at that time.
     rejected: Option<BTreeSet<String>>,
 }
 
-impl Retention {
+impl RetainedHosts {
     /// Retains hosts for the [`DRAIN_TIME`].
     pub(super) fn drain(&mut self, hosts: Vec<String>) {
         self.draining.extend(hosts.into_iter().map(|host| (host, Instant::now() + DRAIN_TIME)));

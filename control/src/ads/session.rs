@@ -25,7 +25,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::registry::{Progress, Protocol};
+use crate::registry::{AckState, Protocol};
 use config::{EncodedResource, ProxyConfig, ResourceType, Resources, Stage};
 use types::{
     Revision,
@@ -129,7 +129,7 @@ struct Subscription {
     nacked: Vec<Arc<EncodedResource>>,
     /// The names that the same response removed.
     nacked_removals: Vec<String>,
-    progress: Progress,
+    progress: AckState,
     /// `None` if all resources have to be compared.
     compared: Option<DiffBase>,
 }
@@ -174,7 +174,7 @@ impl Session {
     }
 
     /// The sync status of each type that the client subscribed to.
-    pub(super) fn progress(&self) -> impl Iterator<Item = (ResourceType, &Progress)> {
+    pub(super) fn progress(&self) -> impl Iterator<Item = (ResourceType, &AckState)> {
         let open = self.subscriptions.iter().filter(|(_, subscription)| subscription.is_open);
         open.map(|(resource_type, subscription)| (*resource_type, &subscription.progress))
     }
@@ -405,7 +405,7 @@ impl Session {
             }
             subscription.compared = Some(DiffBase { resources: resources.clone(), dirty: BTreeSet::new() });
             if subscription.unacked.is_empty() && subscription.progress.rejected.is_none() {
-                subscription.progress = Progress::up_to_date(config.revision);
+                subscription.progress = AckState::up_to_date(config.revision);
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
 use config::{
-    Compiled, Proxy, ResourceType, Role, hardened_for_envoy, recording, with_connection_checks, with_secrets_from,
+    CompiledMesh, Proxy, ResourceType, Role, hardened_for_envoy, recording, with_connection_checks, with_secrets_from,
 };
 use futures_util::{Stream, future::OptionFuture, stream};
 use prost::Message;
@@ -19,7 +19,7 @@ use types::{RateLimiter, SpiffeId, names::service_of_host};
 use super::{
     Config,
     proxyless::ProxylessStream,
-    retention::Retention,
+    retention::RetainedHosts,
     session::{ResourceNames, Session},
     wire::XdsVariant,
 };
@@ -45,7 +45,8 @@ const CLIENT_VERSION_LENGTH_MAX: usize = 100;
 const REQUESTS_MAX: u64 = 200;
 /// The estimated memory of one on-demand subscription that matches no host.
 const BYTES_PER_UNKNOWN_NAME: usize = 4096;
-/// Unmatched subscriptions per stream that do not count against its account's limit. The built-in sidecar keeps no more.
+/// Unmatched subscriptions per stream that do not count against its service account's limit.
+/// The built-in sidecar keeps no more.
 const UNKNOWN_NAMES_FREE: usize = 32;
 
 /// How long listeners and routes wait for new clusters to warm. One whose DNS server does not respond must not delay a policy.
@@ -62,7 +63,7 @@ const POD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The estimated memory of the listener and the cluster of one port of a proxy.
 const BYTES_PER_PORT: usize = 8192;
-/// Ports per stream that do not count against its account's limit.
+/// Ports per stream that do not count against its service account's limit.
 const PORTS_FREE: usize = 8;
 
 /// The responses of one stream.
@@ -86,7 +87,7 @@ pub(super) fn responses<F: XdsVariant>(
         proxyless: None,
         certificate: None,
         warming_deadline: None,
-        retention: Retention::default(),
+        retention: RetainedHosts::default(),
         unsupported: VecDeque::new(),
         unsupported_count: 0,
     };
@@ -105,7 +106,7 @@ struct Connection<F: XdsVariant> {
     open: OpenStream,
     entry: Entry,
     config: Arc<Config>,
-    compiled: watch::Receiver<Option<Arc<Compiled>>>,
+    compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     trust_bundle: watch::Receiver<TrustBundleSecret>,
     leader_lost: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Set by the first request, which has the node.
@@ -116,7 +117,7 @@ struct Connection<F: XdsVariant> {
     certificate: Option<IssuedCertificate>,
     /// Set while the session waits for new clusters. Further ones do not extend it.
     warming_deadline: Option<Instant>,
-    retention: Retention,
+    retention: RetainedHosts,
     /// Responses to requests for unsupported types.
     unsupported: VecDeque<F::Response>,
     unsupported_count: u64,
@@ -335,9 +336,9 @@ impl<F: XdsVariant> Connection<F> {
     }
 
     /// Waits for a configuration. For the proxy of a pod, it has to have that pod.
-    async fn first_configuration(&mut self) -> Result<Arc<Compiled>, Status> {
+    async fn first_configuration(&mut self) -> Result<Arc<CompiledMesh>, Status> {
         let pod = self.certificate.as_ref().filter(|certificate| certificate.is_of_pod());
-        let is_usable = |compiled: &Option<Arc<Compiled>>| {
+        let is_usable = |compiled: &Option<Arc<CompiledMesh>>| {
             compiled.as_ref().is_some_and(|now| pod.is_none_or(|pod| pod_of(pod, &now.snapshot).is_some()))
         };
         let usable = async { self.compiled.wait_for(is_usable).await.ok()?.clone() };
@@ -395,13 +396,13 @@ async fn not_before(instant: Instant) {
     }
 }
 
-/// What the ports of a proxy count against its account's limit.
+/// What the ports of a proxy count against its service account's limit.
 fn port_bytes(proxy: &Proxy) -> usize {
     proxy.port_count().saturating_sub(PORTS_FREE) * BYTES_PER_PORT
 }
 
 /// Gives the proxy of a pod the pod's labels and ports. Returns whether they have changed. A deleted pod keeps its last ones.
-fn follow_pod(certificate: Option<&IssuedCertificate>, compiled: &Compiled, proxy: &mut Proxy) -> bool {
+fn follow_pod(certificate: Option<&IssuedCertificate>, compiled: &CompiledMesh, proxy: &mut Proxy) -> bool {
     let Some((labels, pod)) = certificate.and_then(|one| pod_of(one, &compiled.snapshot)) else { return false };
     let has_changed = proxy.labels != labels || proxy.pod.as_ref() != Some(&pod);
     proxy.labels = labels;
@@ -410,7 +411,7 @@ fn follow_pod(certificate: Option<&IssuedCertificate>, compiled: &Compiled, prox
 }
 
 /// Checks the labels and the role of a node.
-fn check_node(certificate: Option<&IssuedCertificate>, compiled: &Compiled, proxy: &Proxy) -> Result<(), Status> {
+fn check_node(certificate: Option<&IssuedCertificate>, compiled: &CompiledMesh, proxy: &Proxy) -> Result<(), Status> {
     let Some(certificate) = certificate else { return Ok(()) };
     check_claims(certificate, &compiled.snapshot, &proxy.labels, proxy.role == Role::Gateway)
 }

@@ -41,7 +41,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// An ADS server on loopback that authenticates every caller as one workload.
 struct Fixture {
     snapshot: Snapshot,
-    publish: watch::Sender<Option<Arc<Compiled>>>,
+    publish: watch::Sender<Option<Arc<CompiledMesh>>>,
     registry: Registry,
     stop: CancellationToken,
     addr: SocketAddr,
@@ -90,10 +90,10 @@ impl Fixture {
     fn publish(&mut self, snapshot: Snapshot) {
         let earlier = self.publish.borrow().clone();
         self.snapshot = snapshot.clone();
-        self.publish_compiled(Compiled::new(snapshot, &trust_domain(), earlier.as_deref()));
+        self.publish_compiled(CompiledMesh::new(snapshot, &trust_domain(), earlier.as_deref()));
     }
 
-    fn publish_compiled(&self, compiled: Compiled) {
+    fn publish_compiled(&self, compiled: CompiledMesh) {
         let compiled = Arc::new(compiled);
         self.publish.send_replace(Some(compiled.clone()));
         self.registry.advance_to(&compiled);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use config::{Compiled, Proxy};
+use config::{CompiledMesh, Proxy};
 use proto::mesh::ProxyState;
 use tokio::sync::watch;
 use types::{Revision, SpiffeId};
@@ -14,11 +14,11 @@ use crate::registry::Registry;
 #[derive(Clone, Debug)]
 pub struct ConnectedProxies {
     registry: Registry,
-    compiled: watch::Receiver<Option<Arc<Compiled>>>,
+    compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
 }
 
 impl ConnectedProxies {
-    pub(crate) fn new(registry: Registry, compiled: watch::Receiver<Option<Arc<Compiled>>>) -> Self {
+    pub(crate) fn new(registry: Registry, compiled: watch::Receiver<Option<Arc<CompiledMesh>>>) -> Self {
         Self { registry, compiled }
     }
 
@@ -43,7 +43,7 @@ impl ConnectedProxies {
     }
 
     /// The configuration that they are sent, at each revision. `None` until this member has read it.
-    pub fn configuration(&self) -> watch::Receiver<Option<Arc<Compiled>>> {
+    pub fn configuration(&self) -> watch::Receiver<Option<Arc<CompiledMesh>>> {
         self.compiled.clone()
     }
 

@@ -3,7 +3,7 @@
 //! - Only the keys that the request names are read, so the cost does not depend on the size of the mesh.
 
 use client::{ClientError, Get, KeyValue};
-use config::{Compiled, Conditions, resource_name};
+use config::{CompiledMesh, Conditions, resource_name};
 use proto::mesh::{self, GetRequest, GetResponse};
 use resources::{Id, KEY_PREFIX, Key, Kind, KindFilter, Record};
 use serde_json::json;
@@ -11,7 +11,7 @@ use tonic::Status;
 use types::{KeyRange, Revision};
 
 use super::{MeshApi, wire};
-use crate::{config_store::blocking, history::is_reported, status::status};
+use crate::{config_store::blocking, history::is_discovery_data, status::status};
 
 /// Maximum number of unreadable resources that one response reports.
 const UNREADABLE_MAX: usize = 100;
@@ -60,7 +60,8 @@ async fn read(
     Ok((revision, values))
 }
 
-/// The same for a revision that the store has compacted. It lacks what has changed since without a record, such as endpoints.
+/// The values at a revision that the store has compacted.
+/// They lack what has changed since without a record, such as endpoints.
 async fn read_from_history(
     api: &MeshApi,
     ranges: &[KeyRange],
@@ -73,7 +74,7 @@ async fn read_from_history(
     // Without a record, other kinds have changed only in their status.
     let has_same_content = |kv: &KeyValue| {
         kv.create_revision <= revision
-            && Key::parse(&kv.key).is_some_and(|key| !is_reported(&key) && !undone.contains_key(&key))
+            && Key::parse(&kv.key).is_some_and(|key| !is_discovery_data(&key) && !undone.contains_key(&key))
     };
     values.retain(|kv| kv.mod_revision <= revision || has_same_content(kv));
     for undo in undone.into_values() {
@@ -83,7 +84,10 @@ async fn read_from_history(
 }
 
 /// The keys that a request names.
-fn ranges(GetRequest { kind, namespace, name, .. }: &GetRequest, compiled: &Compiled) -> Result<Vec<KeyRange>, Status> {
+fn ranges(
+    GetRequest { kind, namespace, name, .. }: &GetRequest,
+    compiled: &CompiledMesh,
+) -> Result<Vec<KeyRange>, Status> {
     let of_kind = |kind: Kind| match (namespace.is_empty() && kind.is_namespaced(), Id::new(kind, namespace, name)) {
         (true, _) => KeyRange::prefix(format!("{KEY_PREFIX}{}/{}/", kind.key_group(), kind.name())),
         (false, id) if name.is_empty() => KeyRange::prefix(id.key()),

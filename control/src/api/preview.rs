@@ -2,11 +2,11 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use config::{Compiled, Snapshot, resource_diff};
+use config::{CompiledMesh, Snapshot, resource_diff};
 use proto::mesh::{
     ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, PlanRequest, ResourceDiff, change::Action,
 };
-use resources::{Documents, Key, Stored};
+use resources::{Documents, Key, StoredResource};
 use tonic::Status;
 use types::SpiffeId;
 
@@ -17,7 +17,7 @@ use crate::{config_store::blocking, status::status};
 #[derive(Debug)]
 pub struct Preview {
     /// The configuration now.
-    pub before: Arc<Compiled>,
+    pub before: Arc<CompiledMesh>,
     /// The configuration with the change.
     pub after: Snapshot,
     /// How each changed resource differs. Confidential values are redacted.
@@ -41,7 +41,7 @@ impl MeshApi {
     ///
     /// # Errors
     /// The store has failed.
-    pub async fn compiled(&self) -> Result<Arc<Compiled>, Status> {
+    pub async fn compiled(&self) -> Result<Arc<CompiledMesh>, Status> {
         self.config_store.newest().await.map_err(|error| status(&error))
     }
 
@@ -86,7 +86,7 @@ impl MeshApi {
 }
 
 impl Preview {
-    fn new(before: Arc<Compiled>, documents: Documents, delete: bool) -> Self {
+    fn new(before: Arc<CompiledMesh>, documents: Documents, delete: bool) -> Self {
         let mut after = before.snapshot.clone();
         after.revision = after.revision.next();
         let puts = documents.parsed.into_iter().map(|parsed| (parsed.resource, delete));
@@ -101,7 +101,7 @@ impl Preview {
             if is_deleted {
                 after.delete(&key);
             } else {
-                after.replace(Stored::new(
+                after.replace(StoredResource::new(
                     resource,
                     stored.map_or(after.revision, |stored| stored.created),
                     after.revision,

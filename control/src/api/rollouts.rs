@@ -1,6 +1,6 @@
 //! Serves `mesh rollout pause`, `resume`, `abort`, `promote` and `retry`.
 //!
-//! Each is an ordinary commit of its user: confined to an editor's namespaces, and in the history.
+//! Each is an ordinary commit of its user: restricted to an editor's namespaces, and in the history.
 
 use std::time::SystemTime;
 

@@ -1,4 +1,4 @@
-//! Confines editors to their namespaces, and keeps them from filling the store or the memory of proxies.
+//! Restricts editors to their namespaces, and keeps them from filling the store or the memory of proxies.
 
 use std::{
     collections::BTreeSet,

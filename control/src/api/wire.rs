@@ -6,7 +6,7 @@ use resources::Diagnostic;
 use tonic::Status;
 use types::Revision;
 
-use crate::registry::{Progress, Protocol, ProxyStatus};
+use crate::registry::{AckState, Protocol, ProxyStatus};
 
 /// Converts diagnostics, in the order of files and lines.
 pub(super) fn diagnostics(mut diagnostics: Vec<Diagnostic>) -> Vec<mesh::Diagnostic> {
@@ -29,7 +29,7 @@ pub(super) fn proxy(status: ProxyStatus) -> ProxyState {
     }
 }
 
-fn type_status((resource_type, progress): (ResourceType, Progress)) -> TypeStatus {
+fn type_status((resource_type, progress): (ResourceType, AckState)) -> TypeStatus {
     let (rejected, reject_reason) = progress.rejected.map_or((0, String::new()), |(at, why)| (at.get(), why));
     TypeStatus {
         type_url: resource_type.type_url().to_owned(),

@@ -1,7 +1,7 @@
 //! A change of one resource, and whether its author may make it.
 
 use resources::{
-    Author, Diagnostic, Id, KUBERNETES_CONTROLLER, Key, Kind, Origin, Owner, Parsed, Record, Resource, Spec,
+    Author, Diagnostic, Id, KUBERNETES_CONTROLLER, Key, Kind, Origin, Owner, ParsedResource, Record, Resource, Spec,
     UID_ANNOTATION,
     kinds::{acme_certificate, editor_grant::EditorScope, workload_entry::pod_label},
 };
@@ -12,7 +12,7 @@ use types::{LeaseId, Revision};
 pub struct Change {
     pub(super) key: Key,
     /// `None` deletes the resource.
-    pub(super) put: Option<Parsed>,
+    pub(super) put: Option<ParsedResource>,
     /// Why `put` is invalid, if its author knows more than validation can detect.
     pub(super) errors: Vec<Diagnostic>,
     origin: Origin,
@@ -26,7 +26,7 @@ pub struct Change {
 impl Change {
     /// Creates or replaces a resource. If it comes from a document, errors get its line numbers, and its
     /// `resourceVersion` is checked.
-    pub fn put(resource: impl Into<Parsed>) -> Self {
+    pub fn put(resource: impl Into<ParsedResource>) -> Self {
         let parsed = resource.into();
         let change = Self::delete_document(&parsed);
         Self { put: Some(parsed), ..change }
@@ -53,7 +53,7 @@ impl Change {
     }
 
     /// Deletes the resource that a document names, if it still has the document's `resourceVersion`.
-    pub(crate) fn delete_document(parsed: &Parsed) -> Self {
+    pub(crate) fn delete_document(parsed: &ParsedResource) -> Self {
         Self { origin: parsed.origin.clone(), ..Self::delete(&parsed.resource.id) }
     }
 

@@ -21,7 +21,7 @@ mod transactions;
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Code, Comparison, Get, KeyValue, Txn};
-use config::{Compiled, Snapshot};
+use config::{CompiledMesh, Snapshot};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use resources::{Diagnostic, Id, KEY_PREFIX, Key, Owner, Record};
 use tokio::{sync::watch, time::timeout};
@@ -98,7 +98,7 @@ pub struct ConfigStore {
     /// Maximum number of comparisons, and of operations, in one transaction of the store.
     txn_ops_max: usize,
     trust_domain: TrustDomain,
-    compiled: watch::Receiver<Option<Arc<Compiled>>>,
+    compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     queue: CommitQueue,
 }
 
@@ -165,18 +165,18 @@ impl ConfigStore {
     }
 
     /// As [`Self::newest`], but it only waits for this member. `None` if that lags, or has no quorum.
-    pub(crate) async fn caught_up(&self) -> Option<Arc<Compiled>> {
+    pub(crate) async fn caught_up(&self) -> Option<Arc<CompiledMesh>> {
         self.compiled_at(last_change(&self.client).await.ok()?).await
     }
 
     /// The configuration with all strict commits so far.
-    pub(crate) async fn newest(&self) -> Result<Arc<Compiled>, ClientError> {
+    pub(crate) async fn newest(&self) -> Result<Arc<CompiledMesh>, ClientError> {
         if let Some(compiled) = self.compiled_at(last_change(&self.client).await?).await {
             return Ok(compiled);
         }
         let snapshot = source::load(&self.client, &self.cipher).await?;
         let trust_domain = self.trust_domain.clone();
-        blocking(move || Arc::new(Compiled::new(snapshot, &trust_domain, None))).await
+        blocking(move || Arc::new(CompiledMesh::new(snapshot, &trust_domain, None))).await
     }
 
     async fn commit_per_object(&self, planner: &Arc<Planner>, fence: &[Comparison]) -> Result<Outcome, ClientError> {
@@ -206,14 +206,15 @@ impl ConfigStore {
         stream::iter(keys).map(read).buffered(CONCURRENT_READS).try_collect().await
     }
 
-    fn compiled(&self) -> Option<Arc<Compiled>> {
+    fn compiled(&self) -> Option<Arc<CompiledMesh>> {
         self.compiled.borrow().clone()
     }
 
     /// The configuration at `revision` or a later one. `None` if that is not compiled in time.
-    async fn compiled_at(&self, revision: Option<Revision>) -> Option<Arc<Compiled>> {
+    async fn compiled_at(&self, revision: Option<Revision>) -> Option<Arc<CompiledMesh>> {
         let mut compiled = self.compiled.clone();
-        let is_recent = |now: &Option<Arc<Compiled>>| now.as_ref().is_some_and(|now| Some(now.revision()) >= revision);
+        let is_recent =
+            |now: &Option<Arc<CompiledMesh>>| now.as_ref().is_some_and(|now| Some(now.revision()) >= revision);
         timeout(COMPILE_TIMEOUT, async { compiled.wait_for(is_recent).await.ok()?.clone() }).await.ok()?
     }
 }

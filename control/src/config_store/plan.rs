@@ -5,7 +5,9 @@ use std::collections::HashMap;
 use client::KeyValue;
 use config::{Dependents, Mesh, Snapshot, ValidationResult, resource_name, validate_affected};
 use proto::mesh::change::Action;
-use resources::{CipherError, Diagnostic, Key, Kind, Parsed, Record, Resource, Status, Stored, Version, did_you_mean};
+use resources::{
+    CipherError, Diagnostic, Key, Kind, ParsedResource, Record, Resource, Status, StoredResource, Version, did_you_mean,
+};
 use types::Revision;
 
 use super::{
@@ -65,7 +67,7 @@ impl Planner {
             plan.errors.extend(planned.err().map(|diagnostic| *diagnostic));
         }
         if plan.errors.is_empty() {
-            let parsed: Vec<Parsed> = self.changes.iter().filter_map(|change| change.put.clone()).collect();
+            let parsed: Vec<ParsedResource> = self.changes.iter().filter_map(|change| change.put.clone()).collect();
             let after = Mesh::new(self.result(&before.snapshot, current), Some(before));
             let ValidationResult { errors, unresolved, warnings } = validate_affected(&parsed, base, [before, &after]);
             plan.result = Some(after);
@@ -84,7 +86,7 @@ impl Planner {
     pub(super) fn per_object(&self, current: &[Option<Record>]) -> Plan {
         let mut plan = Plan::default();
         for (change, current) in self.changes.iter().zip(current) {
-            let [mut errors, warnings] = change.put.as_ref().map(Parsed::validate).unwrap_or_default();
+            let [mut errors, warnings] = change.put.as_ref().map(ParsedResource::validate).unwrap_or_default();
             if !change.errors.is_empty() {
                 errors.clone_from(&change.errors);
             }
@@ -192,9 +194,9 @@ impl Planner {
         after.revision = before.revision.next();
         for (change, current) in self.changes.iter().zip(current) {
             match &change.put {
-                Some(Parsed { resource, .. }) => {
+                Some(ParsedResource { resource, .. }) => {
                     let created = current.as_ref().map_or(after.revision, |record| record.version.created);
-                    after.replace(Stored::new(resource.clone(), created, after.revision));
+                    after.replace(StoredResource::new(resource.clone(), created, after.revision));
                 }
                 None => after.delete(&change.key),
             }

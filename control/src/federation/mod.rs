@@ -12,7 +12,7 @@ pub(crate) mod imports;
 use std::sync::Arc;
 
 use client::{Compare, Comparison};
-use config::{Compiled, Peer};
+use config::{CompiledMesh, Peer};
 use proto::federation::{ExportedService, Gateway};
 use resources::{
     Id, Kind,
@@ -27,11 +27,11 @@ pub use imports::{Import, ImportError, put_import, read_imports};
 
 /// Watches the configuration. Each clone remembers which revision it has seen.
 #[derive(Clone, Debug)]
-pub struct FederationWatch(pub(crate) watch::Receiver<Option<Arc<Compiled>>>);
+pub struct FederationWatch(pub(crate) watch::Receiver<Option<Arc<CompiledMesh>>>);
 
 /// Peers, exports and imports at one revision.
 #[derive(Clone, Debug)]
-pub struct FederationView(Arc<Compiled>);
+pub struct FederationView(Arc<CompiledMesh>);
 
 /// The orphaned resources of a peer that has been removed.
 #[derive(Debug)]

@@ -75,7 +75,7 @@ fn only_workloads_with_mtls_are_exported() {
             "{{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {{name: all}}, spec: {{mtls: {{mode: {mode}}}}}}}\n"
         );
         let all = [&peer("north", "north", "north"), &peer("west", "west", "west"), service, &policy].join("---\n");
-        let view = FederationView(Arc::new(Compiled::new(mesh(&all), &trust_domain(), None)));
+        let view = FederationView(Arc::new(CompiledMesh::new(mesh(&all), &trust_domain(), None)));
         let count = |peer: &Peer| view.exports(peer).first().map(|cart| cart.ports[0].subsets[0].endpoints);
         view.peers().iter().map(count).collect::<Vec<_>>()
     };

@@ -63,7 +63,7 @@ impl Attribution {
     /// Whether this author's changes of a resource go into the history.
     pub(crate) fn records(&self, key: &Key) -> bool {
         let is_controller = matches!(self.author, Author::Controller(_));
-        self.source.is_some() && !(is_controller && is_reported(key))
+        self.source.is_some() && !(is_controller && is_discovery_data(key))
     }
 
     /// The operations that record these changes.
@@ -114,7 +114,7 @@ impl Attribution {
 }
 
 /// Whether a resource is of a kind that workloads, Kubernetes or other clusters report, without a record.
-pub(crate) fn is_reported(key: &Key) -> bool {
+pub(crate) fn is_discovery_data(key: &Key) -> bool {
     key.id().is_some_and(|id| {
         id.kind.is_imported() || matches!(id.kind, Kind::WorkloadEntry | Kind::EndpointSlice | Kind::Endpoints)
     })

@@ -27,7 +27,7 @@ use entry::{ENTRIES, EntryId};
 
 pub use audit::Audited;
 pub use entry::Attribution;
-pub(crate) use entry::{MESSAGE_BYTES_MAX, OPS_PER_ENTRY, RecordedChange, is_reported};
+pub(crate) use entry::{MESSAGE_BYTES_MAX, OPS_PER_ENTRY, RecordedChange, is_discovery_data};
 
 /// Entries that are read, exported or deleted in one batch.
 const PAGE: usize = 50;

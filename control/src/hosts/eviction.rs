@@ -8,7 +8,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use client::{ClientError, Code};
-use config::{Compiled, Snapshot};
+use config::{CompiledMesh, Snapshot};
 use resources::{
     Id, Kind, Record, Resource, Typed,
     kinds::{host_grant::HostGrant, workload_entry::WorkloadEntry},
@@ -20,7 +20,7 @@ use types::SpiffeId;
 
 use super::Hosts;
 use crate::{
-    certificates::Revoke,
+    certificates::RevokeTarget,
     status::status,
     trust_bundle::TrustBundleSecret,
     workloads::{HOST, serial_of},
@@ -33,10 +33,10 @@ impl Hosts {
     /// Watches revocations and grants. Runs until it is dropped.
     pub(crate) async fn watch(
         self,
-        mut compiled: watch::Receiver<Option<Arc<Compiled>>>,
+        mut compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
         mut trust_bundle: watch::Receiver<TrustBundleSecret>,
     ) {
-        let mut known = None::<Arc<Compiled>>;
+        let mut known = None::<Arc<CompiledMesh>>;
         // The hosts with a changed grant.
         let mut unchecked = BTreeSet::<String>::new();
         // The passes that also search the ledger. At the start, any grant may have changed.
@@ -118,13 +118,15 @@ impl Hosts {
             hosts.remove(grant.key.name.as_str());
         }
         for identity in hosts.iter().flat_map(|host| self.identity(host)).collect::<Vec<_>>() {
-            self.ledger.revoke(Revoke::Identity(identity), "the host has no HostGrant".to_owned(), &server).await?;
+            self.ledger
+                .revoke(RevokeTarget::Identity(identity), "the host has no HostGrant".to_owned(), &server)
+                .await?;
         }
         for certificate in certificates.iter().filter(|certificate| certificate.is_granted) {
             let Some(host) = certificate.host_name().filter(|host| !hosts.contains(host)) else { continue };
             if !grants.iter().any(|grant| may_cover(grant, host, &certificate.spiffe_id)) {
                 let reason = format!("no HostGrant lets the host {host} run it");
-                self.ledger.revoke(Revoke::Serial(certificate.serial), reason, &server).await?;
+                self.ledger.revoke(RevokeTarget::Serial(certificate.serial), reason, &server).await?;
             }
         }
         Ok(())

@@ -22,7 +22,7 @@ async fn publishes_each_revision_and_keeps_unreadable_resources() {
     tokio::spawn(source.watch());
     let mut reach = async |revision| {
         let is_published =
-            |compiled: &Option<Arc<Compiled>>| compiled.as_ref().is_some_and(|now| now.revision() >= revision);
+            |compiled: &Option<Arc<CompiledMesh>>| compiled.as_ref().is_some_and(|now| now.revision() >= revision);
         let now = timeout(TIMEOUT, compiled.wait_for(is_published)).await.expect("in time").expect("alive").clone();
         now.expect("there")
     };

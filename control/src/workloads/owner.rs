@@ -11,7 +11,8 @@ use tonic::Status;
 /// The annotation with the workload's instance.
 pub(super) const INSTANCE: &str = "meshstore.io/instance";
 
-/// Checks that the stored entry `found` may be replaced by `new`. Both have the same account, which is a part of the name.
+/// Checks that the stored entry `found` may be replaced by `new`.
+/// Both have the same service account, which is a part of the name.
 pub(super) fn check_owner(found: &Record, new: &Resource) -> Result<(), Status> {
     let name = format!("{}/{}", new.id.namespace, new.id.name);
     if found.owner() != Owner::Registration {

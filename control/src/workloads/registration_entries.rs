@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use config::{Compiled, ResolvedEntry, granting, registered};
+use config::{CompiledMesh, ResolvedEntry, granting, registered};
 use proto::mesh::{RegistrationEntriesResponse, RegistrationEntry};
 use tokio::sync::watch;
 use types::SpiffeId;
@@ -12,7 +12,7 @@ use crate::stream_limiter::OpenStream;
 
 /// Decides which identity a proxy may issue, by the `RegistrationEntry` and `HostGrant` resources.
 #[derive(Clone, Debug)]
-pub struct RegistrationAuthorizer(pub(crate) watch::Receiver<Option<Arc<Compiled>>>);
+pub struct RegistrationAuthorizer(pub(crate) watch::Receiver<Option<Arc<CompiledMesh>>>);
 
 impl RegistrationAuthorizer {
     /// Whether this member has read the configuration. Until then it allows nothing.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use config::{Compiled, Snapshot};
+use config::{CompiledMesh, Snapshot};
 use resources::{Id, Kind, kinds::workload_entry::WorkloadEntry};
 use tokio::sync::watch;
 use tonic::Status;
@@ -15,7 +15,7 @@ use crate::{certificates::IssuedCertificate, stream_limiter::stopping};
 
 /// Waits for a revision in which the pod of `certificate` is terminating or deleted.
 pub(super) async fn revision(
-    mut compiled: watch::Receiver<Option<Arc<Compiled>>>,
+    mut compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     certificate: Option<IssuedCertificate>,
 ) -> Result<Revision, Status> {
     let pod = certificate.as_ref().and_then(|certificate| {

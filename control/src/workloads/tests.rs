@@ -205,7 +205,7 @@ async fn an_account_cannot_take_a_name_from_another() {
     outcome(&serve(&store, REVIEWS, &stop).await, register(workload())).await.expect("registered, too");
     assert!(store.get(KEY).is_some());
 
-    // A dot in the name does not make it the name of another account's workload.
+    // A dot in the name does not make it the name of another service account's workload.
     let dotted = Workload { name: "a.reviews".to_owned(), ..workload() };
     outcome(&serve(&store, REVIEWS, &stop).await, register(dotted)).await.expect("registered");
     let account = "reviews.reviews".to_owned();

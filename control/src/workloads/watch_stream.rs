@@ -4,7 +4,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use config::{Compiled, affected_agents};
+use config::{CompiledMesh, affected_agents};
 use futures_util::stream;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -23,7 +23,7 @@ pub(super) struct Watchers(Arc<Mutex<HashMap<String, watch::Sender<()>>>>);
 
 impl Watchers {
     /// Follows the configuration until the member stops.
-    pub(super) async fn run(self, mut compiled: watch::Receiver<Option<Arc<Compiled>>>) {
+    pub(super) async fn run(self, mut compiled: watch::Receiver<Option<Arc<CompiledMesh>>>) {
         let mut known = None;
         compiled.mark_changed();
         while compiled.changed().await.is_ok() {
@@ -53,7 +53,7 @@ impl Watchers {
 pub(super) fn watch<T: Clone + PartialEq + Send + 'static>(
     shared: &WorkloadsState,
     open: OpenStream,
-    read: impl Fn(&Compiled, &SpiffeId) -> Result<T, Status> + Send + 'static,
+    read: impl Fn(&CompiledMesh, &SpiffeId) -> Result<T, Status> + Send + 'static,
 ) -> Responses<T> {
     let compiled = shared.config.compiled.clone();
     let mut changes = shared.watchers.subscribe(open.spiffe_id());

@@ -171,7 +171,7 @@ fn object_name(gateway: &str, class: &str) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use resources::{SourceText, Stored};
+    use resources::{SourceText, StoredResource};
     use types::Revision;
 
     use super::*;
@@ -180,7 +180,7 @@ mod tests {
         let stored = |text: String| {
             let (mut parsed, errors) = resources::parse(&[SourceText { name: String::new(), text }], "shop");
             assert!(errors.is_empty(), "{errors:?}");
-            Arc::new(Stored::new(parsed.remove(0).resource, Revision::FIRST, Revision::FIRST))
+            Arc::new(StoredResource::new(parsed.remove(0).resource, Revision::FIRST, Revision::FIRST))
         };
         let gateway = format!(
             "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {{name: edge, annotations: {{{UID_ANNOTATION}: a}}}},

@@ -16,7 +16,7 @@ use resources::{
 use serde_json::{Value, json};
 use types::pod::{CONTAINER, STATE_LABEL, TERMINATING, UID_LABEL, UNREADY, entry_name};
 
-use super::object::{Details, id, items, pick, text};
+use super::object::{ObjectDetails, id, items, pick, text};
 use crate::names::PROXYLESS_FLAG;
 
 /// The labels of a node that have its region, zone and subzone. Source: Istio.
@@ -64,7 +64,7 @@ fn slice(slice: &Value) -> Value {
 }
 
 /// The addresses of a Service that a Gateway owns.
-pub(super) fn load_balancer(service: &Value) -> Option<Details> {
+pub(super) fn load_balancer(service: &Value) -> Option<ObjectDetails> {
     let is_gateway = |owner: &&Value| {
         owner["controller"] == true && owner["kind"] == "Gateway" && text(&owner["apiVersion"]).starts_with(GROUP)
     };
@@ -81,7 +81,7 @@ pub(super) fn load_balancer(service: &Value) -> Option<Details> {
     } else {
         items(&service["spec"]["clusterIPs"]).iter().filter_map(|ip| address(GatewayAddress::IP, ip)).collect()
     };
-    Some(Details::LoadBalancer { gateway_uid: text(&owner["uid"]).to_owned(), addresses })
+    Some(ObjectDetails::LoadBalancer { gateway_uid: text(&owner["uid"]).to_owned(), addresses })
 }
 
 /// The locality of a node, as `REGION/ZONE/SUBZONE`.
@@ -92,7 +92,7 @@ pub(super) fn locality(node: &Value) -> String {
 
 /// The `WorkloadEntry` of a pod, without its locality. `None` if it has no address, or has finished: then another pod may
 /// have its address.
-pub(super) fn pod(pod: &Value) -> Option<(Resource, Details)> {
+pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
     let metadata = &pod["metadata"];
     let spec = &pod["spec"];
     let address = text(&pod["status"]["podIP"]);
@@ -124,7 +124,7 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, Details)> {
         ..WorkloadEntry::default()
     };
     let id = Id::new(Kind::WorkloadEntry, text(&metadata["namespace"]), &entry_name(text(&metadata["name"]), account));
-    let details = Details::Pod {
+    let details = ObjectDetails::Pod {
         node: text(&spec["nodeName"]).to_owned(),
         has_ready_proxy: tls_mode.is_some() && state.is_none(),
         ready_gateway,

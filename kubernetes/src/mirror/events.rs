@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{
     kinds::api_resource,
-    object::{Details, ObjectKey},
+    object::{ObjectDetails, ObjectKey},
     state::Entry,
 };
 use crate::names::FIELD_MANAGER;
@@ -32,9 +32,9 @@ pub(super) struct Event {
 }
 
 impl Event {
-    /// Those that an object needs.
+    /// The Events that an object needs.
     pub(super) fn all_of(name: &ObjectKey, entry: &Entry) -> Vec<Self> {
-        let generation = if let Details::Custom(custom) = &entry.object.details { custom.generation } else { 0 };
+        let generation = if let ObjectDetails::Custom(custom) = &entry.object.details { custom.generation } else { 0 };
         let refused = entry.refusal().map(|refusal| Self::new(name, entry, generation, "Refused", &refusal));
         refused
             .into_iter()

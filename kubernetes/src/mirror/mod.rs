@@ -37,7 +37,7 @@ use tokio::{
 
 pub(crate) use self::kinds::custom_kinds;
 use self::{
-    object::{Parsing, describe},
+    object::{ParsedObject, describe},
     state::{State, Update},
 };
 use crate::context::{Context, DeployFailures};
@@ -52,7 +52,7 @@ const REFUSAL_RETRY: Duration = Duration::from_secs(30);
 
 /// What is wrong with one object by itself.
 #[derive(Debug, Default)]
-pub(crate) struct Review {
+pub(crate) struct ValidationResult {
     /// Why the mirror would refuse it.
     pub(crate) errors: Vec<String>,
     /// What has no effect, or an unexpected one.
@@ -60,13 +60,13 @@ pub(crate) struct Review {
 }
 
 /// Validates a custom resource, or the `ConfigMap` with the `MeshConfig`. Other objects have no errors.
-pub(crate) fn review(object: &Value) -> Review {
+pub(crate) fn review(object: &Value) -> ValidationResult {
     let api_version = object["apiVersion"].as_str().unwrap_or_default();
     let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
     let kind = Kind::of_name(group, object["kind"].as_str().unwrap_or_default());
     let kind = kind.filter(|kind| kinds::is_custom(*kind) || is_mesh_config(&object::id(*kind, object)));
-    let Some(kind) = kind else { return Review::default() };
-    let Parsing { resource, errors, warnings } = object::parse(kind, object);
+    let Some(kind) = kind else { return ValidationResult::default() };
+    let ParsedObject { resource, errors, warnings } = object::parse(kind, object);
     // In Kubernetes a Gateway's infrastructure has an effect.
     let is_true = |warning: &&Diagnostic| warning.field != "spec.infrastructure";
     let warnings = warnings.iter().filter(is_true).map(describe).chain(resource.as_ref().and_then(foreign_route));
@@ -74,9 +74,9 @@ pub(crate) fn review(object: &Value) -> Review {
     // The object may be another controller's, and the CRDs of the Gateway API validate it. Ours get a condition.
     if kind.group() == gateway_api::GROUP {
         let errors = errors.map(|error| format!("meshstore will not accept this: {error}"));
-        return Review { errors: Vec::new(), warnings: errors.chain(warnings).collect() };
+        return ValidationResult { errors: Vec::new(), warnings: errors.chain(warnings).collect() };
     }
-    Review { errors: errors.collect(), warnings: warnings.collect() }
+    ValidationResult { errors: errors.collect(), warnings: warnings.collect() }
 }
 
 /// The warning for a virtual service that would route the calls of other namespaces to a Service that is not its own.

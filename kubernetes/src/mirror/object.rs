@@ -43,12 +43,12 @@ pub(super) struct Object {
     /// What the store is to have. With `errors` it may be incomplete.
     pub(super) resource: Option<Resource>,
     pub(super) errors: Vec<Diagnostic>,
-    pub(super) details: Details,
+    pub(super) details: ObjectDetails,
 }
 
 /// What is needed of an object besides its resource.
 #[derive(Debug, PartialEq)]
-pub(super) enum Details {
+pub(super) enum ObjectDetails {
     None,
     Custom(Box<Custom>),
     Pod {
@@ -83,25 +83,25 @@ impl Object {
     pub(super) fn new(source: Source, version: &'static str, object: &Value) -> Option<Self> {
         let uid = text(&object["metadata"]["uid"]).to_owned();
         let (resource, errors, details) = match source {
-            Source::Node => (None, Vec::new(), Details::Node { locality: builtin::locality(object) }),
+            Source::Node => (None, Vec::new(), ObjectDetails::Node { locality: builtin::locality(object) }),
             Source::Pod => {
                 let (resource, details) = builtin::pod(object)?;
                 (Some(resource), Vec::new(), details)
             }
             Source::Kind(kind) if is_custom(kind) => {
-                let Parsing { resource, errors, .. } = parse(kind, object);
-                (resource, errors, Details::Custom(Box::new(Custom::of(object))))
+                let ParsedObject { resource, errors, .. } = parse(kind, object);
+                (resource, errors, ObjectDetails::Custom(Box::new(Custom::of(object))))
             }
             Source::Kind(kind) => {
                 let details = if kind == Kind::Service { builtin::load_balancer(object) } else { None };
-                (Some(builtin::resource(kind, object)?), Vec::new(), details.unwrap_or(Details::None))
+                (Some(builtin::resource(kind, object)?), Vec::new(), details.unwrap_or(ObjectDetails::None))
             }
         };
         let resource = resource.map(|mut resource| {
             let created = text(&object["metadata"]["creationTimestamp"]);
             resource.annotations.insert(UID_ANNOTATION.to_owned(), uid.clone());
             resource.annotations.insert(CREATED_ANNOTATION.to_owned(), created.to_owned());
-            if let Details::Custom(custom) = &details {
+            if let ObjectDetails::Custom(custom) = &details {
                 resource.annotations.insert(GENERATION_ANNOTATION.to_owned(), custom.generation.to_string());
             }
             resource
@@ -124,14 +124,14 @@ impl Custom {
 
 /// The result of parsing and validating an object that a user has written.
 #[derive(Debug, Default)]
-pub(super) struct Parsing {
+pub(super) struct ParsedObject {
     /// `None` if the object must not touch the store at all.
     pub(super) resource: Option<Resource>,
     pub(super) errors: Vec<Diagnostic>,
     pub(super) warnings: Vec<Diagnostic>,
 }
 
-pub(super) fn parse(kind: Kind, object: &Value) -> Parsing {
+pub(super) fn parse(kind: Kind, object: &Value) -> ParsedObject {
     let id = id(kind, object);
     if access(kind) == Access::RootNamespace && id.namespace != ROOT_NAMESPACE {
         let message = format!("a {} affects the whole mesh, so it counts only in {ROOT_NAMESPACE}", kind.name());
@@ -146,7 +146,7 @@ pub(super) fn parse(kind: Kind, object: &Value) -> Parsing {
     match parsed {
         Some(parsed) if errors.is_empty() => {
             let [errors, warnings] = parsed.validate();
-            Parsing { resource: Some(parsed.resource), errors, warnings }
+            ParsedObject { resource: Some(parsed.resource), errors, warnings }
         }
         parsed => {
             // The substitute of a policy applies to what is left of its scope. Without a scope, that is its namespace.
@@ -160,15 +160,15 @@ pub(super) fn parse(kind: Kind, object: &Value) -> Parsing {
             // An empty resource must never count as valid.
             let unknown = || vec![Diagnostic { message: "it is not a resource".to_owned(), ..Diagnostic::default() }];
             let errors = if errors.is_empty() { unknown() } else { errors };
-            Parsing { resource: partial.or_else(empty), errors, warnings: Vec::new() }
+            ParsedObject { resource: partial.or_else(empty), errors, warnings: Vec::new() }
         }
     }
 }
 
-fn refusal(field: &str, message: String, suggestion: &str) -> Parsing {
+fn refusal(field: &str, message: String, suggestion: &str) -> ParsedObject {
     let error =
         Diagnostic { field: field.to_owned(), message, suggestion: suggestion.to_owned(), ..Diagnostic::default() };
-    Parsing { errors: vec![error], ..Parsing::default() }
+    ParsedObject { errors: vec![error], ..ParsedObject::default() }
 }
 
 /// The object without what Kubernetes has added to it.

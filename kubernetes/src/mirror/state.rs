@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::{
     kinds::{LISTED_FIRST, Source, stage},
-    object::{Details, Object, ObjectKey, describe},
+    object::{Object, ObjectDetails, ObjectKey, describe},
 };
 use crate::context::DeployFailures;
 
@@ -57,7 +57,7 @@ impl Entry {
 
 /// What status and Events are made from.
 #[derive(Debug, Default)]
-pub(super) struct View {
+pub(super) struct StatusView {
     /// The custom resources, and all objects that need an Event.
     pub(super) entries: Vec<(ObjectKey, Entry)>,
     /// The addresses of Gateways, by namespace and UID.
@@ -126,8 +126,10 @@ impl State {
         if before.map(|one| &one.details) != after.map(|one| &one.details) {
             for details in before.into_iter().chain(after).map(|one| &one.details) {
                 match details {
-                    Details::Node { locality } if !locality.is_empty() => self.move_pods_of(&name.name),
-                    Details::None | Details::Node { .. } | Details::Pod { ready_gateway: None, .. } => {}
+                    ObjectDetails::Node { locality } if !locality.is_empty() => self.move_pods_of(&name.name),
+                    ObjectDetails::None
+                    | ObjectDetails::Node { .. }
+                    | ObjectDetails::Pod { ready_gateway: None, .. } => {}
                     _ => self.has_status_change = true,
                 }
             }
@@ -157,7 +159,7 @@ impl State {
     /// The locality of a node has changed.
     fn move_pods_of(&mut self, changed: &str) {
         let objects = self.entries.values().map(|entry| &entry.object);
-        let pods = objects.filter(|one| matches!(&one.details, Details::Pod { node, .. } if node == changed));
+        let pods = objects.filter(|one| matches!(&one.details, ObjectDetails::Pod { node, .. } if node == changed));
         self.dirty.extend(pods.filter_map(|pod| Some(pod.resource.as_ref()?.id.clone())));
     }
 
@@ -213,10 +215,11 @@ impl State {
         let put = |id: &Id| {
             let (_, object) = self.winner(id).filter(|_| !self.over_quota.contains(id))?;
             let mut resource = object.resource.clone()?;
-            if let (Details::Pod { node, .. }, Spec::WorkloadEntry(entry)) = (&object.details, &mut resource.spec) {
+            if let (ObjectDetails::Pod { node, .. }, Spec::WorkloadEntry(entry)) = (&object.details, &mut resource.spec)
+            {
                 let node =
                     self.entries.get(&ObjectKey { source: Source::Node, namespace: String::new(), name: node.clone() });
-                if let Some(Details::Node { locality }) = node.map(|node| &node.object.details) {
+                if let Some(ObjectDetails::Node { locality }) = node.map(|node| &node.object.details) {
                     entry.locality.clone_from(locality);
                 }
             }
@@ -259,31 +262,34 @@ impl State {
         }
     }
 
-    /// Whether the [`View`] has changed since the last call.
+    /// Whether the [`StatusView`] has changed since the last call.
     pub(super) fn take_status_change(&mut self) -> bool {
         take(&mut self.has_status_change)
     }
 
     /// `None` while it would lack the Services or pods of Gateways.
-    pub(super) fn view(&self) -> Option<View> {
+    pub(super) fn view(&self) -> Option<StatusView> {
         if ![Source::Pod, Source::Kind(Kind::Service)].iter().all(|source| self.listed.contains(source)) {
             return None;
         }
-        let mut view = View::default();
+        let mut view = StatusView::default();
         for (name, entry) in &self.entries {
             match &entry.object.details {
-                Details::LoadBalancer { gateway_uid, addresses } => {
+                ObjectDetails::LoadBalancer { gateway_uid, addresses } => {
                     view.addresses.insert((name.namespace.clone(), gateway_uid.clone()), addresses.clone());
                 }
-                Details::Pod { ready_gateway: Some(label), .. } => {
+                ObjectDetails::Pod { ready_gateway: Some(label), .. } => {
                     view.ready_gateways.insert((name.namespace.clone(), label.clone()));
                 }
                 _ => {}
             }
-            if matches!(entry.object.details, Details::Pod { has_ready_proxy: true, .. }) {
+            if matches!(entry.object.details, ObjectDetails::Pod { has_ready_proxy: true, .. }) {
                 view.proxies.insert(format!("{}.{}", name.name, name.namespace));
             }
-            if matches!(entry.object.details, Details::Custom(_)) || entry.refusal.is_some() || entry.has_taken_over {
+            if matches!(entry.object.details, ObjectDetails::Custom(_))
+                || entry.refusal.is_some()
+                || entry.has_taken_over
+            {
                 view.entries.push((name.clone(), entry.clone()));
             }
         }

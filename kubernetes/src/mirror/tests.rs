@@ -113,7 +113,7 @@ fn a_policy_that_does_not_parse_fails_closed() {
 fn what_a_namespace_may_not_write_never_reaches_the_store() {
     let posing = object("a", &json!({"address": "10.0.0.1", "labels": {"meshstore.io/pod-uid": "a"}}));
     for (kind, object) in [(Kind::WorkloadEntry, posing), (Kind::TelemetryBackend, object("a", &json!({})))] {
-        let Parsing { resource, errors, .. } = object::parse(kind, &object);
+        let ParsedObject { resource, errors, .. } = object::parse(kind, &object);
         assert_eq!((resource, errors.len()), (None, 1), "{kind:?}");
     }
 }

@@ -23,7 +23,7 @@ const REDIRECT: &str = "meshstore-redirect";
 
 /// Why a pod cannot have a sidecar.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum InjectionError {
     #[error("this is no pod: {0}")]
     Malformed(#[from] serde_json::Error),
     #[error(transparent)]
@@ -49,26 +49,26 @@ pub(super) struct Injector<'a> {
 
 /// A pod after injection. It is unchanged if it gets no sidecar.
 #[derive(Debug)]
-pub(super) struct Injected {
+pub(super) struct InjectedPod {
     pub(super) pod: Value,
     pub(super) warnings: Vec<String>,
 }
 
 impl Injector<'_> {
     /// `pod` may also be a pod template.
-    pub(super) fn inject(&self, pod: &Value) -> Result<Injected, Refusal> {
+    pub(super) fn inject(&self, pod: &Value) -> Result<InjectedPod, InjectionError> {
         // Assigning to a field of a `Value` panics unless that is an object or null. This checks all types.
         let metadata = Pod::deserialize(pod)?.metadata;
         let mut pod = pod.clone();
         let is_gateway = items(&pod["spec"]["containers"]).iter().any(|container| container["name"] == CONTAINER);
         // The rules would redirect the traffic of the whole node.
         if pod["spec"]["hostNetwork"] == true || is_gateway || !wants_sidecar(&metadata)? {
-            return Ok(Injected { pod, warnings: Vec::new() });
+            return Ok(InjectedPod { pod, warnings: Vec::new() });
         }
         let mut annotations = Annotations::parse(&metadata.annotations.unwrap_or_default())?;
         let is_proxyless = annotations.is_proxyless;
         if let Some(standard) = self.standard.filter(|_| !is_proxyless) {
-            return Err(Refusal::PodSecurity(standard.to_owned()));
+            return Err(InjectionError::PodSecurity(standard.to_owned()));
         }
         annotations.sidecar_flags.extend(is_proxyless.then(proxyless::flag));
         // They name the workload in its telemetry. For everything else, the control plane takes labels from the API server.
@@ -110,7 +110,7 @@ impl Injector<'_> {
         spec["initContainers"] = redirect.into_iter().chain([sidecar]).chain(init).collect();
         spec["containers"] = containers.into();
         spec["volumes"] = volumes.into();
-        Ok(Injected { pod, warnings })
+        Ok(InjectedPod { pod, warnings })
     }
 
     fn sidecar(&self, annotations: &Annotations) -> Value {
@@ -170,10 +170,10 @@ fn wants_sidecar(metadata: &ObjectMeta) -> Result<bool, InvalidValue> {
     }
 }
 
-fn check_user(container: &Value, of_pod: &Value) -> Result<(), Refusal> {
+fn check_user(container: &Value, of_pod: &Value) -> Result<(), InjectionError> {
     for field in ["runAsUser", "runAsGroup"] {
         if container["securityContext"][field].as_u64().or(of_pod[field].as_u64()) == Some(u64::from(PROXY_UID)) {
-            return Err(Refusal::ProxyUser { container: name(container).to_owned(), field });
+            return Err(InjectionError::ProxyUser { container: name(container).to_owned(), field });
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use crate::mirror;
 
 /// The outcome of a review.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Verdict {
+pub(super) struct AdmissionResponse {
     /// Why the request is denied. `None` if it is allowed.
     denial: Option<String>,
     warnings: Vec<String>,
@@ -16,7 +16,7 @@ pub(super) struct Verdict {
     patch: Option<Value>,
 }
 
-impl Verdict {
+impl AdmissionResponse {
     /// The `AdmissionReview` that responds to the request `uid`.
     pub(super) fn into_review(self, uid: &str) -> Value {
         // The API server drops a warning that has a control character.
@@ -34,7 +34,7 @@ impl Verdict {
 }
 
 /// Denies a resource that the mirror would refuse. One that exists already can still get a status, lose its finalizers and be deleted.
-pub(super) fn validate(request: &Value) -> Verdict {
+pub(super) fn validate(request: &Value) -> AdmissionResponse {
     let object = &request["object"];
     let is_new_spec = match request["operation"].as_str() {
         Some("CREATE") => true,
@@ -42,34 +42,34 @@ pub(super) fn validate(request: &Value) -> Verdict {
         _ => false,
     };
     if !is_new_spec || request["subResource"].as_str().is_some_and(|name| !name.is_empty()) {
-        return Verdict::default();
+        return AdmissionResponse::default();
     }
     let review = mirror::review(object);
     let denial = (!review.errors.is_empty()).then(|| review.errors.join("\n"));
-    Verdict { denial, warnings: review.warnings, patch: None }
+    AdmissionResponse { denial, warnings: review.warnings, patch: None }
 }
 
 /// Adds the sidecar to a new pod.
-pub(super) fn inject(request: &Value, injector: &Injector<'_>) -> Verdict {
+pub(super) fn inject(request: &Value, injector: &Injector<'_>) -> AdmissionResponse {
     let pod = &request["object"];
     match injector.inject(pod) {
         Ok(injected) => {
             let patch = (injected.pod != *pod).then(|| json!(json_patch::diff(pod, &injected.pod)));
-            Verdict { denial: None, warnings: injected.warnings, patch }
+            AdmissionResponse { denial: None, warnings: injected.warnings, patch }
         }
-        Err(refusal) => Verdict { denial: Some(refusal.to_string()), ..Verdict::default() },
+        Err(refusal) => AdmissionResponse { denial: Some(refusal.to_string()), ..AdmissionResponse::default() },
     }
 }
 
 /// Warns of what injection will report about the pods of a workload. Only a controller sees the responses for those.
-pub(super) fn warn_of_template(request: &Value, injector: &Injector<'_>) -> Verdict {
+pub(super) fn warn_of_template(request: &Value, injector: &Injector<'_>) -> AdmissionResponse {
     let spec = &request["object"]["spec"];
     let template = spec.pointer("/jobTemplate/spec/template").unwrap_or(&spec["template"]);
     let warnings = match injector.inject(template) {
         Ok(injected) => injected.warnings,
         Err(refusal) => vec![format!("meshstore will refuse the pods of this workload: {refusal}")],
     };
-    Verdict { warnings, ..Verdict::default() }
+    AdmissionResponse { warnings, ..AdmissionResponse::default() }
 }
 
 #[cfg(test)]
@@ -117,7 +117,7 @@ mod tests {
         let patch: ByteString = serde_json::from_value(review["response"]["patch"].clone()).unwrap();
         json_patch::patch(&mut pod, &serde_json::from_slice::<json_patch::Patch>(&patch.0).unwrap()).unwrap();
         assert_eq!(pod, expected);
-        assert_eq!(inject(&json!({"object": pod}), &injector), Verdict::default());
+        assert_eq!(inject(&json!({"object": pod}), &injector), AdmissionResponse::default());
     }
 
     #[test]

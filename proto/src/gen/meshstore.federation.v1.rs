@@ -198,7 +198,7 @@ pub struct ExportedSubset {
 pub struct ConfirmTrustBundleRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmTrustBundleResponse {
-    /// That of the stored PeerTrustBundle.
+    /// The digest of the stored PeerTrustBundle.
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
     /// Whether all connected proxies have acknowledged it.

@@ -2859,7 +2859,7 @@ pub struct ReportedCall {
     /// The proxy denied it, or had no route.
     #[prost(bool, tag = "12")]
     pub rejected: bool,
-    /// Those that began since the last report. 0: an earlier one is still open.
+    /// The calls that began since the last report. 0: an earlier one is still open.
     #[prost(uint64, tag = "13")]
     pub count: u64,
 }
@@ -3503,7 +3503,7 @@ pub struct Traffic {
     /// Opened TCP connections that carry no HTTP.
     #[prost(uint64, tag = "8")]
     pub connections: u64,
-    /// Those that were closed.
+    /// The connections that were closed.
     #[prost(uint64, tag = "9")]
     pub closed_connections: u64,
     /// Histograms of request and response body sizes in bytes. The bucket bounds are those of
@@ -3518,10 +3518,10 @@ pub struct Traffic {
     /// An HDR histogram of the durations: requests by microseconds, which are the middle of their bucket.
     #[prost(btree_map = "uint64, uint64", tag = "13")]
     pub latencies: ::prost::alloc::collections::BTreeMap<u64, u64>,
-    /// Those of `connections` that reached no endpoint, or that it has reset in place of a response.
+    /// The `connections` that reached no endpoint, or that it has reset in place of a response.
     #[prost(uint64, tag = "14")]
     pub failed_connections: u64,
-    /// Those of `connections`, and the requests, that the destination's proxy has denied.
+    /// The `connections`, and the requests, that the destination's proxy has denied.
     #[prost(uint64, tag = "15")]
     pub denied_connections: u64,
     #[prost(uint64, tag = "16")]
@@ -3541,7 +3541,7 @@ pub struct Traffic {
     pub active_requests: u64,
     /// Active requests that have had no response for five seconds or more.
     #[prost(uint64, tag = "22")]
-    pub waiting_requests: u64,
+    pub hung_requests: u64,
     /// The age of the oldest of these.
     #[prost(uint64, tag = "23")]
     pub longest_wait_micros: u64,
@@ -3760,7 +3760,7 @@ pub struct ServicesResponse {
     /// The time in which the traffic was counted.
     #[prost(double, tag = "3")]
     pub seconds: f64,
-    /// The one with the most victims first.
+    /// The one that affects the most services is first.
     #[prost(message, repeated, tag = "4")]
     pub incidents: ::prost::alloc::vec::Vec<Incident>,
 }
@@ -3770,11 +3770,11 @@ pub struct Incident {
     /// For example "fraud is slow (700 ms of its own); it delays payments and web."
     #[prost(string, tag = "1")]
     pub summary: ::prost::alloc::string::String,
-    /// The names of the cause and of its victims, nearest first.
+    /// The names of the cause and of the affected services, nearest first.
     #[prost(string, tag = "2")]
     pub cause: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
-    pub victims: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub affected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// When it began, in seconds of Unix time; 0 if that is unknown.
     #[prost(uint64, tag = "4")]
     pub since: u64,

@@ -28,7 +28,7 @@ pub struct TokenRequest {
     /// Leased tokens that go back to the bucket. The caller has given them up before the call, and never sends them again.
     #[prost(uint64, tag = "7")]
     pub returned: u64,
-    /// That of the lease of the returned tokens. They are ignored if the bucket has been refilled since.
+    /// The `refill_at` of the lease of the returned tokens. They are ignored after a later refill.
     #[prost(uint64, tag = "8")]
     pub refill_at: u64,
 }
@@ -182,7 +182,7 @@ pub struct Product {
     pub dry_run: bool,
     #[prost(bool, tag = "12")]
     pub fail_open: bool,
-    /// Those of `hosts` that no EditorGrant names, if the namespace has editors. There the product admits no client while a product of
+    /// The `hosts` that no EditorGrant names, if the namespace has editors. There the product admits no client while a product of
     /// another namespace protects the host.
     #[prost(string, repeated, tag = "13")]
     pub ungranted_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

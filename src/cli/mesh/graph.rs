@@ -172,9 +172,9 @@ fn print_table(
         let cells: Vec<_> = rows.iter().map(|(key, row)| cells(key, row, header.len())).collect();
         table::columns(&header, &cells, out)?;
         for ((from, to, _), row) in rows {
-            let waiting = Some(row.traffic.waiting_requests).filter(|count| *count > 0);
-            let waiting = waiting.map(|count| format!("requests that wait for a response: {count}"));
-            for note in Some(row.reason.clone()).filter(|reason| !reason.is_empty()).into_iter().chain(waiting) {
+            let hung = Some(row.traffic.hung_requests).filter(|count| *count > 0);
+            let hung = hung.map(|count| format!("requests that wait for a response: {count}"));
+            for note in Some(row.reason.clone()).filter(|reason| !reason.is_empty()).into_iter().chain(hung) {
                 writeln!(out, "{}", types::printable(&format!("{from} → {to}: {note}")))?;
             }
         }
@@ -239,7 +239,7 @@ fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> Value 
             "refusedConnections": observe::refused_connections(&row.traffic),
             "openConnections": row.traffic.open_connections,
             "activeRequests": row.traffic.active_requests,
-            "waitingRequests": row.traffic.waiting_requests,
+            "hungRequests": row.traffic.hung_requests,
             "deniedRequests": row.traffic.denied_requests,
             "retriedAttempts": row.traffic.retried_attempts,
             "requestBytes": row.bytes().0,

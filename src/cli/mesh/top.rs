@@ -124,10 +124,10 @@ fn document(response: &ServicesResponse) -> Value {
         })
     };
     let incident = |incident: &Incident| {
-        let Incident { summary, cause, victims, since, revision } = incident;
+        let Incident { summary, cause, affected, since, revision } = incident;
         let (since, revision) =
             (Some(since).filter(|since| **since > 0), Some(revision).filter(|revision| **revision > 0));
-        json!({"summary": summary, "cause": cause, "victims": victims, "since": since, "revision": revision})
+        json!({"summary": summary, "cause": cause, "affected": affected, "since": since, "revision": revision})
     };
     let members = response.members.iter().map(|member| json!({"name": member.name, "problem": member.problem}));
     json!({

@@ -4,7 +4,7 @@
 //! older one.
 
 use resources::{
-    Code, FieldError, Id, Resource, Spec, Stored,
+    Code, FieldError, Id, Resource, Spec, StoredResource,
     kinds::{
         gateway::{Gateway, Server, ServerTlsSettings},
         service_entry::ServiceEntry,
@@ -15,7 +15,7 @@ use resources::{
     selects, visible,
 };
 
-use super::finding;
+use super::field_error;
 use crate::mesh::Mesh;
 
 /// The conflicts of one resource of `mesh`.
@@ -39,22 +39,22 @@ fn sidecars(mesh: &Mesh, id: &Id, sidecar: &Sidecar) -> Option<FieldError> {
             _ => return None,
         };
         let message = format!("{} selects the same workloads, and only the older one applies", other.id());
-        Some(finding(code, id, "spec.workloadSelector", message, "merge the two"))
+        Some(field_error(code, id, "spec.workloadSelector", message, "merge the two"))
     })
 }
 
-fn telemetries(mesh: &Mesh, own: &Stored, telemetry: &Telemetry) -> Option<FieldError> {
+fn telemetries(mesh: &Mesh, own: &StoredResource, telemetry: &Telemetry) -> Option<FieldError> {
     let all = mesh.snapshot.all_in::<Telemetry>(&own.id().namespace);
     let competes = |other: &Telemetry| other.has_scope_of(telemetry);
     let others = all.filter(|other| other.id() != own.id() && other.spec().is_some_and(competes));
     let other = others.min_by_key(|other| other.age()).filter(|other| other.age() > own.age())?;
     let message = format!("{} applies to the same workloads, so it has no effect", other.id());
-    Some(finding(telemetry.conflict_code(), own.id(), "spec.selector", message, "merge the two"))
+    Some(field_error(telemetry.conflict_code(), own.id(), "spec.selector", message, "merge the two"))
 }
 
-fn routed_hosts(mesh: &Mesh, own: &Stored, service: &VirtualService) -> Vec<FieldError> {
+fn routed_hosts(mesh: &Mesh, own: &StoredResource, service: &VirtualService) -> Vec<FieldError> {
     let namespace = &own.id().namespace;
-    let competes = |other: &Stored| {
+    let competes = |other: &StoredResource| {
         other.spec::<VirtualService>().is_some_and(|spec| {
             let exports = [(&service.export_to[..], own.id()), (&spec.export_to[..], other.id())];
             other.id() != own.id() && spec.is_for_sidecars() && (other.id().namespace == *namespace || overlap(exports))
@@ -68,7 +68,7 @@ fn routed_hosts(mesh: &Mesh, own: &Stored, service: &VirtualService) -> Vec<Fiel
         }
         let message = format!("{} also routes {host:?}, and a sidecar follows only one of them", others.first()?.id());
         let suggestion = "put both into one resource, or separate them by exportTo";
-        Some(finding(Code::ConflictingHosts, own.id(), format_args!("spec.hosts[{index}]"), message, suggestion))
+        Some(field_error(Code::ConflictingHosts, own.id(), format_args!("spec.hosts[{index}]"), message, suggestion))
     };
     service.hosts.iter().enumerate().filter_map(conflict).collect()
 }
@@ -80,7 +80,7 @@ fn overlap(exports: [(&[String], &Id); 2]) -> bool {
     namespaces.any(|namespace| exports.iter().all(|(to, id)| visible(to, &id.namespace, namespace)))
 }
 
-fn servers(mesh: &Mesh, own: &Stored, gateway: &Gateway) -> Vec<FieldError> {
+fn servers(mesh: &Mesh, own: &StoredResource, gateway: &Gateway) -> Vec<FieldError> {
     let all = mesh.snapshot.all::<Gateway>();
     let others = all.filter(|(other, spec)| other.id() != own.id() && gateway.shares_proxies_with(spec));
     let others: Vec<_> =
@@ -92,7 +92,7 @@ fn servers(mesh: &Mesh, own: &Stored, gateway: &Gateway) -> Vec<FieldError> {
         {
             let field = format!("spec.servers[{index}].{field}");
             let message = format!("the newer {} {reason}", other.id());
-            found.push(finding(Code::ConflictingGateways, own.id(), field, message, "change one of them"));
+            found.push(field_error(Code::ConflictingGateways, own.id(), field, message, "change one of them"));
         }
         if let Some((other, _)) = others.iter().find(|(_, other)| share_certificate(server, other)) {
             let message = format!(
@@ -101,7 +101,7 @@ fn servers(mesh: &Mesh, own: &Stored, gateway: &Gateway) -> Vec<FieldError> {
             );
             let field = format!("spec.servers[{index}].tls");
             let suggestion = "keep their TLS settings equal, or use one Gateway";
-            found.push(finding(Code::DuplicateCertificate, own.id(), field, message, suggestion));
+            found.push(field_error(Code::DuplicateCertificate, own.id(), field, message, suggestion));
         }
     }
     found
@@ -130,7 +130,7 @@ fn protocols(mesh: &Mesh, id: &Id, entry: &ServiceEntry) -> Vec<FieldError> {
                 let message =
                     format!("{} gives port {} of {host:?} the protocol {:?}", other.id(), port.number, same.protocol);
                 let field = format!("spec.ports[{index}].protocol");
-                found.push(finding(Code::ConflictingProtocols, id, field, message, "use the same one in both"));
+                found.push(field_error(Code::ConflictingProtocols, id, field, message, "use the same one in both"));
             }
         }
     }

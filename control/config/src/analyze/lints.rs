@@ -16,7 +16,7 @@ use resources::{
     selects,
 };
 
-use super::finding;
+use super::field_error;
 use crate::mesh::{Mesh, policies::jwt_rules};
 
 /// The namespaces whose Services are not the user's. Source: Istio's `IsSystemNamespace`.
@@ -24,7 +24,7 @@ const SYSTEM_NAMESPACES: [&str; 5] =
     [ROOT_NAMESPACE, "kube-node-lease", "kube-public", "kube-system", "local-path-storage"];
 const REORDER: &str = "put the more specific route first";
 
-/// The findings about one resource of `mesh`.
+/// The lint messages about one resource of `mesh`.
 pub(super) fn check(mesh: &Mesh, resource: &Resource) -> Vec<FieldError> {
     let mut lints = Lints { mesh, id: &resource.id, found: Vec::new() };
     match &resource.spec {
@@ -53,7 +53,7 @@ struct Lints<'a> {
 
 impl Lints<'_> {
     fn report(&mut self, code: Code, field: impl Display, message: impl Into<String>, suggestion: &str) {
-        self.found.push(finding(code, self.id, field, message, suggestion));
+        self.found.push(field_error(code, self.id, field, message, suggestion));
     }
 
     fn protocols(&mut self, service: &Service) {

@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, fmt::Display, sync::Arc};
 
 use proto::mesh;
 use resources::{
-    Code, Diagnostic, Documents, FieldError, Id, Kind, Parsed, Resource, Stored,
+    Code, Diagnostic, Documents, FieldError, Id, Kind, ParsedResource, Resource, StoredResource,
     kinds::config_map::DEFAULT_TRUST_DOMAIN,
 };
 use types::{ClusterDomain, Revision, TrustDomain};
@@ -62,7 +62,7 @@ impl LiveMesh {
 struct Subject {
     snapshot: Snapshot,
     /// The resources of the snapshot, those of files with their lines.
-    resources: Vec<Parsed>,
+    resources: Vec<ParsedResource>,
     /// The resources that lack fields, since those are redacted or cannot be parsed. Their own validation would mislead.
     incomplete: BTreeSet<String>,
 }
@@ -139,7 +139,11 @@ impl Subject {
             match Resource::from_redacted(&id, &found.json) {
                 Ok((resource, is_redacted)) => {
                     let created = revision(found.create_revision);
-                    self.snapshot.put(Arc::new(Stored::new(resource.clone(), created, revision(found.mod_revision))));
+                    self.snapshot.put(Arc::new(StoredResource::new(
+                        resource.clone(),
+                        created,
+                        revision(found.mod_revision),
+                    )));
                     if !replaced.contains(&name) && !kind.is_imported() {
                         self.incomplete.extend(is_redacted.then_some(name));
                         self.resources.push(resource.into());
@@ -161,15 +165,15 @@ impl Subject {
     }
 
     /// Changes the configuration as `mesh apply` would.
-    fn add_files(&mut self, parsed: Vec<Parsed>, deleted: &[Parsed]) {
+    fn add_files(&mut self, parsed: Vec<ParsedResource>, deleted: &[ParsedResource]) {
         let revision = self.snapshot.revision.next();
         self.snapshot.revision = revision;
-        for Parsed { resource, .. } in deleted {
+        for ParsedResource { resource, .. } in deleted {
             self.snapshot.remove(&resource.id);
         }
-        for Parsed { resource, .. } in &parsed {
+        for ParsedResource { resource, .. } in &parsed {
             let created = self.snapshot.get(&resource.id).map_or(revision, |stored| stored.created);
-            self.snapshot.put(Arc::new(Stored::new(resource.clone(), created, revision)));
+            self.snapshot.put(Arc::new(StoredResource::new(resource.clone(), created, revision)));
         }
         self.resources.extend(parsed);
     }
@@ -183,15 +187,15 @@ impl Subject {
         let mut verdict = validate(&resources, &Snapshot::empty(Revision::FIRST), &snapshot, &trust_domain);
         verdict.errors.retain(|error| error.code.is_some() || !incomplete.contains(&error.resource));
         let mesh = Mesh::new(snapshot, None);
-        for Parsed { resource, origin, .. } in &resources {
+        for ParsedResource { resource, origin, .. } in &resources {
             let found = lints::check(&mesh, resource).into_iter().chain(conflicts::check(&mesh, resource));
-            verdict.warnings.extend(found.map(|finding| origin.locate(finding)));
+            verdict.warnings.extend(found.map(|field_error| origin.locate(field_error)));
         }
         [verdict.errors, [verdict.unresolved, verdict.warnings].concat()]
     }
 }
 
-fn finding(code: Code, id: &Id, field: impl Display, message: impl Into<String>, suggestion: &str) -> FieldError {
+fn field_error(code: Code, id: &Id, field: impl Display, message: impl Into<String>, suggestion: &str) -> FieldError {
     FieldError { code: Some(code), ..FieldError::new(id, field, message, suggestion) }
 }
 

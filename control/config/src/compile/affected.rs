@@ -8,16 +8,16 @@ use std::{
     sync::Arc,
 };
 
-use super::{Compiled, ProxyConfig};
-use crate::mesh::{Changes, ReadSet, Readers};
+use super::{CompiledMesh, ProxyConfig};
+use crate::mesh::{Changes, ReadSet, ReadSetIndex};
 
 /// The dependencies of proxies, which the caller numbers.
 #[derive(Debug, Default)]
 pub struct AffectedProxies {
-    /// Those of the newest configuration.
+    /// The changes of the newest configuration.
     changes: Arc<Changes>,
     /// The read sets, by their fingerprints.
-    readers: Readers<u64>,
+    readers: ReadSetIndex<u64>,
     /// The proxies that have each fingerprint.
     proxies: HashMap<u64, BTreeSet<u64>>,
     /// The fingerprints of each proxy, in order.
@@ -64,7 +64,7 @@ impl AffectedProxies {
     }
 
     /// The proxies whose configuration may differ in `later`, which descends from the last configuration.
-    pub fn advance_to(&mut self, later: &Compiled) -> BTreeSet<u64> {
+    pub fn advance_to(&mut self, later: &CompiledMesh) -> BTreeSet<u64> {
         let earlier = std::mem::replace(&mut self.changes, later.changes.clone());
         let Some(changed) = self.changes.since(&earlier) else { return self.fingerprints.keys().copied().collect() };
         self.readers.of(&changed).iter().filter_map(|set| self.proxies.get(set)).flatten().copied().collect()

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::SystemTime};
 
-use crate::mesh::namespace_trust::is_confined;
+use crate::mesh::namespace_trust::is_from_untrusted_namespace;
 use prost::Message;
 use proto::{
     envoy::extensions::transport_sockets::tls::v3::{GenericSecret, Secret, secret::Type},
     ratelimit::{ApiClientShard, ApiProductsFilter, Client, Credential, Operation, Product},
 };
 use resources::{
-    ROOT_NAMESPACE, Stored, covers,
+    ROOT_NAMESPACE, StoredResource, covers,
     kinds::{
         api::{ApiClient, ApiKey, ApiOperation, ApiProduct},
         editor_grant::EditorGrant,
@@ -17,7 +17,7 @@ use resources::{
 };
 use types::names::{API_SHARDS, api_shard};
 
-use super::{Compiled, EncodedResource, Provenance, rate_limits::rate, wire::inline};
+use super::{CompiledMesh, EncodedResource, Provenance, rate_limits::rate, wire::inline};
 use crate::mesh::Snapshot;
 
 /// What a gateway, or a member for its Envoys, needs to authorize API requests.
@@ -32,7 +32,7 @@ pub struct ApiConfig {
 /// The last [`ApiConfig`] of any revision.
 pub(super) type ApiCache = parking_lot::Mutex<Option<(Arc<ApiConfig>, Provenance)>>;
 
-impl Compiled {
+impl CompiledMesh {
     /// It is the same allocation until a product, client, key or `EditorGrant` changes.
     pub fn api(&self) -> Arc<ApiConfig> {
         // The lock is held while compiling, so that many gateways cost one pass over all keys.
@@ -61,10 +61,11 @@ fn compile(snapshot: &Snapshot) -> ApiConfig {
     ApiConfig { filter: ApiProductsFilter { products }, secrets }
 }
 
-fn product(snapshot: &Snapshot, stored: &Stored, spec: &ApiProduct) -> Product {
+fn product(snapshot: &Snapshot, stored: &StoredResource, spec: &ApiProduct) -> Product {
     let grants = snapshot.all_in::<EditorGrant>(&stored.id().namespace);
     let grants: Vec<_> = grants.filter_map(|grant| grant.spec::<EditorGrant>()).collect();
-    let is_administrators = grants.is_empty() && !stored.is_by_editor && !is_confined(snapshot, stored, ROOT_NAMESPACE);
+    let is_administrators =
+        grants.is_empty() && !stored.is_by_editor && !is_from_untrusted_namespace(snapshot, stored, ROOT_NAMESPACE);
     let is_granted =
         |host: &str| is_administrators || grants.iter().flat_map(|grant| &grant.hostnames).any(|own| covers(own, host));
     let credentials = spec.all_credentials();
@@ -98,7 +99,7 @@ fn shards<'a>(snapshot: &'a Snapshot, namespace: &str) -> impl Iterator<Item = (
     let index = |digest: &[u8]| usize::from(digest[0] % API_SHARDS);
     // Of two resources with the same credential, the older keeps it.
     let mut credentials = BTreeMap::new();
-    let mut claim = |stored: &'a Stored, credential: Credential| {
+    let mut claim = |stored: &'a StoredResource, credential: Credential| {
         let entry = credentials.entry((credential.digest.clone(), credential.is_jwt));
         let oldest = entry.or_insert_with(|| (stored.creation(), credential.clone()));
         if stored.creation() < oldest.0 {
@@ -147,7 +148,7 @@ mod tests {
             mesh("{apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {name: a}, spec: {hosts: [a.test]}}");
         let (stored, spec) = snapshot.all::<ApiProduct>().next().unwrap();
         for is_by_editor in [false, true] {
-            let stored = Stored { is_by_editor, ..Stored::clone(stored) };
+            let stored = StoredResource { is_by_editor, ..StoredResource::clone(stored) };
             assert_eq!(product(&snapshot, &stored, spec).ungranted_hosts.len(), usize::from(is_by_editor));
         }
     }

@@ -28,7 +28,7 @@ use resources::{
 };
 
 use super::{
-    Compiled,
+    CompiledMesh,
     ext_authz::{self, CustomRules, Providers},
     http_filters,
     jwt::{self, claim_matcher},
@@ -73,7 +73,7 @@ struct Rules {
 impl Authorization {
     /// `namespace` and `labels` are those of the workload.
     pub(crate) fn of(
-        compiled: &Compiled,
+        compiled: &CompiledMesh,
         namespace: &str,
         labels: &BTreeMap<String, String>,
         role: Role,

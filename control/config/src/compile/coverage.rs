@@ -9,7 +9,7 @@ use std::sync::Arc;
 use resources::kinds::config_map::parts;
 
 use super::{
-    Compiled, ProxyConfig, ResourceMap, named,
+    CompiledMesh, ProxyConfig, ResourceMap, named,
     selection::Selection,
     tables::{RoutePart, Tables},
     view::View,
@@ -24,7 +24,7 @@ use crate::{
 pub(super) struct Coverage {
     /// Ordered by their parts. The first is `Full` or `Base`.
     pub(super) tables: Vec<Arc<Tables>>,
-    /// Those of all parts.
+    /// The route tables of all parts.
     pub(super) routes: Arc<ResourceMap>,
     pub(super) view: Arc<View>,
     /// What the rest of the proxy's configuration was compiled from.
@@ -72,7 +72,7 @@ pub(super) fn retain_clusters(snapshot: &Snapshot, proxy: &Proxy) {
     }
 }
 
-impl Compiled {
+impl CompiledMesh {
     /// `own`: what the listeners and the properties of `proxy` were compiled from. What did not change is taken from `last`.
     pub(super) fn coverage(
         &self,

@@ -32,7 +32,7 @@ use resources::{
 };
 
 use super::{
-    Compiled, cluster, endpoint, listener, tls,
+    CompiledMesh, cluster, endpoint, listener, tls,
     wire::{duration, socket},
 };
 use crate::{
@@ -114,7 +114,7 @@ fn domain(peer: &Peer) -> String {
     format!("{}.peer", peer.name())
 }
 
-fn exported_hosts(compiled: &Compiled) -> impl Iterator<Item = (&Host, &ServiceExport)> {
+fn exported_hosts(compiled: &CompiledMesh) -> impl Iterator<Item = (&Host, &ServiceExport)> {
     compiled.snapshot.all::<ServiceExport>().filter_map(|(stored, export)| {
         let host = compiled.registry.first(&stored.fqdn(&stored.id().name))?;
         host.is_service().then_some((&**host, export))
@@ -122,7 +122,7 @@ fn exported_hosts(compiled: &Compiled) -> impl Iterator<Item = (&Host, &ServiceE
 }
 
 /// The workloads whose proxies terminate mutual TLS for a port, each with the port of its proxy.
-fn with_mtls<'a>(compiled: &Compiled, host: &'a Host, port: &Port) -> Vec<(&'a WorkloadEntry, u16)> {
+fn with_mtls<'a>(compiled: &CompiledMesh, host: &'a Host, port: &Port) -> Vec<(&'a WorkloadEntry, u16)> {
     let policies = compiled.peer_authentications.of(host.namespace());
     let ready = host.endpoints().into_iter().filter(|(_, workload)| host.is_ready(workload));
     let serving = ready.filter_map(|(_, workload)| Some((workload, port.at(workload)?)));
@@ -131,7 +131,7 @@ fn with_mtls<'a>(compiled: &Compiled, host: &'a Host, port: &Port) -> Vec<(&'a W
         .collect()
 }
 
-fn targets<'a>(compiled: &Compiled, host: &'a Host, port: &'a Port) -> Vec<Target<'a>> {
+fn targets<'a>(compiled: &CompiledMesh, host: &'a Host, port: &'a Port) -> Vec<Target<'a>> {
     let with_mtls = with_mtls(compiled, host, port);
     let rules = compiled.destination_rules.of(&host.name, host.namespace(), host.namespace());
     let merged = MergedRules(&rules);
@@ -152,7 +152,7 @@ fn instance_id(workload: &WorkloadEntry) -> String {
 }
 
 /// The instances of a host. If there are too many, a sample that has every set of labels, so that no subset becomes empty.
-fn instances(compiled: &Compiled, host: &Host) -> Vec<ExportedInstance> {
+fn instances(compiled: &CompiledMesh, host: &Host) -> Vec<ExportedInstance> {
     let mut instances = BTreeMap::new();
     for port in &host.ports {
         for (workload, _) in with_mtls(compiled, host, port) {
@@ -184,7 +184,7 @@ fn locality(workload: &WorkloadEntry) -> String {
 }
 
 /// The services that are exported to `peer`. They include no workload addresses.
-pub fn exports(compiled: &Compiled, peer: &Peer) -> Vec<ExportedService> {
+pub fn exports(compiled: &CompiledMesh, peer: &Peer) -> Vec<ExportedService> {
     let subset = |target: Target<'_>| ExportedSubset {
         server_name: target.server_name(peer),
         endpoints: u32::try_from(target.workloads.len()).unwrap_or(u32::MAX),
@@ -237,7 +237,7 @@ pub fn gateways(snapshot: &Snapshot) -> Vec<Gateway> {
 }
 
 /// The listener and the clusters of `proxy`, if it is an east-west gateway.
-pub(super) fn gateway(compiled: &Compiled, proxy: &Proxy) -> Option<(Listener, Vec<Cluster>)> {
+pub(super) fn gateway(compiled: &CompiledMesh, proxy: &Proxy) -> Option<(Listener, Vec<Cluster>)> {
     let is_gateway = proxy.namespace == GATEWAY_NAMESPACE && proxy.service_account == GATEWAY_ACCOUNT;
     let inbound = proxy.inbound.iter().find(|inbound| is_gateway && inbound.name == GATEWAY_PORT_NAME)?;
     let stats = listener::stat_prefix("gateway", inbound.bind, inbound.port, Protocol::Tcp);

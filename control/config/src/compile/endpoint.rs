@@ -50,7 +50,7 @@ pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment
     assignment
 }
 
-/// The same without the endpoints in other clusters.
+/// Like [`assignment`], without the endpoints in other clusters.
 pub(super) fn local_assignment(destination: &Destination<'_>) -> ClusterLoadAssignment {
     let Destination { policy, caller, snapshot, .. } = destination;
     let setting = policy.locality(&snapshot.mesh_config);

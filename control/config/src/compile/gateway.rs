@@ -37,7 +37,7 @@ use resources::{
 use types::pod::MANAGED_LABEL;
 
 use super::{
-    Authorization, Compiled,
+    Authorization, CompiledMesh,
     listener::{self, ListenerClass, Routes},
     names,
     routes::{Context, WeightedClusters, http_routes, is_catch_all, tcp_clusters},
@@ -45,7 +45,7 @@ use super::{
 use crate::{
     mesh::{
         ResolvedTargetPort, gateway_api,
-        namespace_trust::{is_confined, is_tenant_of_other},
+        namespace_trust::{is_from_untrusted_namespace, is_tenant_of_other},
         virtual_services::{BoundVirtualService, bound_to},
     },
     proxy::Proxy,
@@ -73,7 +73,7 @@ enum ExportScope {
 /// The gateways of one proxy.
 #[derive(Clone, Copy)]
 pub(super) struct Gateways<'a> {
-    pub(super) compiled: &'a Compiled,
+    pub(super) compiled: &'a CompiledMesh,
     pub(super) proxy: &'a Proxy,
 }
 
@@ -133,7 +133,8 @@ impl<'a> Gateways<'a> {
         let selecting = gateways.filter(|(_, gateway)| selects(&gateway.selector, &self.proxy.labels));
         // Its Gateway decides which namespaces a deployed proxy serves. Others are shared, as in Istio.
         let is_deployed = self.proxy.labels.contains_key(MANAGED_LABEL);
-        let is_foreign = |stored| is_deployed && is_confined(&self.compiled.snapshot, stored, &self.proxy.namespace);
+        let is_foreign =
+            |stored| is_deployed && is_from_untrusted_namespace(&self.compiled.snapshot, stored, &self.proxy.namespace);
         for (stored, gateway) in selecting.filter(|(stored, _)| !is_foreign(stored)) {
             for server in &gateway.servers {
                 let Some((number, port)) = self.port_numbers(server) else { continue };

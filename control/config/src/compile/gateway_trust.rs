@@ -26,7 +26,7 @@ use resources::kinds::{api::ApiProduct, authorization_policy::Rule, rate_limit::
 use types::names::{API_HEADERS, DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY};
 
 use super::{
-    Compiled,
+    CompiledMesh,
     proxy_headers::appends_for_gateways,
     proxy_settings::remove_all_spellings,
     wire::{any, edit, fields, text},
@@ -48,7 +48,12 @@ const CLIENT_ADDRESS: &str = "x-meshstore-client-address";
 const IDS_PER_EXPRESSION_MAX: usize = 16;
 
 /// Configures the inbound listeners of a sidecar.
-pub(super) fn apply(listeners: &mut [Listener], compiled: &Compiled, proxy: &Proxy, settings: &AppliedSettings<'_>) {
+pub(super) fn apply(
+    listeners: &mut [Listener],
+    compiled: &CompiledMesh,
+    proxy: &Proxy,
+    settings: &AppliedSettings<'_>,
+) {
     if listeners.is_empty() {
         return;
     }
@@ -79,7 +84,7 @@ pub(super) fn apply(listeners: &mut [Listener], compiled: &Compiled, proxy: &Pro
 }
 
 /// For an Envoy sidecar: removes the headers of API products, unless the caller is a gateway. Empty while the mesh has no product.
-pub(super) fn api_header_mutations(compiled: &Compiled, proxy: &Proxy) -> Vec<HeaderMutation> {
+pub(super) fn api_header_mutations(compiled: &CompiledMesh, proxy: &Proxy) -> Vec<HeaderMutation> {
     if compiled.snapshot.all::<ApiProduct>().next().is_none() {
         return Vec::new();
     }

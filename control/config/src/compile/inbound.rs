@@ -23,7 +23,7 @@ use resources::{
 use types::names::ANY_PORT;
 
 use super::{
-    Authorization, Compiled, cluster,
+    Authorization, CompiledMesh, cluster,
     east_west::admit_peers,
     listener::{self, ListenerClass, Routes},
     names::inbound_cluster,
@@ -71,8 +71,8 @@ pub(super) fn with_ingress(proxy: &Proxy, sidecar: Option<&Sidecar>) -> Proxy {
 }
 
 /// The inbound listeners of a workload.
-pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Authorization) -> Vec<Listener> {
-    let Compiled { mesh: Mesh { snapshot, registry, .. }, trust_domain, .. } = compiled;
+pub(super) fn listeners(compiled: &CompiledMesh, proxy: &Proxy, authorization: &Authorization) -> Vec<Listener> {
+    let CompiledMesh { mesh: Mesh { snapshot, registry, .. }, trust_domain, .. } = compiled;
     let policies = compiled.peer_authentications.of(&proxy.namespace);
     let one = |inbound: &Inbound| {
         let protocol = protocol(registry, proxy, inbound);

@@ -77,7 +77,7 @@ proptest! {
         let calling = |bits| full.iter().flat_map(move |proxy| [proxy.clone(), on_demand::calling(proxy, bits)]);
         let mut proxies: Vec<_> = calling(0).collect();
         let first: Vec<_> = RESOURCES.iter().zip(first).filter_map(|(row, spec)| Some(resource(row, spec?))).collect();
-        let mut compiled = Compiled::new(mesh(&first.join("---\n")), &trust_domain(), None);
+        let mut compiled = CompiledMesh::new(mesh(&first.join("---\n")), &trust_domain(), None);
         let mut last: Vec<_> = proxies.iter().map(|proxy| compiled.for_proxy(proxy, None)).collect();
         let mut affected = AffectedProxies::default();
         let mut woken = affected.advance_to(&compiled);
@@ -90,10 +90,10 @@ proptest! {
                 woken.extend((0..).zip(&proxies).filter(|(_, proxy)| proxy.on_demand.is_some()).map(|(key, _)| key));
             }
             let snapshot = changed(&compiled.snapshot, changes);
-            compiled = Compiled::new(snapshot.clone(), &trust_domain(), Some(&compiled));
+            compiled = CompiledMesh::new(snapshot.clone(), &trust_domain(), Some(&compiled));
             compiled = compiled.converged().unwrap_or(compiled);
             woken.extend(affected.advance_to(&compiled));
-            let from_scratch = Compiled::new(snapshot, &trust_domain(), None);
+            let from_scratch = CompiledMesh::new(snapshot, &trust_domain(), None);
             for (at, proxy) in proxies.iter().enumerate().filter(|(at, _)| follows & (1 << at) != 0) {
                 let is_woken = woken.remove(&(at as u64));
                 let next = if is_woken { compiled.for_proxy(proxy, Some(&last[at])) } else { last[at].clone() };

@@ -181,7 +181,7 @@ impl Provenance {
 
 /// The configuration at a revision, with everything that is compiled once for all proxies.
 #[derive(Debug, derive_more::Deref)]
-pub struct Compiled {
+pub struct CompiledMesh {
     #[deref]
     mesh: Mesh,
     /// This revision and those before it, in order.
@@ -206,7 +206,7 @@ struct Caches {
     api: api_products::ApiCache,
 }
 
-impl Compiled {
+impl CompiledMesh {
     /// Prepares a snapshot. What did not change is taken from `earlier`. Revisions share what they compile, so each
     /// may be the `earlier` of only one other.
     pub fn new(snapshot: Snapshot, trust_domain: &TrustDomain, earlier: Option<&Self>) -> Self {
@@ -404,7 +404,7 @@ impl Compiled {
 }
 
 /// The last revisions up to `revision`, in order.
-fn recent(earlier: Option<&Compiled>, revision: Revision) -> Vec<Revision> {
+fn recent(earlier: Option<&CompiledMesh>, revision: Revision) -> Vec<Revision> {
     let before = earlier.map(|earlier| earlier.recent.as_slice()).unwrap_or_default();
     let before = before.iter().copied().filter(|old| *old < revision);
     let mut recent: Vec<_> = before.chain([revision]).collect();

@@ -12,7 +12,7 @@ use resources::MESH;
 use types::names::HTTP_PROXY_ROUTES;
 
 use super::{
-    Compiled,
+    CompiledMesh,
     outbound::{OutboundTable, http_proxy_routes},
     pod::CalledPod,
     selection::Selection,
@@ -44,7 +44,7 @@ pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Optio
 
 /// The table `http_proxy/NAME`, and the cluster if `name` is the address of a pod. The table is empty if the mesh has no such
 /// host, or only a wildcard for it.
-pub(super) fn host_table(compiled: &Compiled, proxy: &Proxy, name: &str) -> (RouteConfiguration, Option<Cluster>) {
+pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> (RouteConfiguration, Option<Cluster>) {
     let Mesh { snapshot, registry, virtual_services, host_names, .. } = &**compiled;
     let candidates = host_names.candidates(name, &proxy.namespace, &snapshot.domain);
     let exists = |host: &String| {

@@ -19,7 +19,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use proto::envoy::config::route::v3::Route;
 use resources::{
-    MESH, Protocol, Resolution, Stored, Subnet, covers,
+    MESH, Protocol, Resolution, StoredResource, Subnet, covers,
     kinds::{
         editor_grant::{EditorGrant, is_top_level_domain},
         sidecar::OutboundTrafficMode,
@@ -28,7 +28,7 @@ use resources::{
 };
 
 use super::{
-    Compiled,
+    CompiledMesh,
     names::outbound_cluster,
     routes::{Context, connection_routes, default_route, direct_response, http_routes},
     selection::Selection,
@@ -38,7 +38,7 @@ use crate::{
     mesh::{
         Host, Mesh, Port, Read,
         gateway_api::Resolver,
-        namespace_trust::{is_confined, is_tenant_of_other, namespace_of_host},
+        namespace_trust::{is_from_untrusted_namespace, is_tenant_of_other, namespace_of_host},
         record_read,
         sidecars::Scope,
         virtual_services::BoundVirtualService,
@@ -55,7 +55,7 @@ const HTTP_PORT: u16 = 80;
 
 /// The route table of the HTTP proxy, with the selected hosts. The routes of unchanged hosts are taken from `last`.
 pub(super) fn http_proxy_routes(
-    compiled: &Compiled,
+    compiled: &CompiledMesh,
     proxy: &Proxy,
     selection: &Selection,
     last: Option<&OutboundTable>,
@@ -125,7 +125,7 @@ impl<'a> Router<'a> {
         self.mesh.virtual_services.best_match(name, &self.proxy.namespace, |stored| self.applies(stored, name, port))
     }
 
-    fn applies(&self, service: &Stored, name: &str, port: u16) -> bool {
+    fn applies(&self, service: &StoredResource, name: &str, port: u16) -> bool {
         self.scope.imports(&service.id().namespace, name, port) && self.may_claim(service, name)
     }
 
@@ -144,7 +144,7 @@ impl<'a> Router<'a> {
     }
 
     /// Whether a virtual service or a service entry may decide where the sidecar's calls of `name` go, which is a host name in any form or an address.
-    fn may_claim(&self, stored: &Stored, name: &str) -> bool {
+    fn may_claim(&self, stored: &StoredResource, name: &str) -> bool {
         let caller = &self.proxy.namespace;
         if !stored.resource.is_mirrored() || stored.id().namespace == *caller {
             return true;
@@ -155,7 +155,7 @@ impl<'a> Router<'a> {
         let pod = pod_addresses.find(name, snapshot).map(|pod| pod.id().namespace.as_str());
         let mut owners =
             services.map(|host| host.namespace()).chain(pod).chain(namespace_of_host(name, &snapshot.domain));
-        !owners.any(|owner| is_confined(snapshot, stored, owner))
+        !owners.any(|owner| is_from_untrusted_namespace(snapshot, stored, owner))
     }
 
     fn context(&self, service: &BoundVirtualService<'a>, port: u16) -> Context<'a> {

@@ -21,7 +21,7 @@ use types::{
 };
 
 use super::{
-    Compiled, cluster, listener,
+    CompiledMesh, cluster, listener,
     names::{self, outbound_cluster},
     outbound::tunnel,
     routes::default_route,
@@ -47,7 +47,7 @@ pub(super) fn target_port(pod: &Pod, port: &Port) -> Option<u16> {
 }
 
 /// The proxy with the inbound ports of its pod, if it is the sidecar of one. The last represents all other ports.
-pub(super) fn with_ports(compiled: &Compiled, proxy: &Proxy) -> Proxy {
+pub(super) fn with_ports(compiled: &CompiledMesh, proxy: &Proxy) -> Proxy {
     let Some(pod) = proxy.sidecar_pod().filter(|_| !proxy.is_proxyless) else { return proxy.clone() };
     let mut ports = exceptions(&compiled.peer_authentications.of(&proxy.namespace), &proxy.labels);
     let hosts = compiled.registry.serving(&proxy.namespace, &proxy.labels);
@@ -95,7 +95,7 @@ pub(super) fn merge_inbound(listeners: &mut Vec<Listener>, proxy: &Proxy) {
 
 /// A pod with a sidecar, as the destination of another pod.
 pub(super) struct CalledPod<'a> {
-    compiled: &'a Compiled,
+    compiled: &'a CompiledMesh,
     namespace: &'a str,
     entry: &'a WorkloadEntry,
     /// The services that select it.
@@ -104,7 +104,7 @@ pub(super) struct CalledPod<'a> {
 
 impl<'a> CalledPod<'a> {
     /// The pod at `address`, if `proxy` may call it by mutual TLS. `REGISTRY_ONLY` allows the pods of the services that it imports.
-    pub(super) fn find(compiled: &'a Compiled, proxy: &Proxy, address: &str) -> Option<Self> {
+    pub(super) fn find(compiled: &'a CompiledMesh, proxy: &Proxy, address: &str) -> Option<Self> {
         let snapshot = &compiled.snapshot;
         proxy.sidecar_pod().filter(|_| snapshot.mesh_config.enable_auto_mtls != Some(false))?;
         let stored = compiled.pod_addresses.find(address, snapshot)?;

@@ -303,7 +303,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        compile::{Compiled, ResourceType},
+        compile::{CompiledMesh, ResourceType},
         proxy::Inbound,
         testing::{gateway, istio, mesh, sidecar, trust_domain},
     };
@@ -316,7 +316,7 @@ mod tests {
              {{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: a}}, spec: {{}}}}\n{}",
             istio("Gateway", "edge", &format!("selector: {{istio: ingressgateway}}, servers: [{server}]"))
         );
-        let config = Compiled::new(mesh(&text), &trust_domain(), None).for_proxy(&gateway(), None);
+        let config = CompiledMesh::new(mesh(&text), &trust_domain(), None).for_proxy(&gateway(), None);
         let resource = config.resources(ResourceType::Listener).iter().next().unwrap();
         let listener: Listener = xds::unpack(&resource.body).unwrap();
         xds::ListenerConfig::compile(listener.clone()).expect("our proxy accepts it");
@@ -391,7 +391,7 @@ mod tests {
         let bind = [127, 0, 0, 1].into();
         let port = Inbound { name: "http".to_owned(), protocol: "HTTP".to_owned(), bind, port: 15006, app_port: 80 };
         let proxy = Proxy { inbound: vec![port], http_proxy_port: None, ..sidecar("web") };
-        let config = Compiled::new(mesh(text), &trust_domain(), None).for_proxy(&proxy, None);
+        let config = CompiledMesh::new(mesh(text), &trust_domain(), None).for_proxy(&proxy, None);
         let resources = config.resources(ResourceType::Listener);
         let listeners = resources.iter().map(|resource| xds::unpack::<Listener>(&resource.body).unwrap());
         let inbound = listeners.filter(|listener| listener.name.contains("15006"));

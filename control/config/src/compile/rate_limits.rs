@@ -24,12 +24,12 @@ use proto::{
     ratelimit::{self as wire, ApiProductsFilter, RateLimitFilter},
 };
 use resources::{
-    Stored,
+    StoredResource,
     kinds::rate_limit::{LimitRule, Rate, RateLimit, Unit},
 };
 
 use super::{
-    Authorization, Compiled, EncodedResource,
+    Authorization, CompiledMesh, EncodedResource,
     authorization::{Port, policy, rule_conditions},
     gateway_trust,
     http_filters::{self, FORWARD, ROUTER},
@@ -58,15 +58,15 @@ struct PortLimit<'a> {
     rules: Rbac,
 }
 
-impl Compiled {
+impl CompiledMesh {
     /// Whether this proxy enforces the `RateLimit`. No other may take its tokens.
-    pub fn enforces(&self, proxy: &Proxy, limit: &Stored) -> bool {
+    pub fn enforces(&self, proxy: &Proxy, limit: &StoredResource) -> bool {
         let proxy = complete_proxy(&self.snapshot, proxy);
         limit.spec().is_some_and(|spec| is_for(&self.snapshot, limit, spec, &proxy))
     }
 }
 
-fn is_for(snapshot: &Snapshot, stored: &Stored, spec: &RateLimit, proxy: &Proxy) -> bool {
+fn is_for(snapshot: &Snapshot, stored: &StoredResource, spec: &RateLimit, proxy: &Proxy) -> bool {
     applies_to(spec.targets(), stored, snapshot, &proxy.namespace, &proxy.labels)
 }
 
@@ -79,7 +79,7 @@ pub(super) fn discovered_name(ports: &[u16]) -> String {
 pub(super) fn add(
     listeners: &mut [Listener],
     proxy: &Proxy,
-    compiled: &Compiled,
+    compiled: &CompiledMesh,
     authorization: &Authorization,
 ) -> (Vec<Arc<EncodedResource>>, Vec<TypedExtensionConfig>) {
     let snapshot = &compiled.snapshot;
@@ -197,7 +197,7 @@ pub(super) fn rate(rate: &Rate) -> wire::Rate {
 
 impl<'a> PortLimit<'a> {
     /// `None` if no rule can match on this port.
-    fn new(stored: &Stored, spec: &'a RateLimit, port: Port<'_>) -> Option<Self> {
+    fn new(stored: &StoredResource, spec: &'a RateLimit, port: Port<'_>) -> Option<Self> {
         let id = stored.id();
         let everything = [LimitRule::default()];
         let rules = if spec.rules.is_empty() { &everything[..] } else { &spec.rules };
@@ -234,7 +234,7 @@ mod tests {
         for proxy in [gateway(), Proxy { inbound: vec![port], ..sidecar("web") }] {
             let envoy = Proxy { is_envoy: true, has_filter_chain: true, ..proxy };
             let bodies = |text: &str, resource_type| -> Vec<_> {
-                let config = Compiled::new(mesh(text), &trust_domain(), None).for_proxy(&envoy, None);
+                let config = CompiledMesh::new(mesh(text), &trust_domain(), None).for_proxy(&envoy, None);
                 config.resources(resource_type).iter().map(|resource| resource.body.clone()).collect()
             };
             assert_eq!(bodies(&open, ResourceType::Listener), bodies(&protected, ResourceType::Listener));

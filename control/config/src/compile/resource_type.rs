@@ -1,5 +1,5 @@
 //! The types of xDS resources. To add one, add a variant, its row in the table, and its resources in
-//! `Compiled::for_proxy`.
+//! `CompiledMesh::for_proxy`.
 
 /// A type of xDS resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -89,7 +89,7 @@ pub(super) fn split_clusters(clusters: WeightedClusters, mesh: &Mesh, namespace:
 
 /// A part of a destination's traffic.
 struct Share {
-    /// Of the destination.
+    /// The index of the destination.
     index: usize,
     cluster: String,
     weight: u32,
@@ -136,7 +136,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        Compiled, ResourceType, Snapshot,
+        CompiledMesh, ResourceType, Snapshot,
         compile::{outbound::http_proxy_routes, selection::Selection},
         testing::{errors, istio, mesh, sidecar, trust_domain, warnings, with},
     };
@@ -164,8 +164,12 @@ mod tests {
 
     /// The subsets and weights of the first route of the Service.
     fn shares(snapshot: Snapshot) -> Vec<(String, u32)> {
-        let table =
-            http_proxy_routes(&Compiled::new(snapshot, &trust_domain(), None), &sidecar("shop"), &Selection::All, None);
+        let table = http_proxy_routes(
+            &CompiledMesh::new(snapshot, &trust_domain(), None),
+            &sidecar("shop"),
+            &Selection::All,
+            None,
+        );
         let first = table.decoded().next().unwrap();
         let Some(Action::Route(action)) = &first.routes[0].action else { panic!("{first:?}") };
         let subset = |name: &str| name.split('|').nth(2).unwrap().to_owned();
@@ -213,7 +217,7 @@ mod tests {
         ];
         for (running, version, expected) in cases {
             let config =
-                Compiled::new(at_weight(10, running, ""), &trust_domain(), None).for_proxy(&sidecar("shop"), None);
+                CompiledMesh::new(at_weight(10, running, ""), &trust_domain(), None).for_proxy(&sidecar("shop"), None);
             let endpoints = config.resources(ResourceType::Endpoints);
             let cluster =
                 endpoints.get(&format!("outbound|80|version={version}|web.default.svc.cluster.local")).unwrap();

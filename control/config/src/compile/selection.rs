@@ -16,7 +16,7 @@ use crate::mesh::{
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) enum Selection {
     All,
-    /// Those with these full names.
+    /// The hosts with these full names.
     Only(BTreeSet<String>),
 }
 

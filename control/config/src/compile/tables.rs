@@ -6,7 +6,7 @@ use proto::envoy::config::route::v3::RouteConfiguration;
 use types::names::HTTP_PROXY_ROUTES;
 
 use super::{
-    Compiled, EncodedResource, Provenance, ResourceMap,
+    CompiledMesh, EncodedResource, Provenance, ResourceMap,
     gateway::Gateways,
     named, on_demand,
     outbound::{OutboundTable, http_proxy_routes},
@@ -60,7 +60,7 @@ pub(super) struct RouteKey {
     labels: BTreeMap<String, String>,
 }
 
-impl Compiled {
+impl CompiledMesh {
     /// A part of the routes of `proxy`. `last`: the same part of its last configuration.
     pub(super) fn tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<Tables>>) -> Arc<Tables> {
         let is_current = |tables: &Tables| tables.provenance.is_current(&self.changes);

@@ -55,7 +55,7 @@ use resources::kinds::{
 use types::TrustDomain;
 
 use super::{
-    Compiled,
+    CompiledMesh,
     inbound::services,
     names,
     wire::{any, boolean, edit, fields, list, structure, text},
@@ -78,7 +78,7 @@ const METADATA: &str = "meshstore";
 const LATEST: &str = "latest";
 
 /// Adds the telemetry configuration to the listeners of a proxy.
-pub(super) fn add(listeners: &mut [Listener], proxy: &Proxy, compiled: &Compiled) {
+pub(super) fn add(listeners: &mut [Listener], proxy: &Proxy, compiled: &CompiledMesh) {
     let snapshot = &compiled.snapshot;
     let applied = telemetry_of(snapshot, &proxy.namespace, &proxy.labels);
     let side = |side| ListenerTelemetry::new(&applied, side, proxy, snapshot, &compiled.trust_domain);

@@ -36,11 +36,11 @@ use crate::{
     testing::{BOOKINFO, gateway, labels, mesh, revision, secret, sidecar, trust_domain, with},
 };
 
-fn compiled(snapshot: Snapshot) -> Compiled {
-    Compiled::new(snapshot, &trust_domain(), None)
+fn compiled(snapshot: Snapshot) -> CompiledMesh {
+    CompiledMesh::new(snapshot, &trust_domain(), None)
 }
 
-fn bookinfo() -> Compiled {
+fn bookinfo() -> CompiledMesh {
     compiled(mesh(BOOKINFO))
 }
 
@@ -234,7 +234,7 @@ spec:
       subjectAltNames: [spiffe://cluster.local/ns/default/sa/books, spiffe://other/books]
 ";
     let own = TrustDomain::parse("mesh-1").expect("valid");
-    let config = Compiled::new(mesh(&format!("{BOOKINFO}\n---{rule}")), &own, None);
+    let config = CompiledMesh::new(mesh(&format!("{BOOKINFO}\n---{rule}")), &own, None);
     let books = cluster(&config.for_proxy(&sidecar("productpage"), None), "outbound|80||books.example.com");
     let socket = books.transport_socket.expect("mutual TLS").encode_to_vec();
     let socket = String::from_utf8_lossy(&socket);
@@ -308,7 +308,7 @@ fn another_namespace_captures_neither_an_instance_name_nor_an_external_name() {
     for (change, namespace, name) in [(service("default", "db"), "db", "db-0.db"), (grant("dev"), "dev", "other.dev")] {
         let first = compiled(mesh(&[service("db", "db-0"), service("dev", "other"), grant("db")].concat()));
         let before = first.for_proxy(&proxy, None);
-        let second = Compiled::new(with(&first.snapshot, &change), &trust_domain(), Some(&first));
+        let second = CompiledMesh::new(with(&first.snapshot, &change), &trust_domain(), Some(&first));
         let after = second.for_proxy(&proxy, Some(&before));
         let within = second.for_proxy(&Proxy { namespace: namespace.to_owned(), ..sidecar("web") }, None);
         for domain in [name.to_owned(), format!("{name}:80"), format!("{name}:*")] {
@@ -353,14 +353,15 @@ fn clients_use_plaintext_where_mutual_tls_is_disabled() {
         )
     };
     let first = bookinfo();
-    let count = |compiled: &Compiled| {
+    let count = |compiled: &CompiledMesh| {
         let config = compiled.for_proxy(&sidecar("productpage"), None);
         let endpoints: ClusterLoadAssignment = get(&config, ResourceType::Endpoints, REVIEWS);
         let all = endpoints.endpoints.iter().flat_map(|group| &group.lb_endpoints);
         let metadata = all.filter_map(|endpoint| endpoint.metadata.as_ref());
         metadata.filter(|metadata| metadata.filter_metadata.contains_key("envoy.transport_socket_match")).count()
     };
-    let change = |from: &Compiled, text: &str| Compiled::new(with(&from.snapshot, text), &trust_domain(), Some(from));
+    let change =
+        |from: &CompiledMesh, text: &str| CompiledMesh::new(with(&from.snapshot, text), &trust_domain(), Some(from));
     let secure = |text: &str| {
         let changed = change(&first, text);
         count(&changed.converged().unwrap_or(changed))
@@ -598,13 +599,13 @@ fn a_change_replaces_only_what_depends_on_it() {
     };
 
     let flip = "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {name: reviews}\nspec: {hosts: [reviews], http: [{route: [{destination: {host: reviews, subset: v3}}]}]}\n";
-    let second = Compiled::new(with(&first.snapshot, flip), &trust_domain(), Some(&first));
+    let second = CompiledMesh::new(with(&first.snapshot, flip), &trust_domain(), Some(&first));
     let after = second.for_proxy(&proxy, Some(&before));
     assert!(same(ResourceType::Cluster, &after) && same(ResourceType::Endpoints, &after));
     assert!(same(ResourceType::Listener, &after) && !same(ResourceType::Route, &after));
 
     let workload = "apiVersion: networking.istio.io/v1\nkind: WorkloadEntry\nmetadata: {name: reviews-v3}\nspec: {address: 127.0.0.1, ports: {http: 19084}, serviceAccount: bookinfo-reviews, labels: {app: reviews, version: v3, security.istio.io/tlsMode: istio}}\n";
-    let third = Compiled::new(with(&second.snapshot, workload), &trust_domain(), Some(&second));
+    let third = CompiledMesh::new(with(&second.snapshot, workload), &trust_domain(), Some(&second));
     let before = after;
     let after = third.for_proxy(&proxy, Some(&before));
     let same = |kind, after: &ProxyConfig| is_same(before.resources(kind), after.resources(kind));
@@ -623,7 +624,7 @@ fn a_change_replaces_only_what_depends_on_it() {
     assert_eq!(changed, ["outbound|9080|v3|reviews.default.svc.cluster.local", REVIEWS]);
 
     // Written again with the same content, as when a proxy re-registers: nothing is sent.
-    let again = Compiled::new(with(&third.snapshot, workload), &trust_domain(), Some(&third));
+    let again = CompiledMesh::new(with(&third.snapshot, workload), &trust_domain(), Some(&third));
     let unchanged = again.for_proxy(&proxy, Some(&after));
     assert!(
         ResourceType::all()
@@ -761,9 +762,9 @@ fn is_same(before: &Resources, after: &Resources) -> bool {
 fn the_cluster_domain_is_a_setting_that_renames_all_services() {
     let settings = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system}, \
                     data: {mesh: 'clusterDomain: corp.example'}}";
-    let before = Compiled::new(mesh(&BOOKINFO.replace(".default.svc.cluster.local", "")), &trust_domain(), None);
+    let before = CompiledMesh::new(mesh(&BOOKINFO.replace(".default.svc.cluster.local", "")), &trust_domain(), None);
     let proxies = [sidecar("productpage"), gateway()].map(|proxy| (before.for_proxy(&proxy, None), proxy));
-    let after = Compiled::new(with(&before.snapshot, settings), &trust_domain(), Some(&before));
+    let after = CompiledMesh::new(with(&before.snapshot, settings), &trust_domain(), Some(&before));
     for (last, proxy) in proxies {
         let config = after.for_proxy(&proxy, Some(&last));
         assert!(

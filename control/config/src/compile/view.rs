@@ -12,10 +12,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use resources::{Kind, Protocol, Stored, kinds::gateway_api::GATEWAY_LABEL};
+use resources::{Kind, Protocol, StoredResource, kinds::gateway_api::GATEWAY_LABEL};
 
 use super::{
-    Compiled, EncodedResource, Provenance, ResourceMap,
+    CompiledMesh, EncodedResource, Provenance, ResourceMap,
     cluster::{self, Destination},
     endpoint,
     resource::replaced,
@@ -49,12 +49,12 @@ pub(super) struct View {
 #[derive(Debug)]
 struct CompiledHost {
     name: Arc<str>,
-    declared: Arc<Stored>,
+    declared: Arc<StoredResource>,
     /// Other service entries may add to `declared`.
     merged: Vec<Arc<Host>>,
     /// The destination rules, and the `PeerAuthentication` policies.
-    rules: [Vec<Arc<Stored>>; 3],
-    workloads: Vec<Arc<Stored>>,
+    rules: [Vec<Arc<StoredResource>>; 3],
+    workloads: Vec<Arc<StoredResource>>,
     /// The properties of a client that the rules depend on.
     caller: Caller,
     /// Everything else.
@@ -65,8 +65,8 @@ struct CompiledHost {
 
 impl CompiledHost {
     /// Whether it was compiled from exactly these resources.
-    fn is_of(&self, host: &Host, rules: &[Vec<Arc<Stored>>; 3]) -> bool {
-        let same = |left: &[Arc<Stored>], right: &[Arc<Stored>]| {
+    fn is_of(&self, host: &Host, rules: &[Vec<Arc<StoredResource>>; 3]) -> bool {
+        let same = |left: &[Arc<StoredResource>], right: &[Arc<StoredResource>]| {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };
         Arc::ptr_eq(&self.declared, &host.stored)
@@ -88,7 +88,13 @@ struct CachedHosts {
 }
 
 impl HostCache {
-    fn get(&self, host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: &Compiled) -> Arc<CompiledHost> {
+    fn get(
+        &self,
+        host: &Host,
+        rules: [Vec<Arc<StoredResource>>; 3],
+        caller: Caller,
+        inputs: &CompiledMesh,
+    ) -> Arc<CompiledHost> {
         let fits = |compiled: &Arc<CompiledHost>| {
             compiled.is_of(host, &rules) && compiled.caller == caller && compiled.provenance.is_current(&inputs.changes)
         };
@@ -120,7 +126,7 @@ impl CachedHosts {
 }
 
 /// The host `name` as `caller` sees it.
-fn host(caller: &Caller, name: &str, inputs: &Compiled) -> Option<Arc<CompiledHost>> {
+fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option<Arc<CompiledHost>> {
     let Mesh { snapshot, registry, destination_rules, .. } = &inputs.mesh;
     let host = registry.find(name, &caller.namespace)?;
     let rules = destination_rules.effective(&host.name, host.namespace(), caller);
@@ -139,7 +145,7 @@ fn host(caller: &Caller, name: &str, inputs: &Compiled) -> Option<Arc<CompiledHo
     Some(inputs.caches.hosts.get(host, [rules, now, before], relevant, inputs))
 }
 
-impl Compiled {
+impl CompiledMesh {
     /// The view of `proxy`. `last`: that of its last configuration.
     pub(super) fn view(&self, proxy: &Proxy, selection: &Arc<Selection>, last: Option<&Arc<View>>) -> Arc<View> {
         let is_current = |view: &View| {
@@ -160,7 +166,7 @@ impl Compiled {
 
 impl View {
     /// Compiles the view of `caller`. What did not change is taken from `earlier`.
-    fn new(caller: &Caller, selection: &Arc<Selection>, inputs: &Compiled, earlier: Option<&Self>) -> Self {
+    fn new(caller: &Caller, selection: &Arc<Selection>, inputs: &CompiledMesh, earlier: Option<&Self>) -> Self {
         let changes = &inputs.changes;
         let mut hosts = earlier.map(|earlier| earlier.hosts.clone()).unwrap_or_default();
         let incremental = earlier
@@ -227,7 +233,12 @@ impl View {
     }
 }
 
-fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: &Compiled) -> CompiledHost {
+fn compile_host(
+    host: &Host,
+    rules: [Vec<Arc<StoredResource>>; 3],
+    caller: Caller,
+    inputs: &CompiledMesh,
+) -> CompiledHost {
     let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, &caller, inputs));
     let declared = host.stored.clone();
     let workloads = host.workloads.clone();
@@ -248,11 +259,11 @@ fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, input
 /// The clusters and endpoints of a host.
 fn compile(
     host: &Host,
-    rules: &[Vec<Arc<Stored>>; 3],
+    rules: &[Vec<Arc<StoredResource>>; 3],
     caller: &Caller,
-    inputs: &Compiled,
+    inputs: &CompiledMesh,
 ) -> (Vec<Arc<EncodedResource>>, Vec<Arc<EncodedResource>>) {
-    let Compiled { mesh: Mesh { snapshot, .. }, trust_domain, .. } = inputs;
+    let CompiledMesh { mesh: Mesh { snapshot, .. }, trust_domain, .. } = inputs;
     let [destination_rules, now, before] = rules;
     let peer_authentications = &[now.clone(), before.clone()];
     let merged = MergedRules(destination_rules);

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{
-    Id, MESH, ROOT_NAMESPACE, Spec, Stored, covers,
+    Id, MESH, ROOT_NAMESPACE, Spec, StoredResource, covers,
     kinds::{
         authorization_policy::{Action, AuthorizationPolicy, is_dry_run},
         destination_rule::{ClientTlsMode, DestinationRule, LoadBalancerSettings, SimpleLb, TrafficPolicy},
@@ -25,7 +25,7 @@ use resources::{
 use super::{gateway_api, routes};
 use crate::mesh::rollouts::state_of_host;
 use crate::{
-    compile::Compiled,
+    compile::CompiledMesh,
     mesh::{
         Host, Source,
         policies::{applies_to, selector_applies_to},
@@ -34,14 +34,14 @@ use crate::{
 
 /// A service whose requests resources change.
 pub(super) struct DescribedService<'a> {
-    compiled: &'a Compiled,
+    compiled: &'a CompiledMesh,
     host: &'a Host,
     /// The labels of its workloads. Without workloads, those that it selects them by.
     labels: Vec<&'a BTreeMap<String, String>>,
 }
 
 impl<'a> DescribedService<'a> {
-    pub(super) fn new(compiled: &'a Compiled, host: &'a Host) -> Self {
+    pub(super) fn new(compiled: &'a CompiledMesh, host: &'a Host) -> Self {
         let mut labels: Vec<_> = host.endpoints().into_iter().map(|(_, workload)| &workload.labels).collect();
         if let (true, Source::Selector(selector)) = (labels.is_empty(), &host.source) {
             labels.push(selector);
@@ -50,7 +50,7 @@ impl<'a> DescribedService<'a> {
     }
 
     /// `None` if the resource changes nothing here.
-    pub(super) fn effect_of(&self, stored: &Arc<Stored>) -> Option<String> {
+    pub(super) fn effect_of(&self, stored: &Arc<StoredResource>) -> Option<String> {
         match &stored.resource.spec {
             Spec::Service(_) | Spec::ServiceEntry(_) | Spec::ServiceImport(_) => self.declaration(stored),
             Spec::ServiceExport(export) => self.export(stored, export),
@@ -105,20 +105,20 @@ impl<'a> DescribedService<'a> {
         }
     }
 
-    fn declaration(&self, stored: &Arc<Stored>) -> Option<String> {
+    fn declaration(&self, stored: &Arc<StoredResource>) -> Option<String> {
         let ports: Vec<_> = self.host.ports.iter().map(|port| port.number.to_string()).collect();
         let ports = if ports.len() == 1 { format!("port {}", ports[0]) } else { format!("ports {}", ports.join(", ")) };
         Arc::ptr_eq(stored, &self.host.stored).then(|| format!("Declares the service with {ports}."))
     }
 
-    fn export(&self, stored: &Stored, export: &ServiceExport) -> Option<String> {
+    fn export(&self, stored: &StoredResource, export: &ServiceExport) -> Option<String> {
         let peers = if export.to.is_empty() { "all other clusters".to_owned() } else { export.to.join(", ") };
         let merged = if export.merge { ", and lets local clients fail over to theirs" } else { "" };
         let is_for_host = stored.fqdn(&stored.id().name) == self.host.name;
         is_for_host.then(|| format!("Exports the service to {peers}{merged}."))
     }
 
-    fn virtual_service(&self, stored: &Stored, service: &VirtualService) -> Option<String> {
+    fn virtual_service(&self, stored: &StoredResource, service: &VirtualService) -> Option<String> {
         let namespace = &stored.id().namespace;
         let is_host =
             service.hosts.iter().any(|host| self.compiled.snapshot.domain.fqdn(host, namespace) == self.host.name);
@@ -133,7 +133,7 @@ impl<'a> DescribedService<'a> {
     }
 
     /// Callers apply the rules of their own namespace, else those of the service's, else those of the mesh.
-    fn destination_rule(&self, stored: &Arc<Stored>, rule: &DestinationRule) -> Option<String> {
+    fn destination_rule(&self, stored: &Arc<StoredResource>, rule: &DestinationRule) -> Option<String> {
         let namespace = &stored.id().namespace;
         if !covers(&self.compiled.snapshot.domain.fqdn(&rule.host, namespace), &self.host.name) {
             return None;
@@ -160,7 +160,7 @@ impl<'a> DescribedService<'a> {
         Some(format!("{callers} {effects}."))
     }
 
-    fn health_check(&self, stored: &Arc<Stored>) -> Option<String> {
+    fn health_check(&self, stored: &Arc<StoredResource>) -> Option<String> {
         let rules = &self.compiled.destination_rules;
         let checks = rules.health_checks(&self.host.name, self.host.namespace(), &stored.id().namespace);
         let is_used = checks.iter().any(|check| Arc::ptr_eq(check, stored));
@@ -168,7 +168,7 @@ impl<'a> DescribedService<'a> {
     }
 
     /// A gateway matters if one of its virtual services routes to this service.
-    fn gateway(&self, stored: &Stored, gateway: &Gateway) -> Option<String> {
+    fn gateway(&self, stored: &StoredResource, gateway: &Gateway) -> Option<String> {
         let routes_here = services_at(self.compiled, stored.id())
             .any(|(service, spec)| routes::routes_to(spec, service, &self.host.name));
         let port = |server: &Server| {
@@ -179,7 +179,7 @@ impl<'a> DescribedService<'a> {
         routes_here.then(|| format!("Accepts ingress traffic on {}.", ports.join("; ")))
     }
 
-    fn peer_authentication(&self, stored: &Stored, policy: &PeerAuthentication) -> Option<String> {
+    fn peer_authentication(&self, stored: &StoredResource, policy: &PeerAuthentication) -> Option<String> {
         if stored.id().namespace == ROOT_NAMESPACE && policy.labels().is_some() {
             return None;
         }
@@ -198,7 +198,7 @@ impl<'a> DescribedService<'a> {
             .then(|| format!("{accepts}{narrower}."))
     }
 
-    fn request_authentication(&self, stored: &Stored, policy: &RequestAuthentication) -> Option<String> {
+    fn request_authentication(&self, stored: &StoredResource, policy: &RequestAuthentication) -> Option<String> {
         let issuers: Vec<_> = policy
             .jwt_rules
             .iter()
@@ -208,7 +208,7 @@ impl<'a> DescribedService<'a> {
         applies.then(|| format!("Verifies JWTs from {}, and rejects invalid ones.", issuers.join(", ")))
     }
 
-    fn proxy_settings(&self, stored: &Stored, settings: &ProxySettings) -> Option<String> {
+    fn proxy_settings(&self, stored: &StoredResource, settings: &ProxySettings) -> Option<String> {
         let parts = [
             settings.headers.is_some().then_some("headers"),
             settings.compression.is_some().then_some("compression"),
@@ -220,7 +220,7 @@ impl<'a> DescribedService<'a> {
         applies.then(|| format!("Configures {} for inbound requests.", parts.join(", ")))
     }
 
-    fn authorization_policy(&self, stored: &Stored, policy: &AuthorizationPolicy) -> Option<String> {
+    fn authorization_policy(&self, stored: &StoredResource, policy: &AuthorizationPolicy) -> Option<String> {
         if !self.applies(stored, policy.scope()) {
             return None;
         }
@@ -239,7 +239,7 @@ impl<'a> DescribedService<'a> {
         Some(if is_dry_run(stored) { format!("Dry run, not enforced: {effect}.") } else { format!("{effect}.") })
     }
 
-    fn sidecar(&self, stored: &Stored, sidecar: &Sidecar) -> Option<String> {
+    fn sidecar(&self, stored: &StoredResource, sidecar: &Sidecar) -> Option<String> {
         let namespace = &stored.id().namespace;
         let selector = sidecar.workload_selector.as_ref().map(|selector| &selector.labels);
         let selects_one = selector.is_none_or(|selector| self.labels.iter().any(|labels| selects(selector, labels)));
@@ -253,7 +253,7 @@ impl<'a> DescribedService<'a> {
         applies.then(|| format!("Its workloads {effects}."))
     }
 
-    fn telemetry(&self, stored: &Stored, telemetry: &Telemetry) -> Option<String> {
+    fn telemetry(&self, stored: &StoredResource, telemetry: &Telemetry) -> Option<String> {
         let names = |providers: &[ProviderRef]| {
             let names: Vec<_> = providers.iter().map(|provider| &*provider.name).collect();
             if names.is_empty() { String::new() } else { format!(" to {}", names.join(", ")) }
@@ -275,13 +275,13 @@ impl<'a> DescribedService<'a> {
         applies.then(|| format!("Its proxy {}{narrower}.", effects.join(", ")))
     }
 
-    fn objective(&self, stored: &Stored, objective: &Objective) -> Option<String> {
+    fn objective(&self, stored: &StoredResource, objective: &Objective) -> Option<String> {
         let is_for = stored.fqdn(&objective.service) == self.host.name;
         is_for.then(|| format!("SLO: {}.", objective.summary()))
     }
 
     /// Whether a policy applies to one of the workloads.
-    fn applies(&self, policy: &Stored, scope: Scope<'_>) -> bool {
+    fn applies(&self, policy: &StoredResource, scope: Scope<'_>) -> bool {
         self.labels
             .iter()
             .any(|labels| applies_to(scope, policy, &self.compiled.snapshot, self.host.namespace(), labels))
@@ -290,10 +290,10 @@ impl<'a> DescribedService<'a> {
 
 /// The virtual services of a gateway.
 pub(super) fn services_at<'a>(
-    compiled: &'a Compiled,
+    compiled: &'a CompiledMesh,
     gateway: &'a Id,
-) -> impl Iterator<Item = (&'a Arc<Stored>, &'a VirtualService)> {
-    let is_bound = move |(service, spec): &(&Arc<Stored>, &VirtualService)| {
+) -> impl Iterator<Item = (&'a Arc<StoredResource>, &'a VirtualService)> {
+    let is_bound = move |(service, spec): &(&Arc<StoredResource>, &VirtualService)| {
         let mut gateways = spec.gateways.iter().filter(|name| *name != MESH);
         gateways.any(|name| gateway_id(name, &service.id().namespace) == *gateway)
     };

@@ -1,7 +1,7 @@
 //! What the resources of the Gateway API do to the requests of a service.
 
 use resources::{
-    Stored,
+    StoredResource,
     kinds::{
         gateway_api::{ListenerSpec, Route},
         virtual_service::VirtualService,
@@ -10,7 +10,7 @@ use resources::{
 
 use super::routes::routes_to;
 use crate::{
-    compile::Compiled,
+    compile::CompiledMesh,
     mesh::{
         Host,
         gateway_api::{Resolver, backend_tls},
@@ -18,14 +18,14 @@ use crate::{
 };
 
 /// A route as a virtual service. `None` for other resources, and for a route that no parent accepts.
-pub(super) fn to_virtual_service(compiled: &Compiled, stored: &Stored) -> Option<VirtualService> {
+pub(super) fn to_virtual_service(compiled: &CompiledMesh, stored: &StoredResource) -> Option<VirtualService> {
     Resolver::of(compiled).to_virtual_service(Route::of(stored)?)
 }
 
 /// A listener matters if one of its routes forwards to `host`.
 pub(super) fn listeners(
-    compiled: &Compiled,
-    owner: &Stored,
+    compiled: &CompiledMesh,
+    owner: &StoredResource,
     listeners: &[ListenerSpec],
     host: &Host,
 ) -> Option<String> {
@@ -43,7 +43,7 @@ pub(super) fn listeners(
 }
 
 /// A `BackendTLSPolicy` matters if it applies to a port of `host`.
-pub(super) fn policy(compiled: &Compiled, stored: &Stored, host: &Host) -> Option<String> {
+pub(super) fn policy(compiled: &CompiledMesh, stored: &StoredResource, host: &Host) -> Option<String> {
     let mut all = host.ports.iter().filter_map(|port| backend_tls(&compiled.snapshot, host, port));
     all.find(|tls| tls.policy == stored.id()).map(|tls| format!("Clients originate TLS with the SNI {}.", tls.sni))
 }

@@ -15,11 +15,11 @@ mod routes;
 use std::{collections::BTreeSet, sync::Arc};
 
 use parking_lot::Mutex;
-use resources::{Protocol, Stored};
+use resources::{Protocol, StoredResource};
 use types::{ClusterDomain, Revision};
 
 use crate::{
-    compile::{Compiled, registered_name, remote::imports},
+    compile::{CompiledMesh, registered_name, remote::imports},
     mesh::{Host, Port},
 };
 use effects::{DescribedService, services_at};
@@ -30,7 +30,7 @@ pub use rollouts::RolloutDescription;
 #[derive(Clone, derive_more::Debug)]
 #[debug("MeshDescription")]
 pub struct MeshDescription {
-    newest: Arc<dyn Fn() -> Option<Arc<Compiled>> + Send + Sync>,
+    newest: Arc<dyn Fn() -> Option<Arc<CompiledMesh>> + Send + Sync>,
     /// The cached services of the last revision that was queried.
     services: Arc<Mutex<Option<(Revision, Services)>>>,
 }
@@ -140,7 +140,7 @@ impl Default for MeshDescription {
 
 impl MeshDescription {
     /// `newest` returns the newest configuration; `None` until one was read.
-    pub fn new(newest: impl Fn() -> Option<Arc<Compiled>> + Send + Sync + 'static) -> Self {
+    pub fn new(newest: impl Fn() -> Option<Arc<CompiledMesh>> + Send + Sync + 'static) -> Self {
         Self { newest: Arc::new(newest), services: Arc::default() }
     }
 
@@ -200,7 +200,7 @@ impl MeshDescription {
     pub fn find(&self, text: &str, max: usize) -> Vec<FoundResource> {
         let Some(compiled) = self.compiled() else { return Vec::new() };
         let found = compiled.snapshot.iter().filter(|stored| stored.id().name.contains(text)).take(max);
-        let service = |stored: &Arc<Stored>| {
+        let service = |stored: &Arc<StoredResource>| {
             // Uses a gateway's first virtual service instead, since testing the gateway against every host would be
             // slow.
             let mut bound = services_at(&compiled, stored.id());
@@ -209,7 +209,7 @@ impl MeshDescription {
                 compiled.registry.all().find(|host| DescribedService::new(&compiled, host).effect_of(stored).is_some());
             affected.map(|host| (host.namespace().to_owned(), host.service_name().to_owned()))
         };
-        let describe = |stored: &Arc<Stored>| FoundResource {
+        let describe = |stored: &Arc<StoredResource>| FoundResource {
             kind: stored.id().kind.name().to_owned(),
             namespace: stored.id().namespace.clone(),
             name: stored.id().name.clone(),
@@ -218,12 +218,12 @@ impl MeshDescription {
         found.map(describe).collect()
     }
 
-    fn compiled(&self) -> Option<Arc<Compiled>> {
+    fn compiled(&self) -> Option<Arc<CompiledMesh>> {
         (self.newest)()
     }
 }
 
-fn service(host: &Host, compiled: &Compiled) -> ServiceDescription {
+fn service(host: &Host, compiled: &CompiledMesh) -> ServiceDescription {
     let port = |port: &Port| PortDescription {
         name: port.name.clone(),
         number: port.number,
@@ -260,7 +260,7 @@ fn endpoints(host: &Host) -> Vec<EndpointDescription> {
 }
 
 /// One endpoint for each other cluster that has workloads for the host.
-fn peers<'a>(host: &'a Host, compiled: &'a Compiled) -> impl Iterator<Item = EndpointDescription> {
+fn peers<'a>(host: &'a Host, compiled: &'a CompiledMesh) -> impl Iterator<Item = EndpointDescription> {
     let imports = imports(&compiled.snapshot, host).into_iter();
     imports.filter(|(_, import)| import.has_endpoints()).map(|(peer, _)| EndpointDescription {
         workload: String::new(),
@@ -273,7 +273,7 @@ fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-fn resource(stored: &Stored, effect: String) -> ResourceDescription {
+fn resource(stored: &StoredResource, effect: String) -> ResourceDescription {
     let id = stored.id();
     let document = stored.resource.redacted_document();
     ResourceDescription {

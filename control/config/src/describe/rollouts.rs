@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use resources::{
-    Id, Kind, Stored,
+    Id, Kind, StoredResource,
     kinds::rollout::{Rollout, RolloutState},
 };
 use types::Revision;
@@ -26,7 +26,7 @@ pub struct RolloutDescription {
     pub state_revision: Option<Revision>,
     /// The ready endpoints of the stable version.
     pub stable_endpoints: usize,
-    /// Those of the canary.
+    /// The ready endpoints of the canary.
     pub canary_endpoints: usize,
 }
 
@@ -34,7 +34,7 @@ impl MeshDescription {
     /// All rollouts, by namespace and name.
     pub fn rollouts(&self) -> Vec<RolloutDescription> {
         let Some(compiled) = self.compiled() else { return Vec::new() };
-        let describe = |(stored, spec): (&Arc<Stored>, &Rollout)| {
+        let describe = |(stored, spec): (&Arc<StoredResource>, &Rollout)| {
             let id = stored.id().clone();
             let host = stored.fqdn(&id.name);
             let state = compiled.snapshot.get(&RolloutState::id(&id));

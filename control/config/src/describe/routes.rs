@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use resources::{
-    Kind, Stored, StringMatch,
+    Kind, StoredResource, StringMatch,
     kinds::virtual_service::{
         Destination, HttpMatchRequest, HttpRoute, L4Match, TcpDestination, TcpRoute, TlsMatch, TlsRoute, VirtualService,
     },
@@ -11,10 +11,10 @@ use resources::{
 use types::names::route_label;
 
 use super::{DestinationDescription, SplitDescription, gateway_api};
-use crate::{compile::Compiled, mesh::destination_rules::MergedRules};
+use crate::{compile::CompiledMesh, mesh::destination_rules::MergedRules};
 
 /// The routes to `host`, in the order of their resources and rules.
-pub(super) fn to(compiled: &Compiled, host: &str) -> Vec<SplitDescription> {
+pub(super) fn to(compiled: &CompiledMesh, host: &str) -> Vec<SplitDescription> {
     let services = compiled.snapshot.all::<VirtualService>();
     let splits = services.flat_map(|(stored, service)| Routes { compiled, stored }.of(service, host));
     let converted = compiled
@@ -25,7 +25,7 @@ pub(super) fn to(compiled: &Compiled, host: &str) -> Vec<SplitDescription> {
 }
 
 /// Whether a virtual service routes requests to `host`.
-pub(super) fn routes_to(service: &VirtualService, stored: &Stored, host: &str) -> bool {
+pub(super) fn routes_to(service: &VirtualService, stored: &StoredResource, host: &str) -> bool {
     let http = service.http.iter().flat_map(|route| &route.route).filter_map(|to| to.destination.as_ref());
     let tcp = service.tcp.iter().flat_map(|route| &route.route);
     let tls = service.tls.iter().flat_map(|route| &route.route);
@@ -35,8 +35,8 @@ pub(super) fn routes_to(service: &VirtualService, stored: &Stored, host: &str) -
 
 /// The routes of one virtual service.
 struct Routes<'a> {
-    compiled: &'a Compiled,
-    stored: &'a Stored,
+    compiled: &'a CompiledMesh,
+    stored: &'a StoredResource,
 }
 
 impl Routes<'_> {
@@ -122,12 +122,12 @@ fn http_match(matched: &HttpMatchRequest) -> Vec<String> {
     let HttpMatchRequest { uri, scheme, method, authority, headers, without_headers, query_params, port, .. } = matched;
     let mut conditions = Vec::new();
     for (name, condition) in [("path", uri), ("method", method), ("host", authority), ("scheme", scheme)] {
-        conditions.extend(condition.as_ref().map(|condition| text_match(name, condition)));
+        conditions.extend(condition.as_ref().map(|condition| string_match(name, condition)));
     }
-    conditions.extend(headers.iter().map(|(name, value)| text_match(&format!("header {name}"), value)));
-    let without = |(name, value)| format!("not ({})", text_match(&format!("header {name}"), value));
+    conditions.extend(headers.iter().map(|(name, value)| string_match(&format!("header {name}"), value)));
+    let without = |(name, value)| format!("not ({})", string_match(&format!("header {name}"), value));
     conditions.extend(without_headers.iter().map(without));
-    conditions.extend(query_params.iter().map(|(name, value)| text_match(&format!("parameter {name}"), value)));
+    conditions.extend(query_params.iter().map(|(name, value)| string_match(&format!("parameter {name}"), value)));
     conditions.extend((*port != 0).then(|| format!("port is {port}")));
     conditions.extend(callers(&matched.source_labels, &matched.source_namespace));
     conditions.extend(at_gateways(&matched.gateways));
@@ -154,7 +154,7 @@ fn at_gateways(gateways: &[String]) -> Option<String> {
     (!gateways.is_empty()).then(|| format!("at {}", gateways.join(" or ")))
 }
 
-fn text_match(name: &str, condition: &StringMatch) -> String {
+fn string_match(name: &str, condition: &StringMatch) -> String {
     match condition {
         StringMatch { exact: Some(text), .. } => format!("{name} is {text}"),
         StringMatch { prefix: Some(text), .. } => format!("{name} starts with {text}"),

@@ -2,7 +2,7 @@ use super::*;
 use crate::testing::{BOOKINFO, mesh, secret, trust_domain};
 
 fn described(text: &str) -> MeshDescription {
-    let compiled = Compiled::new(mesh(text), &trust_domain(), None);
+    let compiled = CompiledMesh::new(mesh(text), &trust_domain(), None);
     let compiled = Arc::new(compiled);
     MeshDescription::new(move || Some(compiled.clone()))
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use resources::{
-    Id, Kind, ROOT_NAMESPACE, Stored,
+    Id, Kind, ROOT_NAMESPACE, StoredResource,
     kinds::{
         acme_issuer::{AcmeHost, ISSUER_ANNOTATION, acme_hosts},
         gateway::Gateway,
@@ -31,9 +31,9 @@ pub struct AcmeRequest {
     /// The Secret that gets the certificate.
     pub secret: Id,
     /// The Gateway, of either API.
-    pub gateway: Arc<Stored>,
+    pub gateway: Arc<StoredResource>,
     /// The `AcmeIssuer`.
-    pub issuer: Arc<Stored>,
+    pub issuer: Arc<StoredResource>,
     /// The DNS names.
     pub hosts: BTreeSet<String>,
 }
@@ -60,7 +60,7 @@ pub(crate) enum SkipReason {
 pub(crate) struct NamespaceRequests<'a> {
     by_secret: BTreeMap<Id, AcmeRequest>,
     /// The hosts that get a certificate, each with its Gateway.
-    pub(crate) accepted: Vec<(&'a Arc<Stored>, AcmeHost<'a>)>,
+    pub(crate) accepted: Vec<(&'a Arc<StoredResource>, AcmeHost<'a>)>,
     /// The hosts that get no certificate, each with its Gateway.
     pub(crate) skipped: Vec<(&'a Id, AcmeHost<'a>, SkipReason)>,
 }
@@ -83,7 +83,12 @@ impl<'a> NamespaceRequests<'a> {
         requests
     }
 
-    fn add(&mut self, gateway: &Arc<Stored>, issuer: &Arc<Stored>, wanted: &AcmeHost<'_>) -> Result<(), SkipReason> {
+    fn add(
+        &mut self,
+        gateway: &Arc<StoredResource>,
+        issuer: &Arc<StoredResource>,
+        wanted: &AcmeHost<'_>,
+    ) -> Result<(), SkipReason> {
         let AcmeHost { host, secret, .. } = wanted;
         if host.contains('*') {
             return Err(SkipReason::Wildcard);
@@ -132,7 +137,7 @@ pub(crate) fn requests_by_namespace(snapshot: &Snapshot) -> impl Iterator<Item =
 }
 
 /// The issuer that a Gateway names: that of its namespace, else that of the root namespace.
-pub(crate) fn issuer_of<'a>(snapshot: &'a Snapshot, gateway: &Stored) -> Option<&'a Arc<Stored>> {
+pub(crate) fn issuer_of<'a>(snapshot: &'a Snapshot, gateway: &StoredResource) -> Option<&'a Arc<StoredResource>> {
     let name = gateway.resource.annotations.get(ISSUER_ANNOTATION)?;
     let find = |namespace: &str| snapshot.get(&Id::new(Kind::AcmeIssuer, namespace, name));
     find(&gateway.id().namespace).or_else(|| find(ROOT_NAMESPACE))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use resources::{
-    Id, MESH, Stored,
+    Id, MESH, StoredResource,
     kinds::{gateway::gateway_id, virtual_service::VirtualService},
 };
 
@@ -11,14 +11,14 @@ use super::{ChangedResource, Changes, OrderedMap, Read, Snapshot, gateway_api, h
 
 /// Resources by their parent and their own name. The parent need not exist.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Attachments(Arc<OrderedMap<Key, Arc<Stored>>>);
+pub(super) struct Attachments(Arc<OrderedMap<Key, Arc<StoredResource>>>);
 
 /// No entry has `None`, which marks where those of a parent start.
 type Key = (Id, Option<Id>);
 
 impl Attachments {
     /// Applies the change of one resource.
-    pub(super) fn replace(&mut self, before: Option<&Arc<Stored>>, after: Option<&Arc<Stored>>) {
+    pub(super) fn replace(&mut self, before: Option<&Arc<StoredResource>>, after: Option<&Arc<StoredResource>>) {
         if let Some(before) = before {
             keys(before).for_each(|key| Arc::make_mut(&mut self.0).remove(&key));
         }
@@ -28,7 +28,7 @@ impl Attachments {
     }
 
     /// The resources that name `parent`: the oldest first, then by namespace and name, as the Gateway API orders them.
-    pub(super) fn of(&self, parent: &Id) -> Vec<&Stored> {
+    pub(super) fn of(&self, parent: &Id) -> Vec<&StoredResource> {
         let own = self.0.from(&(parent.clone(), None)).take_while(|((other, _), _)| other == parent);
         let mut found: Vec<_> = own.map(|(_, stored)| &**stored).collect();
         found.sort_by_key(|stored| (stored.creation(), &stored.id().namespace, &stored.id().name));
@@ -36,7 +36,7 @@ impl Attachments {
     }
 }
 
-fn parents(stored: &Stored) -> Vec<Id> {
+fn parents(stored: &StoredResource) -> Vec<Id> {
     if let Some(service) = rollouts::parent(stored.id()) {
         return vec![service];
     }
@@ -44,7 +44,7 @@ fn parents(stored: &Stored) -> Vec<Id> {
     service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace)).collect()
 }
 
-fn keys(stored: &Stored) -> impl Iterator<Item = Key> {
+fn keys(stored: &StoredResource) -> impl Iterator<Item = Key> {
     parents(stored).into_iter().map(|parent| (parent, Some(stored.id().clone())))
 }
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use resources::{
-    Id, ROOT_NAMESPACE, Stored, covers,
+    Id, ROOT_NAMESPACE, StoredResource, covers,
     kinds::{
         config_map::MeshConfig,
         destination_rule::{DestinationRule, Locality, LocalityLbSetting},
@@ -27,7 +27,7 @@ use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
 use crate::proxy::{Proxy, Role};
 
 pub(crate) use caller::Caller;
-pub(crate) use policy::{MergedRules, Policy, is_checked};
+pub(crate) use policy::{MergedRules, Policy, is_health_checked};
 
 /// The destination rules and health checks of a snapshot.
 #[derive(Clone, Debug, Default)]
@@ -37,12 +37,12 @@ pub(crate) struct DestinationRules {
     /// The client labels that rules depend on, with reference counts.
     labels: OrderedMap<String, usize>,
     /// The rules that name a secret with a client certificate.
-    with_certificates: OrderedMap<Id, Arc<Stored>>,
+    with_certificates: OrderedMap<Id, Arc<StoredResource>>,
 }
 
 /// Resources by namespace and full host, which may be a pattern. The oldest first.
 #[derive(Clone, Debug, Default)]
-struct ByHost(OrderedMap<(String, String), Vec<Arc<Stored>>>);
+struct ByHost(OrderedMap<(String, String), Vec<Arc<StoredResource>>>);
 
 impl DestinationRules {
     /// Applies a change of the configuration.
@@ -91,8 +91,9 @@ impl DestinationRules {
     }
 
     /// The rules and health checks that apply to `caller` for `host`, whose Service is in namespace `owner`. The oldest first.
-    pub(crate) fn effective(&self, host: &str, owner: &str, caller: &Caller) -> Vec<Arc<Stored>> {
-        let is_for_caller = |stored: &Stored| selector(stored).is_none_or(|wanted| selects(wanted, &caller.labels));
+    pub(crate) fn effective(&self, host: &str, owner: &str, caller: &Caller) -> Vec<Arc<StoredResource>> {
+        let is_for_caller =
+            |stored: &StoredResource| selector(stored).is_none_or(|wanted| selects(wanted, &caller.labels));
         let mut rules = self.rules.find(host, owner, &caller.namespace, is_for_caller);
         if rules.iter().any(|stored| selector(stored).is_some()) {
             rules.retain(|stored| selector(stored).is_some());
@@ -102,13 +103,13 @@ impl DestinationRules {
     }
 
     /// The rules that may apply to a client of the namespace `client` for `host`, whatever its labels.
-    pub(crate) fn of(&self, host: &str, owner: &str, client: &str) -> Vec<Arc<Stored>> {
+    pub(crate) fn of(&self, host: &str, owner: &str, client: &str) -> Vec<Arc<StoredResource>> {
         let found = |selective| self.rules.find(host, owner, client, |stored| selector(stored).is_some() == selective);
         [found(false), found(true)].concat()
     }
 
     /// The rules that are merged with `stored`, itself included. The oldest first.
-    pub(crate) fn merged_with(&self, stored: &Stored) -> Vec<(&Id, &DestinationRule)> {
+    pub(crate) fn merged_with(&self, stored: &StoredResource) -> Vec<(&Id, &DestinationRule)> {
         let Some(rule) = stored.spec::<DestinationRule>() else { return Vec::new() };
         let key = (stored.id().namespace.clone(), stored.fqdn(&rule.host));
         record_read(|| Read::Host(key.1.clone()));
@@ -120,7 +121,7 @@ impl DestinationRules {
     }
 
     /// The health checks that the clients of the namespace `client` run against `host`.
-    pub(crate) fn health_checks(&self, host: &str, owner: &str, client: &str) -> Vec<Arc<Stored>> {
+    pub(crate) fn health_checks(&self, host: &str, owner: &str, client: &str) -> Vec<Arc<StoredResource>> {
         self.health_checks.find(host, owner, client, |_| true)
     }
 
@@ -136,7 +137,7 @@ impl DestinationRules {
 }
 
 impl ByHost {
-    fn update(&mut self, host: &str, stored: &Arc<Stored>, is_added: bool, history: &mut Changes) {
+    fn update(&mut self, host: &str, stored: &Arc<StoredResource>, is_added: bool, history: &mut Changes) {
         let namespace = &stored.id().namespace;
         let key = (namespace.clone(), stored.fqdn(host));
         history.change_hosts(&key.1);
@@ -147,19 +148,30 @@ impl ByHost {
         if rules.is_empty() { self.0.remove(&key) } else { self.0.insert(key, rules) }
     }
 
-    fn find(&self, host: &str, owner: &str, client: &str, applies: impl Fn(&Stored) -> bool) -> Vec<Arc<Stored>> {
+    fn find(
+        &self,
+        host: &str,
+        owner: &str,
+        client: &str,
+        applies: impl Fn(&StoredResource) -> bool,
+    ) -> Vec<Arc<StoredResource>> {
         record_read(|| Read::Host(host.to_owned()));
-        let applies = |stored: &Stored| is_visible(stored, client) && applies(stored);
+        let applies = |stored: &StoredResource| is_visible(stored, client) && applies(stored);
         // What the root namespace exports is a default for the mesh. It comes last for the gateways there, too.
-        let is_own = |stored: &Stored| client != ROOT_NAMESPACE || !is_visible(stored, owner);
+        let is_own = |stored: &StoredResource| client != ROOT_NAMESPACE || !is_visible(stored, owner);
         self.within(client, host, |stored| applies(stored) && is_own(stored))
             .or_else(|| self.within(owner, host, applies))
             .or_else(|| self.within(ROOT_NAMESPACE, host, applies))
             .unwrap_or_default()
     }
 
-    fn within(&self, namespace: &str, host: &str, applies: impl Fn(&Stored) -> bool) -> Option<Vec<Arc<Stored>>> {
-        let applicable = |rules: &Vec<Arc<Stored>>| {
+    fn within(
+        &self,
+        namespace: &str,
+        host: &str,
+        applies: impl Fn(&StoredResource) -> bool,
+    ) -> Option<Vec<Arc<StoredResource>>> {
+        let applicable = |rules: &Vec<Arc<StoredResource>>| {
             let applicable: Vec<_> = rules.iter().filter(|stored| applies(stored)).cloned().collect();
             (!applicable.is_empty()).then_some(applicable)
         };
@@ -176,12 +188,12 @@ impl ByHost {
     }
 }
 
-fn selector(stored: &Stored) -> Option<&BTreeMap<String, String>> {
+fn selector(stored: &StoredResource) -> Option<&BTreeMap<String, String>> {
     stored.spec::<DestinationRule>()?.selector()
 }
 
 /// A rule with a selector is never exported to other namespaces. A health check always is.
-fn is_visible(stored: &Stored, client_namespace: &str) -> bool {
+fn is_visible(stored: &StoredResource, client_namespace: &str) -> bool {
     let namespace = &stored.id().namespace;
     stored.spec::<DestinationRule>().is_none_or(|rule| match rule.selector() {
         Some(_) => namespace == client_namespace,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use resources::{
-    Id, Kind, Resource, Spec, Stored,
+    Id, Kind, Resource, Spec, StoredResource,
     kinds::{
         endpoints::{EndpointPort, EndpointSlice, Endpoints},
         service::{Service, TargetPort},
@@ -18,7 +18,7 @@ use super::Snapshot;
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
 /// The Service whose listed addresses depend on a resource.
-pub(crate) fn service_of(stored: &Stored) -> Option<Id> {
+pub(crate) fn service_of(stored: &StoredResource) -> Option<Id> {
     let name = match stored.id().kind {
         Kind::Service | Kind::Endpoints => &stored.id().name,
         Kind::EndpointSlice => stored.resource.labels.get(SERVICE_LABEL)?,
@@ -35,7 +35,7 @@ pub(crate) fn without_selector<'a>(snapshot: &'a Snapshot, id: &Id) -> Option<&'
 }
 
 /// The ready addresses of a Service as workloads. `None` if it finds its workloads in another way.
-pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id) -> Option<Vec<Arc<Stored>>> {
+pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id) -> Option<Vec<Arc<StoredResource>>> {
     let service = without_selector(snapshot, id)?;
     let slices = snapshot
         .all_in::<EndpointSlice>(&id.namespace)
@@ -43,17 +43,17 @@ pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id) -> Option<Vec<Arc<S
     let lists = slices.chain(snapshot.get(&Id { kind: Kind::Endpoints, ..id.clone() }));
     let workloads =
         lists.flat_map(|list| ready(list).map(move |(address, ports)| (list, entry(service, address, ports))));
-    let stored = |(index, (list, entry)): (usize, (&Arc<Stored>, WorkloadEntry))| {
+    let stored = |(index, (list, entry)): (usize, (&Arc<StoredResource>, WorkloadEntry))| {
         let id =
             Id { kind: Kind::WorkloadEntry, namespace: id.namespace.clone(), name: format!("{}-{index}", id.name) };
         let resource = Resource::new(id, Spec::WorkloadEntry(entry));
-        Arc::new(Stored::new(resource, list.created, list.modified))
+        Arc::new(StoredResource::new(resource, list.created, list.modified))
     };
     Some(workloads.enumerate().map(stored).collect())
 }
 
 /// The ready addresses of a resource, with their ports.
-fn ready(list: &Stored) -> impl Iterator<Item = (&String, &[EndpointPort])> {
+fn ready(list: &StoredResource) -> impl Iterator<Item = (&String, &[EndpointPort])> {
     let of_slice = list.spec::<EndpointSlice>().into_iter().flat_map(|slice| {
         let ready = slice.endpoints.iter().filter(|endpoint| endpoint.conditions.ready != Some(false));
         ready.filter_map(|endpoint| Some((endpoint.addresses.first()?, &slice.ports[..])))
@@ -71,7 +71,7 @@ fn entry(service: &Service, address: &str, ports: &[EndpointPort]) -> WorkloadEn
 }
 
 /// A workload as selectors see it. As in Istio, the labels of its `metadata` count too, and have precedence.
-pub(super) fn with_all_labels(stored: &Arc<Stored>) -> Arc<Stored> {
+pub(super) fn with_all_labels(stored: &Arc<StoredResource>) -> Arc<StoredResource> {
     let outer = &stored.resource.labels;
     let mut complete = stored.clone();
     if stored.spec::<WorkloadEntry>().is_some_and(|entry| !selects(outer, &entry.labels))

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use resources::{
-    Stored,
+    StoredResource,
     kinds::workload_entry::{GATEWAY_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry},
 };
 use types::TrustDomain;
@@ -18,7 +18,7 @@ use super::{Changes, Read, Snapshot, namespace_trust::has_untrusted_gateways, re
 pub(crate) struct GatewayAccounts(BTreeMap<(String, String), usize>);
 
 impl GatewayAccounts {
-    /// Records a change only if an account gets its first gateway, or loses its last one.
+    /// Records a change only if a service account gets its first gateway, or loses its last one.
     pub(super) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
         let mut has_changed = false;
         for account in changed.iter().filter_map(|change| account(change.after.as_ref()?)) {
@@ -38,7 +38,7 @@ impl GatewayAccounts {
         }
     }
 
-    /// The namespace of each account, in order.
+    /// The namespace of each service account, in order.
     pub(super) fn namespaces(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(|(namespace, _)| namespace.as_str())
     }
@@ -55,7 +55,7 @@ impl GatewayAccounts {
 }
 
 /// `None` unless the resource is the entry of a registered gateway.
-fn account(stored: &Stored) -> Option<(String, String)> {
+fn account(stored: &StoredResource) -> Option<(String, String)> {
     let workload = stored.spec::<WorkloadEntry>()?;
     let is_gateway = workload.ports.is_empty() && workload.label(TLS_MODE_LABEL) == GATEWAY_TLS_MODE;
     (is_gateway && !workload.service_account.is_empty())

@@ -12,7 +12,7 @@ mod to_virtual_service;
 use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{
-    Id, Kind, Stored,
+    Id, Kind, StoredResource,
     kinds::gateway_api::{
         BackendTlsPolicy, ConditionError, FromNamespaces, GATEWAY_LABEL, KubernetesGateway, ListenerSet, Namespaces,
         ReferenceGrant, Route, gateway_label,
@@ -45,7 +45,7 @@ impl<'a> Resolver<'a> {
 }
 
 /// The resources that `stored` attaches to.
-pub(super) fn parents(stored: &Stored) -> Vec<Id> {
+pub(super) fn parents(stored: &StoredResource) -> Vec<Id> {
     let namespace = &stored.id().namespace;
     if let Some(route) = Route::of(stored) {
         route.parent_refs.iter().filter_map(|parent| parent.target(namespace).id()).collect()
@@ -63,7 +63,7 @@ pub(crate) fn gateway_of<'a>(
     snapshot: &'a Snapshot,
     namespace: &str,
     labels: &BTreeMap<String, String>,
-) -> Option<(&'a Stored, &'a KubernetesGateway)> {
+) -> Option<(&'a StoredResource, &'a KubernetesGateway)> {
     let label = labels.get(GATEWAY_LABEL)?;
     let by_label =
         || snapshot.all_in::<KubernetesGateway>(namespace).find(|stored| gateway_label(&stored.id().name) == *label);
@@ -82,7 +82,11 @@ pub(super) fn permit(snapshot: &Snapshot, referrer: &Id, target: &Id) -> Result<
 }
 
 /// The resource `id`. If it is missing, the error has `reason`.
-fn existing<'a>(snapshot: &'a Snapshot, id: &Id, reason: &'static str) -> Result<&'a Arc<Stored>, ConditionError> {
+fn existing<'a>(
+    snapshot: &'a Snapshot,
+    id: &Id,
+    reason: &'static str,
+) -> Result<&'a Arc<StoredResource>, ConditionError> {
     snapshot.get(id).ok_or_else(|| match snapshot.why_unreadable(id) {
         Some(why) => ConditionError::new(reason, format!("{id} cannot be used: {why}")),
         None => ConditionError::new(reason, format!("there is no {id}")),

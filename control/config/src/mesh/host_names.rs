@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
-use resources::{Stored, covers, kinds::virtual_service::VirtualService};
+use resources::{StoredResource, covers, kinds::virtual_service::VirtualService};
 use types::ClusterDomain;
 
 use super::{ChangedResource, Changes, Host, OrderedMap, Read, hosts::declared_hosts, record_read};
@@ -102,7 +102,7 @@ impl HostNames {
 }
 
 /// The full names of the hosts that a resource gives to sidecars.
-fn hosts_of(stored: &Arc<Stored>) -> Vec<String> {
+fn hosts_of(stored: &Arc<StoredResource>) -> Vec<String> {
     let Some(service) = stored.spec::<VirtualService>() else {
         return declared_hosts(stored).into_iter().map(|host| host.name).collect();
     };

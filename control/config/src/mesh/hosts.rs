@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use resources::{
-    Protocol, Resolution, Spec, Stored,
+    Protocol, Resolution, Spec, StoredResource,
     kinds::{
         service::{EXPORT_TO, Service, TargetPort},
         service_entry::ServiceEntry,
@@ -11,9 +11,9 @@ use resources::{
     },
 };
 
-use super::{Host, Port, ResolvedTargetPort, Source, namespace_trust::confined_export_to};
+use super::{Host, Port, ResolvedTargetPort, Source, namespace_trust::namespace_local_export_to};
 
-fn service_host(stored: &Arc<Stored>, service: &Service) -> Host {
+fn service_host(stored: &Arc<StoredResource>, service: &Service) -> Host {
     let id = stored.id();
     let ports = service.ports.iter().filter(|port| port.is_tcp()).filter_map(|port| {
         let number = u16::try_from(port.port).ok()?;
@@ -50,7 +50,7 @@ fn service_host(stored: &Arc<Stored>, service: &Service) -> Host {
 /// The ports of an `ExternalName` that lists none, if the mesh does not know the other host either.
 const WEB_PORTS: [(u16, Protocol); 2] = [(80, Protocol::Http), (443, Protocol::Tcp)];
 
-fn entry_host(name: &str, stored: &Arc<Stored>, entry: &ServiceEntry) -> Host {
+fn entry_host(name: &str, stored: &Arc<StoredResource>, entry: &ServiceEntry) -> Host {
     let selector = entry.workload_selector.as_ref().map(|selector| &selector.labels);
     Host {
         name: name.to_owned(),
@@ -58,7 +58,7 @@ fn entry_host(name: &str, stored: &Arc<Stored>, entry: &ServiceEntry) -> Host {
         source: selector.map_or(Source::Inline, |labels| Source::Selector(labels.clone())),
         resolution: entry.resolution_of(name),
         subject_alt_names: entry.subject_alt_names.clone(),
-        export_to: confined_export_to(stored, name, &entry.export_to).unwrap_or_else(|| entry.export_to.clone()),
+        export_to: namespace_local_export_to(stored, name, &entry.export_to).unwrap_or_else(|| entry.export_to.clone()),
         workloads: Vec::new(),
         merged: Vec::new(),
         stored: stored.clone(),
@@ -135,7 +135,7 @@ pub(super) fn merge_entries(mut declared: Vec<Arc<Host>>) -> Vec<Arc<Host>> {
     declared
 }
 
-pub(super) fn import_hosts(import: &ServiceImport, stored: &Arc<Stored>) -> Vec<Host> {
+pub(super) fn import_hosts(import: &ServiceImport, stored: &Arc<StoredResource>) -> Vec<Host> {
     let port = |port: &ImportedPort| {
         let number = u16::try_from(port.number).ok()?;
         let protocol = Protocol::parse(&port.protocol).unwrap_or(Protocol::Unknown);
@@ -156,7 +156,7 @@ pub(super) fn import_hosts(import: &ServiceImport, stored: &Arc<Stored>) -> Vec<
 }
 
 /// The hosts that a resource declares, each once. Their workloads are added later.
-pub(super) fn declared_hosts(stored: &Arc<Stored>) -> Vec<Host> {
+pub(super) fn declared_hosts(stored: &Arc<StoredResource>) -> Vec<Host> {
     match &stored.resource.spec {
         Spec::Service(service) => vec![service_host(stored, service)],
         Spec::ServiceEntry(entry) => {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use resources::{
-    Kind, ROOT_NAMESPACE, Stored,
+    Kind, ROOT_NAMESPACE, StoredResource,
     kinds::peer_authentication::{MutualTlsMode, PeerAuthentication},
     selects,
 };
@@ -14,7 +14,7 @@ use resources::{
 use super::{Read, Snapshot, record_read};
 
 /// The policies of each namespace, the oldest first.
-type Namespaces = BTreeMap<String, Vec<Arc<Stored>>>;
+type Namespaces = BTreeMap<String, Vec<Arc<StoredResource>>>;
 
 /// The `PeerAuthentication` policies of a snapshot.
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ fn read_of(namespace: &str) -> Read {
 }
 
 /// The policies that can apply to workloads of one namespace: the current ones, and those that were just replaced.
-pub(crate) type Policies = [Vec<Arc<Stored>>; 2];
+pub(crate) type Policies = [Vec<Arc<StoredResource>>; 2];
 
 /// The mode of one port of a workload, which has these labels. `ports` are the numbers by which a policy may name the port.
 ///
@@ -91,7 +91,7 @@ pub(crate) fn exceptions(policies: &Policies, labels: &BTreeMap<String, String>)
 
 /// The first policy that sets a mode wins: that of the port, the workload, the namespace, the mesh. Among policies of
 /// the same scope, the oldest wins. The default is permissive. Source: Istio's `PeerAuthentication`.
-fn mode_of(policies: &[Arc<Stored>], labels: &BTreeMap<String, String>, ports: &[u16]) -> MutualTlsMode {
+fn mode_of(policies: &[Arc<StoredResource>], labels: &BTreeMap<String, String>, ports: &[u16]) -> MutualTlsMode {
     let oldest = |of_mesh: bool, fits: &dyn Fn(&PeerAuthentication) -> bool| {
         let policies = policies.iter().filter(|stored| of_mesh == (stored.id().namespace == ROOT_NAMESPACE));
         policies.filter_map(|stored| stored.spec::<PeerAuthentication>()).find(|policy| fits(policy))

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use resources::{
-    Id, Kind, ROOT_NAMESPACE, Spec, Stored,
+    Id, Kind, ROOT_NAMESPACE, Spec, StoredResource,
     kinds::{
         config_map,
         gateway_api::{ListenerSpec, ObjectRef},
@@ -67,8 +67,8 @@ pub fn named_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSet<Id>
     Some(named)
 }
 
-/// Those of the Gateway API.
-fn references<'a>(mesh: &Mesh, stored: &'a Stored) -> Vec<&'a ObjectRef> {
+/// The objects that a resource of the Gateway API names.
+fn references<'a>(mesh: &Mesh, stored: &'a StoredResource) -> Vec<&'a ObjectRef> {
     match &stored.resource.spec {
         Spec::KubernetesGateway(gateway) if is_served(mesh, stored.id()) => {
             let frontend = &gateway.tls.frontend;
@@ -90,8 +90,8 @@ fn certificates(listeners: &[ListenerSpec]) -> impl Iterator<Item = &ObjectRef> 
     listeners.iter().filter_map(|listener| listener.tls.as_ref()).flat_map(|tls| &tls.certificate_refs)
 }
 
-/// Those of Istio's kinds.
-fn credential_names(stored: &Stored) -> Vec<&str> {
+/// The Secrets that a resource of Istio's kinds names.
+fn credential_names(stored: &StoredResource) -> Vec<&str> {
     let mut names = Vec::new();
     match &stored.resource.spec {
         Spec::Gateway(gateway) => {

@@ -1,10 +1,12 @@
 //! Keeps the users of a Kubernetes namespace from hijacking the traffic of another.
 //!
-//! Kubernetes' RBAC admits them, so the checks of editors never see their resources. A resource is *confined* if it is mirrored from a
+//! Kubernetes' RBAC admits them, so the checks of editors never see their resources. A resource is *untrusted* if it is mirrored from a
 //! namespace that is not trusted. It cannot route another namespace's Service for other callers, claim the address of its pods, or configure
 //! its Gateways.
 
-use resources::{Id, Kind, ROOT_NAMESPACE, Resource, Stored, covers, kinds::editor_grant::EditorGrant, visible};
+use resources::{
+    Id, Kind, ROOT_NAMESPACE, Resource, StoredResource, covers, kinds::editor_grant::EditorGrant, visible,
+};
 use types::ClusterDomain;
 
 use super::Snapshot;
@@ -23,7 +25,7 @@ pub fn has_untrusted_gateways(snapshot: &Snapshot, namespace: &str) -> bool {
 }
 
 /// Whether the resource must not affect what belongs to the namespace `owner`.
-pub(crate) fn is_confined(snapshot: &Snapshot, stored: &Stored, owner: &str) -> bool {
+pub(crate) fn is_from_untrusted_namespace(snapshot: &Snapshot, stored: &StoredResource, owner: &str) -> bool {
     let own = &stored.id().namespace;
     own != owner
         && own != ROOT_NAMESPACE
@@ -31,17 +33,22 @@ pub(crate) fn is_confined(snapshot: &Snapshot, stored: &Stored, owner: &str) -> 
         && !find(snapshot, own).is_some_and(is_trusted)
 }
 
-/// Whether a tenant of another namespace than `owner` may have written the resource: it is confined, or its namespace has editors.
-pub(crate) fn is_tenant_of_other(snapshot: &Snapshot, stored: &Stored, owner: &str) -> bool {
+/// Whether a tenant of another namespace than `owner` may have written the resource: it is untrusted, or its namespace has editors.
+pub(crate) fn is_tenant_of_other(snapshot: &Snapshot, stored: &StoredResource, owner: &str) -> bool {
     let own = &stored.id().namespace;
-    is_confined(snapshot, stored, owner) || own != owner && snapshot.all_in::<EditorGrant>(own).next().is_some()
+    is_from_untrusted_namespace(snapshot, stored, owner)
+        || own != owner && snapshot.all_in::<EditorGrant>(own).next().is_some()
 }
 
 /// The `exportTo` of a service entry's host that lies in the cluster domain, or covers it. `None` if the entry's own, `export_to`, applies.
 ///
 /// A pod's resolver tries such names first, as `web.shop.cluster.local` for `web.shop`. No label overrides this, so
 /// that the hosts do not depend on the Namespaces.
-pub(super) fn confined_export_to(entry: &Stored, host: &str, export_to: &[String]) -> Option<Vec<String>> {
+pub(super) fn namespace_local_export_to(
+    entry: &StoredResource,
+    host: &str,
+    export_to: &[String],
+) -> Option<Vec<String>> {
     let own = entry.id().namespace.as_str();
     if !entry.resource.is_mirrored() || own == ROOT_NAMESPACE || namespace_of_host(host, &entry.domain) == Some(own) {
         return None;

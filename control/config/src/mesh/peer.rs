@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::federation::{Addresses, Gateway, PeerTrustBundle};
 use resources::{
-    Id, Kind, Resource, Spec, Stored,
+    Id, Kind, Resource, Spec, StoredResource,
     kinds::{
         cluster_peer::{ClusterPeer, PEERS_NAMESPACE},
         peer_state::{PeerGateway, PeerState},
@@ -19,14 +19,14 @@ use super::{Host, Snapshot};
 /// Another cluster of the federation. Clones share its resources.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    declared: Arc<Stored>,
-    state: Option<Arc<Stored>>,
+    declared: Arc<StoredResource>,
+    state: Option<Arc<StoredResource>>,
     trust_domain: TrustDomain,
 }
 
-/// What this cluster has learned from a peer, besides its services.
+/// The state that this cluster has synced from a peer, besides its services.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Learned {
+pub struct PeerSyncState {
     /// Before the first sync: the bootstrap trust bundle of the `ClusterPeer`, without a digest.
     pub trust_bundle: PeerTrustBundle,
     /// Whether a newer `trust_bundle` was rejected.
@@ -97,13 +97,14 @@ impl Peer {
 
     /// The same peer with another `PeerState`.
     #[must_use]
-    pub fn with_state(&self, state: Option<Arc<Stored>>) -> Self {
+    pub fn with_state(&self, state: Option<Arc<StoredResource>>) -> Self {
         Self { state, ..self.clone() }
     }
 
-    /// The `PeerState` that holds `learned`.
-    pub fn state_with(&self, learned: Learned) -> Resource {
-        let Learned { trust_bundle: PeerTrustBundle { digest, roots, crls }, suspended, servers, gateways } = learned;
+    /// The `PeerState` that holds `sync_state`.
+    pub fn state_with(&self, sync_state: PeerSyncState) -> Resource {
+        let PeerSyncState { trust_bundle: PeerTrustBundle { digest, roots, crls }, suspended, servers, gateways } =
+            sync_state;
         let gateway = |Gateway { address, locality, unreachable }| PeerGateway { address, locality, unreachable };
         let gateways = gateways.into_iter().map(gateway).collect();
         let state = PeerState {
@@ -118,13 +119,13 @@ impl Peer {
         Resource::new(self.state_id(), Spec::PeerState(state))
     }
 
-    /// What was learned from it.
-    pub fn learned(&self) -> Learned {
+    /// The state that was synced from it.
+    pub fn sync_state(&self) -> PeerSyncState {
         let first = || PeerState { roots: self.spec().roots.clone(), ..PeerState::default() };
         let PeerState { digest, roots, revocations: crls, suspended, servers, gateways, .. } =
             self.state().cloned().unwrap_or_else(first);
         let gateway = |PeerGateway { address, locality, unreachable }| Gateway { address, locality, unreachable };
-        Learned {
+        PeerSyncState {
             trust_bundle: PeerTrustBundle { digest, roots, crls },
             suspended,
             servers,

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use resources::{
-    Id, Stored,
+    Id, StoredResource,
     kinds::workload_entry::{TLS_MODE_LABEL, WorkloadEntry},
 };
 use types::pod::UID_LABEL;
@@ -44,7 +44,7 @@ impl PodAddresses {
     }
 
     /// The pod with this address. A deleted pod may still be listed when the next has its address, so the newest wins.
-    pub(crate) fn find<'a>(&self, address: &str, snapshot: &'a Snapshot) -> Option<&'a Stored> {
+    pub(crate) fn find<'a>(&self, address: &str, snapshot: &'a Snapshot) -> Option<&'a StoredResource> {
         record_read(|| Read::Pod(address.to_owned()));
         let from_first = self.entries.from(&(address.to_owned(), String::new(), String::new()));
         let keys = from_first.map(|(key, _)| key).take_while(|(known, ..)| known == address);
@@ -55,7 +55,7 @@ impl PodAddresses {
     }
 }
 
-fn address_of(stored: &Stored) -> Option<Ipv4Addr> {
+fn address_of(stored: &StoredResource) -> Option<Ipv4Addr> {
     let entry = stored.spec::<WorkloadEntry>().filter(|entry| entry.labels.contains_key(UID_LABEL))?;
     entry.labels.get(TLS_MODE_LABEL).filter(|mode| *mode == "istio")?;
     entry.address.parse().ok()

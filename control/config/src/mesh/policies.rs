@@ -6,7 +6,7 @@ use std::{
 };
 
 use resources::{
-    Id, Kind, ROOT_NAMESPACE, Stored,
+    Id, Kind, ROOT_NAMESPACE, StoredResource,
     kinds::{
         authorization_policy::{AuthorizationPolicy, is_dry_run},
         gateway_api::{GATEWAY_LABEL, gateway_label},
@@ -23,7 +23,7 @@ use super::{Snapshot, gateway_api::gateway_of};
 /// Whether `policy` applies to a workload of `namespace` with these labels.
 pub(crate) fn applies_to(
     scope: Scope<'_>,
-    policy: &Stored,
+    policy: &StoredResource,
     snapshot: &Snapshot,
     namespace: &str,
     labels: &BTreeMap<String, String>,
@@ -49,7 +49,7 @@ pub(crate) fn service_selector<'a>(snapshot: &'a Snapshot, service: &Id) -> Opti
 ///
 /// Policies of the root namespace apply to all namespaces.
 pub(crate) fn selector_applies_to(
-    policy: &Stored,
+    policy: &StoredResource,
     selector: Option<&MatchLabels>,
     namespace: &str,
     labels: &BTreeMap<String, String>,
@@ -61,7 +61,7 @@ pub(crate) fn selector_applies_to(
 
 /// A policy that applies to a proxy.
 pub(crate) struct AppliedPolicy {
-    stored: Arc<Stored>,
+    stored: Arc<StoredResource>,
     pub(crate) is_dry_run: bool,
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn authorization_policies(
     namespace: &str,
     labels: &BTreeMap<String, String>,
 ) -> Vec<AppliedPolicy> {
-    let is_applicable = |(stored, policy): &(&Arc<Stored>, &AuthorizationPolicy)| {
+    let is_applicable = |(stored, policy): &(&Arc<StoredResource>, &AuthorizationPolicy)| {
         applies_to(policy.scope(), stored, snapshot, namespace, labels)
     };
     let found = snapshot.policies::<AuthorizationPolicy>(namespace).filter(is_applicable);

@@ -10,7 +10,7 @@ use super::{Snapshot, policies::applies_to};
 pub(crate) struct AppliedSettings<'a>(Vec<&'a ProxySettings>);
 
 impl<'a> AppliedSettings<'a> {
-    /// Those for a workload of `namespace` with these labels.
+    /// The settings for a workload of `namespace` with these labels.
     pub(crate) fn of(snapshot: &'a Snapshot, namespace: &str, labels: &BTreeMap<String, String>) -> Self {
         let mut found: Vec<_> = snapshot
             .policies::<ProxySettings>(namespace)

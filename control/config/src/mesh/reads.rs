@@ -231,18 +231,18 @@ pub(crate) struct ChangeSet {
 
 /// The reverse index of read sets: finds the computations that a change affects, without visiting the others.
 #[derive(Debug)]
-pub(crate) struct Readers<K> {
+pub(crate) struct ReadSetIndex<K> {
     reads: HashMap<K, ReadSet>,
     readers: HashMap<Read, BTreeSet<K>>,
 }
 
-impl<K> Default for Readers<K> {
+impl<K> Default for ReadSetIndex<K> {
     fn default() -> Self {
         Self { reads: HashMap::new(), readers: HashMap::new() }
     }
 }
 
-impl<K: Clone + Ord + Hash> Readers<K> {
+impl<K: Clone + Ord + Hash> ReadSetIndex<K> {
     /// Adds a computation that is not in the index.
     pub(crate) fn insert(&mut self, key: K, reads: ReadSet) {
         for read in reads.iter().filter(|read| !matches!(read, Read::Clusters(_))) {

@@ -1,7 +1,7 @@
 //! The rollout of a Service, and the workloads of its versions.
 
 use resources::{
-    Id, Kind, Resolution, Stored,
+    Id, Kind, Resolution, StoredResource,
     kinds::{
         rollout::{Rollout, RolloutState},
         workload_entry::WorkloadEntry,
@@ -14,7 +14,7 @@ use super::{Host, Snapshot};
 pub(crate) fn state_of_host(snapshot: &Snapshot, host: &Host) -> Option<RolloutState> {
     let attached = if has_versions(host) { snapshot.attached_to_host(host) } else { Vec::new() };
     let (rollout, created) = attached.iter().find_map(|stored| Some((stored.spec::<Rollout>()?, stored.created)))?;
-    Some(RolloutState::of(rollout, created, attached.into_iter().find_map(Stored::spec)))
+    Some(RolloutState::of(rollout, created, attached.into_iter().find_map(StoredResource::spec)))
 }
 
 /// Whether a host is a Service whose endpoints the proxies choose.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use resources::{
-    Id, Kind, Protocol, Resolution, Stored, Subnet,
+    Id, Kind, Protocol, Resolution, StoredResource, Subnet,
     kinds::{
         service::Service,
         service_entry::ServiceEntry,
@@ -72,7 +72,7 @@ pub(crate) struct Host {
     /// The full name, or a wildcard.
     pub(crate) name: String,
     /// The Service or `ServiceEntry` that declares it.
-    pub(crate) stored: Arc<Stored>,
+    pub(crate) stored: Arc<StoredResource>,
     pub(crate) ports: Vec<Port>,
     pub(crate) source: Source,
     pub(crate) resolution: Resolution,
@@ -81,7 +81,7 @@ pub(crate) struct Host {
     /// The namespaces that it is exported to; empty means all.
     pub(crate) export_to: Vec<String>,
     /// The workloads that the selector selects, ordered by name. Empty for inline endpoints.
-    pub(crate) workloads: Vec<Arc<Stored>>,
+    pub(crate) workloads: Vec<Arc<StoredResource>>,
     /// If it is merged from several service entries, the host as each declares it. Its own comes first.
     pub(crate) merged: Vec<Arc<Host>>,
 }
@@ -286,7 +286,7 @@ impl ServiceRegistry {
         for SelectorKey { namespace, label, value, host, .. } in added {
             by_label.entry((&**namespace, &**label, &**value)).or_default().push(&**host);
         }
-        let mut found = HashMap::<&str, Vec<Arc<Stored>>>::new();
+        let mut found = HashMap::<&str, Vec<Arc<StoredResource>>>::new();
         for namespace in added.iter().map(|one| &*one.namespace).collect::<HashSet<_>>() {
             for stored in snapshot.all_in::<WorkloadEntry>(namespace).map(with_all_labels) {
                 let Some(entry) = stored.spec::<WorkloadEntry>() else { continue };
@@ -317,7 +317,7 @@ impl ServiceRegistry {
     }
 
     /// The hosts that may select a workload: they have one of its labels in their selectors.
-    fn selecting<'a>(&'a self, workload: &'a Stored) -> impl Iterator<Item = &'a SelectorKey> {
+    fn selecting<'a>(&'a self, workload: &'a StoredResource) -> impl Iterator<Item = &'a SelectorKey> {
         let labels = workload.spec::<WorkloadEntry>().into_iter().flat_map(|entry| &entry.labels);
         labels.flat_map(|(label, value)| self.selecting_by(&workload.id().namespace, label, value))
     }
@@ -334,10 +334,15 @@ impl ServiceRegistry {
     }
 
     /// Removes workloads from the hosts of a name, and adds those of `workloads` that they select.
-    fn replace_workloads(&mut self, name: &str, workloads: &[Arc<Stored>], is_removed: impl Fn(&Stored) -> bool) {
+    fn replace_workloads(
+        &mut self,
+        name: &str,
+        workloads: &[Arc<StoredResource>],
+        is_removed: impl Fn(&StoredResource) -> bool,
+    ) {
         let Some(declared) = self.hosts.get(name) else { return };
         let replaced = declared.iter().map(|host| {
-            let selects = |stored: &&Arc<Stored>| {
+            let selects = |stored: &&Arc<StoredResource>| {
                 stored.spec::<WorkloadEntry>().is_some_and(|entry| host.selects(&stored.id().namespace, &entry.labels))
             };
             let kept = host.workloads.iter().filter(|stored| !is_removed(stored));

@@ -6,7 +6,7 @@ use std::{
 };
 
 use resources::{
-    Diagnostic, Id, Key, Kind, ROOT_NAMESPACE, Record, SchemaSkew, Stored, Typed, Version,
+    Diagnostic, Id, Key, Kind, ROOT_NAMESPACE, Record, SchemaSkew, StoredResource, Typed, Version,
     kinds::{
         config_map::{self, MeshConfig},
         secret::Secret,
@@ -20,16 +20,16 @@ use super::{Host, OrderedMap, Read, attachments::Attachments, ordered_map::Diffe
 
 /// A stored resource that cannot be decoded.
 #[derive(Clone, Debug)]
-struct Unreadable {
+struct UnreadableEntry {
     reason: String,
     /// The resource that is enforced in its place.
     substitute: Option<Id>,
 }
 
-type OfKind = OrderedMap<Id, Arc<Stored>>;
+type OfKind = OrderedMap<Id, Arc<StoredResource>>;
 
 /// A resource that was created, updated or deleted.
-pub(crate) type ChangedResource = Difference<Id, Arc<Stored>>;
+pub(crate) type ChangedResource = Difference<Id, Arc<StoredResource>>;
 
 /// All resources at `revision`. Clones share what did not change.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ pub struct Snapshot {
     /// The cluster domain, from the `MeshConfig`.
     pub domain: ClusterDomain,
     /// The stored resources that cannot be decoded. `kinds` has their substitutes.
-    unreadable: Arc<BTreeMap<Key, Unreadable>>,
+    unreadable: Arc<BTreeMap<Key, UnreadableEntry>>,
     /// What members of earlier releases cannot decode, by their IDs.
     pub schema_skews: Arc<BTreeMap<String, SchemaSkew>>,
     /// The `MeshConfig`, from one of its resources.
@@ -71,17 +71,21 @@ impl Snapshot {
         let Version { created, modified, .. } = record.version;
         let is_by_editor = record.is_by_editor();
         let reason = match record.content {
-            Ok(resource) => return self.replace(Stored { is_by_editor, ..Stored::new(resource, created, modified) }),
+            Ok(resource) => {
+                return self
+                    .replace(StoredResource { is_by_editor, ..StoredResource::new(resource, created, modified) });
+            }
             Err(ref unreadable) => unreadable.to_string(),
         };
         self.delete(&record.key);
         // Of resources that conflict, the oldest wins.
-        let substitute = record.substitute().map(|resource| Arc::new(Stored::new(resource, Revision::FIRST, modified)));
+        let substitute =
+            record.substitute().map(|resource| Arc::new(StoredResource::new(resource, Revision::FIRST, modified)));
         if substitute.is_some() && record.key.id().is_some_and(|id| config_map::is_mesh_config(&id)) {
             let registry_only = OutboundTrafficPolicy { mode: OutboundTrafficMode::RegistryOnly, egress_proxy: None };
             self.set_mesh_config(MeshConfig { outbound_traffic_policy: Some(registry_only), ..MeshConfig::default() });
         }
-        let unreadable = Unreadable { reason, substitute: substitute.as_ref().map(|stored| stored.id().clone()) };
+        let unreadable = UnreadableEntry { reason, substitute: substitute.as_ref().map(|stored| stored.id().clone()) };
         Arc::make_mut(&mut self.unreadable).insert(record.key, unreadable);
         if let Some(stored) = substitute {
             self.put(stored);
@@ -89,7 +93,7 @@ impl Snapshot {
     }
 
     /// Adds a resource, in place of a readable or unreadable one with its name.
-    pub fn replace(&mut self, stored: Stored) {
+    pub fn replace(&mut self, stored: StoredResource) {
         if !self.unreadable.is_empty() {
             self.remove_unreadable(&stored.id().into());
         }
@@ -106,7 +110,7 @@ impl Snapshot {
 
     fn remove_unreadable(&mut self, key: &Key) {
         if self.unreadable.contains_key(key)
-            && let Some(Unreadable { substitute: Some(id), .. }) = Arc::make_mut(&mut self.unreadable).remove(key)
+            && let Some(UnreadableEntry { substitute: Some(id), .. }) = Arc::make_mut(&mut self.unreadable).remove(key)
         {
             self.remove(&id);
         }
@@ -126,7 +130,7 @@ impl Snapshot {
 
     /// A diagnostic for each stored resource that cannot be decoded: why, and what happens meanwhile.
     pub fn unreadable(&self) -> impl ExactSizeIterator<Item = Diagnostic> {
-        self.unreadable.iter().map(|(key, Unreadable { reason, substitute })| {
+        self.unreadable.iter().map(|(key, UnreadableEntry { reason, substitute })| {
             let effect = match substitute.as_ref().map(|id| id.kind) {
                 None => "it has no effect",
                 Some(Kind::PeerAuthentication) => "its workloads require mutual TLS",
@@ -153,7 +157,7 @@ impl Snapshot {
     }
 
     /// Adds or replaces a resource.
-    pub(crate) fn put(&mut self, mut stored: Arc<Stored>) {
+    pub(crate) fn put(&mut self, mut stored: Arc<StoredResource>) {
         if let Some(mesh_config) = config_map::mesh_config(&stored.resource) {
             self.set_mesh_config(mesh_config);
         }
@@ -192,7 +196,7 @@ impl Snapshot {
     }
 
     /// The resource with this name.
-    pub fn get(&self, id: &Id) -> Option<&Arc<Stored>> {
+    pub fn get(&self, id: &Id) -> Option<&Arc<StoredResource>> {
         record_read(|| Read::Resource(id.clone()));
         self.kinds.get(&id.kind)?.get(id)
     }
@@ -202,26 +206,26 @@ impl Snapshot {
     }
 
     /// An export or an import. It counts as a part of the Service that it may be merged with, so that one changes one host.
-    pub(crate) fn get_for_merge(&self, id: &Id) -> Option<&Arc<Stored>> {
+    pub(crate) fn get_for_merge(&self, id: &Id) -> Option<&Arc<StoredResource>> {
         let host = merged_host(id, &self.domain)?;
         record_read(|| Read::Host(host));
         self.kinds.get(&id.kind)?.get(id)
     }
 
     /// The resources that attach to `parent`, the oldest first.
-    pub(crate) fn attached(&self, parent: &Id) -> Vec<&Stored> {
+    pub(crate) fn attached(&self, parent: &Id) -> Vec<&StoredResource> {
         record_read(|| Read::Attached(parent.clone()));
         self.attachments.of(parent)
     }
 
-    /// The same for the resource that declares a host. They count as a part of the host.
-    pub(crate) fn attached_to_host(&self, host: &Host) -> Vec<&Stored> {
+    /// The attachments of the resource that declares a host. They count as a part of the host.
+    pub(crate) fn attached_to_host(&self, host: &Host) -> Vec<&StoredResource> {
         record_read(|| Read::Host(host.name.clone()));
         self.attachments.of(host.stored.id())
     }
 
     /// All resources, ordered by kind, namespace and name.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Stored>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<StoredResource>> {
         for kind in Kind::ALL {
             record_read(|| Read::Kind(*kind));
         }
@@ -229,21 +233,21 @@ impl Snapshot {
     }
 
     /// All resources of one kind, ordered by namespace and name.
-    pub fn all<T: Typed + 'static>(&self) -> impl Iterator<Item = (&Arc<Stored>, &T)> {
+    pub fn all<T: Typed + 'static>(&self) -> impl Iterator<Item = (&Arc<StoredResource>, &T)> {
         record_read(|| Read::Kind(T::KIND));
         let of_kind = self.kinds.get(&T::KIND).into_iter().flat_map(|of_kind| of_kind.values());
         of_kind.filter_map(|stored| Some((stored, stored.spec()?)))
     }
 
     /// All resources of one kind, the oldest first.
-    pub(crate) fn oldest_first<T: Typed + 'static>(&self) -> Vec<(&Arc<Stored>, &T)> {
+    pub(crate) fn oldest_first<T: Typed + 'static>(&self) -> Vec<(&Arc<StoredResource>, &T)> {
         let mut all: Vec<_> = self.all::<T>().collect();
         all.sort_by(|(left, _), (right, _)| left.age().cmp(&right.age()));
         all
     }
 
     /// All resources of one kind in one namespace, ordered by name.
-    pub fn all_in<'a, T: Typed + 'static>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<Stored>> {
+    pub fn all_in<'a, T: Typed + 'static>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<StoredResource>> {
         record_read(|| Read::KindIn(T::KIND, namespace.to_owned()));
         let first = Id { kind: T::KIND, namespace: namespace.to_owned(), name: String::new() };
         let of_kind = self.kinds.get(&T::KIND);
@@ -256,7 +260,7 @@ impl Snapshot {
     pub(crate) fn policies<'a, T: Typed + 'static>(
         &'a self,
         namespace: &str,
-    ) -> impl Iterator<Item = (&'a Arc<Stored>, &'a T)> {
+    ) -> impl Iterator<Item = (&'a Arc<StoredResource>, &'a T)> {
         let namespaces = BTreeSet::from([namespace, ROOT_NAMESPACE]).into_iter();
         namespaces.flat_map(|namespace| self.all_in::<T>(namespace)).filter_map(|stored| Some((stored, stored.spec()?)))
     }

@@ -5,7 +5,7 @@ mod delegates;
 
 use std::sync::Arc;
 
-use resources::{MESH, Stored, covers, kinds::virtual_service::VirtualService, more_specific};
+use resources::{MESH, StoredResource, covers, kinds::virtual_service::VirtualService, more_specific};
 
 use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
 use bound::bind;
@@ -17,7 +17,7 @@ pub(crate) use delegates::{delegated_entries, merged_entries};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VirtualServices {
     /// By full host, which may be a pattern. The oldest first.
-    services: OrderedMap<String, Vec<Arc<Stored>>>,
+    services: OrderedMap<String, Vec<Arc<StoredResource>>>,
     /// The `sourceLabels` that routes match on, with reference counts.
     source_labels: OrderedMap<String, usize>,
 }
@@ -57,10 +57,10 @@ impl VirtualServices {
         &'a self,
         host: &str,
         client_namespace: &str,
-        applies: impl Fn(&Stored) -> bool,
+        applies: impl Fn(&StoredResource) -> bool,
     ) -> Option<BoundVirtualService<'a>> {
         record_read(|| Read::Host(host.to_owned()));
-        let oldest = |services: &'a Vec<Arc<Stored>>| {
+        let oldest = |services: &'a Vec<Arc<StoredResource>>| {
             services.iter().filter(|stored| applies(stored)).find_map(|stored| bind(stored, MESH, client_namespace))
         };
         let exact = self.services.get(host).and_then(oldest);
@@ -78,13 +78,13 @@ impl VirtualServices {
     }
 
     /// All virtual services that have exactly `host` among their hosts. The oldest first.
-    pub(crate) fn of_host(&self, host: &str) -> &[Arc<Stored>] {
+    pub(crate) fn of_host(&self, host: &str) -> &[Arc<StoredResource>] {
         record_read(|| Read::Host(host.to_owned()));
         self.services.get(host).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// `*` sorts before all letters.
-    fn patterns(&self) -> impl Iterator<Item = (&String, &Vec<Arc<Stored>>)> {
+    fn patterns(&self) -> impl Iterator<Item = (&String, &Vec<Arc<StoredResource>>)> {
         self.services.from(&"*".to_owned()).take_while(|(host, _)| host.starts_with('*'))
     }
 }

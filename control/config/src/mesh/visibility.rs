@@ -6,13 +6,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use resources::{Id, Kind, ROOT_NAMESPACE, Spec, Stored, kinds::service::EXPORT_TO};
+use resources::{Id, Kind, ROOT_NAMESPACE, Spec, StoredResource, kinds::service::EXPORT_TO};
 
 use super::{ChangedResource, Snapshot};
 
 impl Snapshot {
     /// The `exportTo` that the `MeshConfig` gives to a resource with the list `own`. `None` if its own applies.
-    pub(crate) fn export_to_of_mesh_config(&self, stored: &Stored, own: &[String]) -> Option<Vec<String>> {
+    pub(crate) fn export_to_of_mesh_config(&self, stored: &StoredResource, own: &[String]) -> Option<Vec<String>> {
         if !self.is_discovered(&stored.id().namespace) {
             return Some(vec!["~".to_owned()]);
         }

@@ -4,7 +4,7 @@ use std::{borrow::Cow, cmp::Reverse, net::SocketAddr};
 
 use proto::mesh::{Probe, probe::Request};
 use resources::{
-    Resource, Spec, Stored,
+    Resource, Spec, StoredResource,
     kinds::{
         workload_entry::{GROUP_LABEL, app_ports},
         workload_group::{Labels, WorkloadGroup, add_missing, ip},
@@ -22,7 +22,7 @@ pub(crate) fn group_of<'a>(
     account: &str,
     labels: &Labels,
 ) -> Option<&'a WorkloadGroup> {
-    let is_member = |stored: &Stored, group: &WorkloadGroup| match (labels.get(GROUP_LABEL), group.labels()) {
+    let is_member = |stored: &StoredResource, group: &WorkloadGroup| match (labels.get(GROUP_LABEL), group.labels()) {
         (Some(name), _) => stored.id().name == *name && group.account() == account,
         (None, wanted) if wanted.is_empty() => group.account() == account,
         (None, wanted) => selects(&wanted, labels),

@@ -16,23 +16,23 @@ use resources::{
 use serde_json::{Value, json};
 
 use super::references::{CheckTarget, References};
-use crate::{compile::Compiled, mesh::gateway_api::Resolver};
+use crate::{compile::CompiledMesh, mesh::gateway_api::Resolver};
 
 /// Computes the status of some resources of one configuration.
 pub struct Conditions<'a> {
-    compiled: &'a Compiled,
+    compiled: &'a CompiledMesh,
     conflicts: HashMap<Id, Vec<String>>,
     unresolved: HashMap<Id, Vec<String>>,
 }
 
 impl<'a> Conditions<'a> {
     /// Checks the references of `records`. The cost depends on their number, not on the size of the mesh.
-    pub fn new(compiled: &'a Compiled, records: &[Record]) -> Self {
+    pub fn new(compiled: &'a CompiledMesh, records: &[Record]) -> Self {
         Self::of(compiled, records.iter().filter_map(|record| record.key.id()))
     }
 
-    /// The same for resources by their names.
-    pub fn of(compiled: &'a Compiled, ids: impl Iterator<Item = Id>) -> Self {
+    /// Like [`Self::new`], for resources by their names.
+    pub fn of(compiled: &'a CompiledMesh, ids: impl Iterator<Item = Id>) -> Self {
         let ids = ids.filter(|id| id.kind.group() != GROUP);
         let targets: BTreeSet<_> = ids.flat_map(|id| [CheckTarget::Kind(id.kind), CheckTarget::Resource(id)]).collect();
         let found = References::default().check(compiled, compiled.trust_domain(), &targets);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use types::TrustDomain;
 
 use super::references::{CheckTarget, References};
-use crate::mesh::{Mesh, Read, Readers, recording};
+use crate::mesh::{Mesh, Read, ReadSetIndex, recording};
 
 /// A configuration, and which checks depend on each of its parts.
 #[derive(Debug)]
@@ -15,14 +15,14 @@ pub struct Dependents {
     /// The configuration.
     pub mesh: Mesh,
     pub(super) trust_domain: TrustDomain,
-    readers: Readers<CheckTarget>,
+    readers: ReadSetIndex<CheckTarget>,
 }
 
 impl Dependents {
     /// Runs all checks.
     pub fn new(mesh: Mesh, trust_domain: &TrustDomain) -> Self {
         let all = CheckTarget::all(&mesh).collect();
-        let mut this = Self { mesh, trust_domain: trust_domain.clone(), readers: Readers::default() };
+        let mut this = Self { mesh, trust_domain: trust_domain.clone(), readers: ReadSetIndex::default() };
         this.record(all);
         this
     }

@@ -17,7 +17,7 @@ mod unprotected_hosts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use resources::{Diagnostic, FieldError, Id, Origin, Parsed};
+use resources::{Diagnostic, FieldError, Id, Origin, ParsedResource};
 use types::TrustDomain;
 
 use crate::mesh::{Mesh, Snapshot};
@@ -40,7 +40,7 @@ pub struct ValidationResult {
 
 /// Validates the resources `changed`, which turn the configuration `before` into `after`. Checks all references.
 pub(crate) fn validate(
-    changed: &[Parsed],
+    changed: &[ParsedResource],
     before: &Snapshot,
     after: &Snapshot,
     trust_domain: &TrustDomain,
@@ -54,12 +54,16 @@ pub(crate) fn validate(
 /// Validates the resources `changed`, which turn `before` into `after`. Runs only the checks that the change can affect.
 ///
 /// `before` is the mesh of `base`, or was [made](Mesh::new) from it. `after` was made from `before`.
-pub fn validate_affected(changed: &[Parsed], base: &Dependents, [before, after]: [&Mesh; 2]) -> ValidationResult {
+pub fn validate_affected(
+    changed: &[ParsedResource],
+    base: &Dependents,
+    [before, after]: [&Mesh; 2],
+) -> ValidationResult {
     run_checks(changed, [before, after], &base.affected(after), &base.trust_domain)
 }
 
 fn run_checks(
-    changed: &[Parsed],
+    changed: &[ParsedResource],
     [before, after]: [&Mesh; 2],
     targets: &BTreeSet<CheckTarget>,
     trust_domain: &TrustDomain,

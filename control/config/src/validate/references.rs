@@ -17,7 +17,7 @@ mod virtual_service;
 
 use std::{fmt::Display, sync::Arc};
 
-use resources::{Code, FieldError, Id, Kind, Spec, Stored, kinds::gateway_api::GROUP};
+use resources::{Code, FieldError, Id, Kind, Spec, StoredResource, kinds::gateway_api::GROUP};
 use types::TrustDomain;
 
 use crate::mesh::{Host, Mesh};
@@ -49,7 +49,7 @@ impl Mesh {
 }
 
 /// Checks the references of one resource to others. It runs again only when something that it read has changed.
-fn check_resource(stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
+fn check_resource(stored: &Arc<StoredResource>, mesh: &Mesh, references: &mut References) {
     acme::check(stored, &mesh.snapshot, references);
     match &stored.resource.spec {
         Spec::ServiceEntry(entry) => services::check_service_entry(entry, stored, mesh, references),

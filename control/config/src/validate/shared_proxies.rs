@@ -45,7 +45,7 @@ pub(super) fn errors(resource: &Resource, before: &Snapshot, after: &Snapshot) -
 #[cfg(test)]
 mod tests {
     use crate::{
-        compile::{Compiled, ResourceType},
+        compile::{CompiledMesh, ResourceType},
         proxy::Proxy,
         testing::{errors, gateway, istio, labels, mesh, trust_domain, warnings, with},
     };
@@ -64,7 +64,7 @@ mod tests {
         assert_eq!(errors(&with(&both, &registered), &older), [], "an unchanged Gateway can be applied again");
         let proxy = Proxy { labels: labels(&[("a", "b"), ("c", "d")]), ..gateway() };
         let listeners = |snapshot| {
-            let config = Compiled::new(snapshot, &trust_domain(), None).for_proxy(&proxy, None);
+            let config = CompiledMesh::new(snapshot, &trust_domain(), None).for_proxy(&proxy, None);
             config.resources(ResourceType::Listener).iter().map(|listener| listener.body.clone()).collect::<Vec<_>>()
         };
         assert_eq!(listeners(both), listeners(mesh(&older)));

@@ -50,7 +50,7 @@ export const ROW_HEIGHT = 28;
 export const COLUMN_WIDTH = 68;
 const COLUMNS_HEIGHT = 42;
 const CARD_WIDTH = 164;
-/** Of a wide font, in the larger size of the overview. */
+/** The width of a character in a wide font, in the larger size of the overview. */
 const CHAR_WIDTH = 12;
 /** Longer names are truncated. */
 const CHARS_MAX = 24;
@@ -132,7 +132,7 @@ function edgesBetween(graph: Graph, cards: Map<string, Card>): Edge[] {
   const isEmpty = ({ to, toRow, data: { stats } }: Edge) =>
     toRow < 0 &&
     cards.get(to)!.versions.length > 0 &&
-    stats.requestsPerSecond + stats.connectionsPerSecond + stats.openConnections + stats.waitingRequests === 0;
+    stats.requestsPerSecond + stats.connectionsPerSecond + stats.openConnections + stats.hungRequests === 0;
   return edges.filter((edge) => isDrawn(edge) && !isEmpty(edge)).sort((a, b) => compare(a.id, b.id));
 }
 

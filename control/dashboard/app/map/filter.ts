@@ -19,7 +19,7 @@ export interface Selection {
   focus: string | null;
   /** What matches any of them is shown. */
   filters: Filter[];
-  /** Of a large mesh: these namespaces are shown, with the nodes that they call or are called by. */
+  /** In a large mesh, these namespaces are shown, with the nodes that they call or are called by. */
   expanded: string[];
 }
 

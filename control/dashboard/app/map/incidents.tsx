@@ -1,5 +1,5 @@
-// The top of the first page: the cause of each incident, then its victims.
-import type { Affected, Graph, Incident, MeshStatus } from "../api.generated";
+// The top of the first page: the cause of each incident, then the affected services.
+import type { Graph, Incident, IncidentNode, MeshStatus } from "../api.generated";
 import { memberFailure, unreachableSince, usePolled } from "../client";
 import { plural, timeWithSeconds } from "../format";
 import { HealthMark, isUnhealthy, type Status, tone } from "../parts/health";
@@ -10,7 +10,7 @@ import { meshProblems } from "./problems";
 
 /** More incidents would push the service graph off the screen. */
 const OPEN_MAX = 3;
-const VICTIMS_MAX = 8;
+const AFFECTED_MAX = 8;
 /** The status lists each proxy. */
 const STATUS_POLL_MS = 10_000;
 
@@ -19,7 +19,7 @@ export function Incidents({ graph, isStale }: { graph: Graph; isStale: boolean }
   const { value: status, error } = usePolled<MeshStatus>("/v1/mesh/status", STATUS_POLL_MS);
   const problems = meshProblems(graph, status);
   const slow = new Set(graph.nodes.filter((node) => node.slow).map((node) => node.id));
-  const statusOf = ({ id, health }: Affected) => ({ health, slow: slow.has(id) });
+  const statusOf = ({ id, health }: IncidentNode) => ({ health, slow: slow.has(id) });
   const views = graph.incidents.map((incident, at) => (
     <IncidentView key={incident.cause.id} incident={incident} isFirst={at === 0} statusOf={statusOf} />
   ));
@@ -72,11 +72,11 @@ function NoIncident({ graph, isSound }: { graph: Graph; isSound: boolean }) {
 interface IncidentProperties {
   incident: Incident;
   isFirst: boolean;
-  statusOf: (node: Affected) => Status;
+  statusOf: (node: IncidentNode) => Status;
 }
 
 function IncidentView({ incident, isFirst, statusOf }: IncidentProperties) {
-  const { summary, cause, victims, since, revision } = incident;
+  const { summary, cause, affected, since, revision } = incident;
   const status = statusOf(cause);
   const isSlow = tone(status) === "slow";
   const Summary = isFirst ? "h2" : "p";
@@ -84,15 +84,15 @@ function IncidentView({ incident, isFirst, statusOf }: IncidentProperties) {
     <div class={`incident ${tone(status)} ${isFirst ? "first" : ""}`}>
       <HealthMark of={status} />
       <Summary>{summary}</Summary>
-      {isFirst && victims.length > 0 && (
-        <ul class="victims" aria-label="Victims">
-          {victims.slice(0, VICTIMS_MAX).map((victim) => (
-            <li key={victim.id} title={victim.reason ?? undefined}>
-              {isUnhealthy(victim) && <HealthMark of={statusOf(victim)} />}
-              {hasPage(victim) ? <a href={serviceLink(victim.namespace, victim.name)}>{victim.name}</a> : victim.name}
+      {isFirst && affected.length > 0 && (
+        <ul class="affected" aria-label="Affected services">
+          {affected.slice(0, AFFECTED_MAX).map((node) => (
+            <li key={node.id} title={node.reason ?? undefined}>
+              {isUnhealthy(node) && <HealthMark of={statusOf(node)} />}
+              {hasPage(node) ? <a href={serviceLink(node.namespace, node.name)}>{node.name}</a> : node.name}
             </li>
           ))}
-          {victims.length > VICTIMS_MAX && <li>and {victims.length - VICTIMS_MAX} more</li>}
+          {affected.length > AFFECTED_MAX && <li>and {affected.length - AFFECTED_MAX} more</li>}
         </ul>
       )}
       <p class="links">

@@ -2,7 +2,7 @@
 import type { Graph, MeshStatus } from "../api.generated";
 import { plural } from "../format";
 
-/** Of the control plane and the proxies, as sentences. */
+/** The problems of the control plane and the proxies, as sentences. */
 export function meshProblems(graph: Graph, status: MeshStatus | undefined): string[] {
   const { proxies, proxiesWithProblems } = graph;
   const members = [...graph.problems, ...(status?.members ?? [])].filter(({ problem }) => problem);

@@ -32,12 +32,12 @@ type Resolved = BTreeMap<SocketAddr, String>;
 pub(super) async fn probe_loop(peering: &Peering<'_>) -> Infallible {
     let stored = |gateway: &Gateway| Some((gateway.address.parse().ok()?, gateway.locality.clone()));
     let (publish, mut resolved) =
-        watch::channel::<Resolved>(peering.learned.borrow().gateways.iter().filter_map(stored).collect());
+        watch::channel::<Resolved>(peering.sync_state.borrow().gateways.iter().filter_map(stored).collect());
     let probing = async {
         loop {
             let addresses = resolved.borrow_and_update().clone();
             let gateways = join_all(addresses.into_iter().map(probe)).await;
-            change(&peering.learned, |learned| learned.gateways = gateways);
+            change(&peering.sync_state, |sync_state| sync_state.gateways = gateways);
             let _either = timeout(PROBE_INTERVAL, resolved.changed()).await;
         }
     };

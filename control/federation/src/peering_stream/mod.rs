@@ -14,7 +14,7 @@ use std::{
 };
 
 use client::{ClientError, Compare, Comparison, Op, Txn};
-use config::{Learned, Peer};
+use config::{Peer, PeerSyncState};
 use control::{Change, Mode};
 use parking_lot::Mutex;
 use proto::federation::Gateway;
@@ -56,7 +56,7 @@ struct Peering<'a> {
     fencing_condition: &'a Comparison,
     /// The bytes that the peering may still write.
     budget: &'a Mutex<RateLimiter<()>>,
-    learned: watch::Sender<Learned>,
+    sync_state: watch::Sender<PeerSyncState>,
     status: watch::Sender<PeeringStatus>,
     /// The gateways that the peer advertised last.
     advertised: watch::Sender<Vec<Gateway>>,
@@ -85,23 +85,23 @@ async fn run_once(
 ) -> Result<Infallible, PeeringError> {
     // The store may be ahead of this member's configuration.
     let state = config.config_store.get(&peer.state_id(), None).await?;
-    let learned = peer.with_state(state.and_then(resources::Record::into_stored).map(Arc::new)).learned();
+    let sync_state = peer.with_state(state.and_then(resources::Record::into_stored).map(Arc::new)).sync_state();
     let peering = Peering {
         config,
         peer,
         fencing_condition,
         budget,
-        advertised: watch::Sender::new(learned.gateways.clone()),
-        learned: watch::Sender::new(learned.clone()),
+        advertised: watch::Sender::new(sync_state.gateways.clone()),
+        sync_state: watch::Sender::new(sync_state.clone()),
         status: watch::Sender::new(PeeringStatus::read(&config.store, peer).await?),
         ledger_size: watch::Sender::new(0),
     };
-    if learned.trust_bundle.digest.is_empty() {
+    if sync_state.trust_bundle.digest.is_empty() {
         // The `PeerState` is written before all other keys, since the cleanup of a removed peer looks for it.
-        peering.store_learned(learned).await?;
+        peering.store_sync_state(sync_state).await?;
     }
     tokio::select! {
-        failed = store_on_change(peering.learned.subscribe(), |learned| peering.store_learned(learned)) => failed,
+        failed = store_on_change(peering.sync_state.subscribe(), |sync_state| peering.store_sync_state(sync_state)) => failed,
         failed = store_on_change(peering.status.subscribe(), |status| peering.store_status(status)) => failed,
         failed = updates::watch(&peering) => failed,
         never = gateways::probe_loop(&peering) => Ok(never),
@@ -111,7 +111,7 @@ async fn run_once(
 
 impl Peering<'_> {
     async fn connect(&self) -> Result<Channel, PeerCallError> {
-        let servers = self.learned.borrow().servers.clone();
+        let servers = self.sync_state.borrow().servers.clone();
         dial::peer(self.config, self.peer, servers).await
     }
 
@@ -123,8 +123,8 @@ impl Peering<'_> {
         ]
     }
 
-    async fn store_learned(&self, learned: Learned) -> Result<(), PeeringError> {
-        self.commit(vec![Change::put(self.peer.state_with(learned))]).await
+    async fn store_sync_state(&self, sync_state: PeerSyncState) -> Result<(), PeeringError> {
+        self.commit(vec![Change::put(self.peer.state_with(sync_state))]).await
     }
 
     async fn store_status(&self, status: PeeringStatus) -> Result<(), PeeringError> {
@@ -191,7 +191,7 @@ impl Peering<'_> {
     }
 
     async fn audit(&self, known: &VerifiedTreeHead) -> Result<VerifiedTreeHead, PeerCallError> {
-        let roots = TrustBundle::from_pem(self.learned.borrow().trust_bundle.roots.as_bytes());
+        let roots = TrustBundle::from_pem(self.sync_state.borrow().trust_bundle.roots.as_bytes());
         known.advance(self.connect().await?, &roots?).await
     }
 }

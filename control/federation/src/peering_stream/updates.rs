@@ -112,7 +112,7 @@ impl UpdateReceiver<'_> {
         let limit = |response: http::Response<Body>| response.map(|body| LimitedMessages::new(body, DECODE_LIMIT));
         let mut client = PeeringClient::new(MapResponse::new(self.peering.connect().await?, limit))
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let trust_bundle = self.peering.learned.borrow().trust_bundle.digest.clone();
+        let trust_bundle = self.peering.sync_state.borrow().trust_bundle.digest.clone();
         let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
         dial::response_of(client.watch_updates(WatchUpdatesRequest { trust_bundle, services })).await
     }
@@ -133,8 +133,8 @@ impl UpdateReceiver<'_> {
             let outcome = self.apply_trust_bundle(trust_bundle);
             if outcome.is_err() {
                 // Without a digest, the next stream gets them again.
-                change(&peering.learned, |learned| {
-                    (learned.suspended, learned.trust_bundle.digest) = (true, String::new());
+                change(&peering.sync_state, |sync_state| {
+                    (sync_state.suspended, sync_state.trust_bundle.digest) = (true, String::new());
                 });
             }
             self.record_outcome("roots", outcome);
@@ -160,7 +160,7 @@ impl UpdateReceiver<'_> {
     }
 
     fn apply_trust_bundle(&self, trust_bundle: PeerTrustBundle) -> Result<(), UpdateRejection> {
-        let Peering { config, peer, learned, .. } = self.peering;
+        let Peering { config, peer, sync_state, .. } = self.peering;
         if trust_bundle.encoded_len() > config.limits.peer_trust_bundle_bytes_max {
             return Err(UpdateRejection::TrustBundleTooLarge);
         }
@@ -168,8 +168,8 @@ impl UpdateReceiver<'_> {
             TrustBundle::federated(peer.trust_domain(), trust_bundle.roots.as_bytes(), trust_bundle.crls.as_bytes());
         // Proxies get only the certificates that were checked, without any text around them.
         let roots = bundle?.to_pem();
-        change(learned, |learned| {
-            (learned.suspended, learned.trust_bundle) = (false, PeerTrustBundle { roots, ..trust_bundle });
+        change(sync_state, |sync_state| {
+            (sync_state.suspended, sync_state.trust_bundle) = (false, PeerTrustBundle { roots, ..trust_bundle });
         });
         Ok(())
     }
@@ -178,7 +178,7 @@ impl UpdateReceiver<'_> {
         let servers: Vec<_> = servers.into_iter().filter(|server| is_host_port(server)).take(ADDRESSES_MAX).collect();
         // A member that has just started does not know the servers yet.
         if !servers.is_empty() {
-            change(&self.peering.learned, |learned| learned.servers = servers);
+            change(&self.peering.sync_state, |sync_state| sync_state.servers = servers);
         }
         let gateways = gateways.into_iter().filter(|gateway| is_host_port(&gateway.address)).take(ADDRESSES_MAX);
         change(&self.peering.advertised, |advertised| *advertised = gateways.collect());

@@ -22,7 +22,7 @@ pub(super) fn expiry(der: &[u8], now: u64) -> Option<u64> {
     is_expiring(not_after, not_after.saturating_sub(not_before), now).then_some(not_after)
 }
 
-/// The same for the leaf of a chain in PEM.
+/// Like [`expiry`], for the leaf of a chain in PEM.
 pub(super) fn leaf_expiry(chain: &[u8], now: u64) -> Option<u64> {
     expiry(&parse_x509_pem(chain).ok()?.1.contents, now)
 }

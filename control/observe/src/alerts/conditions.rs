@@ -26,7 +26,7 @@ const NAMED_MAX: usize = 3;
 /// How long a rollback of the configuration is an alert.
 const ROLLBACK_SECONDS: u64 = 600;
 /// The rules that depend on the reports of all members.
-const OF_REPORTS: [&Rule; 7] = [
+const REPORT_BASED_RULES: [&Rule; 7] = [
     rules::SERVICE_FAILING,
     rules::SERVICE_DEGRADED,
     rules::NO_ENDPOINTS,
@@ -84,7 +84,7 @@ impl Conditions {
     }
 
     /// Whether the condition of an alert is known not to hold.
-    pub(super) fn is_over(&self, labels: &Labels) -> bool {
+    pub(super) fn is_resolved(&self, labels: &Labels) -> bool {
         let is_unknown = labels.get("alertname").is_some_and(|name| self.unknown.contains(name.as_str()));
         !is_unknown && !self.active.contains_key(labels) && !self.held.contains(labels)
     }
@@ -123,7 +123,7 @@ impl Conditions {
             let reason = status.reason.as_deref().unwrap_or_default();
             // A 4xx status is a client error, and any client of a gateway can cause one.
             let is_failing = status.health >= Health::Failing && status.symptom != Symptom::ClientErrors;
-            // A cause that gets worse, or that becomes a victim, has not recovered.
+            // A cause that gets worse, or that another incident now affects, has not recovered.
             self.held.insert(self.labels(rules::SERVICE_DEGRADED, &subject));
             if is_failing {
                 self.held.insert(self.labels(rules::SERVICE_FAILING, &subject));
@@ -140,7 +140,7 @@ impl Conditions {
             } else if let Some(incident) = incident
                 && status.symptom != Symptom::Slo
                 // A workload can invent the services that it calls. Those count only if a caller is unhealthy, too.
-                && (is_real || incident.victims.iter().any(|victim| victim.health >= Health::Degraded))
+                && (is_real || incident.affected.iter().any(|node| node.health >= Health::Degraded))
             {
                 let rule = if is_failing { rules::SERVICE_FAILING } else { rules::SERVICE_DEGRADED };
                 self.add(rule, &subject, &incident.summary, &format!("{}: {reason}", node.name()));
@@ -206,13 +206,13 @@ impl ObserveState {
         if let Ok(view) = self.view((0, 0)).await {
             let mut members = view.proxies.members.iter().chain(&view.traffic.members);
             if members.any(|member| member.starting || !member.problem.is_empty()) {
-                found.mark_unknown(&OF_REPORTS);
+                found.mark_unknown(&REPORT_BASED_RULES);
             }
             found.add_services(&view);
             found.add_proxies(&view.proxies, self.svid_ttl.as_secs(), now);
             Box::pin(self.check_members(&view.proxies, &mut found)).await;
         } else {
-            found.mark_unknown(&OF_REPORTS);
+            found.mark_unknown(&REPORT_BASED_RULES);
             found.mark_unknown(&[rules::MEMBER_DOWN]);
         }
         Box::pin(self.check_slos(&mut found)).await;
@@ -418,7 +418,7 @@ mod tests {
             diagnosis,
         });
         assert_eq!(summaries(&found), ["orders is failing: 50 % of the requests fail; it affects web."]);
-        let victim = found.labels(rules::SERVICE_FAILING, &[("namespace", "default"), ("service", "web")]);
-        assert!(!found.is_over(&victim), "an earlier alert of a victim stays");
+        let affected = found.labels(rules::SERVICE_FAILING, &[("namespace", "default"), ("service", "web")]);
+        assert!(!found.is_resolved(&affected), "an earlier alert of an affected service stays");
     }
 }

@@ -117,7 +117,8 @@ impl Tracker {
 
     fn resolve(&mut self, found: &Conditions, now: u64) {
         let before = std::mem::take(&mut self.over);
-        for (id, alert) in self.alerts.iter_mut().filter(|(_, alert)| alert.is_firing() && found.is_over(&alert.labels))
+        for (id, alert) in
+            self.alerts.iter_mut().filter(|(_, alert)| alert.is_firing() && found.is_resolved(&alert.labels))
         {
             let since = before.get(id).copied().unwrap_or(now);
             let rule = rules::ALL.iter().find(|rule| rule.name == alert.label("alertname"));

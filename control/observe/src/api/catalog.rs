@@ -127,7 +127,7 @@ pub(crate) struct KnownWorkload {
 /// An index of all known services and workloads.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
-    /// Those of the configuration, and their positions in the list.
+    /// The services of the configuration, and their positions in the list.
     services: Arc<Vec<ServiceDescription>>,
     described: BTreeMap<Name, usize>,
     /// The service with a host name.

@@ -29,7 +29,7 @@ const FAILURES_MIN: u64 = 5;
 
 /// The traffic of a time range, by version and also by service.
 #[derive(Debug, Default)]
-pub(crate) struct Sums {
+pub(crate) struct TrafficSums {
     /// What each node has received.
     pub(super) nodes: BTreeMap<NodeKey, Traffic>,
     /// Between services, and between their versions.
@@ -38,7 +38,7 @@ pub(crate) struct Sums {
     instances: BTreeMap<(String, String), Traffic>,
 }
 
-impl Sums {
+impl TrafficSums {
     pub(super) fn new(catalog: &Catalog, edges: &[Edge]) -> Self {
         let mut sums = Self::default();
         let mut of_services = MergedEdges::new();
@@ -80,7 +80,12 @@ pub(crate) struct Diagnosis {
 
 impl Diagnosis {
     /// Without the incidents.
-    pub(super) fn new(catalog: &Catalog, now: &Sums, baselines: &[Arc<Sums>], objectives: &[ObjectiveState]) -> Self {
+    pub(super) fn new(
+        catalog: &Catalog,
+        now: &TrafficSums,
+        baselines: &[Arc<TrafficSums>],
+        objectives: &[ObjectiveState],
+    ) -> Self {
         let mut diagnosis = Self::default();
         for (key, edge) in &now.edges {
             let earlier: Vec<_> = baselines.iter().filter_map(|sums| Some(&sums.edges.get(key)?.traffic)).collect();
@@ -111,10 +116,10 @@ impl Diagnosis {
     /// The health of edges between nodes, without baselines.
     #[cfg(test)]
     pub(crate) fn of_edges(catalog: &Catalog, edges: &[Edge]) -> Self {
-        Self::new(catalog, &Sums::new(catalog, edges), &[], &[])
+        Self::new(catalog, &TrafficSums::new(catalog, edges), &[], &[])
     }
 
-    fn add_callers(&mut self, now: &Sums) {
+    fn add_callers(&mut self, now: &TrafficSums) {
         let mut unexplained: BTreeMap<_, _> =
             self.nodes.iter().map(|(node, status)| (node.clone(), status.symptom)).collect();
         for ((from, to), edge) in now.edges.iter().filter(|((from, _), _)| !matches!(from, NodeKey::Version(..))) {
@@ -127,7 +132,8 @@ impl Diagnosis {
                 *node = explained(std::mem::take(node), &edge.reason);
             }
             // Any unauthenticated client can cause denials, so only a caller with an identity counts.
-            if is_evident(status, &edge.traffic) && (status.symptom != Symptom::Denials || *from != NodeKey::Client) {
+            if is_significant(status, &edge.traffic) && (status.symptom != Symptom::Denials || *from != NodeKey::Client)
+            {
                 let status = HealthStatus { health: Health::Degraded, ..status.clone() };
                 *node = std::mem::take(node)
                     .or_worse(status.map_reason(|reason| format!("from {}, {reason}", from.name())));
@@ -135,7 +141,7 @@ impl Diagnosis {
         }
     }
 
-    fn add_instances_and_objectives(&mut self, catalog: &Catalog, now: &Sums, objectives: &[ObjectiveState]) {
+    fn add_instances_and_objectives(&mut self, catalog: &Catalog, now: &TrafficSums, objectives: &[ObjectiveState]) {
         let mut degrade = |service: Option<Name>, status: HealthStatus| {
             if let Some(node) = service.and_then(|service| self.nodes.get_mut(&NodeKey::Service(service))) {
                 *node = std::mem::take(node).or_worse(HealthStatus { health: Health::Degraded, ..status });
@@ -144,7 +150,7 @@ impl Diagnosis {
         for (key @ (host, instance), status) in &self.instances {
             let service = catalog
                 .service_at(host)
-                .filter(|_| is_evident(status, &now.instances[key]) && status.symptom != Symptom::Denials);
+                .filter(|_| is_significant(status, &now.instances[key]) && status.symptom != Symptom::Denials);
             let is_endpoint = |service: &Name| {
                 catalog
                     .description(service)
@@ -171,11 +177,11 @@ impl Diagnosis {
 }
 
 /// Whether a part of a service's traffic is bad enough to count for the whole.
-fn is_evident(status: &HealthStatus, traffic: &Traffic) -> bool {
+fn is_significant(status: &HealthStatus, traffic: &Traffic) -> bool {
     let failed = failures(traffic) + refused_connections(traffic) + traffic.denied_requests;
     match status.symptom {
         Symptom::Errors | Symptom::Denials => status.health == Health::Failing && failed >= FAILURES_MIN,
-        Symptom::Retries | Symptom::Slow(_) | Symptom::Waiting => true,
+        Symptom::Retries | Symptom::Slow(_) | Symptom::Hung => true,
         Symptom::None | Symptom::ClientErrors | Symptom::Slo | Symptom::Endpoints => false,
     }
 }
@@ -188,7 +194,7 @@ fn explained(status: HealthStatus, why: &str) -> HealthStatus {
 
 impl ObserveState {
     /// The traffic before a time, in seconds of Unix time. A range that cannot be read is left out.
-    pub(super) async fn baselines(&self, catalog: &Catalog, before: u64) -> Vec<Arc<Sums>> {
+    pub(super) async fn baselines(&self, catalog: &Catalog, before: u64) -> Vec<Arc<TrafficSums>> {
         let ranges = BASELINES
             .into_iter()
             .map(|(age, seconds, multiple)| (before.saturating_sub(age) / multiple * multiple, seconds));
@@ -196,7 +202,7 @@ impl ObserveState {
             let read = Box::pin(async move {
                 let request =
                     ObserveRequest { until: i64::try_from(until).ok()?, seconds, ..ObserveRequest::default() };
-                Some(Arc::new(Sums::new(catalog, &self.all_traffic(request).await.ok()?.edges)))
+                Some(Arc::new(TrafficSums::new(catalog, &self.all_traffic(request).await.ok()?.edges)))
             });
             self.response_cache.baselines.get((until, seconds), read)
         });

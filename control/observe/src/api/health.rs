@@ -17,9 +17,9 @@ use crate::{
 
 /// Percent of failed requests or refused connections from which a service is degraded, and above which it is failing.
 const ERRORS: [f64; 2] = [1.0, 10.0];
-/// The same for 4xx responses.
+/// The thresholds for 4xx responses.
 const CLIENT_ERRORS: [f64; 2] = [10.0, 20.0];
-/// The same for attempts that are retried. Callers do not notice those yet.
+/// The thresholds for attempts that are retried. Callers do not notice those yet.
 const RETRIES: [f64; 2] = [10.0, 100.0];
 /// Fewer retries are those of an instance that has stopped, and fewer denied connections those of a port scan.
 const REPEATED_MIN: u64 = 5;
@@ -48,7 +48,7 @@ impl TrafficStats {
             denied_percent: percent(traffic.denied_requests + traffic.denied_connections, all + traffic.connections),
             failed_attempt_percent: percent(failures(traffic) + retried, all + retried),
             active_requests: traffic.active_requests,
-            waiting_requests: traffic.waiting_requests,
+            hung_requests: traffic.hung_requests,
             open_connections: traffic.open_connections,
             p50_ms: milliseconds(0.5),
             p99_ms: milliseconds(0.99),
@@ -83,7 +83,7 @@ pub(crate) enum Symptom {
     Retries,
     /// Too many requests take longer than this.
     Slow(Duration),
-    Waiting,
+    Hung,
     Slo,
     /// Endpoints are missing or disconnected.
     Endpoints,
@@ -129,7 +129,7 @@ impl HealthStatus {
         statuses.fold(Self { health, ..Self::default() }, Self::or_worse)
     }
 
-    /// The same, and whether it is slower than in any of several earlier time ranges.
+    /// Like [`Self::of`], and compares the latency with that of several earlier time ranges.
     pub(crate) fn against(traffic: &Traffic, baselines: &[&Traffic]) -> Self {
         let slow = baselines.iter().find_map(|baseline| slowdown(traffic, baseline));
         [hang(traffic, baselines), silence(traffic, baselines), slow]
@@ -149,10 +149,10 @@ impl HealthStatus {
     }
 
     pub(crate) fn is_slow(&self) -> bool {
-        matches!(self.symptom, Symptom::Slow(_) | Symptom::Waiting)
+        matches!(self.symptom, Symptom::Slow(_) | Symptom::Hung)
     }
 
-    /// The same with another reason, which is made from the own one.
+    /// Applies `change` to the reason.
     #[must_use]
     pub(crate) fn map_reason(self, change: impl FnOnce(String) -> String) -> Self {
         Self { reason: self.reason.map(change), ..self }
@@ -188,27 +188,26 @@ fn hang(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
     let longest = Duration::from_micros(now.longest_wait_micros);
     let polls = |traffic: &&Traffic| {
         let succeeded = slower_than(traffic, longest / 2).saturating_sub(failures(traffic));
-        now.waiting_requests <= 3 * succeeded.min(traffic.waiting_requests)
+        now.hung_requests <= 3 * succeeded.min(traffic.hung_requests)
     };
-    if now.waiting_requests == 0 || baselines.iter().chain([&now]).any(polls) {
+    if now.hung_requests == 0 || baselines.iter().chain([&now]).any(polls) {
         return None;
     }
-    let health = if now.waiting_requests * 10 > requests(now) { Health::Failing } else { Health::Degraded };
-    let requests = if now.waiting_requests == 1 { "request waits" } else { "requests wait" };
+    let health = if now.hung_requests * 10 > requests(now) { Health::Failing } else { Health::Degraded };
+    let requests = if now.hung_requests == 1 { "request waits" } else { "requests wait" };
     let longest = rounded_duration(Duration::from_secs(longest.as_secs()));
     Some(HealthStatus::new(
         health,
-        Symptom::Waiting,
-        format!("{} {requests} for a response, for up to {longest}", now.waiting_requests),
+        Symptom::Hung,
+        format!("{} {requests} for a response, for up to {longest}", now.hung_requests),
     ))
 }
 
 /// A TCP server that used to respond, and does not although clients keep connecting. That of a one-way protocol, such as syslog, never did.
 fn silence(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
     let unanswered = unanswered_connections(now);
-    (unanswered >= REPEATED_MIN && baselines.iter().any(|baseline| baseline.tcp_sent_bytes > 0)).then(|| {
-        HealthStatus::new(Health::Failing, Symptom::Waiting, format!("{unanswered} connections get no response"))
-    })
+    (unanswered >= REPEATED_MIN && baselines.iter().any(|baseline| baseline.tcp_sent_bytes > 0))
+        .then(|| HealthStatus::new(Health::Failing, Symptom::Hung, format!("{unanswered} connections get no response")))
 }
 
 /// Formats a latency with two significant digits, which is the precision of the histogram.
@@ -288,12 +287,11 @@ mod tests {
     }
 
     #[test]
-    fn waiting_requests_are_a_hang_unless_they_usually_succeed() {
+    fn hung_requests_are_unhealthy_unless_they_usually_succeed() {
         use crate::counts::traffic;
-        let now = Traffic { waiting_requests: 150, longest_wait_micros: 25_000_000, ..Traffic::default() };
-        let reason = |baseline| {
-            HealthStatus::against(&now, &[&Traffic { waiting_requests: 100, ..traffic(&[baseline]) }]).reason
-        };
+        let now = Traffic { hung_requests: 150, longest_wait_micros: 25_000_000, ..Traffic::default() };
+        let reason =
+            |baseline| HealthStatus::against(&now, &[&Traffic { hung_requests: 100, ..traffic(&[baseline]) }]).reason;
         assert_eq!(reason((100, 0, 24)).as_deref(), Some("150 requests wait for a response, for up to 25 s"));
         assert!(reason((100, 100, 30_000)).is_some(), "those have timed out");
         assert_eq!(reason((100, 0, 30_000)), None, "long polling");

@@ -1,4 +1,4 @@
-//! Follows failing and slow edges along the call chain, to distinguish the cause of an incident from its victims.
+//! Follows failing and slow edges along the call chain, to tell an incident's cause from the affected services.
 
 use std::{
     cmp::Reverse,
@@ -12,10 +12,10 @@ use proto::mesh::{self, HistoryRequest, ObserveRequest, Traffic};
 use super::{
     catalog::NodeKey,
     changes::viewer,
-    diagnosis::{Diagnosis, Sums},
+    diagnosis::{Diagnosis, TrafficSums},
     health::{HealthStatus, Symptom, approximate},
     series::by_step,
-    types::{Affected, Health, Incident},
+    types::{Health, Incident, IncidentNode},
 };
 use crate::{
     ObserveState,
@@ -26,9 +26,9 @@ use crate::{
 
 /// The incidents that are reported.
 const INCIDENTS_MAX: usize = 20;
-/// Those of them whose start is looked for, which takes a query each.
+/// The incidents whose start is looked for, which takes a query each.
 const DATED_MAX: usize = 3;
-/// The victims, and the callees, that a summary names.
+/// The affected services, and the callees, that a summary names.
 const NAMED_MAX: usize = 4;
 
 /// An unhealthy node that no callee explains.
@@ -36,14 +36,14 @@ struct Cause<'a> {
     node: &'a NodeKey,
     status: &'a HealthStatus,
     /// The nearest first.
-    victims: Vec<&'a NodeKey>,
+    affected: Vec<&'a NodeKey>,
 }
 
 /// The requests and connections that show a symptom.
 fn affected(symptom: Symptom, traffic: &Traffic) -> u64 {
     match symptom {
         Symptom::Slow(limit) => slower_than(traffic, limit),
-        Symptom::Waiting => traffic.waiting_requests + traffic.no_response + unanswered_connections(traffic),
+        Symptom::Hung => traffic.hung_requests + traffic.no_response + unanswered_connections(traffic),
         Symptom::Denials => traffic.denied_requests + traffic.denied_connections,
         Symptom::ClientErrors => traffic.client_errors,
         Symptom::Retries => traffic.retried_attempts,
@@ -62,20 +62,20 @@ fn time_above(traffic: &Traffic, limit: Duration) -> f64 {
 /// Whether an unhealthy edge can be why its source is unhealthy. It must account for a quarter of that: a callee that fails
 /// now and then does not explain a caller that fails half of the time.
 fn explains((edge, sent): (Symptom, &Traffic), (source, received): (Symptom, &Traffic)) -> bool {
-    use Symptom::{ClientErrors, Denials, Errors, Retries, Slo, Slow, Waiting};
+    use Symptom::{ClientErrors, Denials, Errors, Hung, Retries, Slo, Slow};
     let times_out = received.no_response > 0 || received.statuses.contains_key(&504);
     let is_enough = 4 * affected(edge, sent) >= affected(source, received);
     match (source, edge) {
         (Slow(own), Slow(limit)) => 4.0 * time_above(sent, limit) >= time_above(received, own),
         (Errors | Retries, Slow(_)) => times_out && is_enough,
-        (Errors | Retries | Slo, Errors | Denials | Waiting)
-        | (Slow(_) | Waiting | Slo, Slow(_) | Waiting)
+        (Errors | Retries | Slo, Errors | Denials | Hung)
+        | (Slow(_) | Hung | Slo, Slow(_) | Hung)
         | (ClientErrors, ClientErrors | Denials) => is_enough,
         _ => false,
     }
 }
 
-fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a Sums) -> Vec<Cause<'a>> {
+fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a TrafficSums) -> Vec<Cause<'a>> {
     let is_unhealthy = |node| diagnosis.nodes.get(node).is_some_and(HealthStatus::is_unhealthy);
     // For each unhealthy node: its callers with an unhealthy edge, and whether that explains the caller's own health.
     let mut callers = BTreeMap::<_, Vec<_>>::new();
@@ -116,9 +116,9 @@ fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a Sums) -> Vec<Cause<'a>> {
             );
         }
         reached.extend(seen);
-        causes.push(Cause { node, status, victims: found[1..].iter().map(|(victim, _)| *victim).collect() });
+        causes.push(Cause { node, status, affected: found[1..].iter().map(|(caller, _)| *caller).collect() });
     }
-    causes.sort_by_key(|cause| (Reverse(cause.victims.len()), Reverse(cause.status.health)));
+    causes.sort_by_key(|cause| (Reverse(cause.affected.len()), Reverse(cause.status.health)));
     causes.truncate(INCIDENTS_MAX);
     causes
 }
@@ -140,7 +140,7 @@ fn enumerate(nodes: &[&NodeKey], conjunction: &str) -> Option<String> {
 
 impl Cause<'_> {
     /// The mean time of its slow requests, without what it has spent in calls of its own.
-    fn own_time(&self, sums: &Sums, limit: Duration) -> Option<Duration> {
+    fn own_time(&self, sums: &TrafficSums, limit: Duration) -> Option<Duration> {
         let received = sums.nodes.get(self.node)?;
         let calls = sums.service_edges().filter(|(from, to, _)| *from == self.node && from != to);
         let in_calls: f64 = calls.map(|(.., traffic)| number(traffic.duration_micros)).sum();
@@ -150,14 +150,14 @@ impl Cause<'_> {
     }
 
     /// Its callees over TCP, in words. They may be the true cause, since a proxy cannot time their responses.
-    fn untimed_callees(&self, sums: &Sums) -> Option<String> {
+    fn untimed_callees(&self, sums: &TrafficSums) -> Option<String> {
         let calls = sums.service_edges().filter(|(from, to, _)| *from == self.node && from != to);
         let callees: Vec<_> =
             calls.filter(|(.., traffic)| traffic.tcp_received_bytes > 0).map(|(_, to, _)| to).collect();
         enumerate(&callees, "or").map(|callees| format!("in itself or in {callees}, which it calls over TCP"))
     }
 
-    fn summary(&self, sums: &Sums) -> String {
+    fn summary(&self, sums: &TrafficSums) -> String {
         let reason = self.status.reason.as_deref().unwrap_or_default();
         let untimed = self.untimed_callees(sums);
         let (state, effect) = match self.status.symptom {
@@ -167,7 +167,7 @@ impl Cause<'_> {
                 }
                 None => (format!("is slow: {reason}"), "delays"),
             },
-            Symptom::Waiting => {
+            Symptom::Hung => {
                 let place = untimed.map(|place| format!(" ({place})")).unwrap_or_default();
                 (format!("hangs{place}: {reason}"), "blocks")
             }
@@ -175,16 +175,16 @@ impl Cause<'_> {
             _ => (format!("is {}: {reason}", self.status.health), "affects"),
         };
         let cause = name(self.node);
-        match enumerate(&self.victims, "and") {
+        match enumerate(&self.affected, "and") {
             None => format!("{cause} {state}."),
-            Some(victims) => format!("{cause} {state}; it {effect} {victims}."),
+            Some(affected) => format!("{cause} {state}; it {effect} {affected}."),
         }
     }
 
-    fn incident(&self, diagnosis: &Diagnosis, sums: &Sums) -> Incident {
+    fn incident(&self, diagnosis: &Diagnosis, sums: &TrafficSums) -> Incident {
         let describe = |node: &NodeKey| {
             let HealthStatus { health, reason, .. } = diagnosis.node(node);
-            Affected {
+            IncidentNode {
                 id: node.id(),
                 kind: node.kind(),
                 name: node.name().to_owned(),
@@ -194,15 +194,15 @@ impl Cause<'_> {
                 reason,
             }
         };
-        let victims = self.victims.iter().map(|victim| describe(victim)).collect();
-        Incident { summary: self.summary(sums), cause: describe(self.node), victims, since: None, revision: None }
+        let affected = self.affected.iter().map(|node| describe(node)).collect();
+        Incident { summary: self.summary(sums), cause: describe(self.node), affected, since: None, revision: None }
     }
 }
 
 /// The start of the step from which a symptom shows. It maximizes the excess of bad requests from there on, as CUSUM does.
 fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     let counts = |traffic: &Traffic| match symptom {
-        Symptom::Waiting => (u64::from(traffic.waiting_requests + unanswered_connections(traffic) > 0), 1),
+        Symptom::Hung => (u64::from(traffic.hung_requests + unanswered_connections(traffic) > 0), 1),
         _ => (affected(symptom, traffic), requests(traffic) + traffic.connections),
     };
     let (last, _) = steps.iter().rfind(|(_, traffic)| counts(traffic).0 > 0)?;
@@ -219,7 +219,7 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     }
     // A request counts when it completes, or once it has waited for a step.
     Some(match symptom {
-        Symptom::Waiting => best.1.saturating_sub(2 * SHORT),
+        Symptom::Hung => best.1.saturating_sub(2 * SHORT),
         _ => best.1,
     })
 }
@@ -243,7 +243,7 @@ fn may_affect(entry: &mesh::HistoryEntry, applied: &[config::ResourceDescription
 
 impl ObserveState {
     /// The incidents of a time range that ends at `until`, in seconds of Unix time.
-    pub(super) async fn incidents(&self, diagnosis: &Diagnosis, sums: &Sums, until: u64) -> Vec<Incident> {
+    pub(super) async fn incidents(&self, diagnosis: &Diagnosis, sums: &TrafficSums, until: u64) -> Vec<Incident> {
         let described = causes(diagnosis, sums).into_iter().enumerate().map(async |(rank, cause)| {
             let mut incident = cause.incident(diagnosis, sums);
             if rank < DATED_MAX {
@@ -276,7 +276,7 @@ impl ObserveState {
         let request =
             HistoryRequest { since: micros(since.saturating_sub(MINUTE))?, limit: 200, ..HistoryRequest::default() };
         let history = self.clients.mesh_api.history_for(&viewer(self), request).await.ok()?;
-        let end = micros(since + if cause.status.symptom == Symptom::Waiting { 2 * step } else { step })?;
+        let end = micros(since + if cause.status.symptom == Symptom::Hung { 2 * step } else { step })?;
         let applied = self.description.resources(&host);
         let suspects = history.entries.into_iter().filter(|entry| entry.time < end && may_affect(entry, &applied));
         let change = suspects.max_by_key(|entry| entry.revision)?;
@@ -292,7 +292,7 @@ impl ObserveState {
 impl Diagnosis {
     /// The health of these edges without baselines, and their incidents without a date.
     pub(crate) fn with_incidents(catalog: &super::Catalog, edges: &[mesh::Edge]) -> Self {
-        let sums = Sums::new(catalog, edges);
+        let sums = TrafficSums::new(catalog, edges);
         let diagnosis = Self::of_edges(catalog, edges);
         let incidents = causes(&diagnosis, &sums).iter().map(|cause| cause.incident(&diagnosis, &sums)).collect();
         Self { incidents, ..diagnosis }
@@ -301,13 +301,13 @@ impl Diagnosis {
 
 impl From<&Incident> for mesh::Incident {
     fn from(incident: &Incident) -> Self {
-        let name = |one: &Affected| {
+        let name = |one: &IncidentNode| {
             [&one.namespace, &one.name].map(String::as_str).join("/").trim_start_matches('/').to_owned()
         };
         Self {
             summary: incident.summary.clone(),
             cause: name(&incident.cause),
-            victims: incident.victims.iter().map(name).collect(),
+            affected: incident.affected.iter().map(name).collect(),
             since: incident.since.unwrap_or_default(),
             revision: incident.revision.unwrap_or_default(),
         }
@@ -345,8 +345,8 @@ mod tests {
             |old: &Edge| now.iter().any(|new| (&new.source, &new.destination) == (&old.source, &old.destination));
         let now: Vec<_> = usual.iter().filter(|old| !is_changed(old)).chain(now).cloned().collect();
         let catalog = Catalog::new(Arc::default(), &now, &[]);
-        let sums = Sums::new(&catalog, &now);
-        let diagnosis = Diagnosis::new(&catalog, &sums, &[Arc::new(Sums::new(&catalog, &usual))], &[]);
+        let sums = TrafficSums::new(&catalog, &now);
+        let diagnosis = Diagnosis::new(&catalog, &sums, &[Arc::new(TrafficSums::new(&catalog, &usual))], &[]);
         causes(&diagnosis, &sums).iter().map(|cause| cause.summary(&sums)).collect()
     }
 
@@ -402,6 +402,6 @@ mod tests {
         let failed = [0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 4, 5, 0, 6, 5];
         let steps = (0..).step_by(5).zip(failed).map(|(start, failed)| (start, traffic(&[(10, failed, 1)]))).collect();
         assert_eq!(onset(Symptom::Errors, &steps), Some(90));
-        assert_eq!(onset(Symptom::Waiting, &steps), None);
+        assert_eq!(onset(Symptom::Hung, &steps), None);
     }
 }

@@ -93,7 +93,7 @@ impl BodyCache {
         self.respond_with(api_query, async { Ok(CachedBody::json(&compute.await?)?) }).await
     }
 
-    /// The same for any content type.
+    /// Like [`Self::respond`], for any content type.
     pub(super) async fn respond_with(
         &self,
         api_query: ApiQuery,

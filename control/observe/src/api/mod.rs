@@ -42,7 +42,7 @@ use proto::mesh::ProxiesResponse;
 use tonic::{Status, body::Body};
 use tower::ServiceExt;
 
-use self::{diagnosis::Sums, json::BodyCache, response_cache::ResponseCache, view::TimeRange};
+use self::{diagnosis::TrafficSums, json::BodyCache, response_cache::ResponseCache, view::TimeRange};
 use crate::{
     ObserveState,
     metrics::{CONDITIONS, OBJECTIVES},
@@ -69,7 +69,7 @@ pub(crate) struct ResponseCaches {
     proxies: ResponseCache<(), Arc<ProxiesResponse>>,
     documents: BodyCache,
     /// The baselines that latencies are compared with.
-    baselines: ResponseCache<TimeRange, Option<Arc<Sums>>>,
+    baselines: ResponseCache<TimeRange, Option<Arc<TrafficSums>>>,
 }
 
 impl ResponseCaches {

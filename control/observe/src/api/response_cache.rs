@@ -43,7 +43,7 @@ impl<Q: Eq + Hash, R: Clone> ResponseCache<Q, R> {
         Self { max, ttl: TTL, entries: Mutex::default() }
     }
 
-    /// The same for responses that change more slowly.
+    /// Sets another TTL, for responses that change more slowly.
     pub(crate) fn with_ttl(self, ttl: Duration) -> Self {
         Self { ttl, ..self }
     }

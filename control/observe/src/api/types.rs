@@ -19,9 +19,9 @@ pub(crate) struct TrafficStats {
     pub(crate) denied_percent: f64,
     /// Percent of attempts that have failed, whether or not a retry has followed.
     pub(crate) failed_attempt_percent: f64,
-    /// The peaks in the time range. A request is waiting if it has had no response for five seconds.
+    /// The peaks in the time range. A request is hung if it has had no response for five seconds.
     pub(crate) active_requests: u64,
-    pub(crate) waiting_requests: u64,
+    pub(crate) hung_requests: u64,
     pub(crate) open_connections: u64,
     /// Milliseconds; null without requests.
     pub(crate) p50_ms: Option<f64>,
@@ -65,11 +65,11 @@ pub(crate) struct Graph {
     pub(crate) until: u64,
     /// The length of the time range.
     pub(crate) seconds: u64,
-    /// Of the whole mesh; each request counts once.
+    /// The traffic of the whole mesh; each request counts once.
     pub(crate) total: TrafficStats,
     pub(crate) nodes: Vec<GraphNode>,
     pub(crate) edges: Vec<GraphEdge>,
-    /// Of the whole mesh, whatever is selected. The one with the most victims first.
+    /// The incidents of the whole mesh, whatever is selected. The one that affects the most services is first.
     pub(crate) incidents: Vec<Incident>,
     /// Proxies that are out of sync, reject configuration, or are disconnected.
     pub(crate) proxies_with_problems: usize,
@@ -84,9 +84,9 @@ pub(crate) struct Graph {
 pub(crate) struct Incident {
     /// For example "fraud is slow (700 ms of its own); it delays payments and web. It began within 5 s of revision 141."
     pub(crate) summary: String,
-    pub(crate) cause: Affected,
+    pub(crate) cause: IncidentNode,
     /// The nearest first.
-    pub(crate) victims: Vec<Affected>,
+    pub(crate) affected: Vec<IncidentNode>,
     /// When it began, if that was in the last 15 minutes.
     pub(crate) since: Option<u64>,
     /// The last change in the minute before that.
@@ -95,14 +95,14 @@ pub(crate) struct Incident {
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
-pub(crate) struct Affected {
+pub(crate) struct IncidentNode {
     /// The ID of its node, which a large graph may have merged into that of its namespace.
     pub(crate) id: String,
     pub(crate) kind: NodeKind,
     pub(crate) name: String,
     pub(crate) namespace: String,
     pub(crate) cluster: String,
-    /// "healthy" for a victim whose own callers do not notice.
+    /// "healthy" for an affected service whose own callers do not notice.
     pub(crate) health: Health,
     pub(crate) reason: Option<String>,
 }
@@ -147,7 +147,7 @@ pub(crate) struct GraphNode {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
-    /// Of the requests that it received.
+    /// The statistics of the requests that it received.
     pub(crate) stats: TrafficStats,
 }
 
@@ -260,7 +260,7 @@ pub(crate) struct Series {
     pub(crate) sent_bytes: Vec<u64>,
     /// The peaks in each step.
     pub(crate) open_connections: Vec<u64>,
-    pub(crate) waiting_requests: Vec<u64>,
+    pub(crate) hung_requests: Vec<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -677,7 +677,7 @@ mod tests {
             declaration::<MemberProblem>(),
             declaration::<Graph>(),
             declaration::<Incident>(),
-            declaration::<Affected>(),
+            declaration::<IncidentNode>(),
             declaration::<RouteStats>(),
             declaration::<StatusCount>(),
             declaration::<TraceSpan>(),

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::{
     catalog::Catalog,
-    diagnosis::{Diagnosis, Sums},
+    diagnosis::{Diagnosis, TrafficSums},
     types::MemberProblem,
 };
 use crate::{ObserveState, history::MINUTE, report::unix_time};
@@ -18,7 +18,7 @@ pub(crate) struct MeshView {
     pub(crate) catalog: Catalog,
     pub(crate) traffic: TrafficResponse,
     pub(crate) proxies: Arc<ProxiesResponse>,
-    /// Of the last minute, if the time range ends now: an hour of good requests must not hide that.
+    /// The health of the last minute, if the time range ends now: an hour of good requests must not hide that.
     pub(crate) diagnosis: Diagnosis,
 }
 
@@ -51,9 +51,9 @@ impl ObserveState {
         let is_live = until == 0;
         let earlier = u64::from(seconds).saturating_sub(MINUTE);
         let sums = if is_live && earlier > 0 {
-            Sums::new(catalog, &self.all_traffic(ObserveRequest::default()).await?.edges)
+            TrafficSums::new(catalog, &self.all_traffic(ObserveRequest::default()).await?.edges)
         } else {
-            Sums::new(catalog, &traffic.edges)
+            TrafficSums::new(catalog, &traffic.edges)
         };
         let now = unix_time().as_secs();
         let until = if is_live { now } else { until.min(now) };

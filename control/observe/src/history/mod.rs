@@ -93,14 +93,14 @@ impl EdgeKey {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Capacity {
     pub(crate) edges: usize,
-    /// Edges that the proxies of one account report.
+    /// Edges that the proxies of one service account report.
     pub(crate) account_edges: usize,
     /// Bytes of the time buckets in memory.
     pub(crate) bytes: usize,
 }
 
 struct TrackedEdge {
-    /// The account, or the joined host, that reported it first.
+    /// The service account, or the joined host, that reported it first.
     quota_identity: SpiffeId,
     key: Arc<EdgeKey>,
     totals: CumulativeCounters,
@@ -116,7 +116,7 @@ pub(crate) struct History {
     ids: HashMap<Arc<EdgeKey>, EdgeId>,
     edges: BTreeMap<EdgeId, TrackedEdge>,
     last_id: EdgeId,
-    /// The number of edges that each account or host reported.
+    /// The number of edges that each service account or host reported.
     accounts: HashMap<SpiffeId, usize>,
     buckets: TimeBuckets,
     /// The first report, or the first one after a minute without any.
@@ -203,12 +203,12 @@ impl History {
         self.last_id
     }
 
-    /// Whether the account may have one more edge. Removes unused edges, if it has to.
-    fn has_capacity(&mut self, account: &SpiffeId, key: &EdgeKey, now: u64) -> bool {
+    /// Whether the service account may have one more edge. Removes unused edges, if it has to.
+    fn has_capacity(&mut self, quota_identity: &SpiffeId, key: &EdgeKey, now: u64) -> bool {
         // Routes only add detail, so they leave the last quarter to the service graph.
         let share = |max: usize| if key.route.is_empty() { max } else { max - max / 4 };
         let is_full = |history: &Self| {
-            let reported = history.accounts.get(account).copied().unwrap_or_default();
+            let reported = history.accounts.get(quota_identity).copied().unwrap_or_default();
             history.edges.len() >= share(history.capacity.edges) || reported >= share(history.capacity.account_edges)
         };
         // Scanning all edges is expensive, so it happens at most once per bucket.
@@ -306,9 +306,9 @@ pub(crate) fn sum_of_counts(traffic: &Traffic, responses: &[Responses]) -> u64 {
     let buckets = traffic_fields!(histograms: &traffic).into_iter().flatten().chain(traffic.latencies.values());
     let Traffic { connections, closed_connections, failed_connections, denied_connections, open_connections, .. } =
         traffic;
-    let Traffic { denied_requests, retried_attempts, active_requests, waiting_requests, .. } = traffic;
+    let Traffic { denied_requests, retried_attempts, active_requests, hung_requests, .. } = traffic;
     let of_tcp = [connections, closed_connections, failed_connections, denied_connections, open_connections];
-    let others = of_tcp.into_iter().chain([denied_requests, retried_attempts, active_requests, waiting_requests]);
+    let others = of_tcp.into_iter().chain([denied_requests, retried_attempts, active_requests, hung_requests]);
     let responses = responses.iter().map(|response| &response.count);
     buckets.chain(others).chain(responses).copied().fold(requests(traffic), u64::saturating_add)
 }

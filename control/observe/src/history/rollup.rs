@@ -1,7 +1,8 @@
 //! Aggregates segments into longer buckets and fewer edges, for files and for queries alike.
 //!
 //! - Counters add up exactly. Gauges add up within a bucket of the input, and keep their peak over time.
-//! - Memory is bounded, however often edges were replaced: an account that reports ever new names loses only its own edges.
+//! - Memory is bounded, however often edges were replaced: a service account that reports ever new names
+//!   loses only its own edges.
 
 use std::{collections::HashMap, ops::Range, sync::Arc};
 
@@ -16,7 +17,7 @@ use super::{
 
 /// A time range may have this many times the edges that are allowed at one moment.
 const EDGES_FACTOR: usize = 5;
-/// The same for one account.
+/// The factor for one service account.
 const ACCOUNT_EDGES_FACTOR: usize = 2;
 /// An edge counts once more for each time that its names have this length.
 const KEY_BYTES: usize = 512;

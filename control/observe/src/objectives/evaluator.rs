@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::{
-    Clients, burn,
+    StoreClients, burn,
     record::{self, Record, counted},
     sli,
     sums::{MINUTES, RequestSums},
@@ -56,7 +56,7 @@ pub(crate) async fn run(observe: Arc<ObserveState>) {
 
 struct SloEvaluator<'a> {
     observe: &'a ObserveState,
-    clients: &'a Clients,
+    clients: &'a StoreClients,
     /// Fences all writes.
     fence: Comparison,
     slos: BTreeMap<Id, TrackedSlo>,

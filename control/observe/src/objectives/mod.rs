@@ -28,7 +28,7 @@ use crate::{
 
 /// What the SLO evaluator and the rollout controller need.
 #[derive(Clone, Debug)]
-pub struct Clients {
+pub struct StoreClients {
     /// The store. It may write `/mesh/objectives/`.
     pub store: Client,
     /// The write path of the configuration, for the states of rollouts.

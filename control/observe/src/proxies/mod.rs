@@ -28,9 +28,9 @@ const UNHEALTHY_MAX: usize = 100;
 /// A proxy, by its certificate and the ID of its xDS node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ProxyKey {
-    /// The account, or the joined host, whose limits it uses.
+    /// The service account, or the joined host, whose limits it uses.
     pub(crate) quota_identity: SpiffeId,
-    pub(crate) account: SpiffeId,
+    pub(crate) spiffe_id: SpiffeId,
     pub(crate) node: String,
 }
 
@@ -48,15 +48,15 @@ struct LastReport {
 
 /// The last reports of the proxies that this member serves or has served.
 #[derive(Debug)]
-pub(crate) struct Reports {
+pub(crate) struct ProxyReports {
     max: usize,
     account_max: usize,
     last_stream: u64,
     proxies: HashMap<ProxyKey, LastReport>,
 }
 
-impl Reports {
-    /// `account_max`: the most proxies of one account.
+impl ProxyReports {
+    /// `account_max`: the most proxies of one service account.
     pub(crate) fn new(max: usize, account_max: usize) -> Self {
         Self { max, account_max, last_stream: 0, proxies: HashMap::new() }
     }
@@ -94,7 +94,8 @@ impl Reports {
         self.proxies.insert(key.clone(), reported);
     }
 
-    /// Whether the account may have one more proxy. Evicts its proxy that has been disconnected for longest, if it has
+    /// Whether the service account may have one more proxy.
+    /// Evicts its proxy that has been disconnected for longest, if it has
     /// to.
     fn has_capacity(&mut self, quota_identity: &SpiffeId) -> bool {
         let own = self.proxies.iter().filter(|(key, _)| key.quota_identity == *quota_identity);
@@ -129,7 +130,7 @@ impl Reports {
         let mut reports: HashMap<_, _> = self
             .proxies
             .iter()
-            .map(|(key, reported)| ((key.account.to_string(), key.node.clone()), reported))
+            .map(|(key, reported)| ((key.spiffe_id.to_string(), key.node.clone()), reported))
             .collect();
         let observed = |state: ProxyState, reported: Option<&LastReport>| ObservedProxy {
             state: Some(state),
@@ -165,7 +166,7 @@ impl Reports {
     /// `NAMESPACE/SERVICE_ACCOUNT` of each proxy that reports now.
     pub(crate) fn accounts(&self) -> Vec<String> {
         let reporting = self.proxies.iter().filter(|(_, reported)| reported.disconnected.is_none());
-        let accounts = reporting.filter_map(|(key, _)| key.account.account());
+        let accounts = reporting.filter_map(|(key, _)| key.spiffe_id.account());
         let mut accounts: Vec<_> = accounts.map(|(namespace, account)| format!("{namespace}/{account}")).collect();
         accounts.sort();
         accounts.dedup();
@@ -180,15 +181,15 @@ mod tests {
     const ACCOUNT: &str = "spiffe://cluster.local/ns/default/sa/a";
 
     fn key(node: &str) -> ProxyKey {
-        let account = SpiffeId::parse(ACCOUNT).expect("valid");
-        ProxyKey { quota_identity: account.clone(), account, node: node.to_owned() }
+        let spiffe_id = SpiffeId::parse(ACCOUNT).expect("valid");
+        ProxyKey { quota_identity: spiffe_id.clone(), spiffe_id, node: node.to_owned() }
     }
 
     fn state(node: &str) -> ProxyState {
         ProxyState { id: node.to_owned(), spiffe_id: ACCOUNT.to_owned(), ..ProxyState::default() }
     }
 
-    fn listed(reports: &mut Reports, connected: &[&str]) -> Vec<(String, bool)> {
+    fn listed(reports: &mut ProxyReports, connected: &[&str]) -> Vec<(String, bool)> {
         let connected = connected.iter().map(|node| state(node)).collect();
         let mut all: Vec<_> = reports
             .observed_proxies(connected, "m", Duration::from_mins(1))
@@ -201,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_disconnected_proxy_stays_listed_unless_it_was_stopped() {
-        let mut reports = Reports::new(10, 10);
+        let mut reports = ProxyReports::new(10, 10);
         let crashed = reports.new_stream();
         let stops = reports.new_stream();
         reports.put(&key("crashed"), crashed, &ProxyReport::default());
@@ -221,7 +222,7 @@ mod tests {
 
     #[test]
     fn closing_an_old_stream_changes_nothing() {
-        let mut reports = Reports::new(10, 10);
+        let mut reports = ProxyReports::new(10, 10);
         let old = reports.new_stream();
         let new = reports.new_stream();
         reports.put(&key("a"), old, &ProxyReport::default());
@@ -233,7 +234,7 @@ mod tests {
 
     #[test]
     fn the_number_of_proxies_is_bounded() {
-        let mut reports = Reports::new(3, 2);
+        let mut reports = ProxyReports::new(3, 2);
         for node in ["a", "b", "c"] {
             reports.put(&key(node), 1, &ProxyReport::default());
         }

@@ -12,9 +12,9 @@ use super::{ProxyNode, proxy_problems};
 pub struct Propagation {
     /// The number of proxies that have acknowledged it, or a later one.
     pub synced: usize,
-    /// Those that have not responded to it yet, or are disconnected.
+    /// The proxies that have not responded to it yet, or are disconnected.
     pub lagging: Vec<UnsyncedProxy>,
-    /// Those that have rejected it (NACK), and keep an earlier configuration.
+    /// The proxies that have rejected it (NACK), and keep an earlier configuration.
     pub rejecting: Vec<UnsyncedProxy>,
 }
 

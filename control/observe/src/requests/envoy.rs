@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     ObserveService, ObserveState,
-    report::{own_peer, truncate, truncated},
+    report::{reporter_workload, truncate, truncated},
     series::number,
 };
 
@@ -67,12 +67,12 @@ impl AccessLogService for ObserveService {
 
 impl ObserveState {
     fn receive_log(&self, stream: &OpenStream, own: &TrafficPeer, log: &str, message: StreamAccessLogsMessage) {
-        let account = stream.spiffe_id();
-        let mut requests = logged_requests(message, account, own);
+        let identity = stream.spiffe_id();
+        let mut requests = logged_requests(message, identity, own);
         if log == MESH_LOG {
             self.add_edges(
                 stream.quota_identity(),
-                &own_peer(account, own.clone()),
+                &reporter_workload(identity, own.clone()),
                 requests.iter().flat_map(edges).collect(),
             );
             self.record(stream.quota_identity(), &requests);
@@ -90,10 +90,10 @@ fn log_and_workload(Identifier { node, log_name }: Identifier) -> (String, Traff
     (truncate(&log_name), truncated(node.as_ref().map(envoy_entry::workload).unwrap_or_default()))
 }
 
-/// The entries of an access log, as far as the certificate of `account` confirms them.
+/// The entries of an access log, as far as the certificate of `identity` confirms them.
 pub(crate) fn logged_requests(
     message: StreamAccessLogsMessage,
-    account: &SpiffeId,
+    identity: &SpiffeId,
     own: &TrafficPeer,
 ) -> Vec<LoggedRequest> {
     let requests: Vec<_> = match message.log_entries {
@@ -105,7 +105,7 @@ pub(crate) fn logged_requests(
         }
         None => Vec::new(),
     };
-    requests.into_iter().map(|request| sanitized(request, account)).collect()
+    requests.into_iter().map(|request| sanitized(request, identity)).collect()
 }
 
 /// The edge of an entry, and those of its retries and of its gRPC method.
@@ -193,9 +193,9 @@ pub(crate) struct EnvoyAccounts(Arc<Mutex<HashMap<SpiffeId, usize>>>);
 
 impl EnvoyAccounts {
     /// Counts a stream until the result is dropped.
-    fn add(&self, account: &SpiffeId) -> ReportingGuard {
-        *self.0.lock().entry(account.clone()).or_default() += 1;
-        ReportingGuard { accounts: Arc::clone(&self.0), account: account.clone() }
+    fn add(&self, identity: &SpiffeId) -> ReportingGuard {
+        *self.0.lock().entry(identity.clone()).or_default() += 1;
+        ReportingGuard { accounts: Arc::clone(&self.0), identity: identity.clone() }
     }
 
     /// `NAMESPACE/SERVICE_ACCOUNT` of each.
@@ -208,16 +208,16 @@ impl EnvoyAccounts {
 
 struct ReportingGuard {
     accounts: Arc<Mutex<HashMap<SpiffeId, usize>>>,
-    account: SpiffeId,
+    identity: SpiffeId,
 }
 
 impl Drop for ReportingGuard {
     fn drop(&mut self) {
         let mut accounts = self.accounts.lock();
-        if let Some(streams) = accounts.get_mut(&self.account) {
+        if let Some(streams) = accounts.get_mut(&self.identity) {
             *streams -= 1;
             if *streams == 0 {
-                accounts.remove(&self.account);
+                accounts.remove(&self.identity);
             }
         }
     }

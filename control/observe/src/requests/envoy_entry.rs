@@ -137,7 +137,7 @@ fn account(name: &SubjectAltName) -> Option<TrafficPeer> {
     Some(TrafficPeer { namespace, service_account, cluster: id.trust_domain().to_string(), ..TrafficPeer::default() })
 }
 
-/// The workload behind an endpoint. Its account is not known.
+/// The workload behind an endpoint. Its service account is not known.
 fn endpoint(tag: &str) -> TrafficPeer {
     let mut parts = tag.split(';').map(str::to_owned);
     let mut next = || parts.next().unwrap_or_default();

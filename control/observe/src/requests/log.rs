@@ -11,7 +11,7 @@ use types::SpiffeId;
 
 use crate::{
     ObserveState,
-    report::{localized, own_peer, truncated},
+    report::{localized, reporter_workload, truncated},
 };
 
 /// Maximum length of a string field of an entry. Longer ones are truncated.
@@ -81,7 +81,7 @@ pub(super) fn sanitized(mut request: LoggedRequest, reporter: &SpiffeId) -> Logg
     let (own, peer) = if request.inbound { (destination, source) } else { (source, destination) };
     *peer = Some(localized(truncated(peer.take().unwrap_or_default()), reporter.trust_domain()));
     let claimed = truncated(own.take().unwrap_or_default());
-    *own = Some(TrafficPeer { service: claimed.service.clone(), ..own_peer(reporter, claimed) });
+    *own = Some(TrafficPeer { service: claimed.service.clone(), ..reporter_workload(reporter, claimed) });
     for text in [
         &mut request.method,
         &mut request.authority,
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_proxy_cannot_impersonate_another_workload() {
-        let account = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/orders").expect("valid");
+        let identity = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/orders").expect("valid");
         let claimed = |app: &str| {
             let namespace = "prod".to_owned();
             let service_account = "admin".to_owned();
@@ -123,7 +123,7 @@ mod tests {
         };
         let request = LoggedRequest { source: claimed("shop"), destination: claimed("orders"), ..Default::default() };
         for (inbound, expected) in [(true, ["admin", "orders"]), (false, ["orders", "admin"])] {
-            let found = sanitized(LoggedRequest { inbound, ..request.clone() }, &account);
+            let found = sanitized(LoggedRequest { inbound, ..request.clone() }, &identity);
             let traffic_peers = [found.source, found.destination].map(|traffic_peer| traffic_peer.expect("set"));
             assert_eq!(traffic_peers.each_ref().map(|traffic_peer| traffic_peer.service_account.as_str()), expected);
             assert_eq!(traffic_peers.map(|traffic_peer| traffic_peer.service), ["shop", "orders"]);

@@ -37,19 +37,19 @@ use crate::Limits;
 const ACCOUNTS_MAX: usize = 10_000;
 
 /// What a member needs to receive access log entries and spans.
-pub(crate) struct Requests {
+pub(crate) struct RequestTelemetry {
     log_streams: StreamLimiter,
     envoy_streams: StreamLimiter,
     taps: Arc<Taps>,
     pub(crate) recorder: Mutex<Recorder>,
     traces: Mutex<Traces>,
-    /// The accounts whose traffic is known from Envoys.
+    /// The service accounts whose traffic is known from Envoys.
     pub(crate) envoys: EnvoyAccounts,
-    /// Bytes for backends, by account or host.
+    /// Bytes for backends, by service account or host.
     rates: Mutex<RateLimiter<SpiffeId>>,
 }
 
-impl Requests {
+impl RequestTelemetry {
     pub(crate) fn new(log_streams: StreamLimiter, envoy_streams: StreamLimiter, limits: &Limits) -> Self {
         let rates = RateLimiter::new(limits.account_telemetry_bytes_max, Duration::from_mins(1), ACCOUNTS_MAX);
         Self {

@@ -1,7 +1,8 @@
 //! The flight recorder: the last failed and the slowest requests of each edge.
 //!
 //! - It keeps no query, no header and no credentials.
-//! - When it is full, the account with the most bytes loses its older half. So no workload displaces the requests of others.
+//! - When it is full, the service account with the most bytes loses its older half.
+//!   So no workload displaces the requests of others.
 
 use std::{
     cmp::Reverse,
@@ -90,14 +91,14 @@ impl EdgeRequests {
     }
 }
 
-/// What the proxies of one account or joined host have reported.
+/// What the proxies of one service account or joined host have reported.
 #[derive(Default)]
-struct Reported {
+struct ReporterRequests {
     edges: HashMap<EdgeKey, EdgeRequests>,
     bytes: usize,
 }
 
-impl Reported {
+impl ReporterRequests {
     fn drop_older_half(&mut self) {
         let mut times: Vec<_> = self.edges.values().flat_map(EdgeRequests::all).map(|request| request.time).collect();
         times.sort_unstable();
@@ -115,7 +116,7 @@ impl Reported {
 pub(crate) struct Recorder {
     bytes_max: usize,
     bytes: usize,
-    accounts: HashMap<SpiffeId, Reported>,
+    accounts: HashMap<SpiffeId, ReporterRequests>,
 }
 
 impl Recorder {

@@ -66,7 +66,7 @@ fn bytes(span: &TraceSpan) -> usize {
 
 /// The traces of one member.
 pub(super) struct Traces {
-    /// Of each queue.
+    /// The capacity of each queue.
     bytes_max: usize,
     recent: TraceQueue,
     recorded: TraceQueue,

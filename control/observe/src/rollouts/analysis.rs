@@ -28,7 +28,7 @@ const MEAN_REQUESTS_MIN: u64 = 30;
 
 /// The result of a comparison, with its reason. Later variants take precedence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict {
+pub(super) enum CanaryVerdict {
     Good,
     Undecided(String),
     Worse(String),
@@ -70,7 +70,7 @@ impl Sample {
     }
 
     /// `has_baseline`: the stable version has endpoints. Otherwise the canary is compared with one that never fails.
-    pub(super) fn verdict(&self, thresholds: &Thresholds, has_baseline: bool) -> Verdict {
+    pub(super) fn verdict(&self, thresholds: &Thresholds, has_baseline: bool) -> CanaryVerdict {
         let stable =
             if has_baseline { Proportion::new(failures(&self.stable), &self.stable) } else { Proportion::ZERO };
         let canary = Proportion::new(failures(&self.canary), &self.canary);
@@ -83,28 +83,26 @@ impl Sample {
             .into_iter()
             .find(|(traffic, _, is_needed)| *is_needed && requests(traffic) < thresholds.min_requests);
         match lacking {
-            Some((traffic, subject, _)) if !matches!(verdict, Verdict::Worse(_)) => Verdict::Undecided(format!(
-                "{subject} has {} of {} requests",
-                requests(traffic),
-                thresholds.min_requests
-            )),
+            Some((traffic, subject, _)) if !matches!(verdict, CanaryVerdict::Worse(_)) => CanaryVerdict::Undecided(
+                format!("{subject} has {} of {} requests", requests(traffic), thresholds.min_requests),
+            ),
             _ => verdict,
         }
     }
 
     /// A canary with a wrong path or audience responds fast and without a server error. Any caller can cause such responses at the
     /// instance of its choice, so they only keep the step from passing.
-    fn client_errors(&self) -> Verdict {
+    fn client_errors(&self) -> CanaryVerdict {
         let [stable, canary] =
             [&self.stable, &self.canary].map(|traffic| Proportion::new(traffic.client_errors, traffic));
         let verdict = canary.verdict(stable, CLIENT_ERROR_INCREASE, || {
             format!("{:.1} % of its responses are 4xx, against {:.1} %", canary.value * 100.0, stable.value * 100.0)
         });
-        if let Verdict::Worse(reason) = verdict { Verdict::Undecided(reason) } else { verdict }
+        if let CanaryVerdict::Worse(reason) = verdict { CanaryVerdict::Undecided(reason) } else { verdict }
     }
 
-    fn tail_latency(&self, thresholds: &Thresholds) -> Verdict {
-        let Some(stable) = quantile(&self.stable, TAIL) else { return Verdict::Good };
+    fn tail_latency(&self, thresholds: &Thresholds) -> CanaryVerdict {
+        let Some(stable) = quantile(&self.stable, TAIL) else { return CanaryVerdict::Good };
         let limit = latency_limit(stable, thresholds);
         let slow = |traffic: &Traffic| Proportion::new(slower_than(traffic, limit), traffic);
         slow(&self.canary).verdict(slow(&self.stable), 1.0 - TAIL, || {
@@ -114,18 +112,18 @@ impl Sample {
     }
 
     /// Source: Welch's t-test.
-    fn mean_latency(&self, thresholds: &Thresholds) -> Verdict {
+    fn mean_latency(&self, thresholds: &Thresholds) -> CanaryVerdict {
         let Some((stable, canary)) = mean_latency(&self.stable).zip(mean_latency(&self.canary)) else {
-            return Verdict::Good;
+            return CanaryVerdict::Good;
         };
-        let Some(excess) = canary.checked_sub(latency_limit(stable, thresholds)) else { return Verdict::Good };
+        let Some(excess) = canary.checked_sub(latency_limit(stable, thresholds)) else { return CanaryVerdict::Good };
         let error = variance_of_mean(&self.canary)
             .sqrt()
             .hypot(thresholds.latency_factor * variance_of_mean(&self.stable).sqrt());
         let is_significant =
             timed(&self.canary).min(timed(&self.stable)) >= MEAN_REQUESTS_MIN && excess.as_secs_f64() > Z * error;
         let reason = format!("its mean latency is {canary:.0?}, against {stable:.0?}");
-        if is_significant { Verdict::Worse(reason) } else { Verdict::Undecided(reason) }
+        if is_significant { CanaryVerdict::Worse(reason) } else { CanaryVerdict::Undecided(reason) }
     }
 }
 
@@ -144,11 +142,15 @@ fn variance_of_mean(traffic: &Traffic) -> f64 {
 
 impl Proportion {
     /// Whether it exceeds `baseline` by more than `tolerance`.
-    fn verdict(self, baseline: Self, tolerance: f64, reason: impl FnOnce() -> String) -> Verdict {
+    fn verdict(self, baseline: Self, tolerance: f64, reason: impl FnOnce() -> String) -> CanaryVerdict {
         if self.value - baseline.value <= tolerance {
-            return Verdict::Good;
+            return CanaryVerdict::Good;
         }
-        if self.exceeds(baseline, tolerance) { Verdict::Worse(reason()) } else { Verdict::Undecided(reason()) }
+        if self.exceeds(baseline, tolerance) {
+            CanaryVerdict::Worse(reason())
+        } else {
+            CanaryVerdict::Undecided(reason())
+        }
     }
 }
 
@@ -161,9 +163,9 @@ mod tests {
 
     fn outcome(sample: &Sample, has_baseline: bool) -> &'static str {
         match sample.verdict(&Rollout::default().thresholds(), has_baseline) {
-            Verdict::Good => "good",
-            Verdict::Undecided(_) => "undecided",
-            Verdict::Worse(_) => "worse",
+            CanaryVerdict::Good => "good",
+            CanaryVerdict::Undecided(_) => "undecided",
+            CanaryVerdict::Worse(_) => "worse",
         }
     }
 

@@ -13,7 +13,7 @@ use resources::{
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::{CONCURRENT_QUERIES, analysis::Verdict, is_analyzed, reporters::gateway_accounts};
+use super::{CONCURRENT_QUERIES, analysis::CanaryVerdict, is_analyzed, reporters::gateway_accounts};
 use crate::{ObserveState, report::unix_time};
 
 /// The leader election lock of the controller.
@@ -67,7 +67,7 @@ impl RolloutController<'_> {
         let now = unix_time().as_secs();
         let verdict = match self.observe.analyze(rollout, gateways, now).await {
             Ok((_, verdict)) => verdict,
-            Err(status) => Verdict::Undecided(format!("its traffic is unknown: {}", status.message())),
+            Err(status) => CanaryVerdict::Undecided(format!("its traffic is unknown: {}", status.message())),
         };
         let Some(next) = next_state(rollout, verdict, self.elected, now) else { return Ok(()) };
         let id = &rollout.id;
@@ -97,18 +97,18 @@ impl RolloutController<'_> {
 }
 
 /// `None` if the state stays. `elected` and `now`: seconds of Unix time.
-fn next_state(rollout: &RolloutDescription, verdict: Verdict, elected: u64, now: u64) -> Option<RolloutState> {
+fn next_state(rollout: &RolloutDescription, verdict: CanaryVerdict, elected: u64, now: u64) -> Option<RolloutState> {
     let RolloutDescription { spec, state, .. } = rollout;
     let step_end = state.since.saturating_add(spec.step_duration(state.weight).as_secs());
     // No traffic is counted during an outage of the control plane, so that must not use up the deadline.
     let deadline = step_end.max(elected).saturating_add(spec.deadline().as_secs());
     match (state.phase, verdict) {
         (Phase::Pending, _) if rollout.canary_endpoints > 0 => Some(state.advanced(spec, String::new(), now)),
-        (Phase::Progressing | Phase::Paused, Verdict::Worse(reason)) => Some(state.rolled_back(reason, now)),
-        (Phase::Progressing, Verdict::Good) if now >= step_end => {
+        (Phase::Progressing | Phase::Paused, CanaryVerdict::Worse(reason)) => Some(state.rolled_back(reason, now)),
+        (Phase::Progressing, CanaryVerdict::Good) if now >= step_end => {
             Some(state.advanced(spec, format!("it has passed the analysis at {} %", state.weight), now))
         }
-        (Phase::Progressing, Verdict::Undecided(reason)) if now >= deadline => {
+        (Phase::Progressing, CanaryVerdict::Undecided(reason)) if now >= deadline => {
             Some(state.rolled_back(format!("the progress deadline has expired, and {reason}"), now))
         }
         _ => None,
@@ -139,23 +139,23 @@ mod tests {
 
     #[test]
     fn a_step_ends_by_its_verdict_and_its_time() {
-        let undecided = || Verdict::Undecided(String::new());
-        let worse = || Verdict::Worse(String::new());
+        let undecided = || CanaryVerdict::Undecided(String::new());
+        let worse = || CanaryVerdict::Worse(String::new());
         for (before, verdict, elected, now, after) in [
             ((Pending, 0), undecided(), 0, 1000, Some((Progressing, 10))),
-            ((Progressing, 10), Verdict::Good, 0, 1119, None),
-            ((Progressing, 10), Verdict::Good, 0, 1120, Some((Progressing, 25))),
-            ((Progressing, 12), Verdict::Good, 0, 1120, Some((Progressing, 25))),
-            ((Progressing, 50), Verdict::Good, 0, 1120, Some((Promoted, 100))),
+            ((Progressing, 10), CanaryVerdict::Good, 0, 1119, None),
+            ((Progressing, 10), CanaryVerdict::Good, 0, 1120, Some((Progressing, 25))),
+            ((Progressing, 12), CanaryVerdict::Good, 0, 1120, Some((Progressing, 25))),
+            ((Progressing, 50), CanaryVerdict::Good, 0, 1120, Some((Promoted, 100))),
             ((Progressing, 10), worse(), 0, 1001, Some((RolledBack, 0))),
             ((Progressing, 10), undecided(), 0, 1719, None),
             ((Progressing, 10), undecided(), 0, 1720, Some((RolledBack, 0))),
             ((Progressing, 10), undecided(), 5000, 5001, None),
-            ((Paused, 10), Verdict::Good, 0, 9000, None),
+            ((Paused, 10), CanaryVerdict::Good, 0, 9000, None),
             ((Paused, 10), undecided(), 0, 9000, None),
             ((Paused, 10), worse(), 0, 9000, Some((RolledBack, 0))),
             ((Promoted, 100), worse(), 0, 9000, None),
-            ((RolledBack, 0), Verdict::Good, 0, 9000, None),
+            ((RolledBack, 0), CanaryVerdict::Good, 0, 9000, None),
         ] {
             let next = next_state(&rollout(before.0, before.1), verdict, elected, now);
             assert_eq!(next.map(|next| (next.phase, next.weight)), after, "{before:?} at {now}");

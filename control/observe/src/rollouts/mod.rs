@@ -24,7 +24,7 @@ use tonic::Status;
 use types::format_duration;
 
 use self::{
-    analysis::{Sample, Verdict},
+    analysis::{CanaryVerdict, Sample},
     reporters::{Reporters, gateway_accounts},
 };
 use crate::{
@@ -66,12 +66,12 @@ impl ObserveState {
         rollout: &RolloutDescription,
         gateways: &BTreeSet<String>,
         now: u64,
-    ) -> Result<(Sample, Verdict), Status> {
+    ) -> Result<(Sample, CanaryVerdict), Status> {
         // Only whole buckets after the start count, since the one before may have the failures of an earlier attempt. After
         // 15 minutes the buckets are whole minutes, and those failures a small share.
         let seconds = now.next_multiple_of(SHORT).saturating_sub(rollout.state.since.next_multiple_of(SHORT));
         if !is_analyzed(&rollout.state) || seconds == 0 {
-            return Ok((Sample::default(), Verdict::Undecided("it has no requests yet".to_owned())));
+            return Ok((Sample::default(), CanaryVerdict::Undecided("it has no requests yet".to_owned())));
         }
         let reporters = Reporters::new(self, rollout, gateways);
         let mut routed = self.description.splits(&rollout.host).into_iter().flat_map(|split| split.destinations);
@@ -80,13 +80,13 @@ impl ObserveState {
             compare(rollout, &reporters, self.reports_of(rollout, seconds, now).await?, is_all_split);
         // The average of a long step would hide failures that have just begun.
         if seconds > MINUTE
-            && let (_, recent @ Verdict::Worse(_)) =
+            && let (_, recent @ CanaryVerdict::Worse(_)) =
                 compare(rollout, &reporters, self.reports_of(rollout, MINUTE, now).await?, is_all_split)
         {
             verdict = recent;
         }
-        if rollout.canary_endpoints == 0 && !matches!(verdict, Verdict::Worse(_)) {
-            verdict = Verdict::Undecided("it has no ready endpoint".to_owned());
+        if rollout.canary_endpoints == 0 && !matches!(verdict, CanaryVerdict::Worse(_)) {
+            verdict = CanaryVerdict::Undecided("it has no ready endpoint".to_owned());
         }
         Ok((sample, verdict))
     }
@@ -110,7 +110,7 @@ fn compare(
     reporters: &Reporters<'_>,
     reports: TrafficResponse,
     is_all_split: bool,
-) -> (Sample, Verdict) {
+) -> (Sample, CanaryVerdict) {
     let thresholds = rollout.spec.thresholds();
     let analyze_reports = |reports| {
         let sample = Sample::of(reports, rollout, is_all_split);
@@ -119,38 +119,40 @@ fn compare(
     };
     let confirmed = reporters.confirmed(reports.clone());
     let inbound = confirmed.edges.iter().filter(|edge| edge.inbound).cloned().collect();
-    if let by_sidecars @ (_, Verdict::Worse(_)) =
+    if let by_sidecars @ (_, CanaryVerdict::Worse(_)) =
         analyze_reports(TrafficResponse { edges: inbound, ..TrafficResponse::default() })
     {
         return by_sidecars;
     }
     let has_identities = confirmed.edges.iter().any(|edge| edge.inbound && edge.mutual_tls);
-    let unconfirmed = |reason| Verdict::Undecided(format!("{reason}, but only by unconfirmed reports"));
+    let unconfirmed = |reason| CanaryVerdict::Undecided(format!("{reason}, but only by unconfirmed reports"));
     let (sample, verdict) = analyze_reports(confirmed);
     let verdict = match verdict {
-        Verdict::Worse(reason)
-            if !reporters.agree(reports.clone(), |some| matches!(analyze_reports(some).1, Verdict::Worse(_))) =>
+        CanaryVerdict::Worse(reason)
+            if !reporters.agree(reports.clone(), |some| matches!(analyze_reports(some).1, CanaryVerdict::Worse(_))) =>
         {
             unconfirmed(reason)
         }
         // Without mTLS at the service no caller can be confirmed. Their reports can then block a step, but not pass it.
-        Verdict::Good if !has_identities => match analyze_reports(reports).1 {
-            Verdict::Good => Verdict::Good,
-            Verdict::Undecided(reason) | Verdict::Worse(reason) => unconfirmed(reason),
+        CanaryVerdict::Good if !has_identities => match analyze_reports(reports).1 {
+            CanaryVerdict::Good => CanaryVerdict::Good,
+            CanaryVerdict::Undecided(reason) | CanaryVerdict::Worse(reason) => unconfirmed(reason),
         },
         verdict => verdict,
     };
     (sample, verdict)
 }
 
-fn status(rollout: RolloutDescription, sample: Sample, verdict: Verdict, now: u64) -> RolloutStatus {
+fn status(rollout: RolloutDescription, sample: Sample, verdict: CanaryVerdict, now: u64) -> RolloutStatus {
     let RolloutDescription { id, spec, state, stable_endpoints, canary_endpoints, .. } = rollout;
     let elapsed = Duration::from_secs(now.saturating_sub(state.since));
     let left = spec.step_duration(state.weight).saturating_sub(elapsed);
     let detail = match (state.phase, verdict) {
         (Phase::Pending, _) if canary_endpoints == 0 => "it has no ready endpoint".to_owned(),
-        (Phase::Progressing, Verdict::Good) => format!("it is healthy, and the step ends in {}", format_duration(left)),
-        (Phase::Progressing, Verdict::Undecided(reason) | Verdict::Worse(reason)) => reason,
+        (Phase::Progressing, CanaryVerdict::Good) => {
+            format!("it is healthy, and the step ends in {}", format_duration(left))
+        }
+        (Phase::Progressing, CanaryVerdict::Undecided(reason) | CanaryVerdict::Worse(reason)) => reason,
         _ => state.reason.clone(),
     };
     let has_traffic = is_analyzed(&state);

@@ -8,29 +8,29 @@ use types::SpiffeId;
 
 use crate::{ObserveState, ProxyNode};
 
-/// The proxies that report about one service. Accounts are `NAMESPACE/SERVICE_ACCOUNT`.
+/// The proxies that report about one service. Service accounts are `NAMESPACE/SERVICE_ACCOUNT`.
 pub(super) struct Reporters<'a> {
     host: &'a str,
-    /// That of the service.
+    /// The namespace of the service.
     namespace: &'a str,
-    /// The accounts of the service's endpoints.
+    /// The service accounts of the service's endpoints.
     endpoints: BTreeSet<String>,
-    /// Only an administrator makes an account a gateway.
+    /// Only an administrator makes a service account a gateway.
     gateways: &'a BTreeSet<String>,
 }
 
 /// The callers that one compromised credential can control.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Scope {
-    /// An account of the service's namespace.
+    /// A service account of the service's namespace.
     Account(String),
     /// Another namespace, whose editors can create any service account.
     Namespace(String),
-    /// A joined host, which runs all accounts of its grant.
+    /// A joined host, which runs all service accounts of its grant.
     Host(String),
 }
 
-/// The accounts of the connected gateways.
+/// The service accounts of the connected gateways.
 pub(super) async fn gateway_accounts(observe: &ObserveState) -> BTreeSet<String> {
     let proxies = observe.proxies().await.proxies.into_iter();
     let connected = proxies.filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state);

@@ -20,7 +20,7 @@ use super::{
 
 /// An error in a document.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Finding {
+pub(crate) struct DocumentIssue {
     pub(crate) line: u32,
     pub(crate) field: String,
     pub(crate) message: String,
@@ -60,28 +60,28 @@ impl Schema {
     }
 }
 
-/// Decodes `node` as a `T` and adds the errors to `findings`. Returns `None` if a value could not be decoded.
-pub(crate) fn decode<T: DeserializeOwned>(node: &Node, schema: Schema, findings: &mut Vec<Finding>) -> Option<T> {
-    let mut type_errors = Vec::<Finding>::new();
+/// Decodes `node` as a `T` and adds the errors to `issues`. Returns `None` if a value could not be decoded.
+pub(crate) fn decode<T: DeserializeOwned>(node: &Node, schema: Schema, issues: &mut Vec<DocumentIssue>) -> Option<T> {
+    let mut type_errors = Vec::<DocumentIssue>::new();
     loop {
-        let state = DecoderState { schema, findings: RefCell::default(), type_errors: &type_errors };
+        let state = DecoderState { schema, issues: RefCell::default(), type_errors: &type_errors };
         let result = T::deserialize(Decoder { node, path: &Path::Root, state: &state });
-        let found = state.findings.into_inner();
+        let found = state.issues.into_inner();
         let (value, is_last) = match result {
             Ok(value) => (Some(value).filter(|_| type_errors.is_empty()), true),
             Err(failure) => {
-                let finding = failure.finding(node);
-                let is_last = finding.field.is_empty()
+                let issue = failure.issue(node);
+                let is_last = issue.field.is_empty()
                     || type_errors.len() == TYPE_ERRORS_MAX
-                    || type_errors.iter().any(|earlier| earlier.field == finding.field);
-                type_errors.push(finding);
+                    || type_errors.iter().any(|earlier| earlier.field == issue.field);
+                type_errors.push(issue);
                 (None, is_last)
             }
         };
         if is_last {
-            let start = findings.len();
-            findings.extend(found.into_iter().chain(type_errors));
-            findings[start..].sort_by_key(|finding| finding.line);
+            let start = issues.len();
+            issues.extend(found.into_iter().chain(type_errors));
+            issues[start..].sort_by_key(|issue| issue.line);
             return value;
         }
     }
@@ -104,16 +104,16 @@ pub(crate) fn camel_case(name: &str) -> Cow<'_, str> {
 
 struct DecoderState<'a> {
     schema: Schema,
-    findings: RefCell<Vec<Finding>>,
+    issues: RefCell<Vec<DocumentIssue>>,
     /// Values of a wrong type, which are omitted.
-    type_errors: &'a [Finding],
+    type_errors: &'a [DocumentIssue],
 }
 
 impl DecoderState<'_> {
     fn has_type_error(&self, path: &Path<'_>) -> bool {
         !self.type_errors.is_empty() && {
             let path = path.to_string();
-            self.type_errors.iter().any(|finding| finding.field == path)
+            self.type_errors.iter().any(|issue| issue.field == path)
         }
     }
 }
@@ -146,9 +146,9 @@ struct DecodeError {
 }
 
 impl DecodeError {
-    fn finding(self, root: &Node) -> Finding {
+    fn issue(self, root: &Node) -> DocumentIssue {
         let (line, field) = self.at.unwrap_or((root.line, String::new()));
-        Finding { line, field, message: self.message, suggestion: self.suggestion, is_warning: false }
+        DocumentIssue { line, field, message: self.message, suggestion: self.suggestion, is_warning: false }
     }
 }
 
@@ -207,9 +207,9 @@ impl Decoder<'_> {
         self.locate(DecodeError { message, suggestion, at: None })
     }
 
-    fn report(self, name: &str, finding: Finding) {
+    fn report(self, name: &str, issue: DocumentIssue) {
         let field = Path::Field(self.path, name).to_string();
-        self.state.findings.borrow_mut().push(Finding { field, ..finding });
+        self.state.issues.borrow_mut().push(DocumentIssue { field, ..issue });
     }
 
     /// The value as an integer. protobuf's JSON mapping also allows numbers as strings.
@@ -221,7 +221,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// The entries whose names are in `fields`. The others become findings.
+    /// The entries whose names are in `fields`. The others become issues.
     fn known_fields<'n>(
         &'n self,
         name: &'static str,
@@ -254,7 +254,10 @@ impl Decoder<'_> {
         } else {
             (format!("unknown field {key:?}"), did_you_mean(&key, fields.iter().copied()))
         };
-        self.report(&key, Finding { line: entry.line, message, suggestion, is_warning, ..Finding::default() });
+        self.report(
+            &key,
+            DocumentIssue { line: entry.line, message, suggestion, is_warning, ..DocumentIssue::default() },
+        );
         None
     }
 }
@@ -385,12 +388,12 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
             let line = self.node.line;
             let field = self.path.to_string();
             let message = row.message(text);
-            self.state.findings.borrow_mut().push(Finding {
+            self.state.issues.borrow_mut().push(DocumentIssue {
                 line,
                 field,
                 message,
                 is_warning: true,
-                ..Finding::default()
+                ..DocumentIssue::default()
             });
             return visitor.visit_enum(StrDeserializer::new(first));
         }

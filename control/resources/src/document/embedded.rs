@@ -3,7 +3,7 @@
 use serde::de::DeserializeOwned;
 
 use super::{
-    Finding, Node,
+    DocumentIssue, Node,
     decode::{Schema, decode},
     node::Value,
     unsupported::Unsupported,
@@ -14,9 +14,9 @@ use super::{
 pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     text: &str,
     unsupported: &'static [Unsupported],
-) -> (Option<T>, Vec<Finding>) {
-    let mut findings = Vec::new();
-    let rejected = |message| (None, vec![Finding { message, ..Finding::default() }]);
+) -> (Option<T>, Vec<DocumentIssue>) {
+    let mut issues = Vec::new();
+    let rejected = |message| (None, vec![DocumentIssue { message, ..DocumentIssue::default() }]);
     let mut documents = match Node::documents(text) {
         Ok(documents) => documents,
         Err(error) => return rejected(format!("line {} of the embedded YAML {}", error.line, error.message)),
@@ -27,9 +27,9 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     }
     let schema = Schema { allows_snake_case: true, unsupported: [unsupported, &[]], ignored: [&[], &[]] };
     match &documents[..] {
-        [] => (Some(T::default()), findings),
-        [document] if document.value == Value::Null => (Some(T::default()), findings),
-        [document] => (decode(document, schema, &mut findings), findings),
+        [] => (Some(T::default()), issues),
+        [document] if document.value == Value::Null => (Some(T::default()), issues),
+        [document] => (decode(document, schema, &mut issues), issues),
         _ => rejected("the value has several YAML documents, but must have one".to_owned()),
     }
 }

@@ -15,7 +15,7 @@ pub(crate) mod reflection;
 mod unsupported;
 
 pub use code::Code;
-pub(crate) use decode::{Finding, Ignored, Schema, camel_case, decode};
+pub(crate) use decode::{DocumentIssue, Ignored, Schema, camel_case, decode};
 pub use diagnostic::{Diagnostic, closest, did_you_mean};
 pub(crate) use embedded::{decode_text, line_of};
 pub(crate) use field::{GoDuration, Percent, StringMatch};

@@ -8,7 +8,7 @@ use std::{collections::HashMap, fmt};
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{DuplicateKeyPolicy, Error, Spanned, budget::BudgetBreach};
 
-use super::decode::{Finding, camel_case};
+use super::decode::{DocumentIssue, camel_case};
 
 /// The largest source, in bytes.
 const SOURCE_BYTES_MAX: usize = 32 << 20;
@@ -110,33 +110,33 @@ impl Node {
             .map_err(|error| SyntaxError::of(error.without_snippet()))
     }
 
-    /// Keeps the last of a map's equal keys, as kubectl does. Returns a finding for each key that it drops.
-    pub(crate) fn remove_duplicate_keys(&mut self) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        self.remove_duplicates_into(&mut findings);
-        findings
+    /// Keeps the last of a map's equal keys, as kubectl does. Returns an issue for each key that it drops.
+    pub(crate) fn remove_duplicate_keys(&mut self) -> Vec<DocumentIssue> {
+        let mut issues = Vec::new();
+        self.remove_duplicates_into(&mut issues);
+        issues
     }
 
-    fn remove_duplicates_into(&mut self, findings: &mut Vec<Finding>) {
+    fn remove_duplicates_into(&mut self, issues: &mut Vec<DocumentIssue>) {
         match &mut self.value {
-            Value::List(items) => items.iter_mut().for_each(|item| item.remove_duplicates_into(findings)),
+            Value::List(items) => items.iter_mut().for_each(|item| item.remove_duplicates_into(issues)),
             Value::Map(entries) => {
                 let last: HashMap<_, _> = entries.iter().enumerate().map(|(at, entry)| (&*entry.key, at)).collect();
                 let winners: Vec<_> = entries.iter().map(|entry| last[&*entry.key]).collect();
                 let dropped = entries.iter().zip(&winners).enumerate().filter(|(at, (_, winner))| at != *winner);
-                for (_, (entry, winner)) in dropped.take(DUPLICATES_MAX.saturating_sub(findings.len())) {
+                for (_, (entry, winner)) in dropped.take(DUPLICATES_MAX.saturating_sub(issues.len())) {
                     let message = format!(
                         "duplicate key {:?}: line {} replaces its value",
                         truncated(&entry.key),
                         entries[*winner].line
                     );
                     let suggestion = "keep one".to_owned();
-                    findings.push(Finding { line: entry.line, message, suggestion, ..Finding::default() });
+                    issues.push(DocumentIssue { line: entry.line, message, suggestion, ..DocumentIssue::default() });
                 }
                 let mut is_last = winners.iter().enumerate().map(|(at, winner)| at == *winner);
                 entries.retain(|_| is_last.next() == Some(true));
                 for entry in entries {
-                    entry.node.remove_duplicates_into(findings);
+                    entry.node.remove_duplicates_into(issues);
                 }
             }
             _ => {}

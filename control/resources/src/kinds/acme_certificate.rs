@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ConfigKind, Names, check::Check};
+use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::document::field::message;
 
 /// The name of the controller that owns these resources, and the Secrets with their certificates.
@@ -32,12 +32,12 @@ message! {
 }
 
 impl ConfigKind for AcmeCertificate {
-    const NAMES: Names = Names::meshstore("AcmeCertificate", "acmecertificates", &[]);
+    const NAMES: KindNames = KindNames::meshstore("AcmeCertificate", "acmecertificates", &[]);
 
     const HAS_REFERENCES: bool = false;
 
     const IS_IMPORTED: bool = true;
 
     /// The controller checks what an ACME server sends before it stores it.
-    fn validate(&self, _check: &mut Check) {}
+    fn validate(&self, _check: &mut ResourceCheck) {}
 }

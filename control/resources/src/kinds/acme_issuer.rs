@@ -3,7 +3,8 @@
 use http::Uri;
 
 use super::{
-    ConfigKind, Id, Kind, Names, Resource, Spec, check::Check, gateway::TlsMode, gateway_api::ListenerTlsMode,
+    ConfigKind, Id, Kind, KindNames, Resource, Spec, check::ResourceCheck, gateway::TlsMode,
+    gateway_api::ListenerTlsMode,
 };
 use crate::document::field::message;
 
@@ -46,11 +47,11 @@ impl AcmeIssuer {
 }
 
 impl ConfigKind for AcmeIssuer {
-    const NAMES: Names = Names::meshstore("AcmeIssuer", "acmeissuers", &[]);
+    const NAMES: KindNames = KindNames::meshstore("AcmeIssuer", "acmeissuers", &[]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if !self.directory().parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https")) {
             let message = format!("{:?} is not an https URL", self.server);
             check.error("spec.server", message, format!("use the URL of an ACME directory, such as {LETS_ENCRYPT}"));

@@ -7,15 +7,15 @@ use std::{collections::BTreeSet, time::SystemTime};
 use xds::PathTemplate;
 
 use super::{
-    ConfigKind, Names,
-    check::Check,
+    ConfigKind, KindNames,
+    check::ResourceCheck,
     rate_limit::{Period, Rate},
 };
 use crate::document::field::message;
 
-/// Of one product. A request is compared with each.
+/// Maximum number of operations of one product. A request is compared with each.
 const OPERATIONS_MAX: usize = 1_000;
-/// Of hosts, products and JWT identities.
+/// Maximum number of hosts, products and JWT identities.
 const LIST_MAX: usize = 64;
 /// The name of an operation is a part of keys in the store.
 pub const OPERATION_NAME_BYTES_MAX: usize = 253;
@@ -142,7 +142,7 @@ impl ApiOperation {
         }
     }
 
-    fn validate(&self, field: &str, check: &mut Check) {
+    fn validate(&self, field: &str, check: &mut ResourceCheck) {
         if let Err(error) = PathTemplate::parse(&self.path) {
             let message = format!("{:?} is not a path template: {error}", self.path);
             check.error(format_args!("{field}.path"), message, "for example /v1/orders/{id} or /v1/**");
@@ -169,7 +169,7 @@ impl ApiOperation {
 }
 
 impl ApiCredentials {
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if *self == Self::default() {
             check.error("spec.credentials", "no client could authenticate", "name a header, query, cookie or jwtClaim");
         }
@@ -191,7 +191,7 @@ impl ApiCredentials {
 }
 
 /// Checks the `limit` and the `quota` of a product or client.
-fn validate_rates(limit: Option<&Rate>, quota: Option<&Rate>, check: &mut Check) {
+fn validate_rates(limit: Option<&Rate>, quota: Option<&Rate>, check: &mut ResourceCheck) {
     for (field, other, rate) in [("limit", "quota", limit), ("quota", "limit", quota)] {
         let Some(rate) = rate else { continue };
         rate.validate(&format!("spec.{field}"), check);
@@ -202,18 +202,18 @@ fn validate_rates(limit: Option<&Rate>, quota: Option<&Rate>, check: &mut Check)
     }
 }
 
-fn validate_length(field: &str, count: usize, max: usize, check: &mut Check) {
+fn validate_length(field: &str, count: usize, max: usize, check: &mut ResourceCheck) {
     if count > max {
         check.error(field, format!("more than {max} entries"), "");
     }
 }
 
 impl ConfigKind for ApiProduct {
-    const NAMES: Names = Names::meshstore("ApiProduct", "apiproducts", &[]);
+    const NAMES: KindNames = KindNames::meshstore("ApiProduct", "apiproducts", &[]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         validate_length("spec.hosts", self.hosts.len(), LIST_MAX, check);
         check.hosts("spec.hosts", &self.hosts[..self.hosts.len().min(LIST_MAX)]);
         self.all_credentials().validate(check);
@@ -238,9 +238,9 @@ impl ConfigKind for ApiProduct {
 }
 
 impl ConfigKind for ApiClient {
-    const NAMES: Names = Names::meshstore("ApiClient", "apiclients", &[]);
+    const NAMES: KindNames = KindNames::meshstore("ApiClient", "apiclients", &[]);
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         validate_length("spec.products", self.products.len(), LIST_MAX, check);
         validate_length("spec.jwt", self.jwt.len(), LIST_MAX, check);
         validate_rates(self.limit.as_ref(), self.quota.as_ref(), check);
@@ -268,9 +268,9 @@ impl ApiKey {
 }
 
 impl ConfigKind for ApiKey {
-    const NAMES: Names = Names::meshstore("ApiKey", "apikeys", &[]);
+    const NAMES: KindNames = KindNames::meshstore("ApiKey", "apikeys", &[]);
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if self.client.is_empty() {
             check.error("spec.client", "the name of an ApiClient is required", "");
         }

@@ -37,13 +37,13 @@ const DURATION_MAX: std::time::Duration = std::time::Duration::from_hours(24);
 const PSEUDO_HEADERS: [&str; 4] = [":authority", ":method", ":path", ":scheme"];
 
 /// Checks one resource and collects its errors.
-pub struct Check {
+pub struct ResourceCheck {
     id: Id,
     errors: Vec<FieldError>,
     warnings: Vec<FieldError>,
 }
 
-impl Check {
+impl ResourceCheck {
     pub(super) fn new(id: &Id) -> Self {
         Self { id: id.clone(), errors: Vec::new(), warnings: Vec::new() }
     }

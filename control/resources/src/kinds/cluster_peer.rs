@@ -8,8 +8,8 @@ use tls::TrustBundle;
 use types::{TrustDomain, is_dns_name};
 
 use super::{
-    ConfigKind, Names,
-    check::{Check, is_dns_label},
+    ConfigKind, KindNames,
+    check::{ResourceCheck, is_dns_label},
     config_map::DEFAULT_TRUST_DOMAIN,
 };
 use crate::document::field::message;
@@ -36,9 +36,9 @@ message! {
 }
 
 impl ConfigKind for ClusterPeer {
-    const NAMES: Names = Names::meshstore("ClusterPeer", "clusterpeers", &[]);
+    const NAMES: KindNames = KindNames::meshstore("ClusterPeer", "clusterpeers", &[]);
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if check.id().namespace != PEERS_NAMESPACE {
             check.error(
                 "metadata.namespace",
@@ -65,7 +65,7 @@ impl ConfigKind for ClusterPeer {
 }
 
 impl ClusterPeer {
-    fn check_trust_bundle(&self, check: &mut Check) {
+    fn check_trust_bundle(&self, check: &mut ResourceCheck) {
         match TrustDomain::parse(&self.trust_domain) {
             Err(error) => check.error("spec.trustDomain", error.to_string(), ""),
             Ok(_) if self.trust_domain == DEFAULT_TRUST_DOMAIN => {

@@ -43,7 +43,7 @@ fn the_schema_is_generated_from_the_kinds() {
         let name = format!("{}/{}", kind.key_group(), kind.name());
         let mut paths = Vec::new();
         match kind.fields() {
-            Type::Message(message) if kind.has_fields_at_top() => {
+            Type::Message(message) if kind.has_no_spec() => {
                 for field in &message.fields {
                     collect_paths(&field.of, &field.name, &mut paths);
                 }

@@ -4,7 +4,8 @@
 //! or a template has lacked a value. Only the document shows the difference, so stored resources are not affected.
 
 use super::{
-    Resource, Spec, authorization_policy::Action, check::Check, peer_authentication::MutualTlsMode, policy_scope::Scope,
+    Resource, Spec, authorization_policy::Action, check::ResourceCheck, peer_authentication::MutualTlsMode,
+    policy_scope::Scope,
 };
 use crate::document::{Node, Value, camel_case};
 
@@ -27,7 +28,7 @@ const CONDITIONS: [&str; 15] = [
     "when.*.values",
 ];
 
-pub(super) fn validate(resource: &Resource, document: &Node, check: &mut Check) {
+pub(super) fn validate(resource: &Resource, document: &Node, check: &mut ResourceCheck) {
     let mut fields = Fields { document, check };
     match &resource.spec {
         // With another action, a rule that matches more allows less.
@@ -68,7 +69,7 @@ pub(super) fn validate(resource: &Resource, document: &Node, check: &mut Check) 
 /// The fields of one document.
 struct Fields<'a> {
     document: &'a Node,
-    check: &'a mut Check,
+    check: &'a mut ResourceCheck,
 }
 
 impl Fields<'_> {

@@ -2,7 +2,7 @@
 //!
 //! - For a Service with a selector they have no effect. Kubernetes wrote those, and its pods are not here.
 
-use super::{ConfigKind, Names, check::Check, service::Transport};
+use super::{ConfigKind, KindNames, check::ResourceCheck, service::Transport};
 use crate::document::{
     Ignored, Unsupported,
     field::{enumeration, message},
@@ -110,7 +110,7 @@ const KUBERNETES_FIELDS: &[Ignored] = &[
 ];
 
 impl ConfigKind for EndpointSlice {
-    const NAMES: Names = Names {
+    const NAMES: KindNames = KindNames {
         kind: "EndpointSlice",
         group: "discovery.k8s.io",
         versions: &["v1"],
@@ -130,7 +130,7 @@ impl ConfigKind for EndpointSlice {
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         check_ports(check, "ports", &self.ports);
         for (index, endpoint) in self.endpoints.iter().enumerate() {
             check.ip(
@@ -142,7 +142,7 @@ impl ConfigKind for EndpointSlice {
 }
 
 impl ConfigKind for Endpoints {
-    const NAMES: Names = Names::core("Endpoints", "endpoints", &["ep"]);
+    const NAMES: KindNames = KindNames::core("Endpoints", "endpoints", &["ep"]);
 
     const SERVER_POPULATED: &'static [Ignored] = KUBERNETES_FIELDS;
 
@@ -150,7 +150,7 @@ impl ConfigKind for Endpoints {
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         for (index, subset) in self.subsets.iter().enumerate() {
             check_ports(check, &format!("subsets[{index}].ports"), &subset.ports);
             for (at, address) in subset.addresses.iter().enumerate() {
@@ -160,7 +160,7 @@ impl ConfigKind for Endpoints {
     }
 }
 
-fn check_ports(check: &mut Check, field: &str, ports: &[EndpointPort]) {
+fn check_ports(check: &mut ResourceCheck, field: &str, ports: &[EndpointPort]) {
     for (index, port) in ports.iter().enumerate() {
         check.port(format_args!("{field}[{index}].port"), port.port);
     }

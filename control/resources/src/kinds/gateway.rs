@@ -4,7 +4,7 @@ mod tls;
 
 use std::collections::BTreeMap;
 
-use super::{ConfigKind, Kind, Names, check::Check, resource::Id};
+use super::{ConfigKind, Kind, KindNames, check::ResourceCheck, resource::Id};
 use crate::{
     document::field::{enumeration, message},
     host::selects,
@@ -157,9 +157,9 @@ impl Gateway {
 }
 
 impl ConfigKind for Gateway {
-    const NAMES: Names = Names::networking("Gateway", "gateways", &["gw"]);
+    const NAMES: KindNames = KindNames::networking("Gateway", "gateways", &["gw"]);
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         super::workload_entry::check_selector(check, "spec.selector", &self.selector);
         if self.servers.is_empty() {
             check.error("spec.servers", "a Gateway needs at least one server", "");
@@ -170,7 +170,7 @@ impl ConfigKind for Gateway {
     }
 }
 
-fn check_server(check: &mut Check, field: &str, server: &Server) {
+fn check_server(check: &mut ResourceCheck, field: &str, server: &Server) {
     match &server.port {
         None => check.error(field, "a server needs a port", ""),
         Some(port) => {
@@ -204,7 +204,7 @@ fn check_server(check: &mut Check, field: &str, server: &Server) {
     }
 }
 
-fn check_tls(check: &mut Check, field: &str, server: &Server) {
+fn check_tls(check: &mut ResourceCheck, field: &str, server: &Server) {
     let field = format!("{field}.tls");
     let is_tls = matches!(server.protocol(), GatewayProtocol::Https | GatewayProtocol::Tls);
     let Some(tls) = &server.tls else {

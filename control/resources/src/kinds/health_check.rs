@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{ConfigKind, Names, check::Check};
+use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::document::{GoDuration, field::message};
 
 /// The default interval.
@@ -75,9 +75,9 @@ message! {
 }
 
 impl ConfigKind for HealthCheck {
-    const NAMES: Names = Names::meshstore("HealthCheck", "healthchecks", &["hc"]);
+    const NAMES: KindNames = KindNames::meshstore("HealthCheck", "healthchecks", &["hc"]);
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         check.host("spec.host", &self.host);
         for (index, port) in self.ports.iter().enumerate() {
             check.port(format_args!("spec.ports[{index}]"), *port);
@@ -99,7 +99,7 @@ impl ConfigKind for HealthCheck {
 }
 
 impl HttpCheck {
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         check_path(check, "spec.http.path", &self.path);
         if !self.host.is_empty() && self.host.parse::<http::uri::Authority>().is_err() {
             check.error("spec.http.host", format!("{:?} is not a host", self.host), "write NAME or NAME:PORT");
@@ -119,7 +119,7 @@ impl HttpCheck {
 }
 
 /// The path of a request, which may have a query.
-pub(super) fn check_path(check: &mut Check, field: &str, path: &str) {
+pub(super) fn check_path(check: &mut ResourceCheck, field: &str, path: &str) {
     if !path.starts_with('/') || path.parse::<http::Uri>().is_err() {
         check.error(field, format!("{path:?} is not a path"), "write it like /healthz");
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use types::{HOSTS_NAMESPACE, SYSTEM_NAMESPACE, ServiceAccount};
 
-use super::{ConfigKind, Names, check::Check};
+use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::document::field::message;
 
 message! {
@@ -24,7 +24,7 @@ message! {
     }
 }
 
-/// In `serviceAccounts`: every account of the namespace.
+/// In `serviceAccounts`: every service account of the namespace.
 pub const ALL: &str = "*";
 
 impl HostGrant {
@@ -35,11 +35,11 @@ impl HostGrant {
 }
 
 impl ConfigKind for HostGrant {
-    const NAMES: Names = Names::meshstore("HostGrant", "hostgrants", &[]);
+    const NAMES: KindNames = KindNames::meshstore("HostGrant", "hostgrants", &[]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if [SYSTEM_NAMESPACE, HOSTS_NAMESPACE].contains(&check.id().namespace.as_str()) {
             let message = "workloads cannot have an identity in the cluster's system namespaces";
             check.error("metadata.namespace", message, "use the namespace of the workloads");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::check::Check;
+use super::check::ResourceCheck;
 use crate::{
     document::field::{enumeration, message},
     host::selects,
@@ -49,7 +49,7 @@ impl LabelSelector {
         selects(&self.match_labels, labels) && self.match_expressions.iter().all(|one| one.holds(labels))
     }
 
-    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck, field: &str) {
         check.labels(format_args!("{field}.matchLabels"), &self.match_labels);
         for (index, requirement) in self.match_expressions.iter().enumerate() {
             requirement.validate(check, &format!("{field}.matchExpressions[{index}]"));
@@ -69,7 +69,7 @@ impl LabelSelectorRequirement {
         })
     }
 
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         if self.key.is_empty() || self.operator.is_none() {
             check.error(field, "an expression needs a key and an operator", "");
         } else if matches!(self.operator, Some(Operator::In | Operator::NotIn)) == self.values.is_empty() {

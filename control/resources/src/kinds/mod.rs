@@ -70,21 +70,21 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::document::{Ignored, Unsupported};
 
-pub use check::{Check, FieldError, is_dns_label};
+pub use check::{FieldError, ResourceCheck, is_dns_label};
 pub(crate) use envoy_filter::replacements;
 pub use names::KindFilter;
-pub(crate) use names::{Names, OWN_GROUP, SECURITY};
+pub(crate) use names::{KindNames, OWN_GROUP, SECURITY};
 pub(crate) use other_kinds::other_kind;
 pub(crate) use redaction::redact_document;
 pub use redaction::redacted_url;
 pub use resource::{
     CREATED_ANNOTATION, CREATED_BY, CipherError, Creation, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Metadata, Resource,
-    Stored, UID_ANNOTATION, UnreadableResource,
+    StoredResource, UID_ANNOTATION, UnreadableResource,
 };
 
 /// Everything that the rest of the crate has to know about a kind. The struct of the kind's `spec` implements it.
 pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
-    const NAMES: Names;
+    const NAMES: KindNames;
 
     /// Upstream API fields and values that are rejected or have no effect, with the reasons.
     const UNSUPPORTED: &'static [Unsupported] = &[];
@@ -112,7 +112,7 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     fn redact_secrets(&mut self) {}
 
     /// Checks one resource by itself.
-    fn validate(&self, check: &mut Check);
+    fn validate(&self, check: &mut ResourceCheck);
 }
 
 /// Maps a spec's type to its kind. The table implements it.

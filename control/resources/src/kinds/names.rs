@@ -11,7 +11,7 @@ pub(crate) const OWN_GROUP: &str = "meshstore.io";
 
 /// How a kind is named.
 #[derive(Debug)]
-pub struct Names {
+pub struct KindNames {
     /// The `kind` of a document.
     pub(crate) kind: &'static str,
     /// The API group; empty for the core group of Kubernetes.
@@ -23,7 +23,7 @@ pub struct Names {
     pub short: &'static [&'static str],
 }
 
-impl Names {
+impl KindNames {
     /// A kind of Kubernetes' core group.
     pub(super) const fn core(kind: &'static str, plural: &'static str, short: &'static [&'static str]) -> Self {
         Self { kind, group: "", versions: &["v1"], plural, short }
@@ -83,7 +83,7 @@ impl Kind {
 
     /// The `apiVersion` that is written to the store.
     pub fn api_version(self) -> String {
-        let Names { group, versions, .. } = self.names();
+        let KindNames { group, versions, .. } = self.names();
         if group.is_empty() { versions[0].to_owned() } else { format!("{group}/{}", versions[0]) }
     }
 
@@ -128,7 +128,7 @@ impl KindFilter {
         }
         let (word, group) = word.split_once('.').map_or((&*word, None), |(word, group)| (word, Some(group)));
         let is_named = |kind: &Kind| {
-            let Names { kind, plural, short, .. } = kind.names();
+            let KindNames { kind, plural, short, .. } = kind.names();
             kind.eq_ignore_ascii_case(word) || *plural == word || short.contains(&word)
         };
         let mut kinds =

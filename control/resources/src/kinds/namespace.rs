@@ -2,7 +2,7 @@
 //!
 //! - A namespace exists without this resource. Deleting the resource deletes nothing else.
 
-use super::{ConfigKind, Names, check::Check};
+use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::document::{Ignored, field::message};
 
 message! {
@@ -14,7 +14,7 @@ message! {
 }
 
 impl ConfigKind for Namespace {
-    const NAMES: Names = Names::core("Namespace", "namespaces", &["ns"]);
+    const NAMES: KindNames = KindNames::core("Namespace", "namespaces", &["ns"]);
 
     const SERVER_POPULATED: &'static [Ignored] = &[("Namespace", "finalizers", &[])];
 
@@ -22,7 +22,7 @@ impl ConfigKind for Namespace {
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if let Err(error) = types::Namespace::parse(&check.id().name) {
             check.error("metadata.name", error.to_string(), "");
         }

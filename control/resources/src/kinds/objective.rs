@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::{ConfigKind, Names, Stored, check::Check};
+use super::{ConfigKind, KindNames, StoredResource, check::ResourceCheck};
 use crate::document::{GoDuration, field::message};
 
 message! {
@@ -87,9 +87,9 @@ impl<'de> Deserialize<'de> for Window {
 }
 
 impl ConfigKind for Objective {
-    const NAMES: Names = Names::meshstore("Objective", "objectives", &["slo"]);
+    const NAMES: KindNames = KindNames::meshstore("Objective", "objectives", &["slo"]);
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         check.host("spec.service", &self.service);
         match (&self.availability, &self.latency) {
             (Some(Availability { target }), None) => validate_target("spec.availability.target", *target, check),
@@ -108,7 +108,7 @@ impl ConfigKind for Objective {
     }
 }
 
-fn validate_target(field: &str, target: f64, check: &mut Check) {
+fn validate_target(field: &str, target: f64, check: &mut ResourceCheck) {
     if !(target > 0.0 && target < 100.0) {
         let message = format!("{target} is not a target: it has to be above 0 and below 100 percent");
         check.error(field, message, "without any allowed failure there is no error budget: use 99.9");
@@ -116,7 +116,7 @@ fn validate_target(field: &str, target: f64, check: &mut Check) {
 }
 
 impl Latency {
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         validate_target("spec.latency.target", self.target, check);
         let Some(GoDuration(threshold)) = self.threshold else {
             return check.error("spec.latency.threshold", "a latency SLO needs a threshold", "for example 250ms");
@@ -129,7 +129,7 @@ impl Latency {
 
 impl Objective {
     /// The settings for members.
-    pub fn settings(&self, stored: &Stored) -> Option<SloSettings> {
+    pub fn settings(&self, stored: &StoredResource) -> Option<SloSettings> {
         let (sli, target) = match (&self.availability, &self.latency) {
             (Some(Availability { target }), _) => (Sli::Availability, target),
             (None, Some(Latency { threshold, target })) => (Sli::Latency(threshold.as_ref()?.0), target),
@@ -175,8 +175,8 @@ pub struct SloSettings {
 /// The service level indicator (SLI): which requests an SLO counts as good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sli {
-    /// Those with a response below 500, and by gRPC with the status OK.
+    /// Requests with a response below 500, and by gRPC with the status OK.
     Availability,
-    /// Those that complete within this time.
+    /// Requests that complete within this time.
     Latency(Duration),
 }

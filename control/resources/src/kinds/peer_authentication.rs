@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ConfigKind, Names, check::Check};
+use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::{
     document::field::{enumeration, message},
     host::ROOT_NAMESPACE,
@@ -55,11 +55,11 @@ enumeration! {
 }
 
 impl ConfigKind for PeerAuthentication {
-    const NAMES: Names = Names::security("PeerAuthentication", "peerauthentications", &["pa"]);
+    const NAMES: KindNames = KindNames::security("PeerAuthentication", "peerauthentications", &["pa"]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if let Some(selector) = &self.selector {
             check.selector("spec.selector.matchLabels", &selector.match_labels);
         }

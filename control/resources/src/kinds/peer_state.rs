@@ -1,6 +1,6 @@
 //! `PeerState`: the last roots, revocations and addresses that a peer has sent. The control plane writes it.
 
-use super::{ConfigKind, Names, check::Check};
+use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::document::field::message;
 
 message! {
@@ -38,12 +38,12 @@ message! {
 }
 
 impl ConfigKind for PeerState {
-    const NAMES: Names = Names::meshstore("PeerState", "peerstates", &[]);
+    const NAMES: KindNames = KindNames::meshstore("PeerState", "peerstates", &[]);
 
     const HAS_REFERENCES: bool = false;
 
     const IS_IMPORTED: bool = true;
 
     /// The peering stream checks what a peer sends before it stores it.
-    fn validate(&self, _check: &mut Check) {}
+    fn validate(&self, _check: &mut ResourceCheck) {}
 }

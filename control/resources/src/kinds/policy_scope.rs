@@ -3,7 +3,7 @@
 //! - A Gateway selects its proxies, a `GatewayClass` the proxies of all its Gateways.
 //! - A Service selects its workloads. Istio enforces such a policy at a waypoint, and here their sidecars do.
 
-use super::{Kind, check::Check, peer_authentication::MatchLabels, resource::Id};
+use super::{Kind, check::ResourceCheck, peer_authentication::MatchLabels, resource::Id};
 use crate::{document::field::message, host::ROOT_NAMESPACE};
 
 /// Istio's limit.
@@ -44,7 +44,7 @@ impl<'a> Scope<'a> {
         self.targets().next().is_some()
     }
 
-    pub(super) fn validate(self, check: &mut Check) {
+    pub(super) fn validate(self, check: &mut ResourceCheck) {
         if let Some(selector) = self.selector {
             check.selector("spec.selector.matchLabels", &selector.match_labels);
         }
@@ -73,7 +73,7 @@ impl PolicyTargetReference {
         Some(Id::new(Kind::of_name(&self.group, &self.kind)?, &policy.namespace, &self.name))
     }
 
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         if self.name.is_empty() {
             check.error(field, "a target needs a name", "");
         }

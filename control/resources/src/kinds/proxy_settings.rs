@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use types::names::API_HEADERS;
 
 use super::{
-    ConfigKind, Names,
-    check::Check,
+    ConfigKind, KindNames,
+    check::ResourceCheck,
     peer_authentication::MatchLabels,
     policy_scope::{PolicyTargetReference, Scope},
 };
@@ -159,11 +159,11 @@ impl ProxySettings {
 }
 
 impl ConfigKind for ProxySettings {
-    const NAMES: Names = Names::meshstore("ProxySettings", "proxysettings", &[]);
+    const NAMES: KindNames = KindNames::meshstore("ProxySettings", "proxysettings", &[]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         self.scope().validate(check);
         if let Some(HeaderSettings { request, response }) = &self.headers {
             if let Some(operations) = request {
@@ -193,11 +193,11 @@ impl HeaderOperations {
         self.copy.len() + self.remove.len() + self.maps().iter().map(|(_, map)| map.len()).sum::<usize>()
     }
 
-    fn validate(&self, field: &str, is_reserved: fn(&str) -> bool, check: &mut Check) {
+    fn validate(&self, field: &str, is_reserved: fn(&str) -> bool, check: &mut ResourceCheck) {
         if self.count() > ENTRIES_MAX {
             return check.error(field, format!("more than {ENTRIES_MAX} header operations"), "move some to routes");
         }
-        let writable = |field: &str, name: &str, check: &mut Check| {
+        let writable = |field: &str, name: &str, check: &mut ResourceCheck| {
             // Many applications treat `_` in a header name as `-`.
             if name.starts_with(':') || is_reserved(&name.to_ascii_lowercase().replace('_', "-")) {
                 let message = format!("the header {name:?} is reserved for the proxy");
@@ -239,7 +239,7 @@ fn is_reserved_in_requests(name: &str) -> bool {
 }
 
 impl Compression {
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         let algorithms = self.algorithms.as_deref().unwrap_or_default();
         if let Some((index, _)) = algorithms.iter().enumerate().find(|(index, one)| algorithms[..*index].contains(one))
         {

@@ -9,15 +9,15 @@ use types::{
 use xds::LimitAttribute;
 
 use super::{
-    ConfigKind, Names,
+    ConfigKind, KindNames,
     authorization_policy::{self, From, Rule, To, When},
-    check::Check,
+    check::ResourceCheck,
     peer_authentication::MatchLabels,
     policy_scope::{PolicyTargetReference, Scope},
 };
 use crate::document::field::{enumeration, message};
 
-/// Of rules, routes and attributes. Each costs every request some time.
+/// Maximum number of rules, routes and attributes. Each costs every request some time.
 const LIST_MAX: usize = 64;
 /// A global bucket that is refilled more often would cost a call for nearly each request.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -126,7 +126,7 @@ impl Rate {
         rate::Rate::new(self.requests.into(), rate::Period::parse(self.per?.name())?, self.burst.into())
     }
 
-    pub(super) fn validate(&self, field: &str, check: &mut Check) {
+    pub(super) fn validate(&self, field: &str, check: &mut ResourceCheck) {
         if self.requests == 0 {
             let suggestion = "to deny all requests, write an AuthorizationPolicy";
             check.error(format_args!("{field}.requests"), "a number of at least 1 is required", suggestion);
@@ -147,7 +147,7 @@ impl Rate {
     }
 
     /// Reports a cost that exceeds the capacity of the bucket.
-    pub(super) fn validate_cost(&self, field: &str, cost: u32, check: &mut Check) {
+    pub(super) fn validate_cost(&self, field: &str, cost: u32, check: &mut ResourceCheck) {
         if let Some(burst) = self.bucket().map(rate::Rate::burst).filter(|burst| *burst < cost.into()) {
             let message = format!("no request can pass: it costs {cost}, and a bucket holds {burst}");
             check.error(field, message, "lower the cost, or raise the limit");
@@ -237,11 +237,11 @@ fn is_drained_by_failover(rate: rate::Rate) -> bool {
 }
 
 impl ConfigKind for RateLimit {
-    const NAMES: Names = Names::meshstore("RateLimit", "ratelimits", &["rl"]);
+    const NAMES: KindNames = KindNames::meshstore("RateLimit", "ratelimits", &["rl"]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         self.targets().validate(check);
         let rate = self.rate();
         rate.validate("spec", check);
@@ -263,7 +263,7 @@ impl ConfigKind for RateLimit {
             }
         }
         let of_connections = self.unit == Unit::Connections;
-        let only_requests = |field: String, check: &mut Check| {
+        let only_requests = |field: String, check: &mut ResourceCheck| {
             check.error(field, "only a request has this, not a connection", "remove it, or use \"unit: Requests\"");
         };
         for (index, name) in self.by.iter().enumerate() {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     Resource,
-    check::Check,
+    check::ResourceCheck,
     config_map::MESH,
     resource::LAST_APPLIED,
     secret::{REDACTED, has_key},
@@ -41,7 +41,7 @@ pub(crate) fn redact_document(document: &mut Value) {
 }
 
 /// Rejects the placeholders of a redacted document.
-pub(super) fn validate(resource: &Resource, check: &mut Check) {
+pub(super) fn validate(resource: &Resource, check: &mut ResourceCheck) {
     let json = resource.to_json();
     if !json.contains(REDACTED) {
         return;

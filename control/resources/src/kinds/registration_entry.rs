@@ -5,7 +5,7 @@
 
 use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId};
 
-use super::{ConfigKind, Names, check::Check};
+use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::document::field::message;
 
 message! {
@@ -26,11 +26,11 @@ const SELECTORS_MAX: usize = 8;
 const SELECTOR_BYTES_MAX: usize = 4096;
 
 impl ConfigKind for RegistrationEntry {
-    const NAMES: Names = Names::meshstore("RegistrationEntry", "registrationentries", &[]);
+    const NAMES: KindNames = KindNames::meshstore("RegistrationEntry", "registrationentries", &[]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if check.id().namespace == SYSTEM_NAMESPACE {
             let message = format!(
                 "workloads cannot have an identity in {SYSTEM_NAMESPACE}: it is the cluster's system namespace"
@@ -54,7 +54,7 @@ impl ConfigKind for RegistrationEntry {
 }
 
 impl RegistrationEntry {
-    fn validate_selectors(&self, check: &mut Check) {
+    fn validate_selectors(&self, check: &mut ResourceCheck) {
         if self.selectors.len() > SELECTORS_MAX {
             check.error("spec.selectors", format!("there are more than {SELECTORS_MAX} selectors"), "");
         }
@@ -79,7 +79,7 @@ impl RegistrationEntry {
         }
     }
 
-    /// Whether proxies of this account may issue the identity.
+    /// Whether proxies of this service account may issue the identity.
     pub fn is_for(&self, proxy: &SpiffeId) -> bool {
         self.proxies.iter().filter_map(|name| account(name)).any(|(namespace, name)| proxy.has_account(namespace, name))
     }

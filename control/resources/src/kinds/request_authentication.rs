@@ -6,8 +6,8 @@
 use jsonwebtoken::{DecodingKey, jwk::JwkSet};
 
 use super::{
-    ConfigKind, Names,
-    check::Check,
+    ConfigKind, KindNames,
+    check::ResourceCheck,
     peer_authentication::MatchLabels,
     policy_scope::{PolicyTargetReference, Scope},
 };
@@ -96,7 +96,7 @@ impl RequestAuthentication {
 }
 
 impl ConfigKind for RequestAuthentication {
-    const NAMES: Names = Names::security("RequestAuthentication", "requestauthentications", &["ra"]);
+    const NAMES: KindNames = KindNames::security("RequestAuthentication", "requestauthentications", &["ra"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::ignored(
         "JwtRule",
@@ -106,7 +106,7 @@ impl ConfigKind for RequestAuthentication {
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         self.scope().validate(check);
         if self.jwt_rules.len() > RULES_MAX {
             check.error("spec.jwtRules", format!("more than {RULES_MAX} rules"), "write several policies");
@@ -127,7 +127,7 @@ impl JwtRule {
         Some(if self.jwks_uri.is_empty() { discovery() } else { self.jwks_uri.clone() })
     }
 
-    fn validate(&self, field: &str, check: &mut Check) {
+    fn validate(&self, field: &str, check: &mut ResourceCheck) {
         if self.issuer.is_empty() && self.jwks_uri.is_empty() {
             let suggestion = "use the \"iss\" claim of its JWTs";
             return check.error(format_args!("{field}.issuer"), "a rule needs an issuer or jwksUri", suggestion);

@@ -7,7 +7,7 @@ use serde_json::{Map, Value as Json};
 use types::{ClusterDomain, Revision};
 
 use super::{ConfigKind, Kind, Spec, Typed};
-use crate::document::{Entry, Finding, Ignored, Node, Schema, Unsupported, Value, decode, field::message};
+use crate::document::{DocumentIssue, Entry, Ignored, Node, Schema, Unsupported, Value, decode, field::message};
 
 /// The prefix of all configuration in the store. Keys are `/mesh/config/GROUP/KIND/NAMESPACE/NAME`.
 pub const KEY_PREFIX: &str = "/mesh/config/";
@@ -71,7 +71,7 @@ pub enum UnreadableResource {
     /// It is corrupt, or has a field that this release does not know.
     #[error("the stored value is corrupt, or from a later release: {0}")]
     Json(#[from] serde_json::Error),
-    /// The same for a confidential kind, whose content must not be quoted.
+    /// Invalid JSON of a kind that is encrypted at rest, whose content must not be quoted.
     #[error("the stored value is corrupt, or from a later release")]
     Confidential,
     /// The `MeshConfig` in it has a field that this release does not know.
@@ -166,10 +166,10 @@ const SERVER_POPULATED_METADATA: &[Ignored] = &[
     ("Metadata", "uid", &[]),
 ];
 
-/// Decodes a document that a user wrote. Errors are added to `findings`.
+/// Decodes a document that a user wrote. Errors are added to `issues`.
 pub(crate) fn decode_document<S: ConfigKind>(
     node: &Node,
-    findings: &mut Vec<Finding>,
+    issues: &mut Vec<DocumentIssue>,
     spec: fn(S) -> Spec,
 ) -> Option<Content> {
     let schema = Schema {
@@ -178,14 +178,14 @@ pub(crate) fn decode_document<S: ConfigKind>(
         ignored: [S::SERVER_POPULATED, SERVER_POPULATED_METADATA],
     };
     if !S::HAS_NO_SPEC {
-        let document = decode::<Document<S>>(node, schema, findings)?;
+        let document = decode::<Document<S>>(node, schema, issues)?;
         return Some((document.metadata, spec(document.spec)));
     }
-    let start = findings.len();
-    let document = decode::<Document<S>>(&with_spec(node), schema, findings);
-    for finding in &mut findings[start..] {
-        if let Some(field) = finding.field.strip_prefix("spec.") {
-            finding.field = field.to_owned();
+    let start = issues.len();
+    let document = decode::<Document<S>>(&with_spec(node), schema, issues);
+    for issue in &mut issues[start..] {
+        if let Some(field) = issue.field.strip_prefix("spec.") {
+            issue.field = field.to_owned();
         }
     }
     document.map(|document| (document.metadata, spec(document.spec)))
@@ -243,14 +243,14 @@ impl Resource {
         self.annotations.contains_key(UID_ANNOTATION)
     }
 
-    /// Decodes a document of `kind`. Errors are added to `findings`.
+    /// Decodes a document of `kind`. Errors are added to `issues`.
     pub(crate) fn decode(
         kind: Kind,
         node: &Node,
         default_namespace: &str,
-        findings: &mut Vec<Finding>,
+        issues: &mut Vec<DocumentIssue>,
     ) -> Option<Self> {
-        let (metadata, mut spec) = kind.decode(node, findings)?;
+        let (metadata, mut spec) = kind.decode(node, issues)?;
         super::normalize::normalize(&mut spec);
         let namespace = if metadata.namespace.is_empty() { default_namespace.to_owned() } else { metadata.namespace };
         let id = Id::new(kind, &namespace, &metadata.name);
@@ -282,7 +282,7 @@ impl Resource {
 
     /// Validates it by itself. Returns the errors, and the warnings.
     pub fn validate(&self) -> [Vec<super::FieldError>; 2] {
-        let mut check = super::Check::new(&self.id);
+        let mut check = super::ResourceCheck::new(&self.id);
         check.metadata(self);
         self.spec.validate(&mut check);
         check.into_errors_and_warnings()
@@ -291,7 +291,7 @@ impl Resource {
     /// Like [`Self::validate`], with the rules that apply only to a write. A stored resource that breaks them stays in effect.
     pub(crate) fn validate_write(&self, document: Option<&Node>) -> [Vec<super::FieldError>; 2] {
         let [errors, warnings] = self.validate();
-        let mut check = super::Check::new(&self.id);
+        let mut check = super::ResourceCheck::new(&self.id);
         super::redaction::validate(self, &mut check);
         let [placeholders, _] = check.into_errors_and_warnings();
         if !placeholders.is_empty() {
@@ -301,7 +301,7 @@ impl Resource {
         if !errors.is_empty() {
             return [errors, warnings];
         }
-        let mut check = super::Check::new(&self.id);
+        let mut check = super::ResourceCheck::new(&self.id);
         super::strings::validate(self, &mut check);
         if let Some(document) = document {
             super::empty_fields::validate(self, document, &mut check);
@@ -333,7 +333,7 @@ impl Resource {
 
 /// A resource as the store holds it.
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct StoredResource {
     /// Its content.
     pub resource: Resource,
     /// The revision that created it. Updates keep it, so it shows which of two resources is older.
@@ -346,7 +346,7 @@ pub struct Stored {
     pub is_by_editor: bool,
 }
 
-impl Stored {
+impl StoredResource {
     /// A resource that is in no snapshot yet.
     pub fn new(resource: Resource, created: Revision, modified: Revision) -> Self {
         Self { resource, created, modified, domain: ClusterDomain::default(), is_by_editor: false }

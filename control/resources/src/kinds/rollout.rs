@@ -8,8 +8,8 @@ mod state;
 use std::time::Duration;
 
 use super::{
-    ConfigKind, Names,
-    check::{Check, is_dns_label},
+    ConfigKind, KindNames,
+    check::{ResourceCheck, is_dns_label},
 };
 use crate::document::{GoDuration, field::message};
 
@@ -71,9 +71,9 @@ message! {
 }
 
 impl ConfigKind for Rollout {
-    const NAMES: Names = Names::meshstore("Rollout", "rollouts", &[]);
+    const NAMES: KindNames = KindNames::meshstore("Rollout", "rollouts", &[]);
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if !is_dns_label(&check.id().name) {
             check.error("metadata.name", "a rollout has the name of its Service", "leave namespace and domain out");
         }
@@ -106,7 +106,7 @@ impl ConfigKind for Rollout {
     }
 }
 
-fn validate_version(field: &str, version: &str, check: &mut Check) {
+fn validate_version(field: &str, version: &str, check: &mut ResourceCheck) {
     let is_label = version.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     if version.is_empty() {
         check.error(field, "a value of the label version is required", "for example v1");
@@ -116,7 +116,7 @@ fn validate_version(field: &str, version: &str, check: &mut Check) {
     }
 }
 
-fn validate_duration(field: &str, duration: Option<GoDuration>, check: &mut Check) {
+fn validate_duration(field: &str, duration: Option<GoDuration>, check: &mut ResourceCheck) {
     if duration.is_some_and(|GoDuration(duration)| !(STEP_DURATION_MIN..=DURATION_MAX).contains(&duration)) {
         check.error(field, "the duration must be between 5s and 24h", "");
     }

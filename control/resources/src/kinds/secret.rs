@@ -12,7 +12,7 @@ use rustls::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigKind, Names, check::Check};
+use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::document::{
     Node, Unsupported, Value,
     field::{enumeration, message},
@@ -104,7 +104,7 @@ fn has_other_type(document: &Node) -> bool {
 }
 
 /// Why a document is skipped, if it is a Secret such as an image pull secret. The store should not hold its credentials.
-pub(crate) fn of_another_system(document: &Node) -> Option<Unsupported> {
+pub(crate) fn unsupported_type(document: &Node) -> Option<Unsupported> {
     let has_used_key = |field| {
         let data = document.get(field).map(|entry| &entry.node.value);
         matches!(data, Some(Value::Map(entries)) if entries.iter().any(|entry| is_used_key(&entry.key)))
@@ -124,7 +124,7 @@ pub(crate) fn remove_other_type(document: &mut Node) {
 }
 
 impl ConfigKind for Secret {
-    const NAMES: Names = Names::core("Secret", "secrets", &[]);
+    const NAMES: KindNames = KindNames::core("Secret", "secrets", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] =
         &[Unsupported::ignored("Secret", &["immutable"], "administrators may change every resource")];
@@ -146,7 +146,7 @@ impl ConfigKind for Secret {
         }
     }
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if let Some((name, _)) = self.data.iter().chain(&self.string_data).find(|(_, value)| value.is_redacted()) {
             let message = "'meshstore mesh get' redacts this value, so its output cannot be applied";
             return check.error(format_args!("data.{name}"), message, "apply the original secret");
@@ -172,7 +172,7 @@ impl ConfigKind for Secret {
         let half = halves.flat_map(<[_; 2]>::from).find(|name| self.get(name).is_some_and(|text| is_pem(&text)));
         if let Some(name) = half {
             // An application's Secret may have a private key, too. Kubernetes requires both only for this type.
-            let report = if self.r#type == SecretType::Tls { Check::error } else { Check::warn };
+            let report = if self.r#type == SecretType::Tls { ResourceCheck::error } else { ResourceCheck::warn };
             let message = "a certificate and its private key belong together, so no proxy gets this";
             report(check, self.field(name), message, "add the other one");
         } else if let Some((name, _)) = not_pem {

@@ -9,8 +9,8 @@ use serde::{
 use types::{is_dns_name, is_dns_subdomain};
 
 use super::{
-    ConfigKind, Names,
-    check::{Check, is_dns_label},
+    ConfigKind, KindNames,
+    check::{ResourceCheck, is_dns_label},
 };
 use crate::{
     document::{
@@ -88,7 +88,7 @@ enumeration! {
 }
 
 impl ConfigKind for Service {
-    const NAMES: Names = Names::core("Service", "services", &["svc"]);
+    const NAMES: KindNames = KindNames::core("Service", "services", &["svc"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::ignored("ServiceType", &["LoadBalancer", "NodePort"], USE_GATEWAY),
@@ -126,7 +126,7 @@ impl ConfigKind for Service {
         ("Service", "sessionAffinity", &["None"]),
     ];
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         // The name alone is a host of the Service, so `pay.bank` would hijack the traffic of another namespace.
         let name = check.id().name.clone();
         if is_dns_subdomain(&name) && !is_dns_name(&name) {
@@ -196,7 +196,7 @@ impl ServicePort {
         Protocol::parse(&self.app_protocol).or_else(|| Protocol::parse(&self.name))
     }
 
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         check.port(format_args!("{field}.port"), self.port);
         match &self.target_port {
             None => {}

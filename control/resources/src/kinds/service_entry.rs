@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    ConfigKind, Names,
-    check::Check,
+    ConfigKind, KindNames,
+    check::ResourceCheck,
     service::TCP_ONLY,
     workload_entry::{WorkloadEntry, check_workload},
 };
@@ -100,9 +100,9 @@ message! {
 }
 
 impl ConfigKind for ServiceEntry {
-    const NAMES: Names = Names::networking("ServiceEntry", "serviceentries", &["se"]);
+    const NAMES: KindNames = KindNames::networking("ServiceEntry", "serviceentries", &["se"]);
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         check.hosts("spec.hosts", &self.hosts);
         check.export_to("spec.exportTo", &self.export_to);
         for (index, host) in self.hosts.iter().enumerate() {
@@ -165,7 +165,7 @@ impl EntryPort {
     }
 }
 
-fn check_ports(check: &mut Check, entry: &ServiceEntry) {
+fn check_ports(check: &mut ResourceCheck, entry: &ServiceEntry) {
     check.port_list(entry.ports.iter().map(|port| (port.is_tcp().then_some(port.number), &*port.name)));
     for (index, port) in entry.ports.iter().enumerate() {
         let field = format!("spec.ports[{index}]");
@@ -192,7 +192,7 @@ fn check_ports(check: &mut Check, entry: &ServiceEntry) {
 }
 
 /// DNS can resolve exact names only, and with `DNS_ROUND_ROBIN` a single one.
-fn check_dns(check: &mut Check, entry: &ServiceEntry) {
+fn check_dns(check: &mut ResourceCheck, entry: &ServiceEntry) {
     if !matches!(entry.resolution, Resolution::Dns | Resolution::DnsRoundRobin) {
         return;
     }

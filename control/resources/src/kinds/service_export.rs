@@ -1,8 +1,8 @@
 //! `ServiceExport`: lets other clusters call the Service of the same name.
 
 use super::{
-    ConfigKind, Kind, Names,
-    check::{Check, is_dns_label},
+    ConfigKind, Kind, KindNames,
+    check::{ResourceCheck, is_dns_label},
     resource::Id,
     service_import::ServiceImport,
 };
@@ -19,9 +19,9 @@ message! {
 }
 
 impl ConfigKind for ServiceExport {
-    const NAMES: Names = Names::meshstore("ServiceExport", "serviceexports", &[]);
+    const NAMES: KindNames = KindNames::meshstore("ServiceExport", "serviceexports", &[]);
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if !is_dns_label(&check.id().name) {
             check.error("metadata.name", "an export has the name of its Service", "leave namespace and domain out");
         }

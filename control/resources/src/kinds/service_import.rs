@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use types::{ServiceAccount, is_dns_name};
 
 use super::{
-    ConfigKind, Kind, Names,
-    check::{Check, is_dns_label},
+    ConfigKind, Kind, KindNames,
+    check::{ResourceCheck, is_dns_label},
     resource::Id,
 };
 use crate::document::field::message;
@@ -81,13 +81,13 @@ message! {
 }
 
 impl ConfigKind for ServiceImport {
-    const NAMES: Names = Names::meshstore("ServiceImport", "serviceimports", &[]);
+    const NAMES: KindNames = KindNames::meshstore("ServiceImport", "serviceimports", &[]);
 
     const HAS_REFERENCES: bool = false;
 
     const IS_IMPORTED: bool = true;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if !Self::service_and_peer(check.id())
             .is_some_and(|(service, peer)| is_dns_label(service) && is_dns_label(peer))
         {

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{
     Kind, Resource,
-    check::{Check, HEADER_BYTES_MAX},
+    check::{HEADER_BYTES_MAX, ResourceCheck},
 };
 
 const KINDS: [Kind; 19] = [
@@ -36,14 +36,14 @@ const KINDS: [Kind; 19] = [
 const MULTI_LINE: [&str; 6] =
     [".directResponse.body", ".jwks", ".filter.expression", ".tagOverrides", ".retries.retryOn", ".annotations"];
 
-pub(super) fn validate(resource: &Resource, check: &mut Check) {
+pub(super) fn validate(resource: &Resource, check: &mut ResourceCheck) {
     if KINDS.contains(&resource.id.kind) {
         let document: Value = serde_json::from_str(&resource.to_json()).unwrap_or_default();
         visit(&document["spec"], "spec", check);
     }
 }
 
-fn visit(value: &Value, field: &str, check: &mut Check) {
+fn visit(value: &Value, field: &str, check: &mut ResourceCheck) {
     if MULTI_LINE.iter().any(|suffix| field.ends_with(suffix)) {
         return;
     }
@@ -64,7 +64,7 @@ fn visit(value: &Value, field: &str, check: &mut Check) {
     }
 }
 
-fn single_line(text: &str, subject: &str, field: &str, check: &mut Check) {
+fn single_line(text: &str, subject: &str, field: &str, check: &mut ResourceCheck) {
     if text.contains(['\0', '\r', '\n']) {
         let message = format!("{subject} must not have a line break or NUL");
         check.error(field, message, "write it on one line; in YAML, \">-\" leaves out the final line break");

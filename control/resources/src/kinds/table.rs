@@ -31,7 +31,7 @@ macro_rules! kinds {
             pub const ALL: &'static [Self] = &[$(Self::$kind,)*];
 
             /// Its name, API group, versions and short names.
-            pub fn names(self) -> &'static Names {
+            pub fn names(self) -> &'static KindNames {
                 match self { $(Self::$kind => &$kind::NAMES,)* }
             }
 
@@ -51,7 +51,7 @@ macro_rules! kinds {
             }
 
             /// Whether the store keeps its resources encrypted.
-            pub fn is_confidential(self) -> bool {
+            pub fn is_encrypted_at_rest(self) -> bool {
                 match self { $(Self::$kind => $kind::IS_ENCRYPTED_AT_REST,)* }
             }
 
@@ -59,9 +59,9 @@ macro_rules! kinds {
             pub(crate) fn decode(
                 self,
                 document: &$crate::document::Node,
-                findings: &mut Vec<$crate::document::Finding>,
+                issues: &mut Vec<$crate::document::DocumentIssue>,
             ) -> Option<$crate::kinds::resource::Content> {
-                match self { $(Self::$kind => $crate::kinds::resource::decode_document(document, findings, Spec::$kind),)* }
+                match self { $(Self::$kind => $crate::kinds::resource::decode_document(document, issues, Spec::$kind),)* }
             }
 
             /// Deserializes canonical JSON from the store.
@@ -73,7 +73,7 @@ macro_rules! kinds {
         #[cfg(test)]
         impl Kind {
             /// See [`ConfigKind::HAS_NO_SPEC`].
-            fn has_fields_at_top(self) -> bool {
+            fn has_no_spec(self) -> bool {
                 match self { $(Self::$kind => $kind::HAS_NO_SPEC,)* }
             }
 
@@ -90,7 +90,7 @@ macro_rules! kinds {
 
         impl Spec {
             /// See [`ConfigKind::validate`].
-            pub(crate) fn validate(&self, check: &mut Check) {
+            pub(crate) fn validate(&self, check: &mut ResourceCheck) {
                 match self { $(Self::$kind(spec) => spec.validate(check),)* }
             }
 

@@ -13,8 +13,8 @@ use std::{
 };
 
 use super::{
-    ConfigKind, Id, Kind, Names,
-    check::Check,
+    ConfigKind, Id, Kind, KindNames,
+    check::ResourceCheck,
     secret::{Secret, SecretString},
 };
 use crate::{
@@ -151,7 +151,7 @@ const QUEUE_BYTES_MIN: u32 = 64 << 10;
 const QUEUE_BYTES_MAX: u32 = 1 << 30;
 
 impl ConfigKind for TelemetryBackend {
-    const NAMES: Names = Names::meshstore("TelemetryBackend", "telemetrybackends", &[]);
+    const NAMES: KindNames = KindNames::meshstore("TelemetryBackend", "telemetrybackends", &[]);
 
     const IS_ENCRYPTED_AT_REST: bool = true;
 
@@ -164,7 +164,7 @@ impl ConfigKind for TelemetryBackend {
         headers.chain(url.into_iter().flatten()).for_each(SecretString::redact);
     }
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if check.id().name == DASHBOARD {
             check.error(
                 "metadata.name",
@@ -222,7 +222,7 @@ impl ConfigKind for TelemetryBackend {
 
 impl Webhook {
     /// No message has the URL, which is a credential.
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         match &self.url {
             url if url.is_some() != self.url_secret_name.is_empty() => {
                 check.error("spec.webhook", "exactly one of url and urlSecretName is required", "");
@@ -323,7 +323,7 @@ fn is_url(text: &str) -> bool {
     })
 }
 
-fn url(field: &str, text: &str, example: &str, check: &mut Check) {
+fn url(field: &str, text: &str, example: &str, check: &mut ResourceCheck) {
     if !is_url(text) {
         check.error(
             field,
@@ -333,7 +333,7 @@ fn url(field: &str, text: &str, example: &str, check: &mut Check) {
     }
 }
 
-fn headers(field: &str, headers: &BTreeMap<String, SecretString>, check: &mut Check) {
+fn headers(field: &str, headers: &BTreeMap<String, SecretString>, check: &mut ResourceCheck) {
     for (name, value) in headers {
         let field = format!("{field}.{name}");
         if value.is_redacted() {
@@ -345,7 +345,7 @@ fn headers(field: &str, headers: &BTreeMap<String, SecretString>, check: &mut Ch
 }
 
 /// A path that stays below its directory.
-fn file(field: impl Display, path: &str, check: &mut Check) {
+fn file(field: impl Display, path: &str, check: &mut ResourceCheck) {
     let mut parts = Path::new(path).components();
     if path.is_empty() || path.ends_with('/') || !parts.all(|part| matches!(part, Component::Normal(_))) {
         let message = format!("{path:?} is not a relative path within the member's telemetry directory");

@@ -9,8 +9,8 @@ use types::{
 };
 
 use super::{
-    ConfigKind, Names, Resource, Typed,
-    check::Check,
+    ConfigKind, KindNames, Resource, Typed,
+    check::ResourceCheck,
     destination_rule::{ISTIO_LOCALITY_LABEL, LOCALITY_LABELS, Locality},
 };
 use crate::document::field::message;
@@ -80,7 +80,7 @@ pub fn pod_label(resource: &Resource) -> Option<&'static str> {
 }
 
 /// Checks a selector that decides which workloads get traffic or Secrets.
-pub(super) fn check_selector(check: &mut Check, field: &str, selector: &BTreeMap<String, String>) {
+pub(super) fn check_selector(check: &mut ResourceCheck, field: &str, selector: &BTreeMap<String, String>) {
     check.labels(field, selector);
     if !selector.is_empty() && selector.keys().all(|key| is_self_assignable_label(key)) {
         let message = "a workload of any service account can give itself these labels";
@@ -89,11 +89,11 @@ pub(super) fn check_selector(check: &mut Check, field: &str, selector: &BTreeMap
 }
 
 impl ConfigKind for WorkloadEntry {
-    const NAMES: Names = Names::networking("WorkloadEntry", "workloadentries", &["we"]);
+    const NAMES: KindNames = KindNames::networking("WorkloadEntry", "workloadentries", &["we"]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         check_workload(check, "spec", self, true);
         if !self.has_ip() && is_dns_name(&self.address) {
             let message = "only a ServiceEntry with resolution DNS uses a workload whose address is a name";
@@ -140,7 +140,7 @@ pub fn app_ports(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&st
 }
 
 /// Checks a workload at `field`. `allows_dns`: whether its address may be a DNS name.
-pub(super) fn check_workload(check: &mut Check, field: &str, entry: &WorkloadEntry, allows_dns: bool) {
+pub(super) fn check_workload(check: &mut ResourceCheck, field: &str, entry: &WorkloadEntry, allows_dns: bool) {
     let address = format!("{field}.address");
     if entry.address.starts_with("unix://") {
         let message = "a Unix socket cannot be an endpoint: clients on other hosts would not reach it";
@@ -158,7 +158,7 @@ pub(super) fn check_workload(check: &mut Check, field: &str, entry: &WorkloadEnt
 }
 
 /// Checks all fields but the address.
-pub(super) fn check_template(check: &mut Check, field: &str, entry: &WorkloadEntry) {
+pub(super) fn check_template(check: &mut ResourceCheck, field: &str, entry: &WorkloadEntry) {
     check.labels(format_args!("{field}.labels"), &entry.labels);
     for (name, port) in &entry.ports {
         check.port_name(format_args!("{field}.ports.{name}"), name);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use config::{
-    Compiled, EncodedResource, ProxyConfig, ResourceType, Role,
+    CompiledMesh, EncodedResource, ProxyConfig, ResourceType, Role,
     fuzzing::{mesh, proxy, trust_domain},
 };
 
@@ -46,10 +46,10 @@ static CONFIGS: LazyLock<Vec<Arc<ProxyConfig>>> = LazyLock::new(|| {
         vec![services[1], RULE],
         vec![SERVICES, ENTRY, ROUTE, RULE],
     ];
-    let (mut compiled, mut configs): (Option<Compiled>, Vec<Arc<ProxyConfig>>) = (None, Vec::new());
+    let (mut compiled, mut configs): (Option<CompiledMesh>, Vec<Arc<ProxyConfig>>) = (None, Vec::new());
     for (number, documents) in meshes.iter().enumerate() {
         let snapshot = mesh(&documents.concat(), number);
-        let next = Compiled::new(snapshot, &trust_domain(), compiled.as_ref());
+        let next = CompiledMesh::new(snapshot, &trust_domain(), compiled.as_ref());
         let config = next.for_proxy(&proxy(Role::Sidecar), configs.last().map(Arc::as_ref));
         configs.push(Arc::new(config));
         compiled = Some(next);

@@ -1,7 +1,7 @@
 //! Tests of each rule of xDS, without a socket.
 
 use config::{
-    Compiled, Snapshot,
+    CompiledMesh, Snapshot,
     testing::{gateway, mesh, sidecar, trust_domain, with},
 };
 
@@ -16,7 +16,7 @@ const LISTENER: &str = "127.0.0.1_15001";
 /// A configuration that changes, and a session that sends it.
 struct Fixture {
     snapshot: Snapshot,
-    compiled: Compiled,
+    compiled: CompiledMesh,
     proxy: config::Proxy,
     session: Session,
 }
@@ -24,7 +24,7 @@ struct Fixture {
 impl Fixture {
     fn new(protocol: Protocol) -> Self {
         let snapshot = mesh(MESH);
-        let compiled = Compiled::new(snapshot.clone(), &trust_domain(), None);
+        let compiled = CompiledMesh::new(snapshot.clone(), &trust_domain(), None);
         let session = Session::new(protocol, Arc::new(compiled.for_proxy(&sidecar("x"), None)));
         Self { snapshot, compiled, proxy: sidecar("x"), session }
     }
@@ -44,7 +44,7 @@ impl Fixture {
     }
 
     fn replace(&mut self, snapshot: Snapshot) {
-        self.compiled = Compiled::new(snapshot.clone(), &trust_domain(), Some(&self.compiled));
+        self.compiled = CompiledMesh::new(snapshot.clone(), &trust_domain(), Some(&self.compiled));
         self.snapshot = snapshot;
         let config = self.compiled.for_proxy(&self.proxy, Some(self.session.config()));
         self.session.set_config(Arc::new(config));
@@ -97,7 +97,7 @@ impl Fixture {
         assert!(self.ack_all().is_empty());
     }
 
-    fn progress(&self, resource_type: ResourceType) -> Progress {
+    fn progress(&self, resource_type: ResourceType) -> AckState {
         self.session.subscriptions[&resource_type].progress.clone()
     }
 }
@@ -128,7 +128,7 @@ fn every_resource_is_sent_once_and_in_order() {
             ]
         );
         assert!(fixture.ack_all().is_empty());
-        assert_eq!(fixture.progress(ResourceType::Route), Progress::up_to_date(fixture.snapshot.revision));
+        assert_eq!(fixture.progress(ResourceType::Route), AckState::up_to_date(fixture.snapshot.revision));
     }
 }
 
@@ -357,7 +357,7 @@ fn a_reconnected_client_gets_only_changes() {
         .collect();
     fixture.apply(WORKLOAD);
     // Another member, which has compiled everything at another revision.
-    let other = Compiled::new(fixture.snapshot.clone(), &trust_domain(), None);
+    let other = CompiledMesh::new(fixture.snapshot.clone(), &trust_domain(), None);
     fixture.session = Session::new(Protocol::Delta, Arc::new(other.for_proxy(&sidecar("x"), None)));
     let names_ = ResourceNames::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources };
     fixture.session.request(ResourceType::Cluster, Request { names: names_, ..Request::default() });
@@ -405,7 +405,7 @@ fn a_deleted_resource_that_is_in_flight_is_removed() {
 #[test]
 fn a_wildcard_without_resources_gets_an_empty_response() {
     for protocol in BOTH {
-        let compiled = Compiled::new(Snapshot::empty(Revision::FIRST), &trust_domain(), None);
+        let compiled = CompiledMesh::new(Snapshot::empty(Revision::FIRST), &trust_domain(), None);
         let mut session = Session::new(protocol, Arc::new(compiled.for_proxy(&gateway(), None)));
         let names = match protocol {
             Protocol::Delta => {

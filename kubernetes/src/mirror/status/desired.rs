@@ -1,6 +1,6 @@
 //! Computes our entries in the status of each custom resource. It does no I/O.
 
-use config::{Compiled, Conditions, GATEWAY_CONTROLLER, is_served};
+use config::{CompiledMesh, Conditions, GATEWAY_CONTROLLER, is_served};
 use resources::{
     Id, Kind, UID_ANNOTATION,
     kinds::gateway_api::{GROUP, GatewayAddress, gateway_label},
@@ -14,8 +14,8 @@ use super::{
 use crate::mirror::{
     events::{Event, shortened},
     kinds::Source,
-    object::{Custom, Details, GENERATION_ANNOTATION, items, text},
-    state::{Entry, View},
+    object::{Custom, GENERATION_ANNOTATION, ObjectDetails, items, text},
+    state::{Entry, StatusView},
 };
 
 const ACCEPTED: &str = "Accepted";
@@ -50,12 +50,12 @@ pub(super) struct Plan {
 
 impl Plan {
     /// `acknowledged`: a revision that all proxies have had. `now`: the time of a transition.
-    pub(super) fn new(compiled: &Compiled, view: &View, acknowledged: i64, now: &str) -> Self {
+    pub(super) fn new(compiled: &CompiledMesh, view: &StatusView, acknowledged: i64, now: &str) -> Self {
         let mut plan = Self::default();
         let ids = view.entries.iter().filter_map(|(_, entry)| Some(entry.object.resource.as_ref()?.id.clone()));
         let conditions = Conditions::of(compiled, ids);
         for (name, entry) in &view.entries {
-            let (Source::Kind(kind), Details::Custom(custom)) = (name.source, &entry.object.details) else {
+            let (Source::Kind(kind), ObjectDetails::Custom(custom)) = (name.source, &entry.object.details) else {
                 plan.events.extend(Event::all_of(name, entry));
                 continue;
             };
@@ -101,7 +101,7 @@ impl Plan {
 
 /// A custom resource.
 struct Subject<'a> {
-    compiled: &'a Compiled,
+    compiled: &'a CompiledMesh,
     id: Id,
     entry: &'a Entry,
     custom: &'a Custom,
@@ -202,7 +202,7 @@ impl Subject<'_> {
     }
 
     /// Adds what only Kubernetes knows to a status of the Gateway API, and removes what belongs to other controllers.
-    fn complete(&self, ours: &mut Value, view: &View) {
+    fn complete(&self, ours: &mut Value, view: &StatusView) {
         if let Some(Value::Array(parents)) = ours.get_mut("parents") {
             parents.retain(|parent| self.is_our_parent(&parent["parentRef"]));
         }

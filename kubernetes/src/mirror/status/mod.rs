@@ -14,7 +14,7 @@ use std::{
 };
 
 use chrono::{SecondsFormat, Utc};
-use config::{Compiled, Snapshot};
+use config::{CompiledMesh, Snapshot};
 use futures_util::{StreamExt, future::OptionFuture, stream};
 use kube::{
     Api, Client,
@@ -35,7 +35,7 @@ use self::desired::Plan;
 use super::{
     events::Event,
     object::ObjectKey,
-    state::{State, View},
+    state::{State, StatusView},
     watch::REQUEST_TIMEOUT,
 };
 use crate::{
@@ -64,7 +64,7 @@ struct Write {
 }
 
 /// The last write of an object. It is not repeated, also if the watch lags or the CRD has pruned one of its fields.
-struct Written {
+struct LastWrite {
     ours: Value,
     /// Before and after.
     resource_versions: [String; 2],
@@ -105,8 +105,10 @@ pub(super) async fn run(
         retry_at = None;
         sleep(DEBOUNCE).await;
         let compiled = configuration.borrow_and_update().clone();
-        let view =
-            state.lock().view().map(|view| View { deploy_failures: failures.borrow_and_update().clone(), ..view });
+        let view = state
+            .lock()
+            .view()
+            .map(|view| StatusView { deploy_failures: failures.borrow_and_update().clone(), ..view });
         let Some((compiled, view)) = compiled.zip(view) else { continue };
         snapshot = Some(compiled.snapshot.clone());
         if !writer.round(compiled, Arc::new(view)).await {
@@ -122,14 +124,14 @@ struct Writer<'a> {
     /// Since when some member does not list its proxies.
     incomplete_since: Option<Instant>,
     missing: MissingProxies,
-    written: BTreeMap<ObjectKey, Written>,
+    written: BTreeMap<ObjectKey, LastWrite>,
     /// The names of the created Events whose cause remains.
     events: BTreeSet<String>,
 }
 
 impl Writer<'_> {
     /// Returns whether nothing is left to wait for, or to try again.
-    async fn round(&mut self, compiled: Arc<Compiled>, view: Arc<View>) -> bool {
+    async fn round(&mut self, compiled: Arc<CompiledMesh>, view: Arc<StatusView>) -> bool {
         let Some(mut plan) = make_plan(compiled.clone(), view.clone(), self.acknowledged).await else { return false };
         if plan.awaits_proxies && self.query_proxies(compiled.revision().get(), &view.proxies).await {
             let Some(newer) = make_plan(compiled, view, self.acknowledged).await else { return false };
@@ -165,7 +167,7 @@ impl Writer<'_> {
         let mut requests = Vec::new();
         for write in writes {
             let is_same =
-                |last: &Written| last.ours == write.ours && last.resource_versions.contains(&write.resource_version);
+                |last: &LastWrite| last.ours == write.ours && last.resource_versions.contains(&write.resource_version);
             match earlier.remove(&write.name).filter(is_same) {
                 Some(last) => self.written.extend([(write.name, last)]),
                 None => requests.push(patch(self.context.api.clone(), write)),
@@ -230,7 +232,7 @@ impl MissingProxies {
 }
 
 /// Computes on a thread for blocking work, so that no commit waits. `None` if that has failed.
-async fn make_plan(compiled: Arc<Compiled>, view: Arc<View>, acknowledged: i64) -> Option<Plan> {
+async fn make_plan(compiled: Arc<CompiledMesh>, view: Arc<StatusView>, acknowledged: i64) -> Option<Plan> {
     let now = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
     let plan = spawn_blocking(move || Plan::new(&compiled, &view, acknowledged, &now)).await;
     plan.inspect_err(|error| warn!(%error, "cannot compute the status of objects in Kubernetes")).ok()
@@ -244,7 +246,7 @@ fn acknowledged(all: &ProxiesResponse) -> Option<i64> {
 }
 
 /// `None` if it has to be tried again.
-async fn patch(client: Client, write: Write) -> Option<(ObjectKey, Written)> {
+async fn patch(client: Client, write: Write) -> Option<(ObjectKey, LastWrite)> {
     let Write { name, version, resource_version, ours, merged } = write;
     let resource = name.source.api_resource(version);
     let api: Api<DynamicObject> = if name.namespace.is_empty() {
@@ -266,7 +268,7 @@ async fn patch(client: Client, write: Write) -> Option<(ObjectKey, Written)> {
             return None;
         }
     };
-    Some((name, Written { ours, resource_versions: [resource_version, after] }))
+    Some((name, LastWrite { ours, resource_versions: [resource_version, after] }))
 }
 
 #[cfg(test)]

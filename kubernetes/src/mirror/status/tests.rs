@@ -1,7 +1,7 @@
 //! The status that a round writes.
 
 use config::GATEWAY_CONTROLLER;
-use resources::{Kind, Stored, kinds::gateway_api::GATEWAY_LABEL};
+use resources::{Kind, StoredResource, kinds::gateway_api::GATEWAY_LABEL};
 use types::{Revision, TrustDomain};
 
 use super::*;
@@ -17,9 +17,9 @@ fn round(objects: &[(Source, &Value)], acknowledged: i64, now: &str) -> Plan {
     let mut snapshot = Snapshot::empty(Revision::FIRST);
     for &(source, object) in objects {
         state.apply(update(source, object));
-        snapshot.replace(Stored::new(resource(source, object), Revision::FIRST, Revision::FIRST));
+        snapshot.replace(StoredResource::new(resource(source, object), Revision::FIRST, Revision::FIRST));
     }
-    let compiled = Compiled::new(snapshot, &TrustDomain::parse("cluster.local").unwrap(), None);
+    let compiled = CompiledMesh::new(snapshot, &TrustDomain::parse("cluster.local").unwrap(), None);
     Plan::new(&compiled, &state.view().unwrap(), acknowledged, now)
 }
 

@@ -1,6 +1,6 @@
 use super::*;
 
-fn inject_under(standard: Option<&str>, pod: &Value) -> Result<Injected, Refusal> {
+fn inject_under(standard: Option<&str>, pod: &Value) -> Result<InjectedPod, InjectionError> {
     let settings = Settings { image: "meshstore:1".to_owned(), server: "mesh:15012".to_owned() };
     Injector { settings: &settings, standard }.inject(pod)
 }
@@ -159,7 +159,7 @@ fn a_refusal_says_why() {
 #[test]
 fn a_proxyless_pod_gets_the_agent_and_needs_no_privileges() {
     let original = with_metadata(&json!({"annotations": {"inject.istio.io/templates": "grpc-agent"}}));
-    let Injected { pod, warnings } = inject_under(Some("restricted"), &original).unwrap();
+    let InjectedPod { pod, warnings } = inject_under(Some("restricted"), &original).unwrap();
     assert!(warnings.is_empty(), "{warnings:?}");
     let spec = &pod["spec"];
     assert_eq!(names(&spec["initContainers"]), [CONTAINER]);

@@ -31,8 +31,8 @@ const SERIES_MAX: usize = 20_000;
 const ROUTES_MAX: usize = 500;
 /// The longest path of a gRPC method that gets a label.
 const ROUTE_BYTES_MAX: usize = 253;
-/// A request without a response counts as waiting after this time.
-const WAITING: Duration = Duration::from_secs(5);
+/// A request without a response counts as hung after this time.
+const HUNG_AFTER: Duration = Duration::from_secs(5);
 /// The failures of one kind that the flight recorder gets with one report.
 const RECORDED_FAILURES_MAX: u8 = 10;
 /// The flight recorder gets the slowest request of each kind within this many reports.
@@ -61,7 +61,7 @@ impl ActiveRequest {
     /// How long it has waited for the server. A server may well wait for the rest of an upload or of a client's stream.
     fn waited(&self, now: Instant) -> Option<Duration> {
         let awaits_client = self.body.as_ref().is_some_and(|body| body.awaits_client());
-        Some(now.duration_since(self.waiting_since?)).filter(|age| !awaits_client && *age >= WAITING)
+        Some(now.duration_since(self.waiting_since?)).filter(|age| !awaits_client && *age >= HUNG_AFTER)
     }
 }
 
@@ -266,7 +266,7 @@ impl Shard {
         }
         for (key, waited) in self.active.iter().filter_map(|(_, request)| Some((request.key, request.waited(now)?))) {
             let traffic = edges.traffic(EdgeKey::new(key.direction, key.source, key.destination));
-            traffic.waiting_requests += 1;
+            traffic.hung_requests += 1;
             traffic.longest_wait_micros = traffic.longest_wait_micros.max(micros(waited));
         }
         self.report_connections(edges);

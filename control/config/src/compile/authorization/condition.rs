@@ -8,7 +8,7 @@ use proto::envoy::{
 /// A condition, composed of tests.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Condition<T> {
-    /// The same for all requests.
+    /// A constant result for all requests.
     Always(bool),
     All(Vec<Self>),
     Any(Vec<Self>),

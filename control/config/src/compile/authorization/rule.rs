@@ -46,7 +46,7 @@ pub(crate) fn rule_conditions(rule: &Rule, namespace: &str, port: Port<'_>, allo
     let mut callers = vec![
         sources
             .clone()
-            .map(|source| context.confine(of_source(source, context), &[source], rule, allows))
+            .map(|source| context.scope_to_trust_domains(of_source(source, context), &[source], rule, allows))
             .collect::<Vec<_>>(),
     ];
     let sources: Vec<_> = sources.collect();
@@ -56,7 +56,9 @@ pub(crate) fn rule_conditions(rule: &Rule, namespace: &str, port: Port<'_>, allo
     let mut requests = vec![operations.map(|operation| of_operation(operation, context)).collect::<Vec<_>>()];
     for when in &rule.when {
         match context.condition(when) {
-            Some(Either::Left(caller)) => callers.push(vec![context.confine(caller, &sources, rule, allows)]),
+            Some(Either::Left(caller)) => {
+                callers.push(vec![context.scope_to_trust_domains(caller, &sources, rule, allows)])
+            }
             Some(Either::Right(request)) => requests.push(vec![request]),
             // Validation rejects such a key.
             None => return None,
@@ -150,7 +152,7 @@ impl RuleContext<'_> {
 
     /// Keeps conditions that were written for the local cluster from benefiting clients of federated ones: such a
     /// condition neither allows them nor exempts them from a denial.
-    fn confine(
+    fn scope_to_trust_domains(
         self,
         mut fields: Vec<Condition<PrincipalTest>>,
         sources: &[&Source],

@@ -8,7 +8,7 @@ use proto::envoy::config::endpoint::v3::ClusterLoadAssignment;
 
 use super::*;
 use crate::{
-    compile::{Compiled, EncodedResource, ResourceType},
+    compile::{CompiledMesh, EncodedResource, ResourceType},
     proxy::Proxy,
     testing::{errors, gateway, labels, mesh, secret, sidecar, trust_domain, warnings},
 };
@@ -44,15 +44,15 @@ fn settings(text: &str) -> String {
     )
 }
 
-fn compiled(more: &str) -> Compiled {
-    Compiled::new(mesh(&format!("{SHOP}{more}")), &trust_domain(), None)
+fn compiled(more: &str) -> CompiledMesh {
+    CompiledMesh::new(mesh(&format!("{SHOP}{more}")), &trust_domain(), None)
 }
 
-fn resource(compiled: &Compiled, proxy: &Proxy, kind: ResourceType) -> Arc<EncodedResource> {
+fn resource(compiled: &CompiledMesh, proxy: &Proxy, kind: ResourceType) -> Arc<EncodedResource> {
     compiled.for_proxy(proxy, None).resources(kind).get("outbound|80||shop.test").unwrap().clone()
 }
 
-fn cluster(compiled: &Compiled, proxy: &Proxy) -> Cluster {
+fn cluster(compiled: &CompiledMesh, proxy: &Proxy) -> Cluster {
     Cluster::decode(&resource(compiled, proxy, ResourceType::Cluster).body.value[..]).unwrap()
 }
 
@@ -219,7 +219,7 @@ fn a_server_is_verified_by_the_names_of_its_rule_or_else_of_its_entry() {
         ("mode: ISTIO_MUTUAL", "spiffe://mesh.invalid/", "spiffe://cluster.local/"),
     ] {
         let snapshot = mesh(&format!("{entry}{}", policy(&format!("tls: {{{tls}}}"))));
-        let cluster = cluster(&Compiled::new(snapshot, &trust_domain(), None), &sidecar("client"));
+        let cluster = cluster(&CompiledMesh::new(snapshot, &trust_domain(), None), &sidecar("client"));
         let Some(ConfigType::TypedConfig(context)) = cluster.transport_socket.clone().unwrap().config_type else {
             panic!("{tls}")
         };

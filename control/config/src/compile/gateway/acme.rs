@@ -86,7 +86,7 @@ fn https_redirect() -> Route {
 mod tests {
     use super::*;
     use crate::{
-        compile::Compiled,
+        compile::CompiledMesh,
         testing::{gateway, istio, mesh, trust_domain},
     };
 
@@ -107,7 +107,7 @@ mod tests {
             certificate("default", "a.example.com: t.k, tls.example.com: t.k, a.example.org: t.k"),
             certificate("other", "b.example.com: t.k"),
         ];
-        let compiled = Compiled::new(mesh(&text.concat()), &trust_domain(), None);
+        let compiled = CompiledMesh::new(mesh(&text.concat()), &trust_domain(), None);
         let tables = Gateways { compiled: &compiled, proxy: &gateway() }.route_tables();
         let mut found = Vec::new();
         for host in &tables[0].virtual_hosts {

@@ -9,7 +9,7 @@ use resources::{Resolution, covers, kinds::gateway::TlsMode};
 use super::{Gateways, PortServers, admitted};
 use crate::{
     compile::{
-        Compiled,
+        CompiledMesh,
         cluster::{self, Destination},
     },
     mesh::{
@@ -40,7 +40,7 @@ pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec
 }
 
 fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
-    let Compiled { mesh: Mesh { snapshot, destination_rules, .. }, trust_domain, .. } = gateways.compiled;
+    let CompiledMesh { mesh: Mesh { snapshot, destination_rules, .. }, trust_domain, .. } = gateways.compiled;
     let rules = destination_rules.of(&host.name, host.namespace(), &gateways.proxy.namespace);
     let subsets: Vec<_> = MergedRules(&rules).subsets().into_iter().map(Some).chain([None]).collect();
     let caller = &Caller::default();

@@ -39,7 +39,7 @@ pub(super) fn calling(proxy: &Proxy, bits: u32) -> Proxy {
 }
 
 /// Compares `part`, the configuration of `proxy`, with the one that it would get without on-demand xDS.
-pub(super) fn assert_matches_full(compiled: &Compiled, proxy: &Proxy, part: &ProxyConfig) {
+pub(super) fn assert_matches_full(compiled: &CompiledMesh, proxy: &Proxy, part: &ProxyConfig) {
     let Some(on_demand) = &proxy.on_demand else { return };
     let full = compiled.for_proxy(&Proxy { on_demand: None, ..proxy.clone() }, None);
     let partial_contents = contents(part);
@@ -107,7 +107,7 @@ const PER_SERVICE_KINDS: &[&str] = &[
 fn a_proxy_is_not_compiled_from_the_whole_mesh() {
     for spec in 0..SPECS_MAX {
         let all: Vec<_> = RESOURCES.iter().map(|row| resource(row, spec)).collect();
-        let compiled = Compiled::new(mesh(&all.join("---\n")), &trust_domain(), None);
+        let compiled = CompiledMesh::new(mesh(&all.join("---\n")), &trust_domain(), None);
         for proxy in &proxies() {
             let proxy = calling(proxy, u32::MAX);
             let config = compiled.for_proxy(&proxy, None);

@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// A scoped sidecar has every cluster that it refers to, and only hosts that it imports or refers to.
-pub(super) fn assert_exact(compiled: &Compiled, proxy: &Proxy, config: &ProxyConfig) {
+pub(super) fn assert_exact(compiled: &CompiledMesh, proxy: &Proxy, config: &ProxyConfig) {
     let proxy = &*complete_proxy(&compiled.snapshot, proxy);
     let scope = Scope::of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
     let Some(candidates) = scope.candidates(compiled).filter(|_| proxy.role == Role::Sidecar) else { return };
@@ -56,7 +56,7 @@ fn sidecar_in(namespace: &str) -> Proxy {
 fn a_change_in_one_namespace_wakes_no_proxy_of_another() {
     let own_namespace = istio("Sidecar", "istio-system/all", "egress: [{hosts: ['./*']}]");
     let text = [service("x", "a"), service("y", "a"), service("y", "b"), own_namespace].concat();
-    let mut compiled = Compiled::new(mesh(&text), &trust_domain(), None);
+    let mut compiled = CompiledMesh::new(mesh(&text), &trust_domain(), None);
     let proxies = [sidecar_in("x"), sidecar_in("y"), on_demand::calling(&sidecar_in("y"), 1)];
     let mut affected = AffectedProxies::default();
     affected.advance_to(&compiled);
@@ -78,7 +78,7 @@ fn a_change_in_one_namespace_wakes_no_proxy_of_another() {
         }
         let outdated = compiled.for_proxy(&proxies[0], None);
         let snapshot = with(&compiled.snapshot, &resource(&(kind, "x/new", &[spec]), 0));
-        compiled = Compiled::new(snapshot, &trust_domain(), Some(&compiled));
+        compiled = CompiledMesh::new(snapshot, &trust_domain(), Some(&compiled));
         compiled = compiled.converged().unwrap_or(compiled);
         assert_eq!(affected.advance_to(&compiled), [0].into(), "{kind}");
         assert!(!affected.insert(0, &outdated, &ReadSet::default()), "{kind}");
@@ -87,7 +87,7 @@ fn a_change_in_one_namespace_wakes_no_proxy_of_another() {
 
 #[test]
 fn equal_resources_are_shared_across_namespaces() {
-    let compiled = Compiled::new(mesh(&service("x", "a")), &trust_domain(), None);
+    let compiled = CompiledMesh::new(mesh(&service("x", "a")), &trust_domain(), None);
     let [first, replica, other] = [("1", "y"), ("2", "y"), ("3", "z")].map(|(id, namespace)| {
         compiled.for_proxy(&Proxy { id: id.to_owned(), uses_vhds: true, ..sidecar_in(namespace) }, None)
     });
@@ -107,7 +107,7 @@ fn a_scoped_envoy_has_the_clusters_of_all_external_authorizers() {
     let providers = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system}, data: {mesh: \
         'extensionProviders: [{name: opa, envoyExtAuthzGrpc: {service: opa.x.svc.cluster.local, port: 80}}]'}}\n---\n";
     let text = [providers, &service("x", "opa"), &istio("Sidecar", "y/own", "egress: [{hosts: ['./*']}]")].concat();
-    let compiled = Compiled::new(mesh(&text), &trust_domain(), None);
+    let compiled = CompiledMesh::new(mesh(&text), &trust_domain(), None);
     for is_envoy in [false, true] {
         let config = compiled.for_proxy(&Proxy { is_envoy, ..sidecar_in("y") }, None);
         assert_eq!(

@@ -29,7 +29,7 @@ pub(in crate::compile) fn listeners(mesh: &Mesh, proxy: &Proxy) -> Vec<Listener>
     let egress = sidecar.into_iter().flat_map(|(_, sidecar)| &sidecar.egress);
     http.into_iter().chain(tcp).chain(egress.filter_map(|egress| router.egress_listener(egress))).collect()
 }
-use crate::mesh::{Host, namespace_trust::is_confined};
+use crate::mesh::{Host, namespace_trust::is_from_untrusted_namespace};
 
 impl Router<'_> {
     fn egress_listener(&self, egress: &EgressListener) -> Option<Listener> {
@@ -45,7 +45,8 @@ impl Router<'_> {
             // Another cluster chooses its names, so it could always be the first. So could an untrusted namespace.
             let is_foreign = |host: &Host| {
                 host.is_imported()
-                    || !host.is_service() && is_confined(&self.mesh.snapshot, &host.stored, client_namespace)
+                    || !host.is_service()
+                        && is_from_untrusted_namespace(&self.mesh.snapshot, &host.stored, client_namespace)
             };
             registry.visible_to(client_namespace).filter(|host| !is_foreign(host)).collect()
         } else {

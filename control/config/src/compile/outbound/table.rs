@@ -23,7 +23,7 @@ use super::{
     routes::{block, only_for},
 };
 use crate::{
-    compile::{Compiled, EncodedResource, Provenance, listener, rollouts::split_routes, wire},
+    compile::{CompiledMesh, EncodedResource, Provenance, listener, rollouts::split_routes, wire},
     mesh::Changes,
     proxy::Proxy,
 };
@@ -82,7 +82,7 @@ impl Table {
     }
 
     /// Takes the virtual hosts, and encodes them.
-    fn encode(&mut self, compiled: &Compiled, proxy: &Proxy) -> Vec<EncodedVirtualHost> {
+    fn encode(&mut self, compiled: &CompiledMesh, proxy: &Proxy) -> Vec<EncodedVirtualHost> {
         let table = RouteConfiguration { virtual_hosts: std::mem::take(&mut self.virtual_hosts), ..Default::default() };
         let table = listener::with_attempt_count(split_routes(table, compiled, &proxy.namespace), &compiled.snapshot);
         let mut encoded = Vec::with_capacity(table.virtual_hosts.len());
@@ -141,7 +141,12 @@ pub(in crate::compile) struct HostRoutes {
 
 impl HostRoutes {
     /// Compiles the routes of the host `name`. If another table has equal ones with equal dependencies, returns those.
-    pub(super) fn compile(compiled: &Compiled, proxy: &Proxy, name: &str, table: impl FnOnce() -> Table) -> Arc<Self> {
+    pub(super) fn compile(
+        compiled: &CompiledMesh,
+        proxy: &Proxy,
+        name: &str,
+        table: impl FnOnce() -> Table,
+    ) -> Arc<Self> {
         let ((virtual_hosts, rest), provenance) = compiled.compile(|| {
             let mut table = table();
             (table.encode(compiled, proxy), table)
@@ -169,13 +174,13 @@ pub(in crate::compile) struct OutboundTable {
     pub(in crate::compile) virtual_hosts: Vec<Arc<EncodedResource>>,
     /// Ordered by name.
     hosts: Vec<Arc<HostRoutes>>,
-    /// Of the `Sidecar`. It is no part of each host's provenance, which would then differ between namespaces.
+    /// The provenance of the `Sidecar`. It is no part of each host's, which would then differ between namespaces.
     scope: Provenance,
 }
 
 impl OutboundTable {
     pub(super) fn new(
-        compiled: &Compiled,
+        compiled: &CompiledMesh,
         proxy: &Proxy,
         scope: Provenance,
         hosts: Vec<Arc<HostRoutes>>,

@@ -33,10 +33,10 @@ fn inbound(config: &ProxyConfig) -> Listener {
 #[test]
 fn each_port_has_its_protocol_and_mode() {
     let strict = "selector: {matchLabels: {app: db}}, mtls: {mode: STRICT}, portLevelMtls: {9000: {mode: PERMISSIVE}}";
-    let before = Compiled::new(mesh(&security("PeerAuthentication", strict)), &trust_domain(), None);
+    let before = CompiledMesh::new(mesh(&security("PeerAuthentication", strict)), &trust_domain(), None);
     let last = before.for_proxy(&pod(), None);
-    let config =
-        Compiled::new(with(&before.snapshot, SERVICE), &trust_domain(), Some(&before)).for_proxy(&pod(), Some(&last));
+    let config = CompiledMesh::new(with(&before.snapshot, SERVICE), &trust_domain(), Some(&before))
+        .for_proxy(&pod(), Some(&last));
     let listener = ListenerConfig::compile(inbound(&config)).expect("valid");
     assert!(listener.use_original_dst);
     let is_http = |port| listener.for_port(port).only_chain().map(|chain| chain.http().is_some());
@@ -51,7 +51,7 @@ fn each_port_has_its_protocol_and_mode() {
 #[test]
 fn a_policy_may_name_a_port_without_a_service() {
     let policy = security("AuthorizationPolicy", "action: DENY, rules: [{to: [{operation: {ports: ['7000']}}]}]");
-    let listener = inbound(&Compiled::new(mesh(&policy), &trust_domain(), None).for_proxy(&pod(), None));
+    let listener = inbound(&CompiledMesh::new(mesh(&policy), &trust_domain(), None).for_proxy(&pod(), None));
     let listener = ListenerConfig::compile(listener).expect("valid");
     let verdict = |port| {
         let address = SocketAddr::from(([10, 244, 0, 7], port));
@@ -69,10 +69,10 @@ fn an_address_has_the_identity_of_its_newest_pod() {
         let labels = "{meshstore.io/pod-uid: a, security.istio.io/tlsMode: istio}";
         istio("WorkloadEntry", account, &format!("address: 10.244.0.7, serviceAccount: {account}, labels: {labels}"))
     };
-    let mut compiled = Compiled::new(mesh(SERVICE), &trust_domain(), None);
+    let mut compiled = CompiledMesh::new(mesh(SERVICE), &trust_domain(), None);
     let mut last = compiled.for_proxy(&pod(), None);
     for account in ["old", "new"] {
-        compiled = Compiled::new(with(&compiled.snapshot, &entry(account)), &trust_domain(), Some(&compiled));
+        compiled = CompiledMesh::new(with(&compiled.snapshot, &entry(account)), &trust_domain(), Some(&compiled));
         last = compiled.for_proxy(&pod(), Some(&last));
         let cluster: Cluster = get(&last, ResourceType::Cluster, "outbound|0||10.244.0.7").expect("a cluster");
         assert!(String::from_utf8_lossy(&cluster.encode_to_vec()).contains(&format!("/ns/default/sa/{account}")));
@@ -124,12 +124,12 @@ fn only_a_trusted_namespace_takes_the_traffic_of_another() {
             let routes = format!("{:?}", host.expect("a virtual host").routes);
             routes.contains("a.evil.example") || routes.contains("outbound|80||10.244.0.7")
         };
-        let before = Compiled::new(mesh(&format!("{own}\n{attack}")), &trust_domain(), None);
+        let before = CompiledMesh::new(mesh(&format!("{own}\n{attack}")), &trust_domain(), None);
         let last = before.for_proxy(&caller, None);
         assert!(!is_taken(&last), "{attack}");
         let trusted =
             "{apiVersion: v1, kind: Namespace, metadata: {name: evil, labels: {meshstore.io/trusted: 'true'}}}";
-        let after = Compiled::new(with(&before.snapshot, trusted), &trust_domain(), Some(&before));
+        let after = CompiledMesh::new(with(&before.snapshot, trusted), &trust_domain(), Some(&before));
         assert!(is_taken(&after.for_proxy(&caller, Some(&last))), "{attack}");
     }
 }
@@ -140,7 +140,7 @@ fn a_gateway_of_another_namespace_does_not_configure_a_deployed_proxy() {
         "Gateway",
         "selector: {app: db}, servers: [{port: {number: 81, name: a, protocol: HTTP}, hosts: ['*']}]",
     );
-    let compiled = Compiled::new(mesh(&gateway), &trust_domain(), None);
+    let compiled = CompiledMesh::new(mesh(&gateway), &trust_domain(), None);
     for is_deployed in [false, true] {
         let mut proxy = Proxy { role: crate::Role::Gateway, ..sidecar("db") };
         proxy.labels.extend(is_deployed.then(|| (types::pod::MANAGED_LABEL.to_owned(), "true".to_owned())));
@@ -160,7 +160,7 @@ fn a_service_entry_in_the_cluster_domain_stays_in_its_namespace() {
         ("db.example.local", true),
     ] {
         let spec = format!("hosts: ['{host}'], ports: [{{name: http, number: 80, protocol: HTTP}}]");
-        let compiled = Compiled::new(mesh(&mirrored("ServiceEntry", &spec)), &trust_domain(), None);
+        let compiled = CompiledMesh::new(mesh(&mirrored("ServiceEntry", &spec)), &trust_domain(), None);
         let is_visible = |namespace| compiled.registry.find(host, namespace).is_some();
         assert_eq!(["evil", "shop"].map(is_visible), [true, is_shared], "{host}");
     }

@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::*;
 use crate::{
-    compile::{Compiled, ResourceType},
+    compile::{CompiledMesh, ResourceType},
     proxy::{Inbound, TcpOutbound},
     testing::{BOOKINFO, gateway, mesh, sidecar, trust_domain},
 };
@@ -52,7 +52,7 @@ fn ratings() -> Proxy {
 }
 
 fn listeners(text: &str, proxy: &Proxy) -> Vec<Listener> {
-    let config = Compiled::new(mesh(text), &trust_domain(), None).for_proxy(proxy, None);
+    let config = CompiledMesh::new(mesh(text), &trust_domain(), None).for_proxy(proxy, None);
     let resources = config.resources(ResourceType::Listener).iter();
     resources.map(|resource| Listener::decode(&resource.body.value[..]).expect("a listener")).collect()
 }

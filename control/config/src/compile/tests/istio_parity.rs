@@ -153,7 +153,7 @@ fn the_service_entries_of_a_namespace_are_merged() {
         let mut now = compiled(first.snapshot.clone());
         let mut config = now.for_proxy(&sidecar("client"), None);
         for change in &changes {
-            now = Compiled::new(with(&now.snapshot, change), &trust_domain(), Some(&now));
+            now = CompiledMesh::new(with(&now.snapshot, change), &trust_domain(), Some(&now));
             config = now.for_proxy(&sidecar("client"), Some(&config));
         }
         let assignment = get(&config, ResourceType::Endpoints, "outbound|80||a.com");

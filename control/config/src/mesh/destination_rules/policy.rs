@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use resources::{
-    Stored,
+    StoredResource,
     kinds::{
         config_map::MeshConfig,
         destination_rule::{
@@ -36,7 +36,7 @@ pub(crate) struct Policy {
 
 /// All destination rules and health checks that apply to one client for one host, merged.
 #[derive(Clone, Copy)]
-pub(crate) struct MergedRules<'a>(pub(crate) &'a [Arc<Stored>]);
+pub(crate) struct MergedRules<'a>(pub(crate) &'a [Arc<StoredResource>]);
 
 impl<'a> MergedRules<'a> {
     fn rules(self) -> impl Iterator<Item = &'a DestinationRule> {
@@ -83,7 +83,7 @@ impl<'a> MergedRules<'a> {
     pub(crate) fn policy(self, port: &Port, subset: Option<&Subset>) -> Policy {
         let mut checks = self.0.iter().filter_map(|stored| stored.spec::<HealthCheck>());
         let mut policy =
-            Policy { health_check: checks.find(|check| is_checked(check, port)).cloned(), ..Policy::default() };
+            Policy { health_check: checks.find(|check| is_health_checked(check, port)).cloned(), ..Policy::default() };
         if let Some(base) = self.rules().find_map(|rule| rule.traffic_policy.as_ref()) {
             policy.replace(base, port.number);
         }
@@ -132,7 +132,7 @@ impl Policy {
 }
 
 /// Whether endpoints are health-checked on this port.
-pub(crate) fn is_checked(check: &HealthCheck, port: &Port) -> bool {
+pub(crate) fn is_health_checked(check: &HealthCheck, port: &Port) -> bool {
     (check.ports.is_empty() || check.ports.contains(&port.number.into()))
         && (check.http.is_none() || port.protocol.is_http())
         && (check.grpc.is_none() || port.protocol.is_http2())

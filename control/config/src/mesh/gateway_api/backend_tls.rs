@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use resources::{
-    Id, Stored,
+    Id, StoredResource,
     kinds::{
         gateway_api::{BackendTlsPolicy, BackendValidation, ConditionError, KubernetesGateway, PolicyTarget, SERVICES},
         secret::Secret,
@@ -72,7 +72,11 @@ impl Resolver<'_> {
 }
 
 /// The first policy of `attached` for exactly this section (`sectionName`) of a Service.
-fn oldest<'a>(attached: &[&'a Stored], service: &Id, section: Option<&str>) -> Option<(&'a Id, &'a BackendTlsPolicy)> {
+fn oldest<'a>(
+    attached: &[&'a StoredResource],
+    service: &Id,
+    section: Option<&str>,
+) -> Option<(&'a Id, &'a BackendTlsPolicy)> {
     let fits = |own: &PolicyTarget| {
         own.section_name.as_deref() == section && own.target(&service.namespace).id().as_ref() == Some(service)
     };

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use resources::{
-    Id, Kind, Stored,
+    Id, Kind, StoredResource,
     kinds::gateway_api::{KubernetesGateway, ListenerSet},
 };
 
@@ -14,11 +14,11 @@ use crate::mesh::Mesh;
 #[derive(Clone, Debug)]
 pub struct DeployedGateway {
     /// The mirrored Gateway.
-    pub gateway: Arc<Stored>,
+    pub gateway: Arc<StoredResource>,
     /// The ports of its listeners, and of those of its listener sets. There is at least one.
     pub ports: BTreeSet<u16>,
     /// The `ConfigMap` of its `infrastructure.parametersRef`.
-    pub parameters: Option<Arc<Stored>>,
+    pub parameters: Option<Arc<StoredResource>>,
 }
 
 /// The mirrored, accepted Gateways of this mesh's classes.

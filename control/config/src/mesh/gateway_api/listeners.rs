@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{
-    Id, Kind, Stored,
+    Id, Kind, StoredResource,
     kinds::gateway_api::{
         ConditionError, FromNamespaces, GatewayAddress, GatewayClass, KubernetesGateway, ListenerProtocol, ListenerSet,
         ListenerSpec,
@@ -43,13 +43,13 @@ pub(crate) struct Listener<'a> {
 
 impl<'a> Resolver<'a> {
     /// The listeners that the proxies of a Gateway serve.
-    pub(crate) fn listeners(self, gateway: &'a Stored) -> Vec<Listener<'a>> {
+    pub(crate) fn listeners(self, gateway: &'a StoredResource) -> Vec<Listener<'a>> {
         let declared = self.parent(gateway).map(|parent| self.declared(parent)).unwrap_or_default();
         declared.iter().filter_map(|listener| self.programmed(listener).ok()).collect()
     }
 
     /// Checks that this mesh serves a Gateway or `ListenerSet`.
-    pub(super) fn parent(self, stored: &'a Stored) -> Result<Parent<'a>, ConditionError> {
+    pub(super) fn parent(self, stored: &'a StoredResource) -> Result<Parent<'a>, ConditionError> {
         let id = stored.id();
         if let Some(set) = stored.spec::<ListenerSet>() {
             return self.listener_set(id, set);
@@ -73,7 +73,7 @@ impl<'a> Resolver<'a> {
         self,
         id: &Id,
         gateway: &KubernetesGateway,
-    ) -> Result<Option<&'a Arc<Stored>>, ConditionError> {
+    ) -> Result<Option<&'a Arc<StoredResource>>, ConditionError> {
         let reason = INVALID_PARAMETERS;
         let Some(reference) = gateway.infrastructure.as_ref().and_then(|own| own.parameters_ref.as_ref()) else {
             return Ok(None);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use resources::{
-    Id, Kind, Spec, Stored, intersection,
+    Id, Kind, Spec, StoredResource, intersection,
     kinds::gateway_api::{
         BackendTlsPolicy, ConditionError, GROUP, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSpec,
         Route,
@@ -25,7 +25,7 @@ const LISTENERS_NOT_VALID: &str = "ListenersNotValid";
 
 impl Resolver<'_> {
     /// The status of a resource of this `generation`. `None` if its kind has none.
-    pub(crate) fn status(self, stored: &Stored, generation: i64) -> Option<Value> {
+    pub(crate) fn status(self, stored: &StoredResource, generation: i64) -> Option<Value> {
         StatusBuilder { resolver: self, stored, generation, errors: Vec::new() }.status()
     }
 }
@@ -33,7 +33,7 @@ impl Resolver<'_> {
 /// Builds the status of one resource, and collects its errors with their fields.
 pub(crate) struct StatusBuilder<'a> {
     pub(crate) resolver: Resolver<'a>,
-    pub(crate) stored: &'a Stored,
+    pub(crate) stored: &'a StoredResource,
     pub(crate) generation: i64,
     pub(crate) errors: Vec<(String, ConditionError)>,
 }
@@ -101,7 +101,7 @@ impl<'a> StatusBuilder<'a> {
             let rules = route.rules();
             rules.iter().flat_map(|rule| &rule.backends).any(|backend| backend.target.id().as_ref() == Some(service))
         };
-        let has_route = |parent: &'a Stored| {
+        let has_route = |parent: &'a StoredResource| {
             self.resolver.parent(parent).is_ok()
                 && snapshot.attached(parent.id()).into_iter().filter_map(Route::of).any(reaches)
         };

@@ -1,7 +1,7 @@
 //! Finds the virtual services that apply to a proxy.
 
 use resources::{
-    MESH, Stored,
+    MESH, StoredResource,
     kinds::{gateway::gateway_id, virtual_service::VirtualService},
     visible,
 };
@@ -10,7 +10,7 @@ use crate::mesh::Snapshot;
 
 /// A virtual service that is bound to a gateway, or to the sidecars.
 pub(crate) struct BoundVirtualService<'a> {
-    pub(crate) stored: &'a Stored,
+    pub(crate) stored: &'a StoredResource,
     pub(crate) spec: &'a VirtualService,
     /// Its hosts as full names.
     pub(crate) hosts: Vec<String>,
@@ -23,7 +23,7 @@ pub(crate) fn bound_to<'a>(
     gateway: &str,
     client_namespace: &str,
 ) -> Vec<BoundVirtualService<'a>> {
-    let candidates: Vec<&Stored> = if gateway == MESH {
+    let candidates: Vec<&StoredResource> = if gateway == MESH {
         snapshot.all::<VirtualService>().map(|(stored, _)| &**stored).collect()
     } else {
         snapshot.attached(&gateway_id(gateway, client_namespace))
@@ -40,7 +40,11 @@ pub(crate) fn bound_to<'a>(
 }
 
 /// The virtual service, if it is bound to `gateway` and visible in the namespace `client_namespace`.
-pub(super) fn bind<'a>(stored: &'a Stored, gateway: &str, client_namespace: &str) -> Option<BoundVirtualService<'a>> {
+pub(super) fn bind<'a>(
+    stored: &'a StoredResource,
+    gateway: &str,
+    client_namespace: &str,
+) -> Option<BoundVirtualService<'a>> {
     let spec = stored.spec::<VirtualService>()?;
     let owner = &stored.id().namespace;
     let is_bound = if spec.gateways.is_empty() {

@@ -1,7 +1,7 @@
 //! Checks the Gateways that name an ACME issuer.
 
 use resources::{
-    ROOT_NAMESPACE, Stored, covers,
+    ROOT_NAMESPACE, StoredResource, covers,
     kinds::{
         acme_issuer::{ISSUER_ANNOTATION, acme_hosts},
         gateway::Gateway,
@@ -19,7 +19,7 @@ use crate::mesh::{
 const CHALLENGE_PORT: u32 = 80;
 
 /// Reports why the annotation of this resource has no effect.
-pub(super) fn check(stored: &Stored, snapshot: &Snapshot, references: &mut References) {
+pub(super) fn check(stored: &StoredResource, snapshot: &Snapshot, references: &mut References) {
     let Some(issuer) = stored.resource.annotations.get(ISSUER_ANNOTATION) else { return };
     let id = stored.id();
     let field = "metadata.annotations";
@@ -58,7 +58,7 @@ pub(super) fn check_hosts(snapshot: &Snapshot, references: &mut References) {
 }
 
 /// An Istio Gateway does not name its proxies, so the server of any may share them.
-fn has_plain_http(stored: &Stored, snapshot: &Snapshot, host: &str) -> bool {
+fn has_plain_http(stored: &StoredResource, snapshot: &Snapshot, host: &str) -> bool {
     let listeners = stored.spec::<KubernetesGateway>().into_iter().flat_map(|gateway| &gateway.listeners);
     let mut listeners = listeners.filter(|listener| listener.port == CHALLENGE_PORT);
     let servers = snapshot.all::<Gateway>().flat_map(|(_, gateway)| &gateway.servers);

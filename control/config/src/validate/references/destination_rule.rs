@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use resources::{
-    Code, Id, Stored, covers,
+    Code, Id, StoredResource, covers,
     kinds::{
         destination_rule::{DestinationRule, LocalityLbSetting, TrafficPolicy},
         health_check::HealthCheck,
@@ -12,9 +12,9 @@ use resources::{
 };
 
 use super::{References, destination};
-use crate::mesh::{Mesh, destination_rules::is_checked};
+use crate::mesh::{Mesh, destination_rules::is_health_checked};
 
-pub(super) fn check(rule: &DestinationRule, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
+pub(super) fn check(rule: &DestinationRule, stored: &Arc<StoredResource>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
     let host = mesh.snapshot.domain.fqdn(&rule.host, &id.namespace);
     check_host(rule, &host, id, mesh, references);
@@ -76,14 +76,19 @@ fn check_secrets(rule: &DestinationRule, id: &Id, mesh: &Mesh, references: &mut 
 }
 
 /// Checks that a health check has a host and a port to check.
-pub(super) fn check_health_check(spec: &HealthCheck, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
+pub(super) fn check_health_check(
+    spec: &HealthCheck,
+    stored: &Arc<StoredResource>,
+    mesh: &Mesh,
+    references: &mut References,
+) {
     let id = stored.id();
     let name = mesh.snapshot.domain.fqdn(&spec.host, &id.namespace);
     match mesh.registry.find(&name, &id.namespace) {
         None if !name.starts_with('*') => {
             destination::missing_host(Code::UnknownRuleHost, id, "spec.host", &spec.host, mesh, references);
         }
-        Some(host) if !host.ports.iter().any(|port| is_checked(spec, port)) => {
+        Some(host) if !host.ports.iter().any(|port| is_health_checked(spec, port)) => {
             let suggestion = "check spec.ports; http needs a port for HTTP, and grpc one for gRPC or HTTP/2";
             references.warn(id, "spec", format!("no port of {name} is checked"), suggestion);
         }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{
-    Id, Kind, Stored,
+    Id, Kind, StoredResource,
     kinds::{cluster_peer::ClusterPeer, service_export::ServiceExport},
 };
 use types::TrustDomain;
@@ -23,7 +23,12 @@ pub(super) fn check_peers(mesh: &Mesh, trust_domain: &TrustDomain, references: &
 }
 
 /// Checks that the Service and the peers of an export exist.
-pub(super) fn check_export(spec: &ServiceExport, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
+pub(super) fn check_export(
+    spec: &ServiceExport,
+    stored: &Arc<StoredResource>,
+    mesh: &Mesh,
+    references: &mut References,
+) {
     let service = Id { kind: Kind::Service, ..stored.id().clone() };
     if mesh.snapshot.get(&service).is_none() {
         let message = format!("there is no {service}");

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use resources::{
-    Code, Stored,
+    Code, StoredResource,
     kinds::{acme_issuer::ISSUER_ANNOTATION, gateway::Gateway, secret::Secret},
 };
 
@@ -44,7 +44,12 @@ pub(super) fn check(mesh: &Mesh, references: &mut References) {
 }
 
 /// A gateway's secrets are in the namespace of its proxy, which the resource does not name.
-pub(super) fn check_secrets(gateway: &Gateway, stored: &Stored, snapshot: &Snapshot, references: &mut References) {
+pub(super) fn check_secrets(
+    gateway: &Gateway,
+    stored: &StoredResource,
+    snapshot: &Snapshot,
+    references: &mut References,
+) {
     let id = stored.id();
     let suggestion = if stored.resource.annotations.contains_key(ISSUER_ANNOTATION) {
         "until its ACME certificate is issued: see 'meshstore mesh get acmecertificates'"

@@ -1,6 +1,6 @@
 //! Reports the conditions of Gateway API resources that are not met.
 
-use resources::{Code, Stored, kinds::gateway_api::ConditionError};
+use resources::{Code, StoredResource, kinds::gateway_api::ConditionError};
 
 use super::References;
 use crate::mesh::{
@@ -9,7 +9,7 @@ use crate::mesh::{
 };
 
 /// Records the errors of a resource. The Gateway API still accepts it, and reports them in its status.
-pub(super) fn check(stored: &Stored, mesh: &Mesh, references: &mut References) {
+pub(super) fn check(stored: &StoredResource, mesh: &Mesh, references: &mut References) {
     let mut builder = StatusBuilder { resolver: Resolver::of(mesh), stored, generation: 0, errors: Vec::new() };
     builder.status();
     for (field, ConditionError { reason, message }) in builder.errors {

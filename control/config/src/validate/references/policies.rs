@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{
-    Id, Kind, ROOT_NAMESPACE, Stored, did_you_mean,
+    Id, Kind, ROOT_NAMESPACE, StoredResource, did_you_mean,
     kinds::{
         authorization_policy::{Action, AuthorizationPolicy, Rule, is_dry_run},
         gateway_api::KubernetesGateway,
@@ -53,7 +53,12 @@ pub(super) fn check_providers(mesh: &Mesh, references: &mut References) {
 }
 
 /// Whether a policy applies to all workloads of another one.
-fn covers(wide: &Arc<Stored>, policy: &AuthorizationPolicy, narrow: &Arc<Stored>, other: &AuthorizationPolicy) -> bool {
+fn covers(
+    wide: &Arc<StoredResource>,
+    policy: &AuthorizationPolicy,
+    narrow: &Arc<StoredResource>,
+    other: &AuthorizationPolicy,
+) -> bool {
     if policy.scope().has_targets() {
         return wide.id().namespace == narrow.id().namespace && policy.scope().targets().eq(other.scope().targets());
     }
@@ -69,7 +74,7 @@ fn covers(wide: &Arc<Stored>, policy: &AuthorizationPolicy, narrow: &Arc<Stored>
 
 /// Finds `DENY` rules that deny every connection to a TCP port, since they have only HTTP conditions.
 pub(super) fn check_deny_rules(
-    stored: &Stored,
+    stored: &StoredResource,
     policy: &AuthorizationPolicy,
     mesh: &Mesh,
     references: &mut References,
@@ -89,7 +94,12 @@ pub(super) fn check_deny_rules(
 }
 
 /// Finds ports of Services where the ports of workloads belong.
-pub(super) fn check_ports(stored: &Stored, policy: &AuthorizationPolicy, mesh: &Mesh, references: &mut References) {
+pub(super) fn check_ports(
+    stored: &StoredResource,
+    policy: &AuthorizationPolicy,
+    mesh: &Mesh,
+    references: &mut References,
+) {
     let ports = || {
         let hosts = mesh.registry.all().filter(|host| reaches(stored, policy, host, &mesh.snapshot));
         hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)))
@@ -122,7 +132,7 @@ pub(super) fn check_ports(stored: &Stored, policy: &AuthorizationPolicy, mesh: &
 }
 
 /// Whether a policy certainly applies to the workloads of a Service.
-fn reaches(policy: &Stored, spec: &AuthorizationPolicy, host: &Host, snapshot: &Snapshot) -> bool {
+fn reaches(policy: &StoredResource, spec: &AuthorizationPolicy, host: &Host, snapshot: &Snapshot) -> bool {
     let Source::Selector(labels) = &host.source else { return false };
     applies_to(spec.scope(), policy, snapshot, host.namespace(), labels)
 }

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use resources::{Stored, kinds::service_entry::ServiceEntry};
+use resources::{StoredResource, kinds::service_entry::ServiceEntry};
 
 use super::References;
 use crate::mesh::{Mesh, Snapshot, service_of, without_selector};
 
-pub(super) fn check_endpoints(stored: &Stored, snapshot: &Snapshot, references: &mut References) {
+pub(super) fn check_endpoints(stored: &StoredResource, snapshot: &Snapshot, references: &mut References) {
     if service_of(stored).and_then(|id| without_selector(snapshot, &id)).is_none() {
         let message = "these addresses have no effect: they belong to no Service without a selector";
         references.unresolved(None, stored.id(), "metadata", message, "");
@@ -15,7 +15,12 @@ pub(super) fn check_endpoints(stored: &Stored, snapshot: &Snapshot, references: 
 }
 
 /// Finds hosts that an older resource of the same namespace declares differently.
-pub(super) fn check_service_entry(spec: &ServiceEntry, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
+pub(super) fn check_service_entry(
+    spec: &ServiceEntry,
+    stored: &Arc<StoredResource>,
+    mesh: &Mesh,
+    references: &mut References,
+) {
     let id = stored.id();
     for (index, host) in spec.hosts.iter().enumerate() {
         // The service registry holds the service entries with the mesh's default for `exportTo`.

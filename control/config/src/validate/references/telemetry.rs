@@ -3,7 +3,7 @@
 use std::{fmt::Display, sync::Arc};
 
 use resources::{
-    Code, FieldError, Id, Stored, did_you_mean,
+    Code, FieldError, Id, StoredResource, did_you_mean,
     kinds::{
         objective::Objective,
         secret::Secret,
@@ -111,7 +111,12 @@ pub(super) fn check_backends(mesh: &Mesh, references: &mut References) {
 }
 
 /// Checks that the service of an SLO exists.
-pub(super) fn check_objective(spec: &Objective, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
+pub(super) fn check_objective(
+    spec: &Objective,
+    stored: &Arc<StoredResource>,
+    mesh: &Mesh,
+    references: &mut References,
+) {
     let id = stored.id();
     let host = mesh.snapshot.domain.fqdn(&spec.service, &id.namespace);
     if mesh.registry.find(&host, &id.namespace).is_none() {
@@ -178,7 +183,7 @@ mod backend_tests {
     use std::sync::Arc;
 
     use resources::{
-        Stored,
+        StoredResource,
         kinds::telemetry_backend::{BackendTarget, DASHBOARD, TelemetryBackend},
     };
 
@@ -191,7 +196,7 @@ mod backend_tests {
         format!("apiVersion: meshstore.io/v1\nkind: TelemetryBackend\nmetadata: {{name: one}}\nspec: {{{spec}}}\n")
     }
 
-    fn resource(mesh: &Snapshot) -> Arc<Stored> {
+    fn resource(mesh: &Snapshot) -> Arc<StoredResource> {
         mesh.iter().next().expect("a backend").clone()
     }
 
@@ -243,7 +248,7 @@ mod backend_tests {
         let settings = stored.spec::<TelemetryBackend>().and_then(|backend| backend.settings(None)).expect("settings");
         let BackendTarget::Otlp { headers, .. } = settings.target else { panic!("{:?}", settings.target) };
         assert_eq!(headers["authorization"], "Bearer x");
-        assert!(stored.id().kind.is_confidential());
+        assert!(stored.id().kind.is_encrypted_at_rest());
         let json = stored.resource.redacted_document().to_string();
         assert!(!json.contains("Bearer") && json.contains("(redacted)"), "{json}");
     }

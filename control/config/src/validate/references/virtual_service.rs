@@ -1,7 +1,7 @@
 //! Checks the references of virtual services to gateways, hosts and subsets.
 
 use resources::{
-    Code, Id, MESH, Protocol, Resolution, Stored, did_you_mean,
+    Code, Id, MESH, Protocol, Resolution, StoredResource, did_you_mean,
     kinds::{
         gateway::{Gateway, gateway_id},
         virtual_service::{Delegate, Destination, HttpRoute, VirtualService},
@@ -160,7 +160,7 @@ impl Checker<'_> {
 
 /// Finds hosts that sidecars route by another virtual service: an older one, or that of an alias's target.
 fn check_sidecar_hosts(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
-    let competes = |other: &Stored| {
+    let competes = |other: &StoredResource| {
         other.id().namespace == id.namespace && other.spec().is_some_and(VirtualService::is_for_sidecars)
     };
     for (index, host) in service.hosts.iter().enumerate() {

@@ -12,11 +12,11 @@ mod validate;
 mod warnings;
 
 use super::{
-    ConfigKind, Names,
-    check::Check,
+    ConfigKind, KindNames,
+    check::ResourceCheck,
     peer_authentication::MatchLabels,
     policy_scope::{PolicyTargetReference, Scope},
-    resource::{Resource, Stored},
+    resource::{Resource, StoredResource},
 };
 use crate::document::field::{enumeration, message};
 
@@ -193,11 +193,11 @@ impl AuthorizationPolicy {
 }
 
 impl ConfigKind for AuthorizationPolicy {
-    const NAMES: Names = Names::security("AuthorizationPolicy", "authorizationpolicies", &["ap"]);
+    const NAMES: KindNames = KindNames::security("AuthorizationPolicy", "authorizationpolicies", &["ap"]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         validate::validate(self, check);
         warnings::check(self, check);
     }
@@ -213,11 +213,11 @@ impl Rule {
 }
 
 /// Whether a policy is evaluated without being enforced.
-pub fn is_dry_run(stored: &Stored) -> bool {
+pub fn is_dry_run(stored: &StoredResource) -> bool {
     stored.resource.annotations.get(DRY_RUN).and_then(|value| parse_bool(value)) == Some(true)
 }
 
-pub(super) fn validate_dry_run(resource: &Resource, check: &mut Check) {
+pub(super) fn validate_dry_run(resource: &Resource, check: &mut ResourceCheck) {
     if let Some(value) = resource.annotations.get(DRY_RUN).filter(|value| parse_bool(value).is_none()) {
         let field = format!("metadata.annotations.{DRY_RUN}");
         check.error(field, format!("{value:?} is not a boolean"), "use \"true\" or \"false\"");

@@ -1,14 +1,14 @@
 //! Checks the providers of policies with the action `CUSTOM`.
 
 use super::{AuthorizationPolicy, From, Source, When};
-use crate::kinds::check::Check;
+use crate::kinds::check::ResourceCheck;
 
 /// The keys of `when` that match on the client's identity.
 const IDENTITY_KEYS: [&str; 4] =
     ["source.namespace", "source.principal", "source.serviceAccount", "source.trustDomain"];
 
 /// Checks a policy with the action `CUSTOM`. As in Istio, its rules cannot match on the client's identity.
-pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
+pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut ResourceCheck) {
     if policy.provider.as_ref().is_none_or(|provider| provider.name.is_empty()) {
         let suggestion = "name one of the extensionProviders in the ConfigMap istio of the namespace istio-system";
         check.error("spec.provider.name", "a CUSTOM policy needs a provider", suggestion);

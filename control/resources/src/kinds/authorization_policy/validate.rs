@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use proto::{envoy::config::core::v3::CidrRange, google::protobuf::UInt32Value};
 
 use super::{Action, AuthorizationPolicy, From, Operation, Rule, Source, To, When, provider};
-use crate::{document::did_you_mean, kinds::check::Check};
+use crate::{document::did_you_mean, kinds::check::ResourceCheck};
 
 /// The keys of `when`, besides `request.headers[NAME]` and `request.auth.claims[NAME]`.
 const KEYS: [&str; 12] = [
@@ -23,7 +23,7 @@ const KEYS: [&str; 12] = [
     "source.trustDomain",
 ];
 
-pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
+pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut ResourceCheck) {
     policy.scope().validate(check);
     if policy.action == Action::Deny && policy.rules.is_empty() {
         check.error(
@@ -42,7 +42,7 @@ pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
     }
 }
 
-pub(in crate::kinds) fn rule(rule: &Rule, field: &str, check: &mut Check) {
+pub(in crate::kinds) fn rule(rule: &Rule, field: &str, check: &mut ResourceCheck) {
     for (name, is_empty) in
         [("from", rule.from.as_ref().map(Vec::is_empty)), ("to", rule.to.as_ref().map(Vec::is_empty))]
     {
@@ -73,7 +73,7 @@ pub(in crate::kinds) fn rule(rule: &Rule, field: &str, check: &mut Check) {
     }
 }
 
-fn source(source: &Source, field: &str, check: &mut Check) {
+fn source(source: &Source, field: &str, check: &mut ResourceCheck) {
     each(check, field, &[("principals", &source.principals), ("notPrincipals", &source.not_principals)], text);
     let users =
         [("requestPrincipals", &source.request_principals), ("notRequestPrincipals", &source.not_request_principals)];
@@ -100,14 +100,14 @@ fn source(source: &Source, field: &str, check: &mut Check) {
     each(check, field, &blocks, ip_block);
 }
 
-fn operation(operation: &Operation, field: &str, check: &mut Check) {
+fn operation(operation: &Operation, field: &str, check: &mut ResourceCheck) {
     each(check, field, &[("hosts", &operation.hosts), ("notHosts", &operation.not_hosts)], text);
     each(check, field, &[("methods", &operation.methods), ("notMethods", &operation.not_methods)], text);
     each(check, field, &[("ports", &operation.ports), ("notPorts", &operation.not_ports)], port);
     each(check, field, &[("paths", &operation.paths), ("notPaths", &operation.not_paths)], path);
 }
 
-fn when(when: &When, field: &str, check: &mut Check) {
+fn when(when: &When, field: &str, check: &mut ResourceCheck) {
     if when.values.is_empty() && when.not_values.is_empty() {
         check.error(format_args!("{field}.values"), "a condition needs values or notValues", "");
     }
@@ -137,7 +137,12 @@ fn when(when: &When, field: &str, check: &mut Check) {
 }
 
 /// Records an error for each value of the named `lists` that `test` rejects.
-fn each(check: &mut Check, field: &str, lists: &[(&str, &Vec<String>)], test: fn(&str) -> Result<(), ValueError>) {
+fn each(
+    check: &mut ResourceCheck,
+    field: &str,
+    lists: &[(&str, &Vec<String>)],
+    test: fn(&str) -> Result<(), ValueError>,
+) {
     for (name, values) in lists {
         for (index, value) in values.iter().enumerate() {
             if let Err(error) = test(value) {

@@ -5,12 +5,12 @@ use std::net::Ipv6Addr;
 use types::{Namespace, names::is_api_header};
 
 use super::{Action, AuthorizationPolicy, Operation};
-use crate::kinds::{check::Check, gateway_api::GATEWAY_LABEL};
+use crate::kinds::{check::ResourceCheck, gateway_api::GATEWAY_LABEL};
 
 /// The key of a condition that means the same as `hosts`.
 const AUTHORITY: &str = "request.headers[:authority]";
 
-pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
+pub(super) fn check(policy: &AuthorizationPolicy, check: &mut ResourceCheck) {
     for (index, pair) in policy.rules.windows(2).enumerate() {
         let [first, second] = pair else { continue };
         if first.from.is_some() && first.to.is_none() && second.from.is_none() && second.to.is_some() {
@@ -72,7 +72,7 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
 }
 
 /// Warns of the values that the attribute `key` never has.
-fn impossible_values(key: &str, values: &[String], field: &str, check: &mut Check) {
+fn impossible_values(key: &str, values: &[String], field: &str, check: &mut ResourceCheck) {
     // An empty value is an error already.
     for (position, value) in values.iter().enumerate().filter(|(_, value)| !value.is_empty()) {
         let (message, suggestion) = match key {
@@ -114,7 +114,7 @@ fn may_select_gateway(policy: &AuthorizationPolicy) -> bool {
     }
 }
 
-fn methods_and_paths(operation: &Operation, field: &str, check: &mut Check) {
+fn methods_and_paths(operation: &Operation, field: &str, check: &mut ResourceCheck) {
     for (name, methods) in [("methods", &operation.methods), ("notMethods", &operation.not_methods)] {
         for (position, method) in methods.iter().enumerate().filter(|(_, method)| **method != method.to_uppercase()) {
             let message = format!("no request has the method {method:?}");

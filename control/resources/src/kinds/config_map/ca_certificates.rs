@@ -8,7 +8,7 @@ use types::TrustDomain;
 use super::{DEFAULT_TRUST_DOMAIN, MESH, MeshConfig};
 use crate::{
     document::field::message,
-    kinds::{check::Check, secret::has_key},
+    kinds::{check::ResourceCheck, secret::has_key},
 };
 
 /// Maximum number of entries, and of the trust domains of one. Every proxy gets each combination.
@@ -52,7 +52,7 @@ impl MeshConfig {
     }
 }
 
-pub(super) fn validate(all: &[CertificateData], check: &mut Check) {
+pub(super) fn validate(all: &[CertificateData], check: &mut ResourceCheck) {
     if all.len() > ENTRIES_MAX || all.iter().any(|ca| ca.trust_domains.len() > ENTRIES_MAX) {
         let message = format!("at most {ENTRIES_MAX} entries with {ENTRIES_MAX} trust domains each are allowed");
         return check.error(format_args!("data.{MESH}.caCertificates"), message, "");

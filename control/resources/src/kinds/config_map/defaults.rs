@@ -6,7 +6,7 @@
 use super::{MESH, MeshConfig};
 use crate::{
     document::field::{enumeration, message},
-    kinds::check::Check,
+    kinds::check::ResourceCheck,
 };
 
 enumeration! {
@@ -63,7 +63,7 @@ enumeration! {
     }
 }
 
-pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
+pub(super) fn validate(settings: &MeshConfig, check: &mut ResourceCheck) {
     let field = |name: &str| format!("data.{MESH}.{name}");
     check.duration(field("connectTimeout"), settings.connect_timeout);
     check.duration(field("dnsRefreshRate"), settings.dns_refresh_rate);

@@ -19,7 +19,7 @@ use crate::{
     },
     host::ROOT_NAMESPACE,
     kinds::{
-        check::Check,
+        check::ResourceCheck,
         destination_rule::{LocalityLbSetting, TcpKeepalive},
         label_selector::LabelSelector,
         sidecar::OutboundTrafficPolicy,
@@ -171,7 +171,7 @@ impl MeshConfig {
     pub(crate) const UNSUPPORTED: &'static [Unsupported] = SETTINGS;
 
     /// `unused`: fields that are not supported.
-    pub(super) fn validate(&self, unused: &[String], check: &mut Check) {
+    pub(super) fn validate(&self, unused: &[String], check: &mut ResourceCheck) {
         provider::validate(&self.extension_providers, unused, check);
         telemetry::validate_settings(self, check);
         ca_certificates::validate(&self.ca_certificates, check);

@@ -16,9 +16,9 @@ mod unsupported;
 
 use std::collections::BTreeMap;
 
-use super::{ConfigKind, Kind, Names, Resource, Typed, UnreadableResource, check::Check, resource::Id};
+use super::{ConfigKind, Kind, KindNames, Resource, Typed, UnreadableResource, check::ResourceCheck, resource::Id};
 use crate::{
-    document::{Finding, Unsupported, decode_text, field::message},
+    document::{DocumentIssue, Unsupported, decode_text, field::message},
     host::ROOT_NAMESPACE,
 };
 
@@ -53,14 +53,14 @@ pub const CA_CERTIFICATES: &str = "ca.crt";
 pub const MESH: &str = "mesh";
 
 impl ConfigKind for ConfigMap {
-    const NAMES: Names = Names::core("ConfigMap", "configmaps", &["cm"]);
+    const NAMES: KindNames = KindNames::core("ConfigMap", "configmaps", &["cm"]);
 
     const UNSUPPORTED: &'static [Unsupported] =
         &[Unsupported::ignored("ConfigMap", &["immutable"], "administrators may change every resource")];
 
     const HAS_NO_SPEC: bool = true;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if self.ca_certificates().is_some_and(|pem| super::secret::has_key(&pem)) {
             let message = "this contains a private key, and proxies would get it";
             check.error(format_args!("data.{CA_CERTIFICATES}"), message, "remove the key");
@@ -80,16 +80,16 @@ impl ConfigKind for ConfigMap {
                 format!("it reads data.{MESH}"),
             );
         }
-        let (settings, findings) = decode_text::<MeshConfig>(self.mesh(), MeshConfig::UNSUPPORTED);
-        let (unused, errors): (Vec<_>, _) = findings.into_iter().partition(|finding| finding.is_warning);
-        for Finding { field, message, suggestion, .. } in errors {
+        let (settings, issues) = decode_text::<MeshConfig>(self.mesh(), MeshConfig::UNSUPPORTED);
+        let (unused, errors): (Vec<_>, _) = issues.into_iter().partition(|issue| issue.is_warning);
+        for DocumentIssue { field, message, suggestion, .. } in errors {
             let separator = if field.is_empty() { "" } else { "." };
             check.error(format_args!("data.{MESH}{separator}{field}"), message, suggestion);
         }
-        for Finding { field, message, .. } in &unused {
+        for DocumentIssue { field, message, .. } in &unused {
             check.warn(format_args!("data.{MESH}.{field}"), message, "");
         }
-        let unused: Vec<_> = unused.into_iter().map(|finding| finding.field).collect();
+        let unused: Vec<_> = unused.into_iter().map(|issue| issue.field).collect();
         if let Some(settings) = settings {
             settings.validate(&unused, check);
         }
@@ -124,9 +124,9 @@ pub fn mesh_config(resource: &Resource) -> Option<MeshConfig> {
 /// check.
 pub(crate) fn check_mesh_config(resource: &Resource) -> Result<(), UnreadableResource> {
     let Some(map) = ConfigMap::of(&resource.spec).filter(|_| is_mesh_config(&resource.id)) else { return Ok(()) };
-    let (_, findings) = decode_text::<MeshConfig>(map.mesh(), MeshConfig::UNSUPPORTED);
-    match findings.into_iter().find(|finding| !finding.is_warning) {
-        Some(finding) => Err(UnreadableResource::MeshConfig(format!("{}: {}", finding.field, finding.message))),
+    let (_, issues) = decode_text::<MeshConfig>(map.mesh(), MeshConfig::UNSUPPORTED);
+    match issues.into_iter().find(|issue| !issue.is_warning) {
+        Some(issue) => Err(UnreadableResource::MeshConfig(format!("{}: {}", issue.field, issue.message))),
         None => Ok(()),
     }
 }

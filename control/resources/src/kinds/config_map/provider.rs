@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     document::{GoDuration, field::message},
-    kinds::check::Check,
+    kinds::check::ResourceCheck,
 };
 
 /// The default timeout of a check request. Source: Istio.
@@ -219,7 +219,7 @@ impl Service<'_> {
         self.status_on_error.parse().unwrap_or(STATUS_ON_ERROR)
     }
 
-    fn validate(&self, field: &str, check: &mut Check) {
+    fn validate(&self, field: &str, check: &mut ResourceCheck) {
         validate_address(self.name, self.port, field, check);
         check.duration(format_args!("{field}.timeout"), self.timeout);
         let status = self.status_on_error.parse::<i32>().ok().and_then(|status| StatusCode::try_from(status).ok());
@@ -242,7 +242,7 @@ pub fn parts(service: &str) -> (Option<&str>, &str) {
 }
 
 /// Checks the fields `service` and `port` of a provider.
-pub(super) fn validate_address(service: &str, port: u32, field: &str, check: &mut Check) {
+pub(super) fn validate_address(service: &str, port: u32, field: &str, check: &mut ResourceCheck) {
     let (namespace, host) = parts(service);
     if !is_dns_name(host) || namespace.is_some_and(|namespace| types::Namespace::parse(namespace).is_err()) {
         let message = format!("{service:?} is not a service");
@@ -252,7 +252,7 @@ pub(super) fn validate_address(service: &str, port: u32, field: &str, check: &mu
 }
 
 /// `unused`: fields that are not supported, such as providers for other purposes.
-pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check: &mut Check) {
+pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check: &mut ResourceCheck) {
     for (index, provider) in providers.iter().enumerate() {
         let field = format!("data.{MESH}.extensionProviders[{index}]");
         if provider.name.is_empty() {
@@ -284,7 +284,7 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
     }
 }
 
-fn validate_cache(cache: &ExtAuthzCache, field: &str, check: &mut Check) {
+fn validate_cache(cache: &ExtAuthzCache, field: &str, check: &mut ResourceCheck) {
     let ttl = format!("{field}.cache.ttl");
     match cache.ttl {
         None => check.error(ttl, "a cache needs a TTL", "add ttl: 30s"),
@@ -299,7 +299,7 @@ fn validate_cache(cache: &ExtAuthzCache, field: &str, check: &mut Check) {
     check.duration(format_args!("{field}.cache.staleIfError"), cache.stale_if_error);
 }
 
-fn validate_http(http: &ExtAuthzHttpProvider, field: &str, check: &mut Check) {
+fn validate_http(http: &ExtAuthzHttpProvider, field: &str, check: &mut ResourceCheck) {
     let prefix = &http.path_prefix;
     if !prefix.is_empty() && (!prefix.starts_with('/') || prefix.parse::<http::uri::PathAndQuery>().is_err()) {
         let message = format!("{prefix:?} is not a path prefix: it must start with \"/\"");
@@ -325,7 +325,7 @@ fn validate_http(http: &ExtAuthzHttpProvider, field: &str, check: &mut Check) {
 }
 
 /// The name of a header, or `PREFIX*`, or `*SUFFIX`.
-fn header_pattern(field: impl Display, pattern: &str, check: &mut Check) {
+fn header_pattern(field: impl Display, pattern: &str, check: &mut ResourceCheck) {
     let name = pattern.strip_prefix('*').or_else(|| pattern.strip_suffix('*')).unwrap_or(pattern);
     if name.contains('*') || pattern == "*" {
         let message = format!("{pattern:?} is not a header name, prefix or suffix");

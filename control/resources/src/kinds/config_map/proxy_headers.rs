@@ -3,7 +3,7 @@
 use super::{MESH, MeshConfig};
 use crate::{
     document::field::{enumeration, message},
-    kinds::check::Check,
+    kinds::check::ResourceCheck,
 };
 
 message! {
@@ -129,7 +129,7 @@ impl MeshConfig {
 }
 
 impl ProxyHeaders {
-    pub(super) fn validate(&self, check: &mut Check) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck) {
         let field = format!("data.{MESH}.defaultConfig.proxyHeaders");
         if let Some(server) = &self.server {
             check.header_text(format_args!("{field}.server.value"), &server.value);

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     document::field::{enumeration, message},
     kinds::{
-        check::Check,
+        check::ResourceCheck,
         telemetry_backend::{DASHBOARD, Signal},
     },
 };
@@ -105,7 +105,7 @@ impl ExtensionProvider {
     }
 }
 
-pub(super) fn validate(provider: &ExtensionProvider, field: &str, check: &mut Check) {
+pub(super) fn validate(provider: &ExtensionProvider, field: &str, check: &mut ResourceCheck) {
     for (name, collector) in [("opentelemetry", &provider.opentelemetry), ("envoyOtelAls", &provider.envoy_otel_als)] {
         if let Some(Collector { service, port }) = collector {
             validate_address(service, *port, &format!("{field}.{name}"), check);
@@ -132,7 +132,7 @@ pub(super) fn validate(provider: &ExtensionProvider, field: &str, check: &mut Ch
     }
 }
 
-pub(super) fn validate_settings(settings: &MeshConfig, check: &mut Check) {
+pub(super) fn validate_settings(settings: &MeshConfig, check: &mut ResourceCheck) {
     log_file(format_args!("data.{MESH}.accessLogFile"), &settings.access_log_file, check);
     let format = &settings.access_log_format;
     let field = format!("data.{MESH}.accessLogFormat");
@@ -153,7 +153,7 @@ pub fn json_format(text: &str) -> Option<BTreeMap<String, String>> {
     serde_json::from_str(text).ok()
 }
 
-fn log_file(field: impl Display, path: &str, check: &mut Check) {
+fn log_file(field: impl Display, path: &str, check: &mut ResourceCheck) {
     let is_plain = Path::new(path).components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
     let is_log = path.strip_prefix(LOG_DIRECTORY).is_some_and(|rest| rest.starts_with('/') && !rest.ends_with('/'));
     let is_allowed = path.is_empty() || STREAMS.contains(&path) || (is_log && is_plain);

@@ -1,7 +1,7 @@
 //! The cipher suites and curves that both our proxy and Envoy have.
 
 use super::{MESH, MeshConfig};
-use crate::kinds::check::Check;
+use crate::kinds::check::ResourceCheck;
 
 /// The algorithms of one type that configuration may choose from.
 pub struct Algorithms {
@@ -36,7 +36,7 @@ pub const CURVES: Algorithms = Algorithms {
 };
 
 impl Algorithms {
-    /// Those of `chosen` that exist, by Envoy's names, each once and in the chosen order.
+    /// The algorithms of `chosen` that exist, by Envoy's names, each once and in the chosen order.
     pub fn supported(&self, chosen: &[String]) -> Vec<String> {
         let position =
             |names: &[&'static str; 2]| Some((chosen.iter().position(|one| names.contains(&&**one))?, names[0]));
@@ -46,7 +46,7 @@ impl Algorithms {
     }
 
     /// As in Istio, unknown names are omitted, and the default applies if none remains.
-    pub(crate) fn validate(&self, check: &mut Check, field: &str, chosen: &[String]) {
+    pub(crate) fn validate(&self, check: &mut ResourceCheck, field: &str, chosen: &[String]) {
         let is_unknown = |name: &&str| !self.names.as_flattened().contains(name);
         let unknown: Vec<_> = chosen.iter().map(String::as_str).filter(is_unknown).collect();
         if !unknown.is_empty() {
@@ -58,7 +58,7 @@ impl Algorithms {
     }
 }
 
-pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
+pub(super) fn validate(settings: &MeshConfig, check: &mut ResourceCheck) {
     if let Some(tls) = &settings.tls_defaults {
         CIPHER_SUITES.validate(check, &format!("data.{MESH}.tlsDefaults.cipherSuites"), &tls.cipher_suites);
         CURVES.validate(check, &format!("data.{MESH}.tlsDefaults.ecdhCurves"), &tls.ecdh_curves);

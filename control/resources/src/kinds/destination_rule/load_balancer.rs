@@ -6,7 +6,7 @@ use crate::{
         GoDuration,
         field::{enumeration, message},
     },
-    kinds::check::{AddedBytes, Check, HEADER_BYTES_MAX},
+    kinds::check::{AddedBytes, HEADER_BYTES_MAX, ResourceCheck},
 };
 
 /// The largest ring and the largest Maglev table that Envoy accepts.
@@ -132,7 +132,7 @@ impl LoadBalancerSettings {
         self.warmup.clone().or(deprecated)
     }
 
-    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck, field: &str) {
         if let Some(hash) = &self.consistent_hash {
             if self.simple != SimpleLb::Unspecified {
                 check.error(field, "simple and consistentHash are mutually exclusive", "keep one of them");
@@ -176,7 +176,7 @@ impl ConsistentHash {
         }
     }
 
-    fn validate_key(&self, check: &mut Check, field: &str) {
+    fn validate_key(&self, check: &mut ResourceCheck, field: &str) {
         let header = &self.http_header_name;
         let parameter = &self.http_query_parameter_name;
         let keys = [!header.is_empty(), self.http_cookie.is_some(), self.use_source_ip, !parameter.is_empty()];
@@ -194,7 +194,7 @@ impl ConsistentHash {
         }
     }
 
-    fn validate_table(&self, check: &mut Check, field: &str) {
+    fn validate_table(&self, check: &mut ResourceCheck, field: &str) {
         let tables = [self.ring_hash.is_some(), self.maglev.is_some(), self.minimum_ring_size != 0];
         if tables.into_iter().filter(|is_set| *is_set).count() > 1 {
             check.error(field, "ringHash, maglev and minimumRingSize are mutually exclusive", "keep one of them");
@@ -211,7 +211,7 @@ impl ConsistentHash {
 }
 
 impl HashCookie {
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         if self.ttl.is_some_and(|ttl| ttl.0 > std::time::Duration::from_hours(COOKIE_TTL_YEARS_MAX * 365 * 24)) {
             check.error(
                 format_args!("{field}.ttl"),
@@ -243,7 +243,7 @@ impl HashCookie {
 }
 
 impl Warmup {
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         if self.duration.is_none() {
             check.error(field, "warmup needs a duration", "");
         }

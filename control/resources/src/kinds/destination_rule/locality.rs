@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     document::field::message,
-    kinds::{check::Check, workload_entry::WorkloadEntry},
+    kinds::{check::ResourceCheck, workload_entry::WorkloadEntry},
 };
 
 type Labels = BTreeMap<String, String>;
@@ -145,7 +145,7 @@ impl LocalityLbSetting {
     }
 
     /// Checks the setting at `field`.
-    pub(crate) fn validate(&self, check: &mut Check, field: &str) {
+    pub(crate) fn validate(&self, check: &mut ResourceCheck, field: &str) {
         if !self.distribute.is_empty() && self.has_failover() {
             check.error(
                 field,
@@ -176,7 +176,7 @@ impl LocalityLbSetting {
 }
 
 /// No locality may lie in two of the patterns.
-fn check_patterns<'a>(check: &mut Check, field: &str, patterns: impl Iterator<Item = &'a String>) {
+fn check_patterns<'a>(check: &mut ResourceCheck, field: &str, patterns: impl Iterator<Item = &'a String>) {
     let fixed = |pattern: &'a String| pattern.split('/').take_while(|part| *part != "*").collect::<Vec<_>>();
     let mut patterns: Vec<_> = patterns.map(|pattern| (fixed(pattern), pattern)).collect();
     patterns.sort();

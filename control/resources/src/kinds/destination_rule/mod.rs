@@ -6,7 +6,9 @@ mod validate;
 
 use std::collections::BTreeMap;
 
-use super::{ConfigKind, Names, check::Check, peer_authentication::MatchLabels, virtual_service::PortSelector};
+use super::{
+    ConfigKind, KindNames, check::ResourceCheck, peer_authentication::MatchLabels, virtual_service::PortSelector,
+};
 use crate::document::{
     GoDuration, Unsupported,
     field::{enumeration, message},
@@ -306,7 +308,7 @@ enumeration! {
 }
 
 impl ConfigKind for DestinationRule {
-    const NAMES: Names = Names::networking("DestinationRule", "destinationrules", &["dr"]);
+    const NAMES: KindNames = KindNames::networking("DestinationRule", "destinationrules", &["dr"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::rejected(
@@ -321,7 +323,7 @@ impl ConfigKind for DestinationRule {
         ),
     ];
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         validate::destination_rule(check, self);
     }
 }

@@ -8,13 +8,13 @@ use super::{
     ClientTlsMode, ClientTlsSettings, ConnectionPoolSettings, DestinationRule, LoadBalancerSettings, OutlierDetection,
     PortTrafficPolicy, TcpKeepalive, TrafficPolicy,
 };
-use crate::{document::GoDuration, kinds::check::Check};
+use crate::{document::GoDuration, kinds::check::ResourceCheck};
 
 /// The largest values that Linux accepts for TCP keepalive.
 const KEEPALIVE_PROBES_MAX: u32 = 127;
 const KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
 
-pub(super) fn destination_rule(check: &mut Check, rule: &DestinationRule) {
+pub(super) fn destination_rule(check: &mut ResourceCheck, rule: &DestinationRule) {
     check.host("spec.host", &rule.host);
     check.export_to("spec.exportTo", &rule.export_to);
     check_workload_selector(check, rule);
@@ -33,7 +33,7 @@ pub(super) fn destination_rule(check: &mut Check, rule: &DestinationRule) {
     }
 }
 
-fn check_workload_selector(check: &mut Check, rule: &DestinationRule) {
+fn check_workload_selector(check: &mut ResourceCheck, rule: &DestinationRule) {
     if let Some(selector) = rule.selector() {
         crate::kinds::workload_entry::check_selector(check, "spec.workloadSelector.matchLabels", selector);
         if rule.export_to.iter().any(|namespace| namespace != "." && *namespace != check.id().namespace) {
@@ -49,7 +49,7 @@ fn check_workload_selector(check: &mut Check, rule: &DestinationRule) {
     }
 }
 
-fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) {
+fn check_policy(check: &mut ResourceCheck, field: &str, policy: Option<&TrafficPolicy>) {
     let Some(policy) = policy else { return };
     check_balancer(check, field, policy.load_balancer.as_deref());
     check_pool(check, &format!("{field}.connectionPool"), policy.connection_pool.as_deref());
@@ -87,14 +87,14 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
     }
 }
 
-fn check_balancer(check: &mut Check, field: &str, balancer: Option<&LoadBalancerSettings>) {
+fn check_balancer(check: &mut ResourceCheck, field: &str, balancer: Option<&LoadBalancerSettings>) {
     if let Some(balancer) = balancer {
         balancer.validate(check, &format!("{field}.loadBalancer"));
     }
 }
 
 /// Checks the `connectionPool` at `field`.
-pub(crate) fn check_pool(check: &mut Check, field: &str, pool: Option<&ConnectionPoolSettings>) {
+pub(crate) fn check_pool(check: &mut ResourceCheck, field: &str, pool: Option<&ConnectionPoolSettings>) {
     let Some(ConnectionPoolSettings { tcp, http }) = pool else { return };
     if let Some(tcp) = tcp {
         check.duration(format_args!("{field}.tcp.connectTimeout"), tcp.connect_timeout);
@@ -122,7 +122,7 @@ pub(crate) fn check_pool(check: &mut Check, field: &str, pool: Option<&Connectio
 
 impl TcpKeepalive {
     /// Checks the settings at `field`.
-    pub(crate) fn validate(&self, check: &mut Check, field: &str) {
+    pub(crate) fn validate(&self, check: &mut ResourceCheck, field: &str) {
         if self.probes > KEEPALIVE_PROBES_MAX {
             let message = format!("at most {KEEPALIVE_PROBES_MAX} probes are allowed");
             check.error(format_args!("{field}.probes"), message, "");
@@ -133,7 +133,7 @@ impl TcpKeepalive {
 }
 
 /// The kernel counts keep-alive times in seconds.
-fn check_whole_seconds(check: &mut Check, field: &str, duration: Option<GoDuration>) {
+fn check_whole_seconds(check: &mut ResourceCheck, field: &str, duration: Option<GoDuration>) {
     check.duration(field, duration);
     if duration.is_some_and(|duration| duration.0.subsec_nanos() != 0) {
         check.error(field, "the duration must be whole seconds", "");
@@ -142,7 +142,7 @@ fn check_whole_seconds(check: &mut Check, field: &str, duration: Option<GoDurati
     }
 }
 
-fn check_outlier_detection(check: &mut Check, field: &str, outliers: Option<&OutlierDetection>) {
+fn check_outlier_detection(check: &mut ResourceCheck, field: &str, outliers: Option<&OutlierDetection>) {
     let Some(outliers) = outliers else { return };
     let field = format!("{field}.outlierDetection");
     check.duration(format_args!("{field}.interval"), outliers.interval);
@@ -167,7 +167,7 @@ impl ClientTlsSettings {
     }
 }
 
-fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTlsSettings>) {
+fn check_tls(check: &mut ResourceCheck, field: &str, tls: Option<&ClientTlsSettings>) {
     let Some(tls) = tls else { return };
     let field = format!("{field}.tls");
     let originates_tls = tls.originates_tls();
@@ -215,14 +215,14 @@ fn files(tls: &ClientTlsSettings) -> impl Iterator<Item = &String> {
         .filter(|file| !file.is_empty())
 }
 
-fn check_files(check: &mut Check, field: &str, tls: &ClientTlsSettings) {
+fn check_files(check: &mut ResourceCheck, field: &str, tls: &ClientTlsSettings) {
     let has = [&tls.client_certificate, &tls.private_key].map(|file| !file.is_empty());
     if tls.mode == ClientTlsMode::Mutual && has != [true; 2] {
         let suggestion = "name a secret in credentialName, or use SIMPLE if the server needs no client certificate";
         check.error(field, "the mode MUTUAL needs clientCertificate and privateKey", suggestion);
     } else if tls.mode != ClientTlsMode::Mutual && has != [false; 2] {
         // DISABLE is the default, so a forgotten mode would send plaintext.
-        let report = if tls.mode == ClientTlsMode::Disable { Check::error } else { Check::warn };
+        let report = if tls.mode == ClientTlsMode::Disable { ResourceCheck::error } else { ResourceCheck::warn };
         report(
             check,
             field,

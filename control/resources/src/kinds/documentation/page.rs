@@ -54,7 +54,7 @@ impl Page {
                 kind.name(),
                 code_list(&aliases)
             ),
-            root_path: if kind.has_fields_at_top() { "" } else { "spec" },
+            root_path: if kind.has_no_spec() { "" } else { "spec" },
             root,
             unsupported: kind.unsupported(),
         }

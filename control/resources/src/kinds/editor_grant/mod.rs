@@ -8,7 +8,7 @@ mod tests;
 
 use types::{HOSTS_NAMESPACE, SYSTEM_NAMESPACE};
 
-use super::{ConfigKind, Names, check::Check};
+use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::{document::field::message, host::ROOT_NAMESPACE};
 
 pub use quota::{Usage, jwks_urls};
@@ -31,11 +31,11 @@ message! {
 }
 
 impl ConfigKind for EditorGrant {
-    const NAMES: Names = Names::meshstore("EditorGrant", "editorgrants", &[]);
+    const NAMES: KindNames = KindNames::meshstore("EditorGrant", "editorgrants", &[]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         if [ROOT_NAMESPACE, SYSTEM_NAMESPACE, HOSTS_NAMESPACE].contains(&check.id().namespace.as_str()) {
             let message = "the resources of this namespace apply to the whole mesh";
             check.error("metadata.namespace", message, "make the user an administrator");

@@ -15,7 +15,7 @@ use super::copies::{RouteCopies, per_virtual_host};
 use crate::{
     host::covers,
     kinds::{
-        Kind, Resource, Spec, Stored,
+        Kind, Resource, Spec, StoredResource,
         check::ADDED_BYTES_MAX,
         destination_rule::{ConsistentHash, DestinationRule},
         gateway_api::Route,
@@ -39,7 +39,7 @@ const JWKS_URLS_MAX: usize = 8;
 const COMPLEX_REGEX_BYTES: usize = 3 << 20;
 /// An Envoy may try all of them on one request, while the other requests of its worker wait.
 const REGEX_MATCHES_MAX: usize = 256;
-/// The same holds for these, each of which is much cheaper.
+/// An Envoy may also try all routes on one request, but each is much cheaper.
 const ROUTES_MAX: usize = 10_000;
 /// About what an endpoint takes in xDS.
 const ENDPOINT_BYTES: usize = 256;
@@ -52,17 +52,18 @@ const API_KEY_BYTES: usize = 128;
 pub struct Usage {
     clusters: usize,
     hash_entries: usize,
-    /// Of routes with their compiled regular expressions, of cluster settings, and of listed endpoints. Each service port has its own copy.
+    /// The size of routes with their compiled regular expressions, of cluster settings, and of listed endpoints.
+    /// Each service port has its own copy.
     bytes: usize,
     /// The xDS routes that a proxy may try on one request.
     routes: usize,
     /// The regular expressions in their matches.
     regex_matches: usize,
     jwks_urls: usize,
-    /// Of the JSON of all `ProxySettings`.
+    /// The size of the JSON of all `ProxySettings`.
     settings_bytes: usize,
     header_operations: usize,
-    /// Those without a small DFA. Each byte that they match takes long, and proxies do not account for that.
+    /// The regexes without a small DFA. Each byte that they match takes long, and proxies do not account for that.
     complex_regexes: Vec<String>,
 }
 
@@ -70,9 +71,9 @@ pub struct Usage {
 #[derive(Default)]
 struct MergedRules {
     subsets: usize,
-    /// Of their JSON and their CA certificates. Each cluster of the host may get a copy of any part.
+    /// The size of their JSON and their CA certificates. Each cluster of the host may get a copy of any part.
     bytes: usize,
-    /// Of the largest table.
+    /// The entries of the largest table.
     hash_entries: usize,
 }
 
@@ -332,7 +333,7 @@ fn json_of(resource: &Resource) -> Value {
 /// The JSON of a route. The matches of the Gateway API are replaced by those of a virtual service that they are translated to.
 fn with_translated_matches(resource: &Resource) -> Value {
     let mut document = json_of(resource);
-    let stored = Stored::new(resource.clone(), Revision::FIRST, Revision::FIRST);
+    let stored = StoredResource::new(resource.clone(), Revision::FIRST, Revision::FIRST);
     let rules = Route::of(&stored).map(Route::rules).unwrap_or_default();
     let written = document.pointer_mut("/spec/rules").and_then(Value::as_array_mut);
     for (entry, rule) in written.into_iter().flatten().zip(rules) {

@@ -14,9 +14,9 @@ use super::EditorGrant;
 use crate::{
     host::{MESH, covers},
     kinds::{
-        FieldError, Id, Kind, Resource, Spec, Stored,
+        FieldError, Id, Kind, Resource, Spec, StoredResource,
         acme_issuer::acme_hosts,
-        check::Check,
+        check::ResourceCheck,
         destination_rule::{ClientTlsMode, ClientTlsSettings, DestinationRule},
         gateway_api::{AttachmentPoint, Backend, BackendValidation, Route},
         peer_authentication::MutualTlsMode,
@@ -32,7 +32,7 @@ const MAKE_NAMESPACE_LOCAL: &str = "set exportTo: [\".\"], or ask an administrat
 const ASK_ADMINISTRATOR: &str = "ask an administrator";
 /// Enough to use each capture group of a rewrite once.
 const REFERENCES_MAX: usize = 9;
-/// Of a rewrite, for each byte of a path. Enough for a pattern of 100 characters with five groups.
+/// Maximum regex steps of a rewrite per byte of a path. Enough for a pattern of 100 characters with five groups.
 const SUBMATCH_STEPS_MAX: usize = 512;
 
 /// The namespaces and hosts of one editor.
@@ -41,7 +41,7 @@ pub struct EditorScope {
     namespaces: BTreeSet<String>,
     /// Patterns.
     hosts: Vec<String>,
-    /// Those of `hosts` that the grants name.
+    /// The entries of `hosts` that the grants name.
     hostnames: Vec<String>,
     domain: ClusterDomain,
 }
@@ -85,7 +85,7 @@ impl EditorScope {
         if let Some(error) = self.check_name(&resource.id) {
             return vec![error];
         }
-        let mut check = Check::new(&resource.id);
+        let mut check = ResourceCheck::new(&resource.id);
         if let Spec::VirtualService(service) = &resource.spec {
             regex_rewrites(service, &mut check);
         }
@@ -156,7 +156,7 @@ impl EditorScope {
             Spec::ProxySettings(settings) => proxy_settings(settings, &mut check),
             Spec::Objective(objective) => self.host("spec.service", &objective.service, ASK_ADMINISTRATOR, &mut check),
             Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
-                let stored = Stored::new(resource.clone(), Revision::FIRST, Revision::FIRST);
+                let stored = StoredResource::new(resource.clone(), Revision::FIRST, Revision::FIRST);
                 if let Some(route) = Route::of(&stored) {
                     self.route(route, &mut check);
                 }
@@ -176,7 +176,7 @@ impl EditorScope {
     }
 
     /// Checks that a short or fully qualified host name belongs to the editor.
-    fn host(&self, field: &str, host: &str, suggestion: &str, check: &mut Check) {
+    fn host(&self, field: &str, host: &str, suggestion: &str, check: &mut ResourceCheck) {
         let host = self.domain.fqdn(host, &check.id().namespace);
         if !self.hosts.iter().any(|own| covers(own, &host)) {
             let message =
@@ -186,7 +186,7 @@ impl EditorScope {
     }
 
     /// No CA can validate the name of a Service, and failed orders count against the account that all namespaces share.
-    fn acme(&self, gateway: &Resource, check: &mut Check) {
+    fn acme(&self, gateway: &Resource, check: &mut ResourceCheck) {
         for wanted in acme_hosts(gateway) {
             if !self.hostnames.iter().any(|own| covers(own, wanted.host)) {
                 let message = format!("{} is not in the hostnames of this editor's EditorGrant", wanted.host);
@@ -195,7 +195,7 @@ impl EditorScope {
         }
     }
 
-    fn service_entry(&self, entry: &ServiceEntry, check: &mut Check) {
+    fn service_entry(&self, entry: &ServiceEntry, check: &mut ResourceCheck) {
         if !self.is_namespace_local(&entry.export_to) {
             let message = "an editor's ServiceEntry would decide where other namespaces connect";
             check.error("spec.exportTo", message, MAKE_NAMESPACE_LOCAL);
@@ -210,7 +210,7 @@ impl EditorScope {
         }
     }
 
-    fn virtual_service(&self, service: &VirtualService, check: &mut Check) {
+    fn virtual_service(&self, service: &VirtualService, check: &mut ResourceCheck) {
         for (index, host) in service.hosts.iter().enumerate() {
             self.host(&format!("spec.hosts[{index}]"), host, MAKE_NAMESPACE_LOCAL, check);
         }
@@ -239,7 +239,7 @@ impl EditorScope {
         }
     }
 
-    fn destination_rule(&self, rule: &DestinationRule, check: &mut Check) {
+    fn destination_rule(&self, rule: &DestinationRule, check: &mut ResourceCheck) {
         self.host("spec.host", &rule.host, MAKE_NAMESPACE_LOCAL, check);
         // Secrets and files are those of the caller. Other names let it present its certificate to another workload.
         let is_plain = |tls: &ClientTlsSettings| {
@@ -256,7 +256,7 @@ impl EditorScope {
     }
 
     /// With the name and the CA of another server, callers would accept that server at a workload's address.
-    fn backend_names(&self, validation: &BackendValidation, check: &mut Check) {
+    fn backend_names(&self, validation: &BackendValidation, check: &mut ResourceCheck) {
         let alternatives = &validation.subject_alt_names;
         for host in alternatives.iter().flat_map(|name| &name.hostname).chain([&validation.hostname]) {
             self.host("spec.validation", &fully_qualified(host), "use a DestinationRule with exportTo: [\".\"]", check);
@@ -266,7 +266,7 @@ impl EditorScope {
         }
     }
 
-    fn route(&self, route: Route<'_>, check: &mut Check) {
+    fn route(&self, route: Route<'_>, check: &mut ResourceCheck) {
         let namespace = &route.id.namespace;
         let mut is_namespace_local = true;
         for parent in route.parent_refs {
@@ -317,7 +317,7 @@ fn names_file(rule: &DestinationRule) -> bool {
 }
 
 /// Envoy replaces all matches without a limit: each search may read the rest of the path, and each reference copy all of it.
-fn regex_rewrites(service: &VirtualService, check: &mut Check) {
+fn regex_rewrites(service: &VirtualService, check: &mut ResourceCheck) {
     for (index, route) in service.http.iter().enumerate() {
         let Some(regex) = route.rewrite.as_ref().and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()) else {
             continue;
@@ -399,7 +399,7 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
     }
 }
 
-fn proxy_settings(settings: &ProxySettings, check: &mut Check) {
+fn proxy_settings(settings: &ProxySettings, check: &mut ResourceCheck) {
     if settings.joins_headers() {
         check.error("spec.headers", "an editor cannot join several headers in one value", ASK_ADMINISTRATOR);
     }

@@ -5,7 +5,7 @@ use types::is_dns_name;
 
 use crate::{
     document::field::{enumeration, message},
-    kinds::{check::Check, config_map::CIPHER_SUITES},
+    kinds::{check::ResourceCheck, config_map::CIPHER_SUITES},
 };
 
 /// A server presents one certificate for each type of key: RSA and ECDSA.
@@ -154,7 +154,7 @@ impl ServerTlsSettings {
     }
 
     /// Checks the settings of a server for HTTPS or TLS.
-    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck, field: &str) {
         if self.https_redirect {
             let suggestion = "move it to the server for HTTP";
             check.warn(format_args!("{field}.httpsRedirect"), "requests to this server use TLS already", suggestion);
@@ -163,7 +163,7 @@ impl ServerTlsSettings {
             self.check_certificates(check, field);
         } else if !self.named_secrets().is_empty() || !self.certificate_files().is_empty() {
             let message = "only the modes SIMPLE, MUTUAL and OPTIONAL_MUTUAL use a certificate from a Secret or a file";
-            let report = if self.is_passthrough() { Check::warn } else { Check::error };
+            let report = if self.is_passthrough() { ResourceCheck::warn } else { ResourceCheck::error };
             report(check, format!("{field}.credentialName"), message, "set mode: SIMPLE, or remove it");
         }
         if self.verifies_clients() {
@@ -175,7 +175,7 @@ impl ServerTlsSettings {
         self.warn_of_unused(check, field);
     }
 
-    fn check_certificates(&self, check: &mut Check, field: &str) {
+    fn check_certificates(&self, check: &mut ResourceCheck, field: &str) {
         let secrets = self.certificate_secrets();
         let files = self.certificate_files();
         if (secrets.is_empty() && files.is_empty()) || !secrets.iter().copied().all(is_dns_name) {
@@ -193,7 +193,7 @@ impl ServerTlsSettings {
         }
     }
 
-    fn check_ca_certificates(&self, check: &mut Check, field: &str) {
+    fn check_ca_certificates(&self, check: &mut ResourceCheck, field: &str) {
         if !self.ca_cert_credential_name.is_empty() && !is_dns_name(&self.ca_cert_credential_name) {
             let message = "this must be the name of a Secret in the proxy's namespace";
             check.error(format_args!("{field}.caCertCredentialName"), message, "");
@@ -222,7 +222,7 @@ impl ServerTlsSettings {
         }
     }
 
-    fn check_clients(&self, check: &mut Check, field: &str) {
+    fn check_clients(&self, check: &mut ResourceCheck, field: &str) {
         for (index, name) in self.subject_alt_names.iter().enumerate() {
             if let (TlsMode::IstioMutual, Err(error)) = (self.mode, types::SpiffeId::parse(name)) {
                 check.error(format_args!("{field}.subjectAltNames[{index}]"), error.to_string(), "");
@@ -242,7 +242,7 @@ impl ServerTlsSettings {
         }
     }
 
-    fn check_versions(&self, check: &mut Check, field: &str) {
+    fn check_versions(&self, check: &mut ResourceCheck, field: &str) {
         use TlsProtocol::{V1_0, V1_1, V1_2, V1_3};
         const OBSOLETE: &str = "gateways do not support TLS 1.0 and 1.1, which RFC 8996 forbids";
         if matches!(self.min_protocol_version, V1_0 | V1_1) {
@@ -258,7 +258,7 @@ impl ServerTlsSettings {
     }
 
     /// Istio accepts settings that the mode has no use for.
-    fn warn_of_unused(&self, check: &mut Check, field: &str) {
+    fn warn_of_unused(&self, check: &mut ResourceCheck, field: &str) {
         let is_mutual = self.verifies_clients();
         let is_of_mesh = self.mode == TlsMode::IstioMutual;
         let terminates_tls = self.has_certificate() || is_of_mesh;

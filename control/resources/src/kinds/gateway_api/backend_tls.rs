@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{ObjectRef, check_hostname, check_precise_hostname, check_required, items, names, reference::reference};
 use crate::{
     document::field::{enumeration, message},
-    kinds::{ConfigKind, Names, check::Check},
+    kinds::{ConfigKind, KindNames, check::ResourceCheck},
 };
 
 message! {
@@ -80,11 +80,11 @@ enumeration! {
 }
 
 impl ConfigKind for BackendTlsPolicy {
-    const NAMES: Names = names("BackendTLSPolicy", &["v1", "v1alpha3"], "backendtlspolicies", &["btlspolicy"]);
+    const NAMES: KindNames = names("BackendTLSPolicy", &["v1", "v1alpha3"], "backendtlspolicies", &["btlspolicy"]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         for (field, target) in items(check, "spec.targetRefs", &self.target_refs, 1..=16) {
             check_local(check, &field, &target.name, target.namespace.as_ref());
         }
@@ -96,7 +96,7 @@ impl ConfigKind for BackendTlsPolicy {
 }
 
 impl BackendValidation {
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         check_precise_hostname(check, format_args!("{field}.hostname"), &self.hostname);
         if self.ca_certificate_refs.is_empty() == self.well_known_ca_certificates.is_none() {
             check.error(field, "exactly one of caCertificateRefs and wellKnownCACertificates is required", "");
@@ -120,7 +120,7 @@ impl BackendValidation {
     }
 }
 
-fn check_local(check: &mut Check, field: &str, name: &str, namespace: Option<&String>) {
+fn check_local(check: &mut ResourceCheck, field: &str, name: &str, namespace: Option<&String>) {
     check_required(check, format_args!("{field}.name"), name);
     if namespace.is_some_and(|namespace| *namespace != check.id().namespace) {
         check.error(

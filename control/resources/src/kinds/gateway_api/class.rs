@@ -3,7 +3,7 @@
 use super::{ObjectRef, check_required, names};
 use crate::{
     document::field::message,
-    kinds::{ConfigKind, Names, check::Check},
+    kinds::{ConfigKind, KindNames, check::ResourceCheck},
 };
 
 message! {
@@ -22,11 +22,11 @@ message! {
 }
 
 impl ConfigKind for GatewayClass {
-    const NAMES: Names = names("GatewayClass", &["v1", "v1beta1"], "gatewayclasses", &["gc"]);
+    const NAMES: KindNames = names("GatewayClass", &["v1", "v1beta1"], "gatewayclasses", &["gc"]);
 
     const IS_NAMESPACED: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         check_required(check, "spec.controllerName", &self.controller_name);
         if self.parameters_ref.is_some() {
             check.warn("spec.parametersRef", "this has no effect: a class has no parameters here", "");

@@ -14,7 +14,7 @@ use crate::{
     document::field::{enumeration, message},
     kinds::{
         Kind,
-        check::{AddedBytes, Check, HEADER_BYTES_MAX},
+        check::{AddedBytes, HEADER_BYTES_MAX, ResourceCheck},
     },
 };
 
@@ -193,7 +193,7 @@ message! {
 }
 
 /// Checks the filters of the rule or backend in `field`. `matches` are those of the rule.
-pub(super) fn validate(check: &mut Check, field: &str, filters: &[Filter], matches: &[Match]) {
+pub(super) fn validate(check: &mut ResourceCheck, field: &str, filters: &[Filter], matches: &[Match]) {
     let mut seen = BTreeSet::new();
     for (field, filter) in items(check, format_args!("{field}.filters"), filters, 0..=16) {
         let Some(kind) = filter.r#type else {
@@ -230,7 +230,7 @@ impl Filter {
             .response(cors)
     }
 
-    fn validate_type(&self, check: &mut Check, field: &str, own: FilterType) {
+    fn validate_type(&self, check: &mut ResourceCheck, field: &str, own: FilterType) {
         for (kind, name, is_set) in [
             (FilterType::RequestHeaders, "requestHeaderModifier", self.request_header_modifier.is_some()),
             (FilterType::ResponseHeaders, "responseHeaderModifier", self.response_header_modifier.is_some()),
@@ -252,7 +252,7 @@ impl Filter {
         }
     }
 
-    fn validate_settings(&self, check: &mut Check, field: &str, matches: &[Match]) {
+    fn validate_settings(&self, check: &mut ResourceCheck, field: &str, matches: &[Match]) {
         if let Some(modifier) = &self.request_header_modifier {
             modifier.validate(check, &format!("{field}.requestHeaderModifier"), true);
         }
@@ -280,8 +280,8 @@ impl HeaderModifier {
         self.set.iter().chain(&self.add).flat_map(|header| [&header.name, &header.value])
     }
 
-    fn validate(&self, check: &mut Check, field: &str, is_request: bool) {
-        let check_name = |check: &mut Check, field: &str, name: &str, may_be_host: bool| {
+    fn validate(&self, check: &mut ResourceCheck, field: &str, is_request: bool) {
+        let check_name = |check: &mut ResourceCheck, field: &str, name: &str, may_be_host: bool| {
             check.header_name(field, name);
             if name.eq_ignore_ascii_case("host") && !may_be_host {
                 check.error(field, "the host can only be replaced, in a request", "use a URLRewrite filter");
@@ -329,7 +329,7 @@ impl Scheme {
 }
 
 impl Redirect {
-    fn validate(&self, check: &mut Check, field: &str, matches: &[Match]) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str, matches: &[Match]) {
         check_url(check, field, self.hostname.as_deref(), self.path.as_ref(), matches);
         if let Some(port) = self.port {
             check.port(format_args!("{field}.port"), port);
@@ -345,7 +345,13 @@ impl Redirect {
 }
 
 /// Checks the new host and path of a redirect or rewrite.
-fn check_url(check: &mut Check, field: &str, hostname: Option<&str>, path: Option<&PathModifier>, matches: &[Match]) {
+fn check_url(
+    check: &mut ResourceCheck,
+    field: &str,
+    hostname: Option<&str>,
+    path: Option<&PathModifier>,
+    matches: &[Match],
+) {
     if let Some(hostname) = hostname {
         check_precise_hostname(check, format_args!("{field}.hostname"), hostname);
     }
@@ -390,7 +396,7 @@ impl Mirror {
         }
     }
 
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         self.backend("").validate(check, &format!("{field}.backendRef"));
         if self.percent.is_some() && self.fraction.is_some() {
             check.error(field, "percent and fraction are mutually exclusive", "keep one");
@@ -401,7 +407,7 @@ impl Mirror {
 }
 
 impl Cors {
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         for (field, origin) in items(check, format_args!("{field}.allowOrigins"), &self.allow_origins, 0..=64) {
             if origin != "*" && !is_origin(origin) {
                 check.error(field, format!("{origin:?} is not an origin"), "use SCHEME://HOST[:PORT], or \"*\"");

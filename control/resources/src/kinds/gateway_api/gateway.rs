@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     document::{Unsupported, field::message},
-    kinds::{ConfigKind, Kind, Names, check::Check},
+    kinds::{ConfigKind, Kind, KindNames, check::ResourceCheck},
 };
 
 /// By this label a proxy names the Gateway of its namespace that it serves.
@@ -152,12 +152,12 @@ impl ListenerProtocol {
 }
 
 impl ConfigKind for KubernetesGateway {
-    const NAMES: Names = names("Gateway", &["v1", "v1beta1"], "gateways", &["gtw"]);
+    const NAMES: KindNames = names("Gateway", &["v1", "v1beta1"], "gateways", &["gtw"]);
 
     const UNSUPPORTED: &'static [Unsupported] =
         &[Unsupported::rejected("KubernetesGateway", &["defaultScope"], NO_DEFAULT_GATEWAYS)];
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         check_required(check, "spec.gatewayClassName", &self.gateway_class_name);
         validate_listeners(check, &self.listeners);
         self.allowed_listeners.namespaces.validate(check, "spec.allowedListeners.namespaces");
@@ -202,15 +202,15 @@ impl GatewayAddress {
 }
 
 impl ConfigKind for ListenerSet {
-    const NAMES: Names = names("ListenerSet", &["v1"], "listenersets", &["lset"]);
+    const NAMES: KindNames = names("ListenerSet", &["v1"], "listenersets", &["lset"]);
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         check_required(check, "spec.parentRef.name", &self.parent_ref.name);
         validate_listeners(check, &self.listeners);
     }
 }
 
-fn validate_listeners(check: &mut Check, listeners: &[ListenerSpec]) {
+fn validate_listeners(check: &mut ResourceCheck, listeners: &[ListenerSpec]) {
     let mut names = BTreeSet::new();
     let mut endpoints = BTreeMap::new();
     for (field, listener) in items(check, "spec.listeners", listeners, 1..=64) {
@@ -257,7 +257,7 @@ impl ListenerSpec {
         possible.iter().copied().filter(|kind| allowed.is_empty() || names(kind)).collect()
     }
 
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         check_required(check, format_args!("{field}.name"), &self.name);
         if !self.name.is_empty() && !types::is_dns_subdomain(&self.name) {
             let message = format!("{:?} is not a valid name: use a-z, 0-9, '-' and '.'", self.name);

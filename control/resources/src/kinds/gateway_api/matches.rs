@@ -8,7 +8,7 @@ use crate::{
         StringMatch,
         field::{enumeration, message},
     },
-    kinds::{check::Check, virtual_service::HttpMatchRequest},
+    kinds::{check::ResourceCheck, virtual_service::HttpMatchRequest},
 };
 
 const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
@@ -148,7 +148,8 @@ impl Match {
         Self { path, rest, rank }
     }
 
-    /// The same as matches of a virtual service, whose prefixes are not segment-aware: `/a` becomes the path `/a` and the prefix `/a/`.
+    /// The equivalent matches of a virtual service, whose prefixes are not segment-aware:
+    /// `/a` becomes the path `/a` and the prefix `/a/`.
     pub fn alternatives(&self) -> Vec<HttpMatchRequest> {
         let below = |path: &str| StringMatch { prefix: Some(format!("{path}/")), ..StringMatch::default() };
         let uris = match &self.path {
@@ -225,7 +226,7 @@ impl MethodMatch {
         }
     }
 
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         if self.service.is_empty() && self.method.is_empty() {
             check.error(field, "service, method or both are required", "");
@@ -242,7 +243,7 @@ impl MethodMatch {
 }
 
 impl HttpRouteMatch {
-    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck, field: &str) {
         if let Some(path) = &self.path.value {
             let field = format!("{field}.path.value");
             if self.path.r#type == Some(PathType::Regex) {
@@ -268,7 +269,7 @@ impl HttpRouteMatch {
 }
 
 impl GrpcRouteMatch {
-    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck, field: &str) {
         if let Some(method) = &self.method {
             method.validate(check, &format!("{field}.method"));
         }
@@ -276,7 +277,7 @@ impl GrpcRouteMatch {
     }
 }
 
-fn check_values(check: &mut Check, field: &str, matches: &[ValueMatch]) {
+fn check_values(check: &mut ResourceCheck, field: &str, matches: &[ValueMatch]) {
     let mut names = BTreeSet::new();
     for (field, matched) in items(check, field, matches, 0..=16) {
         if !names.insert(&matched.name) {
@@ -291,13 +292,13 @@ fn check_values(check: &mut Check, field: &str, matches: &[ValueMatch]) {
     }
 }
 
-pub(super) fn check_method(check: &mut Check, field: &str, method: &str) {
+pub(super) fn check_method(check: &mut ResourceCheck, field: &str, method: &str) {
     if !METHODS.contains(&method) {
         check.error(field, format!("{method:?} is not a method"), format!("use one of {}", METHODS.join(", ")));
     }
 }
 
-pub(super) fn check_path(check: &mut Check, field: &str, path: &str) {
+pub(super) fn check_path(check: &mut ResourceCheck, field: &str, path: &str) {
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-/._~!$&'()*+,;=:@%".contains(letter);
     if !path.starts_with('/') || path.len() > PATH_BYTES_MAX {
         check.error(field, format!("a path must start with \"/\" and have at most {PATH_BYTES_MAX} bytes"), "");

@@ -21,7 +21,7 @@ use std::fmt::Display;
 
 use types::is_dns_name;
 
-use super::{Names, check::Check};
+use super::{KindNames, check::ResourceCheck};
 
 pub use backend_tls::{BackendTlsPolicy, BackendValidation, PolicyTarget};
 pub use class::GatewayClass;
@@ -64,13 +64,13 @@ const fn names(
     versions: &'static [&'static str],
     plural: &'static str,
     short: &'static [&'static str],
-) -> Names {
-    Names { kind, group: GROUP, versions, plural, short }
+) -> KindNames {
+    KindNames { kind, group: GROUP, versions, plural, short }
 }
 
 /// Checks the length of a list, and returns its items with their fields. Callers pass the specification's limits.
 fn items<'a, T>(
-    check: &mut Check,
+    check: &mut ResourceCheck,
     field: impl Display,
     list: &'a [T],
     lengths: std::ops::RangeInclusive<usize>,
@@ -83,14 +83,14 @@ fn items<'a, T>(
     list.iter().take(*lengths.end()).enumerate().map(|(index, item)| (format!("{field}[{index}]"), item)).collect()
 }
 
-fn check_required(check: &mut Check, field: impl Display, text: &str) {
+fn check_required(check: &mut ResourceCheck, field: impl Display, text: &str) {
     if text.is_empty() {
         check.error(field, "a value is required", "");
     }
 }
 
 /// A hostname without a wildcard.
-fn check_precise_hostname(check: &mut Check, field: impl Display, hostname: &str) {
+fn check_precise_hostname(check: &mut ResourceCheck, field: impl Display, hostname: &str) {
     if !is_dns_name(hostname) {
         check.error(
             field,
@@ -101,7 +101,7 @@ fn check_precise_hostname(check: &mut Check, field: impl Display, hostname: &str
 }
 
 /// A hostname, which may start with `*.`.
-fn check_hostname(check: &mut Check, field: impl Display, hostname: &str) {
+fn check_hostname(check: &mut ResourceCheck, field: impl Display, hostname: &str) {
     if hostname == "*" {
         check.error(field, "\"*\" is not a valid hostname", "leave it out to match every host");
     } else {

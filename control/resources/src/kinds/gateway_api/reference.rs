@@ -3,7 +3,7 @@
 use super::{ConditionError, check_required, items, names};
 use crate::{
     document::field::message,
-    kinds::{ConfigKind, Kind, Names, check::Check, resource::Id},
+    kinds::{ConfigKind, Kind, KindNames, check::ResourceCheck, resource::Id},
 };
 
 /// Declares a reference with more fields. `$default` is the kind that it means if it names none; `$group` and `$kind` name
@@ -110,11 +110,11 @@ message! {
 }
 
 impl ConfigKind for ReferenceGrant {
-    const NAMES: Names = names("ReferenceGrant", &["v1", "v1beta1", "v1alpha2"], "referencegrants", &["refgrant"]);
+    const NAMES: KindNames = names("ReferenceGrant", &["v1", "v1beta1", "v1alpha2"], "referencegrants", &["refgrant"]);
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         for (field, from) in items(check, "spec.from", &self.from, 1..=16) {
             check_required(check, format_args!("{field}.kind"), &from.kind);
             check_required(check, format_args!("{field}.namespace"), &from.namespace);

@@ -12,8 +12,8 @@ use crate::{
     host::intersection,
     kinds::{
         Kind, Spec,
-        check::{ADDED_BYTES_MAX, AddedBytes, Check},
-        resource::{Id, Stored},
+        check::{ADDED_BYTES_MAX, AddedBytes, ResourceCheck},
+        resource::{Id, StoredResource},
     },
 };
 
@@ -71,7 +71,7 @@ pub struct Backend<'a> {
 
 impl<'a> Route<'a> {
     /// `None` if the resource is not a route.
-    pub fn of(stored: &'a Stored) -> Option<Self> {
+    pub fn of(stored: &'a StoredResource) -> Option<Self> {
         match &stored.resource.spec {
             Spec::HttpRoute(spec) => Some(spec.route(stored.id())),
             Spec::GrpcRoute(spec) => Some(spec.route(stored.id())),
@@ -104,7 +104,7 @@ impl<'a> Route<'a> {
         format!("{}.{}.{own}", self.id.namespace, self.id.name)
     }
 
-    pub(super) fn validate(self, check: &mut Check) {
+    pub(super) fn validate(self, check: &mut ResourceCheck) {
         if self.parent_refs.is_empty() {
             check.warn("spec.parentRefs", "a route without a parent has no effect", "name a Gateway or a Service");
         }
@@ -164,7 +164,7 @@ impl<'a> Rule<'a> {
         Self { name, matches, filters, backends: backends.iter().map(backend).collect(), ..Self::default() }
     }
 
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         filter::validate(check, field, self.filters, &self.matches);
         for (field, backend) in items(check, format_args!("{field}.backendRefs"), &self.backends, 0..=16) {
             backend.validate(check, &field);
@@ -190,7 +190,7 @@ impl<'a> Rule<'a> {
 }
 
 impl Timeouts {
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         check.duration_or_zero(format_args!("{field}.request"), self.request);
         check.duration_or_zero(format_args!("{field}.backendRequest"), self.backend_request);
         if self.request.is_some_and(|request| !request.0.is_zero()) && self.backend_request > self.request {
@@ -205,7 +205,7 @@ impl<'a> Backend<'a> {
         Self { target, port, weight: weight.unwrap_or(1), filters: &[] }
     }
 
-    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck, field: &str) {
         check_required(check, format_args!("{field}.name"), self.target.name);
         match self.port {
             Some(port) => check.port(format_args!("{field}.port"), port),

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     document::{GoDuration, Unsupported, field::message},
-    kinds::{ConfigKind, Names, check::Check},
+    kinds::{ConfigKind, KindNames, check::ResourceCheck},
 };
 
 const NO_SESSION_PERSISTENCE: &str = "it is experimental: use consistentHash in a DestinationRule";
@@ -170,7 +170,7 @@ message! {
 }
 
 impl ConfigKind for HttpRoute {
-    const NAMES: Names = names("HTTPRoute", &["v1", "v1beta1"], "httproutes", &[]);
+    const NAMES: KindNames = names("HTTPRoute", &["v1", "v1beta1"], "httproutes", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::rejected("HttpRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS),
@@ -179,7 +179,7 @@ impl ConfigKind for HttpRoute {
         Unsupported::rejected("FilterType", &["ExternalAuth"], NO_EXTERNAL_AUTH),
     ];
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         self.route(&check.id().clone()).validate(check);
         for (index, rule) in self.rules.iter().enumerate() {
             for (field, matched) in items(check, format_args!("spec.rules[{index}].matches"), &rule.matches, 0..=64) {
@@ -190,14 +190,14 @@ impl ConfigKind for HttpRoute {
 }
 
 impl ConfigKind for GrpcRoute {
-    const NAMES: Names = names("GRPCRoute", &["v1", "v1alpha2"], "grpcroutes", &[]);
+    const NAMES: KindNames = names("GRPCRoute", &["v1", "v1alpha2"], "grpcroutes", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::rejected("GrpcRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS),
         Unsupported::rejected("GrpcRule", &["sessionPersistence"], NO_SESSION_PERSISTENCE),
     ];
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         self.route(&check.id().clone()).validate(check);
         for (index, rule) in self.rules.iter().enumerate() {
             for (field, matched) in items(check, format_args!("spec.rules[{index}].matches"), &rule.matches, 0..=64) {
@@ -208,23 +208,23 @@ impl ConfigKind for GrpcRoute {
 }
 
 impl ConfigKind for TlsRoute {
-    const NAMES: Names = names("TLSRoute", &["v1", "v1alpha3", "v1alpha2"], "tlsroutes", &[]);
+    const NAMES: KindNames = names("TLSRoute", &["v1", "v1alpha3", "v1alpha2"], "tlsroutes", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] =
         &[Unsupported::rejected("TlsRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS)];
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         self.route(&check.id().clone()).validate(check);
     }
 }
 
 impl ConfigKind for TcpRoute {
-    const NAMES: Names = names("TCPRoute", &["v1", "v1alpha2"], "tcproutes", &[]);
+    const NAMES: KindNames = names("TCPRoute", &["v1", "v1alpha2"], "tcproutes", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] =
         &[Unsupported::rejected("TcpRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS)];
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         self.route(&check.id().clone()).validate(check);
     }
 }

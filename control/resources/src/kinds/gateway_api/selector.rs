@@ -2,7 +2,7 @@
 
 use crate::{
     document::field::{enumeration, message},
-    kinds::{check::Check, label_selector::LabelSelector},
+    kinds::{check::ResourceCheck, label_selector::LabelSelector},
 };
 
 message! {
@@ -31,7 +31,7 @@ enumeration! {
 }
 
 impl Namespaces {
-    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck, field: &str) {
         let field = format!("{field}.selector");
         match (&self.selector, self.from == Some(FromNamespaces::Selector)) {
             (None, false) => {}

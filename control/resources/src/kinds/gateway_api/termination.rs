@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{ListenerProtocol, ListenerSpec, ObjectRef, check_required, items};
 use crate::{
     document::field::{enumeration, message},
-    kinds::{check::Check, gateway::TlsMode},
+    kinds::{check::ResourceCheck, gateway::TlsMode},
 };
 
 /// Istio's listener option that enables client certificate validation.
@@ -114,7 +114,7 @@ impl ListenerTls {
         }
     }
 
-    pub(super) fn validate(&self, check: &mut Check, field: &str, protocol: ListenerProtocol) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck, field: &str, protocol: ListenerProtocol) {
         let terminates = self.mode == ListenerTlsMode::Terminate;
         if !terminates && protocol == ListenerProtocol::Https {
             check.error(format_args!("{field}.mode"), "a listener for HTTPS terminates TLS", "use protocol TLS");
@@ -139,7 +139,7 @@ impl ListenerTls {
 }
 
 impl GatewayTls {
-    pub(super) fn validate(&self, check: &mut Check) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck) {
         self.frontend.default.validate(check, "spec.tls.frontend.default");
         let mut ports = BTreeSet::new();
         for (field, FrontendPort { port, tls }) in
@@ -167,7 +167,7 @@ impl GatewayTls {
 }
 
 impl FrontendTls {
-    fn validate(&self, check: &mut Check, field: &str) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
         let Some(validation) = &self.validation else { return };
         let field = format!("{field}.validation.caCertificateRefs");
         for (field, ca_certificate) in items(check, field, &validation.ca_certificate_refs, 1..=16) {

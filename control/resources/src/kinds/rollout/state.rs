@@ -6,7 +6,7 @@ use super::Rollout;
 use crate::{
     Id, Kind, Resource, Spec,
     document::field::{enumeration, message},
-    kinds::{ConfigKind, Names, check::Check},
+    kinds::{ConfigKind, KindNames, check::ResourceCheck},
 };
 
 message! {
@@ -48,11 +48,11 @@ enumeration! {
 }
 
 impl ConfigKind for RolloutState {
-    const NAMES: Names = Names::meshstore("RolloutState", "rolloutstates", &[]);
+    const NAMES: KindNames = KindNames::meshstore("RolloutState", "rolloutstates", &[]);
     const HAS_REFERENCES: bool = false;
     const IS_IMPORTED: bool = true;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         check.percentage("spec.weight", Some(self.weight));
     }
 }

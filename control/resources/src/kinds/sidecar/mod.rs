@@ -8,8 +8,8 @@ use std::{
 };
 
 use super::{
-    ConfigKind, Names, check::Check, destination_rule::ConnectionPoolSettings, service_entry::WorkloadSelector,
-    virtual_service::Destination,
+    ConfigKind, KindNames, check::ResourceCheck, destination_rule::ConnectionPoolSettings,
+    service_entry::WorkloadSelector, virtual_service::Destination,
 };
 use crate::{
     document::{
@@ -123,7 +123,7 @@ enumeration! {
 }
 
 impl ConfigKind for Sidecar {
-    const NAMES: Names = Names::networking("Sidecar", "sidecars", &[]);
+    const NAMES: KindNames = KindNames::networking("Sidecar", "sidecars", &[]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::rejected(
@@ -136,7 +136,7 @@ impl ConfigKind for Sidecar {
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         validate::sidecar(check, self);
     }
 }

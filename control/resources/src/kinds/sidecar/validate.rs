@@ -3,11 +3,11 @@
 use types::Namespace;
 
 use super::{CaptureMode, EgressListener, IngressListener, OutboundTrafficMode, Sidecar, SidecarPort};
-use crate::kinds::{check::Check, destination_rule::check_pool};
+use crate::kinds::{check::ResourceCheck, destination_rule::check_pool};
 
 const NO_UNIX: &str = "Unix sockets are not supported: proxies listen and connect by TCP only";
 
-pub(super) fn sidecar(check: &mut Check, sidecar: &Sidecar) {
+pub(super) fn sidecar(check: &mut ResourceCheck, sidecar: &Sidecar) {
     if let Some(selector) = &sidecar.workload_selector {
         check.selector("spec.workloadSelector.labels", &selector.labels);
     }
@@ -36,7 +36,7 @@ pub(super) fn sidecar(check: &mut Check, sidecar: &Sidecar) {
     }
 }
 
-fn ports<'a>(check: &mut Check, field: &str, ports: impl Iterator<Item = Option<&'a SidecarPort>>) {
+fn ports<'a>(check: &mut ResourceCheck, field: &str, ports: impl Iterator<Item = Option<&'a SidecarPort>>) {
     let mut numbers = Vec::new();
     for (index, port) in ports.enumerate().filter_map(|(index, port)| Some((index, port?))) {
         let field = format!("{field}[{index}].port");
@@ -51,7 +51,7 @@ fn ports<'a>(check: &mut Check, field: &str, ports: impl Iterator<Item = Option<
     }
 }
 
-fn ingress(check: &mut Check, field: &str, listener: &IngressListener) {
+fn ingress(check: &mut ResourceCheck, field: &str, listener: &IngressListener) {
     if listener.port.is_none() {
         check.error(field, "an ingress listener needs a port", "");
     }
@@ -79,7 +79,7 @@ fn ingress(check: &mut Check, field: &str, listener: &IngressListener) {
     check_pool(check, &format!("{field}.connectionPool"), listener.connection_pool.as_ref());
 }
 
-fn egress(check: &mut Check, field: &str, listener: &EgressListener) {
+fn egress(check: &mut ResourceCheck, field: &str, listener: &EgressListener) {
     bind(check, field, &listener.bind);
     if listener.port.is_none() && (listener.capture_mode == CaptureMode::None || !listener.bind.is_empty()) {
         check.warn(field, "without a port, the sidecar opens no listener for these hosts", "add port");
@@ -104,7 +104,7 @@ fn egress(check: &mut Check, field: &str, listener: &EgressListener) {
     }
 }
 
-fn bind(check: &mut Check, field: &str, address: &str) {
+fn bind(check: &mut ResourceCheck, field: &str, address: &str) {
     if address.starts_with("unix:") {
         check.error(format_args!("{field}.bind"), NO_UNIX, "use 127.0.0.1");
     } else if !address.is_empty() {

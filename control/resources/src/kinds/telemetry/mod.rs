@@ -11,8 +11,8 @@ mod validate;
 use std::collections::BTreeMap;
 
 use super::{
-    ConfigKind, Names,
-    check::Check,
+    ConfigKind, KindNames,
+    check::ResourceCheck,
     peer_authentication::MatchLabels,
     policy_scope::{PolicyTargetReference, Scope},
 };
@@ -243,7 +243,7 @@ message! {
 }
 
 impl ConfigKind for Telemetry {
-    const NAMES: Names = Names {
+    const NAMES: KindNames = KindNames {
         kind: "Telemetry",
         group: "telemetry.istio.io",
         versions: &["v1", "v1alpha1"],
@@ -256,7 +256,7 @@ impl ConfigKind for Telemetry {
         Unsupported::rejected("MetricMatch", &["customMetric"], "proxies have only the standard metrics"),
     ];
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         validate::validate(self, check);
     }
 }

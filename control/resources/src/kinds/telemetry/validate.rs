@@ -1,9 +1,9 @@
 //! Validates one `Telemetry` resource.
 
 use super::{CustomTag, FormattedTag, MetricsOverride, TagOperation, TagOverride, Telemetry, Tracing};
-use crate::{document::Code, kinds::check::Check};
+use crate::{document::Code, kinds::check::ResourceCheck};
 
-pub(super) fn validate(telemetry: &Telemetry, check: &mut Check) {
+pub(super) fn validate(telemetry: &Telemetry, check: &mut ResourceCheck) {
     telemetry.scope().validate(check);
     for (index, entry) in telemetry.tracing.iter().enumerate() {
         tracing(entry, &format!("spec.tracing[{index}]"), check);
@@ -20,14 +20,14 @@ pub(super) fn validate(telemetry: &Telemetry, check: &mut Check) {
     }
 }
 
-fn tracing(entry: &Tracing, field: &str, check: &mut Check) {
+fn tracing(entry: &Tracing, field: &str, check: &mut ResourceCheck) {
     check.percentage(format_args!("{field}.randomSamplingPercentage"), entry.random_sampling_percentage);
     for (name, tag) in &entry.custom_tags {
         custom_tag(tag, &format!("{field}.customTags.{name}"), check);
     }
 }
 
-fn custom_tag(tag: &CustomTag, field: &str, check: &mut Check) {
+fn custom_tag(tag: &CustomTag, field: &str, check: &mut ResourceCheck) {
     let CustomTag { literal, environment, header, formatter } = tag;
     let given = [literal.is_some(), environment.is_some(), header.is_some(), formatter.is_some()];
     if given.into_iter().filter(|given| *given).count() != 1 {
@@ -78,7 +78,7 @@ impl TagOverride {
     }
 }
 
-fn metric(given: &MetricsOverride, field: &str, check: &mut Check) {
+fn metric(given: &MetricsOverride, field: &str, check: &mut ResourceCheck) {
     for (name, tag @ TagOverride { operation, value }) in &given.tag_overrides {
         let field = format!("{field}.tagOverrides.{name}");
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';

@@ -5,7 +5,7 @@
 //!   not verify.
 
 use super::VirtualService;
-use crate::{host::MESH, kinds::check::Check};
+use crate::{host::MESH, kinds::check::ResourceCheck};
 
 const PREFIX: &str = "@request.auth.claims";
 
@@ -26,14 +26,14 @@ pub fn path(header: &str) -> Option<Vec<&str>> {
     names.iter().all(|name| !name.is_empty() && !name.contains(['[', ']'])).then_some(names)
 }
 
-pub(super) fn validate(check: &mut Check, field: &str, header: &str) {
+pub(super) fn validate(check: &mut ResourceCheck, field: &str, header: &str) {
     if path(header).is_none() {
         check.error(field, format!("{header:?} names no claim"), format!("write \"{PREFIX}[NAME]\""));
     }
 }
 
 /// Only gateways can match on claims.
-pub(super) fn validate_gateways(check: &mut Check, service: &VirtualService) {
+pub(super) fn validate_gateways(check: &mut ResourceCheck, service: &VirtualService) {
     if service.is_delegate() || service.gateways.iter().any(|gateway| gateway != MESH) {
         return;
     }

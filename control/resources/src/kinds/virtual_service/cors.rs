@@ -5,7 +5,7 @@ use crate::{
         GoDuration, StringMatch,
         field::{enumeration, message},
     },
-    kinds::check::Check,
+    kinds::check::ResourceCheck,
 };
 
 message! {
@@ -44,7 +44,7 @@ enumeration! {
 }
 
 impl CorsPolicy {
-    pub(super) fn validate(&self, check: &mut Check, field: &str) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck, field: &str) {
         if self.allow_origins.is_empty() && self.allow_origin.is_empty() {
             check.warn(field, "the policy allows no origin", "add allowOrigins");
         }

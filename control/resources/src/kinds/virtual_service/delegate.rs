@@ -8,7 +8,7 @@
 use super::VirtualService;
 use crate::{
     document::field::message,
-    kinds::{Kind, check::Check, resource::Id},
+    kinds::{Kind, check::ResourceCheck, resource::Id},
 };
 
 message! {
@@ -31,7 +31,7 @@ impl Delegate {
 }
 
 /// Checks what a virtual service without hosts must not have.
-pub(super) fn validate(check: &mut Check, service: &VirtualService) {
+pub(super) fn validate(check: &mut ResourceCheck, service: &VirtualService) {
     if !service.gateways.is_empty() || !service.tcp.is_empty() || !service.tls.is_empty() {
         let suggestion = "only a delegate has none, and it has no gateways, tcp or tls either";
         check.error("spec.hosts", "at least one host is required", suggestion);

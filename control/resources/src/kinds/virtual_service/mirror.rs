@@ -3,7 +3,7 @@
 use super::{Destination, HttpRoute, validate::destination};
 use crate::{
     document::{Percent, field::message},
-    kinds::check::Check,
+    kinds::check::ResourceCheck,
 };
 
 /// Each mirror multiplies the requests that a proxy sends. Source: the Gateway API's limit on the filters of a rule.
@@ -19,7 +19,7 @@ message! {
     }
 }
 
-pub(super) fn validate(check: &mut Check, field: &str, entry: &HttpRoute) {
+pub(super) fn validate(check: &mut ResourceCheck, field: &str, entry: &HttpRoute) {
     check.percentage(format_args!("{field}.mirrorPercent"), entry.mirror_percent);
     check.percentage(format_args!("{field}.mirrorPercentage.value"), entry.mirror_percentage.as_ref());
     if entry.mirror.is_some() {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 
-use super::{ConfigKind, Names, check::Check};
+use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::{
     document::{
         GoDuration, Percent, StringMatch, Unsupported,
@@ -387,7 +387,7 @@ message! {
 }
 
 impl ConfigKind for VirtualService {
-    const NAMES: Names = Names::networking("VirtualService", "virtualservices", &["vs"]);
+    const NAMES: KindNames = KindNames::networking("VirtualService", "virtualservices", &["vs"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::ignored("L4Match", &["sourceSubnet"], "Istio ignores it, too"),
@@ -403,7 +403,7 @@ impl ConfigKind for VirtualService {
         ),
     ];
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         validate::virtual_service(check, self);
     }
 }

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     document::{StringMatch, did_you_mean},
     host::{MESH, covers},
-    kinds::check::{ADDED_BYTES_MAX, AddedBytes, Check},
+    kinds::check::{ADDED_BYTES_MAX, AddedBytes, ResourceCheck},
 };
 
 /// Largest body of a direct response, bytes: Istio's limit.
@@ -37,7 +37,7 @@ const RETRY_CONDITIONS: &[&str] = &[
     "unavailable",
 ];
 
-pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
+pub(super) fn virtual_service(check: &mut ResourceCheck, service: &VirtualService) {
     if service.is_delegate() {
         delegate::validate(check, service);
     } else {
@@ -69,7 +69,7 @@ pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
 }
 
 /// Warns of `destinationSubnets` in matches that apply to a gateway.
-fn subnets_at_gateways(check: &mut Check, service: &VirtualService) {
+fn subnets_at_gateways(check: &mut ResourceCheck, service: &VirtualService) {
     let mut warn = |field: String, subnets: &[String], gateways: &[String]| {
         let gateways = if gateways.is_empty() { &service.gateways } else { gateways };
         if !subnets.is_empty() && gateways.iter().any(|name| name != MESH) {
@@ -89,7 +89,7 @@ fn subnets_at_gateways(check: &mut Check, service: &VirtualService) {
     }
 }
 
-fn tls_route(check: &mut Check, field: &str, route: &TlsRoute, service: &VirtualService) {
+fn tls_route(check: &mut ResourceCheck, field: &str, route: &TlsRoute, service: &VirtualService) {
     if route.r#match.is_empty() {
         check.error(format_args!("{field}.match"), "a tls route needs a match with sniHosts", "");
     }
@@ -110,7 +110,7 @@ fn tls_route(check: &mut Check, field: &str, route: &TlsRoute, service: &Virtual
     tcp_destinations(check, field, &route.route);
 }
 
-fn http_route(check: &mut Check, field: &str, route: &HttpRoute) {
+fn http_route(check: &mut ResourceCheck, field: &str, route: &HttpRoute) {
     for (index, matched) in route.r#match.iter().enumerate() {
         http_match(check, &format!("{field}.match[{index}]"), matched);
     }
@@ -155,7 +155,7 @@ fn added_bytes(route: &HttpRoute) -> AddedBytes {
 }
 
 /// A route has exactly one action: `route`, `redirect`, `directResponse` or `delegate`.
-fn action(check: &mut Check, field: &str, route: &HttpRoute) {
+fn action(check: &mut ResourceCheck, field: &str, route: &HttpRoute) {
     let actions =
         [!route.route.is_empty(), route.redirect.is_some(), route.direct_response.is_some(), route.delegate.is_some()];
     if actions.into_iter().filter(|set| *set).count() != 1 {
@@ -193,7 +193,7 @@ fn action(check: &mut Check, field: &str, route: &HttpRoute) {
     }
 }
 
-fn redirect(check: &mut Check, field: &str, redirect: &HttpRedirect) {
+fn redirect(check: &mut ResourceCheck, field: &str, redirect: &HttpRedirect) {
     if *redirect == (HttpRedirect { redirect_code: redirect.redirect_code, ..HttpRedirect::default() }) {
         let message = "a redirect without a target would redirect each request to itself";
         check.error(field, message, "set uri, prefixRewrite, authority, scheme or port");
@@ -218,7 +218,7 @@ fn redirect(check: &mut Check, field: &str, redirect: &HttpRedirect) {
     }
 }
 
-fn direct_response(check: &mut Check, field: &str, response: &HttpDirectResponse) {
+fn direct_response(check: &mut ResourceCheck, field: &str, response: &HttpDirectResponse) {
     if !(200..=599).contains(&response.status) {
         check.error(format_args!("{field}.status"), "the status must be from 200 to 599", "");
     }
@@ -236,7 +236,7 @@ fn direct_response(check: &mut Check, field: &str, response: &HttpDirectResponse
     }
 }
 
-fn http_match(check: &mut Check, field: &str, matched: &HttpMatchRequest) {
+fn http_match(check: &mut ResourceCheck, field: &str, matched: &HttpMatchRequest) {
     let parts = [
         ("uri", &matched.uri),
         ("scheme", &matched.scheme),
@@ -294,20 +294,20 @@ fn invalid_namespace(name: &str) -> Option<String> {
 }
 
 /// Istio rejects such a name only in `http` routes.
-fn warn_of_namespace(check: &mut Check, field: &str, name: &str) {
+fn warn_of_namespace(check: &mut ResourceCheck, field: &str, name: &str) {
     if let Some(message) = invalid_namespace(name) {
         check.warn(format_args!("{field}.sourceNamespace"), message, ONE_MATCH_EACH);
     }
 }
 
-fn string_matches(check: &mut Check, field: &str, matches: &BTreeMap<String, StringMatch>) {
+fn string_matches(check: &mut ResourceCheck, field: &str, matches: &BTreeMap<String, StringMatch>) {
     for (name, value) in matches {
         check.string_match(format_args!("{field}.{name}"), value, true);
     }
 }
 
 /// A single destination gets all requests. Of several, at least one needs a weight.
-fn weights(check: &mut Check, field: &str, weights: &[u32]) {
+fn weights(check: &mut ResourceCheck, field: &str, weights: &[u32]) {
     let sum: u64 = weights.iter().copied().map(u64::from).sum();
     if weights.len() > 1 && sum == 0 {
         check.error(format_args!("{field}.route"), "at least one destination needs a weight above 0", "");
@@ -317,7 +317,7 @@ fn weights(check: &mut Check, field: &str, weights: &[u32]) {
     }
 }
 
-pub(super) fn destination(check: &mut Check, field: &str, destination: Option<&Destination>) {
+pub(super) fn destination(check: &mut ResourceCheck, field: &str, destination: Option<&Destination>) {
     let Some(destination) = destination else { return check.error(field, "the route needs a destination", "") };
     if destination.host == "*" {
         check.error(
@@ -333,7 +333,7 @@ pub(super) fn destination(check: &mut Check, field: &str, destination: Option<&D
     }
 }
 
-fn headers(check: &mut Check, field: &str, headers: Option<&Headers>) {
+fn headers(check: &mut ResourceCheck, field: &str, headers: Option<&Headers>) {
     let Some(Headers { request, response }) = headers else { return };
     operations(check, &format!("{field}.request"), request.as_ref(), true);
     operations(check, &format!("{field}.response"), response.as_ref(), false);
@@ -342,7 +342,7 @@ fn headers(check: &mut Check, field: &str, headers: Option<&Headers>) {
 /// Source: Envoy's limit for `request_headers_to_add`.
 const ADDED_HEADERS_MAX: usize = 1000;
 
-fn operations(check: &mut Check, field: &str, operations: Option<&HeaderOperations>, is_request: bool) {
+fn operations(check: &mut ResourceCheck, field: &str, operations: Option<&HeaderOperations>, is_request: bool) {
     let Some(HeaderOperations { set, add, remove }) = operations else { return };
     if set.len() + add.len() > ADDED_HEADERS_MAX {
         check.error(field, format!("set and add may have at most {ADDED_HEADERS_MAX} headers together"), "");
@@ -371,14 +371,14 @@ fn operations(check: &mut Check, field: &str, operations: Option<&HeaderOperatio
     }
 }
 
-fn authority(check: &mut Check, field: &str, host: &str) {
+fn authority(check: &mut ResourceCheck, field: &str, host: &str) {
     if host.contains('%') {
         check.error(field, "a host cannot have command operators: it is sent as it is written", "remove the %");
     }
     check.header_text(field, host);
 }
 
-fn header(check: &mut Check, field: &str, name: &str) {
+fn header(check: &mut ResourceCheck, field: &str, name: &str) {
     if is_authority(name) {
         check.error(field, format!("{name} can only be set, and only on requests"), "use rewrite.authority");
     } else {
@@ -387,7 +387,7 @@ fn header(check: &mut Check, field: &str, name: &str) {
 }
 
 /// Checks the retry policy of a route or of the mesh.
-pub(crate) fn retries(check: &mut Check, field: &str, retries: Option<&HttpRetry>) {
+pub(crate) fn retries(check: &mut ResourceCheck, field: &str, retries: Option<&HttpRetry>) {
     let Some(retries) = retries else { return };
     if retries.attempts > ATTEMPTS_MAX {
         check.error(format_args!("{field}.attempts"), format!("at most {ATTEMPTS_MAX} attempts are allowed"), "");
@@ -409,7 +409,7 @@ pub(crate) fn retries(check: &mut Check, field: &str, retries: Option<&HttpRetry
     }
 }
 
-fn fault(check: &mut Check, field: &str, fault: Option<&HttpFault>) {
+fn fault(check: &mut ResourceCheck, field: &str, fault: Option<&HttpFault>) {
     let Some(fault) = fault else { return };
     if fault.delay.is_none() && fault.abort.is_none() {
         check.error(field, "a fault needs a delay or an abort", "");
@@ -440,7 +440,7 @@ fn fault(check: &mut Check, field: &str, fault: Option<&HttpFault>) {
     }
 }
 
-fn rewrite(check: &mut Check, field: &str, route: &HttpRoute) {
+fn rewrite(check: &mut ResourceCheck, field: &str, route: &HttpRoute) {
     let Some(rewrite) = &route.rewrite else { return };
     let field = format!("{field}.rewrite");
     if rewrite.uri.is_empty() && rewrite.authority.is_empty() && rewrite.uri_regex_rewrite.is_none() {
@@ -466,7 +466,7 @@ fn rewrite(check: &mut Check, field: &str, route: &HttpRoute) {
     }
 }
 
-fn tcp_route(check: &mut Check, field: &str, route: &TcpRoute) {
+fn tcp_route(check: &mut ResourceCheck, field: &str, route: &TcpRoute) {
     for (index, matched) in route.r#match.iter().enumerate() {
         check.port_or_zero(format_args!("{field}.match[{index}].port"), matched.port);
         warn_of_namespace(check, &format!("{field}.match[{index}]"), &matched.source_namespace);
@@ -476,7 +476,7 @@ fn tcp_route(check: &mut Check, field: &str, route: &TcpRoute) {
     tcp_destinations(check, field, &route.route);
 }
 
-fn tcp_destinations(check: &mut Check, field: &str, route: &[TcpDestination]) {
+fn tcp_destinations(check: &mut ResourceCheck, field: &str, route: &[TcpDestination]) {
     if route.is_empty() {
         check.error(format_args!("{field}.route"), "the route needs a destination", "");
     }

@@ -11,8 +11,8 @@ mod probe;
 use std::collections::BTreeMap;
 
 use super::{
-    ConfigKind, Names,
-    check::Check,
+    ConfigKind, KindNames,
+    check::ResourceCheck,
     destination_rule::Locality,
     workload_entry::{NETWORK_LABEL, WorkloadEntry, check_template},
 };
@@ -52,7 +52,7 @@ message! {
 }
 
 impl ConfigKind for WorkloadGroup {
-    const NAMES: Names = Names::networking("WorkloadGroup", "workloadgroups", &["wg"]);
+    const NAMES: KindNames = KindNames::networking("WorkloadGroup", "workloadgroups", &["wg"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[Unsupported::rejected(
         "ReadinessProbe",
@@ -62,7 +62,7 @@ impl ConfigKind for WorkloadGroup {
 
     const HAS_REFERENCES: bool = false;
 
-    fn validate(&self, check: &mut Check) {
+    fn validate(&self, check: &mut ResourceCheck) {
         check.labels("spec.metadata.labels", &self.metadata.labels);
         check_template(check, "spec.template", &self.template);
         if !self.template.address.is_empty() {

@@ -6,7 +6,7 @@ use proto::mesh::HttpProbe;
 
 use crate::{
     document::field::{enumeration, message},
-    kinds::{check::Check, health_check::check_path},
+    kinds::{check::ResourceCheck, health_check::check_path},
 };
 
 message! {
@@ -104,7 +104,7 @@ impl ReadinessProbe {
         }
     }
 
-    pub(super) fn validate(&self, check: &mut Check) {
+    pub(super) fn validate(&self, check: &mut ResourceCheck) {
         let Some((method, host, port)) = self.target() else {
             return check.error("spec.probe", "exactly one of httpGet, tcpSocket and grpc is required", "");
         };
