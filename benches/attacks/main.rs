@@ -46,7 +46,7 @@ struct Args {
 enum Attack {
     /// Without a certificate: 80 connections with large requests that never complete, on the mesh port.
     Unauthenticated,
-    /// The same on the client port: 16 connections with 64 requests each.
+    /// Incomplete requests on the client port: 16 connections with 64 requests each.
     Clients,
     /// 9,000 connections without a certificate that do nothing.
     Idle,
@@ -80,12 +80,12 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// The latencies of the well-behaved client.
-struct Measured {
+struct Latencies {
     put: String,
     caller: String,
 }
 
-async fn measure(mesh: &Mesh, time: Duration) -> anyhow::Result<Measured> {
+async fn measure(mesh: &Mesh, time: Duration) -> anyhow::Result<Latencies> {
     let store = Client::connect(&client::Config::new([mesh.client_address().to_string()]))?;
     let file = |name: &str| mesh.path(&format!("credentials/{name}"));
     let [chain, key, roots] = ["admin.crt", "admin.key", "ca.crt"].map(file);
@@ -103,7 +103,7 @@ async fn measure(mesh: &Mesh, time: Duration) -> anyhow::Result<Measured> {
         Client::connect(&config)?.list_issued(ListIssuedRequest { limit: 1, ..ListIssuedRequest::default() }).await?;
         callers.push(begin.elapsed());
     }
-    Ok(Measured { put: percentiles(puts), caller: percentiles(callers) })
+    Ok(Latencies { put: percentiles(puts), caller: percentiles(callers) })
 }
 
 fn percentiles(mut times: Vec<Duration>) -> String {

@@ -30,15 +30,15 @@ const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Workload {
-    account: String,
+    service_account: String,
     csr: String,
     channel: Channel,
 }
 
 impl Workload {
-    /// Joins with the account's token.
-    pub(crate) async fn join(mesh: &Mesh, account: &str) -> anyhow::Result<Self> {
-        let token = fs::read_to_string(mesh.token_file(account))?;
+    /// Joins with the service account's token.
+    pub(crate) async fn join(mesh: &Mesh, service_account: &str) -> anyhow::Result<Self> {
+        let token = fs::read_to_string(mesh.token_file(service_account))?;
         let bundle = TrustBundle::from_pem(&fs::read(mesh.trust_bundle())?)?;
         let connect = async |svid| -> anyhow::Result<Channel> {
             let credentials = Credentials::new(bundle.clone(), svid)?;
@@ -54,18 +54,18 @@ impl Workload {
         let issued = IstioCertificateServiceClient::new(connect(None).await?).create_certificate(request).await?;
         let chain = issued.into_inner().cert_chain.concat();
         let svid = Svid::from_pem(chain.as_bytes(), key.serialize_pem().as_bytes())?;
-        Ok(Self { account: account.to_owned(), csr, channel: connect(Some(svid)).await? })
+        Ok(Self { service_account: service_account.to_owned(), csr, channel: connect(Some(svid)).await? })
     }
 
     /// Registers again and again, each time with other labels.
     pub(crate) async fn register(self, number: usize) {
-        let request = move |account: String, round: u64| {
+        let request = move |service_account: String, round: u64| {
             let labels =
                 (0..60).map(|label| (format!("app-port.meshstore.io/{label}"), format!("{round}-{}", "v".repeat(40))));
             let workload = Registration {
-                name: format!("{account}-{number}"),
+                name: format!("{service_account}-{number}"),
                 namespace: "default".to_owned(),
-                service_account: account,
+                service_account,
                 labels: labels.collect(),
                 address: "127.0.0.1".to_owned(),
                 ..Registration::default()
@@ -73,8 +73,8 @@ impl Workload {
             RegisterRequest { request: Some(register_request::Request::Workload(workload)) }
         };
         loop {
-            let account = self.account.clone();
-            let requests = stream::iter(0..).map(move |round| request(account.clone(), round));
+            let service_account = self.service_account.clone();
+            let requests = stream::iter(0..).map(move |round| request(service_account.clone(), round));
             if let Ok(responses) = WorkloadsClient::new(self.channel.clone()).register(requests).await {
                 let mut responses = responses.into_inner();
                 while let Ok(Some(_)) = responses.message().await {}
@@ -84,7 +84,7 @@ impl Workload {
 
     /// Subscribes to many names, and again whenever the server closes the stream.
     pub(crate) async fn subscribe(self, messages: usize) {
-        let id = format!("sidecar~127.0.0.1~{}.default~default.svc.cluster.local", self.account);
+        let id = format!("sidecar~127.0.0.1~{}.default~default.svc.cluster.local", self.service_account);
         let request = move |message: usize| DeltaDiscoveryRequest {
             node: Some(Node { id: id.clone(), ..Node::default() }).filter(|_| message == 0),
             type_url: "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment".to_owned(),

@@ -34,7 +34,7 @@ pub(crate) fn proxy(service: usize, instance: usize, is_envoy: bool) -> Profile 
     Profile {
         name: format!("proxy-{instance}"),
         namespace: namespace(service),
-        account: name(service),
+        service_account: name(service),
         hosts: if is_envoy { Vec::new() } else { called(service).map(host).collect() },
     }
 }

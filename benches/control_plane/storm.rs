@@ -152,7 +152,7 @@ async fn register(channel: Channel, profile: Profile) -> anyhow::Result<()> {
         instance: profile.name.clone(),
         name: profile.name,
         namespace: profile.namespace,
-        service_account: profile.account,
+        service_account: profile.service_account,
         address: "127.0.0.1".to_owned(),
         ..Workload::default()
     };

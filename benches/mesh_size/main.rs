@@ -123,7 +123,7 @@ async fn with_subscribers(mesh: &Mesh, admin: &Client, args: &Args, services: us
         Profile {
             name: format!("subscriber-{number}"),
             namespace: "default".to_owned(),
-            account: "subscriber".to_owned(),
+            service_account: "subscriber".to_owned(),
             hosts: called.map(|service| format!("s{service}")).collect(),
         }
     });

@@ -95,15 +95,15 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// Revokes a workload that has an open connection, and waits until the proxy closes that.
-async fn revoke(admin: &Client, mesh: &harness::Mesh, to: SocketAddr, account: &str) -> anyhow::Result<Sample> {
-    let workload = Workload::join(mesh, account).await;
+async fn revoke(admin: &Client, mesh: &harness::Mesh, to: SocketAddr, service_account: &str) -> anyhow::Result<Sample> {
+    let workload = Workload::join(mesh, service_account).await;
     let connection = workload.connect(to).await.context("no connection")?;
     let sent = Instant::now();
     let closed = tokio::spawn(async move {
         connection.closed().await;
         Instant::now()
     });
-    admin.revoke(RevocationTarget::Identity(format!("default/{account}")), "benchmark").await?;
+    admin.revoke(RevocationTarget::Identity(format!("default/{service_account}")), "benchmark").await?;
     let returned = Instant::now();
     let closed = tokio::time::timeout(DEADLINE, closed).await.context("the connection stays open")??;
     Ok(Sample { since_sent: closed - sent, since_returned: closed.saturating_duration_since(returned) })

@@ -34,7 +34,7 @@ use clap::Parser;
 use self::{
     cluster::Cluster,
     server::Server,
-    workload::{Measured, Workload},
+    workload::{RoundResult, Workload},
 };
 
 /// Compares the store with etcd.
@@ -135,13 +135,13 @@ fn is_installed(etcd: &str) -> bool {
 }
 
 async fn measure(workload: &Workload, servers: &[Server], rounds: usize, span: Duration) -> anyhow::Result<()> {
-    let mut measured: Vec<Vec<Measured>> = servers.iter().map(|_| Vec::new()).collect();
+    let mut measured: Vec<Vec<RoundResult>> = servers.iter().map(|_| Vec::new()).collect();
     for _ in 0..rounds {
         for (server, measured) in servers.iter().zip(&mut measured) {
             measured.push(workload.run(server, span).await?);
         }
     }
-    let medians: Vec<_> = measured.iter().map(|rounds| Measured::median(rounds)).collect();
+    let medians: Vec<_> = measured.iter().map(|rounds| RoundResult::median(rounds)).collect();
     for (server, median) in servers.iter().zip(&medians) {
         println!(
             "{:18} {:10} {:>9.0} {:>6.2} {:>8.2} {:>8.2} {:>9.1} {:>9.1}",

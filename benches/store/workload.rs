@@ -74,7 +74,7 @@ impl fmt::Display for Workload {
 
 impl Workload {
     /// Runs the workload for `span`. A rejected request or an empty read is an error.
-    pub(crate) async fn run(&self, server: &Server, span: Duration) -> anyhow::Result<Measured> {
+    pub(crate) async fn run(&self, server: &Server, span: Duration) -> anyhow::Result<RoundResult> {
         let count = self.clients.min(CONNECTIONS_MAX);
         let is_reading = matches!(self.operation, Operation::Get | Operation::Serializable | Operation::Range);
         let endpoints = server.endpoints(is_reading).await?;
@@ -119,7 +119,7 @@ impl Workload {
         }
         let operations = if self.operation == Operation::Watch { events } else { latencies.len() };
         let cpu = (server_after.saturating_sub(server_before), client_after.saturating_sub(client_before));
-        Ok(Measured::of(operations, latencies, span, cpu))
+        Ok(RoundResult::of(operations, latencies, span, cpu))
     }
 }
 
@@ -176,7 +176,7 @@ async fn closed_loop(
 
 /// The results of a round.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Measured {
+pub(crate) struct RoundResult {
     /// Number of responses, or of events delivered to watchers.
     pub(crate) ops_per_second: f64,
     pub(crate) p50_ms: f64,
@@ -185,7 +185,7 @@ pub(crate) struct Measured {
     pub(crate) client_us_per_op: f64,
 }
 
-impl Measured {
+impl RoundResult {
     #[expect(clippy::cast_precision_loss, reason = "counts of a few seconds are far below 2^52")]
     fn of(
         operations: usize,

@@ -50,7 +50,7 @@ struct ClusterSummary {
     eds_cluster_config: Option<Bytes>,
 }
 
-/// The same for a `RouteConfiguration`.
+/// The one field of a `RouteConfiguration` that is needed.
 #[derive(Message)]
 struct RoutesSummary {
     #[prost(bytes = "bytes", optional, tag = "9")]

@@ -42,7 +42,7 @@ pub(crate) struct Profile {
     pub(crate) name: String,
     pub(crate) namespace: String,
     /// Also its label `app`.
-    pub(crate) account: String,
+    pub(crate) service_account: String,
     /// The hosts that it loads on demand, as our proxy. Without any, it subscribes to everything, as Envoy 1.40.
     pub(crate) hosts: Vec<String>,
 }
@@ -53,8 +53,8 @@ impl Profile {
         let config = agent::Config {
             name: self.name.clone(),
             namespace: Namespace::parse(&self.namespace)?,
-            service_account: ServiceAccount::parse(&self.account)?,
-            labels: [("app".to_owned(), self.account.clone()), ("version".to_owned(), "v1".to_owned())].into(),
+            service_account: ServiceAccount::parse(&self.service_account)?,
+            labels: [("app".to_owned(), self.service_account.clone()), ("version".to_owned(), "v1".to_owned())].into(),
             http_outbound: Some(15001),
             inbound: vec![agent::InboundPort {
                 name: "http".to_owned(),
@@ -111,7 +111,7 @@ impl Subscriber {
         let key = KeyPair::generate()?;
         let request = IssueCertificateRequest {
             namespace: profile.namespace.clone(),
-            service_account: profile.account.clone(),
+            service_account: profile.service_account.clone(),
             csr: CertificateParams::default().serialize_request(&key)?.pem()?,
             ttl_seconds: 0,
         };

@@ -12,9 +12,9 @@ use types::{SpiffeId, TrustDomain};
 use x509_parser::{certificate::TbsCertificate, prelude::FromDer};
 
 use crate::{
-    Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken, CreateToken, DeleteToken,
-    Issue, Labels, LeafIndex, Ledger, LedgerCommand, LedgerResponse, LedgerView, PrepareCa, Profile, RevocationTarget,
-    Revoke, RotationStep, Time, TokenId, csr, der,
+    AdmitMember, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken, CreateToken,
+    DeleteToken, Issue, Labels, LeafIndex, Ledger, LedgerCommand, LedgerResponse, LedgerView, PrepareCa, Profile,
+    RevocationTarget, Revoke, RotationStep, Time, TokenId, csr, der,
 };
 
 /// When the ledger is created; its issuing certificate expires 30 days later.
@@ -93,7 +93,7 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
         0 => LedgerCommand::Tick { time },
         1 => {
             let token_hash = hash(next());
-            let spiffe_id = account(next());
+            let spiffe_id = spiffe_id_of(next());
             let expires = expires(next());
             let labels = labels(next());
             LedgerCommand::CreateToken(CreateToken { time, token_hash, spiffe_id, expires, labels })
@@ -113,7 +113,7 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
         4 => {
             let token_hash = hash(next());
             let nonce = [next() % 3; 32];
-            LedgerCommand::Admit(Admit { time, token_hash, nonce, member: next().into() })
+            LedgerCommand::AdmitMember(AdmitMember { time, token_hash, nonce, member: next().into() })
         }
         5 => LedgerCommand::PrepareCa(PrepareCa {
             time,
@@ -137,7 +137,7 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
             })
         }
         6 => {
-            let spiffe_id = account(next());
+            let spiffe_id = spiffe_id_of(next());
             let app = "x".repeat((next() % 4).into());
             LedgerCommand::ClaimApp(ClaimApp { time, spiffe_id, app })
         }
@@ -145,7 +145,7 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
         7 => LedgerCommand::RevokeTokens,
         9 => {
             let target = match next() % 4 {
-                0 => RevocationTarget::Identity(account(next())),
+                0 => RevocationTarget::Identity(spiffe_id_of(next())),
                 1 => RevocationTarget::Serial([next(); 16]),
                 2 => RevocationTarget::Key(Sha256::digest(spki(&key_bits(next()))).into()),
                 _ => RevocationTarget::Token(TokenId::of(&hash(next()))),
@@ -167,18 +167,18 @@ fn issue_command(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
     let names = next();
     let caller = match caller % 8 {
         0 => Caller::Token(hash(caller / 4)),
-        1 => Caller::Svid(account(caller / 4)),
-        2 => Caller::Certificate(account(caller / 4), [1 + caller / 64; 16]),
+        1 => Caller::Svid(spiffe_id_of(caller / 4)),
+        2 => Caller::Certificate(spiffe_id_of(caller / 4), [1 + caller / 64; 16]),
         3 => Caller::AttestedWorkload(AttestedWorkload {
-            proxy: account(caller / 4),
+            proxy: spiffe_id_of(caller / 4),
             serial: [1; 16],
             entry: "default/a".to_owned(),
             selectors: vec!["unix:uid:1".to_owned(); usize::from(caller / 64)],
         }),
-        4 => Caller::Administrator(account(caller / 4)),
-        6 => Caller::TracedToken(hash(caller / 4)),
+        4 => Caller::Administrator(spiffe_id_of(caller / 4)),
+        6 => Caller::RecordedToken(hash(caller / 4)),
         7 => Caller::Pod(crate::AttestedPod { name: "a".to_owned(), uid: caller.to_string(), node: String::new() }),
-        _ => Caller::Admin,
+        _ => Caller::Internal,
     };
     let mut serial = [next(); 16];
     serial[15] = next();
@@ -193,7 +193,7 @@ fn issue_command(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
         profile: Profile::SvidV1,
         issuer_key_id: issuer(names / 24),
         caller,
-        spiffe_id: account(requested),
+        spiffe_id: spiffe_id_of(requested),
         dns,
         ips: vec![[127, 0, 0, 1].into(); usize::from(names / 12 % 2)],
         spki,
@@ -227,7 +227,7 @@ fn labels(number: u8) -> Option<Labels> {
     (end > 0).then(|| (1..end).map(label).collect())
 }
 
-fn account(number: u8) -> SpiffeId {
+fn spiffe_id_of(number: u8) -> SpiffeId {
     let ids = [
         "spiffe://cluster.local/ns/default/sa/a",
         "spiffe://cluster.local/ns/default/sa/b",
@@ -281,7 +281,7 @@ impl TestLedger {
                 (Ok(LedgerResponse::Issued(leaf_index)), LedgerCommand::Issue(issue)) => {
                     // The same request may get the same response again.
                     let is_new = self.leaf_indexes.insert(leaf_index.get());
-                    if let (true, Caller::Token(hash) | Caller::TracedToken(hash)) = (is_new, &issue.caller) {
+                    if let (true, Caller::Token(hash) | Caller::RecordedToken(hash)) = (is_new, &issue.caller) {
                         assert!(self.used.insert(*hash), "a token is single-use");
                     }
                     issued.push((leaf_index, issue));
@@ -325,7 +325,7 @@ mod tests {
 
     #[test]
     fn a_token_is_created_and_consumed() {
-        // Creates token 1 of account 0 for 4 steps, then uses it twice for key 9 and once for key 8.
+        // Creates token 1 of identity 0 for 4 steps, then uses it twice for key 9 and once for key 8.
         let (token, issue_command) = ([1, 0, 1, 0, 4, 2], |key, serial| [2, 0, 6, 0, 3, serial, serial, key, 96]);
         let bytes = [&token[..], &issue_command(9, 1), &issue_command(9, 2), &issue_command(8, 3)].concat();
         let commands: Vec<_> = commands(&bytes).into_iter().map(|(_, command)| command).collect();

@@ -51,7 +51,7 @@ use crate::{
 
 /// Longest accepted message: a certificate signing request, and space for Istio's metadata.
 const MESSAGE_BYTES_MAX: usize = 2 * CSR_BYTES_MAX;
-/// The same for administrators, who send the files of a plugged-in CA.
+/// Longest accepted message of administrators, who send the files of a plugged-in CA.
 const ADMIN_MESSAGE_BYTES_MAX: usize = 128 << 10;
 
 /// Authenticates Kubernetes pods.
@@ -144,7 +144,7 @@ impl CertificateService {
         let Some(serial) = serial else { return Ok(()) };
         let record = self.issuer.record(&serial).await.map_err(status)?;
         let Some(host) = record.as_ref().and_then(IssuedRecord::granted_to) else { return Ok(()) };
-        workloads::allowing(&self.policy, host, id, &[]).map(drop)
+        workloads::find_entry(&self.policy, host, id, &[]).map(drop)
     }
 
     /// A proxy that was disconnected while its certificate expired may have missed a revocation.

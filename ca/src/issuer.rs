@@ -36,8 +36,8 @@ pub use bundle_publisher::publish_trust_bundle;
 pub use credential::{Certificate, Credential};
 pub use ledger_clock::keep_ledger_time;
 pub(crate) use proofs::Proof;
-pub use revocation::Revoked;
-pub use rotation::{CaStatus, LaggingProxies, LaggingUnknown, run_rotation};
+pub use revocation::RevocationCounts;
+pub use rotation::{CaStatus, LaggingProxies, LaggingProxiesError, run_rotation};
 pub use server_identity::{ServerIdentity, ServerIdentityError};
 pub use trust_bundle::TrustBundleSnapshot;
 
@@ -265,7 +265,7 @@ impl Issuer {
         {
             return Err(IssueError::SpiffeIdMismatch { token: Box::new(spiffe_id), requested: Box::new(requested) });
         }
-        let caller = if self.log.release() >= WITH_LABELS { Caller::TracedToken(hash) } else { Caller::Token(hash) };
+        let caller = if self.log.release() >= WITH_LABELS { Caller::RecordedToken(hash) } else { Caller::Token(hash) };
         self.sign_csr(caller, spiffe_id, csr, ttl).await
     }
 
@@ -308,13 +308,13 @@ impl Issuer {
             ))
         })?;
         let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), account);
-        let caller = if self.log.release() >= WITH_LABELS { Caller::Administrator(by) } else { Caller::Admin };
+        let caller = if self.log.release() >= WITH_LABELS { Caller::Administrator(by) } else { Caller::Internal };
         self.sign_csr(caller, id, csr, ttl).await
     }
 
     /// Issues a certificate with a key that is generated here: for the administrator at bootstrap, or for this member.
     /// `ttl`: at most 366 days. The certificate never outlives the issuing certificate.
-    pub async fn issue_own(
+    pub async fn issue_internal(
         &self,
         spiffe_id: SpiffeId,
         dns: Vec<String>,
@@ -324,7 +324,7 @@ impl Issuer {
         let key = SigningKey::generate()?;
         let spki = key.spki.into();
         let certificate =
-            self.record_and_sign(IssueRequest { caller: Caller::Admin, spiffe_id, dns, ips, spki, ttl }).await?;
+            self.record_and_sign(IssueRequest { caller: Caller::Internal, spiffe_id, dns, ips, spki, ttl }).await?;
         Ok(Credential::new(certificate, &key.pkcs8))
     }
 

@@ -45,14 +45,14 @@ pub(crate) use self::{
 };
 pub use self::{
     command::{
-        Admit, AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken,
+        AdmitMember, AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken,
         CreateToken, DeleteToken, Issue, Labels, LedgerCommand, PrepareCa, Profile, RotationStep,
     },
     lineage::{Delegator, Lineage},
-    listing::{Issued, IssuedPage, IssuedQuery},
+    listing::{IssuedPage, IssuedQuery, ListedCertificate},
     member_token::MemberToken,
     merkle::TreeHead,
-    plugged_in::{PendingCsr, PluggedIn},
+    plugged_in::{PendingCsr, PluggedInCa},
     record::{IssuedRecord, LeafIndex},
     rejection::Rejection,
     revocation::{Revocation, RevocationTarget, Revoke},
@@ -87,7 +87,7 @@ pub enum LedgerResponse {
     /// The certificate is recorded in this entry and can be signed. A retry gets the entry of the first request.
     Issued(LeafIndex),
     /// The member token's bearer is admitted as this member. The request is idempotent.
-    Admitted(u64),
+    MemberAdmitted(u64),
     /// The command has revoked this many valid certificates and unused join tokens.
     Revoked {
         /// Certificates.
@@ -156,27 +156,33 @@ impl Ledger {
     /// Errors that must stop the member. Rejections for the caller are in the [`Outcome`].
     pub fn apply(&mut self, batch: &mut Batch, log_index: u64, command: LedgerCommand) -> Result<Outcome, LedgerError> {
         let checked = match &command {
-            LedgerCommand::CaInit(ca_init) => self.check_ca_init(ca_init).map(Accepted::Record),
-            LedgerCommand::CreateToken(token) => self.check_token(token).map(Accepted::Record),
-            LedgerCommand::DeleteToken(deletion) => self.check_deletion(deletion).map(Accepted::Record),
+            LedgerCommand::CaInit(ca_init) => self.check_ca_init(ca_init).map(CheckOutcome::Record),
+            LedgerCommand::CreateToken(token) => self.check_token(token).map(CheckOutcome::Record),
+            LedgerCommand::DeleteToken(deletion) => self.check_deletion(deletion).map(CheckOutcome::Record),
             LedgerCommand::Issue(issue) => self.check_issue(issue),
-            LedgerCommand::CreateMemberToken(create) => self.check_create_member_token(create).map(Accepted::Record),
-            LedgerCommand::Admit(admit) => self.check_admit(admit),
-            LedgerCommand::PrepareCa(new) => self.check_preparation(new).map(Accepted::Record),
-            LedgerCommand::AdvanceRotation(step) => self.check_step(step).map(Accepted::Record),
+            LedgerCommand::CreateMemberToken(create) => {
+                self.check_create_member_token(create).map(CheckOutcome::Record)
+            }
+            LedgerCommand::AdmitMember(admit) => self.check_admission(admit),
+            LedgerCommand::PrepareCa(new) => self.check_preparation(new).map(CheckOutcome::Record),
+            LedgerCommand::AdvanceRotation(step) => self.check_step(step).map(CheckOutcome::Record),
             LedgerCommand::CreateCaCsr(pending) => self.check_csr(pending),
-            LedgerCommand::BundleFetched { time } => self.time_after(*time).map(Accepted::Record).map_err(Into::into),
-            LedgerCommand::ClaimApp(claim) => self.check_claim(claim).map(Accepted::Record),
-            LedgerCommand::Revoke(revoke) => self.check_revocation(revoke).map(Accepted::Record),
+            LedgerCommand::BundleFetched { time } => {
+                self.time_after(*time).map(CheckOutcome::Record).map_err(Into::into)
+            }
+            LedgerCommand::ClaimApp(claim) => self.check_claim(claim).map(CheckOutcome::Record),
+            LedgerCommand::Revoke(revoke) => self.check_revocation(revoke).map(CheckOutcome::Record),
             // Without a time, so that it works in a ledger that is far behind the clock.
-            LedgerCommand::RevokeTokens => self.time_after(self.head.time).map(Accepted::Record).map_err(Into::into),
+            LedgerCommand::RevokeTokens => {
+                self.time_after(self.head.time).map(CheckOutcome::Record).map_err(Into::into)
+            }
             LedgerCommand::Tick { time } => return self.tick(batch, *time),
         };
         match checked {
             Err(CheckError::Rejected(rejection)) => Ok(Err(rejection)),
             Err(CheckError::Ledger(error)) => Err(error),
-            Ok(Accepted::Duplicate(response)) => Ok(Ok(response)),
-            Ok(Accepted::Record(time)) => self.record(batch, log_index, time, command).map(Ok),
+            Ok(CheckOutcome::Duplicate(response)) => Ok(Ok(response)),
+            Ok(CheckOutcome::Record(time)) => self.record(batch, log_index, time, command).map(Ok),
         }
     }
 
@@ -254,7 +260,7 @@ impl Ledger {
         let mut entry = Writer::default();
         entry.time(time).bytes(&command.encode());
         self.trust_bundle_changed |= command.changes_trust_bundle();
-        let position = Position { leaf_index, log_index, time };
+        let position = EntryPosition { leaf_index, log_index, time };
         let mut response = LedgerResponse::Recorded(leaf_index);
         match command {
             LedgerCommand::CaInit(ca_init) => {
@@ -269,7 +275,7 @@ impl Ledger {
                 response = LedgerResponse::Issued(leaf_index);
             }
             LedgerCommand::CreateMemberToken(create) => self.put_member_token(batch, create),
-            LedgerCommand::Admit(admit) => response = self.put_admission(batch, &admit)?,
+            LedgerCommand::AdmitMember(admit) => response = self.put_admission(batch, &admit)?,
             LedgerCommand::PrepareCa(new) => self.prepare_ca(batch, position, new)?,
             LedgerCommand::AdvanceRotation(step) => self.advance_rotation(batch, time, &step)?,
             LedgerCommand::CreateCaCsr(pending) => self.rows.put(batch, key::PENDING_CSR.to_vec(), pending.encode()),
@@ -302,7 +308,7 @@ impl Ledger {
 }
 
 /// The result of the checks for a command that is not rejected.
-enum Accepted {
+enum CheckOutcome {
     /// Record the command, with this ledger time.
     Record(Time),
     /// The command is a retry of an earlier one, which had this response.
@@ -320,7 +326,7 @@ enum CheckError {
 
 /// Leaf index, log index and time of an entry.
 #[derive(Clone, Copy)]
-struct Position {
+struct EntryPosition {
     leaf_index: LeafIndex,
     log_index: u64,
     time: Time,

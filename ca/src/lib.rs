@@ -43,15 +43,16 @@ mod token;
 pub use csr::CsrError;
 pub use grpc::{PodAttestor, ca_admin_service, certificate_service, jwt_svid_service, proof_service};
 pub use issuer::{
-    CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, LaggingUnknown, Limits, Revoked,
-    ServerIdentity, ServerIdentityError, TrustBundleSnapshot, keep_ledger_time, publish_trust_bundle, run_rotation,
+    CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, LaggingProxiesError, Limits,
+    RevocationCounts, ServerIdentity, ServerIdentityError, TrustBundleSnapshot, keep_ledger_time, publish_trust_bundle,
+    run_rotation,
 };
 pub use ledger::{
-    Admit, AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateMemberToken,
-    CreateToken, DecodeError, Delegator, DeleteToken, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels,
-    LeafIndex, Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, MemberToken, Outcome,
-    PendingCsr, PluggedIn, PrepareCa, Profile, Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId,
-    TreeHead, TrustedCa, UnusedToken, UnusedTokens,
+    AdmitMember, AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateMemberToken,
+    CreateToken, DecodeError, Delegator, DeleteToken, Issue, IssuedPage, IssuedQuery, IssuedRecord, Labels, LeafIndex,
+    Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, ListedCertificate, MemberToken, Outcome,
+    PendingCsr, PluggedInCa, PrepareCa, Profile, Rejection, Revocation, RevocationTarget, Revoke, RotationStep,
+    TokenId, TreeHead, TrustedCa, UnusedToken, UnusedTokens,
 };
 pub use log::{Log, LogError};
 pub use registration_policy::RegistrationPolicy;

@@ -50,12 +50,12 @@ pub(crate) struct IssuerFields {
 }
 
 impl IssuerFields {
-    /// Those of a CA that the mesh has generated.
-    pub(crate) fn generated(tier: Tier, key: &KeyId) -> Self {
+    /// The issuer fields of a CA that the mesh has generated.
+    pub(crate) fn generated(tier: CaTier, key: &KeyId) -> Self {
         Self { name: ca_name(tier, key).into(), key_identifier: key.to_vec().into(), algorithm: Algorithm::P256Sha256 }
     }
 
-    /// Those of any CA. `None` if it has no subject key identifier, or an unsupported key.
+    /// The issuer fields of any CA. `None` if it has no subject key identifier, or an unsupported key.
     pub(crate) fn of(ca: &X509Certificate<'_>) -> Option<Self> {
         Some(Self {
             name: ca.subject().as_raw().to_vec().into(),
@@ -90,7 +90,7 @@ pub(crate) fn leaf_tbs(leaf: &Leaf<'_>) -> Vec<u8> {
         // Must be critical, since the subject is empty.
         extension(SUBJECT_ALT_NAME, true, &subject_alt_names(leaf)),
     ];
-    let names = Names { issuer: leaf.issuer, subject: &der::sequence(&[]) };
+    let names = IssuerAndSubject { issuer: leaf.issuer, subject: &der::sequence(&[]) };
     tbs(leaf.serial, names, (leaf.not_before, leaf.not_after), leaf.spki, &extensions)
 }
 
@@ -106,14 +106,14 @@ fn subject_alt_names(leaf: &Leaf<'_>) -> Vec<u8> {
 
 /// The two certificates of a CA.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tier {
+pub(crate) enum CaTier {
     Root,
     Issuing,
 }
 
 /// The content of a CA's certificate.
 pub(crate) struct CaCertificate<'a> {
-    pub(crate) tier: Tier,
+    pub(crate) tier: CaTier,
     pub(crate) serial: &'a Serial,
     pub(crate) trust_domain: &'a TrustDomain,
     pub(crate) not_before: Time,
@@ -128,12 +128,12 @@ pub(crate) struct CaCertificate<'a> {
 pub(crate) fn ca_tbs(certificate: &CaCertificate<'_>) -> Vec<u8> {
     let mut extensions = ca_extensions(certificate.tier);
     extensions.push(subject_key_id(certificate.subject_key));
-    if certificate.tier == Tier::Issuing {
+    if certificate.tier == CaTier::Issuing {
         extensions.push(authority_key_id(certificate.root_key));
     }
     extensions.push(trust_domain_name(certificate.trust_domain));
-    let names = Names {
-        issuer: &IssuerFields::generated(Tier::Root, certificate.root_key),
+    let names = IssuerAndSubject {
+        issuer: &IssuerFields::generated(CaTier::Root, certificate.root_key),
         subject: &ca_name(certificate.tier, certificate.subject_key),
     };
     let validity = (certificate.not_before, certificate.not_after);
@@ -148,14 +148,14 @@ pub(crate) fn anchor_tbs(
     trust_domain: &TrustDomain,
     validity: (Time, Time),
 ) -> Vec<u8> {
-    let mut extensions = ca_extensions(Tier::Issuing);
+    let mut extensions = ca_extensions(CaTier::Issuing);
     extensions.extend([subject_key_id(&ca.key_identifier), trust_domain_name(trust_domain)]);
-    tbs(serial, Names { issuer: ca, subject: &ca.name }, validity, spki, &extensions)
+    tbs(serial, IssuerAndSubject { issuer: ca, subject: &ca.name }, validity, spki, &extensions)
 }
 
 /// The to-be-signed bytes of the request for a plugged-in CA's certificate. Source: RFC 2986, section 4.1.
 pub(crate) fn ca_request_tbs(spki: &[u8], key: &KeyId, trust_domain: &TrustDomain) -> Vec<u8> {
-    let mut extensions = ca_extensions(Tier::Issuing);
+    let mut extensions = ca_extensions(CaTier::Issuing);
     extensions.extend([subject_key_id(key), trust_domain_name(trust_domain)]);
     let requested = der::sequence(&[der::oid(EXTENSION_REQUEST), der::set(&der::sequence(&extensions))]);
     der::sequence(&[
@@ -166,9 +166,9 @@ pub(crate) fn ca_request_tbs(spki: &[u8], key: &KeyId, trust_domain: &TrustDomai
     ])
 }
 
-fn ca_extensions(tier: Tier) -> Vec<Vec<u8>> {
+fn ca_extensions(tier: CaTier) -> Vec<Vec<u8>> {
     let mut constraints = vec![der::boolean_true()];
-    if tier == Tier::Issuing {
+    if tier == CaTier::Issuing {
         constraints.push(der::integer(&[0])); // pathLenConstraint 0: it may sign leaves only
     }
     vec![key_usage(CERTIFICATE_SIGNING), extension(BASIC_CONSTRAINTS, true, &der::sequence(&constraints))]
@@ -179,10 +179,10 @@ fn trust_domain_name(trust_domain: &TrustDomain) -> Vec<u8> {
 }
 
 /// A CA's subject name. It contains the key's identifier, so that verifiers find the issuer by name alone.
-fn ca_name(tier: Tier, key: &KeyId) -> Vec<u8> {
+fn ca_name(tier: CaTier, key: &KeyId) -> Vec<u8> {
     let title = match tier {
-        Tier::Root => "meshstore root",
-        Tier::Issuing => tls::ISSUING_CA_NAME,
+        CaTier::Root => "meshstore root",
+        CaTier::Issuing => tls::ISSUING_CA_NAME,
     };
     name(title, key)
 }
@@ -212,12 +212,18 @@ pub(crate) fn decode_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
 }
 
 #[derive(Clone, Copy)]
-struct Names<'a> {
+struct IssuerAndSubject<'a> {
     issuer: &'a IssuerFields,
     subject: &'a [u8],
 }
 
-fn tbs(serial: &Serial, names: Names<'_>, validity: (Time, Time), spki: &[u8], extensions: &[Vec<u8>]) -> Vec<u8> {
+fn tbs(
+    serial: &Serial,
+    names: IssuerAndSubject<'_>,
+    validity: (Time, Time),
+    spki: &[u8],
+    extensions: &[Vec<u8>],
+) -> Vec<u8> {
     der::sequence(&[
         der::explicit(0, &der::integer(&[2])), // version 3
         der::integer(serial),

@@ -10,15 +10,15 @@ type EntryLookup = dyn Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + S
 #[derive(Clone, derive_more::Debug)]
 #[debug("RegistrationPolicy")]
 pub struct RegistrationPolicy {
-    allowing: Arc<EntryLookup>,
+    find_entry: Arc<EntryLookup>,
     is_ready: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl RegistrationPolicy {
-    /// `allowing`: gets the proxy's identity, that of the workload, and the workload's selectors. Returns the name of the
+    /// `find_entry`: gets the identities of the proxy and the workload, and the selectors. Returns the name of the
     /// entry that allows it.
-    pub fn new(allowing: impl Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync + 'static) -> Self {
-        Self { allowing: Arc::new(allowing), is_ready: Arc::new(|| true) }
+    pub fn new(find_entry: impl Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync + 'static) -> Self {
+        Self { find_entry: Arc::new(find_entry), is_ready: Arc::new(|| true) }
     }
 
     /// Until `is_ready` holds, callers get a retryable error.
@@ -31,8 +31,8 @@ impl RegistrationPolicy {
         (self.is_ready)()
     }
 
-    pub(crate) fn allowing(&self, proxy: &SpiffeId, identity: &SpiffeId, selectors: &[String]) -> Option<String> {
-        (self.allowing)(proxy, identity, selectors)
+    pub(crate) fn find_entry(&self, proxy: &SpiffeId, identity: &SpiffeId, selectors: &[String]) -> Option<String> {
+        (self.find_entry)(proxy, identity, selectors)
     }
 }
 

@@ -113,8 +113,8 @@ pub(crate) fn trust_domain() -> TrustDomain {
     TrustDomain::parse("cluster.local").unwrap()
 }
 
-pub(crate) fn id(namespace: &str, account: &str) -> SpiffeId {
-    SpiffeId::parse(&format!("spiffe://cluster.local/ns/{namespace}/sa/{account}")).unwrap()
+pub(crate) fn id(namespace: &str, service_account: &str) -> SpiffeId {
+    SpiffeId::parse(&format!("spiffe://cluster.local/ns/{namespace}/sa/{service_account}")).unwrap()
 }
 
 pub(crate) fn time(seconds: u64) -> Time {

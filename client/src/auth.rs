@@ -67,7 +67,7 @@ pub struct RoleGetResponse {
     pub permissions: Vec<Permission>,
 }
 
-type Acknowledged = Result<(Header, Revision), ClientError>;
+type HeaderResult = Result<(Header, Revision), ClientError>;
 
 /// etcd's `Auth` service. Changes return the responding member and the store's revision. They fail with
 /// [`ClientError::Rejected`] if a name exists already or is unknown, and with [`ClientError::Denied`] without the role `root`.
@@ -76,7 +76,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if it has not.
-    pub async fn auth_enable(&self) -> Acknowledged {
+    pub async fn auth_enable(&self) -> HeaderResult {
         let response = rpc!(self, Retry::IfUnsent, AuthClient::auth_enable(pb::AuthEnableRequest {}))?;
         Header::with_revision(response.header, None)
     }
@@ -85,7 +85,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn auth_disable(&self) -> Acknowledged {
+    pub async fn auth_disable(&self) -> HeaderResult {
         let response = rpc!(self, Retry::IfUnsent, AuthClient::auth_disable(pb::AuthDisableRequest {}))?;
         Header::with_revision(response.header, None)
     }
@@ -105,7 +105,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn user_add(&self, name: &str, password: Option<&Password>) -> Acknowledged {
+    pub async fn user_add(&self, name: &str, password: Option<&Password>) -> HeaderResult {
         let request = pb::AuthUserAddRequest {
             name: name.to_owned(),
             password: password.map(Password::expose_secret).unwrap_or_default(),
@@ -140,7 +140,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn user_delete(&self, name: &str) -> Acknowledged {
+    pub async fn user_delete(&self, name: &str) -> HeaderResult {
         let request = pb::AuthUserDeleteRequest { name: name.to_owned() };
         Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::user_delete(request))?.header, None)
     }
@@ -149,7 +149,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn user_change_password(&self, name: &str, password: &Password) -> Acknowledged {
+    pub async fn user_change_password(&self, name: &str, password: &Password) -> HeaderResult {
         let request = pb::AuthUserChangePasswordRequest {
             name: name.to_owned(),
             password: password.expose_secret(),
@@ -162,7 +162,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn user_grant_role(&self, user: &str, role: &str) -> Acknowledged {
+    pub async fn user_grant_role(&self, user: &str, role: &str) -> HeaderResult {
         let request = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
         Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::user_grant_role(request))?.header, None)
     }
@@ -171,7 +171,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn user_revoke_role(&self, user: &str, role: &str) -> Acknowledged {
+    pub async fn user_revoke_role(&self, user: &str, role: &str) -> HeaderResult {
         let request = pb::AuthUserRevokeRoleRequest { name: user.to_owned(), role: role.to_owned() };
         Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::user_revoke_role(request))?.header, None)
     }
@@ -180,7 +180,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn role_add(&self, name: &str) -> Acknowledged {
+    pub async fn role_add(&self, name: &str) -> HeaderResult {
         let request = pb::AuthRoleAddRequest { name: name.to_owned() };
         Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::role_add(request))?.header, None)
     }
@@ -211,7 +211,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn role_delete(&self, name: &str) -> Acknowledged {
+    pub async fn role_delete(&self, name: &str) -> HeaderResult {
         let request = pb::AuthRoleDeleteRequest { role: name.to_owned() };
         Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::role_delete(request))?.header, None)
     }
@@ -220,7 +220,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn role_grant_permission(&self, role: &str, permission: Permission) -> Acknowledged {
+    pub async fn role_grant_permission(&self, role: &str, permission: Permission) -> HeaderResult {
         let request = pb::AuthRoleGrantPermissionRequest { name: role.to_owned(), perm: Some(permission.into_wire()) };
         Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::role_grant_permission(request))?.header, None)
     }
@@ -229,7 +229,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn role_revoke_permission(&self, role: &str, range: &KeyRange) -> Acknowledged {
+    pub async fn role_revoke_permission(&self, role: &str, range: &KeyRange) -> HeaderResult {
         let (key, range_end) = crate::kv::range_to_wire(range);
         let request = pb::AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
         Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::role_revoke_permission(request))?.header, None)

@@ -80,7 +80,7 @@ impl Leadership {
 }
 
 /// The state of an observer.
-enum Observed {
+enum ObserverState {
     /// Waits for a leader.
     NoLeader,
     /// Waits for changes of this leader's key, from revision `next` on.
@@ -91,7 +91,7 @@ impl Client {
     /// Yields the current leader's proposal and all later ones. Quick changes may be skipped. Ends after an error.
     pub fn observe(&self, name: &[u8]) -> impl Stream<Item = Result<GetResponse, ClientError>> + Send + use<> {
         let observer = Observer { client: self.clone(), prefix: prefix(name).into() };
-        stream::try_unfold((observer, Observed::NoLeader), |(observer, before)| async move {
+        stream::try_unfold((observer, ObserverState::NoLeader), |(observer, before)| async move {
             let (found, now) = observer.next(before).await?;
             Ok(Some((found, (observer, now))))
         })
@@ -104,22 +104,22 @@ struct Observer {
 }
 
 impl Observer {
-    async fn next(&self, mut observed: Observed) -> Result<(GetResponse, Observed), ClientError> {
+    async fn next(&self, mut observed: ObserverState) -> Result<(GetResponse, ObserverState), ClientError> {
         loop {
             let found = match observed {
-                Observed::NoLeader => self.leader().await?,
-                Observed::Leader { key, next } => match self.change(key, next).await? {
+                ObserverState::NoLeader => self.leader().await?,
+                ObserverState::Leader { key, next } => match self.change(key, next).await? {
                     Some(found) => found,
                     None => self.leader().await?,
                 },
             };
             if let Some(kv) = found.kvs.first() {
-                let leader = Observed::Leader { key: kv.key.clone(), next: kv.mod_revision.next() };
+                let leader = ObserverState::Leader { key: kv.key.clone(), next: kv.mod_revision.next() };
                 return Ok((found, leader));
             }
             let candidates = KeyRange::prefix(self.prefix.clone());
             self.client.wait_for(candidates, found.revision.next(), Event::is_create).await?;
-            observed = Observed::NoLeader;
+            observed = ObserverState::NoLeader;
         }
     }
 

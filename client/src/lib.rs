@@ -63,7 +63,7 @@ pub use lease::{LeaseKeepAlive, LeaseLost, LeaseResponse, LeasesResponse, TimeTo
 pub use lock::Lock;
 pub use login::{Password, User};
 pub use maintenance::{Alarm, AlarmKind, AlarmsResponse, HashKvResponse, StatusResponse};
-pub use mirror::{Mirror, Mirrored};
+pub use mirror::{Mirror, MirrorProgress};
 pub use proto::{
     authpb::permission::Type as PermissionKind,
     etcdserverpb::{
@@ -76,7 +76,7 @@ pub use snapshot::Snapshot;
 pub use tonic::Code;
 pub use txn::{Compare, CompareTarget, Comparison, Op, OpResponse, Txn, TxnResponse};
 pub use versions::Versions;
-pub use watch::{Event, EventFilter, Progress, Watch, WatchBatch, WatchOptions};
+pub use watch::{Event, EventFilter, ProgressRequester, Watch, WatchBatch, WatchOptions};
 
 use leader::Campaigns;
 use std::sync::Arc;

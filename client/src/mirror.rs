@@ -26,7 +26,7 @@ pub struct Mirror {
 
 /// The progress of a mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mirrored {
+pub struct MirrorProgress {
     /// The destination has all changes up to this revision of the source.
     pub revision: Revision,
     /// Keys written or deleted since the last report.
@@ -50,7 +50,7 @@ impl Mirror {
     ///
     /// # Errors
     /// Errors of the source or the destination. It is safe to start again.
-    pub async fn copy(&self, mut report: impl FnMut(Mirrored)) -> Result<Revision, ClientError> {
+    pub async fn copy(&self, mut report: impl FnMut(MirrorProgress)) -> Result<Revision, ClientError> {
         let mut from = self.prefix.clone();
         let mut revision = None;
         let mut range = KeyRange::prefix(self.prefix.clone());
@@ -63,7 +63,7 @@ impl Mirror {
             let keys = page.kvs.len() as u64;
             let puts: Vec<_> = page.kvs.into_iter().map(|kv| self.put(&kv.key, kv.value)).collect();
             self.write(puts).await?;
-            report(Mirrored { revision: at, keys });
+            report(MirrorProgress { revision: at, keys });
             if !page.more {
                 return Ok(at);
             }
@@ -78,7 +78,7 @@ impl Mirror {
     ///
     /// # Errors
     /// Errors of the source or the destination. [`ClientError::Compacted`] if `from` is compacted: copy all keys again.
-    pub async fn watch(&self, from: Revision, mut report: impl FnMut(Mirrored)) -> Result<(), ClientError> {
+    pub async fn watch(&self, from: Revision, mut report: impl FnMut(MirrorProgress)) -> Result<(), ClientError> {
         let options = WatchOptions { start: Some(from), progress: true, ..WatchOptions::default() };
         let mut watch = self.source.watch(KeyRange::prefix(self.prefix.clone()), options).await?;
         while let Some(batch) = watch.next().await {
@@ -86,7 +86,7 @@ impl Mirror {
             for one in batch.events.chunk_by(|a, b| a.revision() == b.revision()) {
                 self.write(one.iter().map(|event| self.op(event)).collect()).await?;
             }
-            report(Mirrored { revision: batch.revision, keys: batch.events.len() as u64 });
+            report(MirrorProgress { revision: batch.revision, keys: batch.events.len() as u64 });
         }
         Err(ClientError::Protocol("a watch was canceled without a reason"))
     }

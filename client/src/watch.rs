@@ -138,7 +138,7 @@ pub struct WatchBatch {
 #[debug("Watch {{ since: {since:?}, .. }}")]
 pub struct Watch {
     since: Revision,
-    progress: Progress,
+    progress: ProgressRequester,
     batches: Pin<Box<dyn Stream<Item = Result<WatchBatch, ClientError>> + Send>>,
 }
 
@@ -149,20 +149,20 @@ impl Watch {
     }
 
     /// A handle to request progress notifications.
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> ProgressRequester {
         self.progress.clone()
     }
 }
 
 /// Requests progress notifications for a watch.
 #[derive(Clone, Default, derive_more::Debug)]
-#[debug("Progress {{ .. }}")]
-pub struct Progress {
+#[debug("ProgressRequester {{ .. }}")]
+pub struct ProgressRequester {
     requests: Arc<ArcSwapOption<mpsc::Sender<pb::WatchRequest>>>,
     requested: Arc<AtomicBool>,
 }
 
-impl Progress {
+impl ProgressRequester {
     /// Requests a notification. There is none if the watch is unsynced, without a connection, or has an outstanding request
     /// already.
     pub fn request(&self) {
@@ -206,7 +206,7 @@ impl Client {
             next: options.start,
             range,
             options,
-            progress: Progress::default(),
+            progress: ProgressRequester::default(),
             backoff: RETRY,
         };
         let progress = cursor.progress.clone();
@@ -227,7 +227,7 @@ struct Cursor {
     options: WatchOptions,
     /// The next revision to receive. `None` before the first connection, for a watch from now on.
     next: Option<Revision>,
-    progress: Progress,
+    progress: ProgressRequester,
     backoff: Backoff,
 }
 

@@ -194,7 +194,7 @@ pub fn admin_files(directory: &Path) -> [PathBuf; 3] {
 pub(crate) async fn write_admin(issuer: &Issuer, ttl: Duration, directory: &Path) -> anyhow::Result<[PathBuf; 3]> {
     make_dir(directory, 0o755)?;
     let id = types::SpiffeId::admin(issuer.trust_domain()?);
-    let admin = issuer.issue_own(id, Vec::new(), Vec::new(), ttl).await?;
+    let admin = issuer.issue_internal(id, Vec::new(), Vec::new(), ttl).await?;
     let paths = admin_files(directory);
     write_private(&paths[0], admin.certificate().presented_chain_pem().as_bytes())?;
     write_private(&paths[1], admin.key_pem().as_bytes())?;

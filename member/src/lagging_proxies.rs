@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ca::{LaggingProxies, LaggingUnknown, LedgerView};
+use ca::{LaggingProxies, LaggingProxiesError, LedgerView};
 use observe::ObserveService;
 use proto::mesh::ProxiesResponse;
 use types::Release;
@@ -32,11 +32,11 @@ pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
 }
 
 /// A proxy of an earlier release acknowledges the trust anchor of a plugged-in CA, but takes its certificates for revoked.
-fn check_releases(all: &ProxiesResponse) -> Result<(), LaggingUnknown> {
+fn check_releases(all: &ProxiesResponse) -> Result<(), LaggingProxiesError> {
     let earlier = format!("meshstore-proxy/{}.", Release::WITH_PLUGGED_IN_CA.previous());
     let connected = all.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0);
     match connected.filter_map(|proxy| proxy.state.as_ref()).find(|state| state.client_version.starts_with(&earlier)) {
-        Some(state) => Err(LaggingUnknown::EarlierRelease(name(&state.spiffe_id, &state.id))),
+        Some(state) => Err(LaggingProxiesError::EarlierRelease(name(&state.spiffe_id, &state.id))),
         None => Ok(()),
     }
 }
@@ -47,9 +47,9 @@ fn name(spiffe_id: &str, node_id: &str) -> String {
 }
 
 /// The names of the connected proxies whose trust bundle version is below `entries`, a size of the ledger.
-fn with_stale_trust_bundle(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, LaggingUnknown> {
+fn with_stale_trust_bundle(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, LaggingProxiesError> {
     if let Some(member) = all.members.iter().find(|member| !member.problem.is_empty()) {
-        return Err(LaggingUnknown::Member { name: member.name.clone(), problem: member.problem.clone() });
+        return Err(LaggingProxiesError::Member { name: member.name.clone(), problem: member.problem.clone() });
     }
     // With an Envoy, one stream gets the configuration and another one the trust bundle.
     let mut versions = BTreeMap::<(String, String), i64>::new();

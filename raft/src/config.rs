@@ -30,7 +30,7 @@ pub struct Config {
     /// Make this member the only one of its cluster, because the quorum is permanently lost. Default no.
     pub force_new_cluster: bool,
     /// Start even on a disk that another member has rejected, to save its data. Default no.
-    pub salvage: bool,
+    pub ignore_lost_data: bool,
     /// Interval of the leader's heartbeats. Default 100 ms; whole milliseconds, at least 1.
     pub heartbeat: Duration,
     /// Without heartbeats, a follower starts an election after a random time between five eighths of this and all of
@@ -83,7 +83,7 @@ impl Config {
             release: Release::CURRENT,
             initial_state: InitialClusterState::New(BTreeMap::new()),
             force_new_cluster: false,
-            salvage: false,
+            ignore_lost_data: false,
             heartbeat: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),
             request_timeout: Duration::from_secs(7),

@@ -35,7 +35,7 @@ use types::DurationHistogram;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::disk::put_record;
 pub(crate) use self::{
-    disk::{KEYSPACES, Recovered, recover},
+    disk::{KEYSPACES, RecoveredLog, recover},
     force_new_cluster::force_new_cluster,
     writer::Writer,
 };
@@ -84,9 +84,9 @@ struct SharedLog {
 }
 
 /// Resolves when the log store has released the engine.
-pub(crate) struct Closed(oneshot::Receiver<Infallible>);
+pub(crate) struct LogClosed(oneshot::Receiver<Infallible>);
 
-impl Closed {
+impl LogClosed {
     pub(crate) async fn wait(self) {
         // Nothing is ever sent: the sender is dropped with the store.
         drop(self.0.await);
@@ -105,11 +105,11 @@ impl LogStore {
     /// handle to wait for the end of both.
     pub(crate) fn new(
         engine: Engine,
-        recovered: Recovered,
+        recovered: RecoveredLog,
         read_bytes_max: usize,
         fatal: Fatal,
-    ) -> (Self, Writer, Closed) {
-        let Recovered { vote, committed, purged, last, cache, .. } = recovered;
+    ) -> (Self, Writer, LogClosed) {
+        let RecoveredLog { vote, committed, purged, last, cache, .. } = recovered;
         let state = CachedState { vote, committed, purged, last, cache, removals: 0 };
         let (sender, closed) = oneshot::channel();
         let shared = Arc::new(SharedLog {
@@ -122,7 +122,7 @@ impl LogStore {
             _closed: sender,
         });
         let (sender, operations) = mpsc::channel(OPERATIONS_MAX);
-        (Self { shared: Arc::clone(&shared), operations: sender }, Writer::new(shared, operations), Closed(closed))
+        (Self { shared: Arc::clone(&shared), operations: sender }, Writer::new(shared, operations), LogClosed(closed))
     }
 
     /// How long synced writes took.
@@ -136,8 +136,8 @@ impl LogStore {
     }
 
     /// Reports which entries are purged.
-    pub(crate) fn purged(&self) -> Purged {
-        Purged(Arc::downgrade(&self.shared))
+    pub(crate) fn purged(&self) -> PurgeState {
+        PurgeState(Arc::downgrade(&self.shared))
     }
 
     /// Reports this member's last vote.
@@ -181,9 +181,9 @@ impl DiskStall {
 
 /// Which entries are purged. Does not keep the log open.
 #[derive(Clone, Debug)]
-pub(crate) struct Purged(Weak<SharedLog>);
+pub(crate) struct PurgeState(Weak<SharedLog>);
 
-impl Purged {
+impl PurgeState {
     /// Whether entries after `before` are purged.
     pub(crate) fn is_after(&self, before: Option<LogId>) -> bool {
         self.0.upgrade().is_some_and(|shared| shared.state.lock().purged > before)

@@ -28,7 +28,7 @@ use crate::{
     StateMachine, Status,
     apply::{self, Openraft},
     fatal::Fatal,
-    log::Closed,
+    log::LogClosed,
     member::parts::{Parts, openraft_config, prepare, stop_on_fatal, stopped},
     member_state::{MemberState, watch_leadership},
     membership::MemberSet,
@@ -73,7 +73,7 @@ struct Inner<M: StateMachine> {
 struct Running {
     batcher: tokio::task::JoinHandle<()>,
     threads: Threads,
-    log: Closed,
+    log: LogClosed,
 }
 
 impl<M: StateMachine> Inner<M> {

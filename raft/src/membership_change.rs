@@ -208,7 +208,7 @@ impl MembershipChanges {
         self.leave_joint_config().await == Ok(true)
     }
 
-    /// As above, with `change_lock` held. This must happen before any other change: that would also complete the
+    /// Leaves a joint configuration. `change_lock` is held. It must precede other changes, which would complete the
     /// joint configuration, but keep the members that were to be removed.
     async fn leave_joint_config(&self) -> Result<bool, ChangeError> {
         let is_joint = self.metrics().membership_config.get_joint_config().len() > 1;

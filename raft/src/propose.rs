@@ -48,7 +48,7 @@ use crate::{
 };
 
 /// A command, and the caller that waits for its response.
-struct Queued<A> {
+struct QueuedCommand<A> {
     command: Bytes,
     caller: Caller<A>,
     /// The command's share of `queue_bytes_max`, released when this is dropped.
@@ -57,7 +57,7 @@ struct Queued<A> {
 
 /// The queue of commands, bounded in number and in bytes.
 pub(crate) struct Queue<A> {
-    commands: mpsc::Sender<Queued<A>>,
+    commands: mpsc::Sender<QueuedCommand<A>>,
     free_bytes: Arc<Semaphore>,
     command_bytes_max: usize,
     request_timeout: Duration,
@@ -77,7 +77,7 @@ impl<A> Queue<A> {
         let queue_bytes = queue_bytes.map_err(|_| ProposeError::Busy)?;
         let latest = Instant::now() + self.request_timeout;
         let (caller, response) = Caller::new(deadline.map_or(latest, |deadline| deadline.min(latest)));
-        match self.commands.try_send(Queued { command, caller, _queue_bytes: queue_bytes }) {
+        match self.commands.try_send(QueuedCommand { command, caller, _queue_bytes: queue_bytes }) {
             Ok(()) => Ok(response),
             Err(TrySendError::Full(_)) => Err(ProposeError::Busy),
             Err(TrySendError::Closed(_)) => Err(ProposeError::Stopped),
@@ -88,9 +88,9 @@ impl<A> Queue<A> {
 /// Batches queued commands into entries until it is stopped.
 pub(crate) struct Batcher<A> {
     raft: Openraft,
-    queue: mpsc::Receiver<Queued<A>>,
+    queue: mpsc::Receiver<QueuedCommand<A>>,
     /// The next command, already taken from the queue to check its deadline.
-    first_queued: Option<Queued<A>>,
+    first_queued: Option<QueuedCommand<A>>,
     pending: Arc<PendingProposals<A>>,
     leadership: watch::Receiver<Leadership>,
     member_state: Arc<MemberState>,
@@ -387,8 +387,8 @@ impl<A: Send + 'static> Batcher<A> {
 /// The next entry: all queued commands within the limits, as soon as there is a command and a free slot. `None` when
 /// the queue is closed. Cancel-safe.
 async fn next_entry<A>(
-    first_queued: &mut Option<Queued<A>>,
-    queue: &mut mpsc::Receiver<Queued<A>>,
+    first_queued: &mut Option<QueuedCommand<A>>,
+    queue: &mut mpsc::Receiver<QueuedCommand<A>>,
     slots: &Arc<Semaphore>,
     limits: Limits,
 ) -> Option<NextEntry<A>> {
@@ -401,7 +401,7 @@ async fn next_entry<A>(
     let mut callers = Vec::new();
     let mut bytes = 0;
     let now = Instant::now();
-    while let Some(Queued { command, caller, .. }) = next.take() {
+    while let Some(QueuedCommand { command, caller, .. }) = next.take() {
         // The caller has cancelled or timed out, and nothing was acknowledged to it.
         if caller.has_expired(now) {
             caller.reply(Err(ProposeError::Expired));

@@ -198,7 +198,11 @@ impl Member {
         self.background.spawn_restarting(name, move || task(Arc::clone(&core)));
     }
 
-    async fn open(resources: Resources, config: Config, salvage: bool) -> Result<(Self, BackgroundParts), ServerError> {
+    async fn open(
+        resources: Resources,
+        config: Config,
+        ignore_lost_data: bool,
+    ) -> Result<(Self, BackgroundParts), ServerError> {
         let Resources { identity, initial_state, state, log, dirs, security, dialer, traffic } = resources;
         let (cluster, member) = (identity.cluster(), identity.member());
         let clock = Clock::start();
@@ -221,7 +225,7 @@ impl Member {
         let state_path = || config.data_dir.join(STATE);
         let machine = machine.map_err(|source| ServerError::Engine { path: state_path(), source })?;
         let has_mesh = machine.has_trust_domain();
-        let raft_config = raft::Config { salvage, ..raft_config(&config, cluster, member, initial_state) };
+        let raft_config = raft::Config { ignore_lost_data, ..raft_config(&config, cluster, member, initial_state) };
         let dialer_or_none = dialer.clone().unwrap_or_else(|| Arc::new(raft::NoPeers));
         let raft = Raft::start(raft_config, log, machine, dialer_or_none).await?;
         info!(%member, %cluster, revision = %view.revision(), data_dir = %config.data_dir.display(), "member started");

@@ -17,7 +17,7 @@ use crate::{
     Projection, Range, RangeResponse, StoreError,
     key_index::{Entry, LatestVersion},
     layout::{self, HISTORY, HistoryPosition, HistoryRow, KEYS, corrupt},
-    revision_reader::Outcome,
+    revision_reader::RangeOutcome,
     state::{Head, StoreState},
 };
 
@@ -34,12 +34,12 @@ pub(crate) fn range_at_latest(
     shared: &StoreState,
     range: &Range,
     bytes_max: usize,
-) -> Result<Option<Outcome>, StoreError> {
+) -> Result<Option<RangeOutcome>, StoreError> {
     if !is_plain(range) {
         return Ok(None);
     }
     match (&range.keys, range.projection) {
-        (KeyRange::One(key), Projection::Whole) => Ok(read_key(shared, range, key)?.map(Outcome::Whole)),
+        (KeyRange::One(key), Projection::Whole) => Ok(read_key(shared, range, key)?.map(RangeOutcome::Whole)),
         _ => read_keys(shared, range, bytes_max),
     }
 }
@@ -56,7 +56,7 @@ pub(crate) fn range_from_memory(
     let Some((found, ())) = IndexedRange::read(shared, range, keys_max, |_| Ok(()))? else { return Ok(None) };
     let outcome =
         found.into_response(range.projection, usize::MAX, |entry| Ok(shared.row_cache.get(entry.newest.position())))?;
-    Ok(outcome.and_then(Outcome::whole))
+    Ok(outcome.and_then(RangeOutcome::whole))
 }
 
 /// Counts the keys of a range at a published revision. Returns `None` if scanning the range is cheaper, or if the
@@ -135,7 +135,7 @@ fn read_key(shared: &StoreState, range: &Range, key: &Bytes) -> Result<Option<Ra
     }
 }
 
-fn read_keys(shared: &StoreState, range: &Range, bytes_max: usize) -> Result<Option<Outcome>, StoreError> {
+fn read_keys(shared: &StoreState, range: &Range, bytes_max: usize) -> Result<Option<RangeOutcome>, StoreError> {
     // Created while the index is locked, so that no physical compaction can delete a row that the index refers to.
     let cursor = |wanted| (wanted > 0).then(|| shared.engine.cursor(KEYS)).transpose();
     let Some((found, cursor)) = IndexedRange::read(shared, range, READ_KEYS_MAX, cursor)? else { return Ok(None) };
@@ -198,7 +198,7 @@ impl IndexedRange {
         projection: Projection,
         bytes_max: usize,
         mut row: impl FnMut(Entry<'_>) -> Result<Option<Bytes>, StoreError>,
-    ) -> Result<Option<Outcome>, StoreError> {
+    ) -> Result<Option<RangeOutcome>, StoreError> {
         let Self { revision, count, prefixes, keys } = self;
         let more = projection != Projection::CountOnly && keys.len() < count;
         let mut kvs = Vec::with_capacity(keys.len());
@@ -219,11 +219,11 @@ impl IndexedRange {
             let kv = newest.key_value(key, row)?;
             bytes += kv.bytes();
             if bytes > bytes_max {
-                return Ok(Some(Outcome::TooLong));
+                return Ok(Some(RangeOutcome::TooLong));
             }
             kvs.push(kv);
         }
-        Ok(Some(Outcome::Whole(RangeResponse { revision, kvs, more, count: count as u64 })))
+        Ok(Some(RangeOutcome::Whole(RangeResponse { revision, kvs, more, count: count as u64 })))
     }
 }
 

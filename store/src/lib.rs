@@ -67,7 +67,7 @@ pub use response::{
     LeaseCheckpointResponse, LeaseCleanupResponse, LeaseGrantResponse, LeaseRevokeResponse, OpResponse, PutResponse,
     RangeResponse, TxnResponse,
 };
-pub use transfer::{Export, KeyWrite, KeyWrites, Load, LoadError, Loaded};
+pub use transfer::{Export, KeyWrite, KeyWrites, LoadError, LoadStats, Loader};
 pub use user::{PasswordHash, Permission, PermissionKind, ROOT, Role, User};
 pub use validate::{validate, validate_range, validate_read_only};
 pub use view::View;

@@ -96,7 +96,7 @@ impl PagedRange {
     /// The total number of keys in the range, regardless of limit and filters.
     ///
     /// # Errors
-    /// Those of [`PagedRange::next_page`].
+    /// The errors of [`PagedRange::next_page`].
     pub fn count(&self) -> Result<u64, Failure> {
         let is_unseen = self.has_rest && self.last.is_none();
         Ok(self.count + if is_unseen { self.pinned.count(&self.range.keys)? } else { 0 })

@@ -20,7 +20,7 @@ use types::{Bug, Revision};
 
 use crate::{
     StoreError,
-    layout::{self, Compacted, HistoryPosition, HistoryRow},
+    layout::{self, CompactedRevision, HistoryPosition, HistoryRow},
     state::{CurrentState, StoreState},
 };
 
@@ -35,7 +35,7 @@ pub struct PhysicalCompactor {
 /// An unfinished physical compaction.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
-    target: Compacted,
+    target: CompactedRevision,
     from: HistoryPosition,
 }
 
@@ -101,7 +101,7 @@ impl PhysicalCompactor {
         let mut batch = Batch::new();
         let rest = self.collect(&mut batch, target, from)?;
         let rows = batch.len() as u64;
-        let finished_compaction = rest.map_or(target, |rest| Compacted(rest.revision.get() - 1));
+        let finished_compaction = rest.map_or(target, |rest| CompactedRevision(rest.revision.get() - 1));
         batch.put(
             layout::META,
             layout::FINISHED_COMPACTION_KEY,
@@ -130,7 +130,7 @@ impl PhysicalCompactor {
         let finished_compaction = *self.shared.finished_compaction.borrow();
         // Revisions with missing tombstones must not be skipped.
         let complete = self.shared.lease_cleanups.borrow().first_revision().map_or(i64::MAX, |first| first.get() - 1);
-        let target = self.shared.pinned_revisions.deletable(Compacted(compacted.0.min(complete)));
+        let target = self.shared.pinned_revisions.deletable(CompactedRevision(compacted.0.min(complete)));
         let revision = Revision::new(finished_compaction.0).unwrap_or(Revision::FIRST);
         (finished_compaction < target)
             .then_some(Progress { target, from: HistoryPosition { revision, sub_revision: 0 } })
@@ -140,7 +140,7 @@ impl PhysicalCompactor {
     fn collect(
         &self,
         batch: &mut Batch,
-        target: Compacted,
+        target: CompactedRevision,
         from: HistoryPosition,
     ) -> Result<Option<HistoryPosition>, StoreError> {
         let mut cursor = self.shared.engine.cursor(layout::HISTORY)?;

@@ -10,7 +10,7 @@ use types::{KeyRange, Revision};
 
 use crate::{
     Failure, Limits, Rejection, StoreError, View, indexed_read,
-    revision_reader::{Found, RevisionReader, check_readable},
+    revision_reader::{RevisionReader, ScannedKey, check_readable},
     state::StoreState,
 };
 
@@ -70,7 +70,7 @@ impl PinnedRevision {
     pub(crate) fn scan(
         &self,
         keys: &KeyRange,
-        visit: impl FnMut(Found<'_>) -> Result<ControlFlow<()>, StoreError>,
+        visit: impl FnMut(ScannedKey<'_>) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<(), Failure> {
         Ok(self.reader()?.scan(keys, self.at, visit)?)
     }

@@ -9,7 +9,7 @@ use tokio::{
 };
 use types::Revision;
 
-use crate::layout::Compacted;
+use crate::layout::CompactedRevision;
 
 /// All pinned revisions.
 #[derive(Debug)]
@@ -51,10 +51,10 @@ impl PinnedRevisions {
     }
 
     /// How far a physical compaction may go without breaking pinned revisions. Removes expired pins.
-    pub(crate) fn deletable(&self, compacted: Compacted) -> Compacted {
+    pub(crate) fn deletable(&self, compacted: CompactedRevision) -> CompactedRevision {
         let mut state = self.state.lock();
         state.pins.retain(|_, (_, since)| since.elapsed() < self.pinned_max);
-        let oldest = state.pins.values().map(|(at, _)| Compacted(at.get())).min();
+        let oldest = state.pins.values().map(|(at, _)| CompactedRevision(at.get())).min();
         oldest.map_or(compacted, |oldest| oldest.min(compacted))
     }
 

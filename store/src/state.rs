@@ -22,7 +22,7 @@ use types::{LeaseId, Revision};
 use crate::{
     Auth, Lease, Limits, StoreError,
     key_index::{KeyIndex, LatestVersion},
-    layout::{self, Compacted},
+    layout::{self, CompactedRevision},
     lease_cleanup::LeaseCleanups,
     pins::PinnedRevisions,
     raised_alarms::Alarms,
@@ -46,11 +46,11 @@ pub(crate) struct StoreState {
     pub(crate) lease_cleanups: watch::Sender<LeaseCleanups>,
     pub(crate) auth: ArcSwap<Auth>,
     /// The compaction up to which the physical compactor has deleted rows.
-    pub(crate) finished_compaction: watch::Sender<Compacted>,
+    pub(crate) finished_compaction: watch::Sender<CompactedRevision>,
     /// Number of rows that physical compactions have deleted since the store was opened, including those of replaced states.
     pub(crate) compacted_rows: Arc<AtomicU64>,
     /// The published compaction. Wakes the physical compactor.
-    pub(crate) compacted: watch::Sender<Compacted>,
+    pub(crate) compacted: watch::Sender<CompactedRevision>,
     /// Revisions that paged reads use.
     pub(crate) pinned_revisions: PinnedRevisions,
     /// Set when another state has replaced this one. This state does not change any more then.
@@ -60,7 +60,7 @@ pub(crate) struct StoreState {
 /// The latest published keys.
 #[derive(Debug)]
 pub(crate) struct Head {
-    pub(crate) published: Published,
+    pub(crate) published: PublishedRevisions,
     /// Whether the index has exactly the visible keys. While keys of revoked leases are being deleted, it still
     /// contains them.
     pub(crate) key_index_is_exact: bool,
@@ -69,13 +69,13 @@ pub(crate) struct Head {
 
 /// The published revision and compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Published {
+pub(crate) struct PublishedRevisions {
     pub(crate) revision: Revision,
-    pub(crate) compacted: Compacted,
+    pub(crate) compacted: CompactedRevision,
 }
 
 impl StoreState {
-    pub(crate) fn published(&self) -> Published {
+    pub(crate) fn published(&self) -> PublishedRevisions {
         self.head.read().published
     }
 

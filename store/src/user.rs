@@ -66,7 +66,7 @@ pub struct Role {
 
 impl Role {
     /// The permissions to show to clients. `root` has all permissions, whatever was granted to it.
-    pub fn shown(&self) -> Vec<Permission> {
+    pub fn visible_permissions(&self) -> Vec<Permission> {
         if self.name == ROOT {
             return vec![Permission { kind: PermissionKind::ReadWrite, keys: KeyRange::all() }];
         }

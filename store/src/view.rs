@@ -63,7 +63,7 @@ impl View {
     /// [`KeyValue::bytes`](crate::KeyValue::bytes) counts them.
     ///
     /// # Errors
-    /// Those of [`View::range`].
+    /// The errors of [`View::range`].
     pub fn range_within(&self, range: &Range, bytes_max: usize) -> Result<Option<RangeResponse>, Failure> {
         let shared = self.shared();
         if let Some(outcome) = indexed_read::range_at_latest(&shared, range, bytes_max)? {
@@ -87,7 +87,7 @@ impl View {
     /// Runs a read-only transaction at the latest published revision.
     ///
     /// # Errors
-    /// Those of [`View::range`].
+    /// The errors of [`View::range`].
     pub fn txn_read_only(&self, txn: &ReadOnlyTxn) -> Result<TxnResponse, Failure> {
         let shared = self.shared();
         let mut reader = shared.reader()?;
@@ -191,7 +191,7 @@ impl View {
     /// Reads on behalf of a principal. `authorize` checks the permissions. Fails if users or roles change during the read.
     ///
     /// # Errors
-    /// Those of `authorize`, `read` and [`Auth::access`]; [`AuthRejection::OldRevision`] after a change: try again.
+    /// The errors of `authorize`, `read` and [`Auth::access`]; [`AuthRejection::OldRevision`] after a change: retry.
     pub fn read_as<T>(
         &self,
         principal: &Principal,
@@ -210,7 +210,7 @@ impl View {
     /// Checks whether a principal may revoke or renew a lease. This needs write permission for all keys of the lease.
     ///
     /// # Errors
-    /// Those of [`Auth::access`]; [`AuthRejection::PermissionDenied`].
+    /// The errors of [`Auth::access`]; [`AuthRejection::PermissionDenied`].
     pub fn check_lease_write(&self, principal: &Principal, id: LeaseId) -> Result<(), Failure> {
         self.auth().access(principal)?.lease(id, &|id, set| self.lease_within(id, set))
     }

@@ -17,7 +17,7 @@ use std::{
 use client::{Client, StatusResponse};
 use futures_util::future::join_all;
 use harness::{Cluster, Namespaces, certificates::peer_certificates_for, eventually, free_port, listening};
-use history::{History, Outcome, Recorder, Report, Request};
+use history::{History, HistoryStats, Outcome, Recorder, Request};
 use rand::{SeedableRng, rngs::Xoshiro256PlusPlus};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -373,7 +373,7 @@ impl Drop for Run {
 }
 
 /// Checks a history. Panics with all violations.
-fn check(history: &History) -> Report {
+fn check(history: &History) -> HistoryStats {
     history::check(history).unwrap_or_else(|violations| {
         let all: Vec<_> = violations.iter().map(ToString::to_string).collect();
         panic!("{} violations:\n{}", all.len(), all.iter().take(20).cloned().collect::<Vec<_>>().join("\n"))

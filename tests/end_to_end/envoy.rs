@@ -24,7 +24,7 @@ pub(crate) use self::{bootstrap::Protocol, identity::obtain};
 use harness::{Mesh, Process, eventually, free_port, tools};
 
 /// Envoy's identity.
-const ACCOUNT: &str = "bookinfo-reviews";
+const SERVICE_ACCOUNT: &str = "bookinfo-reviews";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn envoy_accepts_our_configuration_by_delta_xds() {
@@ -37,7 +37,7 @@ async fn envoy_accepts_our_configuration_by_state_of_the_world_xds() {
 }
 
 async fn envoy_accepts_our_configuration(protocol: Protocol) {
-    let mut mesh = Mesh::start(&["bookinfo-ratings", ACCOUNT]).await;
+    let mut mesh = Mesh::start(&["bookinfo-ratings", SERVICE_ACCOUNT]).await;
     mesh.apply_examples(&["services.yaml", "destination-rules.yaml", "peer-authentication.yaml"]).await;
     let ratings = mesh.start_pod("ratings", "bookinfo-ratings").await;
     let envoy = Envoy::start(&mut mesh, protocol).await;
@@ -49,7 +49,7 @@ async fn envoy_accepts_our_configuration(protocol: Protocol) {
     })
     .await;
     let metrics = get(ratings.admin, "ratings", "/metrics").await.expect("the sidecar's metrics").1;
-    let caller = format!("source_principal=\"spiffe://cluster.local/ns/default/sa/{ACCOUNT}\"");
+    let caller = format!("source_principal=\"spiffe://cluster.local/ns/default/sa/{SERVICE_ACCOUNT}\"");
     assert!(
         metrics
             .lines()
@@ -130,7 +130,7 @@ fn workload_entry(port: u16) -> String {
         "apiVersion: networking.istio.io/v1\n\
          kind: WorkloadEntry\n\
          metadata:\n  name: envoy\n  namespace: default\n\
-         spec:\n  address: 127.0.0.1\n  ports: {{http: {port}}}\n  serviceAccount: {ACCOUNT}\n  \
+         spec:\n  address: 127.0.0.1\n  ports: {{http: {port}}}\n  serviceAccount: {SERVICE_ACCOUNT}\n  \
          labels: {{app: reviews, version: v1, security.istio.io/tlsMode: istio}}\n"
     )
 }
@@ -147,7 +147,7 @@ impl Envoy {
     pub(crate) async fn start(mesh: &mut Mesh, protocol: Protocol) -> Self {
         let envoy = Self { outbound: free_port(), inbound: free_port(), admin: free_port() };
         let app = mesh.start_app("reviews", envoy.outbound).await;
-        let token = mesh.create_token(&format!("default/{ACCOUNT}"), &["--labels=app=reviews"]).await;
+        let token = mesh.create_token(&format!("default/{SERVICE_ACCOUNT}"), &["--labels=app=reviews"]).await;
         let token = std::fs::read_to_string(token).unwrap();
         let svid = obtain(mesh.address(), &mesh.trust_bundle(), token.trim()).await;
         let bootstrap = Bootstrap { protocol, server: mesh.address(), app, envoy: &envoy, svid: &svid };

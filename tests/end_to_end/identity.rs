@@ -14,8 +14,8 @@ struct Sidecar {
 }
 
 impl Sidecar {
-    /// `account`: in namespace `default`; also the name of the state directory, unless `flags` give another.
-    fn start(mesh: &Mesh, log: &str, account: &str, token: &Path, flags: &[&str]) -> Self {
+    /// `service_account`: in namespace `default`; also the name of the state directory, unless `flags` give another.
+    fn start(mesh: &Mesh, log: &str, service_account: &str, token: &Path, flags: &[&str]) -> Self {
         let (app, inbound, admin): (_, SocketAddr, _) =
             (TcpListener::bind("127.0.0.1:0").unwrap(), free_port(), free_port());
         let app_port = app.local_addr().unwrap().port();
@@ -23,7 +23,7 @@ impl Sidecar {
             ("server", mesh.address().to_string()),
             ("trust-bundle", mesh.trust_bundle().to_str().unwrap().to_owned()),
             ("token-file", token.to_str().unwrap().to_owned()),
-            ("service-account", account.to_owned()),
+            ("service-account", service_account.to_owned()),
             ("inbound", format!("http={inbound}:{app_port}")),
             ("admin", admin.to_string()),
             ("state-dir", mesh.path(&format!("{log}-state"))),
@@ -114,8 +114,15 @@ async fn an_unusable_token_makes_the_proxy_exit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn workload_names_are_scoped_to_their_service_account() {
     let mesh = Mesh::start(&["client", "web"]).await;
-    let start =
-        |account: &str| Sidecar::start(&mesh, account, account, &mesh.token_file(account), &["--name", "web-v1"]);
+    let start = |service_account: &str| {
+        Sidecar::start(
+            &mesh,
+            service_account,
+            service_account,
+            &mesh.token_file(service_account),
+            &["--name", "web-v1"],
+        )
+    };
     let client = start("client");
     client.wait_for_log("workload registered").await;
     let web = start("web");

@@ -28,33 +28,34 @@ const SHORT_LIVED: [&str; 2] = ["--limit", "svid-ttl=1m"];
 const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// Starts a sidecar without an app, which serves the Workload API. Returns its socket.
-async fn start_proxy(mesh: &mut Mesh, account: &str) -> String {
-    let socket = mesh.path(&format!("{account}.sock"));
-    let (token, roots, state) = (mesh.token_file(account), mesh.trust_bundle(), mesh.path(&format!("{account}-state")));
+async fn start_proxy(mesh: &mut Mesh, service_account: &str) -> String {
+    let socket = mesh.path(&format!("{service_account}.sock"));
+    let (token, roots, state) =
+        (mesh.token_file(service_account), mesh.trust_bundle(), mesh.path(&format!("{service_account}-state")));
     let server = mesh.address().to_string();
     let admin = free_port().to_string();
     let flags = [
         ("--server", &*server),
         ("--trust-bundle", roots.to_str().unwrap()),
         ("--token-file", token.to_str().unwrap()),
-        ("--service-account", account),
+        ("--service-account", service_account),
         ("--state-dir", &state),
         ("--admin", &admin),
         ("--workload-api", &socket),
     ];
     let arguments = ["proxy", "sidecar"].into_iter().chain(flags.into_iter().flat_map(|(flag, value)| [flag, value]));
-    mesh.adopt(Process::start(account, meshstore(), arguments, &PathBuf::from(mesh.path(""))));
+    mesh.adopt(Process::start(service_account, meshstore(), arguments, &PathBuf::from(mesh.path(""))));
     eventually("the socket", || async { tokio::net::UnixStream::connect(&socket).await.ok() }).await;
     socket
 }
 
 /// Runs a program in Python with the SPIFFE client.
-async fn python(program: &str, socket: &str, account: &str) {
+async fn python(program: &str, socket: &str, service_account: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/workload_api").join(program);
     let python = PathBuf::from(env::var("HOME").unwrap()).join(".cache/meshstore/venv/spiffe/bin/python");
     let mut command = Command::new(python);
     command.arg(path).env("SPIFFE_ENDPOINT_SOCKET", format!("unix://{socket}"));
-    command.env("SPIFFE_ID", format!("spiffe://cluster.local/ns/default/sa/{account}"));
+    command.env("SPIFFE_ID", format!("spiffe://cluster.local/ns/default/sa/{service_account}"));
     let output = command.output().await.expect("the client is installed: scripts/setup.sh test");
     assert!(output.status.success(), "{program}:\n{}", String::from_utf8_lossy(&output.stderr));
 }
@@ -130,8 +131,8 @@ async fn a_registration_entry_gives_workloads_an_identity_of_their_own() {
 }
 
 /// Waits for a response with only the service account's X.509-SVID.
-async fn wait_for_identity(svids: &mut Streaming<X509svidResponse>, account: &str) {
-    let expected = format!("spiffe://cluster.local/ns/default/sa/{account}");
+async fn wait_for_identity(svids: &mut Streaming<X509svidResponse>, service_account: &str) {
+    let expected = format!("spiffe://cluster.local/ns/default/sa/{service_account}");
     loop {
         let response = timeout(WAIT_MAX, svids.message()).await.expect("in time").unwrap().expect("open");
         let ids: Vec<_> = response.svids.iter().map(|svid| svid.spiffe_id.clone()).collect();

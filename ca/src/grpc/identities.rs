@@ -13,7 +13,7 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 use super::{invalid, requested_ttl, revocation, status};
 use crate::{
     issuer::{IssueError, Issuer, Proof},
-    ledger::{Caller, Issued, IssuedQuery, LeafIndex, TokenId, UnusedToken, is_server},
+    ledger::{Caller, IssuedQuery, LeafIndex, ListedCertificate, TokenId, UnusedToken, is_server},
     profile::decode_hex,
     time::Time,
 };
@@ -48,7 +48,7 @@ pub(super) async fn list_issued(
     })
 }
 
-fn listed(issued: &Issued) -> IssuedCertificate {
+fn listed(issued: &ListedCertificate) -> IssuedCertificate {
     let record = &issued.record;
     IssuedCertificate {
         serial: const_hex::encode(record.serial),
@@ -71,14 +71,14 @@ fn listed(issued: &Issued) -> IssuedCertificate {
 
 fn attestation(caller: &Caller, id: &SpiffeId) -> Kind {
     match caller {
-        Caller::Token(hash) | Caller::TracedToken(hash) => Kind::JoinToken(TokenId::of(hash).to_string()),
+        Caller::Token(hash) | Caller::RecordedToken(hash) => Kind::JoinToken(TokenId::of(hash).to_string()),
         Caller::Svid(_) => Kind::Certificate(String::new()),
         Caller::Certificate(_, serial) => Kind::Certificate(const_hex::encode(serial)),
         Caller::Administrator(by) => Kind::Administrator(by.to_string()),
         Caller::AttestedWorkload(workload) => Kind::RegistrationEntry(workload.entry.clone()),
         Caller::Pod(pod) => Kind::Pod(pod.name.clone()),
-        Caller::Admin if is_server(id) => Kind::Server(true),
-        Caller::Admin => Kind::Administrator(String::new()),
+        Caller::Internal if is_server(id) => Kind::Server(true),
+        Caller::Internal => Kind::Administrator(String::new()),
     }
 }
 

@@ -6,7 +6,7 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 
 use super::{invalid, status};
 use crate::{
-    issuer::{Issuer, Revoked},
+    issuer::{Issuer, RevocationCounts},
     ledger::{Revocation, RevocationTarget},
 };
 
@@ -22,7 +22,7 @@ pub(super) async fn revoke(
         return Err(Status::invalid_argument("a revocation needs a reason"));
     }
     let revoked = issuer.revoke(target, request.reason, administrator).await;
-    let Revoked { certificates, tokens } = revoked.map_err(status)?;
+    let RevocationCounts { certificates, tokens } = revoked.map_err(status)?;
     Ok(proto::audited(RevokeResponse { certificates, tokens }, event))
 }
 

@@ -10,7 +10,7 @@ use crate::{
 
 /// Maximum number of names in a response.
 const NAMES_MAX: usize = 20;
-/// The same for hosts and users, each of which needs an action.
+/// Maximum number of locked-out hosts and users in a response, each of which needs an action.
 const LOCKED_OUT_MAX: usize = 1000;
 
 /// Performs the rotation step that `administrator` requests.

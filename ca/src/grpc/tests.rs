@@ -39,7 +39,7 @@ impl TestServer {
     async fn start() -> Self {
         let setup = TestCa::new();
         let day = Duration::from_hours(24);
-        let own = setup.issuer.issue_own(SpiffeId::server(trust_domain()), vec![], vec![], day).await.unwrap();
+        let own = setup.issuer.issue_internal(SpiffeId::server(trust_domain()), vec![], vec![], day).await.unwrap();
         let (bundle, svid) = own.for_tls().unwrap();
         let credentials = Credentials::new(bundle.clone(), Some(svid)).unwrap();
         let security = Security::Mesh(tls::server_config(
@@ -69,7 +69,7 @@ impl TestServer {
 
     async fn admin(&self) -> CertificateAuthorityClient<Channel> {
         let admin = SpiffeId::admin(trust_domain());
-        let own = self.setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
+        let own = self.setup.issuer.issue_internal(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
         CertificateAuthorityClient::new(self.channel(Some(own.for_tls().unwrap().1)))
     }
 
@@ -95,17 +95,17 @@ fn policy() -> RegistrationPolicy {
     })
 }
 
-/// Takes a token for `NAMESPACE.ACCOUNT.POD`.
+/// Takes a token for `NAMESPACE.SERVICE_ACCOUNT.POD`.
 struct Pods;
 
 #[tonic::async_trait]
 impl PodAttestor for Pods {
     async fn attest(&self, token: &str) -> Result<(Namespace, ServiceAccount, AttestedPod), Status> {
-        let [namespace, account, name] = token.split('.').collect::<Vec<_>>()[..] else {
+        let [namespace, service_account, name] = token.split('.').collect::<Vec<_>>()[..] else {
             return Err(Status::unauthenticated("no pod"));
         };
         let pod = AttestedPod { name: name.to_owned(), uid: "7".to_owned(), node: "node1".to_owned() };
-        Ok((Namespace::parse(namespace).unwrap(), ServiceAccount::parse(account).unwrap(), pod))
+        Ok((Namespace::parse(namespace).unwrap(), ServiceAccount::parse(service_account).unwrap(), pod))
     }
 }
 
@@ -219,7 +219,7 @@ async fn administration_is_for_the_administrator() {
     let server = TestServer::start().await;
     let workload = server.setup.issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
     let member = SpiffeId::server(trust_domain());
-    let member = server.setup.issuer.issue_own(member, vec![], vec![], Duration::from_hours(1)).await.unwrap();
+    let member = server.setup.issuer.issue_internal(member, vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let member = member.for_tls().unwrap().1;
     for (svid, expected) in [(None, Code::Unauthenticated), (Some(member), Code::PermissionDenied)] {
         let mut client = CertificateAuthorityClient::new(server.channel(svid));
@@ -256,7 +256,7 @@ fn csr_with_id(key: &KeyPair, identity: &SpiffeId) -> String {
 }
 
 #[tokio::test]
-async fn a_token_for_another_account_is_not_consumed() {
+async fn a_token_for_another_service_account_is_not_consumed() {
     let server = TestServer::start().await;
     let token = server.token().await;
     let key = KeyPair::generate().unwrap();
@@ -298,12 +298,12 @@ async fn an_administrator_creates_another_and_each_renews_for_a_year() {
     assert_eq!(renewed.len(), 3);
 }
 
-/// A request for a workload of this user, with the identity of the account.
-fn for_workload(account: &str, uid: u32) -> Request<IstioCertificateRequest> {
+/// A request for a workload of this user, with the identity of the service account.
+fn for_workload(service_account: &str, uid: u32) -> Request<IstioCertificateRequest> {
     let text = |text: String| Value { kind: Some(Kind::StringValue(text)) };
     let selectors = ListValue { values: vec![text(format!("unix:uid:{uid}")), text("unix:path:/bin/db".to_owned())] };
     let fields = [
-        ("ImpersonatedIdentity".to_owned(), text(id("default", account).to_string())),
+        ("ImpersonatedIdentity".to_owned(), text(id("default", service_account).to_string())),
         ("Selectors".to_owned(), Value { kind: Some(Kind::ListValue(selectors)) }),
     ];
     let mut request = certificate_request(csr(), None);
@@ -315,8 +315,12 @@ fn for_workload(account: &str, uid: u32) -> Request<IstioCertificateRequest> {
 async fn a_proxy_gets_certificates_for_workloads_as_the_policy_says() {
     let server = TestServer::start().await;
     let mut proxies = Vec::new();
-    for account in ["reviews", "ratings"] {
-        let own = server.setup.issuer.issue_own(id("default", account), vec![], vec![], Duration::from_hours(1)).await;
+    for service_account in ["reviews", "ratings"] {
+        let own = server
+            .setup
+            .issuer
+            .issue_internal(id("default", service_account), vec![], vec![], Duration::from_hours(1))
+            .await;
         proxies.push(own.unwrap().for_tls().unwrap().1);
     }
     let chain = server.create_certificate(for_workload("db", 70), Some(proxies[0].clone())).await.unwrap();
@@ -338,23 +342,24 @@ async fn a_proxy_gets_certificates_for_workloads_as_the_policy_says() {
 #[tokio::test]
 async fn a_proxy_gets_jwt_svids_for_itself_and_for_workloads() {
     let server = TestServer::start().await;
-    let own = server.setup.issuer.issue_own(id("default", "reviews"), vec![], vec![], Duration::from_hours(1)).await;
+    let own =
+        server.setup.issuer.issue_internal(id("default", "reviews"), vec![], vec![], Duration::from_hours(1)).await;
     let mut client = JwtSvidsClient::new(server.channel(Some(own.unwrap().for_tls().unwrap().1)));
     let bundle = client.get_bundle(GetBundleRequest {}).await.unwrap().into_inner().bundle;
     let bundle: serde_json::Value = serde_json::from_str(&bundle).unwrap();
     assert_eq!((&bundle["keys"][0]["use"], &bundle["keys"][1]["use"]), (&"x509-svid".into(), &"jwt-svid".into()));
     let key = DecodingKey::from_jwk(&serde_json::from_value(bundle["keys"][1].clone()).unwrap()).unwrap();
-    let jwt_request = |account: &str, audience: &[&str]| CreateJwtSvidRequest {
-        spiffe_id: id("default", account).to_string(),
+    let jwt_request = |service_account: &str, audience: &[&str]| CreateJwtSvidRequest {
+        spiffe_id: id("default", service_account).to_string(),
         audience: audience.iter().map(ToString::to_string).collect(),
         selectors: vec!["unix:uid:70".to_owned()],
     };
-    for account in ["reviews", "db"] {
-        let token = client.create_jwt_svid(jwt_request(account, &["shop"])).await.unwrap().into_inner().token;
+    for service_account in ["reviews", "db"] {
+        let token = client.create_jwt_svid(jwt_request(service_account, &["shop"])).await.unwrap().into_inner().token;
         let mut validation = Validation::new(Algorithm::ES256);
         validation.set_audience(&["shop"]);
         let claims = decode::<serde_json::Value>(&token, &key, &validation).unwrap().claims;
-        assert_eq!(claims["sub"], id("default", account).to_string());
+        assert_eq!(claims["sub"], id("default", service_account).to_string());
     }
     for (request, expected) in [
         (jwt_request("other", &["shop"]), Code::PermissionDenied),

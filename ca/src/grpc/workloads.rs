@@ -56,13 +56,13 @@ impl WorkloadRequest {
         let Self { identity, selectors } = self;
         let serial =
             serial.ok_or_else(|| Status::unauthenticated("the proxy's certificate was issued by another CA"))?;
-        let entry = allowing(policy, &proxy, &identity, &selectors)?;
+        let entry = find_entry(policy, &proxy, &identity, &selectors)?;
         Ok((identity, AttestedWorkload { proxy, serial, entry, selectors }))
     }
 }
 
 /// The registration entry or the grant by which `proxy` may give `identity` to a workload.
-pub(super) fn allowing(
+pub(super) fn find_entry(
     policy: &RegistrationPolicy,
     proxy: &SpiffeId,
     identity: &SpiffeId,
@@ -72,7 +72,7 @@ pub(super) fn allowing(
     if !policy.is_ready() {
         return Err(Status::unavailable("this member has not read the mesh's configuration yet"));
     }
-    policy.allowing(proxy, identity, selectors).ok_or_else(|| {
+    policy.find_entry(proxy, identity, selectors).ok_or_else(|| {
         debug!(%proxy, spiffe_id = %identity, "denied: no RegistrationEntry or HostGrant allows this identity");
         Status::permission_denied(match proxy.host() {
             Some(host) => format!("no HostGrant lets the host {host} run {identity}: see 'meshstore host list'"),

@@ -6,7 +6,7 @@ use tracing::info;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{Admit, CreateMemberToken, LedgerCommand, LedgerResponse, NO_MEMBER, Rejection},
+    ledger::{AdmitMember, CreateMemberToken, LedgerCommand, LedgerResponse, NO_MEMBER, Rejection},
     time::Time,
     token::JoinToken,
 };
@@ -41,8 +41,8 @@ impl Issuer {
     async fn revoke_member_token(&self, token_hash: [u8; 32]) -> Result<(), IssueError> {
         // A nonce that no member can replay.
         let nonce = JoinToken::random()?.hash();
-        let admit = Admit { time: Time::now(), token_hash, nonce, member: NO_MEMBER };
-        match self.log.propose(LedgerCommand::Admit(admit)).await? {
+        let admit = AdmitMember { time: Time::now(), token_hash, nonce, member: NO_MEMBER };
+        match self.log.propose(LedgerCommand::AdmitMember(admit)).await? {
             Ok(_) | Err(Rejection::TokenUsed | Rejection::TokenExpired | Rejection::TokenUnknown) => Ok(()),
             Err(rejection) => Err(rejection.into()),
         }
@@ -61,10 +61,10 @@ impl Issuer {
     ///
     /// # Errors
     /// [`IssueError::Rejected`] if the member token is unknown, used or expired.
-    pub async fn admit(&self, token: &JoinToken, nonce: [u8; 32], member: u64) -> Result<u64, IssueError> {
-        let admit = Admit { time: Time::now(), token_hash: token.hash(), nonce, member };
-        match self.log.propose(LedgerCommand::Admit(admit)).await?? {
-            LedgerResponse::Admitted(member) => Ok(member),
+    pub async fn admit_member(&self, token: &JoinToken, nonce: [u8; 32], member: u64) -> Result<u64, IssueError> {
+        let admit = AdmitMember { time: Time::now(), token_hash: token.hash(), nonce, member };
+        match self.log.propose(LedgerCommand::AdmitMember(admit)).await?? {
+            LedgerResponse::MemberAdmitted(member) => Ok(member),
             _ => Err(IssueError::Interrupted),
         }
     }

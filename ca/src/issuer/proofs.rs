@@ -11,14 +11,14 @@ pub(crate) struct Proof {
     /// The head of the current tree.
     pub(crate) tree_head: SignedTreeHead,
     /// The inclusion proof of one entry.
-    pub(crate) inclusion: Option<Inclusion>,
+    pub(crate) inclusion: Option<InclusionProof>,
     /// The consistency proof that an earlier tree is a prefix of this one.
     pub(crate) consistency: Vec<[u8; 32]>,
 }
 
 /// Proves that the tree contains the entry of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Inclusion {
+pub(crate) struct InclusionProof {
     /// The leaf index of the entry.
     pub(crate) leaf_index: LeafIndex,
     /// Its bytes, whose hash is the leaf.
@@ -62,7 +62,7 @@ let path = ledger.inclusion_proof(leaf_index, size)?;
                         "the ledger cannot prove entry {leaf_index}: its record or its hashes were pruned"
                     )));
                 };
-                Ok(Inclusion { leaf_index, entry, path })
+                Ok(InclusionProof { leaf_index, entry, path })
             });
             Ok(Proof { tree_head, inclusion: inclusion.transpose()?, consistency })
         };

@@ -11,7 +11,7 @@ use crate::{
 
 /// What a revocation has invalidated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Revoked {
+pub struct RevocationCounts {
     /// Certificates that were valid.
     pub certificates: u32,
     /// Join tokens that were not used yet.
@@ -28,7 +28,7 @@ impl Issuer {
         target: RevocationTarget,
         reason: String,
         administrator: &SpiffeId,
-    ) -> Result<Revoked, IssueError> {
+    ) -> Result<RevocationCounts, IssueError> {
         let wanted = target.clone();
         let (found, searched) = self.read(move |ledger| ledger.find(&wanted)).await?;
         let revoke = Revoke {
@@ -42,7 +42,7 @@ impl Issuer {
         match self.log.propose(LedgerCommand::Revoke(revoke)).await?? {
             LedgerResponse::Revoked { certificates, tokens } => {
                 info!(%administrator, reason, certificates, tokens, "certificates revoked");
-                Ok(Revoked { certificates, tokens })
+                Ok(RevocationCounts { certificates, tokens })
             }
             _ => Err(IssueError::Interrupted),
         }

@@ -42,11 +42,12 @@ const REPORT_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Lists the connected proxies, of all members, that have not acknowledged the trust bundle at a given ledger size. On
 /// an error the rotation waits, because an unreachable member may have lagging proxies.
-pub type LaggingProxies = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<String>, LaggingUnknown>> + Send + Sync>;
+pub type LaggingProxies =
+    Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<String>, LaggingProxiesError>> + Send + Sync>;
 
 /// Why [`LaggingProxies`] cannot determine which proxies lag.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LaggingUnknown {
+pub enum LaggingProxiesError {
     /// A member has not reported its proxies.
     #[error("member {name} {problem}")]
     Member {
@@ -210,7 +211,7 @@ impl Issuer {
                 self.advance_rotation(later, RotationStep::Activate, reason).await?;
             }
         }
-        for lost in self.ledger.trusted_cas()?.into_iter().filter(TrustedCa::is_lost) {
+        for lost in self.ledger.trusted_cas()?.into_iter().filter(TrustedCa::is_key_lost) {
             self.advance_rotation(lost.issuer_key_id, RotationStep::Remove, "its key is lost".to_owned()).await?;
         }
         Ok(())

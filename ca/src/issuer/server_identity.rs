@@ -105,7 +105,7 @@ impl ServerIdentity {
 
     async fn issue(&self) -> Result<(TrustBundle, Svid), ServerIdentityError> {
         let id = SpiffeId::server(self.issuer.trust_domain()?);
-        Ok(self.issuer.issue_own(id, self.names.clone(), self.addresses.clone(), self.ttl).await?.for_tls()?)
+        Ok(self.issuer.issue_internal(id, self.names.clone(), self.addresses.clone(), self.ttl).await?.for_tls()?)
     }
 
     /// Whether the CA that all clients trust has signed the certificate. Joining members check it against

@@ -193,7 +193,7 @@ async fn openssl_accepts_what_we_issue() {
     let dns = vec!["node-1.example".to_owned()];
     let ips = vec![IpAddr::from([127, 0, 0, 1]), "::1".parse().unwrap()];
     let server = SpiffeId::server(trust_domain());
-    let credential = setup.issuer.issue_own(server, dns, ips, Duration::from_hours(24)).await.unwrap();
+    let credential = setup.issuer.issue_internal(server, dns, ips, Duration::from_hours(24)).await.unwrap();
     let path = |name: &str| setup.dir.path().join(name).display().to_string();
     let certificate = credential.certificate();
     for (name, text) in ["leaf", "issuing", "root"].into_iter().zip(certificate.chain_pem()) {
@@ -226,7 +226,7 @@ async fn openssl_accepts_what_we_issue() {
 async fn an_issued_credential_works_for_tls() {
     let setup = TestCa::new();
     let admin = SpiffeId::admin(trust_domain());
-    let credential = setup.issuer.issue_own(admin.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap();
+    let credential = setup.issuer.issue_internal(admin.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let (bundle, svid) = credential.for_tls().unwrap();
     assert_eq!((bundle.trust_domain(), svid.id()), (&trust_domain(), &admin));
     assert_eq!(svid.chain().len(), 2);
@@ -257,7 +257,7 @@ async fn a_renewal_keeps_the_labels_that_the_token_binds() {
 async fn the_service_accounts_of_a_host_share_its_limits() {
     let setup = TestCa::with(Limits { certificates_per_minute: 3, ..Limits::default() });
     let host = id("meshstore-hosts", "vm");
-    let own = setup.issuer.issue_own(host.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap();
+    let own = setup.issuer.issue_internal(host.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let serial = own.certificate().record.serial;
     let mut workloads = Vec::new();
     for account in ["a", "b", "c"] {
@@ -316,7 +316,12 @@ async fn certificates_are_valid_during_a_ca_rotation() {
     let renew = async |issuer: &Issuer| issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
     let admin = SpiffeId::server(trust_domain());
     let server = async |issuer: &Issuer| {
-        issuer.issue_own(admin.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap().certificate().clone()
+        issuer
+            .issue_internal(admin.clone(), vec![], vec![], Duration::from_hours(1))
+            .await
+            .unwrap()
+            .certificate()
+            .clone()
     };
     let before = renew(&setup.issuer).await;
     rotate(&setup.issuer).await;
@@ -432,12 +437,12 @@ async fn openssl_reads_our_crls() {
     let mut issued = Vec::new();
     for account in ["a", "b"] {
         let id = id("default", account);
-        issued.push(setup.issuer.issue_own(id, vec![], vec![], Duration::from_hours(1)).await.unwrap());
+        issued.push(setup.issuer.issue_internal(id, vec![], vec![], Duration::from_hours(1)).await.unwrap());
     }
     assert_eq!(setup.issuer.trust_bundle().unwrap().crls, "");
     let target = RevocationTarget::Identity(id("default", "a"));
     let revoked = setup.issuer.revoke(target, "stolen".to_owned(), &admin).await.unwrap();
-    assert_eq!(revoked, Revoked { certificates: 1, tokens: 0 });
+    assert_eq!(revoked, RevocationCounts { certificates: 1, tokens: 0 });
 
     let path = |name: &str| setup.dir.path().join(name).display().to_string();
     let lists = setup.issuer.trust_bundle().unwrap().crls;

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use bytes::Bytes;
 use types::{Release, SpiffeId, TrustDomain, pod};
 
-use super::{PendingCsr, PluggedIn, Revoke};
+use super::{PendingCsr, PluggedInCa, Revoke};
 use crate::{
     codec::{DecodeError, Reader, Writer},
     profile::{KeyId, Serial},
@@ -17,8 +17,8 @@ use crate::{
 
 const VERSION: u8 = 1;
 /// The first release that decodes [`CreateToken::labels`], [`Caller::Certificate`], [`Caller::Administrator`],
-/// [`Caller::AttestedWorkload`], [`Caller::Pod`], [`Caller::TracedToken`], [`ClaimApp`], [`DeleteToken`], [`PrepareCa`], [`AdvanceRotation`],
-/// [`Revoke`], [`Profile::SvidV2`] and [`LedgerCommand::RevokeTokens`].
+/// [`Caller::AttestedWorkload`], [`Caller::Pod`], [`Caller::RecordedToken`], [`ClaimApp`], [`DeleteToken`],
+/// [`PrepareCa`], [`AdvanceRotation`], [`Revoke`], [`Profile::SvidV2`] and [`LedgerCommand::RevokeTokens`].
 pub(crate) const WITH_LABELS: Release = Release::WITH_CLUSTER_VERSION;
 
 /// Labels of a workload.
@@ -38,7 +38,7 @@ pub enum LedgerCommand {
     /// Creates a member token.
     CreateMemberToken(CreateMemberToken),
     /// Uses a member token.
-    Admit(Admit),
+    AdmitMember(AdmitMember),
     /// Prepares the next CA.
     PrepareCa(PrepareCa),
     /// Activates a CA, or removes it.
@@ -80,7 +80,7 @@ pub struct CreateMemberToken {
 
 /// Uses a member token: its bearer becomes a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Admit {
+pub struct AdmitMember {
     /// The proposer's clock.
     pub time: Time,
     /// SHA-256 of the token.
@@ -122,7 +122,7 @@ pub struct PrepareCa {
     /// When the issuing certificate expires.
     pub issuer_not_after: Time,
     /// `None` for a self-signed CA.
-    pub plugged_in: Option<PluggedIn>,
+    pub plugged_in: Option<PluggedInCa>,
     /// The issuing key.
     pub sealed_key: Bytes,
     /// The issuing key of the CA that is active now. Empty if it is lost: see `CaSigner::newer_on_disk`.
@@ -220,7 +220,7 @@ pub struct Issue {
 pub enum Profile {
     /// An X509-SVID for servers and clients alike, first version.
     SvidV1,
-    /// The same with more tolerance for clock skew. The ledger records its lineage.
+    /// An X509-SVID with more tolerance for clock skew. The ledger records its lineage.
     SvidV2,
 }
 
@@ -229,14 +229,14 @@ pub enum Profile {
 pub enum Caller {
     /// The bearer of the join token with this hash.
     Token([u8; 32]),
-    /// The same. The record names the token, so that all certificates which descend from it can be revoked.
-    TracedToken([u8; 32]),
+    /// The bearer of a join token whose ID the ledger records, so that all descendants of the token can be revoked.
+    RecordedToken([u8; 32]),
     /// A workload that renews its certificate, authenticated by mTLS.
     Svid(SpiffeId),
-    /// The same, with the serial number of its certificate. The new certificate allows the same labels.
+    /// A renewing workload, with the serial number of its certificate. The new certificate allows the same labels.
     Certificate(SpiffeId, [u8; 16]),
-    /// The first administrator, or the member itself for its own certificate.
-    Admin,
+    /// The member itself, for its own certificate or the first administrator's.
+    Internal,
     /// An administrator, authenticated by mTLS, who requests a certificate for a workload or for another administrator.
     Administrator(SpiffeId),
     /// A workload on the host of a proxy, which may obtain this identity for it.
@@ -293,7 +293,7 @@ impl LedgerCommand {
                         | Caller::Administrator(_)
                         | Caller::AttestedWorkload(_)
                         | Caller::Pod(_)
-                        | Caller::TracedToken(_),
+                        | Caller::RecordedToken(_),
                     ..
                 },
             )
@@ -307,7 +307,7 @@ impl LedgerCommand {
             | Self::CreateToken(_)
             | Self::Issue(_)
             | Self::CreateMemberToken(_)
-            | Self::Admit(_)
+            | Self::AdmitMember(_)
             | Self::Tick { .. } => Release::FIRST,
         }
     }
@@ -337,7 +337,7 @@ impl LedgerCommand {
             Self::CreateMemberToken(CreateMemberToken { time, token_hash, name, learner, expires }) => {
                 out.byte(4).time(*time).array(token_hash).text(name).byte((*learner).into()).time(*expires);
             }
-            Self::Admit(Admit { time, token_hash, nonce, member }) => {
+            Self::AdmitMember(AdmitMember { time, token_hash, nonce, member }) => {
                 out.byte(5).time(*time).array(token_hash).array(nonce).u64(*member);
             }
             Self::PrepareCa(new) => new.write(out.byte(if new.plugged_in.is_some() { 14 } else { 10 })),
@@ -388,7 +388,7 @@ impl LedgerCommand {
                 learner: input.flag()?,
                 expires: input.time()?,
             }),
-            5 => Self::Admit(Admit {
+            5 => Self::AdmitMember(AdmitMember {
                 time: input.time()?,
                 token_hash: input.array()?,
                 nonce: input.array()?,
@@ -476,7 +476,7 @@ impl PrepareCa {
             sealed_active_key: input.bytes()?,
             requested: input.flag()?,
             reason: input.text()?,
-            plugged_in: is_plugged_in.then(|| PluggedIn::read(input)).transpose()?,
+            plugged_in: is_plugged_in.then(|| PluggedInCa::read(input)).transpose()?,
         })
     }
 }
@@ -529,13 +529,13 @@ impl Caller {
         match self {
             Self::Token(hash) => out.byte(0).array(hash),
             Self::Svid(id) => out.byte(1).text(id),
-            Self::Admin => out.byte(2),
+            Self::Internal => out.byte(2),
             Self::Certificate(id, serial) => out.byte(3).text(id).array(serial),
             Self::Administrator(id) => out.byte(4).text(id),
             Self::AttestedWorkload(AttestedWorkload { proxy, serial, entry, selectors }) => {
                 out.byte(5).text(proxy).array(serial).text(entry).list(selectors, Writer::text)
             }
-            Self::TracedToken(hash) => out.byte(6).array(hash),
+            Self::RecordedToken(hash) => out.byte(6).array(hash),
             Self::Pod(AttestedPod { name, uid, node }) => out.byte(7).text(name).text(uid).text(node),
         };
     }
@@ -544,7 +544,7 @@ impl Caller {
         match input.byte()? {
             0 => Ok(Self::Token(input.array()?)),
             1 => Ok(Self::Svid(input.spiffe_id()?)),
-            2 => Ok(Self::Admin),
+            2 => Ok(Self::Internal),
             3 => Ok(Self::Certificate(input.spiffe_id()?, input.array()?)),
             4 => Ok(Self::Administrator(input.spiffe_id()?)),
             5 => Ok(Self::AttestedWorkload(AttestedWorkload {
@@ -553,7 +553,7 @@ impl Caller {
                 entry: input.text()?,
                 selectors: input.list(Reader::text)?,
             })),
-            6 => Ok(Self::TracedToken(input.array()?)),
+            6 => Ok(Self::RecordedToken(input.array()?)),
             7 => Ok(Self::Pod(AttestedPod { name: input.text()?, uid: input.text()?, node: input.text()? })),
             _ => Err(input.error()),
         }

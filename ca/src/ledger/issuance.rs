@@ -9,8 +9,8 @@ use sha2::{Digest, Sha256};
 use types::SpiffeId;
 
 use super::{
-    Accepted, Caller, CheckError, Issue, IssuedRecord, Labels, LeafIndex, Ledger, LedgerError, LedgerResponse,
-    Position, Profile, Rejection, TokenId, is_system,
+    Caller, CheckError, CheckOutcome, EntryPosition, Issue, IssuedRecord, Labels, LeafIndex, Ledger, LedgerError,
+    LedgerResponse, Profile, Rejection, TokenId, is_system,
     record::{RequestId, Token, key},
     require_valid,
     trusted_cas::Signer,
@@ -40,13 +40,13 @@ impl Profile {
 }
 
 impl Ledger {
-    pub(super) fn check_issue(&self, issue: &Issue) -> Result<Accepted, CheckError> {
+    pub(super) fn check_issue(&self, issue: &Issue) -> Result<CheckOutcome, CheckError> {
         let signer = self.signer(issue)?;
         let time = self.time_after(issue.time)?;
         check_well_formed(issue, &signer?, time)?;
         self.check_trust_domain(&issue.spiffe_id)?;
         if let Some(leaf_index) = self.previous_response(issue, time)? {
-            return Ok(Accepted::Duplicate(LedgerResponse::Issued(leaf_index)));
+            return Ok(CheckOutcome::Duplicate(LedgerResponse::Issued(leaf_index)));
         }
         self.check_caller(issue, time)?;
         if issue.profile != Profile::SvidV1 {
@@ -58,7 +58,7 @@ impl Ledger {
         if self.rows.get(&key::serial(&issue.serial))?.is_some() {
             return Err(Rejection::SerialTaken.into());
         }
-        Ok(Accepted::Record(time))
+        Ok(CheckOutcome::Record(time))
     }
 
     /// The entry of an earlier certificate for the same request, if more than half of its lifetime is left. So a client that
@@ -79,7 +79,7 @@ impl Ledger {
     fn check_caller(&self, issue: &Issue, time: Time) -> Result<(), CheckError> {
         let not_allowed = || Rejection::IdentityNotAllowed(issue.spiffe_id.clone());
         let allowed = match &issue.caller {
-            Caller::Admin => return Ok(()),
+            Caller::Internal => return Ok(()),
             Caller::Certificate(_, serial) if self.is_revoked(serial)? => Err(Rejection::CertificateRevoked),
             // Without its serial number, the ledger cannot determine whether the certificate is revoked.
             Caller::Svid(_) if self.has_revoked()? => Err(Rejection::CertificateRevoked),
@@ -91,7 +91,7 @@ impl Ledger {
             // Nor a pod a host: a user of Kubernetes may choose any name for a namespace.
             Caller::Pod(_) if issue.spiffe_id.is_reserved() => Err(not_allowed()),
             Caller::AttestedWorkload(_) | Caller::Pod(_) => Ok(()),
-            Caller::Token(hash) | Caller::TracedToken(hash) => match self.token(hash)? {
+            Caller::Token(hash) | Caller::RecordedToken(hash) => match self.token(hash)? {
                 None => Err(Rejection::TokenUnknown),
                 Some(token) if token.used => Err(Rejection::TokenUsed),
                 Some(token) if token.expires <= time => Err(Rejection::TokenExpired),
@@ -108,16 +108,16 @@ impl Ledger {
     pub(super) fn put_issued(
         &mut self,
         batch: &mut Batch,
-        position: Position,
+        position: EntryPosition,
         issue: &Issue,
     ) -> Result<[u8; 32], LedgerError> {
         let signer = self.signer(issue)?.expect("checked: this CA may issue it");
         let mut record = build(&signer, position, issue);
         match &issue.caller {
-            Caller::Token(hash) | Caller::TracedToken(hash) => {
+            Caller::Token(hash) | Caller::RecordedToken(hash) => {
                 let token = self.token(hash)?.expect("checked: the token is there");
                 record.labels.clone_from(&token.labels);
-                record.token = matches!(issue.caller, Caller::TracedToken(_)).then(|| TokenId::of(hash));
+                record.token = matches!(issue.caller, Caller::RecordedToken(_)).then(|| TokenId::of(hash));
                 self.rows.put(batch, key::token(hash), Token { used: true, ..token }.encode());
             }
             Caller::Certificate(_, serial) => {
@@ -127,7 +127,7 @@ impl Ledger {
                 }
             }
             Caller::Pod(pod) => record.labels = pod.labels(),
-            Caller::AttestedWorkload(_) | Caller::Svid(_) | Caller::Admin | Caller::Administrator(_) => {}
+            Caller::AttestedWorkload(_) | Caller::Svid(_) | Caller::Internal | Caller::Administrator(_) => {}
         }
         match (issue.profile, &issue.caller) {
             (Profile::SvidV1, Caller::Certificate(..) | Caller::AttestedWorkload(_)) => {
@@ -147,7 +147,7 @@ impl Ledger {
 }
 
 /// Builds the record of one certificate, with the exact to-be-signed bytes.
-fn build(signer: &Signer, position: Position, issue: &Issue) -> IssuedRecord {
+fn build(signer: &Signer, position: EntryPosition, issue: &Issue) -> IssuedRecord {
     let not_before = position.time.saturating_sub(issue.profile.backdate());
     let not_after = position.time.saturating_add(ttl(issue)).min(signer.not_after);
     let tbs = profile::leaf_tbs(&Leaf {
@@ -208,7 +208,7 @@ fn request_id(issue: &Issue) -> RequestId {
     // A repeated request may follow the end of a cluster's upgrade, with another profile and another kind of caller.
     writer.byte(Profile::SvidV1.encode());
     match &issue.caller {
-        Caller::TracedToken(hash) => Caller::Token(*hash).encode(&mut writer),
+        Caller::RecordedToken(hash) => Caller::Token(*hash).encode(&mut writer),
         caller => caller.encode(&mut writer),
     }
     writer.text(&issue.spiffe_id).list(&issue.dns, Writer::text).list(&issue.ips, Writer::ip).bytes(&issue.spki);

@@ -1,7 +1,7 @@
 //! The labels that join tokens bind. The record of a certificate has those of its token, and the control plane checks a
 //! workload's labels against them.
 //!
-//! - Earlier versions gave a value of the label `app` to the first account that used it. Nothing proposes [`ClaimApp`] any
+//! - Earlier versions gave an `app` label value to the first identity that used it. Nothing proposes [`ClaimApp`] any
 //!   more, and only a claim reads the rows of `app`. Both remain so that an old log applies as it always did.
 
 use bytes::Bytes;
@@ -49,7 +49,7 @@ impl Ledger {
         }
     }
 
-    /// Records that the value of the label `app` in `labels` belongs to this account; without the label, its own name.
+    /// Records that the value of the label `app` in `labels` belongs to this identity; without the label, its own name.
     pub(super) fn put_own_app(&mut self, batch: &mut Batch, id: &SpiffeId, labels: &Labels) {
         let name = id.account().map(|(_, account)| account.to_string()).unwrap_or_default();
         self.put_app(batch, id, labels.get(APP).unwrap_or(&name));

@@ -141,9 +141,9 @@ impl Caller {
             Self::Certificate(_, serial) => Some(serial),
             Self::AttestedWorkload(workload) => Some(&workload.serial),
             Self::Token(_)
-            | Self::TracedToken(_)
+            | Self::RecordedToken(_)
             | Self::Svid(_)
-            | Self::Admin
+            | Self::Internal
             | Self::Administrator(_)
             | Self::Pod(_) => None,
         }
@@ -201,9 +201,11 @@ impl Ledger {
             // Each certificate needs a fresh token, so a deleted pod gets no more.
             Caller::Pod(_) => false,
             Caller::Administrator(_) => is_system(&record.spiffe_id),
-            Caller::Token(_) | Caller::TracedToken(_) | Caller::Svid(_) | Caller::Certificate(..) | Caller::Admin => {
-                true
-            }
+            Caller::Token(_)
+            | Caller::RecordedToken(_)
+            | Caller::Svid(_)
+            | Caller::Certificate(..)
+            | Caller::Internal => true,
         };
         record.lineage = Some(Lineage { parent: caller.parent().copied(), delegators, is_renewable });
         Ok(())

@@ -31,7 +31,7 @@ pub struct IssuedQuery {
 
 /// A certificate that the ledger has recorded, and how its caller proved the identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Issued {
+pub struct ListedCertificate {
     /// The record.
     pub record: IssuedRecord,
     /// The caller; `None` if the entry is no longer stored.
@@ -44,7 +44,7 @@ pub struct Issued {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IssuedPage {
     /// The certificates, newest first.
-    pub certificates: Vec<Issued>,
+    pub certificates: Vec<ListedCertificate>,
     /// The cursor of the next page; `None` after the last one.
     pub next: Option<LeafIndex>,
 }
@@ -69,7 +69,7 @@ impl LedgerView {
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
-    pub fn with_serial(&self, serial: &[u8; 16]) -> Result<Option<Issued>, LedgerError> {
+    pub fn with_serial(&self, serial: &[u8; 16]) -> Result<Option<ListedCertificate>, LedgerError> {
         let engine = self.engine();
         let record = record_of(&Rows::new(engine.clone()), serial)?;
         record.map(|record| with_caller(&engine, record)).transpose()
@@ -108,7 +108,7 @@ impl LedgerView {
     }
 }
 
-fn with_caller(engine: &Engine, record: IssuedRecord) -> Result<Issued, LedgerError> {
+fn with_caller(engine: &Engine, record: IssuedRecord) -> Result<ListedCertificate, LedgerError> {
     let entry = engine.get(KEYSPACE, &key::entry(record.leaf_index))?;
     let command = entry.as_deref().map(command_of).transpose()?;
     let caller = command.and_then(|command| match command {
@@ -116,7 +116,7 @@ fn with_caller(engine: &Engine, record: IssuedRecord) -> Result<Issued, LedgerEr
         _ => None,
     });
     let revocation = super::revocation::of(engine, &record.serial)?;
-    Ok(Issued { record, caller, revocation })
+    Ok(ListedCertificate { record, caller, revocation })
 }
 
 /// The command in the bytes of a certificate's entry.

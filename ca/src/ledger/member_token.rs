@@ -7,8 +7,8 @@ use bytes::Bytes;
 use engine::Batch;
 
 use super::{
-    Accepted, Admit, CheckError, CreateMemberToken, Ledger, LedgerError, LedgerResponse, Rejection, record::key,
-    require_valid,
+    AdmitMember, CheckError, CheckOutcome, CreateMemberToken, Ledger, LedgerError, LedgerResponse, Rejection,
+    record::key, require_valid,
 };
 use crate::{
     codec::{DecodeError, Reader, Writer},
@@ -69,16 +69,16 @@ impl Ledger {
         if exists { Err(Rejection::TokenExists.into()) } else { Ok(time) }
     }
 
-    pub(super) fn check_admit(&self, admit: &Admit) -> Result<Accepted, CheckError> {
+    pub(super) fn check_admission(&self, admit: &AdmitMember) -> Result<CheckOutcome, CheckError> {
         let time = self.time_after(admit.time)?;
         match self.member_token(&admit.token_hash)? {
             None => Err(Rejection::TokenUnknown.into()),
             Some(MemberToken { admitted: Some((nonce, member)), .. }) if nonce == admit.nonce => {
-                Ok(Accepted::Duplicate(LedgerResponse::Admitted(member)))
+                Ok(CheckOutcome::Duplicate(LedgerResponse::MemberAdmitted(member)))
             }
             Some(MemberToken { admitted: Some(_), .. }) => Err(Rejection::TokenUsed.into()),
             Some(token) if token.expires <= time => Err(Rejection::TokenExpired.into()),
-            Some(_) => Ok(Accepted::Record(time)),
+            Some(_) => Ok(CheckOutcome::Record(time)),
         }
     }
 
@@ -89,12 +89,16 @@ impl Ledger {
         self.rows.put(batch, key::member_token(&token_hash), member_token.encode());
     }
 
-    pub(super) fn put_admission(&mut self, batch: &mut Batch, admit: &Admit) -> Result<LedgerResponse, LedgerError> {
-        let Admit { token_hash, nonce, member, time: _ } = admit;
+    pub(super) fn put_admission(
+        &mut self,
+        batch: &mut Batch,
+        admit: &AdmitMember,
+    ) -> Result<LedgerResponse, LedgerError> {
+        let AdmitMember { token_hash, nonce, member, time: _ } = admit;
         let member_token = self.member_token(token_hash)?.expect("checked: the member token is there");
         let admitted = Some((*nonce, *member));
         self.rows.put(batch, key::member_token(token_hash), MemberToken { admitted, ..member_token }.encode());
-        Ok(LedgerResponse::Admitted(*member))
+        Ok(LedgerResponse::MemberAdmitted(*member))
     }
 
     fn member_token(&self, hash: &[u8; 32]) -> Result<Option<MemberToken>, LedgerError> {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    Accepted, CA_BYTES_MAX, CheckError, KEYSPACE, Ledger, LedgerError, LedgerResponse, LedgerView, record::key,
+    CA_BYTES_MAX, CheckError, CheckOutcome, KEYSPACE, Ledger, LedgerError, LedgerResponse, LedgerView, record::key,
     require_valid, trusted_cas::SEALED_BYTES_MAX,
 };
 use crate::{
@@ -18,7 +18,7 @@ pub(crate) const PARENTS_MAX: usize = 5;
 
 /// What a plugged-in CA has beyond a self-signed one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PluggedIn {
+pub struct PluggedInCa {
     /// They are recorded, so that the bytes of a certificate do not depend on a member's X.509 parser.
     pub(crate) fields: IssuerFields,
     /// The certificates from its issuer up to the external root, DER. Empty if it is that root.
@@ -37,7 +37,7 @@ pub struct PendingCsr {
     pub(crate) csr: Bytes,
 }
 
-impl PluggedIn {
+impl PluggedInCa {
     pub(super) fn is_well_formed(&self) -> bool {
         let mut parts = self.parents.iter().chain([&self.fields.name, &self.fields.key_identifier]);
         self.parents.len() <= PARENTS_MAX && parts.all(|part| part.len() <= CA_BYTES_MAX)
@@ -86,12 +86,12 @@ impl Ledger {
     }
 
     /// The first CSR is retained: it may have been submitted to the external CA already.
-    pub(super) fn check_csr(&self, new: &PendingCsr) -> Result<Accepted, CheckError> {
+    pub(super) fn check_csr(&self, new: &PendingCsr) -> Result<CheckOutcome, CheckError> {
         let time = self.time_after(new.time)?;
         require_valid("CSR", new.sealed_key.len() <= SEALED_BYTES_MAX && new.csr.len() <= CA_BYTES_MAX)?;
         Ok(match self.pending_csr()? {
-            Some(_) => Accepted::Duplicate(LedgerResponse::Time(self.head.time)),
-            None => Accepted::Record(time),
+            Some(_) => CheckOutcome::Duplicate(LedgerResponse::Time(self.head.time)),
+            None => CheckOutcome::Record(time),
         })
     }
 }

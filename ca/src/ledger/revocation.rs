@@ -57,13 +57,13 @@ pub struct Revoke {
 /// Which certificates are revoked, each with its descendants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RevocationTarget {
-    /// Those of an identity.
+    /// The certificates of an identity.
     Identity(SpiffeId),
-    /// The one with this serial number.
+    /// The certificate with this serial number.
     Serial([u8; 16]),
-    /// Those of a public key, by the SHA-256 hash of its `SubjectPublicKeyInfo`.
+    /// The certificates of a public key, by the SHA-256 hash of its `SubjectPublicKeyInfo`.
     Key([u8; 32]),
-    /// The one that was issued for the join token with this ID, and those that have renewed it.
+    /// The certificate that was issued for the join token with this ID, and those that have renewed it.
     Token(TokenId),
 }
 

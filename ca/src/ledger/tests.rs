@@ -154,7 +154,7 @@ fn a_forbidden_request_is_rejected_and_changes_nothing() {
             not_allowed(&id("default", "ratings")),
         ),
         (issue(issue_request(Caller::Token([8; 32]), 1, START)), Rejection::TokenUnknown),
-        (issue(Issue { caller: Caller::Admin, spiffe_id: foreign.clone(), ..base() }), not_allowed(&foreign)),
+        (issue(Issue { caller: Caller::Internal, spiffe_id: foreign.clone(), ..base() }), not_allowed(&foreign)),
         (issue(Issue { caller: workload(), spiffe_id: admin.clone(), ..base() }), not_allowed(&admin)),
         (issue(Issue { dns: vec!["a.b".into()], ..base() }), Rejection::SansNotAllowed),
         (issue(Issue { ips: vec![IpAddr::from([127, 0, 0, 1])], ..base() }), Rejection::SansNotAllowed),
@@ -171,9 +171,12 @@ fn a_forbidden_request_is_rejected_and_changes_nothing() {
         (issue(Issue { ttl_seconds: 59, ..base() }), Rejection::Malformed("ttl")),
         (issue(Issue { ttl_seconds: u32::MAX, ..base() }), Rejection::Malformed("ttl")),
         (issue(Issue { spki: Bytes::from_static(b"no key"), ..base() }), Rejection::Malformed("public key")),
-        (issue(Issue { caller: Caller::Admin, dns: vec!["*.b".into()], ..base() }), Rejection::Malformed("DNS name")),
         (
-            issue(Issue { caller: Caller::Admin, dns: vec!["a".into(), "a".into()], ..base() }),
+            issue(Issue { caller: Caller::Internal, dns: vec!["*.b".into()], ..base() }),
+            Rejection::Malformed("DNS name"),
+        ),
+        (
+            issue(Issue { caller: Caller::Internal, dns: vec!["a".into(), "a".into()], ..base() }),
             Rejection::Malformed("DNS names"),
         ),
         (
@@ -227,7 +230,7 @@ fn administrators_and_members_may_have_system_identities_and_sans() {
         spiffe_id: id(SYSTEM_NAMESPACE, "server"),
         dns: vec!["node-1.example".into()],
         ips: vec![IpAddr::from([10, 0, 0, 1]), "::1".parse().unwrap()],
-        ..issue_request(Caller::Admin, 1, START)
+        ..issue_request(Caller::Internal, 1, START)
     };
     assert_eq!(log.apply_one(LedgerCommand::Issue(server)), issued(1));
     let tbs = view.issued(LeafIndex::new(1)).unwrap().unwrap().tbs;
@@ -239,12 +242,12 @@ fn administrators_and_members_may_have_system_identities_and_sans() {
 #[test]
 fn no_leaf_outlives_the_issuing_certificate() {
     let (log, view) = ledger_with_ca();
-    let end = START + 30 * 86_400;
-    let too_long = Issue { ttl_seconds: 60 * 86_400, ..issue_request(Caller::Admin, 1, START) };
+    let not_after = START + 30 * 86_400;
+    let too_long = Issue { ttl_seconds: 60 * 86_400, ..issue_request(Caller::Internal, 1, START) };
     assert_eq!(log.apply_one(LedgerCommand::Issue(too_long)), issued(1));
-    assert_eq!(view.issued(LeafIndex::new(1)).unwrap().unwrap().not_after, time(end));
-    wait_until(&log, end - 59);
-    assert_eq!(log.apply_one(by_svid(2, end - 59)), Err(Rejection::IssuerExpires(time(end))));
+    assert_eq!(view.issued(LeafIndex::new(1)).unwrap().unwrap().not_after, time(not_after));
+    wait_until(&log, not_after - 59);
+    assert_eq!(log.apply_one(by_svid(2, not_after - 59)), Err(Rejection::IssuerExpires(time(not_after))));
 }
 
 #[test]
@@ -344,8 +347,8 @@ fn create_member_token(hash: u8, at: u64, expires: u64) -> LedgerCommand {
     })
 }
 
-fn admit(hash: u8, nonce: u8, member: u64, at: u64) -> LedgerCommand {
-    LedgerCommand::Admit(Admit { time: time(at), token_hash: [hash; 32], nonce: [nonce; 32], member })
+fn admit_member(hash: u8, nonce: u8, member: u64, at: u64) -> LedgerCommand {
+    LedgerCommand::AdmitMember(AdmitMember { time: time(at), token_hash: [hash; 32], nonce: [nonce; 32], member })
 }
 
 #[test]
@@ -354,20 +357,24 @@ fn a_member_token_admits_one_member() {
     log.apply_one(create_member_token(1, START, START + 3600)).unwrap();
     assert_eq!(log.apply_one(create_member_token(1, START, START + 3600)), Err(Rejection::TokenExists));
     assert_eq!(view.pending_member_tokens().unwrap().len(), 1);
-    assert_eq!(log.apply_one(admit(2, 1, 7, START)), Err(Rejection::TokenUnknown));
-    assert_eq!(log.apply_one(admit(1, 1, 7, START)), Ok(LedgerResponse::Admitted(7)));
-    assert_eq!(log.apply_one(admit(1, 1, 8, START)), Ok(LedgerResponse::Admitted(7)), "the reply was lost");
-    assert_eq!(log.apply_one(admit(1, 2, 8, START)), Err(Rejection::TokenUsed));
+    assert_eq!(log.apply_one(admit_member(2, 1, 7, START)), Err(Rejection::TokenUnknown));
+    assert_eq!(log.apply_one(admit_member(1, 1, 7, START)), Ok(LedgerResponse::MemberAdmitted(7)));
+    assert_eq!(
+        log.apply_one(admit_member(1, 1, 8, START)),
+        Ok(LedgerResponse::MemberAdmitted(7)),
+        "the reply was lost"
+    );
+    assert_eq!(log.apply_one(admit_member(1, 2, 8, START)), Err(Rejection::TokenUsed));
     assert_eq!(view.pending_member_tokens().unwrap(), []);
     wait_until(&log, START + 3601);
-    assert_eq!(log.apply_one(admit(1, 1, 7, START)), Err(Rejection::TokenUnknown), "pruned since it expired");
+    assert_eq!(log.apply_one(admit_member(1, 1, 7, START)), Err(Rejection::TokenUnknown), "pruned since it expired");
 }
 
 #[test]
 fn an_expired_or_nameless_member_token_is_rejected() {
     let (log, view) = ledger_with_ca();
     log.apply_one(create_member_token(1, START, START + 60)).unwrap();
-    assert_eq!(log.apply_one(admit(1, 1, 7, START + 60)), Err(Rejection::TokenExpired));
+    assert_eq!(log.apply_one(admit_member(1, 1, 7, START + 60)), Err(Rejection::TokenExpired));
     assert_eq!(log.apply_one(create_member_token(2, START, START)), Err(Rejection::Malformed("member token expiry")));
     let LedgerCommand::CreateMemberToken(nameless) = create_member_token(3, START, START + 60) else {
         panic!("a member token")
@@ -391,7 +398,7 @@ fn revoked_tokens_are_unknown_and_certificates_stay() {
     for command in [
         create_member_token(1, START, START + 3600),
         create_member_token(2, START, START + 3600),
-        admit(1, 1, 7, START),
+        admit_member(1, 1, 7, START),
     ] {
         log.apply_one(command).unwrap();
     }
@@ -406,7 +413,7 @@ fn revoked_tokens_are_unknown_and_certificates_stay() {
         Err(Rejection::TokenUnknown)
     );
     for (hash, nonce) in [(1, 1), (2, 1)] {
-        assert_eq!(log.apply_one(admit(hash, nonce, 7, START)), Err(Rejection::TokenUnknown));
+        assert_eq!(log.apply_one(admit_member(hash, nonce, 7, START)), Err(Rejection::TokenUnknown));
     }
     assert_eq!(log.apply_one(by_token(1, START)), issued(2), "a repeated request gets its certificate again");
     assert_eq!(log.apply_one(by_token(2, START)), Err(Rejection::TokenUsed));
@@ -446,7 +453,7 @@ fn a_ca_is_rotated() {
     let by = |key, issue_request| LedgerCommand::Issue(Issue { issuer_key_id: [key; 20], ..issue_request });
     let workload = |number| issue_request(Caller::Svid(id("default", "reviews")), number, START);
     let server =
-        |number| Issue { spiffe_id: id(SYSTEM_NAMESPACE, "server"), ..issue_request(Caller::Admin, number, START) };
+        |number| Issue { spiffe_id: id(SYSTEM_NAMESPACE, "server"), ..issue_request(Caller::Internal, number, START) };
     assert_eq!(phases(), [(7, Active)]);
     log.apply_one(prepare(8)).unwrap();
     assert_eq!(phases(), [(7, Active), (8, Prepared)]);
@@ -491,7 +498,7 @@ fn any_caller() -> impl Strategy<Value = Caller> {
     });
     let token = (0..4_u8).prop_map(|n| Caller::Token([n; 32]));
     let administrator = any_id().prop_map(Caller::Administrator);
-    prop_oneof![token, any_id().prop_map(Caller::Svid), certificate, administrator, Just(Caller::Admin)]
+    prop_oneof![token, any_id().prop_map(Caller::Svid), certificate, administrator, Just(Caller::Internal)]
 }
 
 fn any_member_token() -> impl Strategy<Value = LedgerCommand> {
@@ -499,10 +506,10 @@ fn any_member_token() -> impl Strategy<Value = LedgerCommand> {
     let create = create.prop_map(|(time, hash, name, learner, expires)| {
         LedgerCommand::CreateMemberToken(CreateMemberToken { time, token_hash: [hash; 32], name, learner, expires })
     });
-    let admit = (any_time(), 0..4_u8, 0..3_u8, any::<u64>()).prop_map(|(time, hash, nonce, member)| {
-        LedgerCommand::Admit(Admit { time, token_hash: [hash; 32], nonce: [nonce; 32], member })
+    let admit_member = (any_time(), 0..4_u8, 0..3_u8, any::<u64>()).prop_map(|(time, hash, nonce, member)| {
+        LedgerCommand::AdmitMember(AdmitMember { time, token_hash: [hash; 32], nonce: [nonce; 32], member })
     });
-    prop_oneof![create, admit]
+    prop_oneof![create, admit_member]
 }
 
 fn any_command() -> impl Strategy<Value = LedgerCommand> {
@@ -513,8 +520,9 @@ fn any_command() -> impl Strategy<Value = LedgerCommand> {
     });
     let claim = (any_time(), any_id(), "[a-c/]{0,2}")
         .prop_map(|(time, spiffe_id, app)| LedgerCommand::ClaimApp(ClaimApp { time, spiffe_id, app }));
-    let publication = (7..10_u8, any_time(), any::<bool>())
-        .prop_map(|(key, end, requested)| LedgerCommand::PrepareCa(PrepareCa { requested, ..next(key, end) }));
+    let prepare_ca = (7..10_u8, any_time(), any::<bool>()).prop_map(|(key, not_after, requested)| {
+        LedgerCommand::PrepareCa(PrepareCa { requested, ..next(key, not_after) })
+    });
     let step = (7..10_u8, any::<bool>())
         .prop_map(|(key, is_last)| step(key, if is_last { RotationStep::Remove } else { RotationStep::Activate }));
     let names = (vec("[a-z*]{1,3}(\\.[a-z]{1,3})?", 0..3), vec(any::<IpAddr>(), 0..3));
@@ -530,7 +538,7 @@ fn any_command() -> impl Strategy<Value = LedgerCommand> {
         8 => issue,
         4 => any_time().prop_map(|time| LedgerCommand::Tick { time }),
         4 => any_member_token(),
-        1 => publication,
+        1 => prepare_ca,
         2 => step,
         2 => claim,
         1 => any_time().prop_map(|time| LedgerCommand::BundleFetched { time }),

@@ -13,18 +13,18 @@ use bytes::Bytes;
 use engine::Batch;
 
 use super::{
-    CheckError, KEYSPACE, Ledger, LedgerError, LedgerView, PluggedIn, Position, Rejection,
+    CheckError, EntryPosition, KEYSPACE, Ledger, LedgerError, LedgerView, PluggedInCa, Rejection,
     command::{AdvanceRotation, CaInit, PrepareCa, RotationStep},
     is_server, is_system,
     issuance::TTL_MIN,
-    listing::{Issued, IssuedQuery},
+    listing::{IssuedQuery, ListedCertificate},
     record::{IssuedRecord, LeafIndex, key},
     require_valid,
 };
 use crate::{
     codec::{DecodeError, Reader, Writer},
     ledger::{CA_BYTES_MAX, Caller, Issue},
-    profile::{IssuerFields, Tier},
+    profile::{CaTier, IssuerFields},
     time::Time,
 };
 
@@ -60,7 +60,7 @@ pub struct TrustedCa {
     /// When the issuing certificate or one above it expires.
     pub issuer_not_after: Time,
     /// `None` for a self-signed CA.
-    pub plugged_in: Option<PluggedIn>,
+    pub plugged_in: Option<PluggedInCa>,
     /// Its rotation phase.
     pub phase: CaPhase,
     /// When that began.
@@ -82,12 +82,12 @@ impl TrustedCa {
     pub(crate) fn issuer_fields(&self) -> IssuerFields {
         match &self.plugged_in {
             Some(plugged_in) => plugged_in.fields.clone(),
-            None => IssuerFields::generated(Tier::Issuing, &self.issuer_key_id),
+            None => IssuerFields::generated(CaTier::Issuing, &self.issuer_key_id),
         }
     }
 
     /// Whether no member has its key: the ledger was restored from a backup that is older than the next CA.
-    pub(crate) fn is_lost(&self) -> bool {
+    pub(crate) fn is_key_lost(&self) -> bool {
         self.phase == CaPhase::Old && self.sealed_key.is_empty()
     }
 }
@@ -134,7 +134,7 @@ impl LedgerView {
         let mut query = IssuedQuery::newest(usize::MAX);
         loop {
             let page = self.list_issued(&query)?;
-            for Issued { record, caller, revocation } in page.certificates {
+            for ListedCertificate { record, caller, revocation } in page.certificates {
                 // A renewal comes before the certificate that it renews.
                 if let Some(Caller::Certificate(_, replaced)) = caller {
                     renewed.insert(replaced);
@@ -166,7 +166,7 @@ impl Ledger {
         if self.ca_init.is_none() {
             return Ok(Err(Rejection::NoCa));
         }
-        let is_for_server = issue.caller == Caller::Admin && is_server(&issue.spiffe_id);
+        let is_for_server = issue.caller == Caller::Internal && is_server(&issue.spiffe_id);
         let named = self.trusted_cas()?.into_iter().find(|one| one.issuer_key_id == issue.issuer_key_id);
         let Some(ca) = named.filter(|one| one.phase == CaPhase::Active || (one.phase == CaPhase::Old && is_for_server))
         else {
@@ -196,7 +196,7 @@ impl Ledger {
             && sized(&new.issuing, CA_BYTES_MAX)
             && sized(&new.sealed_key, SEALED_BYTES_MAX)
             && new.sealed_active_key.len() <= SEALED_BYTES_MAX
-            && new.plugged_in.as_ref().is_none_or(PluggedIn::is_well_formed)
+            && new.plugged_in.as_ref().is_none_or(PluggedInCa::is_well_formed)
             && new.reason.len() <= REASON_BYTES_MAX;
         require_valid("CA", is_well_formed && new.issuer_not_after > time)?;
         let trusted_cas = self.trusted_cas()?;
@@ -212,7 +212,7 @@ impl Ledger {
     pub(super) fn prepare_ca(
         &mut self,
         batch: &mut Batch,
-        position: Position,
+        position: EntryPosition,
         new: PrepareCa,
     ) -> Result<(), LedgerError> {
         let mut trusted_cas = self.trusted_cas()?;
@@ -358,7 +358,7 @@ fn decode(bytes: &[u8]) -> Result<Vec<TrustedCa>, DecodeError> {
     })?;
     while !input.is_empty() {
         let one = trusted_cas.get_mut(usize::from(input.byte()?)).ok_or(input.error())?;
-        one.plugged_in = Some(PluggedIn::read(&mut input)?);
+        one.plugged_in = Some(PluggedInCa::read(&mut input)?);
     }
     Ok(trusted_cas)
 }

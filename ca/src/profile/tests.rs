@@ -6,7 +6,7 @@ use crate::testing::{START, id, spki, time, trust_domain};
 fn leaf() -> Vec<u8> {
     leaf_tbs(&Leaf {
         serial: &[0x5a; 16],
-        issuer: &IssuerFields::generated(Tier::Issuing, &[7; 20]),
+        issuer: &IssuerFields::generated(CaTier::Issuing, &[7; 20]),
         not_before: time(START - 60),
         not_after: time(START + 86_400),
         spiffe_id: &id("default", "reviews"),
@@ -58,7 +58,7 @@ fn a_leaf_has_the_expected_fields() {
 
 #[test]
 fn cas_may_sign_and_nothing_else() {
-    for (tier, path_length) in [(Tier::Root, None), (Tier::Issuing, Some(0))] {
+    for (tier, path_length) in [(CaTier::Root, None), (CaTier::Issuing, Some(0))] {
         let bytes = ca_tbs(&CaCertificate {
             tier,
             serial: &[0x5a; 16],

@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 use super::{CaError, SigningKey, random, random_serial, shared_secret::SharedSecret};
 use crate::{
     ledger::{CaInit, TrustedCa},
-    profile::{self, CaCertificate, IssuerFields, KeyId, Tier},
+    profile::{self, CaCertificate, CaTier, IssuerFields, KeyId},
     time::Time,
 };
 
@@ -248,8 +248,8 @@ impl KeyStore {
         let issuing_key = SigningKey::generate()?;
         let certificate = |tier| ca_certificate(tier, trust_domain, now, &root_key, &issuing_key);
         create_dir_atomically(&self.dir, |staging| {
-            write_new(&staging.join(ROOT_CERTIFICATE), &certificate(Tier::Root)?)?;
-            write_new(&staging.join(ISSUING_CERTIFICATE), &certificate(Tier::Issuing)?)?;
+            write_new(&staging.join(ROOT_CERTIFICATE), &certificate(CaTier::Root)?)?;
+            write_new(&staging.join(ISSUING_CERTIFICATE), &certificate(CaTier::Issuing)?)?;
             write_new(&staging.join(ROOT_KEY), &seal(&kek, ROOT_KEY, &root_key.pkcs8)?)?;
             write_new(&staging.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, &issuing_key.pkcs8)?)?;
             let shared: Zeroizing<[u8; SharedSecret::BYTES]> = Zeroizing::new(random()?);
@@ -310,15 +310,15 @@ fn create_dir_atomically(directory: &Path, fill: impl FnOnce(&Path) -> Result<()
 }
 
 pub(super) fn ca_certificate(
-    tier: Tier,
+    tier: CaTier,
     trust_domain: &TrustDomain,
     now: Time,
     root: &SigningKey,
     issuing: &SigningKey,
 ) -> Result<Vec<u8>, CaError> {
     let subject = match tier {
-        Tier::Root => root,
-        Tier::Issuing => issuing,
+        CaTier::Root => root,
+        CaTier::Issuing => issuing,
     };
     let tbs = profile::ca_tbs(&CaCertificate {
         tier,

@@ -20,7 +20,7 @@ use super::{
     random_serial,
 };
 use crate::{
-    ledger::{CaInit, LedgerError, PendingCsr, PluggedIn, PrepareCa},
+    ledger::{CaInit, LedgerError, PendingCsr, PluggedInCa, PrepareCa},
     profile::{self, IssuerFields, Leaf},
     time::Time,
 };
@@ -116,7 +116,7 @@ impl CaSigner {
             key.sign_x509(&profile::anchor_tbs(&info.fields, &key.spki, &random_serial()?, trust_domain, validity));
         let anchor = anchor.ok_or(CaError::Crypto("sign a trust anchor"))?;
 
-        let leaf = trial_leaf(&key, &info.fields, trust_domain, now)?;
+        let leaf = sample_certificate(&key, &info.fields, trust_domain, now)?;
         chain.verify(&leaf, now)?;
         let at = std::time::UNIX_EPOCH + Duration::from_secs(now.get());
         TrustBundle::from_pem(tls::certificate_pem(&anchor).as_bytes())?.verify_chain(&[leaf], at)?;
@@ -127,7 +127,7 @@ impl CaSigner {
             issuing: chain.issuing,
             issuer_key_id: key.id,
             issuer_not_after,
-            plugged_in: Some(PluggedIn { fields: info.fields, parents: chain.parents }),
+            plugged_in: Some(PluggedInCa { fields: info.fields, parents: chain.parents }),
             sealed_key: self.seal(&key)?,
             sealed_active_key: self.seal_active(active)?,
             requested: true,
@@ -143,7 +143,7 @@ fn parse_key(pem: &[u8], certificate: &IssuerInfo) -> Result<SigningKey, PlugInE
 }
 
 /// A certificate as the CA would issue it. It needs no ledger entry: it never leaves this module, and its key is discarded.
-fn trial_leaf(
+fn sample_certificate(
     key: &SigningKey,
     issuer: &IssuerFields,
     trust_domain: &TrustDomain,

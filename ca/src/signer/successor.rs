@@ -7,8 +7,8 @@ use super::{
     key_store::{IssuerInfo, KeyStore, ca_certificate},
 };
 use crate::{
-    ledger::{CaInit, CaPhase, PluggedIn, PrepareCa, TrustedCa},
-    profile::{KeyId, Tier},
+    ledger::{CaInit, CaPhase, PluggedInCa, PrepareCa, TrustedCa},
+    profile::{CaTier, KeyId},
     time::Time,
 };
 
@@ -25,8 +25,8 @@ impl CaSigner {
         let root_key = SigningKey::generate()?;
         let issuing_key = SigningKey::generate()?;
         let certificate = |tier| ca_certificate(tier, &active.trust_domain, now, &root_key, &issuing_key);
-        let root = certificate(Tier::Root)?;
-        let issuing = certificate(Tier::Issuing)?;
+        let root = certificate(CaTier::Root)?;
+        let issuing = certificate(CaTier::Issuing)?;
         let info = IssuerInfo::of(&issuing).ok_or(CaError::Crypto("read a certificate of our own"))?;
         Ok(PrepareCa {
             time: now,
@@ -66,7 +66,7 @@ impl CaSigner {
         let parents = keys.parents()?;
         Ok(Some(PrepareCa {
             time: now,
-            plugged_in: anchor.map(|anchor| PluggedIn { fields: anchor.fields, parents }),
+            plugged_in: anchor.map(|anchor| PluggedInCa { fields: anchor.fields, parents }),
             sealed_key: seal(&own.issuer_key_id)?,
             sealed_active_key: seal(&active.issuer_key_id)?,
             root: own.root,

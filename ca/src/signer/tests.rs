@@ -105,7 +105,7 @@ async fn an_entry_for_another_issuing_key_is_not_signed() {
     let setup = TestCa::new();
     let other = TestCa::new();
     let admin = types::SpiffeId::admin(trust_domain());
-    let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
+    let issued = setup.issuer.issue_internal(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let other_signer = CaSigner::open(&other.keys, setup.ledger.clone()).unwrap();
     assert!(matches!(other_signer.sign(issued.certificate().record.leaf_index), Err(SignError::NotOurKey)));
 }
@@ -114,7 +114,7 @@ async fn an_entry_for_another_issuing_key_is_not_signed() {
 async fn private_keys_do_not_leak() {
     let setup = TestCa::new();
     let admin = types::SpiffeId::admin(trust_domain());
-    let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
+    let issued = setup.issuer.issue_internal(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
     let issuing = setup.keys.issuing_key().unwrap().pkcs8;
     let ours = rustls::pki_types::pem::PemObject::from_pem_slice(issued.key_pem().as_bytes());

@@ -24,7 +24,7 @@ mod update_stream;
 use std::{fmt::Display, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use ca::{CaPhase, Issuer, LaggingProxies, LaggingUnknown, Time};
+use ca::{CaPhase, Issuer, LaggingProxies, LaggingProxiesError, Time};
 use client::{Client, Get};
 use control::{ConfigStore, Directory, StreamLimiter, federation::FederationWatch};
 use futures_util::future::BoxFuture;
@@ -150,11 +150,11 @@ impl Federation {
                 if !config.has_waited_for_peers() {
                     let peers = acknowledgement::lagging(&config)
                         .await
-                        .map_err(|status| LaggingUnknown::Peers(status.message().to_owned()))?;
+                        .map_err(|status| LaggingProxiesError::Peers(status.message().to_owned()))?;
                     lagging.extend(peers.lagging.iter().map(|peer| format!("cluster {} ({})", peer.name, peer.reason)));
                     // A rotation does not wait long for proxies, but it must not break mutual TLS with a whole cluster.
                     if !peers.lagging.is_empty() {
-                        return Err(LaggingUnknown::Peers(lagging.join(", ")));
+                        return Err(LaggingProxiesError::Peers(lagging.join(", ")));
                     }
                 }
                 Ok(lagging)

@@ -41,7 +41,7 @@ const KNOWN_BOOTS: &[u8] = b"life/";
 
 /// A member's log as it was found at startup.
 #[derive(Debug)]
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredLog {
     /// This member's boot history, this boot included.
     pub(crate) own: BootHistory,
     /// What is known of the other members.
@@ -56,7 +56,7 @@ pub(crate) struct Recovered {
 }
 
 /// The result of reading the whole log.
-struct Scanned {
+struct LogScan {
     last: Option<LogId>,
     membership: Option<StoredMembership>,
     cache: LogCache,
@@ -68,10 +68,10 @@ struct Scanned {
 /// [`RaftError::WrongOwner`] for the log of another member, [`RaftError::Corrupt`] for a corrupt or incomplete one,
 /// [`RaftError::LostData`] for one that another member has rejected, unless the configuration allows that. The log is
 /// not changed then.
-pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>) -> Result<Recovered, RaftError> {
+pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>) -> Result<RecoveredLog, RaftError> {
     if let Some(reason) = engine.get(META, LOST_DATA.as_bytes())? {
         let reason = String::from_utf8_lossy(&reason).into_owned();
-        if !config.salvage && !config.force_new_cluster {
+        if !config.ignore_lost_data && !config.force_new_cluster {
             return Err(RaftError::LostData { reason });
         }
         warn!(reason, "another member has rejected this disk: acknowledged writes may be missing on it");
@@ -79,7 +79,7 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
     let vote = meta(engine, VOTE, codec::decode_vote)?;
     let committed = meta(engine, COMMITTED, codec::decode_log_id)?;
     let purged = meta(engine, PURGED, codec::decode_log_id)?;
-    let Scanned { last, membership, cache } = scan(engine, purged, config.cache_bytes_max)?;
+    let LogScan { last, membership, cache } = scan(engine, purged, config.cache_bytes_max)?;
     if committed.as_ref() > last.as_ref() {
         let reason = format!(
             "it ends before entry {}, but all entries before {} were committed",
@@ -96,7 +96,7 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
     // After a crash a snapshot may be installed while the log still ends before it.
     let log_end = last.max(applied.copied()).unwrap_or(log_id(0, 0));
     let own = BootHistory { disk, boot_ids, log_end: Some(log_end) };
-    Ok(Recovered { own, known, vote, committed, purged, last, membership, cache })
+    Ok(RecoveredLog { own, known, vote, committed, purged, last, membership, cache })
 }
 
 /// Checks that the log belongs to this member, or claims a new one. Increments the boot count, and returns the
@@ -161,7 +161,7 @@ fn known_peers(engine: &Engine) -> Result<BTreeMap<u64, LastSeen>, RaftError> {
 }
 
 /// Reads all entries after `purged`, and caches the last ones.
-fn scan(engine: &Engine, purged: Option<LogId>, bytes_max: usize) -> Result<Scanned, RaftError> {
+fn scan(engine: &Engine, purged: Option<LogId>, bytes_max: usize) -> Result<LogScan, RaftError> {
     let first = purged.next_index();
     let mut last = purged;
     let mut membership = None;
@@ -184,7 +184,7 @@ fn scan(engine: &Engine, purged: Option<LogId>, bytes_max: usize) -> Result<Scan
         cache.written(index + 1);
         Ok(true)
     })?;
-    Ok(Scanned { last, membership, cache })
+    Ok(LogScan { last, membership, cache })
 }
 
 /// The entries of `span` on disk, until they exceed `bytes_max`.

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use super::{
     cache::LogCache,
-    disk::{self, Recovered},
+    disk::{self, RecoveredLog},
 };
 use crate::{
     Config, MemberId, Node, RaftError,
@@ -32,7 +32,7 @@ pub(crate) fn force_new_cluster(
     engine: &Engine,
     config: &Config,
     applied_state: &AppliedState,
-    recovered: &mut Recovered,
+    recovered: &mut RecoveredLog,
 ) -> Result<(), RaftError> {
     let was_forced = disk::was_forced(engine)?;
     let mut batch = Batch::new();
@@ -69,7 +69,7 @@ fn rejected(reason: &str) -> RaftError {
 }
 
 /// The latest membership, committed or not.
-fn latest(recovered: &Recovered, applied_state: &AppliedState) -> StoredMembership {
+fn latest(recovered: &RecoveredLog, applied_state: &AppliedState) -> StoredMembership {
     let applied = &applied_state.member_set.membership;
     let in_log = recovered.membership.as_ref().filter(|in_log| in_log.log_id() > applied.log_id());
     in_log.unwrap_or(applied).clone()
@@ -84,7 +84,7 @@ fn close_log_gap(
     batch: &mut Batch,
     config: &Config,
     applied_state: &AppliedState,
-    recovered: &mut Recovered,
+    recovered: &mut RecoveredLog,
 ) -> Result<(), RaftError> {
     let Some(applied) = applied_state.applied.filter(|applied| Some(*applied) > recovered.last) else { return Ok(()) };
     if recovered.last.next_index() > applied.index {
@@ -98,7 +98,12 @@ fn close_log_gap(
 }
 
 /// Appends a membership of this member alone, as the leader of a new term.
-fn remove_others(batch: &mut Batch, member: MemberId, own: Node, recovered: &mut Recovered) -> Result<(), RaftError> {
+fn remove_others(
+    batch: &mut Batch,
+    member: MemberId,
+    own: Node,
+    recovered: &mut RecoveredLog,
+) -> Result<(), RaftError> {
     let voted = recovered.vote.map_or(0, |vote| vote.leader_id.term);
     let term = voted.max(recovered.last.map_or(0, |last| last.leader_id.term)) + 1;
     let own = Node { auto_promote: false, ..own };
@@ -116,7 +121,7 @@ fn remove_others(batch: &mut Batch, member: MemberId, own: Node, recovered: &mut
     Ok(())
 }
 
-fn log_removed(member: MemberId, before: &StoredMembership, applied_state: &AppliedState, recovered: &Recovered) {
+fn log_removed(member: MemberId, before: &StoredMembership, applied_state: &AppliedState, recovered: &RecoveredLog) {
     let others = before.nodes().filter(|(id, _)| **id != member.0);
     let removed: Vec<_> = others.map(|(id, node)| format!("{} ({})", MemberId(*id), node.name)).collect();
     let log_end = recovered.last.map_or(0, |last| last.index);
@@ -193,7 +198,7 @@ mod tests {
         let mut recovered = recover(engine, config, applied_state.applied.as_ref())?;
         force_new_cluster(engine, config, applied_state, &mut recovered)?;
         let again = recover(engine, config, applied_state.applied.as_ref())?;
-        let ends = |recovered: &Recovered| (recovered.purged, recovered.last, recovered.vote);
+        let ends = |recovered: &RecoveredLog| (recovered.purged, recovered.last, recovered.vote);
         assert_eq!(ends(&recovered), ends(&again), "memory and disk agree");
         let entries = disk::read(engine, super::super::cache::IndexRange { start: 0, end: u64::MAX }, usize::MAX)?;
         Ok((entries, latest(&again, applied_state).membership().clone(), recovered.vote.unwrap()))

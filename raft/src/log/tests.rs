@@ -24,7 +24,7 @@ pub(super) fn config() -> Config {
 }
 
 /// The store on `engine`, with its writer on a thread.
-fn open(engine: Engine, fatal: Fatal) -> (LogStore, Closed) {
+fn open(engine: Engine, fatal: Fatal) -> (LogStore, LogClosed) {
     let recovered = recover(&engine, &config(), None).unwrap();
     let (store, writer, closed) = LogStore::new(engine, recovered, usize::MAX, fatal);
     on_a_thread(writer.run(WorkLoop::default()));

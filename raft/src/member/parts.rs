@@ -12,7 +12,7 @@ use crate::{
     apply::{self, ApplyHandle, Openraft},
     codec::AppliedState,
     fatal::Fatal,
-    log::{self, Closed, DiskStall, LastVote, LogStore, Recovered},
+    log::{self, DiskStall, LastVote, LogClosed, LogStore, RecoveredLog},
     peer::{KnownPeers, Peers},
     pending_proposals::PendingProposals,
     release::{Releases, check_not_too_old},
@@ -31,7 +31,7 @@ pub(super) struct Parts<A> {
     pub(super) last_vote: LastVote,
     pub(super) log_fsync_durations: Arc<DurationHistogram>,
     pub(super) threads: Threads,
-    pub(super) log: Closed,
+    pub(super) log: LogClosed,
 }
 
 pub(super) fn stopped(reason: &impl ToString) -> RaftError {
@@ -89,7 +89,7 @@ async fn recover<M: StateMachine>(
     config: &Config,
     log: Engine,
     machine: M,
-) -> Result<(M, AppliedState, Recovered), RaftError> {
+) -> Result<(M, AppliedState, RecoveredLog), RaftError> {
     let config = config.clone();
     let recovery = log.execution_mode().run_blocking(move || {
         let applied_state = apply::read_applied_state(&machine)?;

@@ -38,7 +38,7 @@ use crate::{
     ConnectionClass, MemberId, Node,
     apply::ApplyHandle,
     boot_history::AcknowledgedEntry,
-    log::Purged,
+    log::PurgeState,
     types::{LogId, Snapshot, SnapshotContent, Types, Vote},
 };
 
@@ -50,8 +50,8 @@ type Outcomes<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Typ
 pub(crate) struct Network {
     peers: Arc<Peers>,
     apply_handle: ApplyHandle,
-    acknowledged: Arc<Acknowledged>,
-    purged: Purged,
+    acknowledged: Arc<MatchedLogIds>,
+    purged: PurgeState,
 }
 
 /// What the last request to a member contained.
@@ -69,9 +69,9 @@ impl RequestState {
 
 /// The last entry that each member has acknowledged, and the term of the leader it responded to.
 #[derive(Debug, Default)]
-struct Acknowledged(Mutex<BTreeMap<u64, (u64, Option<LogId>)>>);
+struct MatchedLogIds(Mutex<BTreeMap<u64, (u64, Option<LogId>)>>);
 
-impl Acknowledged {
+impl MatchedLogIds {
     fn record(&self, member: u64, term: u64, matched: Option<LogId>) {
         let mut members = self.0.lock();
         let (of_term, highest) = members.entry(member).or_default();
@@ -89,7 +89,7 @@ impl Acknowledged {
 }
 
 impl Network {
-    pub(crate) fn new(peers: Arc<Peers>, apply_handle: ApplyHandle, purged: Purged) -> Self {
+    pub(crate) fn new(peers: Arc<Peers>, apply_handle: ApplyHandle, purged: PurgeState) -> Self {
         Self { peers, apply_handle, acknowledged: Arc::default(), purged }
     }
 
@@ -128,8 +128,8 @@ impl RaftNetworkFactory<Types> for Network {
 /// The connection to one member on one connection class.
 pub(crate) struct MemberConnection {
     peers: Arc<Peers>,
-    acknowledged: Arc<Acknowledged>,
-    purged: Purged,
+    acknowledged: Arc<MatchedLogIds>,
+    purged: PurgeState,
     target: u64,
     node: Node,
     class: ConnectionClass,

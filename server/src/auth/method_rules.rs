@@ -2,26 +2,26 @@
 
 /// The callers that may use a method while authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rule {
+pub(crate) enum MethodRule {
     /// Any caller.
     Public,
     /// Any authenticated user.
     User,
     /// Users with permissions for the keys in the request. The method's handler checks these.
     Keys,
-    /// The same for each message of a long stream. The handler also authenticates the caller again each time.
+    /// Users with permissions for the keys in each message of a stream. The handler reauthenticates them each time.
     KeysOfEachMessage,
     /// Users with the role `root`.
     Root,
 }
 
-use Rule::{Keys, KeysOfEachMessage, Public, Root, User};
+use MethodRule::{Keys, KeysOfEachMessage, Public, Root, User};
 
 /// All methods for clients, sorted by path.
 ///
 /// Some handlers of `User` methods restrict more: a user without the role `root` can read alarms but not change them,
 /// and sees only their own user and roles.
-pub(crate) const RULES: &[(&str, Rule)] = &[
+pub(crate) const RULES: &[(&str, MethodRule)] = &[
     ("/etcdserverpb.Auth/AuthDisable", Root),
     ("/etcdserverpb.Auth/AuthEnable", Root),
     ("/etcdserverpb.Auth/AuthStatus", Public),
@@ -76,7 +76,7 @@ pub(crate) const RULES: &[(&str, Rule)] = &[
 ];
 
 /// The rule of a method. Methods that are not in the table need the role `root`.
-pub(crate) fn rule_for(path: &str) -> Rule {
+pub(crate) fn rule_for(path: &str) -> MethodRule {
     RULES.binary_search_by_key(&path, |(known, _)| *known).map_or(Root, |at| RULES[at].1)
 }
 

@@ -4,7 +4,7 @@
 //! In:   the metadata and the client certificate of a request.
 //! Out:  a [`Caller`](caller::Caller) attached to every request. Its handler reads and proposes on that caller's behalf.
 //!
-//! - Every method has a [`Rule`](method_rules::Rule). A method without one needs the role `root`.
+//! - Every method has a [`MethodRule`](method_rules::MethodRule). A method without one needs the role `root`.
 //! - The rule says which callers may use a method at all. Permissions on keys are checked later: for writes when the
 //!   log applies them, for reads together with the read.
 //! - Passwords and tokens never appear in logs, errors or `Debug` output. The replicated log holds only their hashes.

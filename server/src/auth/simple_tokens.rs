@@ -54,7 +54,7 @@ struct Entry {
 
 /// The result of looking up a token.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Lookup {
+pub(crate) enum TokenLookup {
     /// The token is valid, and its TTL is reset.
     Valid(Arc<str>),
     /// This member does not know the token. Another member may have issued it at this index.
@@ -121,17 +121,17 @@ impl SimpleTokens {
     }
 
     /// Looks up a token.
-    pub(crate) fn find(&self, token: &str) -> Lookup {
-        let Some((prefix, index)) = token.split_once('.') else { return Lookup::Malformed };
-        let Ok(index) = index.parse() else { return Lookup::Malformed };
+    pub(crate) fn find(&self, token: &str) -> TokenLookup {
+        let Some((prefix, index)) = token.split_once('.') else { return TokenLookup::Malformed };
+        let Ok(index) = index.parse() else { return TokenLookup::Malformed };
         let now = self.now();
         let table = self.table.read();
         match table.tokens.get(&hash(prefix)) {
             Some(entry) if entry.index == index && now < entry.expires_ms.load(Ordering::Relaxed) => {
                 entry.expires_ms.store(self.expiry(now), Ordering::Relaxed);
-                Lookup::Valid(Arc::clone(&entry.user))
+                TokenLookup::Valid(Arc::clone(&entry.user))
             }
-            Some(_) | None => Lookup::Unknown { index },
+            Some(_) | None => TokenLookup::Unknown { index },
         }
     }
 
@@ -198,13 +198,13 @@ mod tests {
         assert_ne!(new_prefix().0, prefix);
         tokens.apply(TokenChange::Issued { digest, index: 7, user: "u".into() });
         let cases = [
-            (format!("{prefix}.7"), Lookup::Valid("u".into())),
-            (format!("{prefix}.8"), Lookup::Unknown { index: 8 }),
-            ("other.7".to_owned(), Lookup::Unknown { index: 7 }),
-            (prefix.clone(), Lookup::Malformed),
-            (format!("{prefix}.x"), Lookup::Malformed),
-            (format!("{prefix}.7.7"), Lookup::Malformed),
-            (String::new(), Lookup::Malformed),
+            (format!("{prefix}.7"), TokenLookup::Valid("u".into())),
+            (format!("{prefix}.8"), TokenLookup::Unknown { index: 8 }),
+            ("other.7".to_owned(), TokenLookup::Unknown { index: 7 }),
+            (prefix.clone(), TokenLookup::Malformed),
+            (format!("{prefix}.x"), TokenLookup::Malformed),
+            (format!("{prefix}.7.7"), TokenLookup::Malformed),
+            (String::new(), TokenLookup::Malformed),
         ];
         for (token, expected) in cases {
             assert_eq!(tokens.find(&token), expected, "{token:?}");
@@ -225,8 +225,8 @@ mod tests {
             tokens.apply(issued("a", 1, "u"));
             tokens.apply(issued("b", 2, "v"));
             tokens.apply(TokenChange::of(&Command::Auth(command), 3).expect("it revokes tokens"));
-            assert_eq!(tokens.find("a.1"), Lookup::Unknown { index: 1 });
-            assert_eq!(tokens.find("b.2") == Lookup::Valid("v".into()), !revokes_all);
+            assert_eq!(tokens.find("a.1"), TokenLookup::Unknown { index: 1 });
+            assert_eq!(tokens.find("b.2") == TokenLookup::Valid("v".into()), !revokes_all);
         }
     }
 
@@ -234,13 +234,13 @@ mod tests {
     fn a_token_expires_after_its_last_use() {
         let tokens = SimpleTokens::new(Duration::ZERO, Clock::start());
         tokens.apply(issued("a", 1, "u"));
-        assert_eq!(tokens.find("a.1"), Lookup::Unknown { index: 1 });
+        assert_eq!(tokens.find("a.1"), TokenLookup::Unknown { index: 1 });
         let tokens = SimpleTokens::new(MINUTE, Clock::start());
         tokens.apply(issued("a", 1, "u"));
         let expires_ms = || tokens.table.read().tokens[&hash("a")].expires_ms.load(Ordering::Relaxed);
         tokens.table.read().tokens[&hash("a")].expires_ms.fetch_sub(30_000, Ordering::Relaxed);
         let before = expires_ms();
-        assert_eq!(tokens.find("a.1"), Lookup::Valid("u".into()));
+        assert_eq!(tokens.find("a.1"), TokenLookup::Valid("u".into()));
         assert!(expires_ms() >= before + 30_000);
     }
 

@@ -80,9 +80,9 @@ impl Tokens {
         // Read first, so that a concurrent change of users is noticed.
         let revision = view.auth_revision();
         match tokens.find(token) {
-            simple_tokens::Lookup::Valid(name) => Ok(TokenCheck::Valid(Principal::User { name, revision })),
-            simple_tokens::Lookup::Unknown { index } if index > applied => Ok(TokenCheck::NotApplied),
-            simple_tokens::Lookup::Unknown { .. } | simple_tokens::Lookup::Malformed => {
+            simple_tokens::TokenLookup::Valid(name) => Ok(TokenCheck::Valid(Principal::User { name, revision })),
+            simple_tokens::TokenLookup::Unknown { index } if index > applied => Ok(TokenCheck::NotApplied),
+            simple_tokens::TokenLookup::Unknown { .. } | simple_tokens::TokenLookup::Malformed => {
                 Err(AuthRejection::InvalidToken)
             }
         }

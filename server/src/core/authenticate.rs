@@ -9,7 +9,7 @@ use types::KeyRange;
 use crate::{
     auth::{
         caller::{Caller, Credential},
-        method_rules::Rule,
+        method_rules::MethodRule,
         tokens::TokenCheck,
     },
     core::Core,
@@ -71,20 +71,20 @@ impl Core {
 
     pub(crate) async fn authorize(
         &self,
-        rule: Rule,
+        rule: MethodRule,
         credential: Option<Credential>,
         deadline: Option<Deadline>,
     ) -> Result<Caller, Status> {
         let principal = match rule {
-            Rule::Public | Rule::KeysOfEachMessage => Principal::Anonymous,
-            Rule::User | Rule::Keys | Rule::Root => self.authenticate(credential.as_ref()).await?,
+            MethodRule::Public | MethodRule::KeysOfEachMessage => Principal::Anonymous,
+            MethodRule::User | MethodRule::Keys | MethodRule::Root => self.authenticate(credential.as_ref()).await?,
         };
         let auth = self.view.auth();
         let admitted = match rule {
-            Rule::Keys if principal == Principal::Anonymous && auth.is_enabled() => Err(AuthRejection::UserEmpty),
-            Rule::Public | Rule::Keys | Rule::KeysOfEachMessage => Ok(()),
-            Rule::User => auth.require_user(&principal),
-            Rule::Root => auth.require_root(&principal),
+            MethodRule::Keys if principal == Principal::Anonymous && auth.is_enabled() => Err(AuthRejection::UserEmpty),
+            MethodRule::Public | MethodRule::Keys | MethodRule::KeysOfEachMessage => Ok(()),
+            MethodRule::User => auth.require_user(&principal),
+            MethodRule::Root => auth.require_root(&principal),
         };
         admitted.map_err(auth_rejected)?;
         Ok(Caller::Client { principal, credential, deadline })

@@ -17,17 +17,17 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
 thread_local! {
-    static THREAD_WOKEN: OnceCell<Arc<Woken>> = const { OnceCell::new() };
+    static THREAD_WOKEN: OnceCell<Arc<WokenTasks>> = const { OnceCell::new() };
 }
 
 /// The woken tasks of one thread.
 #[derive(Debug, Default)]
-struct Woken {
+struct WokenTasks {
     tasks: Mutex<Vec<Waker>>,
     dispatcher: AtomicWaker,
 }
 
-impl Woken {
+impl WokenTasks {
     fn add(&self, task: Waker) {
         let is_first = {
             let mut tasks = self.tasks.lock();
@@ -49,7 +49,7 @@ impl Woken {
 
 /// The waker of a task that waits for another thread.
 struct Task {
-    thread: Arc<Woken>,
+    thread: Arc<WokenTasks>,
     /// Taken by the first wake-up.
     waker: AtomicWaker,
 }
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_batch_of_tasks_wakes_the_thread_once() {
-        let woken = Woken::default();
+        let woken = WokenTasks::default();
         let dispatcher = Arc::new(Count::default());
         let task = Arc::new(Count::default());
         let waker = Waker::from(Arc::clone(&dispatcher));

@@ -12,7 +12,7 @@ use crate::{
     auth::caller::Caller,
     core::{Core, batch_wakeups::batched, cluster_version::ReplicateError},
     state_machine::{self, command::Proposal},
-    telemetry::Pending,
+    telemetry::PendingProposal,
     wire::{
         deadline::Deadline,
         status::{
@@ -40,7 +40,7 @@ impl Core {
         };
         let proposal = Proposal::store(command, &principal);
         limits.size(&proposal.encoded()).map_err(|rejection| rejected(&rejection))?;
-        let pending = Pending::new(&self.metrics);
+        let pending = PendingProposal::new(&self.metrics);
         let deadline = caller.deadline();
         let response = self.with_request_timeout(deadline, self.replicate(proposal, deadline)).await?.map_err(
             |error| match error {

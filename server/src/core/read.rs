@@ -23,7 +23,7 @@ impl Core {
         self.wait_for_read_index_with_deadline(None).await
     }
 
-    /// The same for a call that is cancelled at its deadline, if it has one.
+    /// Waits for the read index, for a call that is cancelled at its deadline, if it has one.
     pub(crate) async fn wait_for_read_index_with_deadline(&self, deadline: Option<Deadline>) -> Result<(), Status> {
         self.with_request_timeout(deadline, self.raft.read_barrier()).await?.map_err(|error| not_confirmed(&error))
     }

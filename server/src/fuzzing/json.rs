@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 use bytes::Bytes;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 
-use crate::http::gateway::json::{Malformed, ObjectSplitter, read, write};
+use crate::http::gateway::json::{JsonError, ObjectSplitter, read, write};
 
 /// All messages that the gateway converts.
 static MESSAGES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
@@ -48,7 +48,7 @@ fn written(message: &MessageDescriptor, encoded: &Bytes) -> Vec<u8> {
 }
 
 /// The objects of a stream that arrives `step` bytes at a time, and how it ends.
-fn objects(bytes: &[u8], step: usize) -> (Vec<Bytes>, Result<bool, Malformed>) {
+fn objects(bytes: &[u8], step: usize) -> (Vec<Bytes>, Result<bool, JsonError>) {
     let mut objects = ObjectSplitter::new(usize::MAX);
     let mut found = Vec::new();
     for chunk in bytes.chunks(step) {

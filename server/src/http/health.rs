@@ -18,20 +18,20 @@ use crate::{core::Core, http::response, wire::convert};
 
 /// One check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Check {
+enum HealthCheck {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
     NonLearner,
 }
 
-use Check::{DataCorruption, LinearizableRead, NonLearner, SerializableRead};
+use HealthCheck::{DataCorruption, LinearizableRead, NonLearner, SerializableRead};
 
 /// The groups of checks, by path.
-const GROUPS: [(&str, &[Check]); 2] =
+const GROUPS: [(&str, &[HealthCheck]); 2] =
     [("/livez", &[SerializableRead]), ("/readyz", &[DataCorruption, SerializableRead, LinearizableRead, NonLearner])];
 
-impl Check {
+impl HealthCheck {
     const fn name(self) -> &'static str {
         match self {
             DataCorruption => "data_corruption",
@@ -61,7 +61,7 @@ pub(crate) fn is_check(path: &str) -> bool {
 }
 
 /// The group and its checks at `path`.
-fn found(path: &str) -> Option<(&'static str, Vec<Check>)> {
+fn found(path: &str) -> Option<(&'static str, Vec<HealthCheck>)> {
     GROUPS.iter().find_map(|&(group, checks)| match path.strip_prefix(group)? {
         "" => Some((group, checks.to_vec())),
         rest => {

@@ -16,7 +16,7 @@ use types::{DurationHistogram, prometheus::Exposition};
 
 use crate::{
     core::Core,
-    peers::traffic::{Counts, Traffic},
+    peers::traffic::{PeerCounters, Traffic},
     telemetry::process,
     wire::{
         convert,
@@ -96,7 +96,7 @@ fn write_round_trips(measured: &[(MemberId, Arc<DurationHistogram>)], exposition
 /// The labels' upper case is etcd's.
 fn write_traffic(traffic: &Traffic, exposition: &mut Exposition) {
     let all: Vec<_> = traffic.all().into_iter().map(|(member, counts)| (member.to_string(), counts)).collect();
-    let mut write = |name: &str, help: &str, label: &'static str, count: fn(&Counts) -> &AtomicU64| {
+    let mut write = |name: &str, help: &str, label: &'static str, count: fn(&PeerCounters) -> &AtomicU64| {
         let mut family = exposition.counter(name, help);
         for (member, counts) in &all {
             family.with(&[(label, member)], count(counts).load(Ordering::Relaxed));

@@ -199,7 +199,7 @@ impl Membership for JoinService {
         let workloads = export(workload_ca_keys(&self.core.config.data_dir)).await?;
         let peers = export(member_ca_keys(&self.core.config.data_dir)).await?;
         let id = ids::added_member_id(&urls, unix_time());
-        let id = MemberId(self.issuer.admit(&token, nonce, id.0).await.map_err(|error| token_error(&error))?);
+        let id = MemberId(self.issuer.admit_member(&token, nonce, id.0).await.map_err(|error| token_error(&error))?);
         let node = Node { name: name.clone(), peer_urls: urls, auto_promote: !record.learner, ..Node::default() };
         self.add_member(id, node).await?;
         info!(member = %id, name, "a member has joined");

@@ -14,7 +14,7 @@ use std::{
 
 use ca::{CaKeys, Ledger, LedgerView, Time, UnusedTokens};
 use raft::{ClusterId, MemberId};
-use store::Loaded;
+use store::LoadStats;
 use types::{Release, TrustDomain};
 
 use crate::{
@@ -124,7 +124,7 @@ fn load(
     restore: &RestoreOptions,
     dir: &Path,
     mut progress: impl FnMut(RestoreProgress),
-) -> Result<Loaded, SnapshotError> {
+) -> Result<LoadStats, SnapshotError> {
     let verified = |bytes| progress(RestoreProgress::Verified(bytes));
     let source = SnapshotFile::open(&restore.snapshot, !restore.skip_hash_check, verified)?;
     let state = open_state(dir.join(STATE)).map_err(member_error)?.engine();

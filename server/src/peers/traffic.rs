@@ -23,11 +23,11 @@ use tonic::body::Body;
 
 /// Counters for each member. Member 0 aggregates the members whose certificates do not name them.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic(Mutex<BTreeMap<MemberId, Arc<Counts>>>);
+pub(crate) struct Traffic(Mutex<BTreeMap<MemberId, Arc<PeerCounters>>>);
 
 /// The traffic with one member.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct PeerCounters {
     pub(crate) sent_bytes: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
     /// Connections that could not be opened, or that failed while writing.
@@ -35,11 +35,11 @@ pub(crate) struct Counts {
 }
 
 impl Traffic {
-    pub(crate) fn with(&self, member: MemberId) -> Arc<Counts> {
+    pub(crate) fn with(&self, member: MemberId) -> Arc<PeerCounters> {
         Arc::clone(self.0.lock().entry(member).or_default())
     }
 
-    pub(crate) fn all(&self) -> Vec<(MemberId, Arc<Counts>)> {
+    pub(crate) fn all(&self) -> Vec<(MemberId, Arc<PeerCounters>)> {
         self.0.lock().iter().map(|(member, counts)| (*member, Arc::clone(counts))).collect()
     }
 }
@@ -47,11 +47,11 @@ impl Traffic {
 /// A connection to another member.
 pub(crate) struct CountedStream<S> {
     stream: S,
-    counts: Arc<Counts>,
+    counts: Arc<PeerCounters>,
 }
 
 impl<S> CountedStream<S> {
-    pub(crate) fn new(stream: S, counts: Arc<Counts>) -> Self {
+    pub(crate) fn new(stream: S, counts: Arc<PeerCounters>) -> Self {
         Self { stream, counts }
     }
 
@@ -102,7 +102,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CountedStream<S> {
 }
 
 /// Adds the bytes of a body to the counter `of`.
-pub(crate) fn counted(body: Body, counts: Arc<Counts>, of: fn(&Counts) -> &AtomicU64) -> Body {
+pub(crate) fn counted(body: Body, counts: Arc<PeerCounters>, of: fn(&PeerCounters) -> &AtomicU64) -> Body {
     Body::new(body.inspect_frame(move |frame| {
         of(&counts).fetch_add(frame.data_ref().map_or(0, Bytes::len) as u64, Relaxed);
     }))

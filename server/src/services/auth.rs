@@ -173,7 +173,7 @@ impl Auth for AuthService {
         let own = |user: &str| auth.user(user).is_some_and(|user| user.has_role(&name));
         visible(&auth, &caller, own)?;
         let role = auth.role(&name).ok_or_else(|| auth_rejected(AuthRejection::RoleNotFound))?;
-        let perm = role.shown().iter().map(convert::wire_permission).collect();
+        let perm = role.visible_permissions().iter().map(convert::wire_permission).collect();
         Ok(Response::new(pb::AuthRoleGetResponse { header: Some(self.header()), perm }))
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use ca::Ledger;
 use engine::{Batch, Durability, Engine};
-use store::{Change, KeyWrite, Load, Loaded};
+use store::{Change, KeyWrite, LoadStats, Loader};
 
 use crate::snapshot::{
     SnapshotError,
@@ -32,11 +32,11 @@ pub(crate) fn load_snapshot(
     state: &Engine,
     bump_revision: Option<u64>,
     progress: impl FnMut(RestoreProgress),
-) -> Result<Loaded, SnapshotError> {
+) -> Result<LoadStats, SnapshotError> {
     check_buckets(source)?;
     let meta = source.meta()?;
     let has_mesh = load_own_buckets(source, state)?;
-    let mut load = Load::new(state)?;
+    let mut load = Loader::new(state)?;
     load.auth(&users::read(source)?);
     load_leases(source, &mut load)?;
     source.visit_values(ALARM, |key, _| {
@@ -94,7 +94,7 @@ fn check_buckets(source: &SnapshotFile) -> Result<(), SnapshotError> {
     }
 }
 
-fn load_leases(source: &SnapshotFile, load: &mut Load<'_>) -> Result<(), SnapshotError> {
+fn load_leases(source: &SnapshotFile, load: &mut Loader<'_>) -> Result<(), SnapshotError> {
     source.visit_values(LEASE, |key, value| {
         Ok(load.lease(&read_lease(key, value).ok_or_else(|| invalid_entry(LEASE, "an entry is not a lease"))?)?)
     })
@@ -103,7 +103,7 @@ fn load_leases(source: &SnapshotFile, load: &mut Load<'_>) -> Result<(), Snapsho
 /// Returns the last revision that wrote a key.
 fn load_keys(
     source: &SnapshotFile,
-    load: &mut Load<'_>,
+    load: &mut Loader<'_>,
     unchecked: &mut UnvalidatedKeys,
     mut progress: impl FnMut(RestoreProgress),
 ) -> Result<i64, SnapshotError> {

@@ -60,7 +60,7 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// The same for a bucket without nested ones.
+    /// Calls `visit` for the entries of a bucket without nested buckets.
     pub(crate) fn visit_values(
         &self,
         bucket: &str,

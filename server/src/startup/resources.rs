@@ -58,7 +58,7 @@ impl Resources {
         Ok(Self { identity, initial_state, state, log, dirs, security, dialer, traffic })
     }
 
-    /// The same in a simulation.
+    /// Creates a member's resources in a simulation.
     pub(crate) fn simulated(
         config: &Config,
         disk: &SimulatedDisk,

@@ -39,7 +39,7 @@ impl Proposal {
         Self::with_prefix(STORE, &[], &command.encode_as(principal), command.since())
     }
 
-    /// The same, but applied only in `term`. A leader's time-based decisions are discarded after a leader change.
+    /// A store command for `term` only. A leader's time-based decisions are discarded after a leader change.
     pub(crate) fn store_in_term(command: &store::Command, principal: &Principal, term: u64) -> Self {
         Self::with_prefix(STORE_IN_TERM, &term.to_be_bytes(), &command.encode_as(principal), command.since())
     }

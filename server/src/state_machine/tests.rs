@@ -13,7 +13,7 @@ use types::{KeyRange, LeaseId, TrustDomain};
 
 use super::{command::Proposal, *};
 use crate::{
-    auth::simple_tokens::{Lookup, new_prefix},
+    auth::simple_tokens::{TokenLookup, new_prefix},
     storage::data_dir::open_state,
 };
 
@@ -171,7 +171,7 @@ fn replacing_the_state_stops_lease_timers_and_invalidates_tokens() {
     let snapshot = from.machine.snapshot().expect("made");
     to.install(&*snapshot);
     assert_eq!(to.lessor.lock().renew(id, Duration::ZERO), Renewal::NotLeader);
-    assert_eq!(to.tokens.find(&format!("{prefix}.3")), Lookup::Unknown { index: 3 });
+    assert_eq!(to.tokens.find(&format!("{prefix}.3")), TokenLookup::Unknown { index: 3 });
     assert_eq!(to.view.lease(id).expect("it is in the state").ttl, ttl);
 }
 
@@ -257,7 +257,7 @@ async fn no_token_is_valid_at_the_revision_that_invalidated_it() {
         let observer = std::thread::spawn(move || {
             // In the same order as the authentication of a caller.
             let mut seen = (view.auth_revision(), tokens.find(&token));
-            while let (revision, Lookup::Valid(_)) = seen {
+            while let (revision, TokenLookup::Valid(_)) = seen {
                 assert_eq!(revision, checked_at, "a revoked token is still valid");
                 seen = (view.auth_revision(), tokens.find(&token));
             }

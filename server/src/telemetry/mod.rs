@@ -59,12 +59,12 @@ impl Metrics {
 
 /// A proposal in progress. Dropping it without a response counts it as failed.
 #[derive(Debug)]
-pub(crate) struct Pending<'a> {
+pub(crate) struct PendingProposal<'a> {
     metrics: &'a Metrics,
     is_complete: bool,
 }
 
-impl<'a> Pending<'a> {
+impl<'a> PendingProposal<'a> {
     pub(crate) fn new(metrics: &'a Metrics) -> Self {
         metrics.proposals_pending.fetch_add(1, Ordering::Relaxed);
         Self { metrics, is_complete: false }
@@ -76,7 +76,7 @@ impl<'a> Pending<'a> {
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for PendingProposal<'_> {
     fn drop(&mut self) {
         self.metrics.proposals_pending.fetch_sub(1, Ordering::Relaxed);
         if !self.is_complete {

@@ -16,7 +16,7 @@ pub(crate) fn etcd_api(release: Release) -> &'static str {
     supported.map_or(ETCD_API_VERSION, |(_, version)| version)
 }
 
-/// The same without the patch version, for a whole cluster: `3.6`.
+/// The version of etcd's API without the patch version, for a whole cluster: `3.6`.
 pub(crate) fn etcd_minor(release: Release) -> &'static str {
     let version = etcd_api(release);
     version.rsplit_once('.').map_or(version, |(minor, _patch)| minor)

@@ -9,7 +9,7 @@ use crate::cli::{
     signals,
 };
 use bytes::Bytes;
-use client::{ClientError, Mirror, Mirrored};
+use client::{ClientError, Mirror, MirrorProgress};
 use std::{
     io::{self, Write},
     path::PathBuf,
@@ -141,11 +141,11 @@ struct Progress {
 }
 
 impl Progress {
-    fn add_keys(&self, mirrored: Mirrored) {
+    fn add_keys(&self, mirrored: MirrorProgress) {
         self.keys.fetch_add(mirrored.keys, Ordering::Relaxed);
     }
 
-    fn complete(&self, mirrored: Mirrored) {
+    fn complete(&self, mirrored: MirrorProgress) {
         self.add_keys(mirrored);
         self.revision.store(u64::try_from(mirrored.revision.get()).unwrap_or(0), Ordering::Relaxed);
     }
@@ -176,7 +176,7 @@ async fn watch(mirror: &Mirror, from: Option<Revision>, progress: &Progress) -> 
         let outcome = match progress.next().or(from) {
             Some(next) => mirror.watch(next, |mirrored| progress.complete(mirrored)).await,
             None => mirror.copy(|mirrored| progress.add_keys(mirrored)).await.map(|revision| {
-                progress.complete(Mirrored { revision, keys: 0 });
+                progress.complete(MirrorProgress { revision, keys: 0 });
             }),
         };
         match outcome {

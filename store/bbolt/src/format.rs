@@ -10,7 +10,7 @@ pub(crate) const ELEMENT_BYTES: usize = 16;
 pub(crate) const BUCKET_BYTES: usize = 16;
 /// The page size of files that this crate writes.
 pub(crate) const PAGE_BYTES: usize = WRITTEN_PAGE_BYTES as usize;
-/// The same, in the type of the meta page's field.
+/// The page size, in the type of the meta page's field.
 pub(crate) const WRITTEN_PAGE_BYTES: u32 = 4096;
 /// Pages 0 and 1 are meta pages.
 pub(crate) const FIRST_PAGE: u64 = 2;

@@ -72,7 +72,7 @@ impl EngineDir {
     /// Opens or creates the directory `dir` with these keyspaces. Only one process can have it open.
     ///
     /// # Errors
-    /// Those of [`Engine::open`]; [`EngineError::Layout`] if `dir` itself holds a database.
+    /// The errors of [`Engine::open`]; [`EngineError::Layout`] if `dir` itself holds a database.
     pub fn open(dir: &Path, keyspaces: &[Keyspace], options: &Options) -> Result<Self, EngineError> {
         if dir.join(ROCKSDB_FILE).exists() {
             return Err(EngineError::Layout(dir.to_owned()));

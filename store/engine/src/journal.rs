@@ -28,7 +28,7 @@ use parking_lot::{Mutex, RwLock};
 
 use self::{
     frame::{Frame, Row},
-    remover::Remover,
+    remover::SegmentRemover,
     segment::{FrameReader, ReadError, Segment},
 };
 use crate::{
@@ -179,7 +179,7 @@ struct Writer {
     sequence: u64,
     buffer: Vec<u8>,
     has_failed: bool,
-    remover: Remover,
+    remover: SegmentRemover,
 }
 
 impl Writer {
@@ -193,7 +193,7 @@ impl Writer {
             sequence: 1,
             buffer: Vec::new(),
             has_failed: false,
-            remover: Remover::start(dir)?,
+            remover: SegmentRemover::start(dir)?,
         };
         let numbers = Segment::numbers(dir)?;
         for (position, &number) in numbers.iter().enumerate() {

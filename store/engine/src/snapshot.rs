@@ -27,7 +27,7 @@ pub trait Read {
     /// Calls `visit` for every row of a keyspace, in order, and stops at its first error.
     ///
     /// # Errors
-    /// Those of `visit`; I/O errors; [`EngineError::UnknownKeyspace`].
+    /// The errors of `visit`; I/O errors; [`EngineError::UnknownKeyspace`].
     fn walk<E: From<EngineError>>(
         &self,
         keyspace: Keyspace,

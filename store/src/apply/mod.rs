@@ -27,11 +27,11 @@ use self::overlay::Overlay;
 use crate::{
     AlarmChange, AlarmResponse, Auth, Command, CommandResponse, Compact, CompactResponse, Entry, Failure,
     PhysicalCompactor, Rejection, StoreError, WatchHub, auth,
-    layout::{self, Compacted},
+    layout::{self, CompactedRevision},
     lease_cleanup::LeaseCleanups,
     raised_alarms::Alarms,
     revision_reader::RevisionReader,
-    state::{CurrentState, Published, StoreState},
+    state::{CurrentState, PublishedRevisions, StoreState},
     watch::{DispatchQueue, WatchUpdate},
 };
 
@@ -44,7 +44,7 @@ pub struct Store {
     hub: WatchHub,
     dispatch_queue: DispatchQueue,
     revision: Revision,
-    compacted: Compacted,
+    compacted: CompactedRevision,
     alarms: Alarms,
     lease_cleanups: LeaseCleanups,
     /// Whether readers have the current alarms and lease cleanups.
@@ -109,7 +109,7 @@ impl Store {
     /// Makes everything applied since the last call visible to readers and watchers. Write the batch to the engine
     /// first.
     pub fn publish(&mut self) {
-        let published = Published { revision: self.revision, compacted: self.compacted };
+        let published = PublishedRevisions { revision: self.revision, compacted: self.compacted };
         self.overlay.publish_leases(&mut self.shared.leases.write());
         if !std::mem::replace(&mut self.is_published, true) {
             self.shared.alarms.write().clone_from(&self.alarms);
@@ -161,7 +161,7 @@ impl Store {
         if requested > self.revision.get() {
             return Err(Rejection::FutureRevision { requested, current: self.revision }.into());
         }
-        self.compacted = Compacted(requested);
+        self.compacted = CompactedRevision(requested);
         batch.put(layout::META, layout::COMPACTED_KEY, Bytes::copy_from_slice(&requested.to_be_bytes()));
         Ok(CompactResponse { revision: self.revision })
     }

@@ -26,7 +26,7 @@ use crate::{
     raised_alarms::Alarms,
     revision_reader::RevisionReader,
     row_cache::RowCache,
-    state::{Head, Published, StoreState},
+    state::{Head, PublishedRevisions, StoreState},
     watch::DispatchQueue,
 };
 
@@ -65,7 +65,7 @@ impl Store {
     /// and the member must stop.
     pub fn reopen(&mut self, engine: Engine) -> Result<(), StoreError> {
         let shared = Arc::new(read(engine, self.shared.limits.clone(), Arc::clone(&self.shared.compacted_rows))?);
-        let Published { revision, compacted } = shared.published();
+        let PublishedRevisions { revision, compacted } = shared.published();
         if revision < self.revision {
             return Err(layout::corrupt(layout::HISTORY, "the new state is older than the current one"));
         }
@@ -86,7 +86,7 @@ impl Store {
 
 /// Reads the state from an engine.
 fn read(engine: Engine, limits: Limits, compacted_rows: Arc<AtomicU64>) -> Result<StoreState, StoreError> {
-    let published = Published { revision: layout::revision(&engine)?, compacted: layout::compacted(&engine)? };
+    let published = PublishedRevisions { revision: layout::revision(&engine)?, compacted: layout::compacted(&engine)? };
     let lease_cleanups = LeaseCleanups::new(layout::lease_cleanups(&engine)?);
     let key_index = build_key_index(&engine, published, lease_cleanups.clone())?;
     Ok(StoreState {
@@ -109,7 +109,7 @@ fn read(engine: Engine, limits: Limits, compacted_rows: Arc<AtomicU64>) -> Resul
 /// Builds the index of all current keys.
 fn build_key_index(
     engine: &Engine,
-    published: Published,
+    published: PublishedRevisions,
     lease_cleanups: LeaseCleanups,
 ) -> Result<KeyIndex, StoreError> {
     let mut index = KeyIndex::default();

@@ -19,13 +19,13 @@ use crate::{
 };
 
 /// The state before a transaction.
-struct Before<'s> {
+struct StateBeforeTxn<'s> {
     store: &'s Store,
     /// Created when the first range is compared.
     reader: Option<RevisionReader<'s>>,
 }
 
-impl Before<'_> {
+impl StateBeforeTxn<'_> {
     fn holds(&mut self, compares: &[Compare]) -> Result<bool, StoreError> {
         for compare in compares {
             let holds = match &compare.keys {
@@ -72,7 +72,7 @@ enum Step<'a> {
 impl Store {
     pub(super) fn txn(&mut self, batch: &mut Batch, txn: &Txn) -> Result<TxnResponse, Failure> {
         validate::no_duplicate_keys(txn)?;
-        let plan = TxnPlan::new(txn, &mut Before { store: self, reader: None })?;
+        let plan = TxnPlan::new(txn, &mut StateBeforeTxn { store: self, reader: None })?;
         plan.check(self)?;
         let mut writer = RevisionWriter::new(self, batch);
         let response = plan.run(&mut writer)?;
@@ -89,7 +89,7 @@ impl Store {
 }
 
 impl<'a> TxnPlan<'a> {
-    fn new(txn: &'a Txn, before: &mut Before<'_>) -> Result<Self, StoreError> {
+    fn new(txn: &'a Txn, before: &mut StateBeforeTxn<'_>) -> Result<Self, StoreError> {
         let succeeded = before.holds(&txn.compares)?;
         let ops = if succeeded { &txn.success } else { &txn.failure };
         let step = |op: &'a Op| {

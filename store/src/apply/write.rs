@@ -17,7 +17,7 @@ use crate::{
     Rejection, StoreError,
     key_index::LatestVersion,
     layout::{self, EncodedWrite, HistoryPosition, HistoryRow, Meta, Row},
-    revision_reader::Found,
+    revision_reader::ScannedKey,
     watch::{RevisionEvents, WatchUpdate},
 };
 
@@ -39,7 +39,7 @@ pub(super) struct CurrentVersion {
 }
 
 impl CurrentVersion {
-    pub(super) fn of(found: &Found<'_>, with_value: bool) -> Self {
+    pub(super) fn of(found: &ScannedKey<'_>, with_value: bool) -> Self {
         let value = with_value.then(|| Bytes::copy_from_slice(found.value));
         Self { meta: found.meta, mod_revision: found.mod_revision, value }
     }

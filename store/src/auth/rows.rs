@@ -11,7 +11,7 @@ use bytes::Bytes;
 use engine::{Batch, Keyspace, Read};
 use types::KeyRange;
 
-use super::{Auth, state::Account};
+use super::{Auth, state::UserEntry};
 use crate::{PasswordHash, Permission, PermissionKind, Role, StoreError, User, layout::corrupt, varint};
 
 /// Users, roles and permissions.
@@ -70,8 +70,8 @@ pub(super) fn put_revision(batch: &mut Batch, revision: u64) {
     batch.put(KEYSPACE, REVISION, Bytes::copy_from_slice(&revision.to_be_bytes()));
 }
 
-pub(super) fn put_user(batch: &mut Batch, account: &Account) {
-    let Account { user, since, .. } = account;
+pub(super) fn put_user(batch: &mut Batch, account: &UserEntry) {
+    let UserEntry { user, since, .. } = account;
     let mut row = Vec::new();
     varint::put(&mut row, *since);
     row.push(u8::from(user.no_password));

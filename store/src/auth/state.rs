@@ -16,20 +16,20 @@ const REVISION_FIRST: u64 = 1;
 pub struct Auth {
     pub(super) enabled: bool,
     pub(super) revision: u64,
-    pub(super) accounts: BTreeMap<String, Arc<Account>>,
+    pub(super) accounts: BTreeMap<String, Arc<UserEntry>>,
     pub(super) roles: BTreeMap<String, Arc<Role>>,
 }
 
 /// A user with its effective permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Account {
+pub(super) struct UserEntry {
     pub(super) user: User,
     /// The auth revision at which the password was set. Earlier logins are no longer valid.
     pub(super) since: u64,
     pub(super) grants: Grants,
 }
 
-impl Account {
+impl UserEntry {
     fn access(&self) -> Access<'_> {
         Access(if self.user.is_root() { Scope::All } else { Scope::Granted(&self.grants) })
     }
@@ -109,7 +109,7 @@ impl Auth {
     /// changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
     pub fn access_now(&self, principal: &Principal) -> Result<Access<'_>, AuthRejection> {
         let Some(named) = self.user_to_check(principal)? else { return Ok(Access(Scope::All)) };
-        self.authenticated_account(named, AuthRejection::PermissionDenied).map(Account::access)
+        self.authenticated_account(named, AuthRejection::PermissionDenied).map(UserEntry::access)
     }
 
     /// Requires an existing user. Allows every principal if authentication is disabled.
@@ -152,7 +152,7 @@ impl Auth {
         &self,
         (name, revision): (&str, u64),
         unknown: AuthRejection,
-    ) -> Result<&Account, AuthRejection> {
+    ) -> Result<&UserEntry, AuthRejection> {
         let account = self.accounts.get(name).ok_or(unknown)?;
         if revision < account.since { Err(AuthRejection::OldRevision) } else { Ok(account) }
     }
@@ -160,7 +160,7 @@ impl Auth {
     /// Adds or replaces a user, and computes its permissions.
     pub(super) fn put_account(&mut self, user: User, since: u64) {
         let grants = self.grants(&user);
-        self.accounts.insert(user.name.clone(), Arc::new(Account { user, since, grants }));
+        self.accounts.insert(user.name.clone(), Arc::new(UserEntry { user, since, grants }));
     }
 
     /// Recomputes the permissions of all users who have a role.

@@ -16,7 +16,7 @@ use types::{KeyRange, Revision};
 
 use crate::{
     Failure, StoreError, View,
-    layout::{self, Compacted, HistoryPosition, HistoryRow, KEYS, Row, corrupt},
+    layout::{self, CompactedRevision, HistoryPosition, HistoryRow, KEYS, Row, corrupt},
     lease_cleanup::LeaseCleanups,
     revision_reader::{RevisionReader, check_readable},
     state::StoreState,
@@ -78,7 +78,7 @@ impl CompleteHistory {
     /// `Hash`. Its hashes differ, because it hashes the pages of its file.
     ///
     /// # Errors
-    /// Those of [`CompleteHistory::hash_keys`].
+    /// The errors of [`CompleteHistory::hash_keys`].
     pub fn hash_all(&self) -> Result<KeyHash, Failure> {
         let mut keys = self.hash_keys()?;
         keys.hash = crc32c::crc32c_append(keys.hash, etcd::LEASE_BUCKET);
@@ -97,7 +97,7 @@ struct HistoryHasher<'a> {
     keys: Cursor<'a>,
     revision: Revision,
     at: Revision,
-    compacted: Compacted,
+    compacted: CompactedRevision,
     /// A put at or below the compaction counts if it is its key's latest version at this revision.
     newest_at: Revision,
     hash: u32,

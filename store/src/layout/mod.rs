@@ -52,9 +52,9 @@ pub(crate) const FINISHED_COMPACTION_KEY: &[u8] = b"swept";
 
 /// A compacted revision; -1 before the first compaction. Not a [`Revision`], because 0 is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Compacted(pub(crate) i64);
+pub(crate) struct CompactedRevision(pub(crate) i64);
 
-impl Compacted {
+impl CompactedRevision {
     pub(crate) const NONE: Self = Self(-1);
 
     /// The compacted revision, which can be 0; `None` before the first compaction.
@@ -86,19 +86,19 @@ pub(crate) fn revision(engine: &impl Read) -> Result<Revision, StoreError> {
 }
 
 /// The last applied compaction.
-pub(crate) fn compacted(engine: &impl Read) -> Result<Compacted, StoreError> {
+pub(crate) fn compacted(engine: &impl Read) -> Result<CompactedRevision, StoreError> {
     meta(engine, COMPACTED_KEY)
 }
 
 /// The compaction up to which rows were deleted.
-pub(crate) fn finished_compaction(engine: &impl Read) -> Result<Compacted, StoreError> {
+pub(crate) fn finished_compaction(engine: &impl Read) -> Result<CompactedRevision, StoreError> {
     meta(engine, FINISHED_COMPACTION_KEY)
 }
 
-fn meta(engine: &impl Read, name: &[u8]) -> Result<Compacted, StoreError> {
-    let Some(value) = engine.get(META, name)? else { return Ok(Compacted::NONE) };
+fn meta(engine: &impl Read, name: &[u8]) -> Result<CompactedRevision, StoreError> {
+    let Some(value) = engine.get(META, name)? else { return Ok(CompactedRevision::NONE) };
     let value = value[..].try_into().map_err(|_| corrupt(META, "malformed revision"))?;
-    Ok(Compacted(i64::from_be_bytes(value)))
+    Ok(CompactedRevision(i64::from_be_bytes(value)))
 }
 
 /// The revoked leases whose keys are not all deleted, sorted by revision.

@@ -17,10 +17,10 @@ use bytes::Bytes;
 use engine::Cursor;
 use types::{KeyRange, LeaseId, Revision};
 
-pub(crate) use self::selection::{KeySelector, Outcome};
+pub(crate) use self::selection::{KeySelector, RangeOutcome};
 use crate::{
     Compare, CompareResult, CompareTarget, Failure, KeyValue, Projection, Range, RangeResponse, Rejection, StoreError,
-    layout::{self, Compacted, Meta, Row},
+    layout::{self, CompactedRevision, Meta, Row},
     lease_cleanup::LeaseCleanups,
     merged_rows::MergedRows,
 };
@@ -32,12 +32,12 @@ const STEPS_BEFORE_SEEK: usize = 8;
 pub(crate) struct RevisionReader<'a> {
     rows: MergedRows<'a>,
     revision: Revision,
-    compacted: Compacted,
+    compacted: CompactedRevision,
     lease_cleanups: LeaseCleanups,
 }
 
 /// A key that a scan found.
-pub(crate) struct Found<'a> {
+pub(crate) struct ScannedKey<'a> {
     /// The prefix of the key's rows: see [`key_prefix`](layout::key_prefix).
     pub(crate) prefix: &'a [u8],
     pub(crate) mod_revision: Revision,
@@ -45,7 +45,7 @@ pub(crate) struct Found<'a> {
     pub(crate) value: &'a [u8],
 }
 
-impl Found<'_> {
+impl ScannedKey<'_> {
     pub(crate) fn key(&self) -> Result<Bytes, StoreError> {
         Ok(layout::unescape(self.prefix)?.into_owned().into())
     }
@@ -68,7 +68,7 @@ impl<'a> RevisionReader<'a> {
     pub(crate) fn published(
         cursor: Cursor<'a>,
         revision: Revision,
-        compacted: Compacted,
+        compacted: CompactedRevision,
         lease_cleanups: LeaseCleanups,
     ) -> Self {
         Self { rows: MergedRows::new(cursor), revision, compacted, lease_cleanups }
@@ -79,7 +79,7 @@ impl<'a> RevisionReader<'a> {
         cursor: Cursor<'a>,
         overlay: &'a BTreeMap<Bytes, Bytes>,
         revision: Revision,
-        compacted: Compacted,
+        compacted: CompactedRevision,
         lease_cleanups: LeaseCleanups,
     ) -> Self {
         Self { rows: MergedRows::overlaid(cursor, overlay), revision, compacted, lease_cleanups }
@@ -106,7 +106,7 @@ impl<'a> RevisionReader<'a> {
         range: &Range,
         bytes_max: usize,
         count: Option<u64>,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<RangeOutcome, Failure> {
         let at = self.at(range.revision)?;
         let keys_max = range.keys_max();
         let mut selector = KeySelector::new(range, (keys_max, bytes_max), None);
@@ -145,7 +145,7 @@ impl<'a> RevisionReader<'a> {
         &mut self,
         keys: &KeyRange,
         at: Revision,
-        mut visit: impl FnMut(Found<'_>) -> Result<ControlFlow<()>, StoreError>,
+        mut visit: impl FnMut(ScannedKey<'_>) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<(), StoreError> {
         let (mut target, end) = layout::bounds(keys);
         if let KeyRange::One(key) = keys {
@@ -164,7 +164,7 @@ impl<'a> RevisionReader<'a> {
                 steps = 0;
                 if let Row::Put(meta, value) = Row::decode(row)?
                     && !self.lease_cleanups.hides(meta.lease, mod_revision, at)
-                    && visit(Found { prefix, mod_revision, meta, value })?.is_break()
+                    && visit(ScannedKey { prefix, mod_revision, meta, value })?.is_break()
                 {
                     break;
                 }
@@ -195,7 +195,7 @@ impl<'a> RevisionReader<'a> {
 pub(crate) fn check_readable(
     requested: Revision,
     current: Revision,
-    compacted: Compacted,
+    compacted: CompactedRevision,
 ) -> Result<Revision, Rejection> {
     if requested > current {
         Err(Rejection::FutureRevision { requested: requested.get(), current })

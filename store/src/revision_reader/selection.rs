@@ -10,19 +10,19 @@ use std::cmp::Ordering;
 
 use types::Revision;
 
-use super::Found;
+use super::ScannedKey;
 use crate::{KeyValue, Order, OrderBy, Projection, Range, RangeResponse, StoreError};
 
 /// Size of collected keys before they are sorted and truncated to the limit.
 const UNSORTED_BYTES_MAX: usize = 4 << 20;
 
 /// The result of a read with a size limit.
-pub(crate) enum Outcome {
+pub(crate) enum RangeOutcome {
     Whole(RangeResponse),
     TooLong,
 }
 
-impl Outcome {
+impl RangeOutcome {
     pub(crate) fn whole(self) -> Option<RangeResponse> {
         match self {
             Self::Whole(response) => Some(response),
@@ -66,7 +66,7 @@ impl<'a> KeySelector<'a> {
         Self { range, keys_max, bytes_max, after, kept, kept_bytes: 0, unsorted_bytes: 0, last, count: 0, matched: 0 }
     }
 
-    pub(crate) fn add(&mut self, found: &Found<'_>) -> Result<(), StoreError> {
+    pub(crate) fn add(&mut self, found: &ScannedKey<'_>) -> Result<(), StoreError> {
         self.count += 1;
         let Range { mod_revisions, create_revisions, projection, order, .. } = self.range;
         if *projection == Projection::CountOnly
@@ -144,12 +144,12 @@ impl<'a> KeySelector<'a> {
 
 impl SelectedKeys {
     /// Converts to the result of a read of at most `keys_max` keys.
-    pub(crate) fn outcome(self, revision: Revision, keys_max: usize) -> Outcome {
+    pub(crate) fn outcome(self, revision: Revision, keys_max: usize) -> RangeOutcome {
         let Self { kvs, more, count, .. } = self;
         if more && kvs.len() < keys_max {
-            return Outcome::TooLong;
+            return RangeOutcome::TooLong;
         }
-        Outcome::Whole(RangeResponse { revision, kvs, more, count })
+        RangeOutcome::Whole(RangeResponse { revision, kvs, more, count })
     }
 }
 

@@ -7,7 +7,7 @@ use types::Revision;
 use super::KeyWrite;
 use crate::{
     Alarm, Auth, Change, Lease, StoreError, auth,
-    layout::{self, Compacted, HISTORY, HistoryPosition, HistoryRow, KEYS, Row, corrupt},
+    layout::{self, CompactedRevision, HISTORY, HistoryPosition, HistoryRow, KEYS, Row, corrupt},
     raised_alarms::Alarms,
 };
 
@@ -16,8 +16,8 @@ use crate::{
 pub struct Export<'a, R> {
     from: &'a R,
     revision: Revision,
-    compacted: Compacted,
-    finished_compaction: Compacted,
+    compacted: CompactedRevision,
+    finished_compaction: CompactedRevision,
 }
 
 impl<'a, R: Read> Export<'a, R> {

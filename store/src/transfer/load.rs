@@ -46,7 +46,7 @@ impl From<engine::EngineError> for LoadError {
 
 /// Statistics of a loaded store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Loaded {
+pub struct LoadStats {
     /// The store's revision.
     pub revision: Revision,
     /// Number of writes in history.
@@ -59,7 +59,7 @@ pub struct Loaded {
 }
 
 /// Loads a store.
-pub struct Load<'a> {
+pub struct Loader<'a> {
     engine: &'a Engine,
     /// A cursor over the batches that are already written.
     versions: Cursor<'a>,
@@ -80,13 +80,13 @@ struct LatestVersion {
     put: Option<Meta>,
 }
 
-impl std::fmt::Debug for Load<'_> {
+impl std::fmt::Debug for Loader<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Load").field("last", &self.last).field("key_writes", &self.key_writes).finish_non_exhaustive()
+        f.debug_struct("Loader").field("last", &self.last).field("key_writes", &self.key_writes).finish_non_exhaustive()
     }
 }
 
-impl<'a> Load<'a> {
+impl<'a> Loader<'a> {
     /// Starts loading into an engine whose keyspaces of the store are all empty.
     ///
     /// # Errors
@@ -274,7 +274,7 @@ impl<'a> Load<'a> {
     ///
     /// # Errors
     /// [`LoadError::Store`] if the engine fails.
-    pub fn finish(mut self, compacted: Option<i64>, finished_compaction: Option<i64>) -> Result<Loaded, LoadError> {
+    pub fn finish(mut self, compacted: Option<i64>, finished_compaction: Option<i64>) -> Result<LoadStats, LoadError> {
         for (name, revision) in
             [(layout::COMPACTED_KEY, compacted), (layout::FINISHED_COMPACTION_KEY, finished_compaction.min(compacted))]
         {
@@ -284,7 +284,7 @@ impl<'a> Load<'a> {
         }
         self.flush()?;
         self.engine.sync()?;
-        Ok(Loaded {
+        Ok(LoadStats {
             revision: layout::revision(self.engine)?,
             key_writes: self.key_writes,
             skipped: self.skipped,

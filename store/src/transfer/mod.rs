@@ -13,7 +13,7 @@ mod load;
 use types::Revision;
 
 pub use export::{Export, KeyWrites};
-pub use load::{Load, LoadError, Loaded};
+pub use load::{LoadError, LoadStats, Loader};
 
 use crate::Change;
 

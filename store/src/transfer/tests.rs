@@ -18,11 +18,11 @@ fn revision(value: i64) -> Revision {
     Revision::new(value).expect("positive")
 }
 
-fn moved(from: &Engine) -> (Engine, Loaded) {
+fn moved(from: &Engine) -> (Engine, LoadStats) {
     let pinned = from.snapshot();
     let to = Engine::in_memory(Store::KEYSPACES);
     let export = Export::new(&pinned).expect("readable");
-    let mut load = Load::new(&to).expect("empty");
+    let mut load = Loader::new(&to).expect("empty");
     for lease in export.leases().expect("readable") {
         load.lease(&lease).expect("the engine works");
     }
@@ -110,9 +110,9 @@ fn delete(key: &'static str, at: i64, sub_revision: u32) -> KeyWrite {
     KeyWrite { sub_revision, change: Change::Delete { key: key.into(), revision: revision(at) } }
 }
 
-fn loaded(key_writes: &[KeyWrite], compacted: Option<i64>) -> Result<(Engine, Loaded), LoadError> {
+fn loaded(key_writes: &[KeyWrite], compacted: Option<i64>) -> Result<(Engine, LoadStats), LoadError> {
     let engine = Engine::in_memory(Store::KEYSPACES);
-    let mut load = Load::new(&engine)?;
+    let mut load = Loader::new(&engine)?;
     let ttl = std::time::Duration::from_secs(9);
     load.lease(&crate::Lease { id: LeaseId::new(1).expect("not 0"), ttl, remaining: None })?;
     key_writes.iter().try_for_each(|key_write| load.key_write(key_write))?;
@@ -161,5 +161,5 @@ fn invalid_rows_are_rejected() {
         assert!(matches!(loaded(&key_writes, None), Err(LoadError::InvalidWrite { .. })), "{key_writes:?}");
     }
     let (engine, _) = loaded(&[], None).expect("loads");
-    assert!(matches!(Load::new(&engine), Err(LoadError::NotEmpty)));
+    assert!(matches!(Loader::new(&engine), Err(LoadError::NotEmpty)));
 }

@@ -100,7 +100,7 @@ pub struct WatchStats {
 }
 
 /// The revisions at which a new watcher starts.
-pub(super) struct Subscribed {
+pub(super) struct StartRevisions {
     pub(super) published: Revision,
     /// Later revisions will be queued or marked as missed.
     pub(super) dispatched: Revision,
@@ -247,7 +247,7 @@ impl WatchHub {
     }
 
     /// Registers a watcher. `new_range` is its range if the stream did not watch it before.
-    pub(super) fn subscribe(&self, inbox: &Inbox, new_range: Option<&KeyRange>, prev_kv: bool) -> Subscribed {
+    pub(super) fn subscribe(&self, inbox: &Inbox, new_range: Option<&KeyRange>, prev_kv: bool) -> StartRevisions {
         if prev_kv {
             self.core.prev_kv_watchers.fetch_add(1, Ordering::Relaxed);
         }
@@ -256,7 +256,7 @@ impl WatchHub {
         if let Some(keys) = new_range {
             registry.interest.insert(keys, inbox.id);
         }
-        Subscribed { published: self.published(), dispatched: registry.dispatched }
+        StartRevisions { published: self.published(), dispatched: registry.dispatched }
     }
 
     /// Removes a watcher. `last_of_range` is its range if no other watcher of the stream has it.

@@ -36,7 +36,7 @@ impl Caller {
         Self::over(Self::tls_socket(address, roots).await).await
     }
 
-    /// The same, before the HTTP/2 preface.
+    /// A TLS connection without a client certificate, before the HTTP/2 preface.
     pub(crate) async fn tls_socket(address: SocketAddr, roots: &Path) -> TlsStream<TcpStream> {
         let bundle = TrustBundle::from_pem(&fs::read(roots).expect("readable")).expect("roots");
         let credentials = Credentials::new(bundle, None).expect("no certificate is needed");

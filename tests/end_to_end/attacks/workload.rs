@@ -32,8 +32,8 @@ use super::{GROWTH_MAX_BYTES, caller::memory};
 use crate::envoy::obtain;
 
 /// A connection with a certificate of the service account.
-pub(crate) async fn connect(mesh: &Mesh, account: &str) -> Channel {
-    let token = fs::read_to_string(mesh.token_file(account)).unwrap();
+pub(crate) async fn connect(mesh: &Mesh, service_account: &str) -> Channel {
+    let token = fs::read_to_string(mesh.token_file(service_account)).unwrap();
     let files = obtain(mesh.address(), &mesh.trust_bundle(), token.trim()).await;
     let svid = Svid::from_pem(files.chain.as_bytes(), files.key.as_bytes()).unwrap();
     let credentials = Credentials::new(TrustBundle::from_file(&mesh.trust_bundle()).unwrap(), Some(svid)).unwrap();
@@ -42,11 +42,11 @@ pub(crate) async fn connect(mesh: &Mesh, account: &str) -> Channel {
     endpoint.connect_with_connector(connector).await.unwrap()
 }
 
-fn workload(account: &str, name: String, labels: usize) -> RegisterRequest {
+fn workload(service_account: &str, name: String, labels: usize) -> RegisterRequest {
     let workload = Workload {
         name,
         namespace: "default".to_owned(),
-        service_account: account.to_owned(),
+        service_account: service_account.to_owned(),
         labels: (0..labels).map(|number| (format!("app-port.meshstore.io/label-{number}"), "a".repeat(63))).collect(),
         address: "127.0.0.1".to_owned(),
         ports: [("http".to_owned(), 1)].into(),
@@ -56,16 +56,21 @@ fn workload(account: &str, name: String, labels: usize) -> RegisterRequest {
 }
 
 /// Registers workloads on one stream until one is rejected. Returns the number of the others.
-async fn register(mesh: &Mesh, account: &str, workloads: usize, labels: usize) -> (usize, Option<tonic::Status>) {
+async fn register(
+    mesh: &Mesh,
+    service_account: &str,
+    workloads: usize,
+    labels: usize,
+) -> (usize, Option<tonic::Status>) {
     let (requests, outgoing) = mpsc::channel(1);
-    requests.send(workload(account, "w-0".to_owned(), labels)).await.unwrap();
-    let mut api = WorkloadsClient::new(connect(mesh, account).await);
+    requests.send(workload(service_account, "w-0".to_owned(), labels)).await.unwrap();
+    let mut api = WorkloadsClient::new(connect(mesh, service_account).await);
     let mut responses = api.register(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
     for number in 1..=workloads {
         if let Err(rejection) = responses.message().await {
             return (number - 1, Some(rejection));
         }
-        let _ = requests.send(workload(account, format!("w-{number}"), labels)).await;
+        let _ = requests.send(workload(service_account, format!("w-{number}"), labels)).await;
     }
     (workloads, None)
 }
@@ -80,7 +85,7 @@ async fn a_workload_cannot_fill_the_store() {
     assert!(rejection.message().contains("/sa/noisy has changed too many registrations: try again in"), "{rejection}");
     assert!((10..100).contains(&written), "{written} were written");
     let (_, rejection) = register(&mesh, "quiet", 3, 1).await;
-    assert!(rejection.is_none(), "another account: {rejection:?}");
+    assert!(rejection.is_none(), "another service account: {rejection:?}");
 }
 
 /// Regression test: 1.2 GB of names were kept.
@@ -216,9 +221,9 @@ fn subscription(node: Option<Node>, names: Vec<String>) -> DeltaDiscoveryRequest
     }
 }
 
-fn node(account: &str) -> Node {
+fn node(service_account: &str) -> Node {
     let text = |text: &str| Value { kind: Some(Kind::StringValue(text.to_owned())) };
-    let fields = [("NAMESPACE".to_owned(), text("default")), ("SERVICE_ACCOUNT".to_owned(), text(account))];
-    let id = format!("sidecar~127.0.0.1~{account}.default~default.svc.cluster.local");
+    let fields = [("NAMESPACE".to_owned(), text("default")), ("SERVICE_ACCOUNT".to_owned(), text(service_account))];
+    let id = format!("sidecar~127.0.0.1~{service_account}.default~default.svc.cluster.local");
     Node { id, metadata: Some(Struct { fields: fields.into() }), ..Node::default() }
 }

@@ -26,7 +26,7 @@ pub(crate) type Violation = String;
 
 /// The responses to one watch.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Received {
+pub(crate) struct WatchResponses {
     pub(crate) created: pb::WatchResponse,
     pub(crate) events: Vec<mvccpb::Event>,
     pub(crate) canceled: Option<pb::WatchResponse>,
@@ -51,7 +51,7 @@ pub(crate) struct Watches {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
     /// All watches, in the order of their creation.
-    pub(crate) received: Vec<Received>,
+    pub(crate) received: Vec<WatchResponses>,
     active: BTreeMap<i64, OpenWatch>,
     progress: i64,
     /// The server keeps a compacted watch until the client cancels it, and sends no progress until then.
@@ -187,7 +187,7 @@ impl Watches {
                 return Err(format!("watch {} is created twice", response.watch_id));
             }
         }
-        self.received.push(Received { created: response, ..Received::default() });
+        self.received.push(WatchResponses { created: response, ..WatchResponses::default() });
         Ok(())
     }
 

@@ -57,7 +57,7 @@ impl Bootstrap<'_> {
             "metadata": {
                 "NAME": "envoy",
                 "NAMESPACE": "default",
-                "SERVICE_ACCOUNT": super::ACCOUNT,
+                "SERVICE_ACCOUNT": super::SERVICE_ACCOUNT,
                 "LABELS": { "app": "reviews", "version": "v1" },
                 "CLUSTER_ID": "cluster.local",
                 "HTTP_PROXY_PORT": self.envoy.outbound.port().to_string(),

@@ -9,14 +9,14 @@ use harness::{Mesh, eventually, quick_or_long};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde_json::{Map, Value, json};
 
-use super::{ACCOUNT, Envoy, Protocol, get};
+use super::{Envoy, Protocol, SERVICE_ACCOUNT, get};
 
 /// Hosts in one `apply`. Each has three resources.
 const HOSTS: usize = 25;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxies_accept_what_the_control_plane_accepts() {
-    let mut mesh = Mesh::start(&["bookinfo-ratings", ACCOUNT]).await;
+    let mut mesh = Mesh::start(&["bookinfo-ratings", SERVICE_ACCOUNT]).await;
     mesh.apply_examples(&["services.yaml"]).await;
     let ours = mesh.start_pod("ratings", "bookinfo-ratings").await;
     let envoy = Envoy::start(&mut mesh, Protocol::Delta).await;

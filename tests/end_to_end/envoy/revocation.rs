@@ -41,8 +41,8 @@ spec: {mtls: {mode: STRICT}}
 pub(crate) struct Workload(Credentials);
 
 impl Workload {
-    pub(crate) async fn join(mesh: &Mesh, account: &str) -> Self {
-        let token = mesh.create_token(&format!("default/{account}"), &[]).await;
+    pub(crate) async fn join(mesh: &Mesh, service_account: &str) -> Self {
+        let token = mesh.create_token(&format!("default/{service_account}"), &[]).await;
         let svid = obtain(mesh.address(), &mesh.trust_bundle(), std::fs::read_to_string(token).unwrap().trim()).await;
         let bundle = TrustBundle::from_pem(svid.roots.as_bytes()).unwrap();
         let svid = Svid::from_pem(svid.chain.as_bytes(), svid.key.as_bytes()).unwrap();

@@ -5,7 +5,7 @@ use std::fs;
 use harness::{Mesh, eventually};
 use serde_json::Value;
 
-use super::{ACCOUNT, Envoy, Protocol, as_jason, get};
+use super::{Envoy, Protocol, SERVICE_ACCOUNT, as_jason, get};
 
 /// All kinds of settings, and every function that an expression may use.
 const RESOURCES: &str = "
@@ -43,7 +43,7 @@ spec:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoys_traffic_spans_and_logs_arrive() {
-    let mut mesh = Mesh::start(&["bookinfo-ratings", ACCOUNT]).await;
+    let mut mesh = Mesh::start(&["bookinfo-ratings", SERVICE_ACCOUNT]).await;
     mesh.apply_examples(&["services.yaml"]).await;
     let _ratings = mesh.start_pod("ratings", "bookinfo-ratings").await;
     mesh.apply_text("telemetry.yaml", RESOURCES).await;

@@ -102,8 +102,8 @@ impl Cluster {
     }
 
     /// Starts a proxy. `port` distinguishes it from the others.
-    pub(crate) async fn start_proxy(&mut self, name: &str, account: &str, port: u16, flags: &str) {
-        self.admin(&format!("cluster token create {account} > {name}.token")).await;
+    pub(crate) async fn start_proxy(&mut self, name: &str, service_account: &str, port: u16, flags: &str) {
+        self.admin(&format!("cluster token create {service_account} > {name}.token")).await;
         let envoy =
             if self.uses_envoy { format!("--envoy {}", tools().join("envoy").display()) } else { String::new() };
         let admin = format!("127.0.0.1:{}", port + 1000);

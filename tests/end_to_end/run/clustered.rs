@@ -4,13 +4,14 @@ use harness::{Requirement, eventually, skip};
 
 use super::host::{Host, User};
 
-/// Three hosts that may run `accounts` and `shop`. The first has the server.
-async fn three_hosts(accounts: &str) -> Option<[Host; 3]> {
+/// Three hosts that may run `service_accounts` and `shop`. The first has the server.
+async fn three_hosts(service_accounts: &str) -> Option<[Host; 3]> {
     let mut hosts = Host::several(User::Nobody)?;
     hosts[0].start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     hosts[0].expect("meshstore mesh get services >/dev/null && echo up", "up").await;
     for index in 1..3 {
-        let add = format!("meshstore host add vm{index} --service-accounts {accounts},shop --server 10.0.0.1:15012");
+        let add =
+            format!("meshstore host add vm{index} --service-accounts {service_accounts},shop --server 10.0.0.1:15012");
         let join = hosts[0].run(&add).await.unwrap();
         hosts[index].join(&join).await;
     }

@@ -43,9 +43,9 @@ fn connect(mesh: &Mesh, svid: &Svid) -> Channel {
     Endpoint::from_shared(format!("https://{}", mesh.address())).unwrap().connect_with_connector_lazy(connector)
 }
 
-/// A certificate by a new token of `default/ACCOUNT` with these flags.
-async fn joined(mesh: &Mesh, account: &str, flags: &[&str]) -> Svid {
-    let token = fs::read_to_string(mesh.create_token(&format!("default/{account}"), flags).await).unwrap();
+/// A certificate by a new token of `default/SERVICE_ACCOUNT` with these flags.
+async fn joined(mesh: &Mesh, service_account: &str, flags: &[&str]) -> Svid {
+    let token = fs::read_to_string(mesh.create_token(&format!("default/{service_account}"), flags).await).unwrap();
     let files = obtain(mesh.address(), &mesh.trust_bundle(), token.trim()).await;
     Svid::from_pem(files.chain.as_bytes(), files.key.as_bytes()).unwrap()
 }
@@ -108,17 +108,18 @@ struct Sidecar {
 }
 
 impl Sidecar {
-    fn on_host(mesh: &Mesh, host: &str, account: &str, flags: &[&str]) -> Self {
-        Self::start(mesh, host, account, &[&["--host-dir", &mesh.path(host)], flags].concat())
+    fn on_host(mesh: &Mesh, host: &str, service_account: &str, flags: &[&str]) -> Self {
+        Self::start(mesh, host, service_account, &[&["--host-dir", &mesh.path(host)], flags].concat())
     }
 
-    fn start(mesh: &Mesh, name: &str, account: &str, flags: &[&str]) -> Self {
+    fn start(mesh: &Mesh, name: &str, service_account: &str, flags: &[&str]) -> Self {
         let app = TcpListener::bind("127.0.0.1:0").unwrap();
         let inbound = format!("--inbound=http={}:{}", free_port(), app.local_addr().unwrap().port());
-        let state = mesh.path(&format!("{name}-{account}"));
-        let own = ["proxy", "sidecar", "--admin=127.0.0.1:0", "--name", name, "--service-account", account];
+        let state = mesh.path(&format!("{name}-{service_account}"));
+        let own = ["proxy", "sidecar", "--admin=127.0.0.1:0", "--name", name, "--service-account", service_account];
         let args = [&own[..], &[&inbound, "--state-dir", &state], flags].concat();
-        let process = Process::start(&format!("{name}-{account}"), meshstore(), args, Path::new(&mesh.path("")));
+        let process =
+            Process::start(&format!("{name}-{service_account}"), meshstore(), args, Path::new(&mesh.path("")));
         Self { process: process.into(), _app: app }
     }
 
@@ -203,7 +204,7 @@ async fn one_host_is_drained_and_removed() {
 async fn certificates_are_revoked_with_their_grant() {
     let mesh = Mesh::start_with(&[], &LONG_LEASES).await;
     let host = join_host(&mesh, "vm", &["--service-accounts=web,db"]).await;
-    let [web, db] = ["web", "db"].map(|account| Sidecar::on_host(&mesh, "vm", account, &[]));
+    let [web, db] = ["web", "db"].map(|service_account| Sidecar::on_host(&mesh, "vm", service_account, &[]));
     wait_for_registration(&mesh, "vm.web", true).await;
     wait_for_registration(&mesh, "vm.db", true).await;
     mesh.command("host", &["add", "vm", "--service-accounts=web", "--replace"]).await.unwrap();

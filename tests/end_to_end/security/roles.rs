@@ -315,8 +315,8 @@ async fn run_as(mesh: &Mesh, dir: &str, args: &[&str]) -> Result<String, String>
     outcome(Command::new(meshstore()).args(args).args(flags).current_dir(mesh.path(""))).await
 }
 
-async fn by_token(mesh: &Mesh, account: &str) -> Svid {
-    let token = fs::read_to_string(mesh.create_token(account, &[]).await).unwrap();
+async fn by_token(mesh: &Mesh, service_account: &str) -> Svid {
+    let token = fs::read_to_string(mesh.create_token(service_account, &[]).await).unwrap();
     let svid = obtain(mesh.address(), &mesh.trust_bundle(), token.trim()).await;
     Svid::from_pem(svid.chain.as_bytes(), svid.key.as_bytes()).unwrap()
 }

@@ -256,7 +256,7 @@ impl Cluster {
         &self.members[at]
     }
 
-    /// The same, to change it.
+    /// The member with this index, to change it.
     pub fn member_mut(&mut self, at: usize) -> &mut Member {
         &mut self.members[at]
     }

@@ -75,7 +75,7 @@ pub fn assert_no_panic(source: &str, output: &[u8]) {
     }
 }
 
-/// The same for all files in directories named `logs`, at any depth.
+/// Fails the test if there is a panic in a file of a directory named `logs`, at any depth.
 pub(crate) fn assert_no_panic_below(dir: &Path) {
     for path in fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
         if path.is_dir() {

@@ -52,8 +52,9 @@ impl Mesh {
         let dir = tempfile::tempdir().unwrap();
         let (etcd, address) = (free_port(), free_port());
         let mut mesh = Self { program, server: Vec::new(), processes: Vec::new(), dir, address, clients: etcd };
-        let tokens =
-            service_accounts.iter().flat_map(|account| ["--join-token".to_owned(), format!("default/{account}")]);
+        let tokens = service_accounts
+            .iter()
+            .flat_map(|service_account| ["--join-token".to_owned(), format!("default/{service_account}")]);
         // Many tests call a sidecar in plaintext.
         let bootstrap = ["cluster", "bootstrap", "--trust-domain", "cluster.local", "--mtls", "permissive"];
         let bootstrap = bootstrap.map(str::to_owned).into_iter();
@@ -139,11 +140,11 @@ impl Mesh {
     }
 
     /// Creates a join token for `NAMESPACE/SERVICE_ACCOUNT` as the administrator. `flags`: more flags of the command.
-    pub async fn create_token(&self, account: &str, flags: &[&str]) -> PathBuf {
+    pub async fn create_token(&self, service_account: &str, flags: &[&str]) -> PathBuf {
         let credentials = self.path("credentials");
         let endpoint = self.address.to_string();
         let admin_flags = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
-        let command = ["cluster", "token", "create", account];
+        let command = ["cluster", "token", "create", service_account];
         let command = command.iter().chain(flags).chain(&admin_flags);
         let token = self.run(command.map(|word| (*word).to_owned())).await.unwrap();
         let file = tempfile::Builder::new().prefix("token-").tempfile_in(self.dir.path()).unwrap();
@@ -157,7 +158,7 @@ impl Mesh {
         self.command("mesh", args).await
     }
 
-    /// The same for a test that needs the exit status, or the output of a command that fails.
+    /// Runs `meshstore mesh` for a test that needs the exit status, or the output of a command that fails.
     pub async fn mesh_output(&self, args: &[&str]) -> std::process::Output {
         let flags = ["--credentials", &self.path("credentials"), "--server", &self.address.to_string()];
         Command::new(&self.program)

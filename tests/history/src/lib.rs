@@ -2,7 +2,7 @@
 //!
 //! Owns: the record of operations and watches ([`Recorder`], [`History`]), and the checks ([`check`]).
 //! In:   the start and end of each call, and each response to a watch.
-//! Out:  a [`Report`], or every [`Violation`] found. A history can be saved as lines of JSON and checked again.
+//! Out:  a [`HistoryStats`], or every [`Violation`] found. A history can be saved as lines of JSON and checked again.
 //!
 //! - This code does not know processes, sockets, runtimes or clocks, so it serves both real and simulated clusters.
 //! - It uses no type of the code under test. Revisions are `int64` as in the protocol, keys and values are text.
@@ -96,7 +96,7 @@ impl fmt::Display for Violation {
 
 /// Statistics of a history without violations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct HistoryStats {
     /// Number of operations.
     pub operations: usize,
     /// Acknowledged writes that changed something.
@@ -111,7 +111,7 @@ pub struct Report {
     pub revision: i64,
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for HistoryStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { operations, acknowledged, unknown, unknown_applied, events, revision } = self;
         write!(
@@ -129,7 +129,7 @@ impl fmt::Display for Report {
 ///
 /// # Errors
 /// All violations found. If the watches do not show every revision, only that is reported.
-pub fn check(history: &History) -> Result<Report, Vec<Violation>> {
+pub fn check(history: &History) -> Result<HistoryStats, Vec<Violation>> {
     let log = Log::from_watches(&history.watches).map_err(|violation| vec![violation])?;
     let mut violations = real_time::check_monotonic(&history.operations);
     violations.extend(watch_guarantees::check(&log, &history.watches));
@@ -145,7 +145,7 @@ pub fn check(history: &History) -> Result<Report, Vec<Violation>> {
         return Err(violations);
     }
     let unknown = |operation: &&Operation| matches!(operation.outcome, Outcome::Unknown(_));
-    Ok(Report {
+    Ok(HistoryStats {
         operations: history.operations.len(),
         acknowledged: history.operations.iter().filter(|operation| operation.changed().is_some()).count(),
         unknown: history.operations.iter().filter(unknown).count(),

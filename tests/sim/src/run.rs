@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use history::{Event, History, Notification, Report, check};
+use history::{Event, History, HistoryStats, Notification, check};
 use turmoil::{Builder, Sim};
 
 use crate::{
@@ -30,18 +30,18 @@ const STACK_BYTES: usize = 16 << 20;
 
 /// A run without violations.
 #[derive(Clone, Debug)]
-pub(crate) struct Passed {
+pub(crate) struct PassedRun {
     /// The run's plan.
     pub(crate) plan: Plan,
     /// A hash of everything that the clients saw, and when. Equal runs have equal digests.
     digest: u64,
     /// Statistics of the history.
-    report: Report,
+    report: HistoryStats,
     /// Duration in simulated time.
     pub(crate) took: Duration,
 }
 
-impl fmt::Display for Passed {
+impl fmt::Display for PassedRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Plan { seed, members, faults, has_users, .. } = &self.plan;
         let Self { digest, report, took, .. } = self;
@@ -52,14 +52,14 @@ impl fmt::Display for Passed {
 
 /// A run with violations.
 #[derive(Clone, Debug)]
-pub(crate) struct Failed {
+pub(crate) struct FailedRun {
     /// The run's plan.
     pub(crate) plan: Plan,
     /// The violations.
     pub(crate) what: Vec<String>,
 }
 
-impl fmt::Display for Failed {
+impl fmt::Display for FailedRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:#?}", self.plan)?;
         self.what.iter().take(10).try_for_each(|what| writeln!(f, "- {what}"))?;
@@ -82,7 +82,7 @@ pub(crate) fn rerun_command(seed: u64) -> String {
 ///
 /// # Errors
 /// The violations.
-pub(crate) fn run(seed: u64, prepare: impl FnOnce() + Send + 'static) -> Result<Passed, Box<Failed>> {
+pub(crate) fn run(seed: u64, prepare: impl FnOnce() + Send + 'static) -> Result<PassedRun, Box<FailedRun>> {
     let plan = Plan::of(seed);
     let theirs = plan.clone();
     let run = thread::Builder::new().name(format!("seed-{seed}")).stack_size(STACK_BYTES).spawn(move || {
@@ -94,7 +94,7 @@ pub(crate) fn run(seed: u64, prepare: impl FnOnce() + Send + 'static) -> Result<
         Ok(run) => run.join().unwrap_or_else(|panicked| Err(vec![format!("panicked: {}", panic_message(&*panicked))])),
         Err(error) => Err(vec![error.to_string()]),
     };
-    simulated.map_err(|what| Box::new(Failed { plan, what }))
+    simulated.map_err(|what| Box::new(FailedRun { plan, what }))
 }
 
 fn panic_message(panicked: &(dyn Any + Send)) -> String {
@@ -102,7 +102,7 @@ fn panic_message(panicked: &(dyn Any + Send)) -> String {
     text.or_else(|| panicked.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
 }
 
-fn simulate(plan: &Plan) -> Result<Passed, Vec<String>> {
+fn simulate(plan: &Plan) -> Result<PassedRun, Vec<String>> {
     let mut simulation = Simulation::new(plan);
     simulation.inject_faults().and_then(|()| simulation.recover()).map_err(|error| vec![error.to_string()])?;
     let Simulation { sim, context, .. } = simulation;
@@ -117,7 +117,7 @@ fn simulate(plan: &Plan) -> Result<Passed, Vec<String>> {
     }
     match report {
         Ok(report) if wrong.is_empty() => {
-            Ok(Passed { plan: plan.clone(), digest: digest(&history), report, took: sim.elapsed() })
+            Ok(PassedRun { plan: plan.clone(), digest: digest(&history), report, took: sim.elapsed() })
         }
         _ => Err(wrong),
     }

@@ -61,14 +61,14 @@ impl Fixture {
 fn descendants_are_revoked_after_their_ancestor_is_pruned() {
     for by_key in [false, true] {
         let ca = Fixture::new();
-        let first = ca.issue(Caller::Admin, id("default", "web"), 1).unwrap();
+        let first = ca.issue(Caller::Internal, id("default", "web"), 1).unwrap();
         let stolen = ca.renew(&first, 2).unwrap();
         let mut last = stolen.clone();
         for number in 3..20 {
             wait_until(&ca.log, START + u64::from(number - 2) * 1800);
             last = ca.renew(&last, number).unwrap();
         }
-        let other = ca.issue(Caller::Admin, id("default", "web"), 30).unwrap();
+        let other = ca.issue(Caller::Internal, id("default", "web"), 30).unwrap();
         assert_eq!(ca.view.record(&stolen.1).unwrap(), None);
         let key = RevocationTarget::Key(Sha256::digest(spki(2)).into());
         ca.revoke(if by_key { key } else { RevocationTarget::Serial(stolen.1) }).unwrap();
@@ -84,8 +84,8 @@ fn descendants_are_revoked_after_their_ancestor_is_pruned() {
 #[test]
 fn a_host_is_revoked_with_its_workloads_and_no_others() {
     let ca = Fixture::new();
-    let host = ca.issue(Caller::Admin, id("meshstore-hosts", "one"), 1).unwrap();
-    let other = ca.issue(Caller::Admin, id("meshstore-hosts", "two"), 2).unwrap();
+    let host = ca.issue(Caller::Internal, id("meshstore-hosts", "one"), 1).unwrap();
+    let other = ca.issue(Caller::Internal, id("meshstore-hosts", "two"), 2).unwrap();
     let earlier = ca.delegator(&host, 3).unwrap();
     let renewed_host = ca.renew(&host, 4).unwrap();
     let later = ca.renew(&ca.delegator(&renewed_host, 5).unwrap(), 6).unwrap();
@@ -105,7 +105,7 @@ fn a_host_is_revoked_with_its_workloads_and_no_others() {
 fn revoking_the_owners_renewal_revokes_the_attackers_earlier_one() {
     for by_key in [false, true] {
         let ca = Fixture::new();
-        let stolen = ca.issue(Caller::Admin, id("default", "web"), 1).unwrap();
+        let stolen = ca.issue(Caller::Internal, id("default", "web"), 1).unwrap();
         let [attacker, owner] = [2, 3].map(|number| ca.renew(&stolen, number).unwrap());
         let key = RevocationTarget::Key(Sha256::digest(spki(3)).into());
         ca.revoke(if by_key { key } else { RevocationTarget::Serial(owner.1) }).unwrap();
@@ -126,7 +126,7 @@ fn a_delegated_certificate_does_not_renew_itself() {
 #[test]
 fn a_renewal_that_a_restored_backup_lacks_keeps_its_host_until_it_is_revoked() {
     let ca = Fixture::new();
-    let host = ca.issue(Caller::Admin, id("meshstore-hosts", "one"), 1).unwrap();
+    let host = ca.issue(Caller::Internal, id("meshstore-hosts", "one"), 1).unwrap();
     let [workload, revoked] = [2, 3].map(|number| ca.delegator(&host, number).unwrap());
     ca.revoke(RevocationTarget::Serial(revoked.1)).unwrap();
     let unrecorded = |(id, serial): &TestCertificate| (id.clone(), in_lineage_of(serial, [9; 16]));

@@ -10,7 +10,7 @@ use crate::{
 };
 
 fn by_token(number: u8) -> LedgerCommand {
-    LedgerCommand::Issue(issue_request(Caller::TracedToken(HASH), number, START))
+    LedgerCommand::Issue(issue_request(Caller::RecordedToken(HASH), number, START))
 }
 
 /// Renews the certificate with the serial `old`.
@@ -63,7 +63,7 @@ fn a_revoked_identity_rejoins_only_with_a_new_token() {
     let by_svid = LedgerCommand::Issue(issue_request(Caller::Svid(id("default", "reviews")), 3, START));
     assert_eq!(log.apply_one(by_svid), Err(Rejection::CertificateRevoked));
     assert_eq!(log.apply_one(by_token(1)), Err(Rejection::TokenUsed), "a repeated request gets no revoked certificate");
-    let by = |hash, number| LedgerCommand::Issue(issue_request(Caller::TracedToken(hash), number, START));
+    let by = |hash, number| LedgerCommand::Issue(issue_request(Caller::RecordedToken(hash), number, START));
     assert_eq!(log.apply_one(by([1; 32], 3)), Err(Rejection::TokenUnknown));
 
     log.apply_one(token([2; 32])).unwrap();
@@ -94,7 +94,7 @@ fn a_revoked_key_never_gets_a_certificate_again() {
 #[test]
 fn all_that_descends_from_a_token_is_revoked() {
     let (log, view) = with_two();
-    let own = LedgerCommand::Issue(issue_request(Caller::Admin, 9, START));
+    let own = LedgerCommand::Issue(issue_request(Caller::Internal, 9, START));
     log.apply_one(own).unwrap();
     assert_eq!(revoke(&log, &view, RevocationTarget::Token(TokenId::of(&HASH))), revoked(2, 0));
     let valid: Vec<_> = latest(&view, 10).into_iter().map(|record| view.revocation(&record.serial).unwrap()).collect();

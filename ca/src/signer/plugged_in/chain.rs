@@ -27,7 +27,7 @@ const VALIDITY_MIN: Duration = Duration::from_hours(1);
 /// The certificates of the path, DER.
 pub(super) struct Chain {
     pub(super) issuing: Bytes,
-    /// From its issuer up to the root. Empty if it is the root itself.
+    /// The certificates from its issuer up to the root. Empty if the issuing CA is the root itself.
     pub(super) parents: Vec<Bytes>,
     has_uri_constraints: bool,
 }

@@ -67,7 +67,7 @@ async fn activate(issuer: &Issuer, external: ExternalCa) {
 }
 
 async fn issue(issuer: &Issuer, spiffe_id: SpiffeId) -> Result<Certificate, IssueError> {
-    Ok(issuer.issue_own(spiffe_id, vec![], vec![], Duration::from_hours(100)).await?.certificate().clone())
+    Ok(issuer.issue_internal(spiffe_id, vec![], vec![], Duration::from_hours(100)).await?.certificate().clone())
 }
 
 fn is_trusted(issuer: &Issuer, certificate: &Certificate) -> bool {

@@ -13,7 +13,7 @@ use tonic::Status;
 
 /// Why JSON could not be converted.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Malformed {
+pub(crate) enum JsonError {
     /// The JSON is incomplete. The message is Go's, as in etcd's gateway.
     #[error("unexpected EOF")]
     Truncated,
@@ -25,7 +25,7 @@ pub(crate) enum Malformed {
     TooLong(usize),
 }
 
-impl Malformed {
+impl JsonError {
     /// The status for a request body that is not the JSON of its message.
     pub(crate) fn in_request(&self) -> Status {
         match self {
@@ -42,7 +42,7 @@ impl Malformed {
 
 /// Converts a request body to an encoded message. An empty body is an empty message. Anything after the first JSON
 /// value is ignored.
-pub(crate) fn read(message: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Malformed> {
+pub(crate) fn read(message: &MessageDescriptor, json: &[u8]) -> Result<Bytes, JsonError> {
     if json.iter().all(u8::is_ascii_whitespace) {
         return Ok(Bytes::new());
     }
@@ -51,8 +51,8 @@ pub(crate) fn read(message: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Ma
     let read = DynamicMessage::deserialize_with_options(message.clone(), &mut text, &options);
     match read {
         Ok(read) => Ok(read.encode_to_vec().into()),
-        Err(error) if error.is_eof() => Err(Malformed::Truncated),
-        Err(error) => Err(Malformed::Invalid(error.to_string())),
+        Err(error) if error.is_eof() => Err(JsonError::Truncated),
+        Err(error) => Err(JsonError::Invalid(error.to_string())),
     }
 }
 
@@ -60,8 +60,8 @@ pub(crate) fn read(message: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Ma
 ///
 /// # Errors
 /// If `encoded` is not such a message.
-pub(crate) fn write(message: &MessageDescriptor, encoded: impl Buf, json: &mut Vec<u8>) -> Result<(), Malformed> {
-    let invalid = |reason: String| Malformed::Invalid(reason);
+pub(crate) fn write(message: &MessageDescriptor, encoded: impl Buf, json: &mut Vec<u8>) -> Result<(), JsonError> {
+    let invalid = |reason: String| JsonError::Invalid(reason);
     let message = DynamicMessage::decode(message.clone(), encoded).map_err(|error| invalid(error.to_string()))?;
     let options = SerializeOptions::new().use_proto_field_name(true);
     let mut text = serde_json::Serializer::new(json);
@@ -109,14 +109,14 @@ impl ObjectSplitter {
     ///
     /// # Errors
     /// The next value is not an object, or too long. The stream cannot continue then.
-    pub(crate) fn next(&mut self) -> Result<Option<Bytes>, Malformed> {
+    pub(crate) fn next(&mut self) -> Result<Option<Bytes>, JsonError> {
         if self.depth == 0 {
             let blank = self.buffer.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
             self.buffer.advance(blank);
             match self.buffer.first() {
                 None => return Ok(None),
                 Some(b'{') => {}
-                Some(_) => return Err(Malformed::Invalid("expected an object".to_owned())),
+                Some(_) => return Err(JsonError::Invalid("expected an object".to_owned())),
             }
         }
         while let Some(&byte) = self.buffer.get(self.scanned) {
@@ -127,7 +127,7 @@ impl ObjectSplitter {
                 return Ok(Some(object));
             }
         }
-        if self.buffer.len() > self.bytes_max { Err(Malformed::TooLong(self.bytes_max)) } else { Ok(None) }
+        if self.buffer.len() > self.bytes_max { Err(JsonError::TooLong(self.bytes_max)) } else { Ok(None) }
     }
 
     /// Whether the stream may end here.

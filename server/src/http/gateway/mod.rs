@@ -30,9 +30,9 @@ use tonic::{
 };
 
 use self::{
-    json::{Malformed, ObjectSplitter},
+    json::{JsonError, ObjectSplitter},
     paths::PATHS,
-    raw_codec::Raw,
+    raw_codec::RawCodec,
 };
 use crate::{
     grpc::server::GrpcService,
@@ -127,7 +127,7 @@ impl Gateway {
         if rpc.path == RANGE_PATH && range::may_be_long(request.get_ref()) {
             return self.range(rpc, request).await;
         }
-        let response = self.services().unary(request.map(Ok), rpc.path.clone(), Raw).await?;
+        let response = self.services().unary(request.map(Ok), rpc.path.clone(), RawCodec).await?;
         let (metadata, message) = (response.metadata().clone(), response.into_inner());
         let text = if message.len() <= INLINE_BYTES_MAX {
             json::to_text(&rpc.output, message)?
@@ -143,7 +143,7 @@ impl Gateway {
     async fn range(&self, rpc: &Rpc, mut request: tonic::Request<Bytes>) -> Result<Response<Body>, Status> {
         request.extensions_mut().insert(AnyRange);
         let path = PathAndQuery::from_static(range::PAGES_PATH);
-        let reply = self.services().server_streaming(request.map(Ok), path, Raw).await?;
+        let reply = self.services().server_streaming(request.map(Ok), path, RawCodec).await?;
         let metadata = reply.metadata().clone();
         let response = match range::to_json(rpc.output.clone(), reply.into_inner()).await? {
             range::RangeBody::Whole(text) => response::json(StatusCode::OK, text),
@@ -154,7 +154,7 @@ impl Gateway {
 
     async fn server_streaming(&self, rpc: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
         let request = self.read(rpc, request).await?;
-        let response = self.services().server_streaming(request.map(Ok), rpc.path.clone(), Raw).await?;
+        let response = self.services().server_streaming(request.map(Ok), rpc.path.clone(), RawCodec).await?;
         Ok(lines(rpc, response, None))
     }
 
@@ -162,7 +162,8 @@ impl Gateway {
         let (failed, failure) = oneshot::channel();
         let (head, body) = request.into_parts();
         let messages = messages(body, rpc.input.clone(), self.body_bytes_max, failed);
-        let response = self.services().streaming(grpc_request(&head.headers, messages)?, rpc.path.clone(), Raw).await?;
+        let response =
+            self.services().streaming(grpc_request(&head.headers, messages)?, rpc.path.clone(), RawCodec).await?;
         Ok(lines(rpc, response, Some(failure)))
     }
 
@@ -175,9 +176,9 @@ impl Gateway {
         let (head, body) = request.into_parts();
         let body = Limited::new(body, self.body_bytes_max).collect().await.map_err(|error| {
             if error.is::<LengthLimitError>() {
-                Malformed::TooLong(self.body_bytes_max).in_request()
+                JsonError::TooLong(self.body_bytes_max).in_request()
             } else {
-                Malformed::Truncated.in_request()
+                JsonError::Truncated.in_request()
             }
         })?;
         let message = json::read(&rpc.input, &body.to_bytes()).map_err(|malformed| malformed.in_request())?;
@@ -210,7 +211,7 @@ fn messages(
     body: Body,
     input: MessageDescriptor,
     bytes_max: usize,
-    failed: oneshot::Sender<Malformed>,
+    failed: oneshot::Sender<JsonError>,
 ) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
     let start = Some((body.into_data_stream(), ObjectSplitter::new(bytes_max), failed));
     stream::unfold(start, move |request| {
@@ -227,7 +228,7 @@ fn messages(
                             continue;
                         }
                         None if objects.is_complete() => return None,
-                        None | Some(Err(_)) => Malformed::Truncated,
+                        None | Some(Err(_)) => JsonError::Truncated,
                     },
                     Err(malformed) => malformed,
                 };
@@ -246,7 +247,7 @@ fn messages(
 fn lines(
     rpc: &Rpc,
     reply: tonic::Response<Streaming<Bytes>>,
-    failure: Option<oneshot::Receiver<Malformed>>,
+    failure: Option<oneshot::Receiver<JsonError>>,
 ) -> Response<Body> {
     let metadata = reply.metadata().clone();
     let lines = Lines { output: rpc.output.clone(), messages: reply.into_inner(), failure, ended: false };
@@ -264,7 +265,7 @@ fn json_stream(text: impl Stream<Item = Result<Bytes, Status>> + Send + 'static)
 struct Lines {
     output: MessageDescriptor,
     messages: Streaming<Bytes>,
-    failure: Option<oneshot::Receiver<Malformed>>,
+    failure: Option<oneshot::Receiver<JsonError>>,
     ended: bool,
 }
 

@@ -9,9 +9,9 @@ use tonic::{
 /// Messages as encoded bytes, in both directions. A request stream may end with an error, which the service receives
 /// after all messages before it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Raw;
+pub(crate) struct RawCodec;
 
-impl Codec for Raw {
+impl Codec for RawCodec {
     type Encode = Result<Bytes, Status>;
     type Decode = Bytes;
     type Encoder = Self;
@@ -26,7 +26,7 @@ impl Codec for Raw {
     }
 }
 
-impl Encoder for Raw {
+impl Encoder for RawCodec {
     type Item = Result<Bytes, Status>;
     type Error = Status;
 
@@ -36,7 +36,7 @@ impl Encoder for Raw {
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 

@@ -6,7 +6,7 @@ use crate::cli::{
     failure::{Exit, Failure},
 };
 use clap::Parser;
-use client::{Progress, Watch};
+use client::{ProgressRequester, Watch};
 use std::{
     ffi::OsStr,
     io::{self, BufRead, Write},
@@ -28,7 +28,7 @@ struct Line {
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let mut lines = read_lines();
     let mut watches = JoinSet::new();
-    let mut progress: Vec<Progress> = Vec::new();
+    let mut progress: Vec<ProgressRequester> = Vec::new();
     loop {
         tokio::select! {
             Some(Ok(failure)) = watches.join_next() => ignore_canceled(failure)?,
@@ -52,7 +52,11 @@ fn ignore_canceled(failure: Failure) -> Result<(), Failure> {
 }
 
 /// Executes a line. Returns the watch if it opened one.
-async fn execute(context: &Context, line: &str, progress: &[Progress]) -> Result<Option<(WatchSpec, Watch)>, Failure> {
+async fn execute(
+    context: &Context,
+    line: &str,
+    progress: &[ProgressRequester],
+) -> Result<Option<(WatchSpec, Watch)>, Failure> {
     let words = tokenizer::split(line).unwrap_or_default();
     let words: Vec<_> = words.iter().map(|word| OsStr::from_bytes(word)).collect();
     match words.as_slice() {
@@ -61,7 +65,7 @@ async fn execute(context: &Context, line: &str, progress: &[Progress]) -> Result
             Err(error) => invalid(line, error.to_string().lines().next().unwrap_or_default()),
         },
         [verb] if *verb == "progress" => {
-            progress.iter().for_each(Progress::request);
+            progress.iter().for_each(ProgressRequester::request);
             Ok(None)
         }
         _ => invalid(line, "only support watch"),

@@ -4,7 +4,7 @@
 //!
 //! - Segments are deleted in order, and each deletion is synced before the next. So a crash never leaves a gap.
 //! - Between two deletions it pauses, to leave the disk to the writer.
-//! - After an error nothing more is deleted, and the next call of [`Remover::remove`] returns the error.
+//! - After an error nothing more is deleted, and the next call of [`SegmentRemover::remove`] returns the error.
 
 use std::{
     fs,
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// A thread that deletes segments. Dropping this value waits until all queued segments are deleted.
 #[derive(Debug)]
-pub(super) struct Remover {
+pub(super) struct SegmentRemover {
     /// `None` once the thread is signalled to exit.
     queue: Option<SyncSender<Arc<Segment>>>,
     thread: Option<JoinHandle<Result<(), EngineError>>>,
@@ -36,7 +36,7 @@ pub(super) struct Remover {
     is_closing: Arc<AtomicBool>,
 }
 
-impl Remover {
+impl SegmentRemover {
     /// Starts the thread for the segments in the directory `dir`.
     pub(super) fn start(dir: &Path) -> Result<Self, EngineError> {
         let (queue, segments) = sync_channel(QUEUE_MAX);
@@ -71,7 +71,7 @@ impl Remover {
     }
 }
 
-impl Drop for Remover {
+impl Drop for SegmentRemover {
     fn drop(&mut self) {
         // The next start deletes what is left.
         let _left_behind = self.end().is_err();

@@ -109,16 +109,16 @@ struct Replica {
 
 impl Replica {
     /// Waits until the provider denies its requests without a valid credential.
-    async fn start(mesh: &mut Mesh, name: &str, account: &str, more: &[String]) -> Self {
+    async fn start(mesh: &mut Mesh, name: &str, service_account: &str, more: &[String]) -> Self {
         let app = serve(|head, body| ready(application(&head, &body))).await;
         let replica = Self { inbound: free_port(), admin: free_port() };
-        let token = mesh.create_token(&format!("default/{account}"), &[]).await;
+        let token = mesh.create_token(&format!("default/{service_account}"), &[]).await;
         let flags = [
             format!("--server={}", mesh.address()),
             format!("--trust-bundle={}", mesh.trust_bundle().display()),
             format!("--token-file={}", token.display()),
             format!("--name={name}"),
-            format!("--service-account={account}"),
+            format!("--service-account={service_account}"),
             format!("--state-dir={}", mesh.path(name)),
             format!("--admin={}", replica.admin),
             format!("--inbound=http={}:{}:http", replica.inbound, app.port()),

@@ -9,7 +9,7 @@ fn message(name: &str) -> MessageDescriptor {
     DescriptorPool::decode(proto::ETCD_DESCRIPTORS).unwrap().get_message_by_name(name).unwrap()
 }
 
-fn range(json: &str) -> Result<pb::RangeRequest, Malformed> {
+fn range(json: &str) -> Result<pb::RangeRequest, JsonError> {
     let encoded = read(&message("etcdserverpb.RangeRequest"), json.as_bytes())?;
     Ok(pb::RangeRequest::decode(encoded).unwrap())
 }
@@ -50,7 +50,7 @@ fn requests_are_parsed_like_etcds() {
     for (json, expected) in cases {
         assert_eq!(range(json).ok(), expected, "{json}");
     }
-    assert_eq!(range("{"), Err(Malformed::Truncated));
+    assert_eq!(range("{"), Err(JsonError::Truncated));
 }
 
 #[test]
@@ -94,9 +94,9 @@ fn objects_are_found_however_the_stream_is_split() {
 #[test]
 fn an_invalid_object_fails_the_stream() {
     for (stream, expected) in [
-        ("x", Malformed::Invalid("expected an object".to_owned())),
-        ("]", Malformed::Invalid("expected an object".to_owned())),
-        (r#"{"a":"0123456789"#, Malformed::TooLong(8)),
+        ("x", JsonError::Invalid("expected an object".to_owned())),
+        ("]", JsonError::Invalid("expected an object".to_owned())),
+        (r#"{"a":"0123456789"#, JsonError::TooLong(8)),
     ] {
         let mut objects = ObjectSplitter::new(8);
         objects.push(stream.as_bytes());
@@ -140,7 +140,7 @@ proptest! {
 }
 
 /// The objects of a stream, up to the first invalid one.
-fn split_objects(parts: &[&[u8]]) -> (Vec<Bytes>, Option<Malformed>) {
+fn split_objects(parts: &[&[u8]]) -> (Vec<Bytes>, Option<JsonError>) {
     let mut objects = ObjectSplitter::new(1024);
     let mut found = Vec::new();
     for part in parts {

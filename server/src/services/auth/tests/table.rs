@@ -14,13 +14,13 @@ use tonic::{
 
 use super::*;
 
-use crate::auth::method_rules::{RULES, Rule};
+use crate::auth::method_rules::{MethodRule, RULES};
 
 /// A codec that does not decode messages.
 #[derive(Clone, Copy, Default)]
-struct Raw;
+struct RawCodec;
 
-impl Codec for Raw {
+impl Codec for RawCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -35,7 +35,7 @@ impl Codec for Raw {
     }
 }
 
-impl Encoder for Raw {
+impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -45,7 +45,7 @@ impl Encoder for Raw {
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -65,7 +65,7 @@ async fn call(
     client.ready().await.expect("in process");
     let request = credential.with(tokio_stream::iter([message]));
     let response = async {
-        let mut responses = client.streaming(request, PathAndQuery::from_static(path), Raw).await?.into_inner();
+        let mut responses = client.streaming(request, PathAndQuery::from_static(path), RawCodec).await?.into_inner();
         match responses.next().await {
             Some(response) => response,
             // As in etcd, the stream of an observer without permission closes without a status.
@@ -144,16 +144,16 @@ async fn every_method_enforces_its_rule() {
         }
         let foreign = match rule {
             // An empty user name causes the same error as a missing login.
-            Rule::Root if path.ends_with("/UserAdd") => {
+            MethodRule::Root if path.ends_with("/UserAdd") => {
                 pb::AuthUserAddRequest { name: "new".into(), ..Default::default() }.encode_to_vec().into()
             }
-            Rule::Public | Rule::User | Rule::Root => Bytes::new(),
-            Rule::Keys | Rule::KeysOfEachMessage => about(path, FOREIGN.0, FOREIGN.1),
+            MethodRule::Public | MethodRule::User | MethodRule::Root => Bytes::new(),
+            MethodRule::Keys | MethodRule::KeysOfEachMessage => about(path, FOREIGN.0, FOREIGN.1),
         };
         let as_credential = async |credential: &TestCredential, message: Bytes| {
             denial(path, &call(&server, credential, path, message).await)
         };
-        let public = *rule == Rule::Public;
+        let public = *rule == MethodRule::Public;
         let expected = |known| if public { None } else { denied_with(known) };
         assert_eq!(
             as_credential(&TestCredential::Nothing, foreign.clone()).await,
@@ -164,12 +164,12 @@ async fn every_method_enforces_its_rule() {
         // Users can read only their own user and roles. An empty name belongs to another user.
         let others = path.ends_with("/UserGet") || path.ends_with("/RoleGet");
         let for_user = match rule {
-            Rule::Public => None,
-            Rule::User => denied_with(DENIED).filter(|_| others),
-            Rule::Keys | Rule::KeysOfEachMessage | Rule::Root => denied_with(DENIED),
+            MethodRule::Public => None,
+            MethodRule::User => denied_with(DENIED).filter(|_| others),
+            MethodRule::Keys | MethodRule::KeysOfEachMessage | MethodRule::Root => denied_with(DENIED),
         };
         assert_eq!(as_credential(&user, foreign.clone()).await, for_user, "{path} as a user");
-        if matches!(rule, Rule::Keys | Rule::KeysOfEachMessage) && !path.ends_with("/LeaseLeases") {
+        if matches!(rule, MethodRule::Keys | MethodRule::KeysOfEachMessage) && !path.ends_with("/LeaseLeases") {
             let own = about(path, OWN.0, OWN.1);
             assert_eq!(as_credential(&user, own).await, None, "{path} as a user with the permission");
         }
@@ -187,12 +187,12 @@ async fn every_method_enforces_its_rule() {
 
 #[test]
 fn maintenance_and_membership_are_never_public() {
-    let public: Vec<_> = RULES.iter().filter(|(_, rule)| *rule == Rule::Public).map(|(path, _)| *path).collect();
+    let public: Vec<_> = RULES.iter().filter(|(_, rule)| *rule == MethodRule::Public).map(|(path, _)| *path).collect();
     assert_eq!(public, ["/etcdserverpb.Auth/AuthStatus", "/etcdserverpb.Auth/Authenticate"]);
     let users =
         ["/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Maintenance/Alarm", "/etcdserverpb.Maintenance/Status"];
     for (path, rule) in RULES {
         let guarded = path.contains(".Maintenance/") || path.contains(".Cluster/");
-        assert!(!guarded || *rule == Rule::Root || (*rule == Rule::User && users.contains(path)), "{path}");
+        assert!(!guarded || *rule == MethodRule::Root || (*rule == MethodRule::User && users.contains(path)), "{path}");
     }
 }
