@@ -149,7 +149,7 @@ impl<'a> Reader<'a> {
     /// Decodes the identity of a service account. The ledger has no others.
     pub(crate) fn spiffe_id(&mut self) -> Result<SpiffeId, DecodeError> {
         let id = SpiffeId::parse(&self.text()?).ok();
-        id.filter(|id| id.account().is_some()).ok_or(self.error())
+        id.filter(|id| id.service_account().is_some()).ok_or(self.error())
     }
 
     pub(crate) fn trust_domain(&mut self) -> Result<TrustDomain, DecodeError> {

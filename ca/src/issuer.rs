@@ -279,7 +279,7 @@ impl Issuer {
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
         // The ledger records service accounts only.
-        if id.account().is_none() {
+        if id.service_account().is_none() {
             return Err(Rejection::IdentityNotAllowed(id).into());
         }
         self.rate_limits.admit_renewal(&self.quota_identity(&id, serial).await?, self.ttl_for(&id, ttl))?;

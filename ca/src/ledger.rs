@@ -327,7 +327,7 @@ struct Position {
 }
 
 fn is_system(id: &SpiffeId) -> bool {
-    id.account().is_some_and(|(namespace, _)| namespace.as_str() == SYSTEM_NAMESPACE)
+    id.service_account().is_some_and(|(namespace, _)| namespace.as_str() == SYSTEM_NAMESPACE)
 }
 
 /// The identity that all members present to proxies and administrators.

@@ -107,7 +107,9 @@ pub fn authorize(path: &str, peer: &PeerInfo) -> Result<(), Status> {
     match callers {
         Unauthenticated => Ok(()),
         WorkloadsAndHosts if id()?.host().is_some() => Ok(()),
-        Members | UsersAndMembers | WorkloadsAndMembers if id()?.has_account(SYSTEM_NAMESPACE, "server") => Ok(()),
+        Members | UsersAndMembers | WorkloadsAndMembers if id()?.has_service_account(SYSTEM_NAMESPACE, "server") => {
+            Ok(())
+        }
         Workloads | WorkloadsAndHosts | WorkloadsAndMembers => require_workload(&id()?),
         Members => require_user(&id()?, Administrator),
         UsersAndMembers => require_user(&id()?, Viewer),
@@ -139,7 +141,7 @@ pub fn authorize_client_port(path: &str, peer: &PeerInfo) -> Result<(), Status> 
 }
 
 fn require_workload(id: &SpiffeId) -> Result<(), Status> {
-    if id.is_administrator() || (id.account().is_some() && !id.is_reserved()) {
+    if id.is_administrator() || (id.service_account().is_some() && !id.is_reserved()) {
         return Ok(());
     }
     Err(Status::permission_denied(format!("{id} is not a workload, and only their proxies may do this")))

@@ -58,7 +58,7 @@ pub(crate) fn check_claims(
     is_router: bool,
 ) -> Result<(), Status> {
     let id = &certificate.spiffe_id;
-    let Some((namespace, account)) = id.account().filter(|_| !id.is_reserved()) else {
+    let Some((namespace, account)) = id.service_account().filter(|_| !id.is_reserved()) else {
         return Err(Status::permission_denied(format!("{id} is not the identity of a workload")));
     };
     if certificate.is_of_pod() {
@@ -89,7 +89,7 @@ pub(crate) fn check_claims(
 
 /// The labels and ports of a certificate's pod. `None` while the configuration lacks that pod, and for other certificates.
 pub(crate) fn pod_of(certificate: &IssuedCertificate, snapshot: &Snapshot) -> Option<(Labels, Pod)> {
-    let (namespace, account) = certificate.spiffe_id.account()?;
+    let (namespace, account) = certificate.spiffe_id.service_account()?;
     let name = pod::entry_name(certificate.labels.get(pod::NAME_LABEL)?, account.as_str());
     let entry = snapshot.get(&Id::new(Kind::WorkloadEntry, namespace.as_str(), &name))?.spec::<WorkloadEntry>()?;
     // A StatefulSet reuses the names of its pods.

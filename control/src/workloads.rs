@@ -249,7 +249,7 @@ impl workloads_server::Workloads for Workloads {
                 check_claims(certificate, &compiled.snapshot, &labels, false)
                     .map_err(|status| Status::failed_precondition(status.message()))?;
             }
-            let probe = proxy.account().and_then(|(namespace, account)| {
+            let probe = proxy.service_account().and_then(|(namespace, account)| {
                 config::probe_of(compiled, namespace.as_str(), account.as_str(), &labels)
             });
             Ok(ProbesResponse { probe })
@@ -364,7 +364,7 @@ impl Registration {
     }
 
     async fn register(&mut self, mut workload: Workload) -> Result<Duration, Status> {
-        if !self.peer().has_account(&workload.namespace, &workload.service_account) {
+        if !self.peer().has_service_account(&workload.namespace, &workload.service_account) {
             let account = format!("{}/{}", workload.namespace, workload.service_account);
             let text = format!("{} cannot register a workload of service account {account}", self.peer());
             return Err(Status::permission_denied(text));
@@ -395,7 +395,7 @@ impl Registration {
     async fn admit(&self, described: &Resource) -> Result<(), Status> {
         let Some(certificate) = &self.certificate else { return Ok(()) };
         let compiled = self.shared.config.check_labels(certificate, &described.labels).await?;
-        let (Some(host), Some((namespace, account))) = (certificate.host_name(), self.peer().account()) else {
+        let (Some(host), Some((namespace, account))) = (certificate.host_name(), self.peer().service_account()) else {
             return Ok(());
         };
         if grant_of(&compiled.snapshot, host, namespace.as_str(), account.as_str()).is_some_and(|grant| grant.drained) {
@@ -524,7 +524,8 @@ impl Registration {
 
     /// Checks that the account or the host may have one more workload. A member counts those that it has seen.
     fn check_count(&self, resource: &Resource) -> Result<(), Status> {
-        let (Some(account), max) = (self.peer().account(), self.shared.config.limits.account_workloads_max) else {
+        let (Some(account), max) = (self.peer().service_account(), self.shared.config.limits.account_workloads_max)
+        else {
             return Ok(());
         };
         let compiled = self.shared.config.compiled.borrow().clone();

@@ -18,7 +18,7 @@ use crate::bootstrap::{admin_files, write_admin};
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until dropped. `own`: the server's credentials, which have the current roots.
-pub(super) async fn keep(issuer: Arc<Issuer>, ttl: Duration, directory: PathBuf, own: Credentials) {
+pub(super) async fn keep_renewed(issuer: Arc<Issuer>, ttl: Duration, directory: PathBuf, own: Credentials) {
     let mut rotations = own.rotations();
     loop {
         if !are_fresh(&directory, &own.bundle(), SystemTime::now())

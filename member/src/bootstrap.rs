@@ -59,7 +59,7 @@ pub struct Settings {
 
 /// What was created.
 #[derive(Clone, Debug)]
-pub struct Bootstrapped {
+pub struct BootstrapOutput {
     /// The mesh's trust domain.
     pub trust_domain: TrustDomain,
     /// The administrator's certificate, its key, and the trust bundle.
@@ -78,7 +78,7 @@ pub struct Bootstrapped {
 ///
 /// # Errors
 /// If the data directory is in use or belongs to another trust domain, or the credentials cannot be written.
-pub async fn run(settings: &Settings) -> anyhow::Result<Bootstrapped> {
+pub async fn run(settings: &Settings) -> anyhow::Result<BootstrapOutput> {
     // Others may read `ca.crt`, which every sidecar needs.
     make_dir(&settings.credentials_dir, 0o755)?;
     let member = Member::start(settings.member.clone()).await?;
@@ -87,7 +87,7 @@ pub async fn run(settings: &Settings) -> anyhow::Result<Bootstrapped> {
     outcome
 }
 
-async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrapped> {
+async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<BootstrapOutput> {
     let key_store = workload_ca_keys(&settings.member.data_dir);
     let client = Client::in_process(member.control_plane_routes());
     let log = member.ledger_log();
@@ -138,7 +138,7 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
     // During a rotation, the servers' certificates are not those of the active CA.
     let ca_cert_hash = CaCertHash::of(&issuer.oldest_ca()?.issuing);
     let is_rotating = member.ledger().trusted_cas()?.len() > 1;
-    Ok(Bootstrapped { trust_domain, credentials, tokens, ca_cert_hash, is_rotating, member_tokens })
+    Ok(BootstrapOutput { trust_domain, credentials, tokens, ca_cert_hash, is_rotating, member_tokens })
 }
 
 /// Warns that `--mtls` was given where no mesh is created.

@@ -27,7 +27,7 @@ impl DashboardSite {
         let _ = self.dashboard.set(dashboard);
     }
 
-    /// The same without pages and API.
+    /// A site with only the metrics, without pages and API.
     pub(super) fn for_monitoring(&self) -> Self {
         Self { only_metrics: true, ..self.clone() }
     }

@@ -47,14 +47,14 @@ pub(super) struct Services {
     /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would mistake a server of a federated trust domain for one of our own.
     pub(super) federated: Option<GrpcService>,
     /// Decides whether a peer may call a method of `grpc`, or request a path of `http` outside the dashboard.
-    pub(super) authorize: Option<Authorize>,
+    pub(super) authorize: Option<AuthorizeFn>,
     /// With it, users are rejected whose certificates are missing from the ledger after a restore.
     pub(super) ledger: Option<LedgerView>,
     /// The most memory of one decoded gRPC message.
     pub(super) decoded_bytes_max: Option<usize>,
 }
 
-type Authorize = fn(&str, &PeerInfo) -> Result<(), Status>;
+type AuthorizeFn = fn(&str, &PeerInfo) -> Result<(), Status>;
 
 impl Services {
     pub(super) fn new(grpc: Option<GrpcService>, http: Option<HttpService>) -> Self {
@@ -62,7 +62,7 @@ impl Services {
     }
 
     /// A user's certificate lasts for a year. One that cannot be revoked must not keep its access.
-    fn is_unrecorded_user(&self, peer: &PeerInfo) -> bool {
+    fn is_user_missing_from_ledger(&self, peer: &PeerInfo) -> bool {
         let serial = peer.serial.filter(|_| peer.spiffe_id.as_ref().is_some_and(|id| id.user().is_some()));
         self.ledger
             .as_ref()
@@ -91,7 +91,7 @@ impl Router for Services {
         Dispatcher {
             services: if is_federated { for_federated() } else { self.clone() },
             peer: connection.peer().clone(),
-            is_unrecorded_user: self.is_unrecorded_user(connection.peer()),
+            is_user_missing_from_ledger: self.is_user_missing_from_ledger(connection.peer()),
             secure: connection.is_tls(),
             activity: connection.activity(),
             budget,
@@ -104,7 +104,7 @@ impl Router for Services {
 pub(super) struct Dispatcher {
     services: Services,
     peer: PeerInfo,
-    is_unrecorded_user: bool,
+    is_user_missing_from_ledger: bool,
     secure: bool,
     activity: Arc<Activity>,
     budget: Option<Arc<ConnectionBudget>>,
@@ -113,7 +113,7 @@ pub(super) struct Dispatcher {
 impl Dispatcher {
     fn authorize(&self, path: &str) -> Result<(), Status> {
         // A follower may have applied the certificate's entry since the connection was opened.
-        if self.is_unrecorded_user && self.services.is_unrecorded_user(&self.peer) {
+        if self.is_user_missing_from_ledger && self.services.is_user_missing_from_ledger(&self.peer) {
             return Err(Status::permission_denied(
                 "this credential is newer than the backup from which the cluster was restored: an administrator has to create a new one",
             ));

@@ -65,7 +65,7 @@ impl KubernetesCluster {
     }
 
     /// Keeps the administrator's credentials valid, if this server is a pod. `own`: the server's credentials.
-    pub(super) fn keep_admin_credentials(
+    pub(super) fn keep_admin_credentials_renewed(
         &self,
         issuer: &Arc<Issuer>,
         ttl: Duration,
@@ -73,7 +73,8 @@ impl KubernetesCluster {
         tasks: &TaskGroup,
     ) {
         if let Some(pod) = &self.pod {
-            let keep = admin_credentials::keep(Arc::clone(issuer), ttl, pod.credentials_dir.clone(), own.clone());
+            let keep =
+                admin_credentials::keep_renewed(Arc::clone(issuer), ttl, pod.credentials_dir.clone(), own.clone());
             tasks.spawn("admin-credentials", keep);
         }
     }

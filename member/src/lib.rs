@@ -155,12 +155,12 @@ pub struct Listener {
     /// Serves TLS.
     pub secure: bool,
     /// What it serves.
-    pub purpose: Purpose,
+    pub kind: ListenerKind,
 }
 
 /// What a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum ListenerKind {
     /// etcd's API by gRPC and by HTTP, health and metrics.
     Clients,
     /// etcd's API by gRPC.
@@ -191,10 +191,10 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
     let mesh_certificate = matches!(settings.client_tls, Some((ClientCertificate::MeshCa, _)))
         .then(|| MeshCertificate::start(&member, issuer.clone(), &settings, &listeners))
         .transpose()?;
-    for (listener, security, Listener { secure, purpose, .. }) in ports {
-        info!(address = %listener.local_addr()?, ?purpose, "client port is open");
-        let services = services_for(&member, &services, &settings, purpose);
-        let site = if purpose == Purpose::Metrics { dashboard.for_monitoring() } else { dashboard.clone() };
+    for (listener, security, Listener { secure, kind, .. }) in ports {
+        info!(address = %listener.local_addr()?, ?kind, "client port is open");
+        let services = services_for(&member, &services, &settings, kind);
+        let site = if kind == ListenerKind::Metrics { dashboard.for_monitoring() } else { dashboard.clone() };
         let http = services
             .http
             .map(|http| http.with_bundle(issuer.clone()).with_web_ui(Arc::new(site)).with_metrics(metrics.clone()));
@@ -270,8 +270,8 @@ async fn client_services(member: &Member) -> GrpcService {
     member.grpc(member.routes().add_service(service))
 }
 
-/// The services of a listener with this purpose.
-fn services_for(member: &Member, services: &GrpcService, settings: &Settings, purpose: Purpose) -> Services {
+/// The services of a listener of this kind.
+fn services_for(member: &Member, services: &GrpcService, settings: &Settings, kind: ListenerKind) -> Services {
     let http = |serves| {
         let mut access = settings.access.clone();
         if serves == HttpEndpoints::HealthAndMetrics {
@@ -281,11 +281,11 @@ fn services_for(member: &Member, services: &GrpcService, settings: &Settings, pu
         Some(member.http(services.clone(), Arc::new(access), serves))
     };
     let clients = HttpEndpoints::All { gateway: settings.gateway };
-    match purpose {
-        Purpose::Clients => Services::new(Some(services.clone()), http(clients)),
-        Purpose::Grpc => Services::new(Some(services.clone()), None),
-        Purpose::Http => Services::new(None, http(clients)),
-        Purpose::Metrics => Services::new(None, http(HttpEndpoints::HealthAndMetrics)),
+    match kind {
+        ListenerKind::Clients => Services::new(Some(services.clone()), http(clients)),
+        ListenerKind::Grpc => Services::new(Some(services.clone()), None),
+        ListenerKind::Http => Services::new(None, http(clients)),
+        ListenerKind::Metrics => Services::new(None, http(HttpEndpoints::HealthAndMetrics)),
     }
 }
 
@@ -321,13 +321,13 @@ fn open_ports(settings: &Settings) -> anyhow::Result<Vec<(TcpListener, Security,
             Some(tls) if listener.secure => Security::Web(tls.clone()),
             _ => Security::Plain,
         };
-        if !listener.secure && listener.purpose != Purpose::Metrics {
+        if !listener.secure && listener.kind != ListenerKind::Metrics {
             check_plaintext(listener.address, settings.insecure_plaintext)?;
         }
-        let flag = match listener.purpose {
-            Purpose::Clients | Purpose::Grpc => "--listen-client-urls",
-            Purpose::Http => "--listen-client-http-urls",
-            Purpose::Metrics => "--listen-metrics-urls",
+        let flag = match listener.kind {
+            ListenerKind::Clients | ListenerKind::Grpc => "--listen-client-urls",
+            ListenerKind::Http => "--listen-client-http-urls",
+            ListenerKind::Metrics => "--listen-metrics-urls",
         };
         Ok((bind(listener.address, flag)?, security, *listener))
     };

@@ -223,7 +223,7 @@ impl MeshPort {
         acme::start(acme, &tasks);
         let pods = kubernetes.as_ref().map(KubernetesCluster::pod_attestor);
         if let Some(cluster) = kubernetes {
-            cluster.keep_admin_credentials(&identity.issuer, limits.issuing.admin_ttl, &credentials, &tasks);
+            cluster.keep_admin_credentials_renewed(&identity.issuer, limits.issuing.admin_ttl, &credentials, &tasks);
             cluster.start(client.clone(), &control, all_proxies(observe.clone()), credentials.clone(), &tasks);
         }
         let federation = Federation::new(federation::Config {

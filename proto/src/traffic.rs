@@ -35,7 +35,7 @@ macro_rules! traffic_fields {
         ]
     };
     (gauges: $($access:tt)+) => {
-        [$($access)+.open_connections, $($access)+.active_requests, $($access)+.waiting_requests, $($access)+.longest_wait_micros]
+        [$($access)+.open_connections, $($access)+.active_requests, $($access)+.hung_requests, $($access)+.longest_wait_micros]
     };
     (maps: $($access:tt)+) => {
         [$($access)+.latencies, $($access)+.statuses, $($access)+.grpc_statuses]

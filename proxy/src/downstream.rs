@@ -56,7 +56,7 @@ pub(crate) struct Destination {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Instance {
     Named(Arc<str>),
-    /// That of its sidecar.
+    /// By the address of its sidecar.
     At(SocketAddr),
 }
 

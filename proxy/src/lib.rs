@@ -59,6 +59,6 @@ pub use agent::{
     PodProbe, Program, ProxyError, Role, ServerAddress, ServersUnreachable, SocketRequest, StateDir, TcpOutbound,
     TokenSource, host_credentials, keep_host_renewed, outbound_sockets, renew_host, saved_servers,
 };
-pub use capture::{Egress, Handshake, Unreachable};
+pub use capture::{ConnectDecision, Egress, Unreachable};
 pub use listener::{listen, local_users::is_own_user};
 pub use run::{run, run_captured};

@@ -71,13 +71,13 @@ pub(crate) struct PeerCertificate {
 }
 
 impl PeerCertificate {
-    /// Of a peer that these credentials have verified.
+    /// The certificate of a peer that these credentials have verified.
     pub(crate) fn in_mesh(peer: &PeerSvid, credentials: &Credentials) -> Self {
         let revocation = credentials.watch_revocation_of(peer.id.trust_domain(), peer.serial, peer.root);
         Self { not_after: peer.not_after, root: peer.root, revocation: Some(revocation) }
     }
 
-    /// Of a client that a gateway has verified by other CAs.
+    /// The certificate of a client that a gateway has verified by other CAs.
     pub(crate) fn outside_mesh(chain: &[CertificateDer<'_>]) -> Option<Self> {
         Some(Self { not_after: tls::not_after(chain)?, root: RootId::default(), revocation: None })
     }

@@ -139,7 +139,7 @@ impl ProxyShared {
         let down = self.telemetry.supervisor.down().into_iter().map(|task| format!("the task {task} is down"));
         let state = ProxyReport {
             node: own.node.clone(),
-            workload: Some(self.telemetry.own_peer()),
+            workload: Some(self.telemetry.local_workload()),
             certificate_not_after: not_after.map_or(0, |time| i64::try_from(time.as_secs()).unwrap_or(i64::MAX)),
             problems: down.chain(self.telemetry.problems.all()).collect(),
             stopping,

@@ -10,7 +10,7 @@ use super::{
     server::MemberFlags,
     server_unit, token,
 };
-use member::bootstrap::{self, Bootstrapped, MtlsMode, Settings};
+use member::bootstrap::{self, BootstrapOutput, MtlsMode, Settings};
 use std::{
     io::{self, Write},
     path::PathBuf,
@@ -227,7 +227,7 @@ pub(super) fn next_members(first: &str) -> Vec<String> {
     (2..=4).map(|number| format!("member-{number}")).filter(|name| name != first).take(2).collect()
 }
 
-fn print_join_commands(done: &Bootstrapped, endpoint: &str, start: bool) -> Result<(), Failure> {
+fn print_join_commands(done: &BootstrapOutput, endpoint: &str, start: bool) -> Result<(), Failure> {
     let ca_cert_hash = &done.ca_cert_hash.to_string();
     for (name, token) in &done.member_tokens {
         writeln!(

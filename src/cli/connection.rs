@@ -124,7 +124,7 @@ impl ConnectionFlags {
         flags.get_arguments().map(|flag| flag.clone().global(true)).collect()
     }
 
-    /// The same for a command that also connects to a mesh port, which its own `--server` and `--context` name.
+    /// The flags for a command that also connects to a mesh port, which its own `--server` and `--context` name.
     pub(crate) fn without_server() -> Vec<clap::Arg> {
         Self::global().into_iter().filter(|flag| flag.get_id() != "server" && flag.get_id() != "context").collect()
     }

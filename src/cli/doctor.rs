@@ -55,7 +55,7 @@ pub(crate) struct Args {
 
 /// The result of one check.
 #[derive(Debug, Serialize)]
-struct Finding {
+struct CheckResult {
     check: &'static str,
     severity: Severity,
     message: String,
@@ -73,7 +73,7 @@ enum Severity {
     Error,
 }
 
-impl Finding {
+impl CheckResult {
     fn ok(check: &'static str, message: impl Display) -> Self {
         Self { check, severity: Severity::Ok, message: message.to_string(), fix: None }
     }
@@ -108,47 +108,47 @@ impl Args {
         let has_user = client.is_ok() || self.admin.names_credentials();
         let is_in_mesh = joined.is_some() || has_user;
 
-        let mut findings = vec![host::capture(joined.is_some()).await, host::resolver()];
-        findings.extend(host::units().await);
+        let mut results = vec![host::capture(joined.is_some()).await, host::resolver()];
+        results.extend(host::units().await);
         if !is_in_mesh {
-            findings.extend(host::server_ports().await);
+            results.extend(host::server_ports().await);
         }
         match joined {
-            Some(Ok(host)) => findings.extend(host::membership(&host).await),
-            Some(Err(failure)) => findings.push(Finding::failed("host", failure)),
-            None => findings.push(Finding::skipped("host", "this user has not joined this host to a mesh")),
+            Some(Ok(host)) => results.extend(host::membership(&host).await),
+            Some(Err(failure)) => results.push(CheckResult::failed("host", failure)),
+            None => results.push(CheckResult::skipped("host", "this user has not joined this host to a mesh")),
         }
         let mut reachable = None;
         match client {
-            Ok(client) => findings.extend(cluster::check(&self.admin, reachable.insert(client)).await),
-            Err(failure) if has_user => findings.push(Finding::failed("cluster", failure)),
-            Err(_) => findings.push(Finding::skipped("cluster", "this user has no context and no credentials")),
+            Ok(client) => results.extend(cluster::check(&self.admin, reachable.insert(client)).await),
+            Err(failure) if has_user => results.push(CheckResult::failed("cluster", failure)),
+            Err(_) => results.push(CheckResult::skipped("cluster", "this user has no context and no credentials")),
         }
 
         // A joined host and its user check the same servers.
         let mut seen = HashSet::new();
-        findings.retain(|finding| seen.insert(finding.message.clone()));
+        results.retain(|result| seen.insert(result.message.clone()));
 
-        self.output.print(&json!({"findings": findings}), &mut io::stdout(), |out| print(&findings, out))?;
+        self.output.print(&json!({"findings": results}), &mut io::stdout(), |out| print(&results, out))?;
         if let Some(file) = &self.bundle {
-            bundle::write(file, &findings, reachable.as_ref()).await?;
+            bundle::write(file, &results, reachable.as_ref()).await?;
         }
-        if count(&findings, Severity::Error) > 0 { Err(Failure::already_printed(Exit::Error)) } else { Ok(()) }
+        if count(&results, Severity::Error) > 0 { Err(Failure::already_printed(Exit::Error)) } else { Ok(()) }
     }
 }
 
-fn count(findings: &[Finding], severity: Severity) -> usize {
-    findings.iter().filter(|finding| finding.severity == severity).count()
+fn count(results: &[CheckResult], severity: Severity) -> usize {
+    results.iter().filter(|result| result.severity == severity).count()
 }
 
-fn print(findings: &[Finding], out: &mut dyn Write) -> io::Result<()> {
-    for Finding { check, severity, message, fix } in findings {
+fn print(results: &[CheckResult], out: &mut dyn Write) -> io::Result<()> {
+    for CheckResult { check, severity, message, fix } in results {
         writeln!(out, "{:<8} {check:<10} {}", severity.to_string(), printable(message))?;
         if let Some(fix) = fix {
             writeln!(out, "{:<19} fix: {}", "", printable(fix))?;
         }
     }
-    writeln!(out, "\nErrors: {}. Warnings: {}.", count(findings, Severity::Error), count(findings, Severity::Warning))
+    writeln!(out, "\nErrors: {}. Warnings: {}.", count(results, Severity::Error), count(results, Severity::Warning))
 }
 
 /// The standard output of a program; `None` if it is missing, fails or hangs.

@@ -95,7 +95,7 @@ impl Context {
         Self::without_context(Box::pin(flags.clone().with_context(|name| std::env::var(name).ok())).await?).await
     }
 
-    /// The same from flags and variables alone.
+    /// Resolves only the flags and the environment variables.
     pub(crate) async fn without_context(flags: ConnectionFlags) -> Result<Self, Failure> {
         Ok(Self { connection: flags.resolve(|name| std::env::var(name).ok()).await?, is_top_level: false })
     }

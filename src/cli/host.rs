@@ -331,7 +331,7 @@ impl JoinedHost {
 }
 
 /// Runs `work`, and meanwhile keeps the certificate of the host valid, if there is one.
-pub(super) async fn renewing<T>(host: Option<JoinedHost>, work: impl Future<Output = T>) -> T {
+pub(super) async fn with_certificate_renewal<T>(host: Option<JoinedHost>, work: impl Future<Output = T>) -> T {
     let Some(host) = host else { return work.await };
     tokio::select! {
         done = work => done,

@@ -263,7 +263,7 @@ impl AdminFlags {
         Ok(client)
     }
 
-    /// The same for a command that changes nothing. It prints no context.
+    /// A client for a command that changes nothing. It prints no context.
     pub(crate) async fn reader(&self) -> Result<Client, Failure> {
         let selected = self.mesh_context()?.map(|context| Box::pin(context.refreshed()));
         self.mesh_context.get_or_init(|| OptionFuture::from(selected)).await;
@@ -671,7 +671,7 @@ pub(super) async fn delete_one(admin: AdminFlags, kind: &str, namespace: &str, n
     delete_named(admin, kind, namespace, vec![name.to_owned()]).await
 }
 
-/// The same for several resources, all of them or none.
+/// Deletes several resources, all of them or none.
 pub(super) async fn delete_named(
     admin: AdminFlags,
     kind: &str,

@@ -246,7 +246,7 @@ async fn serve_until_stopped(
     restarter: HotRestarter,
 ) -> Result<(), Failure> {
     let served = signals::until_stopped(|stop| Box::pin(serve(config, rules, restarter, stop)));
-    host::renewing(host, served).await
+    host::with_certificate_renewal(host, served).await
 }
 
 /// Runs the proxy. As soon as it is ready, the rules redirect connections to it, and it can be replaced.
@@ -445,7 +445,7 @@ fn access_log(path: PathBuf) -> AccessLogTarget {
     if path.as_os_str() == "-" { AccessLogTarget::Stdout } else { AccessLogTarget::File(path) }
 }
 
-/// `ACCOUNT-HOST`, or `HOST` for the account `default`, as a DNS label.
+/// `ACCOUNT-HOST`, or `HOST` for the service account `default`, as a DNS label.
 fn default_name(account: &ServiceAccount, host: &str) -> String {
     let host = host.trim().split('.').next().unwrap_or_default().to_ascii_lowercase();
     let name = if account.as_str() == "default" { host } else { format!("{account}-{host}") };

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::host_address;
 use capture::{
-    HotRestarter, Launch, NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramUser, port_candidates,
+    HotRestarter, NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramSpec, ProgramUser, port_candidates,
     reserve_port,
 };
 use futures_util::future::select_ok;
@@ -235,14 +235,16 @@ impl Args {
         let mut variables = if has_namespace { Vec::new() } else { proxy_variables(http_outbound) };
         variables.extend(with_api.map(|network| ("SPIFFE_ENDPOINT_SOCKET", network.workload_api_endpoint())));
         let start_timeout = Some(self.start_timeout).filter(|limit| !limit.is_zero());
-        let launch = Launch {
+        let launch = ProgramSpec {
             command: &self.command,
             variables: &variables,
             user: user.as_ref(),
             start_timeout,
             waits_for_daemon: self.wait_for_daemon,
         };
-        let status = Box::pin(host::renewing(host, capture::run(config, launch, network, sockets, restarter))).await;
+        let status =
+            Box::pin(host::with_certificate_renewal(host, capture::run(config, launch, network, sockets, restarter)))
+                .await;
         exit_as(status)
     }
 
@@ -279,7 +281,7 @@ impl Args {
             workload_api: sockets.filter(|_| !self.no_workload_api).map(NamespaceSockets::workload_api),
             namespace: self.namespace.clone(),
             cluster_domain: self.cluster_domain.clone(),
-            service_account: self.account()?,
+            service_account: self.service_account()?,
             address: self.address,
             inbound: chosen.inbound,
             dynamic_ports: self.ports.iter().filter(|range| range.start() < range.end()).cloned().flatten().collect(),
@@ -342,7 +344,7 @@ impl Args {
         own.chain(self.labels.iter().cloned()).collect()
     }
 
-    fn account(&self) -> Result<ServiceAccount, Failure> {
+    fn service_account(&self) -> Result<ServiceAccount, Failure> {
         let named = self.service_account.clone().map_or_else(|| ServiceAccount::parse(&self.service), Ok);
         named.map_err(|error| Failure::bad_args(format!("--service: {error}")))
     }
@@ -381,11 +383,13 @@ impl Args {
             let service = (self.namespace.as_str(), self.service.as_str());
             service_ports(&client, service, &labels, &self.port_numbers(), &self.protocol).await?
         };
-        let created = client.create_join_token(&self.namespace, &self.account()?, &labels, Some(TOKEN_TTL)).await;
+        let created =
+            client.create_join_token(&self.namespace, &self.service_account()?, &labels, Some(TOKEN_TTL)).await;
         let token = JoinToken::new(&created.map_err(super::mesh::failed)?.token);
         // The program registers the address by which it reaches the control plane. Other hosts cannot use loopback.
         let servers = self.admin.external_servers().await?;
-        let token_source = Some(token_source(admin.clone(), self.namespace.clone(), self.account()?, labels.clone()));
+        let token_source =
+            Some(token_source(admin.clone(), self.namespace.clone(), self.service_account()?, labels.clone()));
         Ok((
             Config { servers, labels, token: Some(token), token_source, ..token_config(&admin.roots()?, None)? },
             ports,

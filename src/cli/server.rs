@@ -26,7 +26,7 @@ use std::{
 };
 
 use ::member::bootstrap::{MtlsMode, warn_of_unused_mtls_flag};
-use ::member::{self as running, ClientCertificate, Purpose, ServerLimits, Settings};
+use ::member::{self as running, ClientCertificate, ListenerKind, ServerLimits, Settings};
 use auth::AuthFlags;
 use feature_gates::FeatureGateFlags;
 use initial_cluster::InitialClusterFlags;
@@ -209,7 +209,7 @@ impl Args {
         check_advertised("--initial-advertise-peer-urls", &member.advertise_peer_urls)?;
         let mut member = initial_cluster.resolve(member)?;
         let clients: Vec<_> =
-            listeners.iter().filter(|one| one.purpose != Purpose::Metrics).map(|one| one.address).collect();
+            listeners.iter().filter(|one| one.kind != ListenerKind::Metrics).map(|one| one.address).collect();
         if let Some(urls) = advertised_urls(flags.advertise_client_urls, ports.listen_client_urls.clone(), &clients)? {
             check_advertised("--advertise-client-urls", &urls)?;
             member.advertise_client_urls = urls;

@@ -47,8 +47,8 @@ pub(crate) fn store_endpoint(server: &str) -> String {
     default_client_port(server).unwrap_or_else(|| server.to_owned())
 }
 
-/// The same for an address that also commands of the mesh read. Any other port is ambiguous, and a guess could reach the store of
-/// another server on that host.
+/// As [`store_endpoint`], for an address that mesh commands also read. Any other port is ambiguous, and a guess could
+/// reach the store of another server on that host.
 pub(crate) fn store_endpoint_of_mesh_address(server: &str) -> Result<String, Failure> {
     let is_client_port = server.contains("://") || server.trim().ends_with(&format!(":{CLIENT_PORT}"));
     let unchanged = is_client_port.then(|| server.to_owned());

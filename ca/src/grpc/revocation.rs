@@ -54,7 +54,7 @@ fn identity(issuer: &Issuer, text: &str) -> Result<SpiffeId, Status> {
     if text.starts_with("spiffe://") {
         let id = SpiffeId::parse(text).map_err(invalid)?;
         let is_ours = *id.trust_domain() == issuer.trust_domain().map_err(status)?;
-        return if is_ours && id.account().is_some() {
+        return if is_ours && id.service_account().is_some() {
             Ok(id)
         } else {
             Err(Status::invalid_argument(format!("{id} is not an identity that this mesh issues certificates for")))
@@ -73,6 +73,6 @@ fn identity(issuer: &Issuer, text: &str) -> Result<SpiffeId, Status> {
 pub(super) fn note(revocation: &Revocation) -> String {
     let Revocation { administrator, reason, .. } = revocation;
     let id = SpiffeId::parse(administrator).ok();
-    let account = id.as_ref().and_then(SpiffeId::account).map(|(_, account)| account.to_string());
+    let account = id.as_ref().and_then(SpiffeId::service_account).map(|(_, account)| account.to_string());
     format!("by {}: {reason}", account.as_ref().unwrap_or(administrator))
 }

@@ -269,7 +269,7 @@ impl Issuer {
         let users = old
             .iter()
             .filter(|record| record.spiffe_id.user().is_some())
-            .filter_map(|record| record.spiffe_id.account());
+            .filter_map(|record| record.spiffe_id.service_account());
         Ok(hosts
             .map(|host| format!("host {host}"))
             .chain(users.map(|(_, account)| format!("user {account}")))

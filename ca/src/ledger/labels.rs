@@ -37,7 +37,7 @@ impl Ledger {
         let time = self.time_after(claim.time)?;
         self.check_trust_domain(&claim.spiffe_id)?;
         require_valid("label", is_app(&claim.app))?;
-        let (namespace, account) = claim.spiffe_id.account().ok_or(Rejection::Malformed("identity"))?;
+        let (namespace, account) = claim.spiffe_id.service_account().ok_or(Rejection::Malformed("identity"))?;
         let prefix = key::app(namespace.as_str(), &claim.app, "");
         let holders = self.rows.keys(&prefix, &key::prefix_end(&prefix), 2)?;
         let is_other = |holder: &Bytes| holder[prefix.len()..] != *account.as_str().as_bytes();
@@ -51,12 +51,12 @@ impl Ledger {
 
     /// Records that the value of the label `app` in `labels` belongs to this account; without the label, its own name.
     pub(super) fn put_own_app(&mut self, batch: &mut Batch, id: &SpiffeId, labels: &Labels) {
-        let name = id.account().map(|(_, account)| account.to_string()).unwrap_or_default();
+        let name = id.service_account().map(|(_, account)| account.to_string()).unwrap_or_default();
         self.put_app(batch, id, labels.get(APP).unwrap_or(&name));
     }
 
     pub(super) fn put_app(&mut self, batch: &mut Batch, id: &SpiffeId, app: &str) {
-        if let Some((namespace, account)) = id.account().filter(|_| !is_system(id)) {
+        if let Some((namespace, account)) = id.service_account().filter(|_| !is_system(id)) {
             self.rows.put(batch, key::app(namespace.as_str(), app, account.as_str()), Bytes::new());
         }
     }

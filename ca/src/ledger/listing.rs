@@ -57,7 +57,7 @@ impl IssuedQuery {
 
     fn matches(&self, record: &IssuedRecord) -> bool {
         let is = |requested: &str, found: &str| requested.is_empty() || requested == found;
-        let account = record.spiffe_id.account();
+        let account = record.spiffe_id.service_account();
         account.is_some_and(|(namespace, account)| {
             is(&self.namespace, namespace.as_str()) && is(&self.service_account, account.as_str())
         })

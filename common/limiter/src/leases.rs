@@ -36,7 +36,8 @@ pub const PREFETCH_DIVISOR: u64 = 16;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// A lease that is exhausted within this time is doubled. One that lasts longer is halved.
 const LEASE_TARGET: Duration = Duration::from_millis(200);
-/// The same for a quota, whose tokens last for a day or longer. Its lease outlasts a failover of the coordinator.
+/// The lease target of a quota, whose tokens last for a day or longer. Its lease outlasts a failover of the
+/// coordinator.
 const QUOTA_LEASE_TARGET: Duration = Duration::from_secs(10);
 /// The smallest prefetch that is requested of a quota, so that a client with little traffic outlasts a failover, too.
 const QUOTA_PREFETCH_MIN: u64 = 8;

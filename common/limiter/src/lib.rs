@@ -2,7 +2,7 @@
 //!
 //! Owns: the local buckets, the tokens leased from global ones, and the counts of API requests that are not stored yet.
 //! In:   the [`Charge`]s of each request.
-//! Out:  a [`Verdict`]; calls to the members, by a function that the owner passes.
+//! Out:  a [`RateLimitDecision`]; calls to the members, by a function that the owner passes.
 //!
 //! - A token of a global bucket is used only while it is leased. So all proxies together never exceed a limit.
 //! - A request that one limit denies costs the others nothing. Its tightest global bucket is charged first, so a flood of denied
@@ -82,16 +82,16 @@ impl Denial {
 
 /// The decision about a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct RateLimitDecision {
     /// `None` if it is admitted.
     pub denial: Option<Denial>,
     /// What a limit in dry run would have decided.
     pub dry_run: Option<Denial>,
-    /// That of the bucket which denies it, else of the one with the fewest tokens.
+    /// The status of the bucket which denies it, else of the one with the fewest tokens.
     pub bucket_status: Option<BucketStatus>,
 }
 
-impl Verdict {
+impl RateLimitDecision {
     /// The headers of the response. Source: draft-ietf-httpapi-ratelimit-headers-06, and RFC 9110 for `Retry-After`.
     pub fn headers(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         let seconds = |status: BucketStatus| status.reset.as_secs() + u64::from(status.reset.subsec_nanos() > 0);
@@ -123,10 +123,10 @@ impl Limiter {
     }
 
     /// Takes the tokens of all charges, or of none. It waits for the members only if a global bucket has no lease left.
-    pub async fn charge(&self, charges: &[Charge]) -> Verdict {
+    pub async fn charge(&self, charges: &[Charge]) -> RateLimitDecision {
         let mut charges: Vec<_> = charges.iter().collect();
         self.leases.sort(&mut charges);
-        let mut verdict = Verdict::default();
+        let mut verdict = RateLimitDecision::default();
         let mut taken = Vec::new();
         let began = Instant::now();
         for charge in charges {
@@ -146,7 +146,7 @@ impl Limiter {
                 Outcome::Exhausted(status) => (Denial::Exceeded(charge.limit.clone()), Some(status)),
             };
             if !enforcement.is_dry_run {
-                verdict = Verdict { denial: Some(denial), bucket_status: status, ..verdict };
+                verdict = RateLimitDecision { denial: Some(denial), bucket_status: status, ..verdict };
                 break;
             }
             verdict.dry_run = Some(denial);

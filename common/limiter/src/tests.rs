@@ -82,8 +82,8 @@ async fn a_dry_run_only_reports() {
     let mut dry = charge("dry", 1, false);
     dry.enforcement.is_dry_run = true;
     let dry = [dry];
-    assert_eq!(limiter.charge(&dry).await, Verdict::default());
-    let expected = Verdict { dry_run: Some(Denial::Exceeded("dry".into())), ..Verdict::default() };
+    assert_eq!(limiter.charge(&dry).await, RateLimitDecision::default());
+    let expected = RateLimitDecision { dry_run: Some(Denial::Exceeded("dry".into())), ..RateLimitDecision::default() };
     assert_eq!(limiter.charge(&dry).await, expected);
 }
 

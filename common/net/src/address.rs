@@ -24,7 +24,7 @@ pub enum AddressFilter {
     RoutableOrLoopback,
     /// Routable unicast addresses: see [`special_address_kind`].
     Routable,
-    /// The same, but none of this host.
+    /// Routable unicast addresses, except those of this host.
     RoutableRemote,
 }
 

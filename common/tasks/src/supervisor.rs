@@ -60,7 +60,7 @@ pub struct Supervisor {
 #[derive(Debug, Default)]
 struct TaskStatus {
     failures: u64,
-    /// Those that have failed, and have not been restarted.
+    /// The tasks that have failed, and have not been restarted.
     down: usize,
 }
 
@@ -131,7 +131,8 @@ impl TaskGroup {
         self.spawn_graceful(name, self.stop.clone().run_until_cancelled_owned(task));
     }
 
-    /// The same for a task that has work to finish: it watches the [stop token](Self::stop_token) itself, and is never dropped.
+    /// Runs such a task that has work to finish: it watches the [stop token](Self::stop_token) itself, and is never
+    /// dropped.
     /// The handle yields its output, or `None` after a panic.
     pub fn spawn_graceful<T: Send + 'static>(
         &self,

@@ -196,7 +196,8 @@ impl Credentials {
         self.watch_chain(chain, vec![RootId::of_chain(chain)])
     }
 
-    /// The same, but not for the removal of its root: for a connection that can get a certificate of another CA.
+    /// Signals a revocation, but not the removal of the root: for a connection that can get a certificate of another
+    /// CA.
     pub fn watch_crl(&self, peer: &PeerSvid) -> RevocationWatch {
         let root = peer.root;
         // Only its CA shows that the trust domain of an external peer is trusted.
@@ -204,7 +205,7 @@ impl Credentials {
         self.watch(peer.id.trust_domain(), peer.serial, Vec::from_iter(is_external.then_some(root)))
     }
 
-    /// The same as [`Self::watch_revocation`] for a leaf of our own trust domain without its intermediate, as Envoy reports it.
+    /// As [`Self::watch_revocation`], for a leaf of our own trust domain without its intermediate, as Envoy reports it.
     /// Unless it has the issuer of our own certificate, its root is one of the others, and the removal of any of them counts.
     pub fn watch_revocation_of_leaf(&self, leaf: &CertificateDer<'_>) -> Option<RevocationWatch> {
         let chain = std::slice::from_ref(leaf);
@@ -222,7 +223,7 @@ impl Credentials {
         self.watch_chain(chain, roots)
     }
 
-    /// The same for the certificate of this trust domain with this serial number and root.
+    /// Signals the revocation of the certificate of this trust domain with this serial number and root.
     pub fn watch_revocation_of(&self, trust_domain: &TrustDomain, serial: [u8; 16], root: RootId) -> RevocationWatch {
         self.watch(trust_domain, serial, vec![root])
     }

@@ -32,7 +32,7 @@ pub fn is_rejected_as_revoked(error: &io::Error) -> bool {
     matches!(error, Some(Error::AlertReceived(AlertDescription::CertificateRevoked)))
 }
 
-/// The same for an error that only remains as text, such as that of a gRPC call.
+/// As [`is_rejected_as_revoked`], for an error that only remains as text, such as that of a gRPC call.
 pub fn mentions_revocation(message: &str) -> bool {
     mentions(message, AlertDescription::CertificateRevoked)
 }
@@ -43,7 +43,7 @@ pub fn is_rejected_as_untrusted(error: &io::Error) -> bool {
     matches!(error, Some(Error::AlertReceived(AlertDescription::UnknownCA)))
 }
 
-/// The same for an error that only remains as text.
+/// As [`is_rejected_as_untrusted`], for an error that only remains as text.
 pub fn mentions_untrusted(message: &str) -> bool {
     mentions(message, AlertDescription::UnknownCA)
 }

@@ -106,7 +106,7 @@ impl RootId {
         Some(Self::of_name(&[leaf.issuer().as_raw(), key.0].concat()))
     }
 
-    /// That of a CA as the direct issuer of leaves. `None` if it has no subject key identifier.
+    /// The ID of a CA as the direct issuer of leaves. `None` if it has no subject key identifier.
     pub(crate) fn of_issuer(ca: &X509Certificate<'_>) -> Option<Self> {
         subject_key_identifier(ca).map(|key| Self::of_name(&[ca.subject().as_raw(), key].concat()))
     }

@@ -43,14 +43,14 @@ impl CaCertHash {
 pub fn pinned_client_config(
     ca_cert_hash: CaCertHash,
     namespace: Namespace,
-    account: ServiceAccount,
+    service_account: ServiceAccount,
     alpn: &[&[u8]],
 ) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3 suites")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(PinnedCaVerifier { ca_cert_hash, namespace, account }));
+        .with_custom_certificate_verifier(Arc::new(PinnedCaVerifier { ca_cert_hash, namespace, service_account }));
     config::finish_client(builder.with_no_client_auth(), alpn)
 }
 
@@ -58,13 +58,13 @@ pub fn pinned_client_config(
 struct PinnedCaVerifier {
     ca_cert_hash: CaCertHash,
     namespace: Namespace,
-    account: ServiceAccount,
+    service_account: ServiceAccount,
 }
 
 impl PinnedCaVerifier {
     fn check_identity(&self, leaf: &CertificateDer<'_>) -> Result<(), PeerError> {
         let found = peer::leaf_id(&peer::parse(leaf)?)?;
-        let is_expected = found.account() == Some((&self.namespace, &self.account));
+        let is_expected = found.service_account() == Some((&self.namespace, &self.service_account));
         if is_expected { Ok(()) } else { Err(PeerError::Unexpected(found)) }
     }
 }
@@ -103,16 +103,16 @@ mod tests {
     };
 
     /// A server that presents its CA's certificate too, and that certificate's hash.
-    fn server(test_ca: &TestCa, account: &str) -> (Credentials, CaCertHash) {
-        let issued = test_ca.issue(account, |_| ());
+    fn server(test_ca: &TestCa, service_account: &str) -> (Credentials, CaCertHash) {
+        let issued = test_ca.issue(service_account, |_| ());
         let svid = Svid::from_pem((issued.chain + &test_ca.pem()).as_bytes(), issued.key.as_bytes()).unwrap();
         let hash = CaCertHash::of(svid.chain().last().unwrap());
         (Credentials::new(test_ca.bundle(), Some(svid)).unwrap(), hash)
     }
 
-    fn client(ca_cert_hash: CaCertHash, account: &str) -> Arc<ClientConfig> {
+    fn client(ca_cert_hash: CaCertHash, service_account: &str) -> Arc<ClientConfig> {
         let namespace = Namespace::parse("default").unwrap();
-        pinned_client_config(ca_cert_hash, namespace, ServiceAccount::parse(account).unwrap(), H2)
+        pinned_client_config(ca_cert_hash, namespace, ServiceAccount::parse(service_account).unwrap(), H2)
     }
 
     #[test]

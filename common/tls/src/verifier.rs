@@ -55,7 +55,9 @@ impl ExpectedPeer {
             Self::Workloads(_) if found.is_reserved() => Err(PeerError::Unexpected(found)),
             Self::Workloads(among) | Self::OrExternal(among) => among.check(found, bundles),
             Self::OneOf(ids) if !ids.contains(&found) => Err(PeerError::Unexpected(found)),
-            Self::OwnTrustDomainOr(namespace, account) if found.account() == Some((namespace, account)) => Ok(()),
+            Self::OwnTrustDomainOr(namespace, account) if found.service_account() == Some((namespace, account)) => {
+                Ok(())
+            }
             Self::OwnTrustDomain | Self::OwnTrustDomainOr(..)
                 if found.trust_domain() != bundles.own().trust_domain() =>
             {

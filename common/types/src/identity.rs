@@ -127,7 +127,7 @@ impl Namespace {
 }
 
 impl ServiceAccount {
-    /// The account of all servers, in [`SYSTEM_NAMESPACE`].
+    /// The service account of all servers, in [`SYSTEM_NAMESPACE`].
     pub fn server() -> Self {
         Self("server".to_owned())
     }
@@ -177,7 +177,7 @@ impl SpiffeId {
     }
 
     /// Namespace and service account; `None` if the path has another form.
-    pub fn account(&self) -> Option<(&Namespace, &ServiceAccount)> {
+    pub fn service_account(&self) -> Option<(&Namespace, &ServiceAccount)> {
         match &self.path {
             Path::Account(namespace, service_account) => Some((namespace, service_account)),
             Path::Other(_) => None,
@@ -196,19 +196,19 @@ impl SpiffeId {
 
     /// Whether its namespace is one of [`RESERVED_NAMESPACES`].
     pub fn is_reserved(&self) -> bool {
-        self.account().is_some_and(|(namespace, _)| RESERVED_NAMESPACES.contains(&namespace.as_str()))
+        self.service_account().is_some_and(|(namespace, _)| RESERVED_NAMESPACES.contains(&namespace.as_str()))
     }
 
     /// The name of the host, if this is the identity of one.
     pub fn host(&self) -> Option<&str> {
-        let (namespace, name) = self.account()?;
+        let (namespace, name) = self.service_account()?;
         (namespace.as_str() == HOSTS_NAMESPACE).then(|| name.as_str())
     }
 
-    /// The role and the name of a user: the account `ROLE-NAME` of the cluster's own namespace. The first administrator is
-    /// `admin`, with an empty name.
+    /// The role and the name of a user: the service account `ROLE-NAME` of the cluster's own namespace. The first
+    /// administrator is `admin`, with an empty name.
     pub fn user(&self) -> Option<(UserRole, &str)> {
-        let (_, account) = self.account().filter(|(namespace, _)| namespace.as_str() == SYSTEM_NAMESPACE)?;
+        let (_, account) = self.service_account().filter(|(namespace, _)| namespace.as_str() == SYSTEM_NAMESPACE)?;
         let (prefix, name) = account.as_str().split_once('-').unwrap_or((account.as_str(), ""));
         let role = UserRole::ALL.into_iter().find(|role| role.account_prefix() == prefix)?;
         Some((role, name))
@@ -220,8 +220,9 @@ impl SpiffeId {
     }
 
     /// Whether this is the identity of a service account, in whatever trust domain.
-    pub fn has_account(&self, namespace: &str, service_account: &str) -> bool {
-        self.account().is_some_and(|(ns, account)| (ns.as_str(), account.as_str()) == (namespace, service_account))
+    pub fn has_service_account(&self, namespace: &str, service_account: &str) -> bool {
+        self.service_account()
+            .is_some_and(|(ns, account)| (ns.as_str(), account.as_str()) == (namespace, service_account))
     }
 }
 
@@ -322,10 +323,10 @@ mod tests {
     fn an_id_names_its_service_account() {
         let id = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/bookinfo-reviews").expect("valid");
         assert_eq!(id.trust_domain().as_str(), "cluster.local");
-        assert!(id.has_account("default", "bookinfo-reviews"));
-        assert!(!id.has_account("default", "reviews") && !id.has_account("other", "bookinfo-reviews"));
+        assert!(id.has_service_account("default", "bookinfo-reviews"));
+        assert!(!id.has_service_account("default", "reviews") && !id.has_service_account("other", "bookinfo-reviews"));
         assert_eq!(id.to_string(), "spiffe://cluster.local/ns/default/sa/bookinfo-reviews");
-        let (namespace, account) = id.account().expect("Istio's form");
+        let (namespace, account) = id.service_account().expect("Istio's form");
         assert_eq!(id, SpiffeId::new(id.trust_domain().clone(), namespace.clone(), account.clone()));
     }
 
@@ -352,7 +353,7 @@ mod tests {
             "spiffe://td/NS/a/sa/b",
         ] {
             let id = SpiffeId::parse(uri).expect(uri);
-            assert_eq!((id.to_string().as_str(), id.account()), (uri, None));
+            assert_eq!((id.to_string().as_str(), id.service_account()), (uri, None));
         }
     }
 

@@ -246,7 +246,7 @@ pub struct Charge {
 /// A request of a known `ApiClient`, as usage reports count it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ApiCall {
-    /// That of the client and the product.
+    /// The namespace of the client and the product.
     pub namespace: Arc<str>,
     /// The name of the `ApiClient`.
     pub client: Arc<str>,

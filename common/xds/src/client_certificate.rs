@@ -92,7 +92,7 @@ impl ClientCertificate {
         url_encoded_pem(&self.chain[0])
     }
 
-    /// The same for the whole chain.
+    /// The whole chain as URL-encoded PEM.
     pub(crate) fn encoded_chain(&self) -> String {
         self.chain.iter().map(url_encoded_pem).collect()
     }

@@ -46,7 +46,7 @@ use super::{
 
 pub use self::{
     balancing::{Algorithm, ConsistentHash, LoadBalancerConfig},
-    dns::{Dns, DnsType, Family, HostPort, Refresh},
+    dns::{Dns, DnsRefresh, DnsType, HostPort, LookupFamily},
     hash_policy::{hash_of_ip, xxhash},
     health_check::{CheckMethod, HealthCheckConfig, HttpCheck},
     limits::{OutlierDetection, RetryBudget, Thresholds},
@@ -113,7 +113,7 @@ pub enum Discovery {
     /// By DNS.
     Dns(Arc<Dns>),
     /// The host that each request names. Envoy's dynamic forward proxy.
-    DynamicForwardProxy(Family),
+    DynamicForwardProxy(LookupFamily),
 }
 
 /// TCP keepalive. Absent values keep the system's defaults.
@@ -265,7 +265,7 @@ impl ClusterConfig {
     }
 
     /// The DNS lookup family, if this is a dynamic forward proxy cluster.
-    pub fn dynamic_forward_proxy_family(&self) -> Option<Family> {
+    pub fn dynamic_forward_proxy_family(&self) -> Option<LookupFamily> {
         match self.discovery {
             Discovery::DynamicForwardProxy(family) => Some(family),
             Discovery::Eds(_) | Discovery::Static(_) | Discovery::Dns(_) => None,

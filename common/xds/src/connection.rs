@@ -13,15 +13,15 @@ pub enum Direction {
     Outbound,
 }
 
-/// How much of a call is known, when it is replayed from a report.
+/// The attributes of a call that were recorded, and so are available when it is replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Known {
+pub enum RecordedAttributes {
     /// Only the client's identity, the port and the SNI.
     Connection,
     /// Also the method, the authority and the path. Not the query, other headers, or IP addresses.
     RequestLine,
-    /// All of it.
-    Everything,
+    /// All attributes.
+    All,
 }
 
 /// The properties of a downstream connection that are known before any request.

@@ -172,7 +172,7 @@ impl AttributeBuilder {
 fn request(record: &Record) -> Attributes {
     let Some(http) = &record.http else { return Attributes::new() };
     let header = |name| http.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let known = AttributeBuilder::default()
+    let attributes = AttributeBuilder::default()
         .text("path", &http.path)
         .text("url_path", http.url_path())
         .and("query", Some(http.query().unwrap_or_default()))
@@ -186,15 +186,15 @@ fn request(record: &Record) -> Attributes {
         .and("size", Some(integer(record.bytes_received)))
         .and("time", Some(Value::Timestamp(chrono::DateTime::<chrono::Utc>::from(record.started).fixed_offset())))
         .and("duration", Some(duration(record.duration)));
-    known.and("headers", Some(headers(&http.headers))).0
+    attributes.and("headers", Some(headers(&http.headers))).0
 }
 
 fn response(record: &Record) -> Attributes {
-    let known = AttributeBuilder::default()
+    let attributes = AttributeBuilder::default()
         .and("flags", Some(record.flags.text()))
         .and("size", Some(integer(record.bytes_sent)));
-    let Some(http) = &record.http else { return known.0 };
-    known
+    let Some(http) = &record.http else { return attributes.0 };
+    attributes
         .and("code", (http.status != 0).then_some(i64::from(http.status)))
         .and("code_details", http.details.as_deref())
         .and("grpc_status", http.grpc_status.map(i64::from))
@@ -213,8 +213,8 @@ fn connection(record: &Record) -> Attributes {
 }
 
 fn endpoint(address: Option<SocketAddr>) -> Attributes {
-    let known = AttributeBuilder::default().and("address", address.map(|address| address.to_string()));
-    known.and("port", address.map(|address| i64::from(address.port()))).0
+    let attributes = AttributeBuilder::default().and("address", address.map(|address| address.to_string()));
+    attributes.and("port", address.map(|address| i64::from(address.port()))).0
 }
 
 fn upstream(record: &Record) -> Attributes {
@@ -232,8 +232,8 @@ fn xds(record: &Record) -> Attributes {
         Direction::Outbound => 2,
     };
     let route = record.http.as_ref().map_or("", |http: &HttpRecord| http.route.as_str());
-    let known = AttributeBuilder::default().text("cluster_name", &record.cluster).text("route_name", route);
-    known.and("listener_direction", Some(direction)).0
+    let attributes = AttributeBuilder::default().text("cluster_name", &record.cluster).text("route_name", route);
+    attributes.and("listener_direction", Some(direction)).0
 }
 
 fn headers(headers: &HeaderMap) -> Value {

@@ -2,8 +2,8 @@
 //!
 //! Owns: what each resource means, and every decision that needs nothing but the configuration and the request.
 //! In:   xDS resources, from the proxy's ADS client or from the control plane's compiler.
-//! Out:  compiled clusters, endpoints, listeners, route tables and secrets for the proxy; [`request_verdict`], [`check_log_format`] and
-//!       [`check_expression`] for the control plane.
+//! Out:  compiled clusters, endpoints, listeners, route tables and secrets for the proxy; [`evaluate_request`],
+//! [`check_log_format`] and       [`check_expression`] for the control plane.
 //!
 //! - A resource is accepted as a whole or rejected with a reason. A setting that the proxy does not support is rejected
 //!   by name, never ignored.
@@ -62,11 +62,11 @@ pub use api_products::{
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use client_certificate::ClientCertificate;
 pub use cluster::{
-    Algorithm, CheckMethod, ClusterConfig, ConsistentHash, Discovery, Dns, DnsType, EndpointConfig, EndpointId, Family,
-    HealthCheckConfig, HostPort, HttpCheck, Keepalive, LoadBalancerConfig, Locality, OutlierDetection, Protocol,
-    Refresh, RetryBudget, TcpTimeouts, Thresholds, endpoints, hash_of_ip, xxhash,
+    Algorithm, CheckMethod, ClusterConfig, ConsistentHash, Discovery, Dns, DnsRefresh, DnsType, EndpointConfig,
+    EndpointId, HealthCheckConfig, HostPort, HttpCheck, Keepalive, LoadBalancerConfig, Locality, LookupFamily,
+    OutlierDetection, Protocol, RetryBudget, TcpTimeouts, Thresholds, endpoints, hash_of_ip, xxhash,
 };
-pub use connection::{ConnectionInfo, Direction, Known};
+pub use connection::{ConnectionInfo, Direction, RecordedAttributes};
 pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
 pub use ext_authz::{
     Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheEntries, CacheEntry, CacheKey,
@@ -99,5 +99,5 @@ pub use route::{Route, RouteTable};
 pub use secret::{EXTERNAL_CAS_SECRET, MeshRoots, Secret, SecretContent};
 pub use tls_context::{DownstreamTls, TlsOrigination, Transport};
 pub use tracing::{SpanTarget, Tracing};
-pub use verdict::{Verdict, connection_verdict, request_verdict};
+pub use verdict::{FilterChainResult, evaluate_connection, evaluate_request};
 pub use wire::{XdsError, unpack};

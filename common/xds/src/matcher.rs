@@ -24,7 +24,7 @@ use regex::bytes::Regex;
 use serde_json::Value;
 
 use super::{
-    ConnectionInfo, Known,
+    ConnectionInfo, RecordedAttributes,
     wire::{XdsError, reject_unread_fields},
 };
 
@@ -198,15 +198,15 @@ impl HeaderMatch {
         matches!(self.of, Source::Path)
     }
 
-    /// As [`Self::matches`]. `None` if it tests what is not known.
-    pub(crate) fn decide(&self, request: &RequestView<'_>, known: Known) -> Option<bool> {
+    /// As [`Self::matches`]. `None` if it tests an unrecorded attribute.
+    pub(crate) fn decide(&self, request: &RequestView<'_>, recorded: RecordedAttributes) -> Option<bool> {
         let needed = match self.of {
-            Source::Scheme => Known::Connection,
-            Source::Method | Source::Authority => Known::RequestLine,
+            Source::Scheme => RecordedAttributes::Connection,
+            Source::Method | Source::Authority => RecordedAttributes::RequestLine,
             // `:path` includes the query.
-            Source::Path | Source::Header(_) => Known::Everything,
+            Source::Path | Source::Header(_) => RecordedAttributes::All,
         };
-        (known >= needed).then(|| self.matches(request))
+        (recorded >= needed).then(|| self.matches(request))
     }
 
     pub(crate) fn matches(&self, request: &RequestView<'_>) -> bool {

@@ -15,9 +15,9 @@ use proto::{
 use types::rate::Charge;
 
 use super::{
-    ConnectionInfo, Known, RateLimits,
+    ConnectionInfo, RateLimits, RecordedAttributes,
     ext_authz::ConnectionAuthorizer,
-    rbac::{Authorization, Denied, DynamicMetadata, MetadataMatcher, RbacInput},
+    rbac::{Authorization, DynamicMetadata, MetadataMatcher, RbacDenial, RbacInput},
     wire::{ErrorContext, XdsError, reject_unread_fields, unpack},
 };
 
@@ -40,7 +40,7 @@ pub trait NetworkFilter: Debug + Send + Sync {
     fn admits(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission;
 
     /// Whether it may deny a connection by a property that was not recorded.
-    fn is_undecided(&self, _connection: &ConnectionInfo, _known: Known) -> bool {
+    fn is_indeterminate(&self, _connection: &ConnectionInfo, _recorded: RecordedAttributes) -> bool {
         false
     }
 
@@ -73,7 +73,7 @@ pub struct FilterState {
     /// The `ALLOW` rule that it matches.
     pub(crate) allowed_by: Option<Arc<str>>,
     /// Why it is denied.
-    pub(crate) denied: Option<Denied>,
+    pub(crate) denied: Option<RbacDenial>,
 }
 
 impl FilterState {
@@ -101,8 +101,8 @@ fn authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, XdsError> {
 }
 
 impl NetworkFilter for Authorization {
-    fn is_undecided(&self, connection: &ConnectionInfo, known: Known) -> bool {
-        self.depends_on_unknown(RbacInput { connection, request: None }, known)
+    fn is_indeterminate(&self, connection: &ConnectionInfo, recorded: RecordedAttributes) -> bool {
+        self.depends_on_unrecorded(RbacInput { connection, request: None }, recorded)
     }
 
     fn admits(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission {

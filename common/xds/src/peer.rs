@@ -18,7 +18,7 @@ pub struct PeerLabels {
 impl PeerLabels {
     /// A client, which is known by its certificate only.
     pub fn client(identity: Option<&SpiffeId>) -> Self {
-        let namespace = identity.and_then(SpiffeId::account).map(|(namespace, _)| namespace.to_string());
+        let namespace = identity.and_then(SpiffeId::service_account).map(|(namespace, _)| namespace.to_string());
         Self {
             workload: Workload { namespace: namespace.unwrap_or_default(), ..Workload::default() },
             service: Service::default(),

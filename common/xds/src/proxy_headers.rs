@@ -43,7 +43,7 @@ pub struct ClientCertHeader {
 pub struct GatewayHeaders {
     /// The earlier elements of `x-forwarded-client-cert`.
     pub client_cert: bool,
-    /// Those that name an API client and its product.
+    /// The headers that name an API client and its product.
     api: bool,
 }
 

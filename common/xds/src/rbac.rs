@@ -25,7 +25,7 @@ use proto::envoy::{
 use types::names::EXT_AUTHZ_PREFIX;
 
 use super::{
-    ConnectionInfo, Known,
+    ConnectionInfo, RecordedAttributes,
     claims::ClaimMatch,
     matcher::{HeaderMatch, RequestView, StringMatcher},
     wire::{ErrorContext, XdsError, number, reject_unread_fields},
@@ -101,7 +101,7 @@ pub(crate) struct RbacInput<'a> {
 
 /// The rules that matched an allowed request or connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Admitted {
+pub(crate) struct RbacMatches {
     /// The `ALLOW` rule that matched.
     pub(crate) by: Option<Arc<str>>,
     /// The `LOG` rule that matched.
@@ -110,13 +110,13 @@ pub(crate) struct Admitted {
 
 /// A denial.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Denied {
+pub(crate) struct RbacDenial {
     /// The `DENY` rule that matched. `None`: no `ALLOW` rule did.
     pub(crate) policy: Option<Arc<str>>,
 }
 
 /// As in Envoy's access log.
-impl fmt::Display for Denied {
+impl fmt::Display for RbacDenial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "rbac_access_denied_matched_policy[{}]", self.policy.as_deref().unwrap_or("none"))
     }
@@ -136,13 +136,13 @@ impl Rules {
     }
 
     /// Allows or denies a request or connection.
-    pub(crate) fn check(&self, input: RbacInput<'_>) -> Result<Admitted, Denied> {
+    pub(crate) fn check(&self, input: RbacInput<'_>) -> Result<RbacMatches, RbacDenial> {
         let matched = self.matched(input);
         match (self.action, matched) {
-            (rbac::Action::Log, audited) => Ok(Admitted { by: None, audited }),
-            (rbac::Action::Deny, None) => Ok(Admitted::default()),
-            (rbac::Action::Allow, by @ Some(_)) => Ok(Admitted { by, audited: None }),
-            (rbac::Action::Deny | rbac::Action::Allow, policy) => Err(Denied { policy }),
+            (rbac::Action::Log, audited) => Ok(RbacMatches { by: None, audited }),
+            (rbac::Action::Deny, None) => Ok(RbacMatches::default()),
+            (rbac::Action::Allow, by @ Some(_)) => Ok(RbacMatches { by, audited: None }),
+            (rbac::Action::Deny | rbac::Action::Allow, policy) => Err(RbacDenial { policy }),
         }
     }
 
@@ -151,9 +151,9 @@ impl Rules {
         conditions.any(Condition::reads_path)
     }
 
-    /// Whether it depends on what is not known if a policy matches.
-    pub(crate) fn is_undecided(&self, input: RbacInput<'_>, known: Known) -> bool {
-        let any = |conditions: &[Condition]| any_of(conditions.iter().map(|one| one.decide(input, known)));
+    /// Whether the match of a policy depends on an attribute that was not recorded.
+    pub(crate) fn is_indeterminate(&self, input: RbacInput<'_>, recorded: RecordedAttributes) -> bool {
+        let any = |conditions: &[Condition]| any_of(conditions.iter().map(|one| one.decide(input, recorded)));
         let matches = |policy: &Policy| all_of([any(&policy.permissions), any(&policy.principals)]);
         self.action != rbac::Action::Log && any_of(self.policies.values().map(matches)).is_none()
     }
@@ -172,7 +172,7 @@ impl ShadowRules {
     }
 
     /// Returns the denial of a dry-run policy. Other shadow rules set dynamic metadata if they match.
-    pub(crate) fn check(&self, input: RbacInput<'_>, metadata: &mut DynamicMetadata) -> Option<Denied> {
+    pub(crate) fn check(&self, input: RbacInput<'_>, metadata: &mut DynamicMetadata) -> Option<RbacDenial> {
         if self.is_dry_run {
             return self.rules.check(input).err();
         }
@@ -191,10 +191,10 @@ pub(crate) struct Authorization {
 }
 
 impl Authorization {
-    /// Whether its decision, or the one to call an external authorization service, depends on what is not known.
-    pub(crate) fn depends_on_unknown(&self, input: RbacInput<'_>, known: Known) -> bool {
+    /// Whether its decision, or the one to call an external authorization service, depends on an unrecorded attribute.
+    pub(crate) fn depends_on_unrecorded(&self, input: RbacInput<'_>, recorded: RecordedAttributes) -> bool {
         let custom = self.shadow_rules.iter().filter(|shadow| !shadow.is_dry_run).map(|shadow| &shadow.rules);
-        self.enforced.iter().chain(custom).any(|rules| rules.is_undecided(input, known))
+        self.enforced.iter().chain(custom).any(|rules| rules.is_indeterminate(input, recorded))
     }
 
     /// Parses the fields that the HTTP filter and the network filter share.
@@ -326,22 +326,28 @@ pub(crate) fn all_of(values: impl IntoIterator<Item = Option<bool>>) -> Option<b
 }
 
 impl Condition {
-    /// As [`Self::matches`]. `None` if that depends on what is not known.
-    fn decide(&self, input: RbacInput<'_>, known: Known) -> Option<bool> {
+    /// As [`Self::matches`]. `None` if that depends on an unrecorded attribute.
+    fn decide(&self, input: RbacInput<'_>, recorded: RecordedAttributes) -> Option<bool> {
         let needed = match self {
-            Self::All(inner) => return all_of(inner.iter().map(|one| one.decide(input, known))),
-            Self::Any(inner) => return any_of(inner.iter().map(|one| one.decide(input, known))),
-            Self::Not(inner) => return inner.decide(input, known).map(|value| !value),
+            Self::All(inner) => return all_of(inner.iter().map(|one| one.decide(input, recorded))),
+            Self::Any(inner) => return any_of(inner.iter().map(|one| one.decide(input, recorded))),
+            Self::Not(inner) => return inner.decide(input, recorded).map(|value| !value),
             Self::Header(matcher) => {
-                return input.request.map_or(Some(false), |(view, _)| matcher.decide(&view, known));
+                return input.request.map_or(Some(false), |(view, _)| matcher.decide(&view, recorded));
             }
-            Self::Path(_) => Known::RequestLine,
+            Self::Path(_) => RecordedAttributes::RequestLine,
             // The certificate of a gateway's external client is not recorded.
-            Self::Identity(_) if input.connection.tls && input.connection.peer_identity.is_none() => Known::Everything,
-            Self::DirectRemoteIp(_) | Self::RemoteIp(_) | Self::DestinationIp(_) | Self::Claim(_) => Known::Everything,
-            Self::Always(_) | Self::DestinationPort(_) | Self::ServerName(_) | Self::Identity(_) => Known::Connection,
+            Self::Identity(_) if input.connection.tls && input.connection.peer_identity.is_none() => {
+                RecordedAttributes::All
+            }
+            Self::DirectRemoteIp(_) | Self::RemoteIp(_) | Self::DestinationIp(_) | Self::Claim(_) => {
+                RecordedAttributes::All
+            }
+            Self::Always(_) | Self::DestinationPort(_) | Self::ServerName(_) | Self::Identity(_) => {
+                RecordedAttributes::Connection
+            }
         };
-        (known >= needed).then(|| self.matches(input))
+        (recorded >= needed).then(|| self.matches(input))
     }
 
     fn reads_path(&self) -> bool {

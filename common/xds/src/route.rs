@@ -35,7 +35,7 @@ use super::{
     mutation::{Mutations, take_mutations},
     wire::{ErrorContext, XdsError, flag, metadata_strings, number, reject_unread_fields},
 };
-use crate::{Known, rbac::all_of, wire::take_all};
+use crate::{RecordedAttributes, rbac::all_of, wire::take_all};
 
 /// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
 const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
@@ -197,12 +197,12 @@ impl RouteTable {
         None
     }
 
-    /// Whether the result of [`Self::route_to`] depends on what is not known of a request, or on chance.
-    pub fn is_undecided(&self, destination: &str, request: &RequestView<'_>, known: Known) -> bool {
+    /// Whether the result of [`Self::route_to`] depends on an attribute that was not recorded, or on chance.
+    pub fn is_indeterminate(&self, destination: &str, request: &RequestView<'_>, recorded: RecordedAttributes) -> bool {
         let Some(host) = self.virtual_host(destination) else { return false };
         let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, &self.virtual_hosts[any]));
         let request = &RequestView { authority: if is_any { destination } else { request.authority }, ..*request };
-        let mut matches = host.routes.iter().map(|(matcher, _)| matcher.decide(request, known));
+        let mut matches = host.routes.iter().map(|(matcher, _)| matcher.decide(request, recorded));
         matches.find(|matches| *matches != Some(false)) == Some(None)
     }
 
@@ -426,15 +426,15 @@ impl RouteMatch {
         !is_any || self.headers.iter().any(HeaderMatch::reads_path)
     }
 
-    /// As [`Self::matches`]. `None` if that depends on what is not known, or on chance.
-    fn decide(&self, request: &RequestView<'_>, known: Known) -> Option<bool> {
+    /// As [`Self::matches`]. `None` if that depends on an unrecorded attribute, or on chance.
+    fn decide(&self, request: &RequestView<'_>, recorded: RecordedAttributes) -> Option<bool> {
         if (request.method == http::Method::CONNECT) != matches!(self.path, PathMatch::Connect) {
             return Some(false);
         }
-        let is_known = known >= Known::RequestLine || !self.reads_path();
-        let path = is_known.then(|| self.path.matches(request.path, self.ignore_case));
+        let is_recorded = recorded >= RecordedAttributes::RequestLine || !self.reads_path();
+        let path = is_recorded.then(|| self.path.matches(request.path, self.ignore_case));
         let has_others = self.grpc_only || self.fraction.is_some() || !self.query.is_empty() || !self.claims.is_empty();
-        let headers = self.headers.iter().map(|header| header.decide(request, known));
+        let headers = self.headers.iter().map(|header| header.decide(request, recorded));
         all_of(headers.chain([path, (!has_others).then_some(true)]))
     }
 

@@ -80,7 +80,7 @@ pub struct UpstreamTls {
     /// The SNI.
     pub sni: Option<String>,
     /// The identities that an endpoint may have.
-    pub peers: Peers,
+    pub peers: PeerMatcher,
     /// The ALPN protocols that the proxy offers.
     pub alpn: Vec<Vec<u8>>,
 }
@@ -93,7 +93,7 @@ pub enum DownstreamTls {
         /// Whether a client without one is rejected.
         require_client_certificate: bool,
         /// The identities that clients may have.
-        peers: Peers,
+        peers: PeerMatcher,
         /// The ALPN protocols that the proxy accepts.
         alpn: Vec<Vec<u8>>,
     },
@@ -103,7 +103,7 @@ pub enum DownstreamTls {
 
 impl DownstreamTls {
     /// The identities that clients may have. `None` if their certificates carry no mesh identity.
-    pub fn peers(&self) -> Option<&Peers> {
+    pub fn peers(&self) -> Option<&PeerMatcher> {
         if let Self::Mesh { peers, .. } = self { Some(peers) } else { None }
     }
 }
@@ -119,7 +119,7 @@ pub(crate) enum Certificate {
 
 /// The identities that are accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Peers {
+pub enum PeerMatcher {
     /// Every identity of the trust domain.
     Any,
     /// Exactly these.
@@ -135,7 +135,7 @@ pub enum Peers {
     },
 }
 
-impl Peers {
+impl PeerMatcher {
     /// Whether `peer` is one of them.
     pub fn accept(&self, peer: &SpiffeId) -> bool {
         match self {
@@ -187,7 +187,7 @@ pub(crate) fn upstream(socket: TransportSocket) -> Result<Transport, XdsError> {
         return Err(XdsError::Unsupported(format!("upstream certificate {name:?}, other than \"default\",")));
     }
     let peers = match common.validation {
-        None => Peers::Any,
+        None => PeerMatcher::Any,
         Some(Validation::Mesh(peers)) => peers,
         Some(Validation::Secret(name)) => {
             return Err(XdsError::Unsupported(format!("upstream validation context {name:?}")));
@@ -291,7 +291,7 @@ pub(crate) fn downstream(socket: Option<TransportSocket>) -> Result<Option<Downs
     wire.tls_params.get_or_insert_default().cipher_suites.clear();
     let common = common(wire)?;
     let peers = match common.validation {
-        None => Peers::Any,
+        None => PeerMatcher::Any,
         Some(Validation::Mesh(peers)) => peers,
         Some(Validation::Secret(name)) => {
             return Err(XdsError::Unsupported(format!("validation context {name:?} with the proxy's own certificate")));
@@ -308,7 +308,7 @@ struct CommonContext {
 
 /// The CA certificates that verify the peer.
 enum Validation {
-    Mesh(Peers),
+    Mesh(PeerMatcher),
     /// The CA certificates in the secret with this name.
     Secret(Arc<str>),
 }
@@ -331,9 +331,9 @@ fn common(mut wire: CommonTlsContext) -> Result<CommonContext, XdsError> {
             match secret {
                 Validation::Mesh(_) => Some(Validation::Mesh(peers)),
                 Validation::Secret(roots) if federated_domain(&roots).is_some() => {
-                    Some(Validation::Mesh(Peers::Federated { roots, among: Box::new(peers) }))
+                    Some(Validation::Mesh(PeerMatcher::Federated { roots, among: Box::new(peers) }))
                 }
-                Validation::Secret(_) if peers == Peers::Any => Some(secret),
+                Validation::Secret(_) if peers == PeerMatcher::Any => Some(secret),
                 Validation::Secret(name) => {
                     return Err(XdsError::Unsupported(format!(
                         "subject alternative names together with the validation context {name:?}"
@@ -370,7 +370,7 @@ fn certificate(secret: SdsSecretConfig) -> Result<Certificate, XdsError> {
 
 fn validation(secret: SdsSecretConfig) -> Result<Validation, XdsError> {
     match secret.sds_config.map(|source| source.config_source_specifier) {
-        None if secret.name == ROOTS_SECRET => Ok(Validation::Mesh(Peers::Any)),
+        None if secret.name == ROOTS_SECRET => Ok(Validation::Mesh(PeerMatcher::Any)),
         Some(Some(ConfigSourceSpecifier::Ads(_))) => Ok(Validation::Secret(secret.name.into())),
         _ => Err(XdsError::Unsupported(format!(
             "validation context {:?}, other than static \"ROOTCA\" or one from ADS,",
@@ -379,7 +379,7 @@ fn validation(secret: SdsSecretConfig) -> Result<Validation, XdsError> {
     }
 }
 
-fn peers(mut wire: CertificateValidationContext) -> Result<Peers, XdsError> {
+fn peers(mut wire: CertificateValidationContext) -> Result<PeerMatcher, XdsError> {
     let mut exact = Vec::new();
     let mut prefixes = Vec::new();
     for name in mem::take(&mut wire.match_typed_subject_alt_names) {
@@ -398,9 +398,9 @@ fn peers(mut wire: CertificateValidationContext) -> Result<Peers, XdsError> {
     exact.sort();
     exact.dedup();
     match (exact.is_empty(), prefixes.is_empty()) {
-        (true, true) => Ok(Peers::Any),
-        (false, true) => Ok(Peers::OneOf(exact)),
-        (true, false) => Ok(Peers::Prefixes(prefixes)),
+        (true, true) => Ok(PeerMatcher::Any),
+        (false, true) => Ok(PeerMatcher::OneOf(exact)),
+        (true, false) => Ok(PeerMatcher::Prefixes(prefixes)),
         (false, false) => Err(XdsError::Unsupported("both exact subject alternative names and prefixes".to_owned())),
     }
 }

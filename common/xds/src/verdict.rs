@@ -10,12 +10,13 @@ use types::rate::Charge;
 
 use crate::{
     Admission, AuditedRules, ConnectionInfo, Decision, DryRun, ExtAuthzCheck, FilterChain, FilterRequest, FilterState,
-    HttpConfig, Known, LocalReply, RequestView, ResponseFlags, Route, RouteTable, http_filters::MatchedRules,
+    HttpConfig, LocalReply, RecordedAttributes, RequestView, ResponseFlags, Route, RouteTable,
+    http_filters::MatchedRules,
 };
 
 /// What a proxy decides about a request or a connection.
 #[derive(Debug, Default)]
-pub struct Verdict {
+pub struct FilterChainResult {
     /// The route, after all filters.
     pub route: Option<Arc<Route>>,
     /// The local reply of the filter that has stopped it. For a connection, only its details are set.
@@ -32,78 +33,82 @@ pub struct Verdict {
     pub has_api_product: bool,
     /// The rate limits that count it.
     pub charges: Vec<Charge>,
-    /// Whether a filter was skipped, because its decision depends on what is not known.
-    pub is_undecided: bool,
+    /// Whether a filter was skipped, because its decision depends on an unrecorded attribute.
+    pub is_indeterminate: bool,
 }
 
 /// Finds the route of a normalized request, and runs the filters on it. `authority` chooses the virtual host.
-pub fn request_verdict(
+pub fn evaluate_request(
     config: &HttpConfig,
     (table, authority): (&RouteTable, &str),
     head: &mut Parts,
     connection: &ConnectionInfo,
-    known: Known,
-) -> Verdict {
+    recorded: RecordedAttributes,
+) -> FilterChainResult {
     let find = |head: &Parts| table.route_to(authority, &RequestView::new(head, connection)).cloned();
-    let mut verdict = Verdict { route: find(head), ..Verdict::default() };
+    let mut result = FilterChainResult { route: find(head), ..FilterChainResult::default() };
     head.extensions.insert(MatchedRules::default());
     for position in 0.. {
-        let route = verdict.route.clone();
+        let route = result.route.clone();
         let overrides = route.as_ref().map(|route| &route.filters);
         let Some(filter) = config.filters.of_route(overrides).nth(position) else { break };
         for operation in filter.header_mutation().into_iter().flat_map(|mutation| &mutation.request) {
             operation.apply(&mut head.headers);
         }
         let mut request = FilterRequest { head, connection, client: None };
-        if known != Known::Everything && filter.is_undecided(&request, known) {
-            verdict.is_undecided = true;
+        if recorded != RecordedAttributes::All && filter.is_indeterminate(&request, recorded) {
+            result.is_indeterminate = true;
             continue;
         }
         match filter.request(&mut request) {
             Decision::LocalReply(reply) if reply.flags != ResponseFlags::FAULT => {
-                verdict.reply = Some(reply);
+                result.reply = Some(reply);
                 break;
             }
             Decision::ExtAuthz(ExtAuthzCheck { authorizer, rule }) if !authorizer.is_dry_run => {
-                verdict.ext_authz.push(rule.unwrap_or_else(|| authorizer.cluster.name.clone()).to_string());
+                result.ext_authz.push(rule.unwrap_or_else(|| authorizer.cluster.name.clone()).to_string());
             }
-            Decision::ApiProducts(_) => verdict.has_api_product = true,
+            Decision::ApiProducts(_) => result.has_api_product = true,
             Decision::RateLimits(limits) => {
-                verdict.charges.extend(limits.of_request(&request, route.as_ref().map_or("", |route| &route.name)));
+                result.charges.extend(limits.of_request(&request, route.as_ref().map_or("", |route| &route.name)));
             }
-            Decision::ClearRouteCache => verdict.route = find(head),
+            Decision::ClearRouteCache => result.route = find(head),
             Decision::LocalReply(_) | Decision::ExtAuthz(_) | Decision::Continue | Decision::Delay(..) => {}
         }
     }
-    verdict.rules = head.extensions.remove::<MatchedRules>().unwrap_or_default().0;
-    verdict.dry_run = head.extensions.remove().map(|DryRun(details)| details);
+    result.rules = head.extensions.remove::<MatchedRules>().unwrap_or_default().0;
+    result.dry_run = head.extensions.remove().map(|DryRun(details)| details);
     let audited = head.extensions.remove::<AuditedRules>().unwrap_or_default().0;
-    verdict.auditing = audited.iter().map(ToString::to_string).collect();
-    verdict
+    result.auditing = audited.iter().map(ToString::to_string).collect();
+    result
 }
 
 /// Runs the network filters of a chain.
-pub fn connection_verdict(chain: &FilterChain, connection: &ConnectionInfo, known: Known) -> Verdict {
+pub fn evaluate_connection(
+    chain: &FilterChain,
+    connection: &ConnectionInfo,
+    recorded: RecordedAttributes,
+) -> FilterChainResult {
     let mut filter_state = FilterState::default();
-    let mut verdict = Verdict::default();
+    let mut result = FilterChainResult::default();
     for filter in &chain.filters {
-        if known != Known::Everything && filter.is_undecided(connection, known) {
-            verdict.is_undecided = true;
+        if recorded != RecordedAttributes::All && filter.is_indeterminate(connection, recorded) {
+            result.is_indeterminate = true;
             continue;
         }
         match filter.admits(connection, &mut filter_state) {
             Admission::Admitted => {}
-            Admission::Charged(charges) => verdict.charges.extend(charges),
+            Admission::Charged(charges) => result.charges.extend(charges),
             Admission::Denied => break,
             Admission::ExtAuthz(authorizer) => {
-                verdict.is_undecided |= known != Known::Everything;
-                verdict.ext_authz.push(authorizer.cluster.name.to_string());
+                result.is_indeterminate |= recorded != RecordedAttributes::All;
+                result.ext_authz.push(authorizer.cluster.name.to_string());
             }
         }
     }
     let denial = filter_state.denial();
-    verdict.reply = denial.map(|details| LocalReply { details: Some(details.into()), ..LocalReply::default() });
-    verdict.rules = filter_state.allowed_by.iter().map(ToString::to_string).collect();
-    verdict.auditing = filter_state.audited.iter().map(ToString::to_string).collect();
-    verdict
+    result.reply = denial.map(|details| LocalReply { details: Some(details.into()), ..LocalReply::default() });
+    result.rules = filter_state.allowed_by.iter().map(ToString::to_string).collect();
+    result.auditing = filter_state.audited.iter().map(ToString::to_string).collect();
+    result
 }

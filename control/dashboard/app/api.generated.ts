@@ -24,7 +24,7 @@ failedAttemptPercent: number,
 /**
  * The peaks in the time range. A request is waiting if it has had no response for five seconds.
  */
-activeRequests: number, waitingRequests: number, openConnections: number,
+activeRequests: number, hungRequests: number, openConnections: number,
 /**
  * Milliseconds; null without requests.
  */
@@ -216,7 +216,7 @@ connections: Array<number>, refusedConnections: Array<number>, receivedBytes: Ar
 /**
  * The peaks in each step.
  */
-openConnections: Array<number>, waitingRequests: Array<number>, };
+openConnections: Array<number>, hungRequests: Array<number>, };
 
 export type Neighbour = { namespace: string, name: string,
 /**

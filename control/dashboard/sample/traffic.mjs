@@ -21,7 +21,7 @@ export function stats(calls, time) {
     deniedPercent: mean("denied"),
     failedAttemptPercent: Math.min(100, mean("errors") * 1.2),
     activeRequests: Math.ceil((rate * mean("p50")) / 1000),
-    waitingRequests: 0,
+    hungRequests: 0,
     openConnections: open,
     p50Ms: rate ? mean("p50") : null,
     p99Ms: rate ? Math.max(...seen.map((one) => one.p50)) * 1.3 : null,
@@ -63,6 +63,6 @@ export function series(calls, until, seconds) {
     receivedBytes: ofTcp("requestBytesPerSecond"),
     sentBytes: ofTcp("responseBytesPerSecond"),
     openConnections: steps.map((one) => one.openConnections),
-    waitingRequests: steps.map((one) => one.waitingRequests),
+    hungRequests: steps.map((one) => one.hungRequests),
   };
 }

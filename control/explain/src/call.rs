@@ -13,7 +13,7 @@ use resources::{
     kinds::{gateway_api::GATEWAY_LABEL, workload_entry::WorkloadEntry},
 };
 use types::names::ClusterName;
-use xds::{Direction, Known, Routes, without_port};
+use xds::{Direction, RecordedAttributes, Routes, without_port};
 
 use crate::{
     proxies::{Proxies, ProxyXds, display_name, identity, replica_key, workload_name},
@@ -44,7 +44,7 @@ pub fn explain(
     states: &[ObservedProxy],
 ) -> Result<Vec<ExplainStep>, ExplainError> {
     let proxies = Proxies::new(compiled, reported, states);
-    let mut walk = Walk::new(&proxies, Known::Everything);
+    let mut walk = Walk::new(&proxies, RecordedAttributes::All);
     let address = Some(&request.address).filter(|text| !text.is_empty());
     let address = address.map(|text| text.parse().map_err(|_| malformed(text, "an IP address"))).transpose()?;
     if request.from.is_empty() {

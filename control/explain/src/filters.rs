@@ -10,7 +10,7 @@ use resources::{
     },
     selects,
 };
-use xds::{ConnectionInfo, Verdict};
+use xds::{ConnectionInfo, FilterChainResult};
 
 use crate::{
     proxies::{ProxyXds, display_name},
@@ -22,13 +22,13 @@ const UNMATCHED: &str = "rbac_access_denied_matched_policy[none]";
 
 impl Walk<'_> {
     /// False if a filter has stopped the call.
-    pub(crate) fn filters(&mut self, xds: &ProxyXds, verdict: &Verdict, connection: &ConnectionInfo) -> bool {
+    pub(crate) fn filters(&mut self, xds: &ProxyXds, result: &FilterChainResult, connection: &ConnectionInfo) -> bool {
         let name = display_name(&xds.proxy);
-        for rule in &verdict.ext_authz {
+        for rule in &result.ext_authz {
             let text = format!("{name} consults the ext_authz provider {}", provider(rule).unwrap_or(rule));
             self.step(Stage::Authorization, Outcome::Undecided, text, policy(rule));
         }
-        if let Some(reply) = &verdict.reply {
+        if let Some(reply) = &result.reply {
             match reply.details.as_deref() {
                 Some(details) => self.denied(xds, details, connection),
                 None if reply.status.is_success() => {
@@ -41,13 +41,13 @@ impl Walk<'_> {
             }
             return false;
         }
-        let rule = verdict.rules.first();
+        let rule = result.rules.first();
         let text = match rule {
             Some(rule) => format!("{name} allows it by {}", rule_text(rule)),
             None => format!("no policy of {name} denies it"),
         };
         self.step(Stage::Authorization, Outcome::Ok, text, rule.map(|rule| policy(rule)).unwrap_or_default());
-        for rule in &verdict.auditing {
+        for rule in &result.auditing {
             self.step(
                 Stage::Authorization,
                 Outcome::Ok,
@@ -55,15 +55,15 @@ impl Walk<'_> {
                 policy(rule),
             );
         }
-        if let Some(details) = &verdict.dry_run {
+        if let Some(details) = &result.dry_run {
             let text = format!("a dry-run policy of {name} would deny it");
             self.step(Stage::Authorization, Outcome::Warning, text, policy(details));
         }
-        if verdict.has_api_product {
+        if result.has_api_product {
             let text = format!("{name} checks the API key, if an ApiProduct covers the request");
             self.step(Stage::Authentication, Outcome::Undecided, text, String::new());
         }
-        for charge in &verdict.charges {
+        for charge in &result.charges {
             let dry_run = if charge.enforcement.is_dry_run { " (dry run)" } else { "" };
             let resource = charge.limit.replacen("ratelimit/", "RateLimit ", 1);
             self.step(Stage::Limits, Outcome::Ok, format!("{name} admits {}{dry_run}", charge.rate.text()), resource);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::{Compiled, Proxy, ProxyConfig, ResourceType, Role};
 use proto::mesh::{AffectedCall, ProxyCalls, ReportedCall, affected_call::Effect, explain_step::Stage};
 use types::{SpiffeId, names::ClusterName};
-use xds::{Direction, Known};
+use xds::{Direction, RecordedAttributes};
 
 use crate::{
     endpoints::cluster_text,
@@ -124,7 +124,10 @@ fn compare(sides: &[Proxies<'_>; 2], proxy: &Proxy, call: &ReportedCall) -> Opti
 
 /// Sends a call to the proxy that has reported it.
 fn replay(proxies: &Proxies<'_>, xds: &ProxyXds, call: &ReportedCall) -> Explanation {
-    let mut walk = Walk::new(proxies, if call.lacks_details() { Known::Connection } else { Known::RequestLine });
+    let mut walk = Walk::new(
+        proxies,
+        if call.lacks_details() { RecordedAttributes::Connection } else { RecordedAttributes::RequestLine },
+    );
     walk.observed_cluster = Some(&*call.cluster).filter(|cluster| !cluster.is_empty());
     let of_cluster = match ClusterName::parse(&call.cluster) {
         Some(ClusterName::Outbound { port, host, .. }) => Some(format!("{host}:{port}")),
@@ -167,8 +170,10 @@ fn replay(proxies: &Proxies<'_>, xds: &ProxyXds, call: &ReportedCall) -> Explana
 fn affected(proxy: &Proxy, call: &ReportedCall, (effect, reason, resource): Finding) -> AffectedCall {
     let own = display_name(proxy);
     let client = SpiffeId::parse(&call.principal).ok();
-    let client =
-        client.as_ref().and_then(SpiffeId::account).map(|(namespace, account)| format!("{namespace}/{account}"));
+    let client = client
+        .as_ref()
+        .and_then(SpiffeId::service_account)
+        .map(|(namespace, account)| format!("{namespace}/{account}"));
     let named = [&call.destination, &call.authority].into_iter().find(|name| !name.is_empty()).cloned();
     let (from, to) = if call.inbound {
         (client.unwrap_or_else(|| "(no identity)".to_owned()), own)

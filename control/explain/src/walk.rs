@@ -22,9 +22,9 @@ use types::{
     names::{BLOCK_ALL_ROUTE, CANNOT_LISTEN, ClusterName, HTTP_PROXY_ROUTES, OTHER_PORTS_HOST},
 };
 use xds::{
-    Action, ConnectionInfo, Direction, DownstreamTls, FilterChain, Forward, HttpConfig, InspectedConnection, Known,
-    ListenerConfig, RequestView, Route, Routes, TerminalFilter, TransportProtocol, URI_BYTES_MAX, XdsError,
-    without_port,
+    Action, ConnectionInfo, Direction, DownstreamTls, FilterChain, Forward, HttpConfig, InspectedConnection,
+    ListenerConfig, RecordedAttributes, RequestView, Route, Routes, TerminalFilter, TransportProtocol, URI_BYTES_MAX,
+    XdsError, without_port,
 };
 
 use crate::proxies::{Proxies, ProxyXds, Table, display_name};
@@ -82,7 +82,7 @@ pub(crate) struct Explanation {
 /// One call on its way.
 pub(crate) struct Walk<'a> {
     pub(crate) proxies: &'a Proxies<'a>,
-    pub(crate) known: Known,
+    pub(crate) recorded: RecordedAttributes,
     /// The cluster that the first proxy was seen to choose. It counts if the route is undecided.
     pub(crate) observed_cluster: Option<&'a str>,
     /// The address of the first caller.
@@ -95,10 +95,10 @@ pub(crate) struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    pub(crate) fn new(proxies: &'a Proxies<'a>, known: Known) -> Self {
+    pub(crate) fn new(proxies: &'a Proxies<'a>, recorded: RecordedAttributes) -> Self {
         Self {
             proxies,
-            known,
+            recorded,
             observed_cluster: None,
             address: Ipv4Addr::UNSPECIFIED.into(),
             host: String::new(),
@@ -163,7 +163,7 @@ impl<'a> Walk<'a> {
         let is_blocked = route.is_some_and(|route| &*route.name == BLOCK_ALL_ROUTE);
         let is_unknown = table.virtual_hosts.get(virtual_host).is_none_or(|host| host.domains == ["*"]);
         // No DNS server outside the mesh knows a single label.
-        let is_short = !name.contains(['.', ':']) && name != "localhost" && self.known == Known::Everything;
+        let is_short = !name.contains(['.', ':']) && name != "localhost" && self.recorded == RecordedAttributes::All;
         // Nor does it know a Service that the sidecar does not import, unless it is the DNS server of Kubernetes.
         let is_hidden = xds.proxy.pod.is_none() && host.is_some_and(|host| host.id().kind == Kind::Service);
         if !(is_blocked || is_unknown && (is_short || is_hidden)) {
@@ -235,7 +235,7 @@ impl<'a> Walk<'a> {
     ) -> bool {
         let observed = self.observed_cluster.take();
         let view = RequestView::new(head, connection);
-        if self.known == Known::Everything || !table.routes.is_undecided(authority, &view, self.known) {
+        if self.recorded == RecordedAttributes::All || !table.routes.is_indeterminate(authority, &view, self.recorded) {
             return false;
         }
         let host = table.routes.virtual_host_name(authority).and_then(|name| table.virtual_hosts.get(name));
@@ -356,13 +356,13 @@ impl<'a> Walk<'a> {
         request: Option<&Parts>,
         is_own: bool,
     ) {
-        let verdict = xds::connection_verdict(chain, connection, self.known);
-        if verdict.is_undecided {
+        let result = xds::evaluate_connection(chain, connection, self.recorded);
+        if result.is_indeterminate {
             let identity = connection.peer_identity.clone();
             self.explanation.undecided.push(Undecided::Filters(resource.body.clone(), identity, None));
         }
         let has_filters = !chain.filters.is_empty() || chain.http().is_none() && !is_own;
-        if has_filters && !self.filters(xds, &verdict, connection) {
+        if has_filters && !self.filters(xds, &result, connection) {
             return;
         }
         match (&chain.terminal, request) {
@@ -410,20 +410,20 @@ impl<'a> Walk<'a> {
             }
         };
         let authority = RequestView::new(&head, connection).authority.to_owned();
-        let verdict = xds::request_verdict(config, (routes, &authority), &mut head, connection, self.known);
-        if verdict.is_undecided {
+        let result = xds::evaluate_request(config, (routes, &authority), &mut head, connection, self.recorded);
+        if result.is_indeterminate {
             let target = Some(format!("{authority}{}", head.uri));
             let filters = Undecided::Filters(resource.body.clone(), connection.peer_identity.clone(), target);
             self.explanation.undecided.push(filters);
         }
-        if !self.filters(xds, &verdict, connection)
+        if !self.filters(xds, &result, connection)
             || table.is_some_and(|table| self.follow_observed(xds, table, &authority, &head, connection))
         {
             return;
         }
         // What one proxy has verified, the next one does not know.
         head.extensions.clear();
-        self.route(xds, verdict.route.as_deref(), Some(head), None);
+        self.route(xds, result.route.as_deref(), Some(head), None);
     }
 
     /// The step for a route. `head`: the request that it has matched. A connection has none, but may carry a `tunnelled` one.

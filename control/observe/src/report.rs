@@ -218,7 +218,7 @@ pub(crate) fn unix_time() -> Duration {
 
 /// A proxy's own workload. Its account is that of the certificate, whatever the report claims.
 pub(crate) fn own_peer(account: &SpiffeId, workload: TrafficPeer) -> TrafficPeer {
-    let account = account.account();
+    let account = account.service_account();
     let (namespace, service_account) =
         account.map(|(namespace, account)| (namespace.to_string(), account.to_string())).unwrap_or_default();
     TrafficPeer { namespace, service_account, service: String::new(), cluster: String::new(), ..truncated(workload) }

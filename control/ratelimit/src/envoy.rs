@@ -10,7 +10,7 @@ use std::sync::Arc;
 use config::{ApiConfig, Compiled};
 use control::caller;
 use http::{HeaderMap, HeaderName, request::Parts};
-use limiter::{Denial, Verdict};
+use limiter::{Denial, RateLimitDecision};
 use proto::{
     envoy::{
         config::core::v3::{HeaderValue, HeaderValueOption, address::Address, header_value_option::HeaderAppendAction},
@@ -260,7 +260,7 @@ fn text(text: impl Into<String>) -> Value {
     Value { kind: Some(Kind::StringValue(text.into())) }
 }
 
-fn header_values(verdict: &Verdict) -> impl Iterator<Item = HeaderValue> {
+fn header_values(verdict: &RateLimitDecision) -> impl Iterator<Item = HeaderValue> {
     verdict.headers().map(|(name, number)| header(name, number.to_string()))
 }
 

@@ -204,13 +204,13 @@ impl MemberState {
 
 /// Whether a gateway may charge the API clients of a namespace. An editor can run a gateway, and must not exhaust the quotas of others.
 fn is_trusted(gateway: &SpiffeId, namespace: &str, compiled: &Compiled) -> bool {
-    gateway.account().is_some_and(|(own, _)| own.as_str() == namespace) || !has_editors(gateway, compiled)
+    gateway.service_account().is_some_and(|(own, _)| own.as_str() == namespace) || !has_editors(gateway, compiled)
 }
 
 /// The users of a Kubernetes namespace count as its editors.
 fn has_editors(workload: &SpiffeId, compiled: &Compiled) -> bool {
     let snapshot = &compiled.snapshot;
-    workload.account().is_none_or(|(own, _)| {
+    workload.service_account().is_none_or(|(own, _)| {
         snapshot.all_in::<EditorGrant>(own.as_str()).next().is_some() || has_untrusted_gateways(snapshot, own.as_str())
     })
 }
@@ -226,7 +226,7 @@ impl rate_limits_server::RateLimits for RateLimitService {
         if request.buckets.len() > LEASES_PER_CALL_MAX {
             return Err(Status::invalid_argument(format!("a call has at most {LEASES_PER_CALL_MAX} buckets")));
         }
-        if caller.has_account(SYSTEM_NAMESPACE, "server") {
+        if caller.has_service_account(SYSTEM_NAMESPACE, "server") {
             return self.0.coordinator.lease(request, false).await.map(Response::new);
         }
         let _slot = self.0.call_slots(&caller).acquire_owned().await;

@@ -299,7 +299,7 @@ impl<F: XdsVariant> Connection<F> {
             }
         }
         let mut proxy = Proxy::of_node(node).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if !self.peer().has_account(&proxy.namespace, &proxy.service_account) {
+        if !self.peer().has_service_account(&proxy.namespace, &proxy.service_account) {
             let account = format!("{}/{}", proxy.namespace, proxy.service_account);
             let text = format!("the node claims {account}, but the certificate belongs to {}", self.peer());
             return Err(Status::permission_denied(text));

@@ -19,7 +19,7 @@ pub(super) async fn revision(
     certificate: Option<IssuedCertificate>,
 ) -> Result<Revision, Status> {
     let pod = certificate.as_ref().and_then(|certificate| {
-        let (namespace, account) = certificate.spiffe_id.account()?;
+        let (namespace, account) = certificate.spiffe_id.service_account()?;
         let name = entry_name(certificate.labels.get(NAME_LABEL)?, account.as_str());
         Some((Id::new(Kind::WorkloadEntry, namespace.as_str(), &name), certificate.labels.get(UID_LABEL)?))
     });

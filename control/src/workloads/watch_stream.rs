@@ -40,7 +40,7 @@ impl Watchers {
     }
 
     fn subscribe(&self, proxy: &SpiffeId) -> watch::Receiver<()> {
-        let namespace = proxy.account().map(|(namespace, _)| namespace.to_string()).unwrap_or_default();
+        let namespace = proxy.service_account().map(|(namespace, _)| namespace.to_string()).unwrap_or_default();
         let mut namespaces = self.0.lock();
         if !namespaces.contains_key(&namespace) {
             namespaces.retain(|_, streams| !streams.is_closed());

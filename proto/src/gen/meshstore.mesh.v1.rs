@@ -3541,7 +3541,7 @@ pub struct Traffic {
     pub active_requests: u64,
     /// Active requests that have had no response for five seconds or more.
     #[prost(uint64, tag = "22")]
-    pub waiting_requests: u64,
+    pub hung_requests: u64,
     /// The age of the oldest of these.
     #[prost(uint64, tag = "23")]
     pub longest_wait_micros: u64,

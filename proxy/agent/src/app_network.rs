@@ -76,7 +76,7 @@ impl AppNetwork {
     }
 
     /// Whether this port would be refused if the application bound it to loopback.
-    pub(crate) fn hides_loopback(&self, port: u16) -> bool {
+    pub(crate) fn blocks_loopback_port(&self, port: u16) -> bool {
         let route = self.0.as_ref().and_then(|workload| workload.route_to(port));
         route.is_some_and(|route| !route.publishes_loopback)
     }

@@ -44,7 +44,7 @@ enum Failure {
     #[error("port {port}: {source}")]
     Io { port: u16, source: io::Error },
     #[error("port {port} {source}")]
-    Probe { port: u16, source: probe::Failure },
+    Probe { port: u16, source: probe::ProbeFailure },
     #[error("no response within {0:?}")]
     Timeout(Duration),
 }
@@ -188,7 +188,7 @@ impl HealthChecker {
             Ok(())
         } else if !addresses().any(|ip| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST) {
             Err(Failure::Refused { port })
-        } else if self.app.hides_loopback(port) {
+        } else if self.app.blocks_loopback_port(port) {
             Err(Failure::LoopbackOnly(LoopbackOnly(port)))
         } else {
             Ok(())
@@ -197,7 +197,7 @@ impl HealthChecker {
 
     /// Fails if callers would not reach a port that a probe reaches.
     async fn check_published(&self) -> Result<(), Failure> {
-        for port in self.app_ports.iter().filter(|port| self.app.hides_loopback(**port)) {
+        for port in self.app_ports.iter().filter(|port| self.app.blocks_loopback_port(**port)) {
             self.connect_as_caller(*port).await.err().filter(Failure::is_loopback_only).map_or(Ok(()), Err)?;
         }
         Ok(())

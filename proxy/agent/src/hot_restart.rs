@@ -122,7 +122,7 @@ impl HotRestart {
     /// The parent process's file descriptors of this name, or else those that `open` returns.
     ///
     /// # Errors
-    /// That of `open`, or the process is out of file descriptors.
+    /// The error of `open`, or the process is out of file descriptors.
     pub fn open_all<T>(&self, name: &str, open: impl FnOnce() -> io::Result<Vec<T>>) -> io::Result<Vec<T>>
     where
         T: From<OwnedFd> + Into<OwnedFd>,

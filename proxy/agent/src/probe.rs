@@ -25,7 +25,7 @@ const RESPONSE_BYTES_MAX: u16 = 16 << 10;
 
 /// Why a check failed. Each message follows the name of what was checked.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum ProbeFailure {
     /// The connection has failed.
     #[error("cannot be reached: {0}")]
     Io(#[from] io::Error),
@@ -67,13 +67,13 @@ pub async fn run(
     method: &CheckMethod,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     scheme: Scheme,
-) -> Result<(), Failure> {
+) -> Result<(), ProbeFailure> {
     let uri = Uri::builder().scheme(scheme);
     match method {
         CheckMethod::Tcp { send, expect } => send_and_expect(io, send, expect).await,
         CheckMethod::Http(check) => {
             let status = exchange(io, get(check, uri)?, |response| std::future::ready(response.status())).await?;
-            if check.passes(status) { Ok(()) } else { Err(Failure::Status(status)) }
+            if check.passes(status) { Ok(()) } else { Err(ProbeFailure::Status(status)) }
         }
         CheckMethod::Grpc { authority, service } => {
             let request =
@@ -83,13 +83,13 @@ pub async fn run(
                     .header(header::TE, "trailers")
                     .header(header::USER_AGENT, USER_AGENT)
                     .body(Full::new(grpc::frame(&HealthCheckRequest { service: service.clone() })))?;
-            if exchange(io, request, is_serving).await? { Ok(()) } else { Err(Failure::NotServing) }
+            if exchange(io, request, is_serving).await? { Ok(()) } else { Err(ProbeFailure::NotServing) }
         }
     }
 }
 
 /// Makes one check of the proxy's own workload. As the kubelet, it does not verify the certificate of an HTTPS server.
-pub async fn run_on_workload(method: &CheckMethod, tcp: TcpStream, is_https: bool) -> Result<(), Failure> {
+pub async fn run_on_workload(method: &CheckMethod, tcp: TcpStream, is_https: bool) -> Result<(), ProbeFailure> {
     if !is_https {
         return run(method, tcp, Scheme::HTTP).await;
     }
@@ -102,14 +102,14 @@ async fn send_and_expect(
     mut io: impl AsyncRead + AsyncWrite + Unpin,
     send: &[u8],
     expect: &[u8],
-) -> Result<(), Failure> {
+) -> Result<(), ProbeFailure> {
     io.write_all(send).await?;
     io.flush().await?;
     let mut io = io.take(RESPONSE_BYTES_MAX.into());
     let mut response = Vec::new();
     while memchr::memmem::find(&response, expect).is_none() {
         if io.read_buf(&mut response).await? == 0 {
-            return Err(Failure::PayloadMismatch);
+            return Err(ProbeFailure::PayloadMismatch);
         }
     }
     Ok(())
@@ -175,6 +175,6 @@ mod tests {
         let parts = tokio::io::join(b"+PO".chain(&b"NG\r\n"[..]), tokio::io::sink());
         assert!(run(&check, parts, Scheme::HTTP).await.is_ok());
         let endless = tokio::io::join(tokio::io::repeat(b'-'), tokio::io::sink());
-        assert!(matches!(run(&check, endless, Scheme::HTTP).await, Err(Failure::PayloadMismatch)));
+        assert!(matches!(run(&check, endless, Scheme::HTTP).await, Err(ProbeFailure::PayloadMismatch)));
     }
 }

@@ -18,7 +18,7 @@ use xds::{CheckMethod, HttpCheck};
 use crate::{
     app_network::AppNetwork,
     health::authority,
-    probe::{self, Failure, ResultStreak},
+    probe::{self, ProbeFailure, ResultStreak},
     problems::{ProblemSource, Problems},
 };
 
@@ -59,7 +59,7 @@ impl Readiness {
         loop {
             sleep_until(next).await;
             next = Instant::now() + seconds(probe.period_seconds.max(1));
-            let outcome = timeout(limit, self.attempt(&probe)).await.unwrap_or(Err(Failure::Timeout(limit)));
+            let outcome = timeout(limit, self.attempt(&probe)).await.unwrap_or(Err(ProbeFailure::Timeout(limit)));
             let problem =
                 outcome.err().map(|failure| format!("the readiness probe fails: {} {failure}", probe.address));
             let passes = problem.is_none();
@@ -72,7 +72,7 @@ impl Readiness {
         }
     }
 
-    async fn attempt(&self, probe: &Probe) -> Result<(), Failure> {
+    async fn attempt(&self, probe: &Probe) -> Result<(), ProbeFailure> {
         let address: SocketAddr = probe.address.parse().map_err(io::Error::other)?;
         let method = method(probe, address)?;
         let tcp = self.app.connect_probe(address).await?;

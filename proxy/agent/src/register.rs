@@ -80,17 +80,17 @@ impl Registration {
         let app = AppNetwork::new(&self.config);
         let readiness = Readiness { app, problems: self.problems.clone(), ready };
         let role = self.config.role;
-        let end = tokio::select! {
+        let result = tokio::select! {
             never = Box::pin(readiness.run(self.probes.clone())) => match never {},
             never = self.report_started_while_disconnected() => match never {},
-            end = self.register(&is_ready, stop.clone()) => end,
+            result = self.register(&is_ready, stop.clone()) => result,
         };
-        if let (Err(rejection), Role::Gateway) = (&end, role) {
+        if let (Err(rejection), Role::Gateway) = (&result, role) {
             tracing::warn!(error = rejection.message(), "the gateway is not registered, so no Service can select it");
             stop.cancelled().await;
             return Ok(0);
         }
-        end
+        result
     }
 
     async fn register(&self, ready: &watch::Receiver<bool>, stop: CancellationToken) -> Result<i64, Status> {

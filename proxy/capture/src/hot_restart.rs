@@ -26,7 +26,7 @@ use tokio::{
 
 use self::{
     launcher::NewProcess,
-    reload::{ReloadListener, ReloadRequest, Reloaded},
+    reload::{ReloadListener, ReloadRequest, ReloadSummary},
 };
 use crate::fd_passing::{into_async, pair, parent_socket, receive, receive_named, send, send_named};
 
@@ -63,7 +63,7 @@ impl HotRestarter {
         Self::new(env::args_os().skip(1).collect(), Some(signals)).await
     }
 
-    /// The same for `meshstore run`. With `arguments`, the binary runs only the proxy.
+    /// As [`Self::open`], for `meshstore run`. With `arguments`, the binary runs only the proxy.
     pub async fn open_for_program(arguments: Vec<OsString>) -> anyhow::Result<Self> {
         Self::new(arguments, None).await
     }
@@ -143,7 +143,7 @@ impl HotRestarter {
         }
     }
 
-    async fn replace(&self, egress: Option<&Egress>) -> anyhow::Result<Reloaded> {
+    async fn replace(&self, egress: Option<&Egress>) -> anyhow::Result<ReloadSummary> {
         let save_names = || egress.map_or(Ok(()), Egress::save_names).context("cannot save the resolved names");
         save_names()?;
         let mut files = self.hot_restart.files()?;
@@ -170,7 +170,7 @@ impl HotRestarter {
         if evicted > 0 {
             tracing::warn!(max = PREDECESSORS_MAX, "too many replaced processes, the oldest closes its connections");
         }
-        Ok(Reloaded { old_version: VERSION.to_owned(), new_version, proxy_pid: pid })
+        Ok(ReloadSummary { old_version: VERSION.to_owned(), new_version, proxy_pid: pid })
     }
 
     /// Starts the new process, and returns it with its version when it is ready.

@@ -28,10 +28,10 @@ pub use host_capture::{FailClosedRules, Rules};
 pub use host_network::{host_route, uid_of};
 pub use hot_restart::{
     HotRestarter,
-    reload::{Reloaded, RunningProxy},
+    reload::{ReloadSummary, RunningProxy},
 };
 pub use reserved_port::{default_port, port_candidates, reserve_port};
 pub use run::{
-    Launch, NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramUser, check_support, run, run_proxy_only,
+    NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramSpec, ProgramUser, check_support, run, run_proxy_only,
 };
 pub use subprocess::HELPER_COMMAND;

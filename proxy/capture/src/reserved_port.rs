@@ -29,7 +29,7 @@ pub fn port_candidates(preferred: Option<u16>) -> impl Iterator<Item = u16> {
 /// Reserves the first of these ports that is free. No other proxy chooses it while `hot_restart` exists.
 ///
 /// # Errors
-/// That of the last candidate.
+/// The error of the last candidate.
 pub fn reserve_port(hot_restart: &HotRestart, bind: IpAddr, candidates: impl Iterator<Item = u16>) -> io::Result<u16> {
     let take = |port| {
         let number = TcpListener::bind((bind, port))?.local_addr()?.port();

@@ -14,7 +14,7 @@ use std::{
 
 use agent::{
     AppNetwork, Config, PodProbe, Role, Servers,
-    probe::{self, Failure},
+    probe::{self, ProbeFailure},
 };
 use futures_util::FutureExt;
 use http::{HeaderMap, Request, StatusCode, header::USER_AGENT, uri::Authority};
@@ -134,7 +134,7 @@ impl StatusPort {
             return has_passed;
         }
         let outcome = timeout(probe.timeout, self.run(probe, headers)).await;
-        let outcome = outcome.unwrap_or(Err(Failure::Timeout(probe.timeout)));
+        let outcome = outcome.unwrap_or(Err(ProbeFailure::Timeout(probe.timeout)));
         if let Err(failure) = &outcome
             && last.is_none_or(|(_, has_passed)| has_passed)
         {
@@ -144,7 +144,7 @@ impl StatusPort {
         outcome.is_ok()
     }
 
-    async fn run(&self, probe: &PodProbe, headers: &HeaderMap) -> Result<(), Failure> {
+    async fn run(&self, probe: &PodProbe, headers: &HeaderMap) -> Result<(), ProbeFailure> {
         let (tcp, authority) = match &probe.host {
             Some(host) => (TcpStream::connect((host.as_str(), probe.port)).await?, format!("{host}:{}", probe.port)),
             None => (

@@ -111,9 +111,9 @@ impl Client {
     /// Applies the control plane's updates until `stop`.
     pub(crate) async fn run(mut self, mut connections: ServerConnections, stop: CancellationToken) {
         while let Some(connection) = self.apply_while(connections.next(), &stop).await {
-            let end = session::run(&mut self, &connection, &stop).await;
+            let result = session::run(&mut self, &connection, &stop).await;
             self.shared.telemetry.gauges.xds_connected.set(false);
-            match end {
+            match result {
                 Ok(()) => break,
                 // The agent logs why it has left the member.
                 Err(session::SessionError::Lost) => {}

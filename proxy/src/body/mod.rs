@@ -196,7 +196,7 @@ impl Body for ClientBody {
 }
 
 /// A request's body, which fails after an idle timeout.
-pub(crate) struct Upload {
+pub(crate) struct StreamingBody {
     body: ClientBody,
     /// What was read before the body is sent, and whether nothing follows.
     read_ahead: VecDeque<Frame<Bytes>>,
@@ -206,15 +206,15 @@ pub(crate) struct Upload {
     /// `None`: no timeout.
     idle_timeout: Option<Duration>,
     idle_timer: Option<Pin<Box<Sleep>>>,
-    /// Only of a gRPC request.
+    /// Counts the messages of a gRPC request.
     messages: Option<GrpcMessages>,
-    /// Only of a `grpc-web-text` request.
+    /// Decodes the body of a `grpc-web-text` request.
     base64: Option<Box<Base64Decoder>>,
     /// One for each mirror that keeps up.
     mirrors: Vec<Tee>,
 }
 
-impl Upload {
+impl StreamingBody {
     /// `idle_timeout` does not apply to gRPC, whose streams may be idle for any time.
     pub(crate) fn new(body: ClientBody, body_stats: Arc<BodyStats>, idle_timeout: Duration, grpc: bool) -> Self {
         let idle_timeout = (!grpc).then_some(idle_timeout);
@@ -322,7 +322,7 @@ impl Upload {
     }
 }
 
-impl Body for Upload {
+impl Body for StreamingBody {
     type Data = Bytes;
     type Error = BodyError;
 
@@ -368,7 +368,7 @@ pub(crate) enum RequestBody {
     Empty,
     /// From the proxy itself.
     Full(Bytes),
-    Streaming(Box<Upload>),
+    Streaming(Box<StreamingBody>),
     /// Kept, up to a limit, for another attempt.
     Replay(Replay),
     /// For a mirror.

@@ -14,7 +14,7 @@ use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
-use super::{BodyError, Upload};
+use super::{BodyError, StreamingBody};
 
 /// The body as one attempt reads it.
 pub(crate) struct Replay {
@@ -25,7 +25,7 @@ pub(crate) struct Replay {
 }
 
 struct ReplayBuffer {
-    body: Upload,
+    body: StreamingBody,
     attempt: u32,
     buffered: Vec<Bytes>,
     trailers: Option<HeaderMap>,
@@ -35,7 +35,7 @@ struct ReplayBuffer {
 }
 
 impl Replay {
-    pub(crate) fn new(body: Upload, bytes_max: usize) -> Self {
+    pub(crate) fn new(body: StreamingBody, bytes_max: usize) -> Self {
         let shared = ReplayBuffer {
             body,
             attempt: 0,

@@ -11,7 +11,7 @@ use super::CaptureState;
 use crate::{
     downstream::Destination,
     resolve::HostFailure,
-    tcp::{self, Attempt},
+    tcp::{self, ConnectAttempt},
     upstream::{Cluster, Endpoint},
     worker::ProxyShared,
 };
@@ -215,13 +215,17 @@ impl CapturedRoutes<'_> {
     }
 
     /// Connects to the server of a connection that carries no HTTP.
-    pub(crate) async fn connect(self, destination: &Destination) -> Attempt {
+    pub(crate) async fn connect(self, destination: &Destination) -> ConnectAttempt {
         self.connect_to(self.cluster(destination).await, destination).await
     }
 
-    pub(super) async fn connect_to(self, cluster: Result<Arc<Cluster>, tcp::Failure>, to: &Destination) -> Attempt {
+    pub(super) async fn connect_to(
+        self,
+        cluster: Result<Arc<Cluster>, tcp::Failure>,
+        to: &Destination,
+    ) -> ConnectAttempt {
         let instance = cluster.as_ref().ok().and_then(|cluster| to.instance_in(&cluster.config.name));
-        Attempt::connect(cluster, instance, self.client).await
+        ConnectAttempt::connect(cluster, instance, self.client).await
     }
 
     /// The cluster of such a connection.

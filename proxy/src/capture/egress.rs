@@ -11,14 +11,14 @@ use super::{
 };
 use crate::{
     downstream::{Destination, Downstream, Instance},
-    tcp::{self, Attempt, Failure},
+    tcp::{self, ConnectAttempt, Failure},
     upstream::ConnectFailure,
     worker::ProxyShared,
 };
 
 /// The outcome of an outbound `connect` of the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Handshake {
+pub enum ConnectDecision {
     /// The proxy accepts it.
     Accept,
     /// It is refused.
@@ -61,28 +61,28 @@ pub struct Egress {
 
 impl Egress {
     /// Connects to the server before the application's `connect` returns, so that it fails where it would without the mesh.
-    pub async fn handshake(&self, client: SocketAddr, server: SocketAddr) -> Handshake {
+    pub async fn handshake(&self, client: SocketAddr, server: SocketAddr) -> ConnectDecision {
         let Self { shared, state } = self;
         // The application does not listen there yet. On the host, its own sidecar does.
         if state.own_ports.contains(&server) {
-            return Handshake::Refuse;
+            return ConnectDecision::Refuse;
         }
-        let Some(listener) = state.listener.load_full() else { return Handshake::Accept };
+        let Some(listener) = state.listener.load_full() else { return ConnectDecision::Accept };
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
         let destination = routes.named(&state.destination(shared, server), None).await;
-        let Some(attempt) = attempt_early(routes, &destination).await else { return Handshake::Accept };
+        let Some(attempt) = preconnect(routes, &destination).await else { return ConnectDecision::Accept };
         let handshake = match attempt.failure() {
             None => {
                 state.preconnected.lock().insert((client, server), (Instant::now(), attempt));
-                return Handshake::Accept;
+                return ConnectDecision::Accept;
             }
-            Some(Failure::Connect(ConnectFailure::Timeout)) => Handshake::Ignore,
+            Some(Failure::Connect(ConnectFailure::Timeout)) => ConnectDecision::Ignore,
             Some(Failure::Connect(ConnectFailure::Io(error))) => match Unreachable::of(error) {
-                None | Some(Unreachable::Port) => Handshake::Refuse,
-                Some(what) => Handshake::Unreachable(what),
+                None | Some(Unreachable::Port) => ConnectDecision::Refuse,
+                Some(what) => ConnectDecision::Unreachable(what),
             },
-            Some(_) => Handshake::Refuse,
+            Some(_) => ConnectDecision::Refuse,
         };
         let is_request = state.has_sent_http(&destination);
         let downstream = Downstream {
@@ -135,7 +135,7 @@ impl Egress {
 
 /// The attempt that decides a handshake. `None` if the proxy accepts it without a connection to the server: each HTTP request has
 /// its own route, and for workloads it is enough that a sidecar is reachable.
-async fn attempt_early(routes: CapturedRoutes<'_>, destination: &Destination) -> Option<Attempt> {
+async fn preconnect(routes: CapturedRoutes<'_>, destination: &Destination) -> Option<ConnectAttempt> {
     let may_be_http = !routes.is_opaque(destination).await && !routes.is_closed_port(destination).await;
     if may_be_http {
         routes.backends(destination).await?;
@@ -157,5 +157,5 @@ async fn attempt_early(routes: CapturedRoutes<'_>, destination: &Destination) ->
         return Some(routes.connect_to(Ok(first), destination).await);
     }
     let (address, failure) = routes.state.reachable.check(endpoints).await.err()?;
-    Some(Attempt::failed(first, address, failure))
+    Some(ConnectAttempt::failed(first, address, failure))
 }

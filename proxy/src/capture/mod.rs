@@ -43,11 +43,11 @@ use self::{names::MeshNames, reachability::ReachableSidecars};
 use crate::{
     downstream::{Destination, Instance},
     resolve::Resolver,
-    tcp::Attempt,
+    tcp::ConnectAttempt,
     worker::ProxyShared,
 };
 
-pub use self::egress::{Egress, Handshake, Unreachable};
+pub use self::egress::{ConnectDecision, Egress, Unreachable};
 pub(crate) use self::{
     destination::{CapturedRoutes, RequestedName, original_dst_cluster},
     dns::serve_dns,
@@ -85,10 +85,10 @@ pub(crate) struct CaptureState {
     /// The authorities of the services that the application has sent HTTP/1.1 to.
     http_destinations: Cache<Arc<str>, ()>,
     reachable: ReachableSidecars,
-    /// That of the listener for the application's connections.
+    /// The HTTP configuration of the listener for the application's connections.
     listener: ArcSwapOption<HttpConfig>,
     /// By the address of the application's socket, and its destination.
-    preconnected: Mutex<HashMap<(SocketAddr, SocketAddr), (Instant, Attempt)>>,
+    preconnected: Mutex<HashMap<(SocketAddr, SocketAddr), (Instant, ConnectAttempt)>>,
 }
 
 impl CaptureState {
@@ -213,7 +213,7 @@ impl CaptureState {
     }
 
     /// The connection to the server that was opened during the handshake of the application's.
-    pub(crate) fn take_preconnected(&self, client: SocketAddr, server: SocketAddr) -> Option<Attempt> {
+    pub(crate) fn take_preconnected(&self, client: SocketAddr, server: SocketAddr) -> Option<ConnectAttempt> {
         let (_, attempt) = self.preconnected.lock().remove(&(client, server))?;
         Some(attempt.adopt())
     }

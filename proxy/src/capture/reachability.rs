@@ -22,7 +22,7 @@ use tokio::{
 
 use crate::upstream::{ConnectFailure, Endpoint};
 
-/// Of more endpoints, a sample of this size decides.
+/// The most endpoints that are probed. Beyond that, a sample of this size decides.
 const ENDPOINTS_MAX: usize = 32;
 /// Each probe starts this long after the one before, as in RFC 8305. So a healthy service gets only one.
 const PROBE_DELAY: Duration = Duration::from_millis(10);

@@ -65,7 +65,7 @@ pub(super) fn start(config: &Config, dir: &Path, credentials: Credentials, tasks
     let _removed = fs::remove_file(&path);
     let listener = UnixListener::bind(path)?;
     let (admitted, connections) = mpsc::channel(QUEUE_MAX);
-    let users = LocalUsers::named(config).with_owners();
+    let users = LocalUsers::named(config).with_root_and_own_user();
     let warnings = RateLimiter::new(1, Duration::from_mins(1), 1).into();
     tasks.spawn("envoy-checks", serve(listener, ConnectionChecks { credentials, users, admitted, warnings }));
     tasks.spawn("envoy-connections", enforce(connections));

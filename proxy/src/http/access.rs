@@ -25,7 +25,7 @@ use super::{
 pub(super) struct RequestAuthorization {
     versions: ConnectionVersions,
     needs_waker: bool,
-    /// That of the filters that the request has passed last.
+    /// The version of the filters that the request has passed last.
     policy_version: u64,
     /// `None` unless the request is forwarded by an outbound listener.
     forwarded: Option<ForwardedRequest>,

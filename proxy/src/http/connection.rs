@@ -22,7 +22,7 @@ pub(crate) struct HttpConnection {
     pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
     pub(crate) config: Arc<HttpConfig>,
-    /// The same for versions that differ only in their routes.
+    /// The version of its policies. It stays if only the routes change.
     pub(crate) policy_version: u64,
     pub(crate) downstream: Downstream,
     /// The client's address, formatted once for all requests.

@@ -14,8 +14,8 @@ use super::{reply::Failure, response_body::ResponseBody};
 use crate::{
     body::{BodyStats, Replay, RequestBody},
     downstream::Instance,
-    telemetry::{ClientSpans, OpenId, PeerLabelsId},
-    upstream::{Cluster, Endpoint, Permit, Requester},
+    telemetry::{ClientSpans, InFlightId, PeerLabelsId},
+    upstream::{Cluster, DownstreamContext, Endpoint, Permit},
 };
 
 /// The response, whose body still streams, or the reason why there is none.
@@ -30,7 +30,7 @@ pub(crate) struct Exchange {
     /// Whether the client wants to switch protocols.
     pub(crate) upgrade: bool,
     pub(crate) worker: usize,
-    pub(crate) requester: Requester,
+    pub(crate) downstream: DownstreamContext,
     /// The one endpoint that the client has called.
     pub(crate) instance: Option<Instance>,
     pub(crate) cluster: Result<Arc<Cluster>, StatusCode>,
@@ -42,7 +42,7 @@ pub(crate) struct Exchange {
     pub(crate) count_attempts: bool,
     /// The circuit breaker's permit for the next attempt.
     pub(crate) permit: Option<Permit>,
-    /// Of the request's key, for consistent hashing.
+    /// The hash of the request's key, for consistent hashing.
     pub(crate) hash: Option<u64>,
     pub(crate) tried: Vec<EndpointId>,
     pub(crate) stats: AttemptStats,
@@ -53,17 +53,17 @@ pub(crate) struct Exchange {
 pub(crate) struct AttemptStats {
     pub(crate) flags: ResponseFlags,
     pub(crate) attempts: u32,
-    /// That of the last attempt.
+    /// The endpoint of the last attempt.
     pub(crate) endpoint: Option<EndpointId>,
     pub(crate) upstream: Option<SocketAddr>,
     pub(crate) labels: Option<PeerLabelsId>,
     /// The request among those in flight, so that a hung or abandoned one counts for its endpoint.
-    pub(crate) open: Option<OpenId>,
+    pub(crate) open: Option<InFlightId>,
     /// The endpoints of the attempts before the last.
     pub(crate) retried: Vec<PeerLabelsId>,
     /// From the start of the last attempt to its response's head.
     pub(crate) upstream_time: Option<Duration>,
-    /// Only of a request whose trace is sampled.
+    /// The client spans, if the request's trace is sampled.
     pub(crate) spans: Option<ClientSpans>,
 }
 
@@ -77,7 +77,7 @@ impl Exchange {
     ) -> Self {
         Self {
             request: Some(request),
-            requester: Requester::default(),
+            downstream: DownstreamContext::default(),
             instance: None,
             body_stats: None,
             replay: None,
@@ -145,7 +145,7 @@ impl Exchange {
         let labels = endpoint.expected_labels();
         self.stats.retried.extend(self.stats.labels.replace(labels));
         if let Some(open) = self.stats.open {
-            endpoint.telemetry.shard(self.worker).request_attempts(open, labels);
+            endpoint.telemetry.shard(self.worker).attempt_began(open, labels);
         }
         let endpoint = endpoint.id();
         self.stats.attempts += 1;

@@ -9,7 +9,7 @@ use xds::{Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, Cac
 use super::{
     connection::HttpConnection,
     exchange::Exchange,
-    layers::{self, Handle},
+    layers::{self, Handler},
     reply::Failure,
 };
 use crate::{body::RequestBody, worker::ProxyShared};

@@ -10,7 +10,7 @@ use xds::{
 
 use super::{
     access::ExtAuthzResult, connection::HttpConnection, ext_authz::check_request, grpc_web, limits, reply::Failure,
-    report::Report, response_body::ResponseBody,
+    report::RequestReporter, response_body::ResponseBody,
 };
 use crate::{body::RequestBody, upstream::InterimResponses};
 
@@ -25,7 +25,7 @@ pub(super) async fn run(
     mut route: Option<Arc<Route>>,
     (head, body, interim): (&mut Parts, &mut RequestBody, &InterimResponses),
     checks: &mut Vec<ExtAuthzResult>,
-    report: &mut Report,
+    report: &mut RequestReporter,
 ) -> Result<Option<Arc<Route>>, Failure> {
     let mut request = connection.filter_request(head);
     let mut charges = Vec::new();
@@ -99,9 +99,9 @@ pub(super) fn take_credentials<B>(connection: &HttpConnection, request: http::Re
     http::Request::from_parts(head, body)
 }
 
-fn mutate_request(mutation: &HeaderMutation, head: &mut Parts, report: &mut Report) {
+fn mutate_request(mutation: &HeaderMutation, head: &mut Parts, report: &mut RequestReporter) {
     if mutation.has_operators {
-        report.keep_record(head);
+        report.ensure_record(head);
     }
     let mut budget = EXPANDED_BYTES_MAX;
     for operation in &mutation.request {
@@ -133,7 +133,11 @@ pub(super) fn respond(
 }
 
 /// Applies the listener's header operations to any response, also to that of a request which no filter has seen.
-pub(super) fn mutate_response(connection: &HttpConnection, response: &mut Response<ResponseBody>, report: &mut Report) {
+pub(super) fn mutate_response(
+    connection: &HttpConnection,
+    response: &mut Response<ResponseBody>,
+    report: &mut RequestReporter,
+) {
     let status = response.status();
     let mut budget = EXPANDED_BYTES_MAX;
     for filter in connection.config.filters.of_route(None).rev() {

@@ -24,20 +24,20 @@ use super::{
         strip_hop_by_hop, strip_internal, take_hops, upgrade,
     },
     http2_server,
-    layers::{self, Handle, within},
+    layers::{self, Handler, within},
     limits::UsageGuard,
     mirror,
     reply::{Failure, direct_reply, plain},
-    report::Report,
+    report::RequestReporter,
     response_body::ResponseBody,
     rewrite::{Rewrite, rewrite_response},
 };
 use crate::{
-    body::{BodyStats, ClientBody, RequestBody, Upload},
+    body::{BodyStats, ClientBody, RequestBody, StreamingBody},
     capture,
     snapshot::Snapshot,
     telemetry::peer_metadata,
-    upstream::{Cluster, InterimResponses, Requester, Uploader},
+    upstream::{Cluster, DownstreamContext, DownstreamId, InterimResponses},
     websocket::mark_upgrade,
 };
 
@@ -93,7 +93,7 @@ pub(super) async fn handle(
 ) -> Response<ResponseBody> {
     let active = connection.activity.begin();
     let request = filters::take_credentials(&connection, request);
-    let mut report = Report::begin(&connection, &request, active);
+    let mut report = RequestReporter::begin(&connection, &request, active);
     let grpc = is_grpc(request.headers());
     let allowed = grpc.then(|| xds::grpc::timeout::parse(request.headers())).flatten();
     let gets_body = ![Method::HEAD, Method::CONNECT].contains(request.method());
@@ -121,7 +121,7 @@ pub(crate) fn reject_malformed(
     why: &str,
 ) -> Response<ResponseBody> {
     let active = connection.activity.begin();
-    let mut report = Report::begin(connection, &Request::new(()), active);
+    let mut report = RequestReporter::begin(connection, &Request::new(()), active);
     if connection.config.filters.of_route(None).any(|filter| !filter.secret_names().is_empty()) {
         // The query may have an API key.
         line.1.truncate(line.1.find('?').unwrap_or(line.1.len()));
@@ -133,7 +133,7 @@ pub(crate) fn reject_malformed(
     finish_response(response, report)
 }
 
-fn finish_response(response: Response<ResponseBody>, mut report: Box<Report>) -> Response<ResponseBody> {
+fn finish_response(response: Response<ResponseBody>, mut report: Box<RequestReporter>) -> Response<ResponseBody> {
     report.responded(response.status(), response.headers());
     if response.body().is_end_stream() {
         report.complete();
@@ -141,7 +141,7 @@ fn finish_response(response: Response<ResponseBody>, mut report: Box<Report>) ->
     response.map(|body| body.report(report))
 }
 
-fn reply(failure: &Failure, grpc: bool, report: &mut Report) -> Response<ResponseBody> {
+fn reply(failure: &Failure, grpc: bool, report: &mut RequestReporter) -> Response<ResponseBody> {
     tracing::debug!(?failure, "request not forwarded");
     report.flag(failure.flags());
     report.set_response_code_details(failure.details());
@@ -153,7 +153,7 @@ fn receive(
     connection: &HttpConnection,
     request: Request<ClientBody>,
     interim: Arc<InterimResponses>,
-    report: &mut Report,
+    report: &mut RequestReporter,
 ) -> Result<Box<NormalizedRequest>, Failure> {
     let (mut head, body) = request.into_parts();
     let rules = connection.config.request_rules(connection.shared.limits.uri_bytes_max);
@@ -210,9 +210,9 @@ fn receive(
     report.accepted(&mut head, body_stats.as_ref());
     let idle_timeout = connection.shared.limits.body_timeout;
     let body = match &body_stats {
-        Some(body_stats) => {
-            RequestBody::Streaming(Upload::new(body, body_stats.clone(), idle_timeout, is_grpc(&head.headers)).into())
-        }
+        Some(body_stats) => RequestBody::Streaming(
+            StreamingBody::new(body, body_stats.clone(), idle_timeout, is_grpc(&head.headers)).into(),
+        ),
         None => RequestBody::Empty,
     };
     Ok(Box::new(NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies }))
@@ -224,7 +224,7 @@ async fn serve(
     access: &mut RequestAuthorization,
     mut received: Box<NormalizedRequest>,
     grpc: bool,
-    report: &mut Report,
+    report: &mut RequestReporter,
 ) -> Response<ResponseBody> {
     let allows_connect = connection.config.upgrades.connect
         && !(connection.config.is_protected() && received.head.version == Version::HTTP_2);
@@ -333,10 +333,10 @@ fn choose_cluster<'a>(
     route: &'a Route,
     head: &Parts,
     snapshot: &Snapshot,
-    report: &mut Report,
+    report: &mut RequestReporter,
 ) -> Option<Destination<'a>> {
     if route.has_operators() {
-        report.keep_record(head);
+        report.ensure_record(head);
     }
     let Action::Forward(forward) = &route.action else { return None };
     let cluster_entry = forward.pick_cluster();
@@ -357,7 +357,7 @@ async fn run_action(
     route: &Route,
     destination: Option<Destination<'_>>,
     received: Box<NormalizedRequest>,
-    report: &mut Report,
+    report: &mut RequestReporter,
 ) -> Outcome {
     match (&route.action, destination) {
         (Action::DirectResponse(direct), _) => Ok(direct_reply(
@@ -386,7 +386,7 @@ async fn forward(
     route: &Route,
     destination: Destination<'_>,
     received: Box<NormalizedRequest>,
-    report: &mut Report,
+    report: &mut RequestReporter,
 ) -> Outcome {
     let Destination { forward, cluster_entry, cluster } = destination;
     let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies } = *received;
@@ -428,13 +428,13 @@ async fn forward(
     // An HTTP/2 connection may carry the requests of many clients.
     let pinned = (request.version() != Version::HTTP_2).then(|| connection.pinned.clone());
     let is_upload = body_stats.is_some() || upgrade.is_some();
-    let uploader = (is_upload && connection.config.is_protected()).then(|| Uploader::of(&connection.pinned));
+    let downstream_id = (is_upload && connection.config.is_protected()).then(|| DownstreamId::of(&connection.pinned));
     let mut exchange = Exchange {
-        requester: Requester {
+        downstream: DownstreamContext {
             addresses: Some((&connection.downstream.info).into()),
             pinned,
             interim: Some(interim),
-            uploader,
+            downstream_id,
             upstreams: (request.version() == Version::HTTP_2).then(|| connection.upstreams.clone()),
             forwards_connect: forward.forwards_connect,
         },
@@ -455,7 +455,7 @@ async fn forward(
         permit: None,
         hash,
         tried: Vec::new(),
-        stats: report.before_attempts(),
+        stats: report.initial_attempt_stats(),
     };
     let started = Instant::now();
     let outcome = layers::stack().handle(&mut exchange).await;

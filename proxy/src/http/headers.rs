@@ -57,7 +57,7 @@ const INTERNAL: [&str; 16] = [
     "upstream-rq-timeout-ms",
     "upstream-stream-duration-ms",
 ];
-/// Those that proxies of the mesh may send to each other, but not clients outside it.
+/// The internal headers that proxies of the mesh may send to each other, but not clients outside it.
 const INTERNAL_AT_EDGE: [&str; 5] =
     ["decorator-operation", "downstream-service-cluster", "downstream-service-node", "original-host", "original-path"];
 

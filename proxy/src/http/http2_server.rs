@@ -78,7 +78,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let windows = limits.h2_windows(streams_max);
     let meter = FrameMeter::downstream(limits.h2_control_frames_max, windows, client.shared.window_budget.clone());
     let rewriter = client.downstream.destination.is_some().then(AuthorityRewriter::default);
-    let cork = Cork::new(meter.wrap(LingeringSocket { socket, rewriter, end: None }, ping_relay(&client)));
+    let cork = Cork::new(meter.wrap(LingeringSocket { socket, rewriter, linger_timer: None }, ping_relay(&client)));
     let handshake = builder(&client, streams_max, windows).handshake(cork.clone());
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let mut is_dead =
@@ -291,7 +291,7 @@ struct LingeringSocket {
     /// Only for a captured application, whose `:authority` does not choose the service.
     rewriter: Option<AuthorityRewriter>,
     /// When it stops discarding.
-    end: Option<Pin<Box<Sleep>>>,
+    linger_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl AsyncRead for LingeringSocket {
@@ -329,11 +329,11 @@ impl AsyncWrite for LingeringSocket {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.end.is_none() {
+        if this.linger_timer.is_none() {
             ready!(Pin::new(&mut this.socket).poll_shutdown(cx))?;
         }
-        let end = this.end.get_or_insert_with(|| Box::pin(sleep(LINGER)));
-        if end.as_mut().poll(cx).is_ready() {
+        let linger_timer = this.linger_timer.get_or_insert_with(|| Box::pin(sleep(LINGER)));
+        if linger_timer.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Ok(()));
         }
         this.socket.poll_discard(cx)

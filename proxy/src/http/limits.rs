@@ -1,7 +1,7 @@
 //! Charges a request to its rate limits, and counts it for its API client.
 
 use http::{HeaderMap, HeaderName, StatusCode, request::Parts};
-use limiter::{Denial, UsageCounters, Verdict};
+use limiter::{Denial, RateLimitDecision, UsageCounters};
 use types::rate::{ApiCall, Charge};
 use xds::{DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc};
 
@@ -11,7 +11,7 @@ use crate::worker::ProxyShared;
 /// The status of a request whose client has not waited for the response. Source: nginx.
 const CLIENT_CLOSED: u16 = 499;
 
-/// Takes the tokens. The request gets the [`Verdict`] as an extension.
+/// Takes the tokens. The request gets the [`RateLimitDecision`] as an extension.
 ///
 /// # Errors
 /// [`Failure::Filter`] if a limit denies the request.
@@ -36,7 +36,7 @@ pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut 
 }
 
 /// Adds the `RateLimit-…` headers, unless an upstream proxy or application reports a lower remaining quota.
-pub(super) fn add_headers(verdict: &Verdict, headers: &mut HeaderMap) {
+pub(super) fn add_headers(verdict: &RateLimitDecision, headers: &mut HeaderMap) {
     let upstream = headers.get("ratelimit-remaining").and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
     if upstream.zip(verdict.bucket_status).is_none_or(|(upstream, own)| own.remaining < upstream) {
         for (name, number) in verdict.headers() {

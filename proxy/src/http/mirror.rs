@@ -16,7 +16,7 @@ use super::{
     connection::HttpConnection,
     exchange::{Exchange, head_of},
     headers::{HOPS, HOPS_MAX},
-    layers::{self, Handle},
+    layers::{self, Handler},
 };
 use crate::body::{RequestBody, tee};
 

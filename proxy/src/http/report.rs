@@ -20,8 +20,8 @@ use super::{
 use crate::{
     body::{BodyStats, GrpcMessages},
     telemetry::{
-        ActiveRequest, Call, ClientSpans, OpenCall, OpenId, PeerLabelsId, RequestKey, RequestProtocol, RequestStats,
-        StreamKey, TagsId, Telemetry, Trace, trace_of,
+        ActiveRequest, Call, ClientSpans, InFlightId, OpenCall, PeerLabelsId, RequestKey, RequestProtocol,
+        RequestStats, StreamKey, TagsId, Telemetry, Trace, trace_of,
     },
 };
 
@@ -30,7 +30,7 @@ const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded
 /// too.
-pub(crate) struct Report {
+pub(crate) struct RequestReporter {
     connection: Arc<HttpConnection>,
     started: Instant,
     source: PeerLabelsId,
@@ -59,7 +59,7 @@ pub(crate) struct Report {
     api_call: Option<Box<ApiCall>>,
     call: Option<OpenCall>,
     /// Set once it has a destination.
-    open: Option<OpenId>,
+    open: Option<InFlightId>,
     summary: Summary,
 }
 
@@ -76,7 +76,7 @@ struct Summary {
     details: Option<String>,
 }
 
-impl Report {
+impl RequestReporter {
     pub(crate) fn begin<B>(
         connection: &Arc<HttpConnection>,
         request: &Request<B>,
@@ -107,7 +107,7 @@ impl Report {
             open: None,
             summary: Summary::default(),
         });
-        if connection.config.records_requests() || report.telemetry().records_all() {
+        if connection.config.records_requests() || report.telemetry().records_all_requests() {
             report.record(request.method(), request.uri(), request.version(), request.headers());
         }
         report
@@ -163,7 +163,7 @@ impl Report {
     }
 
     /// Keeps a record of the request from now on, for the command operators in headers.
-    pub(crate) fn keep_record(&mut self, head: &Parts) {
+    pub(crate) fn ensure_record(&mut self, head: &Parts) {
         if self.record.is_none() {
             self.record(&head.method, &head.uri, head.version, &head.headers);
             self.record_head(head);
@@ -211,7 +211,7 @@ impl Report {
     }
 
     /// What the attempts begin with.
-    pub(crate) fn before_attempts(&self) -> AttemptStats {
+    pub(crate) fn initial_attempt_stats(&self) -> AttemptStats {
         let spans = self.trace.as_ref().and_then(|trace| trace.client_spans());
         AttemptStats { spans, open: self.open, ..AttemptStats::default() }
     }
@@ -250,7 +250,7 @@ impl Report {
         if let Some(open) = self.open {
             let messages = self.grpc.then(|| self.messages_sent.count());
             let mut shard = self.telemetry().shard(self.connection.worker);
-            shard.request_responds(open, self.stream_key(), messages, self.stalled);
+            shard.response_began(open, self.stream_key(), messages, self.stalled);
         }
     }
 
@@ -389,7 +389,7 @@ impl Report {
     }
 }
 
-impl Drop for Report {
+impl Drop for RequestReporter {
     fn drop(&mut self) {
         self.connection.shared.telemetry.calls[self.connection.worker].end(&mut self.call);
         if let Some(call) = self.api_call.take() {
@@ -432,7 +432,7 @@ impl Drop for Report {
     }
 }
 
-impl Report {
+impl RequestReporter {
     /// A record from the summary.
     fn summarized(&self) -> Record {
         let Summary { method, uri, version, request_id, route, upstream, attempts, details } = &self.summary;

@@ -12,7 +12,9 @@ use http_body::{Body, Frame, SizeHint};
 use net::{ByteStream, http2::Incoming};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::{compression::BodyCompressor, grpc_web::ResponseEncoder, reply::Failure, report::Report, tunnel::Tunnel};
+use super::{
+    compression::BodyCompressor, grpc_web::ResponseEncoder, reply::Failure, report::RequestReporter, tunnel::Tunnel,
+};
 use crate::{
     body::BodyError,
     upstream::{H2Upload, PooledConnection, UpstreamBody},
@@ -27,7 +29,7 @@ pub(crate) struct ResponseBody {
     deadline: Option<Pin<Box<Sleep>>>,
     /// Runs while the request continues after its response.
     upload_timer: Option<Pin<Box<Sleep>>>,
-    report: Option<Box<Report>>,
+    report: Option<Box<RequestReporter>>,
     /// Only for a client of gRPC-Web.
     encoder: Option<Box<ResponseEncoder>>,
     /// Until the end of a compressed body.
@@ -197,7 +199,7 @@ impl ResponseBody {
     }
 
     /// Reports the request when the body has ended.
-    pub(crate) fn report(mut self, report: Box<Report>) -> Self {
+    pub(crate) fn report(mut self, report: Box<RequestReporter>) -> Self {
         self.report = Some(report);
         self
     }

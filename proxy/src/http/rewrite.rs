@@ -8,7 +8,7 @@ use xds::{ClusterEntry, Forward, Malformed, Route};
 
 use super::{
     reply::{DEFAULT_CONTENT_TYPE, Failure},
-    report::Report,
+    report::RequestReporter,
     response_body::ResponseBody,
 };
 use crate::body::RequestBody;
@@ -29,7 +29,11 @@ pub(super) struct Rewrite<'a> {
 
 impl Rewrite<'_> {
     /// Header mutations come first, so that their command operators see the host and path which the client sent.
-    pub(super) fn apply(&self, request: &mut Request<RequestBody>, report: &mut Report) -> Result<(), Failure> {
+    pub(super) fn apply(
+        &self,
+        request: &mut Request<RequestBody>,
+        report: &mut RequestReporter,
+    ) -> Result<(), Failure> {
         self.set_expected_timeout(request.headers_mut());
         for mutations in [&self.cluster_entry.request, &self.route.request] {
             mutations.apply_with(request.headers_mut(), |headers| report.with_request(headers));
@@ -87,7 +91,7 @@ pub(super) fn rewrite_response(
     route: &Route,
     cluster_entry: Option<&ClusterEntry>,
     is_local_reply: bool,
-    report: &mut Report,
+    report: &mut RequestReporter,
 ) {
     // As in Envoy, a local reply gets its default type only if the mutations give it none.
     let has_default_type = is_local_reply && response.headers().get(CONTENT_TYPE) == Some(&DEFAULT_CONTENT_TYPE);

@@ -13,7 +13,7 @@ use http::{
 };
 use net::ByteStream;
 
-use super::{access::RequestAuthorization, report::Report};
+use super::{access::RequestAuthorization, report::RequestReporter};
 use crate::{
     tcp,
     upstream::PooledConnection,
@@ -25,7 +25,7 @@ use crate::{
 pub(crate) struct Tunnel {
     pub(super) endpoint: Box<dyn ByteStream>,
     pub(super) pooled: Option<PooledConnection>,
-    pub(super) report: Option<Box<Report>>,
+    pub(super) report: Option<Box<RequestReporter>>,
 }
 
 impl Tunnel {

@@ -18,7 +18,7 @@ use crate::{
     capture::{CapturedRoutes, RequestedName},
     downstream::Destination,
     tcp::{
-        Attempt,
+        ConnectAttempt,
         request_line::{LINE_TIMEOUT, START_BYTES_MAX},
     },
 };
@@ -27,7 +27,7 @@ use crate::{
 pub(super) enum DetectedProtocol {
     Http,
     /// Any other protocol, with the connection to its server, and the name that the client has requested.
-    Tcp(Box<Attempt>, Option<RequestedName<String>>),
+    Tcp(Box<ConnectAttempt>, Option<RequestedName<String>>),
 }
 
 /// Detects the protocol of a connection, and the mesh's name for its original destination.
@@ -79,7 +79,7 @@ async fn client_speaks_first(
     routes: CapturedRoutes<'_>,
     destination: &Destination,
     stream: &TcpStream,
-    early: &mut Option<Attempt>,
+    early: &mut Option<ConnectAttempt>,
 ) -> Option<TransportProtocol> {
     let limits = &routes.shared.limits;
     let server_decides = async {

@@ -32,7 +32,7 @@ pub(super) struct LoadedFiles {
     checked: Option<Instant>,
     /// The mtime and size of each file when they were last read.
     versions: Vec<Option<(SystemTime, u64)>>,
-    /// The same when they were last logged as unusable.
+    /// Their mtime and size when they were last logged as unusable.
     unusable: Vec<Option<(SystemTime, u64)>>,
 }
 

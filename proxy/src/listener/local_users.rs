@@ -30,7 +30,7 @@ impl LocalUsers {
     }
 
     /// Also root and the proxy's own user, who can read the workload's key anyway.
-    pub(crate) fn with_owners(mut self) -> Self {
+    pub(crate) fn with_root_and_own_user(mut self) -> Self {
         self.0.extend([0, rustix::process::geteuid().as_raw()].map(OutboundUser::Uid));
         self
     }
@@ -47,7 +47,7 @@ impl LocalUsers {
 
 /// Whether the connection from `client` to the listener at `local` is from root, or from the user of this process.
 pub fn is_own_user(client: SocketAddr, local: SocketAddr) -> bool {
-    LocalUsers(Vec::new()).with_owners().check(client, local).is_ok()
+    LocalUsers(Vec::new()).with_root_and_own_user().check(client, local).is_ok()
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ pub(crate) struct ListenerGeneration {
     access_secrets: Vec<SecretContent>,
     /// It stays if only routes have changed, so that they cause no new verification of every JWT.
     policy_version: u64,
-    /// That of the snapshot at the time.
+    /// The routing version of the snapshot when this generation was created.
     routing_version: u64,
 }
 
@@ -330,7 +330,7 @@ impl Listeners {
         match captured {
             Some(captured) if captured.has_network_namespace() => None,
             Some(_) => Some(named),
-            None => Some(named.with_owners()),
+            None => Some(named.with_root_and_own_user()),
         }
     }
 

@@ -48,8 +48,8 @@ impl RejectionReporter {
         let key =
             TcpKey { direction, source: client.labels, destination, flags, tags: TagsId::default(), is_denied: true };
         let is_recorded = telemetry.shard(worker).tcp_denied(key);
-        let is_shown =
-            telemetry.records_all() && self.0.lock().take(&client.info.peer_address.ip(), 1, Instant::now()).is_ok();
+        let is_shown = telemetry.records_all_requests()
+            && self.0.lock().take(&client.info.peer_address.ip(), 1, Instant::now()).is_ok();
         if !is_recorded && !is_shown {
             return;
         }

@@ -34,7 +34,7 @@ use crate::{
     downstream::Downstream,
     http::{self, HttpConnection},
     tcp::{
-        self, Attempt,
+        self, ConnectAttempt,
         request_line::{TcpClient, client_starts_http},
     },
 };
@@ -128,14 +128,14 @@ impl ActiveConnection<'_> {
         config: &TcpConfig,
         client: &mut BufferedSocket,
         is_undeclared: bool,
-    ) -> Result<Option<Attempt>, CloseReason> {
+    ) -> Result<Option<ConnectAttempt>, CloseReason> {
         let _active = self.slot.activity().begin();
         let shared = &self.listener.shared;
         let info = self.downstream.info.clone();
         let cluster = tcp::cluster(shared, config.pick_cluster()).and_then(|cluster| tcp::without_loop(cluster, &info));
         let cluster = cluster.map(|cluster| shared.dynamic_forward_proxy.inbound(cluster, info.local_address.port()));
         let connected = async {
-            let mut attempt = Attempt::connect(cluster, None, &info).await;
+            let mut attempt = ConnectAttempt::connect(cluster, None, &info).await;
             let limit = shared.limits.downstream_idle_timeout;
             let is_http =
                 is_undeclared && timeout(limit, client_starts_http(client, &mut attempt)).await.unwrap_or(false);
@@ -188,7 +188,12 @@ impl ActiveConnection<'_> {
         })
     }
 
-    async fn serve_tcp(&mut self, config: &TcpConfig, client: TcpClient, attempt: Attempt) -> Result<(), CloseReason> {
+    async fn serve_tcp(
+        &mut self,
+        config: &TcpConfig,
+        client: TcpClient,
+        attempt: ConnectAttempt,
+    ) -> Result<(), CloseReason> {
         // The proxy cannot tell whether an idle connection is in use.
         let _active = self.slot.activity().begin();
         let listener = self.listener;

@@ -19,7 +19,7 @@ use agent::Config;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use types::names::TLS_MODE_KEY;
-use xds::{ClusterConfig, EndpointConfig, Family, Locality, Service, Transport, Workload};
+use xds::{ClusterConfig, EndpointConfig, Locality, LookupFamily, Service, Transport, Workload};
 
 use super::{Resolver, is_on_loopback, resolver::DnsResponse};
 use crate::upstream::{Cluster, ClusterBuilder};
@@ -68,7 +68,7 @@ pub(crate) struct DynamicForwardProxy {
 #[derive(Clone)]
 struct CachedHost {
     cluster: Arc<Cluster>,
-    /// That of the xDS cluster.
+    /// The configuration of the xDS cluster.
     config: Arc<ClusterConfig>,
     /// When the addresses are looked up again.
     expires_at: Instant,
@@ -86,7 +86,7 @@ impl DynamicForwardProxy {
     pub(crate) async fn cluster(
         &self,
         config: &Arc<ClusterConfig>,
-        family: Family,
+        family: LookupFamily,
         authority: &str,
         own: SocketAddr,
     ) -> Result<Arc<Cluster>, HostFailure> {
@@ -163,7 +163,7 @@ impl DynamicForwardProxy {
         Service { host: host.to_owned(), name: config.name.to_string(), namespace: String::new() }
     }
 
-    async fn addresses(&self, host: &str, family: Family) -> Result<(Vec<IpAddr>, Duration), HostFailure> {
+    async fn addresses(&self, host: &str, family: LookupFamily) -> Result<(Vec<IpAddr>, Duration), HostFailure> {
         if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
             return Ok((vec![ip], TTL_RANGE.1));
         }

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use tasks::Backoff;
-use xds::Refresh;
+use xds::DnsRefresh;
 
 /// The refresh interval of one name.
 pub(super) struct RefreshInterval {
-    refresh: Refresh,
+    refresh: DnsRefresh,
     /// After failures. `None`: the refresh rate.
     backoff: Option<Backoff>,
 }
 
 impl RefreshInterval {
-    pub(super) fn new(refresh: Refresh) -> Self {
+    pub(super) fn new(refresh: DnsRefresh) -> Self {
         Self { refresh, backoff: refresh.failure.map(|(base, max)| Backoff::new(base, max)) }
     }
 
@@ -41,8 +41,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn refresh() -> Refresh {
-        Refresh { rate: 5 * SECOND, respect_ttl: true, jitter: Duration::ZERO, failure: Some((SECOND, 6 * SECOND)) }
+    fn refresh() -> DnsRefresh {
+        DnsRefresh { rate: 5 * SECOND, respect_ttl: true, jitter: Duration::ZERO, failure: Some((SECOND, 6 * SECOND)) }
     }
 
     #[test]
@@ -50,7 +50,7 @@ mod tests {
         let mut by_ttl = RefreshInterval::new(refresh());
         assert_eq!(by_ttl.responded(300 * SECOND), 300 * SECOND);
         assert_eq!(by_ttl.responded(Duration::ZERO), 5 * SECOND);
-        let mut regular = RefreshInterval::new(Refresh { respect_ttl: false, ..refresh() });
+        let mut regular = RefreshInterval::new(DnsRefresh { respect_ttl: false, ..refresh() });
         assert_eq!(regular.responded(300 * SECOND), 5 * SECOND);
     }
 
@@ -67,13 +67,13 @@ mod tests {
 
     #[test]
     fn without_a_failure_rate_the_refresh_rate_applies() {
-        let mut interval = RefreshInterval::new(Refresh { failure: None, ..refresh() });
+        let mut interval = RefreshInterval::new(DnsRefresh { failure: None, ..refresh() });
         assert_eq!([interval.failed(), interval.failed()], [5 * SECOND; 2]);
     }
 
     #[test]
     fn jitter_only_adds() {
-        let mut interval = RefreshInterval::new(Refresh { jitter: SECOND, ..refresh() });
+        let mut interval = RefreshInterval::new(DnsRefresh { jitter: SECOND, ..refresh() });
         let wait = interval.responded(2 * SECOND);
         assert!((2 * SECOND..=3 * SECOND).contains(&wait), "{wait:?}");
     }

@@ -181,7 +181,7 @@ fn usable(kind: DnsType, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
 mod tests {
     use std::{collections::BTreeMap as Map, time::Duration};
 
-    use xds::{Family, HostPort, Refresh, Workload};
+    use xds::{DnsRefresh, HostPort, LookupFamily, Workload};
 
     use super::*;
 
@@ -201,8 +201,8 @@ mod tests {
 
     fn dns(endpoints: Vec<EndpointConfig<HostPort>>) -> Dns {
         let refresh =
-            Refresh { rate: Duration::from_secs(5), respect_ttl: false, jitter: Duration::ZERO, failure: None };
-        Dns { kind: DnsType::Strict, family: Family::V4, refresh, endpoints }
+            DnsRefresh { rate: Duration::from_secs(5), respect_ttl: false, jitter: Duration::ZERO, failure: None };
+        Dns { kind: DnsType::Strict, family: LookupFamily::V4, refresh, endpoints }
     }
 
     fn ips(texts: &[&str]) -> Vec<IpAddr> {

@@ -24,7 +24,7 @@ use hickory_resolver::{
 };
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::timeout};
-use xds::Family;
+use xds::LookupFamily;
 
 /// Timeout of a lookup, with all its attempts. Source: resolv.conf's defaults, two attempts of five seconds.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -139,12 +139,12 @@ impl Resolver {
 
     /// Whether a name has this address now.
     pub(crate) async fn resolves_to(&self, host: &str, address: IpAddr) -> bool {
-        let found = self.lookup(host, if address.is_ipv4() { Family::V4 } else { Family::V6 }).await;
+        let found = self.lookup(host, if address.is_ipv4() { LookupFamily::V4 } else { LookupFamily::V6 }).await;
         matches!(found, Ok(DnsResponse::Addresses(addresses, _)) if addresses.contains(&address))
     }
 
     /// Looks up the addresses of a name. The timeout starts when the lookup does.
-    pub(super) async fn lookup(&self, host: &str, family: Family) -> Lookup {
+    pub(super) async fn lookup(&self, host: &str, family: LookupFamily) -> Lookup {
         let _slot = self.0.slots.acquire().await;
         timeout(LOOKUP_TIMEOUT, self.stub().search(host, family)).await.map_err(|_| LookupFailure::Timeout)?
     }
@@ -161,7 +161,7 @@ impl StubResolver {
         Ok(Self { dns, search, ndots, servers })
     }
 
-    async fn search(&self, host: &str, family: Family) -> Lookup {
+    async fn search(&self, host: &str, family: LookupFamily) -> Lookup {
         for name in candidates(host, &self.search, self.ndots)? {
             match self.family(&name, family).await? {
                 DnsResponse::NoRecords => {}
@@ -171,21 +171,21 @@ impl StubResolver {
         Ok(DnsResponse::NoRecords)
     }
 
-    async fn family(&self, name: &Name, family: Family) -> Lookup {
+    async fn family(&self, name: &Name, family: LookupFamily) -> Lookup {
         let v4 = || self.query(name, RecordType::A);
         let v6 = || self.query(name, RecordType::AAAA);
         match family {
-            Family::V4 => v4().await,
-            Family::V6 => v6().await,
-            Family::All => {
+            LookupFamily::V4 => v4().await,
+            LookupFamily::V6 => v6().await,
+            LookupFamily::All => {
                 let (v4, v6) = tokio::join!(v4(), v6());
                 merge(v4, v6)
             }
-            Family::V4Preferred => match v4().await {
+            LookupFamily::V4Preferred => match v4().await {
                 Ok(found @ DnsResponse::Addresses(..)) => Ok(found),
                 other => merge(other, v6().await),
             },
-            Family::V6Preferred => match v6().await {
+            LookupFamily::V6Preferred => match v6().await {
                 Ok(found @ DnsResponse::Addresses(..)) => Ok(found),
                 other => merge(other, v4().await),
             },

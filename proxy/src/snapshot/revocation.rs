@@ -28,7 +28,7 @@ impl Snapshot {
 
     /// Whether a sidecar's request or tunnel to `authority`, which uses `cluster`, must be aborted.
     pub(crate) fn revokes_egress(&self, routes: &Routes, method: &Method, authority: &str, cluster: &str) -> bool {
-        let Some((base, table)) = self.settled_tables(routes, authority) else { return false };
+        let Some((base, table)) = self.active_tables(routes, authority) else { return false };
         // The egress policy depends on nothing else of a request.
         let headers = HeaderMap::new();
         let request =
@@ -42,7 +42,7 @@ impl Snapshot {
 
     /// Whether a gateway's request, which uses `cluster`, must be aborted.
     pub(crate) fn revokes_request(&self, routes: &Routes, request: &RequestView<'_>, cluster: &str) -> bool {
-        let Some((_, table)) = self.settled_tables(routes, request.authority) else { return false };
+        let Some((_, table)) = self.active_tables(routes, request.authority) else { return false };
         let Some(route) = table.route(request) else { return true };
         host_of_cluster(cluster).is_some_and(|host| route.revoked_hosts.iter().any(|revoked| revoked == host))
             || (table.clusters.contains(cluster) && self.lacks_external_host(cluster))
@@ -58,7 +58,7 @@ impl Snapshot {
     }
 
     /// The listener's table and that of `authority`, unless one of them is about to be replaced.
-    fn settled_tables<'a>(&'a self, routes: &'a Routes, authority: &str) -> Option<(&'a RouteTable, &'a RouteTable)> {
+    fn active_tables<'a>(&'a self, routes: &'a Routes, authority: &str) -> Option<(&'a RouteTable, &'a RouteTable)> {
         // First, so that the host counts as used, and the next eviction prefers hosts without open connections.
         let table = self.route_table(routes, authority).map(Arc::as_ref)?;
         let Routes::Rds(name) = routes else { return Some((table, table)) };

@@ -19,12 +19,12 @@ use tasks::PollOnWake;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
 
-use self::{outage::OutageWatch, relayed::RelayedStream, report::Report};
+use self::{outage::OutageWatch, relayed::RelayedStream, report::ConnectionReporter};
 use crate::{
     downstream::{Downstream, Instance},
     resolve::{HostFailure, is_own},
     telemetry::{ByteCounters, PeerLabelsId},
-    upstream::{Cluster, ConnectFailure, InFlightGuard, Permit, Resource},
+    upstream::{BreakerResource, Cluster, ConnectFailure, InFlightGuard, Permit},
     worker::ProxyShared,
 };
 
@@ -76,7 +76,7 @@ pub(crate) fn without_loop(cluster: Arc<Cluster>, client: &ConnectionInfo) -> Re
 }
 
 /// An attempt to connect to an endpoint, and its outcome. Only [`serve`] reports it.
-pub(crate) struct Attempt {
+pub(crate) struct ConnectAttempt {
     cluster: Option<Arc<Cluster>>,
     endpoint: Option<SocketAddr>,
     outcome: Result<Upstream, Failure>,
@@ -100,7 +100,7 @@ impl Upstream {
         tried: &mut Vec<EndpointId>,
     ) -> Result<Self, Failure> {
         let limit = cluster.config.thresholds.connections;
-        let permit = cluster.breakers.acquire(Resource::Connections, limit).ok_or(Failure::Overflow)?;
+        let permit = cluster.breakers.acquire(BreakerResource::Connections, limit).ok_or(Failure::Overflow)?;
         // Without the mesh, the client would try the other addresses of a DNS name itself.
         let has_names = matches!(cluster.config.discovery, Discovery::Dns(_) | Discovery::DynamicForwardProxy(_));
         // A crashed workload stays an endpoint until its lease expires.
@@ -130,7 +130,7 @@ impl Upstream {
     }
 }
 
-impl Attempt {
+impl ConnectAttempt {
     /// Connects to an endpoint of the cluster, for this client. `instance`: the one endpoint that it has called.
     pub(crate) async fn connect(
         cluster: Result<Arc<Cluster>, Failure>,
@@ -192,10 +192,10 @@ pub(crate) async fn serve(
     config: &TcpConfig,
     downstream: &Downstream,
     client: impl ByteStream,
-    attempt: Attempt,
+    attempt: ConnectAttempt,
 ) {
     let name = attempt.cluster.as_ref().map(|cluster| cluster.config.name.clone()).unwrap_or_default();
-    let mut report = Report::begin(shared, worker, config, downstream, &name);
+    let mut report = ConnectionReporter::begin(shared, worker, config, downstream, &name);
     report.attempted(&attempt);
     match attempt.outcome {
         Ok(Upstream { socket, mut timeouts, busy, _permit, .. }) => {
@@ -215,11 +215,11 @@ pub(crate) fn report_refusal(
     shared: &ProxyShared,
     config: &TcpConfig,
     downstream: &Downstream,
-    attempt: &Attempt,
+    attempt: &ConnectAttempt,
     is_request: bool,
 ) {
     let name = attempt.cluster.as_ref().map_or("", |cluster| &cluster.config.name);
-    let mut report = Report::begin(shared, 0, config, downstream, name);
+    let mut report = ConnectionReporter::begin(shared, 0, config, downstream, name);
     report.attempted(attempt);
     if is_request {
         report.count_failed_request();

@@ -8,17 +8,18 @@ use std::{
 
 use xds::{Record, ResponseFlags, TcpConfig};
 
-use super::Attempt;
+use super::ConnectAttempt;
 use crate::{
     downstream::Downstream,
     telemetry::{
-        ByteCounters, Call, OpenCall, OpenId, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId, TcpKey,
+        ByteCounters, Call, InFlightId, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId,
+        TcpKey,
     },
     worker::ProxyShared,
 };
 
 /// Collects the data of a connection and records it when dropped, so that a connection that is aborted is recorded too.
-pub(super) struct Report<'a> {
+pub(super) struct ConnectionReporter<'a> {
     shared: &'a ProxyShared,
     worker: usize,
     config: &'a TcpConfig,
@@ -30,11 +31,11 @@ pub(super) struct Report<'a> {
     pub(super) counters: Arc<ByteCounters>,
     /// The server has reset the connection before it sent anything.
     pub(super) is_reset: bool,
-    open: Option<OpenId>,
+    open: Option<InFlightId>,
     call: Option<OpenCall>,
 }
 
-impl<'a> Report<'a> {
+impl<'a> ConnectionReporter<'a> {
     pub(super) fn begin(
         shared: &'a ProxyShared,
         worker: usize,
@@ -70,7 +71,7 @@ impl<'a> Report<'a> {
     }
 
     /// Counts the connection. The labels of its metrics do not change from now on.
-    pub(super) fn attempted(&mut self, attempt: &Attempt) {
+    pub(super) fn attempted(&mut self, attempt: &ConnectAttempt) {
         self.upstream = attempt.endpoint;
         match &attempt.outcome {
             Ok(upstream) => self.key.destination = upstream.labels,
@@ -135,7 +136,7 @@ impl<'a> Report<'a> {
     }
 }
 
-impl Drop for Report<'_> {
+impl Drop for ConnectionReporter<'_> {
     fn drop(&mut self) {
         let telemetry = &self.shared.telemetry;
         telemetry.calls[self.worker].end(&mut self.call);
@@ -145,7 +146,7 @@ impl Drop for Report<'_> {
         if self.open.take().is_some_and(|open| telemetry.shard(self.worker).tcp_closed(open, self.is_reset)) {
             telemetry.record(&self.record());
         }
-        if !self.config.logs.is_empty() || telemetry.records_all() {
+        if !self.config.logs.is_empty() || telemetry.records_all_requests() {
             telemetry.log(&self.record(), &self.config.logs);
         }
     }

@@ -21,7 +21,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::Attempt;
+use super::ConnectAttempt;
 
 /// Maximum number of initial bytes that are inspected: one record of TLS.
 pub(crate) const START_BYTES_MAX: usize = 16 << 10;
@@ -47,7 +47,7 @@ pub(crate) fn looks_like_http(start: &[u8]) -> bool {
 }
 
 /// Waits until either side speaks. Returns whether that is the client, with a request. Cancel-safe.
-pub(crate) async fn client_starts_http(client: &mut BufferedSocket, server: &mut Attempt) -> bool {
+pub(crate) async fn client_starts_http(client: &mut BufferedSocket, server: &mut ConnectAttempt) -> bool {
     tokio::select! {
         biased;
         _ = client.has_input() => {}

@@ -101,7 +101,7 @@ impl<'a> AccessLine<'a> {
 pub(super) struct LogFiles {
     /// The default log, from the command line.
     default_log: Option<Writer>,
-    /// Those that the configuration names. `None`: the file cannot be opened.
+    /// The log files that the configuration names. `None`: the file cannot be opened.
     named: Mutex<HashMap<Arc<str>, Option<Writer>>>,
     files_max: usize,
     queue: usize,

@@ -52,7 +52,7 @@ impl Telemetry {
     }
 
     /// The names of the proxy's own workload.
-    pub(crate) fn own_peer(&self) -> TrafficPeer {
+    pub(crate) fn local_workload(&self) -> TrafficPeer {
         let own = &self.own;
         traffic_peer(&PeerLabels {
             workload: own.workload.clone(),
@@ -80,8 +80,8 @@ impl Telemetry {
 /// The names of a workload. The service account is that of its certificate.
 pub(super) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
     let workload = &labels.workload;
-    let account = types::SpiffeId::parse(&labels.principal).ok();
-    let account = account.as_ref().and_then(|id| id.account());
+    let spiffe_id = types::SpiffeId::parse(&labels.principal).ok();
+    let account = spiffe_id.as_ref().and_then(|id| id.service_account());
     TrafficPeer {
         namespace: account.map_or_else(|| workload.namespace.clone(), |(namespace, _)| namespace.to_string()),
         service_account: account.map(|(_, account)| account.to_string()).unwrap_or_default(),

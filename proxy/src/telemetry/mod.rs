@@ -53,7 +53,9 @@ use self::{
 pub(crate) use byte_counters::ByteCounters;
 pub(crate) use calls::{Call, CallTable, OpenCall};
 pub(crate) use dns_failures::DnsFailure;
-pub(crate) use metrics::{ActiveRequest, Gauges, OpenId, RequestKey, RequestProtocol, RequestStats, StreamKey, TcpKey};
+pub(crate) use metrics::{
+    ActiveRequest, Gauges, InFlightId, RequestKey, RequestProtocol, RequestStats, StreamKey, TcpKey,
+};
 pub(crate) use peer_labels::{LocalWorkload, PeerLabelsId};
 pub(crate) use tags::TagsId;
 pub(crate) use trace::{ClientSpans, Trace, trace_of};
@@ -140,7 +142,7 @@ impl Telemetry {
     }
 
     /// Whether requests are recorded although their listener has no log.
-    pub(crate) fn records_all(&self) -> bool {
+    pub(crate) fn records_all_requests(&self) -> bool {
         self.logs.has_default_log() || self.taps.is_active()
     }
 

@@ -64,7 +64,7 @@ impl AcceptQueue {
     }
 
     /// Whether the workload may serve only one connection at a time.
-    pub(super) fn may_be_serial(&self) -> bool {
+    pub(super) fn may_be_single_threaded(&self) -> bool {
         self.capacity.load(Relaxed) <= 1
     }
 }

@@ -14,7 +14,7 @@ use xds::{RetryBudget, Thresholds};
 
 /// What a circuit breaker counts.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Resource {
+pub(crate) enum BreakerResource {
     Connections,
     Pending,
     Requests,
@@ -47,18 +47,18 @@ impl RecentRequests {
 #[derive(Debug)]
 pub(crate) struct Permit {
     breakers: Arc<CircuitBreakers>,
-    resource: Resource,
+    resource: BreakerResource,
 }
 
 impl CircuitBreakers {
     /// Acquires one unit, unless `limit` units are taken already.
-    pub(crate) fn acquire(self: &Arc<Self>, resource: Resource, limit: u32) -> Option<Permit> {
+    pub(crate) fn acquire(self: &Arc<Self>, resource: BreakerResource, limit: u32) -> Option<Permit> {
         let permit = self.acquire_unchecked(resource);
         (self.active(resource) <= limit).then_some(permit)
     }
 
     /// Acquires one unit, whatever the limit.
-    pub(crate) fn acquire_unchecked(self: &Arc<Self>, resource: Resource) -> Permit {
+    pub(crate) fn acquire_unchecked(self: &Arc<Self>, resource: BreakerResource) -> Permit {
         self.active[resource as usize].fetch_add(1, Relaxed);
         Permit { breakers: self.clone(), resource }
     }
@@ -74,18 +74,20 @@ impl CircuitBreakers {
 
     /// Acquires one retry, if the limit or the budget allows it.
     pub(crate) fn acquire_retry(self: &Arc<Self>, thresholds: &Thresholds) -> Option<Permit> {
-        let Some(budget) = thresholds.retry_budget else { return self.acquire(Resource::Retries, thresholds.retries) };
+        let Some(budget) = thresholds.retry_budget else {
+            return self.acquire(BreakerResource::Retries, thresholds.retries);
+        };
         let requests = match budget.interval {
             Some(interval) => self.recent.lock().at(Instant::now(), interval).round(),
             // Those that wait for a connection are among them.
-            None => self.active(Resource::Requests).into(),
+            None => self.active(BreakerResource::Requests).into(),
         };
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share of a count, saturating")]
         let share = (requests * budget.percent / 100.0) as u32;
-        self.acquire(Resource::Retries, share.max(budget.min_concurrency))
+        self.acquire(BreakerResource::Retries, share.max(budget.min_concurrency))
     }
 
-    fn active(&self, resource: Resource) -> u32 {
+    fn active(&self, resource: BreakerResource) -> u32 {
         self.active[resource as usize].load(Relaxed)
     }
 }
@@ -109,7 +111,7 @@ mod tests {
             let thresholds = Thresholds { connections: 1, pending: 1, requests: 1, retries: 1, retry_budget };
             let breakers = Arc::new(CircuitBreakers::default());
             (0..finished).for_each(|_| breakers.record_request(&thresholds));
-            let _active: Vec<_> = (0..active).map(|_| breakers.acquire_unchecked(Resource::Requests)).collect();
+            let _active: Vec<_> = (0..active).map(|_| breakers.acquire_unchecked(BreakerResource::Requests)).collect();
             let retries: Vec<_> = std::iter::from_fn(|| breakers.acquire_retry(&thresholds)).collect();
             assert_eq!(retries.len(), expected, "{interval:?}, {active} active");
         }
@@ -118,12 +120,12 @@ mod tests {
     #[test]
     fn a_limit_holds_and_dropped_permits_are_released() {
         let breakers = Arc::new(CircuitBreakers::default());
-        let first = breakers.acquire(Resource::Requests, 1).expect("free");
-        assert!(breakers.acquire(Resource::Requests, 1).is_none());
-        assert!(breakers.acquire(Resource::Retries, 1).is_some());
+        let first = breakers.acquire(BreakerResource::Requests, 1).expect("free");
+        assert!(breakers.acquire(BreakerResource::Requests, 1).is_none());
+        assert!(breakers.acquire(BreakerResource::Retries, 1).is_some());
         drop(first);
-        assert_eq!(breakers.active(Resource::Requests), 0);
-        assert!(breakers.acquire(Resource::Requests, 1).is_some());
-        assert!(breakers.acquire(Resource::Requests, 0).is_none());
+        assert_eq!(breakers.active(BreakerResource::Requests), 0);
+        assert!(breakers.acquire(BreakerResource::Requests, 1).is_some());
+        assert!(breakers.acquire(BreakerResource::Requests, 0).is_none());
     }
 }

@@ -160,7 +160,7 @@ impl Endpoint {
         labels
     }
 
-    /// The same before a response: those of its last connection, or without an identity.
+    /// The endpoint's labels before a response: those of its last connection, or without an identity.
     pub(crate) fn expected_labels(&self) -> PeerLabelsId {
         let mutual_tls = matches!(self.connector.settings.transport, Transport::Tls(_));
         *self.last_labels.lock().get_or_insert_with(|| self.intern_labels(mutual_tls, String::new()))

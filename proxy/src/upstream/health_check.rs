@@ -6,7 +6,7 @@
 
 use std::{io, sync::Arc, time::Instant};
 
-use agent::{probe, probe::Failure, probe::ResultStreak};
+use agent::{probe, probe::ProbeFailure, probe::ResultStreak};
 use http::uri::Scheme;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -32,7 +32,7 @@ pub(super) enum HealthStatus {
     Healthy {
         recovered: Option<Instant>,
     },
-    Unhealthy(Arc<Failure>),
+    Unhealthy(Arc<ProbeFailure>),
 }
 
 impl EndpointHealthChecker {
@@ -67,7 +67,7 @@ async fn check_loop(
     loop {
         // Boxed, so that the task is small while it sleeps.
         let outcome = timeout(settings.timeout, Box::pin(check(&settings.method, &endpoint))).await;
-        let outcome = outcome.unwrap_or(Err(Failure::Timeout(settings.timeout)));
+        let outcome = outcome.unwrap_or(Err(ProbeFailure::Timeout(settings.timeout)));
         let passes = outcome.is_ok();
         if is_healthy.is_none_or(|is_healthy| streak.reaches(threshold(&settings, &outcome), passes != is_healthy)) {
             if is_healthy.is_some() || !passes {
@@ -89,16 +89,16 @@ async fn check_loop(
 }
 
 /// The threshold of consecutive results. An endpoint that reports itself as not serving is unhealthy immediately.
-fn threshold(settings: &HealthCheckConfig, outcome: &Result<(), Failure>) -> u32 {
+fn threshold(settings: &HealthCheckConfig, outcome: &Result<(), ProbeFailure>) -> u32 {
     match outcome {
         Ok(()) => settings.healthy_threshold,
-        Err(Failure::NotServing) => 1,
-        Err(Failure::Status(status)) if !settings.is_retriable(*status) => 1,
+        Err(ProbeFailure::NotServing) => 1,
+        Err(ProbeFailure::Status(status)) if !settings.is_retriable(*status) => 1,
         Err(_) => settings.unhealthy_threshold,
     }
 }
 
-async fn check(method: &CheckMethod, endpoint: &Endpoint) -> Result<(), Failure> {
+async fn check(method: &CheckMethod, endpoint: &Endpoint) -> Result<(), ProbeFailure> {
     let version = if method.is_http2() { HttpVersion::H2 } else { HttpVersion::H1 };
     let connected = endpoint
         .connect((!matches!(method, CheckMethod::Tcp { .. })).then_some(version), None)

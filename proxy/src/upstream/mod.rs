@@ -27,14 +27,14 @@ mod tls_origination;
 mod tunnel;
 
 pub(crate) use balancer::{LoadBalancer, LoadBalancerContext};
-pub(crate) use breaker::{CircuitBreakers, Permit, Resource};
+pub(crate) use breaker::{BreakerResource, CircuitBreakers, Permit};
 pub(crate) use build::{Cluster, ClusterBuilder};
 pub(crate) use connect::{ConnectFailure, RELAY_KEEPALIVE, SLOW_KEEPALIVE, keep_alive};
 pub(crate) use endpoint::{Endpoint, InFlightGuard};
 pub(crate) use http2_client::H2Upload;
 pub(crate) use outlier::REFUSED_BACKOFF;
 pub(crate) use pinned::PinnedConnections;
-pub(crate) use pool::{PooledConnection, Uploader};
+pub(crate) use pool::{DownstreamId, PooledConnection};
 pub(crate) use proxy_protocol::ClientAddresses;
-pub(crate) use requester::{InterimResponses, Requester};
+pub(crate) use requester::{DownstreamContext, InterimResponses};
 pub(crate) use send::{SendFailure, UpstreamBody, UpstreamResponse, send};

@@ -5,8 +5,8 @@
 //! - A connection returns to the pool only after its request was sent and its response was read completely.
 //! - A connection gets no more requests well before a certificate of its handshake expires. Those in flight continue.
 //! - Requests that wait for an HTTP/2 connection share one attempt to open it, and its failure.
-//! - An HTTP/2 connection carries the uploads of one [`Uploader`] at a time. What an endpoint does not read uses up the connection's
-//!   flow-control window, which would stall the uploads of other clients.
+//! - An HTTP/2 connection carries the uploads of one downstream connection at a time. What an endpoint does not read
+//!   uses up the connection's flow-control window, which would stall the uploads of other clients.
 
 use std::{
     collections::HashMap,
@@ -30,8 +30,8 @@ use tokio_util::task::AbortOnDropHandle;
 use xds::{TcpTimeouts, Thresholds};
 
 use super::{
-    CircuitBreakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, PinnedConnections, Requester,
-    Resource,
+    BreakerResource, CircuitBreakers, ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, Permit,
+    PinnedConnections,
     accept_queue::{AcceptQueue, AcceptedGuard},
     connect::CertificateExpiry,
     endpoint::{Connector, InFlightGuard},
@@ -52,11 +52,11 @@ pub(crate) struct Pool {
     freed: Arc<Notify>,
 }
 
-/// The downstream connection of a request with a body, where clients do not trust each other.
+/// Identifies the downstream connection of a request with a body, where clients do not trust each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Uploader(usize);
+pub(crate) struct DownstreamId(usize);
 
-impl Uploader {
+impl DownstreamId {
     /// Each downstream connection has its own `PinnedConnections`, which its requests keep alive.
     pub(crate) fn of(connection: &Arc<PinnedConnections>) -> Self {
         Self(Arc::as_ptr(connection).addr())
@@ -77,8 +77,8 @@ struct PoolState {
     #[expect(clippy::vec_box, reason = "a pooled connection takes the box as it is")]
     idle: Vec<Box<H1>>,
     h2: Vec<Arc<H2>>,
-    /// Uploaders need a connection each, and connect in parallel.
-    connect_locks: HashMap<Option<Uploader>, Weak<ConnectLock>>,
+    /// Downstream connections with uploads need an upstream connection each, and connect in parallel.
+    connect_locks: HashMap<Option<DownstreamId>, Weak<ConnectLock>>,
 }
 
 /// An HTTP/1.1 connection.
@@ -96,7 +96,7 @@ pub(crate) struct H1 {
     opened: Instant,
     since: Instant,
     open: OpenConnectionGuard,
-    /// From its first response, if it is a connection to the workload.
+    /// Counts a connection to the workload as accepted, from its first response on.
     pub(super) accepted: Option<AcceptedGuard>,
 }
 
@@ -109,13 +109,13 @@ pub(crate) struct H2 {
     source: Option<Ipv4Addr>,
     certificates: Option<CertificateExpiry>,
     served: AtomicU32,
-    /// The streams of an [`Uploader`], and its number if there are any.
+    /// The streams that upload a body, and the [`DownstreamId`] of their client if there are any.
     uploads: AtomicU32,
-    uploader: AtomicUsize,
+    downstream_id: AtomicUsize,
     opened: Instant,
     /// When the last request finished: milliseconds after `opened`.
     last_end: AtomicU64,
-    /// That of its pool.
+    /// The `freed` signal of its pool.
     freed: Arc<Notify>,
 }
 
@@ -137,18 +137,18 @@ impl H2 {
     }
 
     /// Counts a new stream.
-    fn begin(self: &Arc<Self>, uploader: Option<Uploader>) -> Stream {
+    fn begin(self: &Arc<Self>, downstream_id: Option<DownstreamId>) -> Stream {
         self.client.streams.fetch_add(1, Relaxed);
         self.served.fetch_add(1, Relaxed);
-        if let Some(Uploader(number)) = uploader {
+        if let Some(DownstreamId(number)) = downstream_id {
             self.uploads.fetch_add(1, Relaxed);
-            self.uploader.store(number, Relaxed);
+            self.downstream_id.store(number, Relaxed);
         }
-        Stream { connection: self.clone(), is_upload: uploader.is_some() }
+        Stream { connection: self.clone(), is_upload: downstream_id.is_some() }
     }
 
-    fn uploader(&self) -> Option<Uploader> {
-        (self.uploads.load(Relaxed) > 0).then(|| Uploader(self.uploader.load(Relaxed)))
+    fn downstream_id(&self) -> Option<DownstreamId> {
+        (self.uploads.load(Relaxed) > 0).then(|| DownstreamId(self.downstream_id.load(Relaxed)))
     }
 
     fn is_idle(&self, now: Instant, limit: Duration) -> bool {
@@ -202,9 +202,9 @@ impl Pool {
         let idle = connector.settings.idle_timeout;
         let expired = |connection: &H1| now.saturating_duration_since(connection.since) >= idle;
         // Health checks and TCP connections wait in the same accept queue, and evict nothing.
-        let may_be_serial = connector.accept_queue.as_deref().is_some_and(AcceptQueue::may_be_serial);
+        let may_be_single_threaded = connector.accept_queue.as_deref().is_some_and(AcceptQueue::may_be_single_threaded);
         state.idle.retain_mut(|connection| {
-            let may_starve_others = may_be_serial && connection.is_stale();
+            let may_starve_others = may_be_single_threaded && connection.is_stale();
             !expired(connection) && !may_starve_others && connection.is_usable(connector)
         });
         state.connect_locks.retain(|_, lock| lock.strong_count() > 0);
@@ -224,10 +224,10 @@ impl Pool {
         &self,
         version: HttpVersion,
         source: Option<Ipv4Addr>,
-        uploader: Option<Uploader>,
+        downstream_id: Option<DownstreamId>,
         connector: &Connector,
     ) -> Option<Checkout> {
-        let shared = || self.share_h2(source, uploader, connector).map(Checkout::H2);
+        let shared = || self.share_h2(source, downstream_id, connector).map(Checkout::H2);
         let idle = || self.take_idle(source, connector).map(Checkout::H1);
         match version {
             HttpVersion::H1 => idle(),
@@ -248,7 +248,12 @@ impl Pool {
         }
     }
 
-    fn share_h2(&self, source: Option<Ipv4Addr>, uploader: Option<Uploader>, connector: &Connector) -> Option<Stream> {
+    fn share_h2(
+        &self,
+        source: Option<Ipv4Addr>,
+        downstream_id: Option<DownstreamId>,
+        connector: &Connector,
+    ) -> Option<Stream> {
         let all = &mut self.state.lock().h2;
         loop {
             let position = |is_allowed: &dyn Fn(&H2) -> bool| {
@@ -258,11 +263,11 @@ impl Pool {
                         && one.client.has_capacity(connector.settings.h2_streams_max)
                 })
             };
-            // The uploader's own comes first, so that it does not occupy all idle ones.
-            let found = position(&|one| uploader.is_none() || one.uploader() == uploader)
-                .or_else(|| position(&|one| one.uploader().is_none()))?;
+            // The client's own connection comes first, so that it does not occupy all idle ones.
+            let found = position(&|one| downstream_id.is_none() || one.downstream_id() == downstream_id)
+                .or_else(|| position(&|one| one.downstream_id().is_none()))?;
             if all[found].is_usable(connector) {
-                return Some(all[found].begin(uploader));
+                return Some(all[found].begin(downstream_id));
             }
             all.remove(found);
         }
@@ -281,11 +286,11 @@ impl Pool {
         false
     }
 
-    fn connect_lock(&self, uploader: Option<Uploader>) -> Arc<ConnectLock> {
+    fn connect_lock(&self, downstream_id: Option<DownstreamId>) -> Arc<ConnectLock> {
         let locks = &mut self.state.lock().connect_locks;
-        locks.get(&uploader).and_then(Weak::upgrade).unwrap_or_else(|| {
+        locks.get(&downstream_id).and_then(Weak::upgrade).unwrap_or_else(|| {
             let lock = Arc::default();
-            locks.insert(uploader, Arc::downgrade(&lock));
+            locks.insert(downstream_id, Arc::downgrade(&lock));
             lock
         })
     }
@@ -299,27 +304,28 @@ impl Endpoint {
         version: HttpVersion,
         breakers: &Arc<CircuitBreakers>,
         thresholds: &Thresholds,
-        requester: &Requester,
+        downstream: &DownstreamContext,
     ) -> Result<Checkout, CheckoutFailure> {
-        let Requester { addresses: client, mut uploader, .. } = *requester;
+        let DownstreamContext { addresses: client, mut downstream_id, .. } = *downstream;
         let pool = &self.pools[worker];
         let connector = &*self.connector;
         let source = connector.source_for(client);
-        if let Some(open) = pool.reuse(version, source, uploader, connector) {
+        if let Some(open) = pool.reuse(version, source, downstream_id, connector) {
             return Ok(open);
         }
         // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
-        let _pending = breakers.acquire(Resource::Pending, thresholds.pending).ok_or(CheckoutFailure::Overflow)?;
+        let _pending =
+            breakers.acquire(BreakerResource::Pending, thresholds.pending).ok_or(CheckoutFailure::Overflow)?;
         let arrived = Instant::now();
         // One HTTP/2 connection serves many requests, so a burst must not open one each: they queue behind one attempt.
         // HTTP/1.1 requests need a connection each, and connect in parallel.
         let mut connect_lock = match version {
             HttpVersion::H1 => None,
-            HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.connect_lock(uploader).lock_owned().await),
+            HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.connect_lock(downstream_id).lock_owned().await),
         };
         loop {
             // A connection may have been opened or returned while this request waited.
-            if let Some(open) = pool.reuse(version, source, uploader, connector) {
+            if let Some(open) = pool.reuse(version, source, downstream_id, connector) {
                 return Ok(open);
             }
             // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
@@ -335,19 +341,19 @@ impl Endpoint {
             let has_h2 = || pool.state.lock().h2.iter().any(|one| one.source == source && one.is_usable(connector));
             let first =
                 pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !connector.limits_reuse() && !has_h2());
-            let permit = match breakers.acquire(Resource::Connections, thresholds.connections) {
+            let permit = match breakers.acquire(BreakerResource::Connections, thresholds.connections) {
                 Some(permit) => Some(permit),
-                // At the limit, uploaders share connections after all, and one attempt to open them.
-                None if uploader.is_some() && connect_lock.is_some() => {
-                    uploader = None;
+                // At the limit, clients with uploads share connections after all, and one attempt to open them.
+                None if downstream_id.is_some() && connect_lock.is_some() => {
+                    downstream_id = None;
                     connect_lock = Some(pool.connect_lock(None).lock_owned().await);
                     continue;
                 }
-                None if first => Some(breakers.acquire_unchecked(Resource::Connections)),
+                None if first => Some(breakers.acquire_unchecked(BreakerResource::Connections)),
                 None => None,
             };
             if let Some(permit) = permit {
-                let opening = Box::pin(self.clone().open(worker, version, permit, client, uploader));
+                let opening = Box::pin(self.clone().open(worker, version, permit, client, downstream_id));
                 let opened = match connect_lock {
                     None => opening.await.map_err(Arc::new),
                     Some(connect_lock) => open_shared(opening, connect_lock).await,
@@ -378,7 +384,7 @@ impl Endpoint {
         request: Permit,
         client: Option<ClientAddresses>,
     ) -> Result<(BufferedSocket, PooledConnection, PeerLabelsId), CheckoutFailure> {
-        let permit = cluster.breakers.acquire(Resource::Connections, cluster.config.thresholds.connections);
+        let permit = cluster.breakers.acquire(BreakerResource::Connections, cluster.config.thresholds.connections);
         let open = OpenConnectionGuard::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
         let busy = self.track_in_flight();
         let connected =
@@ -401,7 +407,7 @@ impl Endpoint {
         version: HttpVersion,
         permit: Permit,
         client: Option<ClientAddresses>,
-        uploader: Option<Uploader>,
+        downstream_id: Option<DownstreamId>,
     ) -> Result<Checkout, ConnectFailure> {
         let open = OpenConnectionGuard::new(&self, worker, permit);
         let settings = &self.connector.settings;
@@ -423,12 +429,12 @@ impl Endpoint {
                 certificates: connected.certificates,
                 served: AtomicU32::new(0),
                 uploads: AtomicU32::new(0),
-                uploader: AtomicUsize::new(0),
+                downstream_id: AtomicUsize::new(0),
                 opened: Instant::now(),
                 last_end: AtomicU64::new(0),
                 freed: self.pools[worker].freed.clone(),
             });
-            let stream = connection.begin(uploader);
+            let stream = connection.begin(downstream_id);
             self.pools[worker].state.lock().h2.push(connection);
             self.pools[worker].freed.notify_one();
             return Ok(Checkout::H2(stream));

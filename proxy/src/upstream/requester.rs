@@ -6,19 +6,19 @@ use http::{Response, StatusCode, response};
 use net::http2::ActiveUpstreams;
 use parking_lot::Mutex;
 
-use super::{ClientAddresses, PinnedConnections, Uploader};
+use super::{ClientAddresses, DownstreamId, PinnedConnections};
 
 /// Interim responses that wait for their client. More are dropped.
 const WAITING_MAX: usize = 16;
 
 /// What the connection to an endpoint needs of a request's client. The default is for the proxy's own requests.
 #[derive(Default)]
-pub(crate) struct Requester {
+pub(crate) struct DownstreamContext {
     pub(crate) addresses: Option<ClientAddresses>,
     /// Keeps the connections on which the client authenticates. Without it, such a connection is closed after its response.
     pub(crate) pinned: Option<Arc<PinnedConnections>>,
     pub(crate) interim: Option<Arc<InterimResponses>>,
-    pub(crate) uploader: Option<Uploader>,
+    pub(crate) downstream_id: Option<DownstreamId>,
     /// The connections that the client's PINGs wait for, if it speaks HTTP/2.
     pub(crate) upstreams: Option<ActiveUpstreams>,
     /// Whether the endpoint gets a `CONNECT` request. Otherwise the connection to it is the tunnel.

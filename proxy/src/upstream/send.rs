@@ -12,8 +12,8 @@ use net::{ByteStream, http2::Incoming};
 use xds::Protocol;
 
 use super::{
-    ClientAddresses, Cluster, ConnectFailure, Endpoint, H2Upload, InterimResponses, Permit, PooledConnection,
-    Requester,
+    ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, H2Upload, InterimResponses, Permit,
+    PooledConnection,
     accept_queue::AcceptQueue,
     http1_client::ExchangeFailure,
     outlier::RequestResult,
@@ -56,12 +56,12 @@ pub(crate) async fn send(
     worker: usize,
     mut request: Request<RequestBody>,
     permit: Permit,
-    requester: &Requester,
+    downstream: &DownstreamContext,
 ) -> Result<UpstreamResponse, SendFailure> {
-    let client = requester.addresses;
-    let pinned = requester.pinned.as_ref();
+    let client = downstream.addresses;
+    let pinned = downstream.pinned.as_ref();
     let is_connect = request.method() == Method::CONNECT;
-    if is_connect && !requester.forwards_connect {
+    if is_connect && !downstream.forwards_connect {
         return Box::pin(connect(cluster, endpoint, worker, request, permit, client)).await;
     }
     let busy = endpoint.track_in_flight();
@@ -75,7 +75,7 @@ pub(crate) async fn send(
     loop {
         let checkout = match pinned.and_then(|pinned| pinned.take(endpoint)) {
             Some(connection) => Ok(Checkout::H1(connection)),
-            None => endpoint.checkout(worker, version, &cluster.breakers, &cluster.config.thresholds, requester).await,
+            None => endpoint.checkout(worker, version, &cluster.breakers, &cluster.config.thresholds, downstream).await,
         };
         let mut held = match checkout {
             Ok(held) => held,
@@ -98,11 +98,11 @@ pub(crate) async fn send(
         let labels = held.labels();
         let address = held.address();
         let _accept_queue_watch = if reused { None } else { endpoint.watch_accept_queue() };
-        let active = match (&held, &requester.upstreams) {
+        let active = match (&held, &downstream.upstreams) {
             (Checkout::H2(stream), Some(upstreams)) => Some(upstreams.add(&stream.connection.client.meter)),
             _ => None,
         };
-        match held.exchange(request, requester.interim.as_deref()).await {
+        match held.exchange(request, downstream.interim.as_deref()).await {
             Ok((parts, body)) => {
                 if !reused && let Checkout::H1(connection) = &mut held {
                     connection.accepted = endpoint.connector.accept_queue.as_ref().map(AcceptQueue::count_accepted);

@@ -62,7 +62,7 @@ impl App {
         Self::echo_at(name, local(0)).await
     }
 
-    /// The same at a given address.
+    /// As [`Self::echo`], at a given address.
     pub(crate) async fn echo_at(name: &'static str, address: SocketAddr) -> Self {
         Self::start_at(address, move |request, _| {
             Box::pin(async move {

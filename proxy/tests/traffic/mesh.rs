@@ -147,7 +147,7 @@ impl State {
         self.sign(&self.profile(CertificateParams::default(), id))
     }
 
-    /// The same with another lifetime than that of the proxies' certificates.
+    /// New credentials with another lifetime than that of the proxies' certificates.
     pub(crate) fn expiring_credentials(&self, id: &str, lifetime: Duration) -> tls::Credentials {
         let mut params = self.profile(CertificateParams::default(), id);
         params.not_after = (SystemTime::now() + lifetime).into();

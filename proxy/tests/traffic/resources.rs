@@ -111,7 +111,7 @@ pub(crate) fn cluster(name: &str) -> Cluster {
     }
 }
 
-/// The same, over HTTP/2.
+/// An EDS cluster over HTTP/2.
 pub(crate) fn h2_cluster(name: &str) -> Cluster {
     let explicit = ExplicitHttpConfig {
         protocol_config: Some(ProtocolConfig::Http2ProtocolOptions(Http2ProtocolOptions::default())),
@@ -155,7 +155,7 @@ pub(crate) fn assignment(cluster: &str, endpoints: &[SocketAddr]) -> ClusterLoad
     ClusterLoadAssignment { cluster_name: cluster.to_owned(), endpoints: vec![group], ..Default::default() }
 }
 
-/// The same, for endpoints behind proxies with mutual TLS.
+/// A load assignment of endpoints behind proxies with mutual TLS.
 pub(crate) fn mesh_assignment(cluster: &str, endpoints: &[SocketAddr]) -> ClusterLoadAssignment {
     let metadata = Metadata {
         filter_metadata: [

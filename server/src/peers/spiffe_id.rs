@@ -19,7 +19,7 @@ pub(crate) fn identity(cluster: ClusterId, member: MemberId) -> SpiffeId {
 
 /// The member of this cluster that an identity names, if any.
 pub(crate) fn member(cluster: ClusterId, id: &SpiffeId) -> Option<MemberId> {
-    let (_, account) = id.account()?;
+    let (_, account) = id.service_account()?;
     let member = MemberId(u64::from_str_radix(account.as_str(), 16).ok()?);
     (identity(cluster, member) == *id).then_some(member)
 }

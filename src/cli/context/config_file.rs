@@ -147,8 +147,8 @@ impl ConfigFile {
         })
     }
 
-    /// The same for a mesh that was just created or restored. It replaces only a context of the same mesh. If another mesh has
-    /// the name, a number is appended. Returns the name.
+    /// Adds the context of a mesh that was just created or restored. It replaces only a context of the same mesh. If
+    /// another mesh has the name, a number is appended. Returns the name.
     pub(crate) fn add_with_unique_name(&self, mut export: ContextExport) -> Result<String, Failure> {
         let own = export.credentials()?.bundle();
         let is_same_mesh = |other: Credentials| {

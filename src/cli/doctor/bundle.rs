@@ -12,7 +12,7 @@ use std::{
 use client::{Client, mesh::GetRequest};
 use serde_json::{Value, json};
 
-use super::{Finding, output_of};
+use super::{CheckResult, output_of};
 use crate::cli::{
     failure::{Failure, unwritable},
     mesh::status_document,
@@ -26,14 +26,14 @@ const FREE_FORM_FIELDS: [&str; 8] =
     ["annotations", "body", "data", "notValues", "queryParams", "url", "endpoint", "values"];
 
 /// Writes the bundle, with mode 0600. A part that cannot be collected has its error instead.
-pub(super) async fn write(file: &Path, findings: &[Finding], client: Option<&Client>) -> Result<(), Failure> {
+pub(super) async fn write(file: &Path, results: &[CheckResult], client: Option<&Client>) -> Result<(), Failure> {
     let mut bundle = json!({
         "version": env!("CARGO_PKG_VERSION"),
         "time": ca::Time::now().rfc3339(),
         "architecture": std::env::consts::ARCH,
         "kernel": lines(fs::read_to_string("/proc/version").ok()),
         "distribution": lines(fs::read_to_string("/etc/os-release").ok()),
-        "findings": findings,
+        "findings": results,
     });
     for unit in UNITS {
         let arguments = ["--quiet", "--lines=2000", "--output=short-iso", "--unit", unit];

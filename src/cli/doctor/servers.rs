@@ -17,7 +17,7 @@ use tokio::{
 };
 use types::{SpiffeId, rounded_duration};
 
-use super::{CHECK_TIMEOUT, Finding};
+use super::{CHECK_TIMEOUT, CheckResult};
 
 /// More than the resolution of the `Date` header, and than a slow response.
 const SKEW_WARNING: Duration = Duration::from_secs(10);
@@ -25,31 +25,31 @@ const SKEW_WARNING: Duration = Duration::from_secs(10);
 const SKEW_ERROR: Duration = Duration::from_mins(1);
 
 /// One finding for each mesh port, `HOST:PORT`.
-pub(super) async fn check(addresses: &BTreeSet<String>, credentials: &Credentials) -> Vec<Finding> {
+pub(super) async fn check(addresses: &BTreeSet<String>, credentials: &Credentials) -> Vec<CheckResult> {
     let server = ExpectedPeer::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
     let client = HttpClient::new(Connector::mesh(credentials, server));
     let checks = addresses.iter().map(async |address| match server_time(address, &client).await {
         Ok(time) => clock(address, time, SystemTime::now()),
-        Err(finding) => finding,
+        Err(result) => result,
     });
     join_all(checks).await
 }
 
 /// Connects step by step, so that the finding names the step that fails.
-async fn server_time(address: &str, client: &HttpClient) -> Result<SystemTime, Finding> {
+async fn server_time(address: &str, client: &HttpClient) -> Result<SystemTime, CheckResult> {
     let resolved = with_timeout(lookup_host(address)).await.map_err(|error| {
         let fix = "add the name to your DNS zone or to /etc/hosts";
-        Finding::error("dns", format!("cannot resolve the server {address}: {error}"), fix)
+        CheckResult::error("dns", format!("cannot resolve the server {address}: {error}"), fix)
     })?;
     with_timeout(TcpStream::connect(&resolved.collect::<Vec<_>>()[..])).await.map_err(|error| {
         let fix =
             "check 'systemctl status meshstore-server' there, and that the firewall lets this host reach the port";
-        Finding::error("servers", format!("cannot connect to {address}: {error}"), fix)
+        CheckResult::error("servers", format!("cannot connect to {address}: {error}"), fix)
     })?;
     with_timeout(date_header(address, client)).await.map_err(|error| {
         let fix = "check the clocks of both hosts. Replace a revoked or untrusted certificate: \
                    a host's by 'meshstore host add', a user's by 'meshstore cluster credential create'";
-        Finding::error("servers", format!("mutual TLS with {address} fails: {}", net::connect_error(&*error)), fix)
+        CheckResult::error("servers", format!("mutual TLS with {address} fails: {}", net::connect_error(&*error)), fix)
     })
 }
 
@@ -65,17 +65,20 @@ async fn with_timeout<T>(step: impl Future<Output = Result<T, impl Into<anyhow::
     result.map_err(|_| anyhow::anyhow!("no response within {CHECK_TIMEOUT:?}"))?.map_err(Into::into)
 }
 
-fn clock(address: &str, server: SystemTime, own: SystemTime) -> Finding {
+fn clock(address: &str, server: SystemTime, own: SystemTime) -> CheckResult {
     let (skew, direction) = match own.duration_since(server) {
         Ok(skew) => (skew, "ahead of"),
         Err(error) => (error.duration(), "behind"),
     };
     if skew < SKEW_WARNING {
-        return Finding::ok("servers", format!("{address} accepts mutual TLS from this host, and the clocks agree"));
+        return CheckResult::ok(
+            "servers",
+            format!("{address} accepts mutual TLS from this host, and the clocks agree"),
+        );
     }
-    let finding = if skew < SKEW_ERROR { Finding::warning } else { Finding::error };
+    let report = if skew < SKEW_ERROR { CheckResult::warning } else { CheckResult::error };
     let message = format!("this host's clock is {} {direction} that of {address}", rounded_duration(skew));
-    finding("clock", message, "enable NTP on both hosts: timedatectl set-ntp true")
+    report("clock", message, "enable NTP on both hosts: timedatectl set-ntp true")
 }
 
 #[cfg(test)]
@@ -90,8 +93,8 @@ mod tests {
             (1030, Severity::Warning, "30 s ahead of"),
             (880, Severity::Error, "2 min behind"),
         ] {
-            let finding = clock("a:1", at(1000), at(own));
-            assert!(finding.severity == severity && finding.message.contains(text), "{finding:?}");
+            let result = clock("a:1", at(1000), at(own));
+            assert!(result.severity == severity && result.message.contains(text), "{result:?}");
         }
     }
 }

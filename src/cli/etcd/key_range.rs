@@ -7,7 +7,7 @@ use types::KeyRange;
 
 /// The arguments that select keys.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Keys {
+pub(crate) struct KeyRangeArgs {
     /// The key, or the first key of a range
     #[arg(value_parser = bytes())]
     key: Bytes,
@@ -22,7 +22,7 @@ pub(crate) struct Keys {
     from_key: bool,
 }
 
-impl Keys {
+impl KeyRangeArgs {
     pub(crate) fn range(&self) -> Result<KeyRange, Failure> {
         parse(&self.key, self.range_end.as_ref(), self.prefix, self.from_key)
     }

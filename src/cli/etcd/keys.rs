@@ -2,7 +2,7 @@
 
 use super::{
     Context,
-    key_range::{self, Keys},
+    key_range::{self, KeyRangeArgs},
     lease_id,
 };
 use crate::cli::{
@@ -33,7 +33,7 @@ pub(crate) struct GetArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct GetRequest {
     #[command(flatten)]
-    keys: Keys,
+    keys: KeyRangeArgs,
     /// Maximum number of keys to get; 0 for all
     #[arg(long, value_name = "COUNT", default_value_t = 0, allow_negative_numbers = true)]
     limit: i64,
@@ -253,7 +253,7 @@ pub(crate) struct DelArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct DelRequest {
     #[command(flatten)]
-    keys: Keys,
+    keys: KeyRangeArgs,
     /// Confirm that the two arguments are a range; fails without a range end
     #[arg(long)]
     range: bool,

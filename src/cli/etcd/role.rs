@@ -1,6 +1,6 @@
 //! `role add`, `get`, `list`, `delete`, `grant-permission` and `revoke-permission`.
 
-use super::{Context, key_range::Keys};
+use super::{Context, key_range::KeyRangeArgs};
 use crate::cli::{failure::Failure, output::Response};
 use client::{Permission, PermissionKind};
 use types::KeyRange;
@@ -40,7 +40,7 @@ pub(crate) enum Role {
         #[arg(value_enum, ignore_case = true)]
         kind: Kind,
         #[command(flatten)]
-        keys: Keys,
+        keys: KeyRangeArgs,
     },
     /// Revokes a permission; the keys must be exactly those that were granted
     #[command(after_help = "Example:\n  meshstore store role revoke-permission readers --prefix /config/")]
@@ -48,7 +48,7 @@ pub(crate) enum Role {
         /// Name of the role
         role: String,
         #[command(flatten)]
-        keys: Keys,
+        keys: KeyRangeArgs,
     },
 }
 

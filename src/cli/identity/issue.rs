@@ -81,12 +81,12 @@ impl IssueArgs {
 
 /// Rejects the certificate of another identity, whose application would get a new one, and a revoked one: others may know its key,
 /// which stays in the directory.
-async fn check_renewable(client: &Client, certificate: &Path, account: &str) -> Result<(), Failure> {
+async fn check_renewable(client: &Client, certificate: &Path, identity: &str) -> Result<(), Failure> {
     let chain = tls::certificates_in_file(certificate).map_err(Failure::bad_args)?;
     let owner =
         tls::peer_id(&chain).map_err(|error| Failure::bad_args(format!("{}: {error}", certificate.display())))?;
-    let owner = text::account(&owner.to_string());
-    if owner != account {
+    let owner = text::short_identity(&owner.to_string());
+    if owner != identity {
         let failure = Failure::bad_args(format!("{} is the certificate of {owner}", certificate.display()));
         return Err(failure.hint("give another --out"));
     }

@@ -122,7 +122,7 @@ fn print(
         }
         let row = |one: &IssuedCertificate| {
             let mut row = vec![
-                text::account(&one.spiffe_id),
+                text::short_identity(&one.spiffe_id),
                 one.serial.clone(),
                 text::timestamp(one.not_before),
                 text::until(one, now),

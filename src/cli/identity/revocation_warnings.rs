@@ -22,24 +22,24 @@ pub(crate) async fn warn_of_open_connections(client: &Client) -> io::Result<()> 
     warnings(&response).iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {warning}"))
 }
 
-/// Warns of the hosts that get new certificates for `account`, which is `NAMESPACE/SERVICE_ACCOUNT`.
-pub(super) async fn warn_of_grants(client: &Client, account: &str) -> io::Result<()> {
-    let any = account.split_once('/').map(|(namespace, _)| format!("{namespace}/*")).unwrap_or_default();
+/// Warns of the hosts that get new certificates for `identity`, which is `NAMESPACE/SERVICE_ACCOUNT`.
+pub(super) async fn warn_of_grants(client: &Client, identity: &str) -> io::Result<()> {
+    let any = identity.split_once('/').map(|(namespace, _)| format!("{namespace}/*")).unwrap_or_default();
     let hosts =
         timeout(QUERY_TIMEOUT, client.list_hosts()).await.ok().and_then(Result::ok).unwrap_or_default().into_iter();
-    let granted = hosts.filter(|host| host.service_accounts.iter().any(|one| one == account || *one == any));
+    let granted = hosts.filter(|host| host.service_accounts.iter().any(|one| one == identity || *one == any));
     let Some(hosts) = listed(granted.map(|host| host.name)) else { return Ok(()) };
     writeln!(
         io::stderr(),
-        "warning: a HostGrant lets these hosts start {account} again, with a new certificate: {hosts}. Change the grant, or use \
+        "warning: a HostGrant lets these hosts start {identity} again, with a new certificate: {hosts}. Change the grant, or use \
          'meshstore host remove'"
     )
 }
 
-/// Warns of the `EditorGrant`s that remain, if `account` is that of an editor.
-pub(super) async fn warn_of_editor_grants(client: &Client, account: &str) -> io::Result<()> {
+/// Warns of the `EditorGrant`s that remain, if `identity` is that of an editor.
+pub(super) async fn warn_of_editor_grants(client: &Client, identity: &str) -> io::Result<()> {
     let prefix = format!("{SYSTEM_NAMESPACE}/{}-", UserRole::Editor.account_prefix());
-    let Some(name) = account.strip_prefix(&prefix) else { return Ok(()) };
+    let Some(name) = identity.strip_prefix(&prefix) else { return Ok(()) };
     let Ok(Ok(granted)) = timeout(QUERY_TIMEOUT, granted_namespaces(client, name)).await else { return Ok(()) };
     let Some(namespaces) = listed(granted.into_iter()) else { return Ok(()) };
     writeln!(

@@ -65,7 +65,7 @@ impl RevokeArgs {
         let is_federated = has_peers(&client).await?;
         let revoked = client.revoke(target, &reason).await.map_err(failed)?;
         let lagging = if is_federated { await_acknowledgements(&client, None).await } else { Ok(Vec::new()) };
-        let account = identity.as_deref().map(super::text::account);
+        let account = identity.as_deref().map(super::text::short_identity);
         revocation_warnings::warn_of_open_connections(&client).await?;
         if let Some(account) = &account {
             revocation_warnings::warn_of_grants(&client, account).await?;

@@ -57,7 +57,7 @@ fn subject(text: &str) -> Result<Subject, String> {
     }
     let account = if text.starts_with("spiffe://") {
         let id = SpiffeId::parse(text).map_err(|error| error.to_string())?;
-        text::account(&id.to_string())
+        text::short_identity(&id.to_string())
     } else {
         text.to_owned()
     };

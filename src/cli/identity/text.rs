@@ -40,9 +40,9 @@ impl ProxiesByCertificate {
 }
 
 /// `NAMESPACE/SERVICE_ACCOUNT` of a SPIFFE ID.
-pub(super) fn account(spiffe_id: &str) -> String {
+pub(super) fn short_identity(spiffe_id: &str) -> String {
     let id = SpiffeId::parse(spiffe_id).ok();
-    let account = id.as_ref().and_then(SpiffeId::account);
+    let account = id.as_ref().and_then(SpiffeId::service_account);
     account.map_or_else(|| spiffe_id.to_owned(), |(namespace, account)| format!("{namespace}/{account}"))
 }
 
@@ -92,7 +92,7 @@ pub(super) fn attestation(attestation: Option<&Attestation>) -> String {
 
 /// The service account of an administrator, which is its name.
 fn name(administrator: &str) -> String {
-    let account = account(administrator);
+    let account = short_identity(administrator);
     account.rsplit_once('/').map_or(account.clone(), |(_, name)| name.to_owned())
 }
 

@@ -38,7 +38,7 @@ impl TokensArgs {
         }
         for id in &self.delete {
             let deleted = client.delete_join_token(id).await.map_err(failed)?;
-            writeln!(io::stdout(), "join token {id} for {} deleted", text::account(&deleted.spiffe_id))?;
+            writeln!(io::stdout(), "join token {id} for {} deleted", text::short_identity(&deleted.spiffe_id))?;
         }
         Ok(())
     }
@@ -69,7 +69,7 @@ fn print(tokens: &[JoinTokenInfo], output: Output, now: Time, out: &mut dyn Writ
         }
         let row = |one: &JoinTokenInfo| {
             let expiry = text::expiry(one.expires_at, now);
-            vec![text::account(&one.spiffe_id), text::labels(&one.labels), expiry, one.id.clone()]
+            vec![text::short_identity(&one.spiffe_id), text::labels(&one.labels), expiry, one.id.clone()]
         };
         let rows: Vec<_> = tokens.iter().map(row).collect();
         table::columns(&["IDENTITY", "LABELS", "EXPIRES", "ID"], &rows, out)

@@ -28,7 +28,7 @@ fn line(FieldChange { field, before, after }: &FieldChange) -> String {
     }
 }
 
-/// The same for `-o json|yaml`. An absent field is null.
+/// The differences for `-o json|yaml`. An absent field is null.
 pub(super) fn document(diffs: &[ResourceDiff]) -> Value {
     let value = |json: &str| serde_json::from_str::<Value>(json).unwrap_or_default();
     let field =

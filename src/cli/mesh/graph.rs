@@ -13,7 +13,7 @@ use types::{
     rounded_duration,
 };
 
-use super::{AdminFlags, failed, status::member_problem, watch::Watch};
+use super::{AdminFlags, failed, status::member_problem, watch::WatchFlags};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
 const FORMATS: [(&str, Output); 5] = [
@@ -33,7 +33,7 @@ const FORMATS: [(&str, Output); 5] = [
   meshstore mesh graph -o dot | dot -Tsvg > mesh.svg")]
 pub(crate) struct GraphArgs {
     #[command(flatten)]
-    watch: Watch,
+    watch: WatchFlags,
     /// Output format; dot is a graph for Graphviz
     #[arg(short, long, default_value = "table", value_parser = Output::one_of(&FORMATS))]
     output: Output,
@@ -172,7 +172,7 @@ fn print_table(
         let cells: Vec<_> = rows.iter().map(|(key, row)| cells(key, row, header.len())).collect();
         table::columns(&header, &cells, out)?;
         for ((from, to, _), row) in rows {
-            let waiting = Some(row.traffic.waiting_requests).filter(|count| *count > 0);
+            let waiting = Some(row.traffic.hung_requests).filter(|count| *count > 0);
             let waiting = waiting.map(|count| format!("requests that wait for a response: {count}"));
             for note in Some(row.reason.clone()).filter(|reason| !reason.is_empty()).into_iter().chain(waiting) {
                 writeln!(out, "{}", types::printable(&format!("{from} → {to}: {note}")))?;
@@ -239,7 +239,7 @@ fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> Value 
             "refusedConnections": observe::refused_connections(&row.traffic),
             "openConnections": row.traffic.open_connections,
             "activeRequests": row.traffic.active_requests,
-            "waitingRequests": row.traffic.waiting_requests,
+            "hungRequests": row.traffic.hung_requests,
             "deniedRequests": row.traffic.denied_requests,
             "retriedAttempts": row.traffic.retried_attempts,
             "requestBytes": row.bytes().0,

@@ -8,7 +8,7 @@ use std::{
 use client::mesh::{Incident, ServiceState, ServicesResponse, Traffic};
 use serde_json::{Value, json};
 
-use super::{AdminFlags, failed, status::member_problem, watch::Watch};
+use super::{AdminFlags, failed, status::member_problem, watch::WatchFlags};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
 /// Shows the cause of each incident, and the services of the mesh, busiest first: health, rate, success and latency
@@ -19,7 +19,7 @@ use crate::cli::{document::Output, failure::Failure, output::table};
   meshstore mesh top --since 1h -o json")]
 pub(crate) struct TopArgs {
     #[command(flatten)]
-    watch: Watch,
+    watch: WatchFlags,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,

@@ -19,7 +19,7 @@ const SHORT_WINDOW: Duration = Duration::from_mins(15);
 const CLEAR: &str = "\x1b[H\x1b[2J\x1b[3J";
 
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct Watch {
+pub(super) struct WatchFlags {
     /// Time window to show, up to 720h (30 days)
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_since)]
     since: Duration,
@@ -28,7 +28,7 @@ pub(super) struct Watch {
     watch: bool,
 }
 
-impl Watch {
+impl WatchFlags {
     /// Extends the request timeout by the time that members may take to read a long window from disk.
     pub(super) fn with_timeout(self, mut admin: AdminFlags) -> AdminFlags {
         if self.since > SHORT_WINDOW {

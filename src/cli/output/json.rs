@@ -17,7 +17,7 @@ pub(crate) fn print(response: &Response<'_>, hex: bool, out: &mut dyn Write) -> 
     writeln!(out)
 }
 
-/// The same as a YAML document. A watch prints several.
+/// Prints a response as a YAML document. A watch prints several.
 pub(crate) fn print_yaml(response: &Response<'_>, hex: bool, out: &mut dyn Write) -> Result<()> {
     if matches!(response, Response::Watch(_)) {
         writeln!(out, "---")?;

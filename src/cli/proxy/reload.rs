@@ -2,7 +2,7 @@
 
 use std::io;
 
-use capture::{Reloaded, RunningProxy};
+use capture::{ReloadSummary, RunningProxy};
 use serde_json::{Value, json};
 
 use crate::cli::{document::Output, failure::Failure, output::table};
@@ -56,11 +56,11 @@ impl Args {
 }
 
 /// The PID of a proxy, and what its reload has yielded.
-type Outcome = (u32, anyhow::Result<Reloaded>);
+type Outcome = (u32, anyhow::Result<ReloadSummary>);
 
 fn document((pid, outcome): &Outcome) -> Value {
     match outcome {
-        Ok(Reloaded { old_version, new_version, proxy_pid }) => {
+        Ok(ReloadSummary { old_version, new_version, proxy_pid }) => {
             json!({"pid": pid, "oldVersion": old_version, "newVersion": new_version, "newProxyPid": proxy_pid})
         }
         Err(error) => json!({"pid": pid, "error": format!("{error:#}")}),
@@ -68,7 +68,7 @@ fn document((pid, outcome): &Outcome) -> Value {
 }
 
 fn row((pid, outcome): &Outcome) -> Option<Vec<String>> {
-    let Reloaded { old_version, new_version, proxy_pid } = outcome.as_ref().ok()?;
+    let ReloadSummary { old_version, new_version, proxy_pid } = outcome.as_ref().ok()?;
     Some(vec![pid.to_string(), old_version.clone(), new_version.clone(), proxy_pid.to_string()])
 }
 

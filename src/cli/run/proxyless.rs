@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use capture::{HotRestarter, Launch, ProgramUser};
+use capture::{HotRestarter, ProgramSpec, ProgramUser};
 use proxy::{Config, GRPC_BOOTSTRAP_FILE, HealthCheck, InboundPort};
 
 use super::{Args, exit_as, reload::ChosenSettings, service::Port};
@@ -61,14 +61,16 @@ impl Args {
             hot_restart: restarter.hot_restart.clone(),
             ..self.config(chosen, None, join_config)?
         };
-        let launch = Launch {
+        let launch = ProgramSpec {
             command: &self.command,
             variables: &[("GRPC_XDS_BOOTSTRAP", temporary.path().join(GRPC_BOOTSTRAP_FILE).display().to_string())],
             user: user.as_ref(),
             start_timeout: Some(self.start_timeout).filter(|limit| !limit.is_zero()),
             waits_for_daemon: false,
         };
-        exit_as(Box::pin(host::renewing(host, capture::run(config, launch, None, None, restarter))).await)
+        exit_as(
+            Box::pin(host::with_certificate_renewal(host, capture::run(config, launch, None, None, restarter))).await,
+        )
     }
 
     fn check_proxyless(&self) -> Result<(), Failure> {

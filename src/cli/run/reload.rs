@@ -57,12 +57,12 @@ impl Args {
             (None, None) => {
                 let admin = self.admin_with_saved_servers()?;
                 let config = token_config(&admin.roots()?, None)?;
-                let tokens = token_source(admin, self.namespace.clone(), self.account()?, self.labels());
+                let tokens = token_source(admin, self.namespace.clone(), self.service_account()?, self.labels());
                 Config { token_source: Some(tokens), ..config }
             }
         };
         let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports)?;
         let config = self.config(chosen, sockets.as_ref(), Config { hot_restart, ..join_config })?;
-        Ok(Box::pin(host::renewing(host, capture::run_proxy_only(config, sockets, restarter))).await?)
+        Ok(Box::pin(host::with_certificate_renewal(host, capture::run_proxy_only(config, sockets, restarter))).await?)
     }
 }

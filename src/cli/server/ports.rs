@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::builder::BoolishValueParser;
-use member::{Listener, Purpose};
+use member::{Listener, ListenerKind};
 use net::Http2Config;
 use server::HttpAccess;
 
@@ -111,11 +111,12 @@ impl PortFlags {
         let clients = self.listen_client_urls.as_ref().unwrap_or(&default);
         let http = given(self.listen_client_http_urls.as_ref());
         let metrics = given(self.listen_metrics_urls.as_ref());
-        let clients_purpose = if http.is_empty() { Purpose::Clients } else { Purpose::Grpc };
-        let listeners = [(clients_purpose, clients.as_slice()), (Purpose::Http, http), (Purpose::Metrics, metrics)];
-        let listeners = listeners.into_iter().flat_map(|(purpose, urls)| urls.iter().map(move |url| (purpose, url)));
+        let clients_kind = if http.is_empty() { ListenerKind::Clients } else { ListenerKind::Grpc };
+        let listeners =
+            [(clients_kind, clients.as_slice()), (ListenerKind::Http, http), (ListenerKind::Metrics, metrics)];
+        let listeners = listeners.into_iter().flat_map(|(kind, urls)| urls.iter().map(move |url| (kind, url)));
         let listeners: Vec<_> =
-            listeners.map(|(purpose, url)| listener(purpose, url, tls)).collect::<Result<_, Failure>>()?;
+            listeners.map(|(kind, url)| listener(kind, url, tls)).collect::<Result<_, Failure>>()?;
         if tls && listeners.iter().all(|listener| !listener.secure) {
             let failure =
                 Failure::bad_args("--cert-file or --auto-tls has no effect: all URLs to listen on are plaintext");
@@ -202,7 +203,11 @@ fn given(urls: Option<&Vec<String>>) -> &[String] {
 
 /// Validates a URL of the peer port. Plaintext URLs are ignored later, but mistakes in them are still reported.
 pub(super) fn check_peer_url(url: &str) -> Result<(), Failure> {
-    if url.starts_with("https://") { peer_address(url).map(drop) } else { listener(Purpose::Grpc, url, true).map(drop) }
+    if url.starts_with("https://") {
+        peer_address(url).map(drop)
+    } else {
+        listener(ListenerKind::Grpc, url, true).map(drop)
+    }
 }
 
 /// The address to listen on for a peer URL. For a host name, it is the wildcard address. That is safe, because
@@ -213,11 +218,13 @@ pub(super) fn peer_address(url: &str) -> Result<SocketAddr, Failure> {
         let is_name = !host.is_empty() && !host.contains([':', '[', ']', '/']);
         is_name.then_some(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port.parse().ok()?)))
     };
-    listener(Purpose::Grpc, url, true).map(|listener| listener.address).or_else(|failure| wildcard().ok_or(failure))
+    listener(ListenerKind::Grpc, url, true)
+        .map(|listener| listener.address)
+        .or_else(|failure| wildcard().ok_or(failure))
 }
 
 /// Parses `http://HOST:PORT` or, with a certificate, `https://HOST:PORT`. HOST is an IP address or `localhost`.
-fn listener(purpose: Purpose, url: &str, tls: bool) -> Result<Listener, Failure> {
+fn listener(kind: ListenerKind, url: &str, tls: bool) -> Result<Listener, Failure> {
     let malformed = || {
         let failure =
             Failure::bad_args(format!("cannot listen on {url:?}: it must have a scheme, an IP address and a port"));
@@ -238,5 +245,5 @@ fn listener(purpose: Purpose, url: &str, tls: bool) -> Result<Listener, Failure>
         Some(port) => SocketAddr::from((IpAddr::V4(Ipv4Addr::LOCALHOST), port.parse().map_err(|_| malformed())?)),
         None => address.parse().map_err(|_| malformed())?,
     };
-    Ok(Listener { address, secure, purpose })
+    Ok(Listener { address, secure, kind })
 }

@@ -30,7 +30,7 @@ fn without_flags_the_server_listens_on_loopback() {
     assert_eq!(format!("{:?}", settings.member), format!("{expected:?}"));
     let [listener] = settings.listeners[..] else { panic!("{:?}", settings.listeners) };
     assert_eq!((listener.address, listener.secure), ("127.0.0.1:2379".parse().unwrap(), false));
-    assert_eq!(listener.purpose, Purpose::Clients);
+    assert_eq!(listener.kind, ListenerKind::Clients);
     assert_eq!(settings.listen_mesh, "127.0.0.1:15012".parse().unwrap());
     assert!(settings.client_tls.is_none() && !settings.insecure_plaintext && settings.gateway);
 }
@@ -91,8 +91,8 @@ fn auto_tls_creates_a_certificate() {
 #[test]
 fn http_and_metrics_can_have_separate_ports() {
     let flags = ["--listen-client-http-urls", "http://127.0.0.1:2", "--listen-metrics-urls", "http://0.0.0.0:3"];
-    let purposes: Vec<_> = resolved(&flags).unwrap().listeners.iter().map(|one| one.purpose).collect();
-    assert_eq!(purposes, [Purpose::Grpc, Purpose::Http, Purpose::Metrics]);
+    let kinds: Vec<_> = resolved(&flags).unwrap().listeners.iter().map(|one| one.kind).collect();
+    assert_eq!(kinds, [ListenerKind::Grpc, ListenerKind::Http, ListenerKind::Metrics]);
 }
 
 #[test]

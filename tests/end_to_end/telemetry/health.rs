@@ -168,7 +168,7 @@ async fn a_slow_service_three_hops_down_is_named_with_its_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retries_and_waiting_requests_are_counted() {
+async fn retries_and_hung_requests_are_counted() {
     static ATTEMPTS: AtomicU64 = AtomicU64::new(0);
     let mut mesh = start_mesh().await;
     let (listener, address) = listen().await;
@@ -206,9 +206,9 @@ async fn retries_and_waiting_requests_are_counted() {
 
     let hang = |_| AbortOnDropHandle::new(tokio::spawn(get(shop.outbound, "pay", "/hang")));
     let waiting: Vec<_> = (0..15).map(hang).collect();
-    wait_for_edge(&mesh, "pay", &json!({"waitingRequests": 15, "activeRequests": 15})).await;
+    wait_for_edge(&mesh, "pay", &json!({"hungRequests": 15, "activeRequests": 15})).await;
     wait_for_incident(&mesh, &["pay hangs: 15 requests wait for a response", "it blocks shop."]).await;
-    assert_eq!(api(&mesh, "services/default/pay").await["instances"][0]["stats"]["waitingRequests"], 15);
+    assert_eq!(api(&mesh, "services/default/pay").await["instances"][0]["stats"]["hungRequests"], 15);
     let metrics = page(shop.admin, "/metrics").await;
     assert_eq!(
         ["meshstore_requests_active", "meshstore_request_retries_total"].map(|name| metric(&metrics, &[name])),
@@ -302,7 +302,7 @@ async fn a_stalled_body_and_a_reset_connection_are_not_healthy() {
 
     let mut client = TcpStream::connect(shop.outbound).await.unwrap();
     client.write_all(b"GET / HTTP/1.1\r\nhost: files\r\n\r\n").await.unwrap();
-    wait_for_edge(&mesh, "files", &json!({"waitingRequests": 1})).await;
+    wait_for_edge(&mesh, "files", &json!({"hungRequests": 1})).await;
     drop(client);
     wait_for_edge(&mesh, "files", &json!({"requests": 1, "serverErrors": 1})).await;
 }

@@ -32,7 +32,7 @@ struct CorkState<S> {
     is_corked: bool,
     /// Whether `h2` waits for input in this batch. It then writes DATA, which can wait.
     is_read_pending: bool,
-    /// That of a deferred flush, until the next flush returns it.
+    /// The error of a deferred flush, until the next flush returns it.
     error: Option<io::Error>,
 }
 

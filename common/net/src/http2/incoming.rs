@@ -17,13 +17,13 @@ use super::FrameMeter;
 /// A body that arrives. The peer gets flow control window for the bytes that were read from it.
 pub struct Incoming {
     /// `None` if its HEADERS frame had `END_STREAM`.
-    received: Option<Arc<Mutex<Received>>>,
+    received: Option<Arc<Mutex<ReceiveBuffer>>>,
     /// The bytes that are left, if the headers have a `content-length`.
     left: Option<u64>,
 }
 
 /// The part of a body that its reader shares with the connection's task.
-pub(super) struct Received {
+pub(super) struct ReceiveBuffer {
     stream: RecvStream,
     /// The coalesced payloads of frames that the reader has not taken yet.
     coalesced: BytesMut,
@@ -36,7 +36,7 @@ impl Incoming {
         if stream.is_end_stream() {
             return Self { received: None, left: Some(0) };
         }
-        let received = Received { stream, coalesced: BytesMut::new(), reader: Waker::noop().clone() };
+        let received = ReceiveBuffer { stream, coalesced: BytesMut::new(), reader: Waker::noop().clone() };
         let received = Arc::new(Mutex::new(received));
         meter.add(&received);
         let left = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
@@ -44,7 +44,7 @@ impl Incoming {
     }
 }
 
-impl Received {
+impl ReceiveBuffer {
     /// Coalesces the frames that wait in `h2`, where each takes some hundred bytes whatever its size.
     pub(super) fn coalesce_frames(&mut self) {
         // `h2` keeps one waker, which has to stay the reader's. It repeats an error or the end of stream for the reader.

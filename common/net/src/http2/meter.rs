@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    incoming::Received,
+    incoming::ReceiveBuffer,
     ping_relay::PingRelay,
     window::{WindowBudget, WindowSizer, Windows},
 };
@@ -59,7 +59,7 @@ struct Counters {
     /// When the peer last sent DATA or acknowledged SETTINGS. A proxy does neither for a workload that hangs.
     responded: Instant,
     is_probe_wanted: bool,
-    /// That of the connection's task.
+    /// The waker of the connection's task.
     waker: Waker,
     /// When a client last got DATA.
     data_sent: Option<Instant>,
@@ -70,7 +70,7 @@ struct Counters {
     windows: WindowSizer,
     frames_in_poll: u32,
     small_frames: u32,
-    bodies: Vec<Weak<Mutex<Received>>>,
+    bodies: Vec<Weak<Mutex<ReceiveBuffer>>>,
     /// Tokens a second. `None` for an upstream connection, which has no limit.
     rate: Option<f64>,
     tokens: f64,
@@ -160,7 +160,7 @@ impl FrameMeter {
         }
     }
 
-    pub(super) fn add(&self, body: &Arc<Mutex<Received>>) {
+    pub(super) fn add(&self, body: &Arc<Mutex<ReceiveBuffer>>) {
         let bodies = &mut self.0.lock().bodies;
         // Before the list grows, the entries of finished streams are removed.
         if bodies.len() == bodies.capacity() {
@@ -269,7 +269,7 @@ impl Counters {
 pub(super) struct FrameHead {
     pub(super) kind: u8,
     pub(super) flags: u8,
-    /// That of the payload.
+    /// The length of the payload.
     pub(super) length: usize,
     /// Its offset in the scanned bytes. `None` if it began in earlier ones.
     pub(super) start: Option<usize>,

@@ -36,7 +36,7 @@ pub struct LoadBalancerConfig {
 pub enum Algorithm {
     /// Weighted round robin.
     RoundRobin,
-    /// Of this many random endpoints, the one with the fewest active requests.
+    /// The endpoint with the fewest active requests, among this many random ones.
     LeastRequest(u32),
     /// Any endpoint.
     Random,

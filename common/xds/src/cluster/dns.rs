@@ -25,9 +25,9 @@ pub struct Dns {
     /// How the addresses of a name are used.
     pub kind: DnsType,
     /// The address families to look up.
-    pub family: Family,
+    pub family: LookupFamily,
     /// The DNS refresh settings.
-    pub refresh: Refresh,
+    pub refresh: DnsRefresh,
     /// The names and addresses of the load assignment.
     pub endpoints: Vec<EndpointConfig<HostPort>>,
 }
@@ -43,7 +43,7 @@ pub enum DnsType {
 
 /// The address families to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Family {
+pub enum LookupFamily {
     /// IPv4 only.
     V4,
     /// IPv6 only.
@@ -58,7 +58,7 @@ pub enum Family {
 
 /// The DNS refresh settings of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refresh {
+pub struct DnsRefresh {
     /// Time between two lookups.
     pub rate: Duration,
     /// The response's TTL replaces `rate`.
@@ -92,23 +92,23 @@ impl Dns {
             return Err(XdsError::invalid("load_assignment", "LOGICAL_DNS needs exactly one endpoint"));
         }
         let family = family(std::mem::take(&mut wire.dns_lookup_family))?;
-        Ok(Self { kind, family, refresh: Refresh::compile(wire)?, endpoints })
+        Ok(Self { kind, family, refresh: DnsRefresh::compile(wire)?, endpoints })
     }
 }
 
 /// Parses `dns_lookup_family`.
-pub(super) fn family(wire: i32) -> Result<Family, XdsError> {
+pub(super) fn family(wire: i32) -> Result<LookupFamily, XdsError> {
     match DnsLookupFamily::try_from(wire) {
-        Ok(DnsLookupFamily::Auto) => Ok(Family::V6Preferred),
-        Ok(DnsLookupFamily::V4Only) => Ok(Family::V4),
-        Ok(DnsLookupFamily::V6Only) => Ok(Family::V6),
-        Ok(DnsLookupFamily::V4Preferred) => Ok(Family::V4Preferred),
-        Ok(DnsLookupFamily::All) => Ok(Family::All),
+        Ok(DnsLookupFamily::Auto) => Ok(LookupFamily::V6Preferred),
+        Ok(DnsLookupFamily::V4Only) => Ok(LookupFamily::V4),
+        Ok(DnsLookupFamily::V6Only) => Ok(LookupFamily::V6),
+        Ok(DnsLookupFamily::V4Preferred) => Ok(LookupFamily::V4Preferred),
+        Ok(DnsLookupFamily::All) => Ok(LookupFamily::All),
         Err(error) => Err(XdsError::invalid("dns_lookup_family", error)),
     }
 }
 
-impl Refresh {
+impl DnsRefresh {
     #[expect(deprecated, reason = "control planes still send the deprecated fields")]
     fn compile(wire: &mut Cluster) -> Result<Self, XdsError> {
         let rate = optional_duration("dns_refresh_rate", wire.dns_refresh_rate.take())?.unwrap_or(RATE);
@@ -197,8 +197,8 @@ mod tests {
     #[test]
     fn defaults_are_envoys() {
         let found = dns(cluster(DiscoveryType::StrictDns, &["a.example", "10.0.0.1"])).expect("valid");
-        assert_eq!((found.kind, found.family), (DnsType::Strict, Family::V6Preferred));
-        let refresh = Refresh { rate: RATE, respect_ttl: false, jitter: Duration::ZERO, failure: None };
+        assert_eq!((found.kind, found.family), (DnsType::Strict, LookupFamily::V6Preferred));
+        let refresh = DnsRefresh { rate: RATE, respect_ttl: false, jitter: Duration::ZERO, failure: None };
         assert_eq!(found.refresh, refresh);
         let hosts: Vec<_> = found.endpoints.iter().map(|one| (&*one.address.host, one.address.port)).collect();
         assert_eq!(hosts, [("a.example", 80), ("10.0.0.1", 80)]);

@@ -23,9 +23,9 @@ use crate::{
 /// The operations of one filter, in order.
 #[derive(Debug)]
 pub struct HeaderMutation {
-    /// Those for requests.
+    /// The request header mutations.
     pub request: Vec<Mutations>,
-    /// Those for responses.
+    /// The response header mutations.
     pub response: Vec<Mutations>,
     /// Whether a value has command operators, which need a record of the request.
     pub has_operators: bool,

@@ -41,7 +41,7 @@ use proto::{
 };
 
 use super::{
-    AuthzError, AuthzResponse, FilterRequest, Known, LocalReply,
+    AuthzError, AuthzResponse, FilterRequest, LocalReply, RecordedAttributes,
     ext_authz::Authorizer,
     matcher::Fraction,
     wire::{ErrorContext, XdsError, reject_unread_fields, unpack},
@@ -118,7 +118,7 @@ pub trait HttpFilter: Debug + Send + Sync {
     }
 
     /// Whether it may deny a request by a part that was not recorded.
-    fn is_undecided(&self, _request: &FilterRequest<'_>, _known: Known) -> bool {
+    fn is_indeterminate(&self, _request: &FilterRequest<'_>, _recorded: RecordedAttributes) -> bool {
         self.controls_access()
     }
 

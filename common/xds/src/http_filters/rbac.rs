@@ -7,8 +7,8 @@ use proto::{envoy::extensions::filters::http::rbac::v3::Rbac, google::protobuf::
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
-    DryRun, Known,
-    rbac::{Authorization, Denied, DynamicMetadata, RbacInput, Rules},
+    DryRun, RecordedAttributes,
+    rbac::{Authorization, DynamicMetadata, RbacDenial, RbacInput, Rules},
     wire::{XdsError, reject_unread_fields, unpack},
 };
 
@@ -60,9 +60,9 @@ impl HttpFilter for Authorization {
         true
     }
 
-    fn is_undecided(&self, request: &FilterRequest<'_>, known: Known) -> bool {
+    fn is_indeterminate(&self, request: &FilterRequest<'_>, recorded: RecordedAttributes) -> bool {
         let input = RbacInput { connection: request.connection, request: Some((request.view(), request.client())) };
-        self.depends_on_unknown(input, known)
+        self.depends_on_unrecorded(input, recorded)
     }
 
     fn reads_path(&self) -> bool {
@@ -71,7 +71,7 @@ impl HttpFilter for Authorization {
     }
 }
 
-fn denial_reply(denied: &Denied) -> LocalReply {
+fn denial_reply(denied: &RbacDenial) -> LocalReply {
     LocalReply {
         details: Some(denied.to_string().into()),
         ..LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied")

@@ -9,7 +9,7 @@ use super::Snapshot;
 /// The `HostGrant` that lets `host` issue `identity` to a workload: `NAMESPACE/NAME`.
 pub fn granting(snapshot: &Snapshot, host: &SpiffeId, identity: &SpiffeId) -> Option<String> {
     let name = host.host().filter(|_| host.trust_domain() == identity.trust_domain())?;
-    let (namespace, account) = identity.account()?;
+    let (namespace, account) = identity.service_account()?;
     grant_of(snapshot, name, namespace.as_str(), account.as_str()).map(|_| format!("{namespace}/{name}"))
 }
 

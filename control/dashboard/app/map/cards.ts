@@ -132,7 +132,7 @@ function edgesBetween(graph: Graph, cards: Map<string, Card>): Edge[] {
   const isEmpty = ({ to, toRow, data: { stats } }: Edge) =>
     toRow < 0 &&
     cards.get(to)!.versions.length > 0 &&
-    stats.requestsPerSecond + stats.connectionsPerSecond + stats.openConnections + stats.waitingRequests === 0;
+    stats.requestsPerSecond + stats.connectionsPerSecond + stats.openConnections + stats.hungRequests === 0;
   return edges.filter((edge) => isDrawn(edge) && !isEmpty(edge)).sort((a, b) => compare(a.id, b.id));
 }
 

@@ -160,7 +160,7 @@ function MetricList({ stats, time }: { stats: TrafficStats; time: string }) {
   const rare: [number, string, string, string?][] = [
     [stats.deniedPercent, "Denied", percent(stats.deniedPercent), "bad"],
     [stats.failedAttemptPercent, "Failed attempts", percent(stats.failedAttemptPercent), "warn"],
-    [stats.waitingRequests, "Waiting requests, peak", String(stats.waitingRequests), "bad"],
+    [stats.hungRequests, "Hung requests, peak", String(stats.hungRequests), "bad"],
     [stats.connectionsPerSecond, "New TCP connections", rate(stats.connectionsPerSecond)],
     [stats.openConnections, "Open TCP connections, peak", String(stats.openConnections)],
   ];

@@ -65,7 +65,7 @@ export const hasTraffic = (stats: TrafficStats) =>
 
 /** What goes wrong, as a short string; undefined if nothing does. */
 export function failures(stats: TrafficStats): string | undefined {
-  if (stats.waitingRequests > 0) return `${stats.waitingRequests} waiting`;
+  if (stats.hungRequests > 0) return `${stats.hungRequests} hung`;
   if (stats.deniedPercent > 0 && stats.deniedPercent >= stats.errorPercent)
     return `${percent(stats.deniedPercent)} denied`;
   if (stats.errorPercent > 0) return `${percent(stats.errorPercent)} fail`;

@@ -15,11 +15,11 @@ type Kind = Pick<ChartProperties, "title" | "lines" | "isStacked" | "format" | "
 export function Charts({ series: all }: { series: Series }) {
   const { series, shared } = useSeries(all);
   const hasTcp = hasAny(series.connections, series.openConnections, series.refusedConnections);
-  const hasHttp = !hasTcp || hasAny(...outcomes(series), series.waitingRequests);
+  const hasHttp = !hasTcp || hasAny(...outcomes(series), series.hungRequests);
   const kinds = [
     ...(hasHttp ? [requests, errors, latency] : []),
     ...(hasAny(series.retriedAttempts) ? [retries] : []),
-    ...(hasAny(series.waitingRequests) ? [waiting] : []),
+    ...(hasAny(series.hungRequests) ? [waiting] : []),
     ...(hasTcp ? [openConnections, newConnections, throughput] : []),
   ];
   return (
@@ -128,8 +128,8 @@ const retries = (series: Series): Kind => ({
 });
 
 const waiting = (series: Series): Kind => ({
-  title: "Waiting requests",
-  lines: [{ label: "no response for 5 s", color: "second", values: series.waitingRequests }],
+  title: "Hung requests",
+  lines: [{ label: "no response for 5 s", color: "second", values: series.hungRequests }],
   format: short,
   softMax: 4,
 });

@@ -48,7 +48,7 @@ impl TrafficStats {
             denied_percent: percent(traffic.denied_requests + traffic.denied_connections, all + traffic.connections),
             failed_attempt_percent: percent(failures(traffic) + retried, all + retried),
             active_requests: traffic.active_requests,
-            waiting_requests: traffic.waiting_requests,
+            hung_requests: traffic.hung_requests,
             open_connections: traffic.open_connections,
             p50_ms: milliseconds(0.5),
             p99_ms: milliseconds(0.99),
@@ -188,18 +188,18 @@ fn hang(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
     let longest = Duration::from_micros(now.longest_wait_micros);
     let polls = |traffic: &&Traffic| {
         let succeeded = slower_than(traffic, longest / 2).saturating_sub(failures(traffic));
-        now.waiting_requests <= 3 * succeeded.min(traffic.waiting_requests)
+        now.hung_requests <= 3 * succeeded.min(traffic.hung_requests)
     };
-    if now.waiting_requests == 0 || baselines.iter().chain([&now]).any(polls) {
+    if now.hung_requests == 0 || baselines.iter().chain([&now]).any(polls) {
         return None;
     }
-    let health = if now.waiting_requests * 10 > requests(now) { Health::Failing } else { Health::Degraded };
-    let requests = if now.waiting_requests == 1 { "request waits" } else { "requests wait" };
+    let health = if now.hung_requests * 10 > requests(now) { Health::Failing } else { Health::Degraded };
+    let requests = if now.hung_requests == 1 { "request waits" } else { "requests wait" };
     let longest = rounded_duration(Duration::from_secs(longest.as_secs()));
     Some(HealthStatus::new(
         health,
         Symptom::Waiting,
-        format!("{} {requests} for a response, for up to {longest}", now.waiting_requests),
+        format!("{} {requests} for a response, for up to {longest}", now.hung_requests),
     ))
 }
 
@@ -288,12 +288,11 @@ mod tests {
     }
 
     #[test]
-    fn waiting_requests_are_a_hang_unless_they_usually_succeed() {
+    fn hung_requests_are_a_hang_unless_they_usually_succeed() {
         use crate::counts::traffic;
-        let now = Traffic { waiting_requests: 150, longest_wait_micros: 25_000_000, ..Traffic::default() };
-        let reason = |baseline| {
-            HealthStatus::against(&now, &[&Traffic { waiting_requests: 100, ..traffic(&[baseline]) }]).reason
-        };
+        let now = Traffic { hung_requests: 150, longest_wait_micros: 25_000_000, ..Traffic::default() };
+        let reason =
+            |baseline| HealthStatus::against(&now, &[&Traffic { hung_requests: 100, ..traffic(&[baseline]) }]).reason;
         assert_eq!(reason((100, 0, 24)).as_deref(), Some("150 requests wait for a response, for up to 25 s"));
         assert!(reason((100, 100, 30_000)).is_some(), "those have timed out");
         assert_eq!(reason((100, 0, 30_000)), None, "long polling");

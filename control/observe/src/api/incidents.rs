@@ -43,7 +43,7 @@ struct Cause<'a> {
 fn affected(symptom: Symptom, traffic: &Traffic) -> u64 {
     match symptom {
         Symptom::Slow(limit) => slower_than(traffic, limit),
-        Symptom::Waiting => traffic.waiting_requests + traffic.no_response + unanswered_connections(traffic),
+        Symptom::Waiting => traffic.hung_requests + traffic.no_response + unanswered_connections(traffic),
         Symptom::Denials => traffic.denied_requests + traffic.denied_connections,
         Symptom::ClientErrors => traffic.client_errors,
         Symptom::Retries => traffic.retried_attempts,
@@ -202,7 +202,7 @@ impl Cause<'_> {
 /// The start of the step from which a symptom shows. It maximizes the excess of bad requests from there on, as CUSUM does.
 fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     let counts = |traffic: &Traffic| match symptom {
-        Symptom::Waiting => (u64::from(traffic.waiting_requests + unanswered_connections(traffic) > 0), 1),
+        Symptom::Waiting => (u64::from(traffic.hung_requests + unanswered_connections(traffic) > 0), 1),
         _ => (affected(symptom, traffic), requests(traffic) + traffic.connections),
     };
     let (last, _) = steps.iter().rfind(|(_, traffic)| counts(traffic).0 > 0)?;

@@ -69,7 +69,7 @@ pub(super) fn series<'a>(edges: impl Iterator<Item = &'a Edge>, steps: Steps) ->
         received_bytes: counts(|sum| sum.tcp_received_bytes),
         sent_bytes: counts(|sum| sum.tcp_sent_bytes),
         open_connections: counts(|sum| sum.open_connections),
-        waiting_requests: counts(|sum| sum.waiting_requests),
+        hung_requests: counts(|sum| sum.hung_requests),
     }
 }
 

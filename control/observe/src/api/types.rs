@@ -21,7 +21,7 @@ pub(crate) struct TrafficStats {
     pub(crate) failed_attempt_percent: f64,
     /// The peaks in the time range. A request is waiting if it has had no response for five seconds.
     pub(crate) active_requests: u64,
-    pub(crate) waiting_requests: u64,
+    pub(crate) hung_requests: u64,
     pub(crate) open_connections: u64,
     /// Milliseconds; null without requests.
     pub(crate) p50_ms: Option<f64>,
@@ -260,7 +260,7 @@ pub(crate) struct Series {
     pub(crate) sent_bytes: Vec<u64>,
     /// The peaks in each step.
     pub(crate) open_connections: Vec<u64>,
-    pub(crate) waiting_requests: Vec<u64>,
+    pub(crate) hung_requests: Vec<u64>,
 }
 
 #[derive(Debug, Serialize)]

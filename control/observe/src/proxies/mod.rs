@@ -165,7 +165,7 @@ impl Reports {
     /// `NAMESPACE/SERVICE_ACCOUNT` of each proxy that reports now.
     pub(crate) fn accounts(&self) -> Vec<String> {
         let reporting = self.proxies.iter().filter(|(_, reported)| reported.disconnected.is_none());
-        let accounts = reporting.filter_map(|(key, _)| key.account.account());
+        let accounts = reporting.filter_map(|(key, _)| key.account.service_account());
         let mut accounts: Vec<_> = accounts.map(|(namespace, account)| format!("{namespace}/{account}")).collect();
         accounts.sort();
         accounts.dedup();

@@ -201,7 +201,7 @@ impl EnvoyAccounts {
     /// `NAMESPACE/SERVICE_ACCOUNT` of each.
     pub(crate) fn names(&self) -> Vec<String> {
         let accounts = self.0.lock();
-        let names = accounts.keys().filter_map(SpiffeId::account);
+        let names = accounts.keys().filter_map(SpiffeId::service_account);
         names.map(|(namespace, account)| format!("{namespace}/{account}")).collect()
     }
 }

@@ -131,7 +131,7 @@ fn common(properties: AccessLogCommon, own: &TrafficPeer) -> LoggedRequest {
 fn account(name: &SubjectAltName) -> Option<TrafficPeer> {
     let Some(San::Uri(uri)) = &name.san else { return None };
     let id = SpiffeId::parse(uri).ok()?;
-    let (namespace, account) = id.account()?;
+    let (namespace, account) = id.service_account()?;
     let namespace = namespace.to_string();
     let service_account = account.to_string();
     Some(TrafficPeer { namespace, service_account, cluster: id.trust_domain().to_string(), ..TrafficPeer::default() })

@@ -36,7 +36,7 @@ pub(super) async fn gateway_accounts(observe: &ObserveState) -> BTreeSet<String>
     let connected = proxies.filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state);
     let gateways = connected.filter(|state| ProxyNode::parse(&state.id).kind == "gateway").filter_map(|state| {
         let id = SpiffeId::parse(&state.spiffe_id).ok()?;
-        id.account().map(|(namespace, account)| format!("{namespace}/{account}"))
+        id.service_account().map(|(namespace, account)| format!("{namespace}/{account}"))
     });
     gateways.collect()
 }

@@ -81,7 +81,10 @@ impl RegistrationEntry {
 
     /// Whether proxies of this account may issue the identity.
     pub fn is_for(&self, proxy: &SpiffeId) -> bool {
-        self.proxies.iter().filter_map(|name| account(name)).any(|(namespace, name)| proxy.has_account(namespace, name))
+        self.proxies
+            .iter()
+            .filter_map(|name| account(name))
+            .any(|(namespace, name)| proxy.has_service_account(namespace, name))
     }
 }
 

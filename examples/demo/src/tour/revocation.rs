@@ -57,8 +57,8 @@ async fn revoke(bookinfo: &mut Bookinfo) -> anyhow::Result<Duration> {
     let certificate = directory.join("tls.crt").display().to_string();
     let since = Instant::now();
     bookinfo.command(&["identity", "revoke", "--key", &certificate, "--reason", "it was stolen"]).await?;
-    let end = timeout(TIMEOUT, attacker.read_to_end(&mut Vec::new())).await;
-    drop(end.context("the connection of the revoked certificate stays open")?);
+    let closed = timeout(TIMEOUT, attacker.read_to_end(&mut Vec::new())).await;
+    drop(closed.context("the connection of the revoked certificate stays open")?);
     let elapsed = since.elapsed();
     let again = async { is_served(&mut connect(&directory, details).await?).await };
     ensure!(!again.await.unwrap_or(false), "details accepts the revoked certificate");

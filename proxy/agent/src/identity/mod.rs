@@ -75,7 +75,7 @@ pub enum IdentityError {
     /// The state directory holds no valid certificate, and there is no join token.
     #[error(
         "{} holds no valid certificate: a join token is needed. Make one with 'meshstore cluster token create {}', and give \
-         its file by --token-file", .dir.display(), account(.id)
+         its file by --token-file", .dir.display(), short_identity(.id)
     )]
     NoToken {
         /// The state directory.
@@ -115,7 +115,7 @@ pub enum IdentityError {
     #[error(
         "the token{} was used, has expired or was revoked; make another: meshstore cluster token create {} > {}",
         .file.as_ref().map(|file| format!(" in {}", file.display())).unwrap_or_default(),
-        account(.id), .file.as_ref().map_or("token".into(), |file| file.display().to_string())
+        short_identity(.id), .file.as_ref().map_or("token".into(), |file| file.display().to_string())
     )]
     TokenRejected {
         /// The file that it was read from.
@@ -192,8 +192,8 @@ impl From<tonic::Status> for IdentityError {
 }
 
 /// `NAMESPACE/ACCOUNT`, as commands name it.
-pub(crate) fn account(id: &SpiffeId) -> String {
-    id.account().map_or_else(String::new, |(namespace, account)| format!("{namespace}/{account}"))
+pub(crate) fn short_identity(id: &SpiffeId) -> String {
+    id.service_account().map_or_else(String::new, |(namespace, account)| format!("{namespace}/{account}"))
 }
 
 /// The proxy's identity and its renewal.
@@ -311,7 +311,7 @@ impl Identity {
         }
     }
 
-    /// That of the certificate. Only a revocation removes the certificate.
+    /// The validity of the certificate. Only a revocation removes the certificate.
     fn validity(&self) -> Result<Validity, IdentityError> {
         self.credentials.svid().map(|svid| svid.validity()).ok_or(IdentityError::Revoked)
     }

@@ -40,7 +40,7 @@ pub(crate) async fn request(
     request_reissue(None, servers, id, key, attestation).await
 }
 
-/// The same in place of an `expired` certificate. The CA refuses if that was revoked.
+/// Requests a certificate in place of an `expired` one. The CA refuses if that was revoked.
 pub(super) async fn request_reissue(
     expired: Option<&Svid>,
     servers: &Servers,

@@ -28,7 +28,7 @@ pub struct TrustStore(Arc<Inner>);
 
 struct Inner {
     credentials: Credentials,
-    /// Those of the joined host, which follow the proxy's roots.
+    /// The credentials of the joined host, which follow the proxy's roots.
     host: Option<Credentials>,
     configured: Vec<u8>,
     dir: StateDir,

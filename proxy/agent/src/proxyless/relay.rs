@@ -37,7 +37,7 @@ pub(super) struct Relay {
     pub(super) address: IpAddr,
     /// The workload's inbound ports.
     pub(super) ports: Vec<SocketAddr>,
-    /// Those whose server has got its listener and its routes.
+    /// The ports whose server has got its listener and its routes.
     pub(super) open: watch::Sender<BTreeSet<SocketAddr>>,
 }
 

@@ -339,7 +339,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Whether the workload requests a Service with the name of its account.
+    /// Whether the workload requests a Service with the name of its service account.
     pub fn requests_service(&self) -> bool {
         self.labels.contains_key(types::names::CREATE_SERVICE_LABEL)
             && self.labels.get("app").is_some_and(|app| app == self.service_account.as_str())
@@ -406,7 +406,8 @@ types::limits! {
         pub uri_bytes_max: usize = xds::URI_BYTES_MAX,
         /// Concurrent streams of a client's HTTP/2 connection. Proxies open another connection at this limit.
         pub h2_streams_max: u32 = 100,
-        /// The same for a sidecar's own workload. A gRPC client opens no second connection.
+        /// Concurrent streams of an HTTP/2 connection from a sidecar's own workload. A gRPC client opens no second
+        /// connection.
         pub outbound_h2_streams_max: u32 = 16_384,
         /// Initial HTTP/2 flow control window of each stream, in either direction.
         pub h2_window_bytes: u32 = 64 << 10,
@@ -522,7 +523,8 @@ impl Limits {
         self.connections_max.saturating_mul(self.worker_count()).min(files / 2)
     }
 
-    /// The same with a sidecar's default number of workers, which does not grow with the host. Source: Istio's `concurrency`.
+    /// These limits with a sidecar's default number of workers, which does not grow with the host. Source: Istio's
+    /// `concurrency`.
     #[must_use]
     pub fn for_sidecar(self) -> Self {
         if self.workers == 0 { Self { workers: self.worker_count().min(2), ..self } } else { self }

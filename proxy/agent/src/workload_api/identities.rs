@@ -21,7 +21,7 @@ use super::{
     entries::KnownEntries,
     issued::{CachedSvid, SvidCache, SvidState},
 };
-use crate::identity::account;
+use crate::identity::short_identity;
 
 /// The denial of a user is logged once in this time.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
@@ -103,7 +103,7 @@ impl Identities {
                 %caller,
                 "denied an identity to a workload: to give it one, apply a RegistrationEntry with some of its selectors and \
                  'proxies: [{}]'",
-                self.own.id().as_ref().map(account).unwrap_or_default()
+                self.own.id().as_ref().map(short_identity).unwrap_or_default()
             );
         }
         Status::permission_denied(format!("this workload has no identity ({caller}): see the proxy's log"))

@@ -36,7 +36,7 @@ const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// A hot restart that has succeeded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Reloaded {
+pub struct ReloadSummary {
     /// The version of the replaced process.
     pub old_version: String,
     /// The version of the new process.
@@ -47,7 +47,7 @@ pub struct Reloaded {
 
 #[derive(Serialize, Deserialize)]
 enum Response {
-    Reloaded(Reloaded),
+    Reloaded(ReloadSummary),
     Failed(String),
 }
 
@@ -90,7 +90,7 @@ impl ReloadListener {
 pub(super) struct ReloadRequest(UnixStream);
 
 impl ReloadRequest {
-    pub(super) async fn respond(mut self, outcome: &anyhow::Result<Reloaded>) {
+    pub(super) async fn respond(mut self, outcome: &anyhow::Result<ReloadSummary>) {
         let response = match outcome {
             Ok(reloaded) => Response::Reloaded(reloaded.clone()),
             Err(error) => Response::Failed(format!("{error:#}")),
@@ -147,7 +147,7 @@ impl RunningProxy {
     ///
     /// # Errors
     /// Why the proxy was not replaced.
-    pub async fn reload(&self) -> anyhow::Result<Reloaded> {
+    pub async fn reload(&self) -> anyhow::Result<ReloadSummary> {
         let mut stream = UnixStream::connect(&self.address).await.context("the proxy has exited")?;
         let mut response = Vec::new();
         // A proxy that refuses this user closes the socket early. So only the response counts, and no error.

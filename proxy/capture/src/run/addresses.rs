@@ -15,7 +15,7 @@ const FALLBACK: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 1);
 const FALLBACK_INTERFACE: &str = "eth0";
 /// A caller without an IPv4 address, such as a probe. It belongs to no interface, so the application does not take it for its own.
 pub(super) const CALLER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 2);
-/// The same two for IPv6.
+/// The addresses of the application and of such a caller in IPv6.
 pub(super) const OWN_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 1);
 pub(super) const CALLER_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 2);
 /// A connection to the application may have to try each address.
@@ -26,7 +26,8 @@ const ADDRESSES_MAX: usize = 16;
 pub(super) struct HostAddresses {
     /// Other than loopback, each with the name of its interface. There is at least one. The first is the application's own.
     pub(super) ipv4: Vec<(Ipv4Addr, String)>,
-    /// Of global scope. With one, the host reaches at least its own networks, also without a default route.
+    /// The addresses of global scope. With one, the host reaches at least its own networks, also without a default
+    /// route.
     pub(super) ipv6: Vec<Ipv6Addr>,
 }
 

@@ -39,7 +39,7 @@ const FLOWS_MAX: usize = 1_024;
 const QUERIES_MAX: usize = 1_024;
 /// Bytes of one flow that wait to be sent. More are dropped.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
-/// The same for all flows of an address family, and for the socket's receive buffer.
+/// Bytes that wait to be sent in all flows of an address family, and the size of the socket's receive buffer.
 const TOTAL_BYTES_MAX: usize = 16 << 20;
 /// What a queued datagram costs besides its payload.
 const OVERHEAD_BYTES: usize = 128;

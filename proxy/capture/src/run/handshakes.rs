@@ -7,7 +7,7 @@
 use std::{collections::HashSet, io, net::SocketAddr, os::fd::OwnedFd, sync::Arc};
 
 use etherparse::{SlicedPacket, TcpHeader, TransportSlice};
-use proxy::{Egress, Handshake};
+use proxy::{ConnectDecision, Egress};
 use rustix::{
     io::Errno,
     net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with},
@@ -79,7 +79,7 @@ pub(super) async fn serve(
     let log = UdpSocket::from_std(log.into())?;
     let mut buffer = vec![0; MESSAGE_BYTES_MAX];
     let mut pending = HashSet::new();
-    let mut decisions = JoinSet::<(Syn, Handshake)>::new();
+    let mut decisions = JoinSet::<(Syn, ConnectDecision)>::new();
     let mut echoes = JoinSet::new();
     loop {
         tokio::select! {
@@ -101,7 +101,7 @@ pub(super) async fn serve(
                 }
                 for syn in logged_packets(&buffer[..length]).filter_map(Syn::parse) {
                     if pending.len() >= PENDING_MAX {
-                        syn.finish(Handshake::Accept, &packets);
+                        syn.finish(ConnectDecision::Accept, &packets);
                     } else if pending.insert((syn.client, syn.server)) {
                         let egress = egress.clone();
                         decisions.spawn(async move {
@@ -138,12 +138,12 @@ impl Syn {
         })
     }
 
-    fn finish(self, handshake: Handshake, packets: &PacketWriter) {
+    fn finish(self, handshake: ConnectDecision, packets: &PacketWriter) {
         let Self { client, server, header, payload } = self;
         match handshake {
             // It is built again, because a packet on loopback has no checksum.
-            Handshake::Accept => packets.tcp(client.ip(), server.ip(), header, &payload),
-            Handshake::Refuse => {
+            ConnectDecision::Accept => packets.tcp(client.ip(), server.ip(), header, &payload),
+            ConnectDecision::Refuse => {
                 let reset = TcpHeader {
                     rst: true,
                     ack: true,
@@ -152,8 +152,8 @@ impl Syn {
                 };
                 packets.tcp(server.ip(), client.ip(), reset, &[]);
             }
-            Handshake::Unreachable(what) => packets.tcp_unreachable(client.ip(), server.ip(), header, what),
-            Handshake::Ignore => {}
+            ConnectDecision::Unreachable(what) => packets.tcp_unreachable(client.ip(), server.ip(), header, what),
+            ConnectDecision::Ignore => {}
         }
     }
 }

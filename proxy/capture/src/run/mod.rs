@@ -53,7 +53,7 @@ const ABORT_DELAY: Duration = Duration::from_secs(3);
 
 /// What to run.
 #[derive(Debug)]
-pub struct Launch<'a> {
+pub struct ProgramSpec<'a> {
     /// The program and its arguments.
     pub command: &'a [OsString],
     /// They are added to its environment.
@@ -73,7 +73,7 @@ pub struct Launch<'a> {
 /// The proxy or the program cannot run, or the proxy has exited before the program.
 pub async fn run(
     mut config: Config,
-    launch: Launch<'_>,
+    launch: ProgramSpec<'_>,
     mut network: Option<NetworkNamespace>,
     sockets: Option<NamespaceSockets>,
     restarter: HotRestarter,

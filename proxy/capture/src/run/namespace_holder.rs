@@ -250,7 +250,7 @@ fn open_files(args: &Args) -> anyhow::Result<NamedFds> {
 struct FileMounts {
     namespace: String,
     domain: String,
-    /// Those of the nftables rules. The proxy forwards their queries to the host's current servers.
+    /// The DNS servers in the nftables rules. The proxy forwards their queries to the host's current servers.
     name_servers: Vec<Ipv4Addr>,
     address: Ipv4Addr,
     resolv_conf: Option<MountedFile>,

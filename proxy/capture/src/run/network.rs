@@ -62,7 +62,7 @@ pub struct NetworkNamespace {
     holder: Child,
     /// The other end of the namespace holder's standard input.
     socket: Arc<UnixDatagram>,
-    /// Those that it was created with.
+    /// The addresses that it was created with.
     addresses: HostAddresses,
     identity: PathBuf,
     /// Whether it also has a user namespace, which an unprivileged user needs.

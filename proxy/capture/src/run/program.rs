@@ -17,7 +17,7 @@ use rustix::{
 };
 use tokio::process::Child;
 
-use super::{Launch, NetworkNamespace, ProgramUser, namespaces};
+use super::{NetworkNamespace, ProgramSpec, ProgramUser, namespaces};
 use crate::{huge_pages, open_files, subprocess};
 
 /// The arguments of the helper process that executes the program.
@@ -48,7 +48,7 @@ pub struct Args {
 
 /// Starts the program.
 pub(super) fn start(
-    launch: &Launch<'_>,
+    launch: &ProgramSpec<'_>,
     network: Option<&NetworkNamespace>,
     notify_socket: Option<PathBuf>,
 ) -> anyhow::Result<Child> {

@@ -24,7 +24,7 @@ pub(super) struct Table<'a> {
     pub(super) addresses: &'a [Ipv4Addr],
     /// Empty without IPv6 connectivity.
     pub(super) ipv6_addresses: &'a [Ipv6Addr],
-    /// Those of the application's resolv.conf, at least one.
+    /// The DNS servers of the application's resolv.conf, at least one.
     pub(super) name_servers: &'a [Ipv4Addr],
     /// The ports of 127.0.0.1 that are forwarded to the host, unless the application listens there.
     pub(super) host_loopback_ports: &'a [u16],

@@ -4,7 +4,7 @@ use http::{HeaderName, HeaderValue, Response, StatusCode, header::UPGRADE};
 use http1::OriginCloses;
 use xds::Transport;
 
-use super::Handle;
+use super::Handler;
 use crate::{
     http::{
         exchange::{Exchange, Outcome},
@@ -13,7 +13,7 @@ use crate::{
         response_body::ResponseBody,
     },
     telemetry::peer_metadata,
-    upstream::{LoadBalancerContext, REFUSED_BACKOFF, Resource, SendFailure, UpstreamResponse, send},
+    upstream::{BreakerResource, LoadBalancerContext, REFUSED_BACKOFF, SendFailure, UpstreamResponse, send},
     websocket::mark_upgrade,
 };
 
@@ -21,14 +21,14 @@ const ATTEMPT_COUNT: HeaderName = HeaderName::from_static("x-envoy-attempt-count
 
 pub(crate) struct Balance;
 
-impl Handle for Balance {
+impl Handler for Balance {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         let cluster = exchange.cluster.clone().map_err(Failure::NoCluster)?;
         let avoid = exchange.retry.as_ref().is_some_and(|policy| policy.host_selection_attempts.is_some());
         let per_priority = exchange.retry.as_ref().and_then(|policy| policy.attempts_per_priority);
         let priorities_tried = per_priority.map_or(0, |attempts| exchange.stats.attempts / attempts) as usize;
         let preference = LoadBalancerContext { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
-        let pinned = exchange.requester.pinned.as_ref().and_then(|pinned| pinned.endpoint_in(&cluster));
+        let pinned = exchange.downstream.pinned.as_ref().and_then(|pinned| pinned.endpoint_in(&cluster));
         let endpoint = match (&exchange.instance, pinned) {
             (Some(instance), _) => cluster.instance(instance).ok_or(Failure::NoHealthyUpstream)?.clone(),
             (None, Some(pinned)) => pinned,
@@ -36,7 +36,7 @@ impl Handle for Balance {
         };
         let Some(mut request) = exchange.request.take() else { return Err(Failure::Reset) };
         let permit = exchange.permit.take();
-        let permit = permit.unwrap_or_else(|| cluster.breakers.acquire_unchecked(Resource::Requests));
+        let permit = permit.unwrap_or_else(|| cluster.breakers.acquire_unchecked(BreakerResource::Requests));
         if avoid {
             exchange.tried.push(endpoint.id());
         }
@@ -54,7 +54,7 @@ impl Handle for Balance {
         if let Some(spans) = &mut exchange.stats.spans {
             spans.begin(request.headers_mut(), endpoint.address);
         }
-        match send(&cluster, &endpoint, exchange.worker, request, permit, &exchange.requester).await {
+        match send(&cluster, &endpoint, exchange.worker, request, permit, &exchange.downstream).await {
             Ok(mut sent) => {
                 exchange.stats.labels = Some(sent.labels);
                 exchange.stats.upstream = Some(sent.address);

@@ -1,21 +1,21 @@
 //! The circuit breaker for concurrent requests of a cluster.
 
-use super::Handle;
+use super::Handler;
 use crate::{
     http::{
         exchange::{Exchange, Outcome},
         reply::Failure,
     },
-    upstream::Resource,
+    upstream::BreakerResource,
 };
 
 pub(crate) struct WithRequestLimit<S>(pub(super) S);
 
-impl<S: Handle> Handle for WithRequestLimit<S> {
+impl<S: Handler> Handler for WithRequestLimit<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         let cluster = exchange.cluster.as_ref().map_err(|status| Failure::NoCluster(*status))?;
         let limit = cluster.config.thresholds.requests;
-        let permit = cluster.breakers.acquire(Resource::Requests, limit).ok_or(Failure::Overflow)?;
+        let permit = cluster.breakers.acquire(BreakerResource::Requests, limit).ok_or(Failure::Overflow)?;
         if exchange.stats.attempts == 0 {
             cluster.breakers.record_request(&cluster.config.thresholds);
         }

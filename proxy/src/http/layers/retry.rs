@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::StatusCode;
 use xds::{ResponseFlags, RetryPolicy};
 
-use super::Handle;
+use super::Handler;
 use crate::{
     http::{
         exchange::{Exchange, Outcome, head_of},
@@ -16,7 +16,7 @@ use crate::{
 
 pub(crate) struct WithRetry<S>(pub(super) S);
 
-impl<S: Handle> Handle for WithRetry<S> {
+impl<S: Handler> Handler for WithRetry<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         let (Some(policy), Ok(cluster)) =
             (exchange.retry.clone().filter(|_| exchange.may_retry), exchange.cluster.clone())

@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time::{Instant, timeout};
 
-use super::Handle;
+use super::Handler;
 use crate::http::{
     exchange::{Exchange, Outcome},
     reply::Failure,
@@ -24,7 +24,7 @@ pub(crate) async fn within<F: Future>(limit: Option<Duration>, step: Pin<&mut F>
 /// Covers all attempts, the backoff between them, and the whole response.
 pub(crate) struct WithTimeout<S>(pub(super) S);
 
-impl<S: Handle> Handle for WithTimeout<S> {
+impl<S: Handler> Handler for WithTimeout<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         let deadline = exchange.timeout.map(|limit| Instant::now() + limit);
         let outcome = within(exchange.timeout, pin!(self.0.handle(exchange))).await;
@@ -39,7 +39,7 @@ impl<S: Handle> Handle for WithTimeout<S> {
 /// Covers one attempt, up to the response's head.
 pub(crate) struct WithPerTryTimeout<S>(pub(super) S);
 
-impl<S: Handle> Handle for WithPerTryTimeout<S> {
+impl<S: Handler> Handler for WithPerTryTimeout<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         let limit = exchange.retry.as_ref().and_then(|policy| policy.per_try_timeout);
         let outcome = within(limit, pin!(self.0.handle(exchange))).await;

@@ -16,7 +16,7 @@ use xds::{Direction, ResponseFlags};
 use super::{PeerLabelsId, TagsId};
 
 pub(crate) use gauges::Gauges;
-pub(crate) use shard::{ActiveRequest, OpenId, Shard};
+pub(crate) use shard::{ActiveRequest, InFlightId, Shard};
 
 /// The properties by which requests are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

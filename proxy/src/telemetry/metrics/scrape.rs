@@ -11,7 +11,7 @@ use crate::telemetry::{Telemetry, tags::Tags};
 /// Counts by their labels.
 struct Series<C> {
     plain: BTreeMap<Labels, C>,
-    /// Those whose labels depend on the metric.
+    /// The series whose labels depend on the metric.
     tagged: Vec<(Arc<Tags>, Labels, C)>,
 }
 

@@ -31,8 +31,8 @@ const SERIES_MAX: usize = 20_000;
 const ROUTES_MAX: usize = 500;
 /// The longest path of a gRPC method that gets a label.
 const ROUTE_BYTES_MAX: usize = 253;
-/// A request without a response counts as waiting after this time.
-const WAITING: Duration = Duration::from_secs(5);
+/// A request without a response counts as hung after this time.
+const HUNG_AFTER: Duration = Duration::from_secs(5);
 /// The failures of one kind that the flight recorder gets with one report.
 const RECORDED_FAILURES_MAX: u8 = 10;
 /// The flight recorder gets the slowest request of each kind within this many reports.
@@ -40,7 +40,7 @@ const SLOWEST_REPORTS: u32 = 60;
 
 /// An open request or connection of a shard.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct OpenId(usize);
+pub(crate) struct InFlightId(usize);
 
 /// A request in flight.
 pub(crate) struct ActiveRequest {
@@ -61,7 +61,7 @@ impl ActiveRequest {
     /// How long it has waited for the server. A server may well wait for the rest of an upload or of a client's stream.
     fn waited(&self, now: Instant) -> Option<Duration> {
         let awaits_client = self.body.as_ref().is_some_and(|body| body.awaits_client());
-        Some(now.duration_since(self.waiting_since?)).filter(|age| !awaits_client && *age >= WAITING)
+        Some(now.duration_since(self.waiting_since?)).filter(|age| !awaits_client && *age >= HUNG_AFTER)
     }
 }
 
@@ -139,12 +139,12 @@ fn tcp(all: &mut HashMap<TcpKey, Entry<TcpCounts>>, key: TcpKey) -> &mut Entry<T
 }
 
 impl Shard {
-    pub(crate) fn request_began(&mut self, request: ActiveRequest) -> OpenId {
-        OpenId(self.active.insert(request))
+    pub(crate) fn request_began(&mut self, request: ActiveRequest) -> InFlightId {
+        InFlightId(self.active.insert(request))
     }
 
     /// An attempt goes to this endpoint.
-    pub(crate) fn request_attempts(&mut self, open: OpenId, destination: PeerLabelsId) {
+    pub(crate) fn attempt_began(&mut self, open: InFlightId, destination: PeerLabelsId) {
         if let Some(request) = self.active.get_mut(open.0) {
             request.key.destination = destination;
         }
@@ -152,9 +152,9 @@ impl Shard {
 
     /// The response has begun. `messages`: those of a gRPC response so far. `stalled`: since when more of it is
     /// expected.
-    pub(crate) fn request_responds(
+    pub(crate) fn response_began(
         &mut self,
-        open: OpenId,
+        open: InFlightId,
         key: StreamKey,
         messages: Option<u64>,
         stalled: Option<Instant>,
@@ -174,7 +174,7 @@ impl Shard {
     /// perhaps empty. Returns whether the flight recorder should get it.
     pub(crate) fn request(
         &mut self,
-        open: Option<OpenId>,
+        open: Option<InFlightId>,
         mut key: RequestKey,
         routes: [&str; 2],
         stats: &RequestStats,
@@ -211,13 +211,13 @@ impl Shard {
         is_slowest || (!is_plain_success && entry.records_failure())
     }
 
-    pub(crate) fn tcp_opened(&mut self, key: TcpKey, bytes: Arc<ByteCounters>) -> OpenId {
+    pub(crate) fn tcp_opened(&mut self, key: TcpKey, bytes: Arc<ByteCounters>) -> InFlightId {
         tcp(&mut self.connections, key).counts.opened += 1;
-        OpenId(self.open.insert(OpenConnection { key, bytes, counted: (0, 0) }))
+        InFlightId(self.open.insert(OpenConnection { key, bytes, counted: (0, 0) }))
     }
 
     /// `is_reset`: by the server, in place of a response. Returns whether the flight recorder should get the connection.
-    pub(crate) fn tcp_closed(&mut self, open: OpenId, is_reset: bool) -> bool {
+    pub(crate) fn tcp_closed(&mut self, open: InFlightId, is_reset: bool) -> bool {
         let Some(mut connection) = self.open.try_remove(open.0) else { return false };
         let entry = tcp(&mut self.connections, connection.key);
         connection.count_bytes(&mut entry.counts);
@@ -266,7 +266,7 @@ impl Shard {
         }
         for (key, waited) in self.active.iter().filter_map(|(_, request)| Some((request.key, request.waited(now)?))) {
             let traffic = edges.traffic(EdgeKey::new(key.direction, key.source, key.destination));
-            traffic.waiting_requests += 1;
+            traffic.hung_requests += 1;
             traffic.longest_wait_micros = traffic.longest_wait_micros.max(micros(waited));
         }
         self.report_connections(edges);

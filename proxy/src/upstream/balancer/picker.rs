@@ -10,7 +10,7 @@ use xds::{Algorithm, LoadBalancerConfig};
 use super::{
     LbEndpoint, LoadBalancerContext,
     group::{Group, WeightedHost, Weights},
-    priorities::{Count, Load, loads},
+    priorities::{HostCounts, Load, loads},
 };
 use crate::upstream::Endpoint;
 
@@ -111,8 +111,8 @@ impl Picker {
     }
 }
 
-fn count(candidates: &[Candidate<'_>]) -> Count {
-    Count { healthy: candidates.iter().filter(|candidate| candidate.age.is_some()).count(), all: candidates.len() }
+fn count(candidates: &[Candidate<'_>]) -> HostCounts {
+    HostCounts { healthy: candidates.iter().filter(|candidate| candidate.age.is_some()).count(), all: candidates.len() }
 }
 
 fn next_change(settings: &LoadBalancerConfig, candidates: &[Candidate<'_>], now: Instant) -> Option<Instant> {
@@ -135,7 +135,7 @@ impl Priority {
             let hosts: Vec<_> = usable.map(|candidate| candidate.host(settings)).collect();
             if weight > 0 && !hosts.is_empty() {
                 shares.push(
-                    u64::from(weight) * Count { healthy: hosts.len(), all: locality.len() }.availability() as u64,
+                    u64::from(weight) * HostCounts { healthy: hosts.len(), all: locality.len() }.availability() as u64,
                 );
                 localities.push((weight, hosts));
             }

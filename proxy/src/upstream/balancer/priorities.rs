@@ -8,7 +8,7 @@ const OVERPROVISIONING: usize = 140;
 
 /// The endpoints of a priority or locality. There is at least one.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Count {
+pub(super) struct HostCounts {
     pub(super) healthy: usize,
     pub(super) all: usize,
 }
@@ -20,7 +20,7 @@ pub(super) struct Load {
     pub(super) panics: bool,
 }
 
-impl Count {
+impl HostCounts {
     /// The percentage of their share that the endpoints can take. It is 0 only if none is healthy.
     pub(super) fn availability(self) -> usize {
         (OVERPROVISIONING * self.healthy / self.all).clamp(self.healthy.min(1), 100)
@@ -28,9 +28,9 @@ impl Count {
 }
 
 /// The load of each priority. The percentages add up to 100, or to 0 if no endpoint can be used.
-pub(super) fn loads(priorities: &[Count], panic_threshold: usize) -> Vec<Load> {
+pub(super) fn loads(priorities: &[HostCounts], panic_threshold: usize) -> Vec<Load> {
     let availability = priorities.iter().map(|count| count.availability()).sum::<usize>().min(100);
-    let panics = |count: &Count| availability < 100 && count.healthy * 100 < panic_threshold * count.all;
+    let panics = |count: &HostCounts| availability < 100 && count.healthy * 100 < panic_threshold * count.all;
     let all_panic = priorities.iter().all(panics);
     let total = if all_panic { priorities.iter().map(|count| count.all).sum() } else { availability };
     let mut loads = Vec::new();
@@ -66,7 +66,7 @@ mod tests {
             let expected: Vec<_> =
                 percents.into_iter().zip(panics).map(|(percent, panics)| Load { percent, panics }).collect();
             assert_eq!(
-                loads(&healthy.map(|healthy| Count { healthy, all: 100 }), panic_threshold),
+                loads(&healthy.map(|healthy| HostCounts { healthy, all: 100 }), panic_threshold),
                 expected,
                 "{healthy:?}"
             );

@@ -115,7 +115,9 @@ fn revoked_lines(revoked: &UnusedTokens) -> Vec<String> {
     /// Maximum number of service accounts that are named.
     const NAMED_MAX: usize = 20;
     let account = |(id, count): (&SpiffeId, &usize)| {
-        let name = id.account().map_or_else(|| id.to_string(), |(namespace, account)| format!("{namespace}/{account}"));
+        let name = id
+            .service_account()
+            .map_or_else(|| id.to_string(), |(namespace, account)| format!("{namespace}/{account}"));
         if *count > 1 { format!("{name} ({count})") } else { name }
     };
     let mut accounts: Vec<_> = revoked.tokens.iter().take(NAMED_MAX).map(account).collect();
