@@ -219,7 +219,7 @@ pub(crate) fn unix_time() -> Duration {
 
 /// A proxy's own workload. Its service account is that of the certificate, whatever the report claims.
 pub(crate) fn reporter_workload(spiffe_id: &SpiffeId, workload: TrafficPeer) -> TrafficPeer {
-    let account = spiffe_id.account();
+    let account = spiffe_id.service_account();
     let (namespace, service_account) =
         account.map(|(namespace, account)| (namespace.to_string(), account.to_string())).unwrap_or_default();
     TrafficPeer { namespace, service_account, service: String::new(), cluster: String::new(), ..truncated(workload) }

@@ -13,7 +13,7 @@ use types::{
     rounded_duration,
 };
 
-use super::{AdminFlags, failed, status::member_problem, watch::Watch};
+use super::{AdminFlags, failed, status::member_problem, watch::WatchFlags};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
 const FORMATS: [(&str, Output); 5] = [
@@ -33,7 +33,7 @@ const FORMATS: [(&str, Output); 5] = [
   meshstore mesh graph -o dot | dot -Tsvg > mesh.svg")]
 pub(crate) struct GraphArgs {
     #[command(flatten)]
-    watch: Watch,
+    watch: WatchFlags,
     /// Output format; dot is a graph for Graphviz
     #[arg(short, long, default_value = "table", value_parser = Output::one_of(&FORMATS))]
     output: Output,

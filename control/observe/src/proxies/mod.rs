@@ -166,7 +166,7 @@ impl ProxyReports {
     /// `NAMESPACE/SERVICE_ACCOUNT` of each proxy that reports now.
     pub(crate) fn accounts(&self) -> Vec<String> {
         let reporting = self.proxies.iter().filter(|(_, reported)| reported.disconnected.is_none());
-        let accounts = reporting.filter_map(|(key, _)| key.spiffe_id.account());
+        let accounts = reporting.filter_map(|(key, _)| key.spiffe_id.service_account());
         let mut accounts: Vec<_> = accounts.map(|(namespace, account)| format!("{namespace}/{account}")).collect();
         accounts.sort();
         accounts.dedup();

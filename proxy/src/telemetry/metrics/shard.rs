@@ -40,7 +40,7 @@ const SLOWEST_REPORTS: u32 = 60;
 
 /// An open request or connection of a shard.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct OpenId(usize);
+pub(crate) struct InFlightId(usize);
 
 /// A request in flight.
 pub(crate) struct ActiveRequest {
@@ -139,12 +139,12 @@ fn tcp(all: &mut HashMap<TcpKey, Entry<TcpCounts>>, key: TcpKey) -> &mut Entry<T
 }
 
 impl Shard {
-    pub(crate) fn request_began(&mut self, request: ActiveRequest) -> OpenId {
-        OpenId(self.active.insert(request))
+    pub(crate) fn request_began(&mut self, request: ActiveRequest) -> InFlightId {
+        InFlightId(self.active.insert(request))
     }
 
     /// An attempt goes to this endpoint.
-    pub(crate) fn request_attempts(&mut self, open: OpenId, destination: PeerLabelsId) {
+    pub(crate) fn attempt_began(&mut self, open: InFlightId, destination: PeerLabelsId) {
         if let Some(request) = self.active.get_mut(open.0) {
             request.key.destination = destination;
         }
@@ -152,9 +152,9 @@ impl Shard {
 
     /// The response has begun. `messages`: those of a gRPC response so far. `stalled`: since when more of it is
     /// expected.
-    pub(crate) fn request_responds(
+    pub(crate) fn response_began(
         &mut self,
-        open: OpenId,
+        open: InFlightId,
         key: StreamKey,
         messages: Option<u64>,
         stalled: Option<Instant>,
@@ -174,7 +174,7 @@ impl Shard {
     /// perhaps empty. Returns whether the flight recorder should get it.
     pub(crate) fn request(
         &mut self,
-        open: Option<OpenId>,
+        open: Option<InFlightId>,
         mut key: RequestKey,
         routes: [&str; 2],
         stats: &RequestStats,
@@ -211,13 +211,13 @@ impl Shard {
         is_slowest || (!is_plain_success && entry.records_failure())
     }
 
-    pub(crate) fn tcp_opened(&mut self, key: TcpKey, bytes: Arc<ByteCounters>) -> OpenId {
+    pub(crate) fn tcp_opened(&mut self, key: TcpKey, bytes: Arc<ByteCounters>) -> InFlightId {
         tcp(&mut self.connections, key).counts.opened += 1;
-        OpenId(self.open.insert(OpenConnection { key, bytes, counted: (0, 0) }))
+        InFlightId(self.open.insert(OpenConnection { key, bytes, counted: (0, 0) }))
     }
 
     /// `is_reset`: by the server, in place of a response. Returns whether the flight recorder should get the connection.
-    pub(crate) fn tcp_closed(&mut self, open: OpenId, is_reset: bool) -> bool {
+    pub(crate) fn tcp_closed(&mut self, open: InFlightId, is_reset: bool) -> bool {
         let Some(mut connection) = self.open.try_remove(open.0) else { return false };
         let entry = tcp(&mut self.connections, connection.key);
         connection.count_bytes(&mut entry.counts);
