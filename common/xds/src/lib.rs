@@ -20,6 +20,7 @@ mod client_certificate;
 mod cluster;
 mod connection;
 mod edge_tls;
+mod evaluate;
 mod expression;
 mod ext_authz;
 mod flags;
@@ -50,7 +51,6 @@ mod secret;
 mod tls_context;
 mod tls_parameters;
 mod tracing;
-mod verdict;
 mod wire;
 
 pub use access_log::{LogConfig, LogSink};
@@ -68,6 +68,7 @@ pub use cluster::{
 };
 pub use connection::{ConnectionInfo, Direction, RecordedAttributes};
 pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
+pub use evaluate::{FilterChainResult, evaluate_connection, evaluate_request};
 pub use ext_authz::{
     Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheEntries, CacheEntry, CacheKey,
     ConnectionAuthorizer, ResponseCache, change_response,
@@ -99,5 +100,4 @@ pub use route::{Route, RouteTable};
 pub use secret::{EXTERNAL_CAS_SECRET, MeshRoots, Secret, SecretContent};
 pub use tls_context::{DownstreamTls, TlsOrigination, Transport};
 pub use tracing::{SpanTarget, Tracing};
-pub use verdict::{FilterChainResult, evaluate_connection, evaluate_request};
 pub use wire::{XdsError, unpack};
