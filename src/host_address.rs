@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 /// Reserved for documentation, so only a default route matches it. Nothing is sent.
-const OUTSIDE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+const EXTERNAL_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 
 /// This host's address on its default route, or without one, on its first route. `None` if it has no network.
 pub(crate) fn find() -> Option<IpAddr> {
@@ -12,5 +12,5 @@ pub(crate) fn find() -> Option<IpAddr> {
         let network = u32::from_str_radix(route.split_whitespace().nth(1)?, 16).ok()?;
         Some(Ipv4Addr::from(u32::from_be(network) | 1))
     });
-    std::iter::once(OUTSIDE).chain(neighbours).find_map(|other| net::source_address((other, 9).into()).ok())
+    std::iter::once(EXTERNAL_ADDRESS).chain(neighbours).find_map(|other| net::source_address((other, 9).into()).ok())
 }

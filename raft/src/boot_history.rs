@@ -24,7 +24,7 @@ pub(crate) struct Disk {
     /// existed.
     pub(crate) incarnation: u64,
     /// How many times the member was started on it.
-    pub(crate) starts: u64,
+    pub(crate) boot_count: u64,
 }
 
 /// The boot history that a member reports.
@@ -50,7 +50,7 @@ pub(crate) struct LastSeen {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AcknowledgedEntry {
     /// The boot in which it had the entry.
-    pub(crate) starts: u64,
+    pub(crate) boot_count: u64,
     pub(crate) log_id: LogId,
 }
 
@@ -62,7 +62,7 @@ pub(crate) enum Mismatch {
     /// It has been started more often than it reports.
     BootCount { now: u64, before: u64 },
     /// It reports that a boot had another boot ID than the one that is remembered.
-    BootId { starts: u64 },
+    BootId { boot_count: u64 },
     /// It lacks a committed entry that it had.
     Log { log_end: LogId, acknowledged: LogId },
 }
@@ -75,10 +75,10 @@ impl fmt::Display for Mismatch {
             Self::BootCount { now, before } => {
                 write!(f, "had {before} boots before, and this is boot {now}: this disk is an older copy")
             }
-            Self::BootId { starts } => {
+            Self::BootId { boot_count } => {
                 write!(
                     f,
-                    "had another boot {starts}: this disk is an older copy, or the member was started on two copies"
+                    "had another boot {boot_count}: this disk is an older copy, or the member was started on two copies"
                 )
             }
             Self::Log { log_end, acknowledged } => write!(
@@ -94,19 +94,19 @@ impl fmt::Display for Mismatch {
 impl BootHistory {
     /// The current boot ID. 0 if unknown.
     pub(crate) fn boot_id(&self) -> u64 {
-        self.boot_id_of(self.disk.starts)
+        self.boot_id_of(self.disk.boot_count)
     }
 
     /// Boot ID of the current or an earlier boot. 0 if unknown.
-    fn boot_id_of(&self, starts: u64) -> u64 {
-        let ago = self.disk.starts.checked_sub(starts).and_then(|ago| usize::try_from(ago).ok());
+    fn boot_id_of(&self, boot_count: u64) -> u64 {
+        let ago = self.disk.boot_count.checked_sub(boot_count).and_then(|ago| usize::try_from(ago).ok());
         ago.and_then(|ago| self.boot_ids.get(ago)).copied().unwrap_or(0)
     }
 
     /// Compares this with what is remembered of the member.
     pub(crate) fn mismatch(&self, known: &LastSeen) -> Option<Mismatch> {
-        let now = self.disk.starts;
-        let before = known.disk.starts;
+        let now = self.disk.boot_count;
+        let before = known.disk.boot_count;
         if self.disk.incarnation != known.disk.incarnation {
             return Some(Mismatch::Disk);
         }
@@ -115,10 +115,10 @@ impl BootHistory {
         }
         let boot_id = self.boot_id_of(before);
         if boot_id != 0 && known.boot_id != 0 && boot_id != known.boot_id {
-            return Some(Mismatch::BootId { starts: before });
+            return Some(Mismatch::BootId { boot_count: before });
         }
         match (self.log_end, known.acknowledged) {
-            (Some(log_end), Some(acknowledged)) if acknowledged.starts < now && acknowledged.log_id > log_end => {
+            (Some(log_end), Some(acknowledged)) if acknowledged.boot_count < now && acknowledged.log_id > log_end => {
                 Some(Mismatch::Log { log_end, acknowledged: acknowledged.log_id })
             }
             _ => None,
@@ -153,17 +153,18 @@ mod tests {
     use super::*;
     use crate::types::log_id;
 
-    fn history(starts: u64, boot_ids: &[u64], log_end: u64) -> BootHistory {
+    fn history(boot_count: u64, boot_ids: &[u64], log_end: u64) -> BootHistory {
         BootHistory {
-            disk: Disk { incarnation: 7, starts },
+            disk: Disk { incarnation: 7, boot_count },
             boot_ids: boot_ids.to_vec(),
             log_end: Some(log_id(1, log_end)),
         }
     }
 
-    fn seen(starts: u64, boot_id: u64, acknowledged: Option<(u64, u64)>) -> LastSeen {
-        let acknowledged = acknowledged.map(|(starts, index)| AcknowledgedEntry { starts, log_id: log_id(1, index) });
-        LastSeen { disk: Disk { incarnation: 7, starts }, boot_id, acknowledged }
+    fn seen(boot_count: u64, boot_id: u64, acknowledged: Option<(u64, u64)>) -> LastSeen {
+        let acknowledged =
+            acknowledged.map(|(boot_count, index)| AcknowledgedEntry { boot_count, log_id: log_id(1, index) });
+        LastSeen { disk: Disk { incarnation: 7, boot_count }, boot_id, acknowledged }
     }
 
     #[test]
@@ -171,7 +172,7 @@ mod tests {
         let log = |log_end, acknowledged| {
             Some(Mismatch::Log { log_end: log_id(1, log_end), acknowledged: log_id(1, acknowledged) })
         };
-        let boot_id = |starts| Some(Mismatch::BootId { starts });
+        let boot_id = |boot_count| Some(Mismatch::BootId { boot_count });
         let now = history(6, &[66, 55, 44], 100);
         let cases = [
             ("the same", now.clone(), seen(6, 66, Some((6, 900))), None),
@@ -195,14 +196,14 @@ mod tests {
         for (what, history, known, expected) in cases {
             assert_eq!(history.mismatch(&known), expected, "{what}");
         }
-        let other = LastSeen { disk: Disk { incarnation: 8, starts: 6 }, ..seen(6, 66, None) };
+        let other = LastSeen { disk: Disk { incarnation: 8, boot_count: 6 }, ..seen(6, 66, None) };
         assert_eq!(now.mismatch(&other), Some(Mismatch::Disk));
     }
 
     #[test]
     fn an_earlier_acknowledged_entry_does_not_replace_a_later_one() {
         let mut record = seen(6, 66, None);
-        let acknowledged = |index| AcknowledgedEntry { starts: 6, log_id: log_id(1, index) };
+        let acknowledged = |index| AcknowledgedEntry { boot_count: 6, log_id: log_id(1, index) };
         assert!(record.record_acknowledged(acknowledged(5)));
         assert!(!record.record_acknowledged(acknowledged(4)));
         assert_eq!(record.acknowledged, Some(acknowledged(5)));

@@ -76,7 +76,7 @@ pub(crate) struct Identity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BootIds {
     /// The member's boot count when this was written. Release 0.1 increments it without updating this.
-    pub(crate) starts: u64,
+    pub(crate) boot_count: u64,
     pub(crate) boot_ids: Vec<u64>,
 }
 
@@ -171,22 +171,22 @@ pub(crate) fn encode_identity(identity: &Identity) -> Bytes {
     with_checksum(32, |out| {
         out.put_u64(identity.cluster);
         out.put_u64(identity.member);
-        out.put_u64(identity.disk.starts);
+        out.put_u64(identity.disk.boot_count);
         out.put_u64(identity.disk.incarnation);
     })
 }
 
 pub(crate) fn decode_identity(bytes: Bytes) -> Result<Identity, DecodeError> {
     open(bytes, |fields| {
-        let (cluster, member, starts) = (fields.u64()?, fields.u64()?, fields.bounded_count("starts")?);
+        let (cluster, member, boot_count) = (fields.u64()?, fields.u64()?, fields.bounded_count("boot count")?);
         let incarnation = if fields.format > 1 { fields.u64()? } else { 0 };
-        Ok(Identity { cluster, member, disk: Disk { incarnation, starts } })
+        Ok(Identity { cluster, member, disk: Disk { incarnation, boot_count } })
     })
 }
 
-pub(crate) fn encode_boot_ids(BootIds { starts, boot_ids }: &BootIds) -> Bytes {
+pub(crate) fn encode_boot_ids(BootIds { boot_count, boot_ids }: &BootIds) -> Bytes {
     with_checksum(32 + boot_ids.len() * size_of::<u64>(), |out| {
-        out.put_u64(*starts);
+        out.put_u64(*boot_count);
         put_count(out, boot_ids.len());
         for boot_id in boot_ids {
             out.put_u64(*boot_id);
@@ -196,44 +196,44 @@ pub(crate) fn encode_boot_ids(BootIds { starts, boot_ids }: &BootIds) -> Bytes {
 
 pub(crate) fn decode_boot_ids(bytes: Bytes) -> Result<BootIds, DecodeError> {
     open(bytes, |fields| {
-        let starts = fields.u64()?;
+        let boot_count = fields.u64()?;
         let count = fields.count(size_of::<u64>())?;
         if count > BOOT_IDS_MAX {
             return Err(DecodeError::Value("sessions"));
         }
-        Ok(BootIds { starts, boot_ids: (0..count).map(|_| fields.u64()).collect::<Result<_, _>>()? })
+        Ok(BootIds { boot_count, boot_ids: (0..count).map(|_| fields.u64()).collect::<Result<_, _>>()? })
     })
 }
 
 pub(crate) fn encode_disk(disk: &Disk) -> Bytes {
     with_checksum(32, |out| {
         out.put_u64(disk.incarnation);
-        out.put_u64(disk.starts);
+        out.put_u64(disk.boot_count);
     })
 }
 
 pub(crate) fn decode_disk(bytes: Bytes) -> Result<Disk, DecodeError> {
-    open(bytes, |fields| Ok(Disk { incarnation: fields.u64()?, starts: fields.u64()? }))
+    open(bytes, |fields| Ok(Disk { incarnation: fields.u64()?, boot_count: fields.u64()? }))
 }
 
 /// What is known of a member. Repeats its disk, to detect that release 0.1 has stored a later boot since.
 pub(crate) fn encode_last_seen(known: &LastSeen) -> Bytes {
     with_checksum(64, |out| {
         out.put_u64(known.disk.incarnation);
-        out.put_u64(known.disk.starts);
+        out.put_u64(known.disk.boot_count);
         out.put_u64(known.boot_id);
-        out.put_u64(known.acknowledged.map_or(0, |acknowledged| acknowledged.starts));
+        out.put_u64(known.acknowledged.map_or(0, |acknowledged| acknowledged.boot_count));
         put_optional_log_id(out, known.acknowledged.map(|acknowledged| acknowledged.log_id).as_ref());
     })
 }
 
 pub(crate) fn decode_last_seen(bytes: Bytes) -> Result<LastSeen, DecodeError> {
     open(bytes, |fields| {
-        let disk = Disk { incarnation: fields.u64()?, starts: fields.u64()? };
-        let (boot_id, starts) = (fields.u64()?, fields.u64()?);
-        let acknowledged = fields.optional_log_id()?.map(|log_id| AcknowledgedEntry { starts, log_id });
-        if acknowledged.is_none() && starts != 0 {
-            return Err(DecodeError::Value("starts"));
+        let disk = Disk { incarnation: fields.u64()?, boot_count: fields.u64()? };
+        let (boot_id, boot_count) = (fields.u64()?, fields.u64()?);
+        let acknowledged = fields.optional_log_id()?.map(|log_id| AcknowledgedEntry { boot_count, log_id });
+        if acknowledged.is_none() && boot_count != 0 {
+            return Err(DecodeError::Value("boot count"));
         }
         Ok(LastSeen { disk, boot_id, acknowledged })
     })

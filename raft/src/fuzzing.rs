@@ -105,11 +105,11 @@ pub fn log(bytes: &[u8]) {
     let config = Config::new(ClusterId(1), MemberId(1));
     for applied in [None, Some(log_id(1, 3))] {
         let Ok(first) = log::recover(&engine, &config, applied.as_ref()) else { continue };
-        if first.own.disk.starts > COUNT_MAX {
+        if first.own.disk.boot_count > COUNT_MAX {
             continue;
         }
         let again = log::recover(&engine, &config, applied.as_ref()).expect("it was read once");
-        assert_eq!(again.own.disk.starts, first.own.disk.starts + 1);
+        assert_eq!(again.own.disk.boot_count, first.own.disk.boot_count + 1);
         assert_eq!(again.known, first.known);
     }
 }
@@ -127,7 +127,7 @@ mod tests {
 
     /// A log of two entries after a purged one. Each record is preceded by its kind and length, and has no checksum.
     fn sample() -> Vec<u8> {
-        let disk = Disk { incarnation: 7, starts: 1 };
+        let disk = Disk { incarnation: 7, boot_count: 1 };
         let blank = |index| Entry { log_id: log_id(2, index), payload: openraft::EntryPayload::Blank };
         let records = [
             (0, codec::encode_identity(&Identity { cluster: 1, member: 1, disk })),
@@ -136,7 +136,7 @@ mod tests {
             (3, codec::encode_log_id(&log_id(1, 3))),
             (4, codec::encode_disk(&disk)),
             (6, codec::encode_last_seen(&LastSeen { disk, boot_id: 3, acknowledged: None })),
-            (7, codec::encode_boot_ids(&BootIds { starts: 1, boot_ids: vec![9] })),
+            (7, codec::encode_boot_ids(&BootIds { boot_count: 1, boot_ids: vec![9] })),
             (5, codec::encode_entry(&blank(4))),
             (5, codec::encode_entry(&blank(5))),
         ];

@@ -332,13 +332,13 @@ impl Peer for Service {
         let requests = append_requests(Arc::clone(&self.0), sender, requests, error_sender);
         let member_state = Arc::clone(&self.0.member_state);
         let requests = requests.inspect(move |request| member_state.record_leader_contact(request.vote.leader_id.term));
-        let starts = self.0.peers.known.own().disk.starts;
+        let boot_count = self.0.peers.known.own().disk.boot_count;
         let skip_duplicates = opening.skip_duplicates;
         let mut last_sent = None;
         let outcomes = self.0.raft.stream_append(requests).filter_map(move |outcome| {
             let outcome = match outcome {
                 Ok(Ok(matched)) if skip_duplicates && last_sent.replace(matched) == Some(matched) => None,
-                Ok(result) => Some(Ok(wire::append_result_to_wire(&result, starts))),
+                Ok(result) => Some(Ok(wire::append_result_to_wire(&result, boot_count))),
                 Err(fatal) => Some(Err(stopped(fatal))),
             };
             std::future::ready(outcome)
@@ -354,13 +354,13 @@ impl Peer for Service {
         Inner::own_vote(sender, request.vote.as_ref())?;
         let request = wire::append_from_wire(request).map_err(|error| self.0.reject_invalid(&error.into()))?;
         self.0.member_state.record_leader_contact(request.vote.leader_id.term);
-        let starts = self.0.peers.known.own().disk.starts;
+        let boot_count = self.0.peers.known.own().disk.boot_count;
         if self.0.is_leader_check(&request) {
-            return Ok(Response::new(wire::append_result_to_wire(&Ok(None), starts)));
+            return Ok(Response::new(wire::append_result_to_wire(&Ok(None), boot_count)));
         }
         let mut outcome = Box::pin(self.0.raft.stream_append(futures_util::stream::once(async { request })));
         match outcome.next().await {
-            Some(Ok(result)) => Ok(Response::new(wire::append_result_to_wire(&result, starts))),
+            Some(Ok(result)) => Ok(Response::new(wire::append_result_to_wire(&result, boot_count))),
             Some(Err(_)) | None => Err(Rejection::Stopped.status()),
         }
     }

@@ -114,7 +114,7 @@ impl Args {
             results.extend(host::server_ports().await);
         }
         match joined {
-            Some(Ok(host)) => results.extend(host::membership(&host).await),
+            Some(Ok(host)) => results.extend(host::credentials(&host).await),
             Some(Err(failure)) => results.push(CheckResult::failed("host", failure)),
             None => results.push(CheckResult::skipped("host", "this user has not joined this host to a mesh")),
         }

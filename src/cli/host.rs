@@ -83,7 +83,7 @@ pub(crate) struct AddArgs {
   meshstore host join meshstore-host-eyJ…")]
 pub(crate) struct JoinArgs {
     /// The join token; other users of this machine can see it on the command line, but not in the environment
-    #[arg(env = "MESHSTORE_INVITATION", hide_env_values = true)]
+    #[arg(env = "MESHSTORE_HOST_TOKEN", hide_env_values = true)]
     token: super::password::Secret,
     #[command(flatten)]
     dir: HostDir,
@@ -120,7 +120,8 @@ struct HostBootstrap {
 
 #[derive(Deserialize, Serialize)]
 struct HostToken {
-    membership: HostBootstrap,
+    #[serde(rename = "membership")]
+    bootstrap: HostBootstrap,
     token: String,
 }
 
@@ -180,7 +181,7 @@ impl AddArgs {
         }
         apply_one(&client, &format!("HostGrant {}", self.host), &grant).await?;
         let token = client.create_join_token(&hosts(), &self.host, &[].into(), self.ttl).await.map_err(failed)?;
-        let membership = HostBootstrap {
+        let bootstrap = HostBootstrap {
             host: self.host.to_string(),
             servers: servers.iter().map(ToString::to_string).collect(),
             roots: fs::read_to_string(self.admin.roots()?)?,
@@ -190,7 +191,7 @@ impl AddArgs {
                 io::stderr(),
                 "Only this machine reaches {}. For another one, start the server with --listen-mesh-addr 0.0.0.0:15012, \
                  and add the host with --advertise HOST:15012.",
-                membership.servers.join(", ")
+                bootstrap.servers.join(", ")
             )?;
         }
         writeln!(
@@ -199,7 +200,7 @@ impl AddArgs {
             self.host,
             expiry::display(token.expires_at)
         )?;
-        let encoded = json!(HostToken { membership, token: token.token }).to_string();
+        let encoded = json!(HostToken { bootstrap, token: token.token }).to_string();
         Ok(writeln!(io::stdout(), "meshstore host join {PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(encoded))?)
     }
 }
@@ -242,16 +243,16 @@ impl JoinArgs {
         let malformed = || Failure::bad_args("this is not a join token, or only a part of one").hint(ADD_HINT);
         let decoded =
             self.token.0.trim().strip_prefix(PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
-        let HostToken { membership, token } =
+        let HostToken { bootstrap, token } =
             decoded.and_then(|json| serde_json::from_slice(&json).ok()).ok_or_else(malformed)?;
         let dir = self.dir.path();
         let config =
-            Config { token: Some(JoinToken::new(&token)), ..membership.config(dir.clone()).ok_or_else(malformed)? };
+            Config { token: Some(JoinToken::new(&token)), ..bootstrap.config(dir.clone()).ok_or_else(malformed)? };
         let mesh = proxy::host_credentials(&config).await.map_err(identity_failure)?.trust_domain();
         let file = dir.join(FILE);
-        tls::write_private(&file, json!(membership).to_string().as_bytes())
+        tls::write_private(&file, json!(bootstrap).to_string().as_bytes())
             .map_err(|error| unwritable(&file, &error))?;
-        writeln!(io::stdout(), "{} has joined the mesh {mesh}; its identity is in {}", membership.host, dir.display())?;
+        writeln!(io::stdout(), "{} has joined the mesh {mesh}; its identity is in {}", bootstrap.host, dir.display())?;
         Ok(writeln!(io::stderr(), "Start a workload with: meshstore run --service NAME --port PORT -- PROGRAM")?)
     }
 }

@@ -23,8 +23,9 @@ pub(crate) fn names_kind(word: &[u8]) -> bool {
         && (KindFilter::parse(kind).is_ok() || OTHER_KINDS.split(' ').any(|other| other == kind))
 }
 
-/// Whether two arguments can hardly be a kind and a name: they are no words, differ only in their last byte, or lie below one
-/// prefix. No list of kinds is complete, so all others count as such.
+/// Whether two arguments are clearly a key range, not a kind and a name: one does not start with a letter or digit,
+/// they differ only in their last byte, or their common prefix contains a `/`. No list of kinds is complete, so any
+/// other pair is ambiguous.
 pub(crate) fn is_unambiguous_range(start: &[u8], end: &[u8]) -> bool {
     let is_word = |argument: &[u8]| argument.first().is_some_and(u8::is_ascii_alphanumeric);
     let common = start.iter().zip(end).take_while(|(left, right)| left == right).count();

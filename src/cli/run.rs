@@ -6,7 +6,7 @@ mod secrets;
 mod service;
 
 use self::{
-    reload::ChosenSettings,
+    reload::ResolvedRunSettings,
     service::{Port, default_ports, service_ports},
 };
 use super::{
@@ -219,7 +219,7 @@ impl Args {
         let is_single_host = self.address.is_none() && servers.iter().all(ServerAddress::is_loopback);
         let bind = if is_single_host { Ipv4Addr::LOCALHOST.into() } else { wildcard_address(&own) };
         let inbound = ports.into_iter().map(|port| self.inbound(port, bind, has_namespace, &hot_restart));
-        let chosen = ChosenSettings {
+        let chosen = ResolvedRunSettings {
             name: self.name.clone().unwrap_or_else(|| self.random_name()),
             labels: join_config.labels.clone(),
             servers: servers.iter().map(ToString::to_string).collect(),
@@ -263,7 +263,7 @@ impl Args {
     /// The settings of the proxy, which are the same after a hot restart.
     fn config(
         &self,
-        chosen: ChosenSettings,
+        chosen: ResolvedRunSettings,
         sockets: Option<&NamespaceSockets>,
         join_config: Config,
     ) -> Result<Config, Failure> {

@@ -35,7 +35,7 @@ pub(crate) fn range_at_latest(
     range: &Range,
     bytes_max: usize,
 ) -> Result<Option<RangeOutcome>, StoreError> {
-    if !is_plain(range) {
+    if !is_unfiltered_in_key_order(range) {
         return Ok(None);
     }
     match (&range.keys, range.projection) {
@@ -50,7 +50,7 @@ pub(crate) fn range_from_memory(
     range: &Range,
     keys_max: usize,
 ) -> Result<Option<RangeResponse>, StoreError> {
-    if !is_plain(range) {
+    if !is_unfiltered_in_key_order(range) {
         return Ok(None);
     }
     let Some((found, ())) = IndexedRange::read(shared, range, keys_max, |_| Ok(()))? else { return Ok(None) };
@@ -101,7 +101,7 @@ pub(crate) fn count(shared: &StoreState, keys: &KeyRange, at: Revision) -> Resul
     Ok(count.checked_add_signed(-added))
 }
 
-fn is_plain(range: &Range) -> bool {
+fn is_unfiltered_in_key_order(range: &Range) -> bool {
     range.is_in_key_order() && !range.is_filtered()
 }
 

@@ -125,8 +125,8 @@ async fn private_keys_do_not_leak() {
     for file in fs::read_dir(setup.dir.path().join("ca")).unwrap() {
         seen.push(fs::read(file.unwrap().path()).unwrap());
     }
-    for trace in [encodings_of(&issuing), encodings_of(ours.secret_pkcs8_der())].concat() {
-        assert!(!seen.iter().any(|bytes| bytes.windows(trace.len()).any(|window| window == trace)));
+    for encoding in [encodings_of(&issuing), encodings_of(ours.secret_pkcs8_der())].concat() {
+        assert!(!seen.iter().any(|bytes| bytes.windows(encoding.len()).any(|window| window == encoding)));
     }
 }
 

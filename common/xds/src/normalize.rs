@@ -204,7 +204,7 @@ fn normalize_path(path: &str, rules: RequestRules) -> Result<Cow<'_, str>, Malfo
     if !path.starts_with('/') {
         return Err(Malformed::Target);
     }
-    if is_plain(path.as_bytes(), rules.paths) {
+    if is_already_normalized(path.as_bytes(), rules.paths) {
         return Ok(Cow::Borrowed(path));
     }
     let decoded = decode(path.as_bytes(), rules.paths)?;
@@ -213,7 +213,7 @@ fn normalize_path(path: &str, rules: RequestRules) -> Result<Cow<'_, str>, Malfo
 }
 
 /// Whether a path is certainly normalized already.
-fn is_plain(path: &[u8], rules: PathRules) -> bool {
+fn is_already_normalized(path: &[u8], rules: PathRules) -> bool {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._~/!$&'()*+,;=:@[]".contains(byte);
     let dots = rules.normalize && (path.starts_with(b"//") || path.windows(2).any(|pair| pair == b"/."));
     path.iter().all(plain) && !dots && !(rules.merge_slashes && path.windows(2).any(|pair| pair == b"//"))

@@ -177,14 +177,15 @@ fn attempts_per_priority(wire: RetryPriority) -> Result<NonZeroU32, XdsError> {
 
 fn host_selection_attempts(wire: &mut WireRetry) -> Result<Option<u32>, XdsError> {
     let attempts = mem::take(&mut wire.host_selection_retry_max_attempts);
-    let mut avoid = None;
+    let mut selection_attempts = None;
     for predicate in mem::take(&mut wire.retry_host_predicate) {
         if predicate.name != PREVIOUS_HOSTS {
             return Err(XdsError::Unsupported(format!("retry_host_predicate {:?}", predicate.name)));
         }
-        avoid = Some(u32::try_from(attempts.max(1)).map_err(|error| XdsError::invalid("attempts", error))?);
+        selection_attempts =
+            Some(u32::try_from(attempts.max(1)).map_err(|error| XdsError::invalid("attempts", error))?);
     }
-    Ok(avoid)
+    Ok(selection_attempts)
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ pub fn explain(
         walk.address = address.unwrap_or(walk.address);
         let target = Target::parse(compiled, request, "default", reported)?;
         walk.state_assumption(&target);
-        walk.call_from_outside(&target, &request.to);
+        walk.call_from_external_client(&target, &request.to);
         return Ok(walk.explanation.steps);
     }
     let mut callers = find(&proxies, &request.from);
@@ -65,7 +65,7 @@ pub fn explain(
     }
     if callers.len() > CALLERS_MAX {
         let text = format!("only {CALLERS_MAX} of {} different callers follow: name one workload", callers.len());
-        walk.step(Stage::Name, Outcome::Undecided, text, String::new());
+        walk.step(Stage::Name, Outcome::Indeterminate, text, String::new());
     }
     for caller in callers.iter().take(CALLERS_MAX) {
         let own = caller.id.split('~').nth(1).and_then(|own| own.parse().ok());
@@ -269,7 +269,7 @@ impl Walk<'_> {
     }
 
     /// A caller without a proxy calls a gateway by one of its hosts or by its name `to`, or the workloads of a Service.
-    fn call_from_outside(&mut self, target: &Target<'_>, to: &str) {
+    fn call_from_external_client(&mut self, target: &Target<'_>, to: &str) {
         let is_gateway = |proxy: &Proxy| proxy.role == Role::Gateway;
         let named: Vec<_> = find(self.proxies, without_port(to)).into_iter().filter(is_gateway).collect();
         let service = target.host.filter(|host| host.selector().is_some() && named.is_empty());

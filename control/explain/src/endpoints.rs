@@ -115,10 +115,10 @@ impl Walk<'_> {
         endpoints: &[EndpointConfig],
         request: Option<&Parts>,
     ) {
-        let avoided = self.proxies.state(&xds.proxy).map(|state| &state.unhealthy[..]).unwrap_or_default();
+        let unhealthy = self.proxies.state(&xds.proxy).map(|state| &state.unhealthy[..]).unwrap_or_default();
         let problem = |endpoint: &EndpointConfig| {
             let address = endpoint.address.to_string();
-            let reported = avoided.iter().find(|one| one.address == address).map(|one| one.reason.as_str());
+            let reported = unhealthy.iter().find(|one| one.address == address).map(|one| one.reason.as_str());
             Some(format!("{address}: {}", reported.or((!endpoint.healthy).then_some("not ready"))?))
         };
         let unhealthy: Vec<_> = endpoints.iter().filter_map(problem).collect();
@@ -152,7 +152,7 @@ impl Walk<'_> {
             if endpoint.is_remote_gateway() {
                 if others.insert("remote") {
                     let text = "another cluster has endpoints, and its own policies decide there".to_owned();
-                    self.step(Stage::Authorization, Outcome::Undecided, text, String::new());
+                    self.step(Stage::Authorization, Outcome::Indeterminate, text, String::new());
                 }
                 continue;
             }

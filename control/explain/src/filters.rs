@@ -26,7 +26,7 @@ impl Walk<'_> {
         let name = display_name(&xds.proxy);
         for rule in &result.ext_authz {
             let text = format!("{name} consults the ext_authz provider {}", provider(rule).unwrap_or(rule));
-            self.step(Stage::Authorization, Outcome::Undecided, text, policy(rule));
+            self.step(Stage::Authorization, Outcome::Indeterminate, text, policy(rule));
         }
         if let Some(reply) = &result.reply {
             match reply.details.as_deref() {
@@ -61,7 +61,7 @@ impl Walk<'_> {
         }
         if result.has_api_product {
             let text = format!("{name} checks the API key, if an ApiProduct covers the request");
-            self.step(Stage::Authentication, Outcome::Undecided, text, String::new());
+            self.step(Stage::Authentication, Outcome::Indeterminate, text, String::new());
         }
         for charge in &result.charges {
             let dry_run = if charge.enforcement.is_dry_run { " (dry run)" } else { "" };

@@ -10,7 +10,7 @@ use xds::{Direction, RecordedAttributes};
 use crate::{
     endpoints::cluster_text,
     proxies::{Proxies, ProxyXds, display_name, identity},
-    walk::{self, Client, Explanation, Undecided, Walk},
+    walk::{self, Client, Explanation, Indeterminate, Walk},
 };
 
 /// What a change does to the running mesh.
@@ -92,8 +92,8 @@ fn compare(sides: &[Proxies<'_>; 2], proxy: &Proxy, call: &ReportedCall) -> Opti
         let missing = if call.lacks_details() { "methods, paths, headers" } else { "headers, query parameters" };
         not_evaluated(&format!("{what} on {missing}, JWT claims or IP addresses, which were not recorded"))
     };
-    let mut changed = after.undecided.iter().filter(|one| !before.undecided.contains(one));
-    if changed.clone().any(|one| matches!(one, Undecided::Routes(_))) {
+    let mut changed = after.indeterminate.iter().filter(|one| !before.indeterminate.contains(one));
+    if changed.clone().any(|one| matches!(one, Indeterminate::Routes(_))) {
         return Some(reason("a changed route depends"));
     }
     let failed_before = |stage, at: &String| {
@@ -115,7 +115,7 @@ fn compare(sides: &[Proxies<'_>; 2], proxy: &Proxy, call: &ReportedCall) -> Opti
         return Some(reason("a changed policy depends"));
     }
     let is_route_unknown =
-        !before.is_routed && before.undecided.is_empty() || proxy.role == Role::Gateway && call.lacks_details();
+        !before.is_routed && before.indeterminate.is_empty() || proxy.role == Role::Gateway && call.lacks_details();
     let is_changed = |resource_type| differs_in(&before_and_after(sides, proxy), resource_type);
     if is_route_unknown && !call.inbound && [ResourceType::Listener, ResourceType::Route].into_iter().any(is_changed) {
         return Some(not_evaluated("its proxy changes, and what was recorded does not show which route it takes"));

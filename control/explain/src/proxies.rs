@@ -18,7 +18,7 @@ const CACHED_MAX: usize = 1000;
 pub(crate) struct Proxies<'a> {
     pub(crate) compiled: &'a CompiledMesh,
     pub(crate) connected: Vec<Proxy>,
-    /// Their problems, and the endpoints that they avoid.
+    /// Their problems, and the endpoints that they consider unhealthy.
     states: &'a [ObservedProxy],
     by_id: RefCell<HashMap<String, Vec<Rc<ProxyXds>>>>,
     /// Many proxies share a table. Each entry keeps its resource, whose address is the key.

@@ -60,7 +60,7 @@ impl Client {
 
 /// Configuration whose effect on a replayed call depends on what was not recorded. If it stays the same, so does its effect.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Undecided {
+pub(crate) enum Indeterminate {
     Routes(Rc<VirtualHost>),
     /// A listener, with the identity and the request target that it sees.
     Filters(Any, Option<Arc<str>>, Option<String>),
@@ -76,14 +76,14 @@ pub(crate) struct Explanation {
     pub(crate) destinations: Vec<String>,
     /// Whether it has passed the routes of its first proxy.
     pub(crate) is_routed: bool,
-    pub(crate) undecided: Vec<Undecided>,
+    pub(crate) indeterminate: Vec<Indeterminate>,
 }
 
 /// One call on its way.
 pub(crate) struct Walk<'a> {
     pub(crate) proxies: &'a Proxies<'a>,
     pub(crate) recorded: RecordedAttributes,
-    /// The cluster that the first proxy was seen to choose. It counts if the route is undecided.
+    /// The cluster that the first proxy was seen to choose. It counts if the route is indeterminate.
     pub(crate) observed_cluster: Option<&'a str>,
     /// The address of the first caller.
     pub(crate) address: IpAddr,
@@ -224,7 +224,8 @@ impl<'a> Walk<'a> {
         if similar.is_empty() { "create the Service, or a ServiceEntry".to_owned() } else { similar }
     }
 
-    /// If the route of a replayed request is undecided, records that. True if the request was sent where it was seen to go.
+    /// If the route of a replayed request is indeterminate, records that. True if the request was sent
+    /// where it was seen to go.
     fn follow_observed(
         &mut self,
         xds: &ProxyXds,
@@ -239,7 +240,7 @@ impl<'a> Walk<'a> {
             return false;
         }
         let host = table.routes.virtual_host_name(authority).and_then(|name| table.virtual_hosts.get(name));
-        self.explanation.undecided.extend(host.cloned().map(Undecided::Routes));
+        self.explanation.indeterminate.extend(host.cloned().map(Indeterminate::Routes));
         self.explanation.is_routed = true;
         if let Some(cluster) = observed {
             self.split(xds, &[(cluster, 1, Some(head.clone()))], "");
@@ -276,8 +277,10 @@ impl<'a> Walk<'a> {
             return self.fail(Stage::Endpoints, &name, text, String::new(), "free the port, or use another".to_owned());
         }
         let chain = client.chain(listener.for_port(port.0), request.is_some());
-        let is_own = xds.proxy.role == Role::Sidecar && port.1 == Direction::Outbound;
-        let Some(chain) = chain.filter(|_| is_own).or_else(|| self.handshake(xds, chain, client)) else { return };
+        let is_sidecar_outbound = xds.proxy.role == Role::Sidecar && port.1 == Direction::Outbound;
+        let Some(chain) = chain.filter(|_| is_sidecar_outbound).or_else(|| self.handshake(xds, chain, client)) else {
+            return;
+        };
         let address = xds.proxy.id.split('~').nth(1).and_then(|address| address.parse().ok());
         let connection = ConnectionInfo {
             peer_address: (client.address, 0).into(),
@@ -288,7 +291,7 @@ impl<'a> Walk<'a> {
             server_name: client.server_name.as_deref().map(Into::into),
         };
         self.depth += 1;
-        self.serve(xds, (resource, chain), &connection, request, is_own);
+        self.serve(xds, (resource, chain), &connection, request, is_sidecar_outbound);
         self.depth -= 1;
     }
 
@@ -307,7 +310,7 @@ impl<'a> Walk<'a> {
             }
             (Some(Some(DownstreamTls::Edge(edge))), None) if client.uses_tls => Ok(match edge.clients {
                 Some(_) => {
-                    (Outcome::Undecided, format!("{name} terminates TLS, and verifies the client's certificate"))
+                    (Outcome::Indeterminate, format!("{name} terminates TLS, and verifies the client's certificate"))
                 }
                 None => (Outcome::Ok, format!("{name} terminates TLS")),
             }),
@@ -354,14 +357,14 @@ impl<'a> Walk<'a> {
         (resource, chain): (&EncodedResource, &FilterChain),
         connection: &ConnectionInfo,
         request: Option<&Parts>,
-        is_own: bool,
+        is_sidecar_outbound: bool,
     ) {
         let result = xds::evaluate_connection(chain, connection, self.recorded);
         if result.is_indeterminate {
             let identity = connection.peer_identity.clone();
-            self.explanation.undecided.push(Undecided::Filters(resource.body.clone(), identity, None));
+            self.explanation.indeterminate.push(Indeterminate::Filters(resource.body.clone(), identity, None));
         }
-        let has_filters = !chain.filters.is_empty() || chain.http().is_none() && !is_own;
+        let has_filters = !chain.filters.is_empty() || chain.http().is_none() && !is_sidecar_outbound;
         if has_filters && !self.filters(xds, &result, connection) {
             return;
         }
@@ -413,8 +416,8 @@ impl<'a> Walk<'a> {
         let result = xds::evaluate_request(config, (routes, &authority), &mut head, connection, self.recorded);
         if result.is_indeterminate {
             let target = Some(format!("{authority}{}", head.uri));
-            let filters = Undecided::Filters(resource.body.clone(), connection.peer_identity.clone(), target);
-            self.explanation.undecided.push(filters);
+            let filters = Indeterminate::Filters(resource.body.clone(), connection.peer_identity.clone(), target);
+            self.explanation.indeterminate.push(filters);
         }
         if !self.filters(xds, &result, connection)
             || table.is_some_and(|table| self.follow_observed(xds, table, &authority, &head, connection))

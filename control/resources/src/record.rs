@@ -225,7 +225,7 @@ impl Record {
         match &self.status.author {
             Some(author) => author.owner(),
             None if self.version.lease.is_some() => Owner::Registration,
-            None if self.key.id().is_some_and(|id| id.kind.is_imported()) => Owner::Federation,
+            None if self.key.id().is_some_and(|id| id.kind.is_system_managed()) => Owner::Federation,
             None => Owner::User,
         }
     }

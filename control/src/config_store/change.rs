@@ -113,7 +113,7 @@ impl Change {
             (Some(record), _) => record.owner(),
             (None, Some(Kind::AcmeCertificate)) => acme(),
             (None, Some(Kind::RolloutState)) => Owner::User,
-            (None, Some(kind)) if kind.is_imported() => Owner::Federation,
+            (None, Some(kind)) if kind.is_system_managed() => Owner::Federation,
             (None, _) => author.owner(),
         };
         let may_take_over = owner == Owner::Registration || (kind == Some(Kind::Secret) && owner == acme());

@@ -116,7 +116,7 @@ impl Attribution {
 /// Whether a resource is of a kind that workloads, Kubernetes or other clusters report, without a record.
 pub(crate) fn is_discovery_data(key: &Key) -> bool {
     key.id().is_some_and(|id| {
-        id.kind.is_imported() || matches!(id.kind, Kind::WorkloadEntry | Kind::EndpointSlice | Kind::Endpoints)
+        id.kind.is_system_managed() || matches!(id.kind, Kind::WorkloadEntry | Kind::EndpointSlice | Kind::Endpoints)
     })
 }
 

@@ -2671,7 +2671,7 @@ pub mod explain_step {
         /// The call succeeds, but something needs attention.
         Warning = 1,
         /// It depends on what the control plane cannot know, such as the response of an ext_authz provider.
-        Undecided = 2,
+        Indeterminate = 2,
         Failed = 3,
     }
     impl Outcome {
@@ -2683,7 +2683,7 @@ pub mod explain_step {
             match self {
                 Self::Ok => "OK",
                 Self::Warning => "WARNING",
-                Self::Undecided => "UNDECIDED",
+                Self::Indeterminate => "INDETERMINATE",
                 Self::Failed => "FAILED",
             }
         }
@@ -2692,7 +2692,7 @@ pub mod explain_step {
             match value {
                 "OK" => Some(Self::Ok),
                 "WARNING" => Some(Self::Warning),
-                "UNDECIDED" => Some(Self::Undecided),
+                "INDETERMINATE" => Some(Self::Indeterminate),
                 "FAILED" => Some(Self::Failed),
                 _ => None,
             }

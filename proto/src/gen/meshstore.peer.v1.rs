@@ -11,7 +11,7 @@ pub struct Header {
     pub sender_incarnation: u64,
     /// How often the sender has started on that disk.
     #[prost(uint64, tag = "4")]
-    pub sender_starts: u64,
+    pub sender_boot_count: u64,
     #[prost(uint64, tag = "5")]
     pub recipient: u64,
     /// The recipient's incarnation, as far as the sender knows; 0 if unknown.
@@ -20,7 +20,7 @@ pub struct Header {
     /// The release of the sender: the major number in the upper 16 bits, the minor number in the lower. Release 0.1 sends 0.
     #[prost(uint32, tag = "7")]
     pub sender_release: u32,
-    /// The boot IDs of the sender's last starts, the current one first; 0 for a start of release 0.1. Release 0.1 sends
+    /// The boot IDs of the sender's last boots, the current one first; 0 for a boot of release 0.1. Release 0.1 sends
     /// none.
     #[prost(fixed64, repeated, tag = "8")]
     pub sender_boot_ids: ::prost::alloc::vec::Vec<u64>,
@@ -59,15 +59,15 @@ pub struct KnownMember {
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
     #[prost(uint64, tag = "3")]
-    pub starts: u64,
+    pub boot_count: u64,
     /// The boot ID of that start; 0 if unknown.
     #[prost(fixed64, tag = "4")]
     pub boot_id: u64,
-    /// The last committed entry that the member is known to have stored, and the number of its starts at that time.
+    /// The last committed entry that the member is known to have stored, and its boot count at that time.
     #[prost(message, optional, tag = "5")]
     pub acknowledged: ::core::option::Option<LogId>,
     #[prost(uint64, tag = "6")]
-    pub acknowledged_starts: u64,
+    pub acknowledged_boot_count: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PingRequest {
@@ -159,7 +159,7 @@ pub struct AppendRequest {
 pub struct AppendResponse {
     /// How often the responder has started. Release 0.1 sends 0.
     #[prost(uint64, tag = "4")]
-    pub starts: u64,
+    pub boot_count: u64,
     #[prost(oneof = "append_response::Outcome", tags = "1, 2, 3")]
     pub outcome: ::core::option::Option<append_response::Outcome>,
 }

@@ -1,4 +1,5 @@
-//! Applies the egress policy to the packets of an application in its own network namespace: handshakes, datagrams and DNS queries.
+//! Applies the egress policy to the packets of an application in its own network namespace: TCP SYNs,
+//! datagrams and DNS queries.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
@@ -25,8 +26,8 @@ pub enum ConnectDecision {
     Refuse,
     /// The host has no route to the server, or has received an ICMP error.
     Unreachable(Unreachable),
-    /// The server has not responded. The application tries again, until its own timeout.
-    Ignore,
+    /// The server has not responded, so the SYN is dropped. The application's kernel retransmits it until it times out.
+    Drop,
 }
 
 /// The code of an ICMP Destination Unreachable error.
@@ -61,7 +62,7 @@ pub struct Egress {
 
 impl Egress {
     /// Connects to the server before the application's `connect` returns, so that it fails where it would without the mesh.
-    pub async fn handshake(&self, client: SocketAddr, server: SocketAddr) -> ConnectDecision {
+    pub async fn decide_connect(&self, client: SocketAddr, server: SocketAddr) -> ConnectDecision {
         let Self { shared, state } = self;
         // The application does not listen there yet. On the host, its own sidecar does.
         if state.own_ports.contains(&server) {
@@ -72,12 +73,12 @@ impl Egress {
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
         let destination = routes.named(&state.destination(shared, server), None).await;
         let Some(attempt) = preconnect(routes, &destination).await else { return ConnectDecision::Accept };
-        let handshake = match attempt.failure() {
+        let decision = match attempt.failure() {
             None => {
                 state.preconnected.lock().insert((client, server), (Instant::now(), attempt));
                 return ConnectDecision::Accept;
             }
-            Some(Failure::Connect(ConnectFailure::Timeout)) => ConnectDecision::Ignore,
+            Some(Failure::Connect(ConnectFailure::Timeout)) => ConnectDecision::Drop,
             Some(Failure::Connect(ConnectFailure::Io(error))) => match Unreachable::of(error) {
                 None | Some(Unreachable::Port) => ConnectDecision::Refuse,
                 Some(what) => ConnectDecision::Unreachable(what),
@@ -94,7 +95,7 @@ impl Egress {
             destination: Some(destination),
         };
         tcp::report_refusal(shared, &TcpConfig::from_http(&listener), &downstream, &attempt, is_request);
-        handshake
+        decision
     }
 
     /// Where the application's datagrams to `server` go: where a plain TCP connection would. `None` if the egress policy forbids that,
@@ -133,8 +134,8 @@ impl Egress {
     }
 }
 
-/// The attempt that decides a handshake. `None` if the proxy accepts it without a connection to the server: each HTTP request has
-/// its own route, and for workloads it is enough that a sidecar is reachable.
+/// The attempt that decides a `connect`. `None` if the proxy accepts it without a connection to the server:
+/// each HTTP request has its own route, and for workloads it is enough that a sidecar is reachable.
 async fn preconnect(routes: CapturedRoutes<'_>, destination: &Destination) -> Option<ConnectAttempt> {
     let may_be_http = !routes.is_opaque(destination).await && !routes.is_closed_port(destination).await;
     if may_be_http {

@@ -1,7 +1,7 @@
 //! Transparent proxying: handles the redirected traffic of an unmodified application.
 //!
 //! Owns: the virtual IPs that mesh hostnames have for the application, its DNS server, and the connections that were opened before
-//!       the application's handshake completed.
+//!       the application's TCP handshake completed.
 //! In:   connections that the kernel redirects to the proxy, and the application's DNS queries.
 //! Out:  the original destination of each connection and datagram.
 //!
@@ -57,7 +57,7 @@ pub(crate) use self::{
 const RESOLVED_ADDRESSES_MAX: usize = 4_096;
 const RESOLVED_NAMES_MAX: usize = 8;
 const HTTP_DESTINATIONS_MAX: usize = 1_024;
-/// A connection that was opened for a handshake is closed if the application's does not arrive in this time.
+/// A connection that was opened for a SYN is closed if the application's connection does not arrive in this time.
 const PRECONNECTED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The destination that a connection had before the kernel's NAT redirected it. `None` if it was not redirected.
@@ -212,7 +212,7 @@ impl CaptureState {
         self.resolved.insert(address, [name.into()].into_iter().chain(earlier).take(RESOLVED_NAMES_MAX).collect());
     }
 
-    /// The connection to the server that was opened during the handshake of the application's.
+    /// The connection to the server that was opened during the application's TCP handshake.
     pub(crate) fn take_preconnected(&self, client: SocketAddr, server: SocketAddr) -> Option<ConnectAttempt> {
         let (_, attempt) = self.preconnected.lock().remove(&(client, server))?;
         Some(attempt.adopt())

@@ -77,7 +77,7 @@ impl MeshNames {
                 ..self.host(snapshot, service, instance == self.own_name)?
             };
             let exists = || instance_names(services.ports(&name.host)).contains(instance);
-            (name.is_service && (self.is_own(services, &name) || exists())).then_some(name)
+            (name.is_service && (self.is_own_instance(services, &name) || exists())).then_some(name)
         };
         // The resolver has added a search domain of the host to a full name. It has to continue its search with that
         // name.
@@ -110,7 +110,7 @@ impl MeshNames {
     }
 
     /// An application may need its own name before it is ready, and so before it is an endpoint.
-    fn is_own(&self, services: &ServiceIndex, name: &MeshName) -> bool {
+    fn is_own_instance(&self, services: &ServiceIndex, name: &MeshName) -> bool {
         name.instance.as_ref() == Some(&self.own_name) && services.own_hosts().any(|host| host == name.host)
     }
 
@@ -124,7 +124,9 @@ impl MeshNames {
     }
 
     pub(super) fn address(&self, services: &ServiceIndex, name: &MeshName) -> Ipv4Addr {
-        self.own_address.filter(|_| self.is_own(services, name)).unwrap_or_else(|| self.addresses.of(&name.key()))
+        self.own_address
+            .filter(|_| self.is_own_instance(services, name))
+            .unwrap_or_else(|| self.addresses.of(&name.key()))
     }
 
     /// The name with this virtual IP. The application may have it from a proxy before this one.

@@ -26,7 +26,7 @@ use crate::upstream::{ConnectFailure, Endpoint};
 const ENDPOINTS_MAX: usize = 32;
 /// Each probe starts this long after the one before, as in RFC 8305. So a healthy service gets only one.
 const PROBE_DELAY: Duration = Duration::from_millis(10);
-/// Probes of all pending handshakes. Beyond that, `connect` succeeds.
+/// Probes of all pending TCP handshakes. Beyond that, `connect` succeeds.
 const PROBES_MAX: usize = 4_096;
 /// How long a successful probe is cached.
 const PROBE_TTL: Duration = Duration::from_secs(1);

@@ -72,7 +72,7 @@ impl Destination<'_> {
     /// What later routes need to check an outbound request again. `is_rerouted`: a filter has changed its route.
     fn forwarded(&self, connection: &HttpConnection, head: &Parts, is_rerouted: bool) -> Option<ForwardedRequest> {
         let cluster = self.cluster.as_ref().ok().filter(|_| connection.config.direction == Direction::Outbound)?;
-        let routed_by = match (connection.config.edge, is_rerouted) {
+        let routed_by = match (connection.config.use_remote_address, is_rerouted) {
             (true, false) => RoutedBy::OriginalHead,
             (true, true) => RoutedBy::FilteredHead(Box::new(head.clone())),
             (false, _) => RoutedBy::Authority {
@@ -158,7 +158,7 @@ fn receive(
     let (mut head, body) = request.into_parts();
     let rules = connection.config.request_rules(connection.shared.limits.uri_bytes_max);
     // The workload may be an HTTP proxy. Over HTTP/2, every request has a scheme.
-    let is_for_workload = connection.config.direction == Direction::Inbound && !connection.config.edge;
+    let is_for_workload = connection.config.direction == Direction::Inbound && !connection.config.use_remote_address;
     let scheme = head.uri.scheme().filter(|_| is_for_workload && head.version != Version::HTTP_2).cloned();
     if head.method == Method::CONNECT && head.uri.authority().is_none() {
         // A path means something to the workload, but is no destination for a proxy.
@@ -188,13 +188,13 @@ fn receive(
     let upgrade = upgrade(&head.headers).filter(|_| head.version != Version::HTTP_10);
     strip_hop_by_hop(&mut head.headers);
     if connection.config.upgrades.connect
-        && !connection.config.is_protected()
+        && !connection.config.is_inbound_or_gateway()
         && connection.downstream.destination.is_none()
     {
         // The client uses this proxy as its HTTP proxy, so the credentials are not for the endpoint.
         head.headers.remove(header::PROXY_AUTHORIZATION);
     }
-    strip_internal(&mut head.headers, connection.config.edge);
+    strip_internal(&mut head.headers, connection.config.use_remote_address);
     connection.config.gateway_headers.sanitize(&mut head.headers, connection.downstream.is_gateway);
     let mut cookies = if head.version == Version::HTTP_2 { concatenate_cookies(&mut head.headers) } else { Vec::new() };
     if !cookies.is_empty() && !is_grpc(&head.headers) {
@@ -227,7 +227,7 @@ async fn serve(
     report: &mut RequestReporter,
 ) -> Response<ResponseBody> {
     let allows_connect = connection.config.upgrades.connect
-        && !(connection.config.is_protected() && received.head.version == Version::HTTP_2);
+        && !(connection.config.is_inbound_or_gateway() && received.head.version == Version::HTTP_2);
     if received.head.method == Method::CONNECT && !allows_connect {
         return reply(&Failure::UpgradeRejected, grpc, report);
     }
@@ -248,7 +248,7 @@ async fn serve(
     let mut destination =
         route.as_deref().and_then(|route| choose_cluster(connection, route, &received.head, &snapshot, report));
 
-    let original = connection.config.is_protected().then(|| received.head.clone());
+    let original = connection.config.is_inbound_or_gateway().then(|| received.head.clone());
     let mut checks = Vec::new();
     let message = (&mut received.head, &mut received.body, &*received.interim);
     let passed = filters::run(connection, table, route.clone(), message, &mut checks, report).await;
@@ -428,7 +428,8 @@ async fn forward(
     // An HTTP/2 connection may carry the requests of many clients.
     let pinned = (request.version() != Version::HTTP_2).then(|| connection.pinned.clone());
     let is_upload = body_stats.is_some() || upgrade.is_some();
-    let downstream_id = (is_upload && connection.config.is_protected()).then(|| DownstreamId::of(&connection.pinned));
+    let downstream_id =
+        (is_upload && connection.config.is_inbound_or_gateway()).then(|| DownstreamId::of(&connection.pinned));
     let mut exchange = Exchange {
         downstream: DownstreamContext {
             addresses: Some((&connection.downstream.info).into()),

@@ -62,7 +62,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             headers: limits.headers_max,
             target_bytes: limits.uri_bytes_max,
             // A load balancer in front of a gateway might pass a bare LF as part of a header's value.
-            requires_crlf: connection.config.edge,
+            requires_crlf: connection.config.use_remote_address,
         },
         searched: 0,
         outgoing: Outgoing::default(),
@@ -94,7 +94,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             AfterResponse::Tunnel(tunnel) => {
                 let Some(client) = server.shared.0.lock().socket.take() else { return Ok(()) };
                 // A server that responds with 200 to any method would parse what follows as requests, which no policy has checked.
-                let client = TcpClient::new(client, is_connect && server.connection.config.is_protected());
+                let client = TcpClient::new(client, is_connect && server.connection.config.is_inbound_or_gateway());
                 Box::pin(tunnel.relay(&server.connection.shared, &mut access, client)).await;
                 return Ok(());
             }
@@ -215,7 +215,7 @@ impl Server {
         let RequestHead { parts, length, keep_alive } = head;
         let to = ResponseContext { method: parts.method.clone(), version: parts.version };
         let body = self.shared.begin(length);
-        self.fin = match (self.connection.config.edge, keep_alive) {
+        self.fin = match (self.connection.config.use_remote_address, keep_alive) {
             (true, _) => ClientFin::Cancels,
             (false, false) => ClientFin::HalfCloses,
             (false, true) => ClientFin::Undecided { request_read: None },

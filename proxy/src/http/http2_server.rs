@@ -72,7 +72,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let client = versions.borrow().clone();
     let limits = &client.shared.limits;
     let idle = client.idle_timeout();
-    let is_own_workload = !client.config.edge && client.config.direction == Direction::Outbound;
+    let is_own_workload = !client.config.use_remote_address && client.config.direction == Direction::Outbound;
     let streams_max = if is_own_workload { limits.outbound_h2_streams_max } else { limits.h2_streams_max };
     // A connection may carry the requests of many clients, which must not wait for each other's uploads.
     let windows = limits.h2_windows(streams_max);
@@ -117,7 +117,7 @@ fn ping_relay(client: &HttpConnection) -> Option<PingRelay> {
     if client.downstream.info.peer_identity.is_some() {
         Some(PingRelay::for_proxy(upstreams))
     } else {
-        (!client.config.edge).then(|| PingRelay::for_application(upstreams))
+        (!client.config.use_remote_address).then(|| PingRelay::for_application(upstreams))
     }
 }
 

@@ -114,7 +114,7 @@ impl DynamicForwardProxy {
             // Its connections are reauthenticated, and so outlive a certificate.
             of_pod.transport_labels.insert(TLS_MODE_KEY.to_owned(), "istio".to_owned());
         }
-        if endpoints.iter().any(|endpoint| is_own(endpoint.address, own)) {
+        if endpoints.iter().any(|endpoint| reaches_own_listener(endpoint.address, own)) {
             return Err(HostFailure::Loop(own));
         }
         let is_named = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST && self.loopback_ports.contains(&port);
@@ -189,7 +189,7 @@ fn host_and_port(authority: &str, default_port: u16) -> (&str, u16) {
 }
 
 /// Whether a connection to `address` would reach the listener at `own`. The unspecified address means this host.
-pub(crate) fn is_own(address: SocketAddr, own: SocketAddr) -> bool {
+pub(crate) fn reaches_own_listener(address: SocketAddr, own: SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
     let own_ip = own.ip().to_canonical();
     address.port() == own.port() && (ip == own_ip || ip.is_unspecified())
@@ -235,7 +235,7 @@ mod tests {
             ("127.0.0.1:15002", false),
             ("10.0.0.1:15001", false),
         ] {
-            assert_eq!(is_own(address.parse().expect("an address"), own), expected, "{address}");
+            assert_eq!(reaches_own_listener(address.parse().expect("an address"), own), expected, "{address}");
         }
     }
 }

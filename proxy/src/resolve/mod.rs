@@ -22,7 +22,7 @@ use self::lookups::Lookups;
 use crate::telemetry::Telemetry;
 
 pub(crate) use self::{
-    dynamic_forward_proxy::{DynamicForwardProxy, HostFailure, is_own},
+    dynamic_forward_proxy::{DynamicForwardProxy, HostFailure, reaches_own_listener},
     resolver::Resolver,
 };
 

@@ -2,7 +2,7 @@
 //!
 //! - A request uses a picker, which is built from the healthy endpoints. The first request after a change builds the
 //!   next picker. So a choice does not depend on the number of endpoints, and a cluster without traffic has no picker.
-//! - Within a priority, endpoints that could not be reached a short time ago are the last resort.
+//! - Within a priority, endpoints that could not be reached a short time ago are deprioritized.
 
 mod group;
 mod hashing;
@@ -63,7 +63,7 @@ pub(super) struct HealthChanges {
 pub(crate) struct LoadBalancerContext<'a> {
     /// The hash of its key. Without one, consistent hashing chooses at random.
     pub(crate) hash: Option<u64>,
-    /// The endpoints of earlier attempts. They are chosen only as a last resort.
+    /// The endpoints of earlier attempts. They are deprioritized.
     pub(crate) tried: &'a [EndpointId],
     /// The number of priorities that earlier attempts have exhausted. After the last one comes the first again.
     pub(crate) priorities_tried: usize,

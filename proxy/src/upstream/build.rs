@@ -129,7 +129,7 @@ impl Cluster {
         }
     }
 
-    /// The endpoints that get no requests now, or only as a last resort, with the reason.
+    /// The endpoints that get no requests now, or are deprioritized, with the reason.
     pub(crate) fn unhealthy(&self, now: Instant) -> impl Iterator<Item = (SocketAddr, String)> {
         self.balancer
             .lb_endpoints

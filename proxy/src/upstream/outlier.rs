@@ -1,7 +1,7 @@
 //! Outlier detection: passive health checking of endpoints. Source: Envoy's `OutlierDetection`, consecutive errors.
 //!
 //! - An endpoint that fails repeatedly is ejected for some time, if the cluster's settings say so.
-//! - An endpoint that cannot be reached is the last resort for some time. This needs no settings.
+//! - An endpoint that cannot be reached is deprioritized for some time. This needs no settings.
 
 use std::{
     sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},

@@ -194,7 +194,7 @@ async fn routes_apply_rewrites_redirects_direct_responses_and_header_mutations()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_endpoint_with_a_closed_port_is_the_last_resort() {
+async fn an_endpoint_with_a_closed_port_is_deprioritized() {
     let mesh = Mesh::start();
     let dir = tempdir().unwrap();
     let port = free_port();

@@ -70,10 +70,10 @@ proptest! {
     fn values_round_trip(entry in any_entry(), record in any_applied_state(), at in any_log_id(), ids in any::<[u64; 2]>(), flag: bool) {
         let term = at.leader_id.term;
         let vote = if flag { Vote::new_committed(term, ids[1]) } else { Vote::new(term, ids[1]) };
-        let disk = Disk { incarnation: ids[0], starts: at.index };
-        let acknowledged = flag.then_some(AcknowledgedEntry { starts: term, log_id: at });
+        let disk = Disk { incarnation: ids[0], boot_count: at.index };
+        let acknowledged = flag.then_some(AcknowledgedEntry { boot_count: term, log_id: at });
         let known = LastSeen { disk, boot_id: ids[1], acknowledged };
-        let boot_ids = BootIds { starts: at.index, boot_ids: ids.to_vec() };
+        let boot_ids = BootIds { boot_count: at.index, boot_ids: ids.to_vec() };
         let identity = Identity { cluster: ids[0], member: ids[1], disk };
         if let EntryPayload::Normal(proposal) = &entry.payload {
             prop_assert_eq!(&decode_proposal(encode_proposal(proposal)).unwrap(), proposal);
@@ -143,7 +143,7 @@ fn a_boot_count_without_an_acknowledged_entry_is_rejected() {
         }
         put_optional_log_id(out, None);
     });
-    assert_eq!(decode_last_seen(bytes), Err(DecodeError::Value("starts")));
+    assert_eq!(decode_last_seen(bytes), Err(DecodeError::Value("boot count")));
 }
 
 #[test]
@@ -163,8 +163,8 @@ fn out_of_range_numbers_are_rejected() {
         assert_eq!(decode_log_id(encode_log_id(&log_id(far, 1))), Err(DecodeError::Value("term")));
         assert_eq!(decode_log_id(encode_log_id(&log_id(1, far))), Err(DecodeError::Value("index")));
         assert_eq!(decode_vote(encode_vote(&Vote::new(far, 1))), Err(DecodeError::Value("term")));
-        let identity = Identity { cluster: 1, member: 1, disk: Disk { incarnation: 1, starts: far } };
-        assert_eq!(decode_identity(encode_identity(&identity)), Err(DecodeError::Value("starts")));
+        let identity = Identity { cluster: 1, member: 1, disk: Disk { incarnation: 1, boot_count: far } };
+        assert_eq!(decode_identity(encode_identity(&identity)), Err(DecodeError::Value("boot count")));
         let applied = AppliedState { applied: Some(log_id(1, far)), ..AppliedState::default() };
         assert_eq!(decode_applied_state(encode_applied_state(&applied)), Err(DecodeError::Value("index")));
     }
@@ -197,7 +197,7 @@ fn the_first_format_is_still_decoded() {
     assert_eq!(record.member_set.membership.get_node(&7), Some(&Node::default()));
 
     let identity = decode_identity(checksummed_as(1, &[[0, 0, 0, 0, 0, 0, 0, 5]; 3].concat())).unwrap();
-    assert_eq!(identity, Identity { cluster: 5, member: 5, disk: Disk { incarnation: 0, starts: 5 } });
+    assert_eq!(identity, Identity { cluster: 5, member: 5, disk: Disk { incarnation: 0, boot_count: 5 } });
 }
 
 #[test]

@@ -110,13 +110,13 @@ fn count_boot(engine: &Engine, config: &Config, is_new: bool) -> Result<(Disk, V
             return Err(RaftError::WrongOwner { cluster, member, found_cluster, found_member });
         }
         Some(found) => found.disk,
-        None if is_new => Disk { incarnation: 0, starts: 0 },
+        None if is_new => Disk { incarnation: 0, boot_count: 0 },
         None => return Err(corrupt(IDENTITY, "it is missing, but the log is not empty")),
     };
     let earlier = meta(engine, BOOT_IDS, codec::decode_boot_ids)?;
     let incarnation = if before.incarnation == 0 { random_id() } else { before.incarnation };
-    let disk = Disk { incarnation, starts: before.starts + 1 };
-    let boot_ids = BootIds { starts: disk.starts, boot_ids: boot_ids(earlier, before.starts) };
+    let disk = Disk { incarnation, boot_count: before.boot_count + 1 };
+    let boot_ids = BootIds { boot_count: disk.boot_count, boot_ids: boot_ids(earlier, before.boot_count) };
     let mut batch = Batch::new();
     let identity = Identity { cluster: cluster.0, member: member.0, disk };
     batch.put(META, IDENTITY.as_bytes(), codec::encode_identity(&identity));
@@ -126,9 +126,10 @@ fn count_boot(engine: &Engine, config: &Config, is_new: bool) -> Result<(Disk, V
 }
 
 /// The new boot ID, followed by those of earlier boots. Boots that release 0.1 counted have boot ID 0.
-fn boot_ids(earlier: Option<BootIds>, starts: u64) -> Vec<u64> {
-    let earlier = earlier.unwrap_or(BootIds { starts, boot_ids: Vec::new() });
-    let unknown = usize::try_from(starts.saturating_sub(earlier.starts)).unwrap_or(BOOT_IDS_MAX).min(BOOT_IDS_MAX);
+fn boot_ids(earlier: Option<BootIds>, boot_count: u64) -> Vec<u64> {
+    let earlier = earlier.unwrap_or(BootIds { boot_count, boot_ids: Vec::new() });
+    let unknown =
+        usize::try_from(boot_count.saturating_sub(earlier.boot_count)).unwrap_or(BOOT_IDS_MAX).min(BOOT_IDS_MAX);
     let before = std::iter::repeat_n(0, unknown).chain(earlier.boot_ids);
     std::iter::once(random_id()).chain(before).take(BOOT_IDS_MAX).collect()
 }

@@ -182,7 +182,7 @@ async fn a_read_that_starts_at_a_purged_entry_returns_nothing() {
 /// Records with valid checksums, but with numbers that no log can reach.
 #[test]
 fn out_of_range_numbers_in_the_log_are_corruption() {
-    let disk = Disk { incarnation: 1, starts: u64::MAX };
+    let disk = Disk { incarnation: 1, boot_count: u64::MAX };
     let far = log_id(1, u64::MAX);
     let records: [(u8, Bytes); 5] = [
         (0, codec::encode_identity(&Identity { cluster: 1, member: 1, disk })),

@@ -52,7 +52,7 @@ pub(super) async fn prepare<M: StateMachine>(
     }
     let (machine, applied_state, recovered) = recover(&config, log.clone(), machine).await?;
     let pending = Arc::new(PendingProposals::new(config.member.0, recovered.own.boot_id()));
-    let starts = (recovered.own.clone(), recovered.known.clone());
+    let boot_records = (recovered.own.clone(), recovered.known.clone());
     let (apply_handle, apply_thread, progress) =
         apply::new_apply_thread(machine, applied_state, Arc::clone(&pending), &config, fatal.clone());
     let (store, writer, closed) = LogStore::new(log, recovered, config.append_bytes_max, fatal.clone());
@@ -60,7 +60,7 @@ pub(super) async fn prepare<M: StateMachine>(
     let known_peers = {
         let ids = (config.cluster, config.member);
         let member_set = progress.member_set.clone();
-        Arc::new(KnownPeers::new(ids, starts, releases, store.peer_store(), member_set, fatal.clone()))
+        Arc::new(KnownPeers::new(ids, boot_records, releases, store.peer_store(), member_set, fatal.clone()))
     };
     let transport = (dialer, execution_mode);
     let peers = Arc::new(Peers::new(known_peers, config.clone(), transport, progress.member_set.clone()));

@@ -100,7 +100,7 @@ impl KnownPeers {
             cluster: self.cluster,
             sender: self.member,
             sender_incarnation: self.own.disk.incarnation,
-            sender_starts: self.own.disk.starts,
+            sender_boot_count: self.own.disk.boot_count,
             recipient,
             recipient_incarnation: known.map_or(0, |known| known.disk.incarnation),
             sender_release: wire::release_to_wire(self.releases.own()),
@@ -133,7 +133,7 @@ impl KnownPeers {
     /// If the caller shows a later boot than the one known: the boot ID of the known one.
     pub(crate) fn previous_boot_id(&self, header: &pb::Header) -> Option<u64> {
         let known = self.known.lock().get(&header.sender)?.known;
-        let is_later = known.boot_id != 0 && header.sender_starts > known.disk.starts;
+        let is_later = known.boot_id != 0 && header.sender_boot_count > known.disk.boot_count;
         is_later.then_some(known.boot_id)
     }
 
@@ -161,7 +161,9 @@ impl KnownPeers {
             self.stop_data_lost(&format!("member {sender} reports that this member {mismatch}"));
             return Err(Rejection::Stopped);
         }
-        if header.recipient_lost && header.recipient_known.is_some_and(|known| known.starts == self.own.disk.starts) {
+        if header.recipient_lost
+            && header.recipient_known.is_some_and(|known| known.boot_count == self.own.disk.boot_count)
+        {
             self.stop_data_lost(&format!(
                 "member {sender} reports that this member lost entries that it had acknowledged"
             ));

@@ -141,14 +141,15 @@ impl MemberConnection {
     fn check_outcome(
         &self,
         request_state: &RequestState,
-        (starts, result): Outcome,
+        (boot_count, result): Outcome,
     ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
         let known_peers = &self.peers.known;
         match &result {
             Ok(matched) => {
                 self.acknowledged.record(self.target, request_state.term, *matched);
-                if let Some(acknowledged) = (*matched).min(request_state.committed).filter(|_| starts != 0) {
-                    known_peers.record_acknowledged(self.target, AcknowledgedEntry { starts, log_id: acknowledged });
+                if let Some(acknowledged) = (*matched).min(request_state.committed).filter(|_| boot_count != 0) {
+                    known_peers
+                        .record_acknowledged(self.target, AcknowledgedEntry { boot_count, log_id: acknowledged });
                 }
             }
             Err(StreamAppendError::Conflict(at))
@@ -179,9 +180,9 @@ impl MemberConnection {
     }
 
     fn outcome(&self, response: proto::peer::AppendResponse) -> Result<Outcome, RPCError<Types>> {
-        let starts = response.starts;
+        let boot_count = response.boot_count;
         let result = wire::append_result_from_wire(response);
-        Ok((starts, result.map_err(|error| rpc_error(&invalid(self.target, &error)))?))
+        Ok((boot_count, result.map_err(|error| rpc_error(&invalid(self.target, &error)))?))
     }
 
     async fn stream<S>(

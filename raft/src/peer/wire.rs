@@ -70,31 +70,31 @@ fn bounded_count(number: u64, what: &'static str) -> Result<u64, InvalidMessage>
 }
 
 pub(crate) fn last_seen_to_wire(member: u64, known: &LastSeen) -> pb::KnownMember {
-    let LastSeen { disk: Disk { incarnation, starts }, boot_id, acknowledged } = *known;
-    let acknowledged_starts = acknowledged.map_or(0, |entry| entry.starts);
+    let LastSeen { disk: Disk { incarnation, boot_count }, boot_id, acknowledged } = *known;
+    let acknowledged_boot_count = acknowledged.map_or(0, |entry| entry.boot_count);
     pb::KnownMember {
         member,
         incarnation,
-        starts,
+        boot_count,
         boot_id,
         acknowledged: acknowledged.map(|entry| log_id_to_wire(&entry.log_id)),
-        acknowledged_starts,
+        acknowledged_boot_count,
     }
 }
 
 pub(crate) fn last_seen_from_wire(known: &pb::KnownMember) -> Result<LastSeen, InvalidMessage> {
     let at = known.acknowledged.map(log_id_from_wire).transpose()?;
-    let acknowledged = at.map(|log_id| AcknowledgedEntry { starts: known.acknowledged_starts, log_id });
-    Ok(LastSeen { disk: disk_from_wire(known.incarnation, known.starts)?, boot_id: known.boot_id, acknowledged })
+    let acknowledged = at.map(|log_id| AcknowledgedEntry { boot_count: known.acknowledged_boot_count, log_id });
+    Ok(LastSeen { disk: disk_from_wire(known.incarnation, known.boot_count)?, boot_id: known.boot_id, acknowledged })
 }
 
-fn disk_from_wire(incarnation: u64, starts: u64) -> Result<Disk, InvalidMessage> {
-    Ok(Disk { incarnation, starts: bounded_count(starts, "boot count")? })
+fn disk_from_wire(incarnation: u64, boot_count: u64) -> Result<Disk, InvalidMessage> {
+    Ok(Disk { incarnation, boot_count: bounded_count(boot_count, "boot count")? })
 }
 
 /// The boot history of a header's sender.
 pub(crate) fn sender_from_wire(header: &pb::Header) -> Result<BootHistory, InvalidMessage> {
-    let disk = disk_from_wire(header.sender_incarnation, header.sender_starts)?;
+    let disk = disk_from_wire(header.sender_incarnation, header.sender_boot_count)?;
     boot_history_from_wire(disk, &header.sender_boot_ids, header.sender_log_end_at_start)
 }
 
@@ -172,15 +172,15 @@ pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendEntri
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
 
-/// The result of an append request. `starts` is this member's boot count.
-pub(crate) fn append_result_to_wire(result: &StreamAppendResult<Types>, starts: u64) -> pb::AppendResponse {
+/// The result of an append request. `boot_count` is this member's.
+pub(crate) fn append_result_to_wire(result: &StreamAppendResult<Types>, boot_count: u64) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let outcome = match result {
         Ok(matched) => Outcome::Matched(pb::Matched { log_id: matched.as_ref().map(log_id_to_wire) }),
         Err(StreamAppendError::Conflict(at)) => Outcome::Conflict(log_id_to_wire(at)),
         Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_wire(vote)),
     };
-    pb::AppendResponse { outcome: Some(outcome), starts }
+    pb::AppendResponse { outcome: Some(outcome), boot_count }
 }
 
 pub(crate) fn append_result_from_wire(

@@ -148,17 +148,17 @@ async fn an_entry_in_a_newer_format_stops_the_follower() {
         payload: openraft::EntryPayload::Blank,
     };
     let known = cluster.raft(leader).known();
-    let (incarnation, starts) = known
+    let (incarnation, boot_count) = known
         .iter()
         .find(|(member, _)| *member == leader)
-        .map(|(_, known)| (known.disk.incarnation, known.disk.starts))
+        .map(|(_, known)| (known.disk.incarnation, known.disk.boot_count))
         .unwrap();
     let request = AppendRequest {
         header: Some(Header {
             cluster: cluster.config.cluster.0,
             sender: leader,
             sender_incarnation: incarnation,
-            sender_starts: starts,
+            sender_boot_count: boot_count,
             recipient: follower,
             recipient_incarnation: 0,
             sender_release: CURRENT.number(),

@@ -30,12 +30,12 @@ async fn rejected(cluster: &mut Cluster, member: u64, disk: Disk) -> String {
 async fn start_and_wait_until_known(cluster: &mut Cluster, member: u64) {
     cluster.start(member).await;
     cluster.all_pinged().await;
-    let starts = |raft: crate::Raft<super::Journal>| {
+    let boot_count = |raft: crate::Raft<super::Journal>| {
         let known = raft.known();
-        known.iter().find(|(id, _)| *id == member).map(|(_, known)| known.disk.starts)
+        known.iter().find(|(id, _)| *id == member).map(|(_, known)| known.disk.boot_count)
     };
     let all: Vec<u64> = cluster.members.keys().copied().collect();
-    let is_known = || all.iter().all(|id| starts(cluster.raft(*id)) == starts(cluster.raft(member)));
+    let is_known = || all.iter().all(|id| boot_count(cluster.raft(*id)) == boot_count(cluster.raft(member)));
     cluster.until("all members to know the boot ID", || is_known().then_some(())).await;
 }
 
@@ -54,21 +54,21 @@ async fn a_member_on_an_older_copy_of_its_disk_is_rejected_permanently() {
     let member = cluster.follower().await;
     let [left, _] = others(member);
     cluster.all_pinged().await;
-    for (starts, expected) in [(1, "had another boot"), (2, "this is boot"), (3, "this is boot")] {
+    for (boot_count, expected) in [(1, "had another boot"), (2, "this is boot"), (3, "this is boot")] {
         cluster.stop(member).await.unwrap();
         let copy = cluster.disks[&member].copy();
         start_and_wait_until_known(&mut cluster, member).await;
-        for _ in 1..starts {
+        for _ in 1..boot_count {
             restart(&mut cluster, member).await;
         }
         cluster.stop(member).await.unwrap();
         let right = cluster.disks[&member].clone();
         let first = rejected(&mut cluster, member, copy.clone()).await;
-        assert!(first.contains(expected), "{starts}: {first}");
+        assert!(first.contains(expected), "{boot_count}: {first}");
         // Both others reject it, so either of them may be the first to report.
         let again = rejected(&mut cluster, member, copy).await;
         assert!(again.contains(expected), "it does not start again: {again}");
-        with_timeout("response", cluster.raft(left).propose(command(starts))).await.unwrap();
+        with_timeout("response", cluster.raft(left).propose(command(boot_count))).await.unwrap();
 
         cluster.disks.insert(member, right);
         start_and_wait_until_known(&mut cluster, member).await;

@@ -60,7 +60,7 @@ pub(super) async fn server_ports() -> Vec<CheckResult> {
 }
 
 /// The certificate of a joined host, and whether the servers accept it.
-pub(super) async fn membership(host: &JoinedHost) -> Vec<CheckResult> {
+pub(super) async fn credentials(host: &JoinedHost) -> Vec<CheckResult> {
     let config = host.join_config();
     let Some(credentials) = &config.host else { return Vec::new() };
     let certificate = credentials.svid().map(|svid| {

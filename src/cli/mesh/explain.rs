@@ -23,7 +23,7 @@ const OUTSIDE: &str = "outside";
 
 /// Follows a call through name, route, endpoints, TLS, policies and limits, and says what fails; sends nothing
 #[derive(Debug, clap::Args)]
-#[command(after_help = "The exit status is 0 if the call succeeds, and 1 if it fails or is undecided.
+#[command(after_help = "The exit status is 0 if the call succeeds, and 1 if it fails or is indeterminate.
 
 Examples:
   meshstore mesh explain productpage reviews 'GET /reviews/1' -H 'end-user: jason'
@@ -90,7 +90,7 @@ const SUCCEEDS: &str = "succeeds";
 fn verdict(steps: &[ExplainStep]) -> &'static str {
     match steps.iter().map(ExplainStep::outcome).max() {
         Some(Outcome::Failed) => "fails",
-        Some(Outcome::Undecided) => "undecided",
+        Some(Outcome::Indeterminate) => "indeterminate",
         _ => SUCCEEDS,
     }
 }
@@ -123,7 +123,7 @@ fn print(steps: &[ExplainStep], out: &mut dyn Write) -> io::Result<()> {
         Some(step) if step.fix.is_empty() => writeln!(out, "\nThe call fails: {}", printable(&step.text)),
         Some(step) => writeln!(out, "\nThe call fails: {}\nFix: {}", printable(&step.text), printable(&step.fix)),
         None if verdict(steps) == SUCCEEDS => writeln!(out, "\nThe call succeeds."),
-        None => writeln!(out, "\nThe call succeeds if it passes the undecided steps."),
+        None => writeln!(out, "\nThe call succeeds if it passes the indeterminate steps."),
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use capture::{HotRestarter, ProgramSpec, ProgramUser};
 use proxy::{Config, GRPC_BOOTSTRAP_FILE, HealthCheck, InboundPort};
 
-use super::{Args, exit_as, reload::ChosenSettings, service::Port};
+use super::{Args, exit_as, reload::ResolvedRunSettings, service::Port};
 use crate::cli::{
     failure::Failure,
     host::{self, JoinedHost},
@@ -45,7 +45,7 @@ impl Args {
             bind: (Ipv4Addr::UNSPECIFIED, number).into(),
             app_port: number,
         };
-        let chosen = ChosenSettings {
+        let chosen = ResolvedRunSettings {
             name: self.name.clone().unwrap_or_else(|| self.random_name()),
             labels: join_config.labels.clone(),
             servers: self.servers(&join_config)?.iter().map(ToString::to_string).collect(),

@@ -1,4 +1,4 @@
-//! The command line and the settings with which a hot restart starts the next proxy of a running program.
+//! The command line and the settings with which a hot restart starts the new proxy process of a running program.
 
 use std::{collections::BTreeMap, env, ffi::OsString, path::PathBuf};
 
@@ -11,9 +11,9 @@ use crate::cli::{failure::Failure, host, proxy::token_config, token::token_sourc
 
 const HOT_RESTART_NAME: &str = "run settings";
 
-/// What `meshstore run` has chosen at its start, and the command line does not say. Later releases have to read it.
+/// Settings that `meshstore run` resolved at startup and that are not on its command line. Later releases read them.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ChosenSettings {
+pub(super) struct ResolvedRunSettings {
     pub(super) name: String,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) servers: Vec<String>,
@@ -26,15 +26,15 @@ pub(super) struct ChosenSettings {
     pub(super) uses_host: bool,
 }
 
-impl ChosenSettings {
+impl ResolvedRunSettings {
     pub(super) fn save(&self, hot_restart: &HotRestart) -> Result<(), Failure> {
         Ok(hot_restart.save(HOT_RESTART_NAME, self)?)
     }
 }
 
 impl Args {
-    /// The arguments of the next proxy. Release 0.2 would ignore an environment variable, and start the program a second time. It rejects
-    /// the flag.
+    /// The arguments of the new process. Release 0.2 would ignore an environment variable, and start the program a
+    /// second time. It rejects the flag.
     pub(super) fn proxy_only_arguments(&self) -> Vec<OsString> {
         let mut arguments: Vec<_> = env::args_os().skip(1).collect();
         if !self.proxy_only {
@@ -47,7 +47,7 @@ impl Args {
     /// Takes over from the running proxy. The certificate is in the state directory, so this needs no token and no control plane.
     pub(super) async fn run_proxy_only(&self, restarter: HotRestarter) -> Result<(), Failure> {
         let hot_restart = restarter.hot_restart.clone();
-        let chosen: ChosenSettings = hot_restart.load(HOT_RESTART_NAME)?.ok_or_else(|| {
+        let chosen: ResolvedRunSettings = hot_restart.load(HOT_RESTART_NAME)?.ok_or_else(|| {
             Failure::bad_args("--proxy-only is only for a hot restart").hint("use 'meshstore proxy reload'")
         })?;
         let host = if chosen.uses_host { self.host.joined().await? } else { None };

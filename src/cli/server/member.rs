@@ -56,7 +56,7 @@ pub(crate) struct MemberFlags {
     /// History to keep: hours, a time such as 5m, or with mode revision a number of revisions; 0 for all [default: all; in a mesh, 2 hours once half the quota is used]
     #[arg(long, value_name = "HISTORY", env = "ETCD_AUTO_COMPACTION_RETENTION")]
     pub(super) auto_compaction_retention: Option<String>,
-    /// Behave like the previous release towards other members, to rehearse an upgrade [default: this release]
+    /// Behave like the previous release towards other members, to test an upgrade [default: this release]
     #[arg(long, value_name = "RELEASE", env = "ETCD_AS_RELEASE")]
     as_release: Option<Release>,
     /// Interval of progress notifications on idle watches that request them, at least 100ms [default: 10m]

@@ -28,7 +28,7 @@ Server((sys.argv[1], int(sys.argv[2])), Peer).serve_forever()
 ";
 
 /// A host with a permissive mesh, 10.0.0.1, and one outside the mesh, 10.0.0.2. Both have `peer.py`.
-async fn host_and_outside() -> Option<[Host; 2]> {
+async fn host_and_external_client() -> Option<[Host; 2]> {
     let [mut host, outside] = Host::several(User::Root)?;
     host.run("ip route add default via 10.0.0.2 && chmod o+rx .").await.unwrap();
     host.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012 --mtls permissive");

@@ -21,9 +21,9 @@ impl KnownRevisions {
 /// Computes the known revision for all operations.
 pub(crate) fn known_revisions(history: &History) -> KnownRevisions {
     let notifications = history.watches.iter().flat_map(|watch| &watch.notifications);
-    let learned = notifications.filter_map(|(at, notification)| Some((*at, notification.revision()?)));
+    let notified = notifications.filter_map(|(at, notification)| Some((*at, notification.revision()?)));
     let mut known_revisions = vec![0; history.operations.len()];
-    for (id, known) in known_revisions_before(history.operations.iter(), learned) {
+    for (id, known) in known_revisions_before(history.operations.iter(), notified) {
         known_revisions[id] = known;
     }
     KnownRevisions(known_revisions)
@@ -58,20 +58,20 @@ fn stale(rule: Rule, operation: &Operation, known: i64) -> Option<Violation> {
     })
 }
 
-/// The greatest revision that was known before each operation: from these operations, and from `learned`.
+/// The greatest revision that was known before each operation: from these operations, and from `notified`.
 fn known_revisions_before<'a>(
     operations: impl Iterator<Item = &'a Operation>,
-    learned: impl Iterator<Item = (Timestamp, i64)>,
+    notified: impl Iterator<Item = (Timestamp, i64)>,
 ) -> Vec<(usize, i64)> {
     enum TimedEvent {
         Called(usize),
-        Learned(i64),
+        Observed(i64),
     }
-    let mut timeline: Vec<_> = learned.map(|(at, revision)| (at, TimedEvent::Learned(revision))).collect();
+    let mut timeline: Vec<_> = notified.map(|(at, revision)| (at, TimedEvent::Observed(revision))).collect();
     for operation in operations {
         timeline.push((operation.called, TimedEvent::Called(operation.id)));
         if let (Some(at), Some(response)) = (operation.returned, operation.response()) {
-            timeline.push((at, TimedEvent::Learned(response.revision)));
+            timeline.push((at, TimedEvent::Observed(response.revision)));
         }
     }
     timeline.sort_by_key(|(at, _)| *at);
@@ -80,7 +80,7 @@ fn known_revisions_before<'a>(
     for (_, what) in timeline {
         match what {
             TimedEvent::Called(id) => known_revisions.push((id, known)),
-            TimedEvent::Learned(revision) => known = known.max(revision),
+            TimedEvent::Observed(revision) => known = known.max(revision),
         }
     }
     known_revisions

@@ -157,7 +157,7 @@ fn check_lease_expiry(context: &RunContext, keys: &[String], expires_at: Duratio
     }
 }
 
-/// Compacts revisions that the observers have already seen.
+/// Compacts revisions that the permanent watchers have already seen.
 pub(crate) async fn compact(context: RunContext, client_id: u32) -> TaskResult {
     let client = context.client(client_id as usize);
     let mut rng = rng(&context, client_id);

@@ -46,7 +46,7 @@ struct Inner {
     busy: Cell<usize>,
     /// Revisions at which a compaction was requested.
     compactions: RefCell<BTreeSet<i64>>,
-    /// The last revision that an observer received.
+    /// The last revision that a permanent watcher received.
     observed: Cell<i64>,
     /// The store's last revision, set after the last write.
     last: Cell<Option<i64>>,
@@ -175,7 +175,7 @@ impl RunContext {
         self.0.compactions.borrow().clone()
     }
 
-    /// Records that an observer has received everything up to `revision`.
+    /// Records that a permanent watcher has received everything up to `revision`.
     pub(crate) fn observe(&self, revision: i64) {
         self.0.observed.set(self.0.observed.get().max(revision));
     }
@@ -189,7 +189,7 @@ impl RunContext {
         self.0.last.set(Some(last));
     }
 
-    /// Whether the observers have received everything up to the last revision.
+    /// Whether the permanent watchers have received everything up to the last revision.
     pub(crate) fn is_fully_observed(&self) -> bool {
         self.0.last.get().is_some_and(|last| self.observed() >= last)
     }

@@ -53,7 +53,9 @@ pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> TaskRe
     let deadline = Instant::now() + RECOVERY_MAX;
     while !context.is_fully_observed() {
         if Instant::now() > deadline {
-            return Err(format!("observers received events up to {}, not to {last}", context.observed()).into());
+            return Err(
+                format!("permanent watchers received events up to {}, not to {last}", context.observed()).into()
+            );
         }
         sleep(RETRY_DELAY).await;
     }

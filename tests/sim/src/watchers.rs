@@ -88,7 +88,7 @@ async fn follow(
     deadline: Option<Instant>,
     spec: &WatchSpec,
 ) -> Result<i64, ClientError> {
-    let is_observer = deadline.is_none();
+    let is_permanent = deadline.is_none();
     let mut reached = spec.start - 1;
     let mut last_message_at = Instant::now();
     loop {
@@ -97,7 +97,7 @@ async fn follow(
             Ok(Some(Ok(batch))) => {
                 (reached, last_message_at) = (batch.revision.get(), Instant::now());
                 notify(notification(&batch));
-                if is_observer {
+                if is_permanent {
                     context.observe(reached);
                 }
             }

@@ -144,7 +144,7 @@ impl Subject {
                         created,
                         revision(found.mod_revision),
                     )));
-                    if !replaced.contains(&name) && !kind.is_imported() {
+                    if !replaced.contains(&name) && !kind.is_system_managed() {
                         self.incomplete.extend(is_redacted.then_some(name));
                         self.resources.push(resource.into());
                     }

@@ -168,8 +168,8 @@ impl Cause<'_> {
                 None => (format!("is slow: {reason}"), "delays"),
             },
             Symptom::Hung => {
-                let place = untimed.map(|place| format!(" ({place})")).unwrap_or_default();
-                (format!("hangs{place}: {reason}"), "blocks")
+                let suffix = untimed.map(|callees| format!(" ({callees})")).unwrap_or_default();
+                (format!("hangs{suffix}: {reason}"), "blocks")
             }
             Symptom::Denials => (format!("denies calls: {reason}"), "affects"),
             _ => (format!("is {}: {reason}", self.status.health), "affects"),

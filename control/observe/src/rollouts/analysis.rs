@@ -30,7 +30,7 @@ const MEAN_REQUESTS_MIN: u64 = 30;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CanaryVerdict {
     Good,
-    Undecided(String),
+    Inconclusive(String),
     Worse(String),
 }
 
@@ -83,7 +83,7 @@ impl Sample {
             .into_iter()
             .find(|(traffic, _, is_needed)| *is_needed && requests(traffic) < thresholds.min_requests);
         match lacking {
-            Some((traffic, subject, _)) if !matches!(verdict, CanaryVerdict::Worse(_)) => CanaryVerdict::Undecided(
+            Some((traffic, subject, _)) if !matches!(verdict, CanaryVerdict::Worse(_)) => CanaryVerdict::Inconclusive(
                 format!("{subject} has {} of {} requests", requests(traffic), thresholds.min_requests),
             ),
             _ => verdict,
@@ -98,7 +98,7 @@ impl Sample {
         let verdict = canary.verdict(stable, CLIENT_ERROR_INCREASE, || {
             format!("{:.1} % of its responses are 4xx, against {:.1} %", canary.value * 100.0, stable.value * 100.0)
         });
-        if let CanaryVerdict::Worse(reason) = verdict { CanaryVerdict::Undecided(reason) } else { verdict }
+        if let CanaryVerdict::Worse(reason) = verdict { CanaryVerdict::Inconclusive(reason) } else { verdict }
     }
 
     fn tail_latency(&self, thresholds: &Thresholds) -> CanaryVerdict {
@@ -123,7 +123,7 @@ impl Sample {
         let is_significant =
             timed(&self.canary).min(timed(&self.stable)) >= MEAN_REQUESTS_MIN && excess.as_secs_f64() > Z * error;
         let reason = format!("its mean latency is {canary:.0?}, against {stable:.0?}");
-        if is_significant { CanaryVerdict::Worse(reason) } else { CanaryVerdict::Undecided(reason) }
+        if is_significant { CanaryVerdict::Worse(reason) } else { CanaryVerdict::Inconclusive(reason) }
     }
 }
 
@@ -149,7 +149,7 @@ impl Proportion {
         if self.exceeds(baseline, tolerance) {
             CanaryVerdict::Worse(reason())
         } else {
-            CanaryVerdict::Undecided(reason())
+            CanaryVerdict::Inconclusive(reason())
         }
     }
 }
@@ -164,7 +164,7 @@ mod tests {
     fn outcome(sample: &Sample, has_baseline: bool) -> &'static str {
         match sample.verdict(&Rollout::default().thresholds(), has_baseline) {
             CanaryVerdict::Good => "good",
-            CanaryVerdict::Undecided(_) => "undecided",
+            CanaryVerdict::Inconclusive(_) => "inconclusive",
             CanaryVerdict::Worse(_) => "worse",
         }
     }
@@ -173,11 +173,11 @@ mod tests {
     fn a_canary_is_worse_only_if_that_is_significant() {
         let cases: &[(&str, &[_], &[_], &str)] = &[
             ("equal", &[(900, 0, 20)], &[(100, 0, 20)], "good"),
-            ("no traffic", &[], &[], "undecided"),
-            ("too few requests", &[(900, 0, 20)], &[(49, 0, 20)], "undecided"),
-            ("no requests to compare with", &[], &[(100, 100, 20)], "undecided"),
+            ("no traffic", &[], &[], "inconclusive"),
+            ("too few requests", &[(900, 0, 20)], &[(49, 0, 20)], "inconclusive"),
+            ("no requests to compare with", &[], &[(100, 100, 20)], "inconclusive"),
             ("broken, seen before minRequests", &[(50, 0, 20)], &[(5, 5, 20)], "worse"),
-            ("one failure in fifty", &[(450, 0, 20)], &[(50, 1, 20)], "undecided"),
+            ("one failure in fifty", &[(450, 0, 20)], &[(50, 1, 20)], "inconclusive"),
             ("the same failure, later", &[(1800, 0, 20)], &[(200, 1, 20)], "good"),
             ("three percent fail", &[(9000, 0, 20)], &[(1000, 30, 20)], "worse"),
             ("a dependency is down", &[(900, 900, 20)], &[(100, 100, 20)], "good"),
@@ -186,7 +186,7 @@ mod tests {
             ("twice as slow", &[(900, 0, 110)], &[(100, 0, 240)], "worse"),
             ("three times as slow, by 2 ms", &[(900, 0, 1)], &[(100, 0, 3)], "good"),
             ("a slow tail", &[(900, 0, 200)], &[(80, 0, 100), (20, 0, 600)], "worse"),
-            ("one cold start", &[(900, 0, 20)], &[(99, 0, 20), (1, 0, 3000)], "undecided"),
+            ("one cold start", &[(900, 0, 20)], &[(99, 0, 20), (1, 0, 3000)], "inconclusive"),
         ];
         for (name, stable, canary, expected) in cases {
             assert_eq!(
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn a_canary_that_responds_with_client_errors_does_not_pass() {
         let canary = Traffic { succeeded: 0, client_errors: 100, ..traffic(&[(100, 0, 1)]) };
-        assert_eq!(outcome(&Sample { stable: traffic(&[(900, 0, 20)]), canary }, true), "undecided");
+        assert_eq!(outcome(&Sample { stable: traffic(&[(900, 0, 20)]), canary }, true), "inconclusive");
     }
 
     #[test]

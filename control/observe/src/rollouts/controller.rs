@@ -67,7 +67,7 @@ impl RolloutController<'_> {
         let now = unix_time().as_secs();
         let verdict = match self.observe.analyze(rollout, gateways, now).await {
             Ok((_, verdict)) => verdict,
-            Err(status) => CanaryVerdict::Undecided(format!("its traffic is unknown: {}", status.message())),
+            Err(status) => CanaryVerdict::Inconclusive(format!("its traffic is unknown: {}", status.message())),
         };
         let Some(next) = next_state(rollout, verdict, self.elected, now) else { return Ok(()) };
         let id = &rollout.id;
@@ -108,7 +108,7 @@ fn next_state(rollout: &RolloutDescription, verdict: CanaryVerdict, elected: u64
         (Phase::Progressing, CanaryVerdict::Good) if now >= step_end => {
             Some(state.advanced(spec, format!("it has passed the analysis at {} %", state.weight), now))
         }
-        (Phase::Progressing, CanaryVerdict::Undecided(reason)) if now >= deadline => {
+        (Phase::Progressing, CanaryVerdict::Inconclusive(reason)) if now >= deadline => {
             Some(state.rolled_back(format!("the progress deadline has expired, and {reason}"), now))
         }
         _ => None,
@@ -139,20 +139,20 @@ mod tests {
 
     #[test]
     fn a_step_ends_by_its_verdict_and_its_time() {
-        let undecided = || CanaryVerdict::Undecided(String::new());
+        let inconclusive = || CanaryVerdict::Inconclusive(String::new());
         let worse = || CanaryVerdict::Worse(String::new());
         for (before, verdict, elected, now, after) in [
-            ((Pending, 0), undecided(), 0, 1000, Some((Progressing, 10))),
+            ((Pending, 0), inconclusive(), 0, 1000, Some((Progressing, 10))),
             ((Progressing, 10), CanaryVerdict::Good, 0, 1119, None),
             ((Progressing, 10), CanaryVerdict::Good, 0, 1120, Some((Progressing, 25))),
             ((Progressing, 12), CanaryVerdict::Good, 0, 1120, Some((Progressing, 25))),
             ((Progressing, 50), CanaryVerdict::Good, 0, 1120, Some((Promoted, 100))),
             ((Progressing, 10), worse(), 0, 1001, Some((RolledBack, 0))),
-            ((Progressing, 10), undecided(), 0, 1719, None),
-            ((Progressing, 10), undecided(), 0, 1720, Some((RolledBack, 0))),
-            ((Progressing, 10), undecided(), 5000, 5001, None),
+            ((Progressing, 10), inconclusive(), 0, 1719, None),
+            ((Progressing, 10), inconclusive(), 0, 1720, Some((RolledBack, 0))),
+            ((Progressing, 10), inconclusive(), 5000, 5001, None),
             ((Paused, 10), CanaryVerdict::Good, 0, 9000, None),
-            ((Paused, 10), undecided(), 0, 9000, None),
+            ((Paused, 10), inconclusive(), 0, 9000, None),
             ((Paused, 10), worse(), 0, 9000, Some((RolledBack, 0))),
             ((Promoted, 100), worse(), 0, 9000, None),
             ((RolledBack, 0), CanaryVerdict::Good, 0, 9000, None),
@@ -161,6 +161,6 @@ mod tests {
             assert_eq!(next.map(|next| (next.phase, next.weight)), after, "{before:?} at {now}");
         }
         let without_canary = RolloutDescription { canary_endpoints: 0, ..rollout(Pending, 0) };
-        assert_eq!(next_state(&without_canary, undecided(), 0, 9000), None);
+        assert_eq!(next_state(&without_canary, inconclusive(), 0, 9000), None);
     }
 }

@@ -71,7 +71,7 @@ impl ObserveState {
         // 15 minutes the buckets are whole minutes, and those failures a small share.
         let seconds = now.next_multiple_of(SHORT).saturating_sub(rollout.state.since.next_multiple_of(SHORT));
         if !is_analyzed(&rollout.state) || seconds == 0 {
-            return Ok((Sample::default(), CanaryVerdict::Undecided("it has no requests yet".to_owned())));
+            return Ok((Sample::default(), CanaryVerdict::Inconclusive("it has no requests yet".to_owned())));
         }
         let reporters = Reporters::new(self, rollout, gateways);
         let mut routed = self.description.splits(&rollout.host).into_iter().flat_map(|split| split.destinations);
@@ -86,7 +86,7 @@ impl ObserveState {
             verdict = recent;
         }
         if rollout.canary_endpoints == 0 && !matches!(verdict, CanaryVerdict::Worse(_)) {
-            verdict = CanaryVerdict::Undecided("it has no ready endpoint".to_owned());
+            verdict = CanaryVerdict::Inconclusive("it has no ready endpoint".to_owned());
         }
         Ok((sample, verdict))
     }
@@ -125,7 +125,7 @@ fn compare(
         return by_sidecars;
     }
     let has_identities = confirmed.edges.iter().any(|edge| edge.inbound && edge.mutual_tls);
-    let unconfirmed = |reason| CanaryVerdict::Undecided(format!("{reason}, but only by unconfirmed reports"));
+    let unconfirmed = |reason| CanaryVerdict::Inconclusive(format!("{reason}, but only by unconfirmed reports"));
     let (sample, verdict) = analyze_reports(confirmed);
     let verdict = match verdict {
         CanaryVerdict::Worse(reason)
@@ -136,7 +136,7 @@ fn compare(
         // Without mTLS at the service no caller can be confirmed. Their reports can then block a step, but not pass it.
         CanaryVerdict::Good if !has_identities => match analyze_reports(reports).1 {
             CanaryVerdict::Good => CanaryVerdict::Good,
-            CanaryVerdict::Undecided(reason) | CanaryVerdict::Worse(reason) => unconfirmed(reason),
+            CanaryVerdict::Inconclusive(reason) | CanaryVerdict::Worse(reason) => unconfirmed(reason),
         },
         verdict => verdict,
     };
@@ -152,7 +152,7 @@ fn status(rollout: RolloutDescription, sample: Sample, verdict: CanaryVerdict, n
         (Phase::Progressing, CanaryVerdict::Good) => {
             format!("it is healthy, and the step ends in {}", format_duration(left))
         }
-        (Phase::Progressing, CanaryVerdict::Undecided(reason) | CanaryVerdict::Worse(reason)) => reason,
+        (Phase::Progressing, CanaryVerdict::Inconclusive(reason) | CanaryVerdict::Worse(reason)) => reason,
         _ => state.reason.clone(),
     };
     let has_traffic = is_analyzed(&state);

@@ -36,7 +36,7 @@ impl ConfigKind for AcmeCertificate {
 
     const HAS_REFERENCES: bool = false;
 
-    const IS_IMPORTED: bool = true;
+    const IS_SYSTEM_MANAGED: bool = true;
 
     /// The controller checks what an ACME server sends before it stores it.
     fn validate(&self, _check: &mut ResourceCheck) {}

@@ -106,7 +106,7 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     const HAS_REFERENCES: bool = true;
 
     /// Whether the kind's resources come from other clusters, a CA or the control plane itself. `all` does not list them.
-    const IS_IMPORTED: bool = false;
+    const IS_SYSTEM_MANAGED: bool = false;
 
     /// Redacts confidential values.
     fn redact_secrets(&mut self) {}

@@ -139,7 +139,7 @@ impl KindFilter {
 
     /// Whether the filter selects this kind.
     pub fn contains(self, kind: Kind) -> bool {
-        (self == Self::All && !kind.is_imported()) || self == Self::One(kind) || self == Self::Named(kind.name())
+        (self == Self::All && !kind.is_system_managed()) || self == Self::One(kind) || self == Self::Named(kind.name())
     }
 }
 

@@ -42,7 +42,7 @@ impl ConfigKind for PeerState {
 
     const HAS_REFERENCES: bool = false;
 
-    const IS_IMPORTED: bool = true;
+    const IS_SYSTEM_MANAGED: bool = true;
 
     /// The peering stream checks what a peer sends before it stores it.
     fn validate(&self, _check: &mut ResourceCheck) {}

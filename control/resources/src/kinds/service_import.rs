@@ -85,7 +85,7 @@ impl ConfigKind for ServiceImport {
 
     const HAS_REFERENCES: bool = false;
 
-    const IS_IMPORTED: bool = true;
+    const IS_SYSTEM_MANAGED: bool = true;
 
     fn validate(&self, check: &mut ResourceCheck) {
         if !Self::service_and_peer(check.id())

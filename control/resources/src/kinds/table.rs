@@ -41,8 +41,8 @@ macro_rules! kinds {
             }
 
             /// Whether its resources come from other clusters or a CA.
-            pub fn is_imported(self) -> bool {
-                match self { $(Self::$kind => $kind::IS_IMPORTED,)* }
+            pub fn is_system_managed(self) -> bool {
+                match self { $(Self::$kind => $kind::IS_SYSTEM_MANAGED,)* }
             }
 
             /// Whether each of its resources belongs to a namespace.

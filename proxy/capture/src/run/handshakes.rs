@@ -21,7 +21,7 @@ use super::{
     rules::LOG_GROUP,
 };
 
-/// Handshakes that wait for their server. More are accepted immediately.
+/// SYNs that wait for their server. More are accepted immediately.
 const PENDING_MAX: usize = 4_096;
 /// Echo requests that wait for their reply. More are dropped.
 const ECHOES_MAX: usize = 512;
@@ -85,9 +85,9 @@ pub(super) async fn serve(
         tokio::select! {
             Some(relayed) = echoes.join_next() => relayed?,
             Some(decided) = decisions.join_next() => {
-                let (syn, handshake) = decided?;
+                let (syn, decision) = decided?;
                 pending.remove(&(syn.client, syn.server));
-                syn.finish(handshake, &packets);
+                syn.finish(decision, &packets);
             }
             Some(received) = replaced.run_until_cancelled(log.recv(&mut buffer)) => {
                 let length = match received {
@@ -105,8 +105,8 @@ pub(super) async fn serve(
                     } else if pending.insert((syn.client, syn.server)) {
                         let egress = egress.clone();
                         decisions.spawn(async move {
-                            let handshake = egress.handshake(syn.client, syn.server).await;
-                            (syn, handshake)
+                            let decision = egress.decide_connect(syn.client, syn.server).await;
+                            (syn, decision)
                         });
                     }
                 }
@@ -138,9 +138,9 @@ impl Syn {
         })
     }
 
-    fn finish(self, handshake: ConnectDecision, packets: &PacketWriter) {
+    fn finish(self, decision: ConnectDecision, packets: &PacketWriter) {
         let Self { client, server, header, payload } = self;
-        match handshake {
+        match decision {
             // It is built again, because a packet on loopback has no checksum.
             ConnectDecision::Accept => packets.tcp(client.ip(), server.ip(), header, &payload),
             ConnectDecision::Refuse => {
@@ -153,7 +153,7 @@ impl Syn {
                 packets.tcp(server.ip(), client.ip(), reset, &[]);
             }
             ConnectDecision::Unreachable(what) => packets.tcp_unreachable(client.ip(), server.ip(), header, what),
-            ConnectDecision::Ignore => {}
+            ConnectDecision::Drop => {}
         }
     }
 }

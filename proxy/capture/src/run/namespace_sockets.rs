@@ -130,14 +130,15 @@ impl NamespaceSockets {
         }))
     }
 
-    /// Starts the tasks that handle the application's handshakes and datagrams. Once the proxy is replaced, they read no new ones.
+    /// Starts the tasks that handle the application's TCP SYNs and datagrams. Once the proxy is replaced, they
+    /// read no new ones.
     pub(super) fn serve_packets(&self, egress: &Egress, tasks: &TaskGroup) -> io::Result<()> {
         let Self { hot_restart, udp_ports, .. } = self;
         let replaced = &hot_restart.replaced;
         let ipv6 = hot_restart.get(fd::RAW)?.into_iter().nth(1);
         let packets = Arc::new(PacketWriter { ipv4: hot_restart.require(fd::RAW)?, ipv6 });
         let log = hot_restart.require(fd::NFLOG)?;
-        spawn(tasks, "handshakes", handshakes::serve(log, packets.clone(), egress.clone(), replaced.clone()));
+        spawn(tasks, "TCP handshakes", handshakes::serve(log, packets.clone(), egress.clone(), replaced.clone()));
         for socket in hot_restart.get(fd::DATAGRAMS)? {
             let relay = datagrams::serve(socket, packets.clone(), egress.clone(), udp_ports.clone(), replaced.clone());
             spawn(tasks, "datagrams", relay);

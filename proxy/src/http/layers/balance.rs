@@ -24,7 +24,8 @@ pub(crate) struct Balance;
 impl Handler for Balance {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         let cluster = exchange.cluster.clone().map_err(Failure::NoCluster)?;
-        let avoid = exchange.retry.as_ref().is_some_and(|policy| policy.host_selection_attempts.is_some());
+        let skips_previous_hosts =
+            exchange.retry.as_ref().is_some_and(|policy| policy.host_selection_attempts.is_some());
         let per_priority = exchange.retry.as_ref().and_then(|policy| policy.attempts_per_priority);
         let priorities_tried = per_priority.map_or(0, |attempts| exchange.stats.attempts / attempts) as usize;
         let preference = LoadBalancerContext { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
@@ -37,7 +38,7 @@ impl Handler for Balance {
         let Some(mut request) = exchange.request.take() else { return Err(Failure::Reset) };
         let permit = exchange.permit.take();
         let permit = permit.unwrap_or_else(|| cluster.breakers.acquire_unchecked(BreakerResource::Requests));
-        if avoid {
+        if skips_previous_hosts {
             exchange.tried.push(endpoint.id());
         }
         let begun = exchange.begin_attempt(&endpoint);

@@ -35,12 +35,12 @@ impl TestMember {
     fn try_start(member: u64, disk: &Engine) -> Result<Self, RaftError> {
         let id = (ClusterId(1), MemberId(member));
         let recovered = log::recover(disk, &Config::new(id.0, id.1), None)?;
-        let starts = (recovered.own.clone(), recovered.known.clone());
+        let boot_records = (recovered.own.clone(), recovered.known.clone());
         let fatal = Fatal::new();
         let (store, writer, _) = LogStore::new(disk.clone(), recovered, usize::MAX, fatal.clone());
         let releases = Releases::new(Release::CURRENT, watch::channel(None).1);
         let member_set = watch::channel(Arc::default()).1;
-        let known_peers = KnownPeers::new(id, starts, releases, store.peer_store(), member_set, fatal.clone());
+        let known_peers = KnownPeers::new(id, boot_records, releases, store.peer_store(), member_set, fatal.clone());
         Ok(Self { member, known_peers, fatal, store, writer: tokio::spawn(writer.run(WorkLoop::default())) })
     }
 
@@ -177,7 +177,7 @@ async fn a_member_that_lost_entries_is_rejected_until_its_next_boot() {
 
 #[tokio::test]
 async fn acknowledged_entries_are_remembered_across_restarts_and_shared() {
-    let acknowledged = |index| Some(AcknowledgedEntry { starts: 1, log_id: log_id(1, index) });
+    let acknowledged = |index| Some(AcknowledgedEntry { boot_count: 1, log_id: log_id(1, index) });
     let (mine, right) = (disk(), disk());
     let (one, two, third) = (TestMember::start(1, &mine), TestMember::start(2, &right), TestMember::start(3, &disk()));
     two.call(&one).await.unwrap();
@@ -210,7 +210,7 @@ async fn acknowledged_entries_are_remembered_across_restarts_and_shared() {
             (two.known_peers.own().disk.incarnation, acknowledged(5))
         );
         let elsewhere =
-            LastSeen { disk: Disk { incarnation: 1, starts: 9 }, boot_id: 9, acknowledged: acknowledged(9) };
+            LastSeen { disk: Disk { incarnation: 1, boot_count: 9 }, boot_id: 9, acknowledged: acknowledged(9) };
         other.known_peers.merge(1, [(2, elsewhere)]).await;
         assert_eq!(other.known(2), Some(known), "another disk's");
     }

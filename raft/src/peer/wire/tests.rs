@@ -66,7 +66,7 @@ fn out_of_range_numbers_are_rejected() {
         assert_eq!(vote_response_from_wire(response).unwrap_err(), InvalidMessage::OutOfRange("index"));
         let outcome = Some(pb::append_response::Outcome::Conflict(pb::LogId { term: 1, index: far }));
         assert_eq!(
-            append_result_from_wire(pb::AppendResponse { outcome, starts: 1 }).unwrap_err(),
+            append_result_from_wire(pb::AppendResponse { outcome, boot_count: 1 }).unwrap_err(),
             InvalidMessage::OutOfRange("index")
         );
         let transfer = pb::TransferLeaderRequest {

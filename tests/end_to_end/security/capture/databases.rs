@@ -2,11 +2,11 @@
 
 use harness::{Requirement, skip};
 
-use super::{AS_SERVICE, expect_unpublished, host_and_outside, start_sidecar};
+use super::{AS_SERVICE, expect_unpublished, host_and_external_client, start_sidecar};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_stays_in_protected_mode() {
-    let Some([mut host, outside]) = host_and_outside().await else { return };
+    let Some([mut host, outside]) = host_and_external_client().await else { return };
     // The server and its tools are one program, which selects its mode by its name.
     if let Err(error) = host.run("ln -s $(command -v redis-check-rdb) redis-server && redis-cli --version").await {
         return skip(Requirement::REDIS, &error);
@@ -29,7 +29,7 @@ async fn redis_stays_in_protected_mode() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn postgresql_trusts_no_remote_caller() {
-    let Some([mut host, outside]) = host_and_outside().await else { return };
+    let Some([mut host, outside]) = host_and_external_client().await else { return };
     let programs = "$(dirname $(ls /usr/lib/postgresql/*/bin/initdb /usr/bin/initdb 2>/dev/null | tail -n 1))";
     if let Err(error) = host.run(&format!("{programs}/initdb --version && psql --version")).await {
         return skip(Requirement::POSTGRESQL, &error);

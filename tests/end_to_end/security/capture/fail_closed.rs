@@ -1,6 +1,6 @@
 //! A captured service is reachable only through its sidecar.
 
-use super::{AS_SERVICE, get, host_and_outside, start_sidecar};
+use super::{AS_SERVICE, get, host_and_external_client, start_sidecar};
 use crate::run::host::Host;
 
 /// Echoes each datagram on the port of its argument.
@@ -35,7 +35,7 @@ async fn assert_closed(host: &Host, commands: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_is_closed_without_its_sidecar_and_on_ports_that_are_not_captured() {
-    let Some([mut host, mut outside]) = host_and_outside().await else { return };
+    let Some([mut host, mut outside]) = host_and_external_client().await else { return };
     for (at, one) in [(1, &host), (2, &outside)] {
         one.run(&format!("ip address add fd00::{at}/64 dev eth0 nodad")).await.unwrap();
         one.write("echo.py", ECHO);

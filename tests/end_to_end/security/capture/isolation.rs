@@ -3,7 +3,7 @@
 use harness::eventually;
 use rustix::process::Signal;
 
-use super::{AS_SERVICE, PEER, get, host_and_outside, start_sidecar};
+use super::{AS_SERVICE, PEER, get, host_and_external_client, start_sidecar};
 use crate::run::host::{Host, USERS, User};
 
 /// Prints each path by which it can read a secret of the directory in which it runs.
@@ -83,7 +83,7 @@ async fn a_workload_does_not_reach_the_loopback_of_its_host() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_user_cannot_use_the_identity_of_an_outbound_port() {
-    let Some([mut host, _outside]) = host_and_outside().await else { return };
+    let Some([mut host, _outside]) = host_and_external_client().await else { return };
     host.serve("web", "--port 8080 -- python3 web.py").await;
     start_sidecar(
         &mut host,
@@ -116,7 +116,7 @@ finally:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_serves_no_other_user_and_no_revoked_certificate() {
-    let Some([mut host, _outside]) = host_and_outside().await else { return };
+    let Some([mut host, _outside]) = host_and_external_client().await else { return };
     let envoy = format!("--envoy {}", harness::tools().join("envoy").display());
     host.write("hold.py", HOLD);
     host.start("app", "python3 transparency.py serve");
@@ -146,7 +146,7 @@ async fn an_envoy_serves_no_other_user_and_no_revoked_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workload_cannot_claim_the_address_of_a_server_that_another_namespace_calls() {
-    let Some([mut host, mut outside]) = host_and_outside().await else { return };
+    let Some([mut host, mut outside]) = host_and_external_client().await else { return };
     outside.start("db", "python3 peer.py 0.0.0.0 8001");
     host.expect(&get("http://10.0.0.2:8001/"), "10.0.0.1").await;
     host.start("web", "meshstore run -n team --service web --port 8002 -- python3 peer.py 0.0.0.0 8002");

@@ -1,10 +1,10 @@
 //! No caller looks like 127.0.0.1, and a port on loopback is published only on request.
 
-use super::{AS_SERVICE, expect_unpublished, get, host_and_outside, start_sidecar};
+use super::{AS_SERVICE, expect_unpublished, get, host_and_external_client, start_sidecar};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_under_run_sees_no_local_caller_and_keeps_its_loopback_ports() {
-    let Some([mut host, outside]) = host_and_outside().await else { return };
+    let Some([mut host, outside]) = host_and_external_client().await else { return };
     host.serve("open", "--port 8001 -- python3 peer.py 0.0.0.0 8001").await;
     outside.expect(&get("http://10.0.0.1:8001/"), "10.0.0.2").await;
     host.serve("published", "--port 8002 --publish-loopback -- python3 peer.py 127.0.0.1 8002").await;
@@ -23,7 +23,7 @@ async fn a_program_under_run_sees_no_local_caller_and_keeps_its_loopback_ports()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_captured_service_sees_no_local_caller_and_keeps_its_loopback_ports() {
-    let Some([mut host, outside]) = host_and_outside().await else { return };
+    let Some([mut host, outside]) = host_and_external_client().await else { return };
     host.start("open-app", &format!("{AS_SERVICE} python3 peer.py 0.0.0.0 8001"));
     host.start("private-app", &format!("{AS_SERVICE} python3 peer.py 127.0.0.1 8002"));
     start_sidecar(&mut host, "open", "--capture 8001").await;
@@ -41,7 +41,7 @@ async fn a_captured_service_sees_no_local_caller_and_keeps_its_loopback_ports() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_inbound_port_is_reached_from_127_0_0_6_also_by_envoy() {
-    let Some([mut host, outside]) = host_and_outside().await else { return };
+    let Some([mut host, outside]) = host_and_external_client().await else { return };
     host.start("app", "python3 peer.py 127.0.0.1 8001");
     let envoy = format!("--envoy {}/.cache/meshstore/bin/envoy", std::env::var("HOME").unwrap());
     for (name, port, flags) in [("own", 9001, ""), ("envoy", 9002, &envoy)] {

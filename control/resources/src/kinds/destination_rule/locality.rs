@@ -66,7 +66,7 @@ pub struct Distance {
     /// The parts of the locality, from the first one that differs.
     parts: usize,
     /// The endpoint is in another region, and `failover` prefers a third one.
-    is_last_resort: bool,
+    is_outside_failover_region: bool,
 }
 
 impl<'a> Locality<'a> {
@@ -135,7 +135,7 @@ impl LocalityLbSetting {
         Distance {
             labels,
             parts: own.iter().zip(&other).skip_while(|(own, other)| own == other).count(),
-            is_last_resort: own[0] != other[0] && preferred.is_some_and(|failover| failover.to != other[0]),
+            is_outside_failover_region: own[0] != other[0] && preferred.is_some_and(|failover| failover.to != other[0]),
         }
     }
 

@@ -50,7 +50,7 @@ enumeration! {
 impl ConfigKind for RolloutState {
     const NAMES: KindNames = KindNames::meshstore("RolloutState", "rolloutstates", &[]);
     const HAS_REFERENCES: bool = false;
-    const IS_IMPORTED: bool = true;
+    const IS_SYSTEM_MANAGED: bool = true;
 
     fn validate(&self, check: &mut ResourceCheck) {
         check.percentage("spec.weight", Some(self.weight));
