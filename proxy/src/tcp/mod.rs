@@ -22,7 +22,7 @@ use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, 
 use self::{outage::OutageWatch, relayed::RelayedStream, report::ConnectionReporter};
 use crate::{
     downstream::{Downstream, Instance},
-    resolve::{HostFailure, is_own},
+    resolve::{HostFailure, reaches_own_listener},
     telemetry::{ByteCounters, PeerLabelsId},
     upstream::{BreakerResource, Cluster, ConnectFailure, InFlightGuard, Permit},
     worker::ProxyShared,
@@ -70,8 +70,8 @@ pub(crate) fn cluster(shared: &ProxyShared, name: &Arc<str>) -> Result<Arc<Clust
 /// Rejects a cluster that loops back to the client's listener. One connection would become as many as the proxy can hold.
 pub(crate) fn without_loop(cluster: Arc<Cluster>, client: &ConnectionInfo) -> Result<Arc<Cluster>, Failure> {
     // A captured application has its sidecar's address, in another network namespace.
-    let is_loop =
-        !cluster.config.is_inbound() && cluster.endpoints.iter().any(|one| is_own(one.address, client.local_address));
+    let is_loop = !cluster.config.is_inbound()
+        && cluster.endpoints.iter().any(|one| reaches_own_listener(one.address, client.local_address));
     if is_loop { Err(Failure::Loop) } else { Ok(cluster) }
 }
 
