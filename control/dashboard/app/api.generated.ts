@@ -70,8 +70,8 @@ incidents: Array<Incident>,
 proxiesWithProblems: number, proxies: number, problems: Array<MemberProblem>, };
 
 /**
- * A service that is unhealthy by itself, and those that suffer from it. Like all health, it is of the last minute if the time range
- * ends now, and of the whole range otherwise.
+ * A service that is unhealthy by itself, and those that it affects. Like all health, it is of the last minute if the
+ * time range ends now, and of the whole range otherwise.
  */
 export type Incident = {
 /**
@@ -146,7 +146,7 @@ name: string, namespace: string,
  */
 cluster: string,
 /**
- * It is slower than in its past, or requests wait for it.
+ * It is slower than its baseline, or requests wait for it.
  */
 slow: boolean,
 /**
@@ -229,7 +229,7 @@ isService: boolean, mutualTls: boolean | null, health: Health,
 reason: string | null, slow: boolean, stats: TrafficStats, };
 
 /**
- * One route that forwards requests to this service: the configured weights, beside the observed shares.
+ * One route that forwards requests to this service: the configured weights, and the observed shares.
  */
 export type Split = {
 /**

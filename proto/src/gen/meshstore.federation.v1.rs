@@ -149,7 +149,7 @@ pub struct ExportedService {
     pub instances: ::prost::alloc::vec::Vec<ExportedInstance>,
 }
 /// A workload behind the gateways. With NAME as the SNI of all workloads of a port, the gateways route ID.only.NAME to this
-/// one alone, and ID.any.NAME to another one once it is gone.
+/// one alone, and ID.any.NAME to another one once it no longer exists.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExportedInstance {
     /// A DNS label that does not reveal the address. It changes with the labels.

@@ -74,7 +74,7 @@ pub struct JoinResponse {
     /// All members, including the new one.
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<Member>,
-    /// Whether the new member stays a learner. If not, it asks to become a voter when it has caught up.
+    /// Whether the new member stays a learner. If not, it requests its promotion when it has caught up.
     #[prost(bool, tag = "4")]
     pub learner: bool,
     /// Secret: the CAs that sign the certificates of workloads and of members.

@@ -1482,7 +1482,7 @@ pub mod workloads_client {
             self
         }
         /// The first message registers the workload. It stays registered until it deregisters, or until its lease expires.
-        /// After the end of the stream, any member continues the registration.
+        /// After the stream closes, any member continues the registration.
         pub async fn register(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RegisterRequest>,
@@ -1507,7 +1507,7 @@ pub mod workloads_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Workloads", "Register"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns the mesh ports of all members, and again after each change. Ends when the member can't deliver changes.
+        /// Returns the mesh ports of all members, and again after each change. Closes when the member can't deliver changes.
         pub async fn servers(
             &mut self,
             request: impl tonic::IntoRequest<super::ServersRequest>,
@@ -1609,7 +1609,7 @@ pub mod workloads_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Workloads", "AwaitProxies"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns when the caller's pod is terminating or gone, and all proxies that are connected to this member know that.
+        /// Returns when the caller's pod is terminating or deleted, and all proxies of this member have acknowledged that.
         pub async fn await_termination(
             &mut self,
             request: impl tonic::IntoRequest<super::AwaitTerminationRequest>,
@@ -1658,7 +1658,7 @@ pub mod workloads_server {
             + std::marker::Send
             + 'static;
         /// The first message registers the workload. It stays registered until it deregisters, or until its lease expires.
-        /// After the end of the stream, any member continues the registration.
+        /// After the stream closes, any member continues the registration.
         async fn register(
             &self,
             request: tonic::Request<tonic::Streaming<super::RegisterRequest>>,
@@ -1669,7 +1669,7 @@ pub mod workloads_server {
             >
             + std::marker::Send
             + 'static;
-        /// Returns the mesh ports of all members, and again after each change. Ends when the member can't deliver changes.
+        /// Returns the mesh ports of all members, and again after each change. Closes when the member can't deliver changes.
         async fn servers(
             &self,
             request: tonic::Request<super::ServersRequest>,
@@ -1710,7 +1710,7 @@ pub mod workloads_server {
             tonic::Response<super::AwaitProxiesResponse>,
             tonic::Status,
         >;
-        /// Returns when the caller's pod is terminating or gone, and all proxies that are connected to this member know that.
+        /// Returns when the caller's pod is terminating or deleted, and all proxies of this member have acknowledged that.
         async fn await_termination(
             &self,
             request: tonic::Request<super::AwaitTerminationRequest>,
@@ -2846,7 +2846,7 @@ pub struct ReportedCall {
     /// HOST:PORT of a captured connection's original destination.
     #[prost(string, tag = "7")]
     pub destination: ::prost::alloc::string::String,
-    /// The rest of a request. An HTTP call without a method stands for the requests beyond the limit of its edge.
+    /// The rest of a request. An HTTP call without a method represents the requests beyond the limit of its edge.
     #[prost(bool, tag = "8")]
     pub http: bool,
     #[prost(string, tag = "9")]
@@ -3483,10 +3483,10 @@ pub struct Traffic {
     /// Requests whose response was below 400.
     #[prost(uint64, tag = "1")]
     pub succeeded: u64,
-    /// Responses from 400 to 499, and calls whose gRPC status blames the client, such as NOT_FOUND.
+    /// Responses from 400 to 499, and calls whose gRPC status is a client error, such as NOT_FOUND.
     #[prost(uint64, tag = "2")]
     pub client_errors: u64,
-    /// Responses from 500, calls whose gRPC status blames the server, and responses that the upstream has truncated.
+    /// Responses from 500, calls whose gRPC status is a server error, and responses that the upstream has truncated.
     #[prost(uint64, tag = "3")]
     pub server_errors: u64,
     /// Requests without a response.
@@ -3764,7 +3764,7 @@ pub struct ServicesResponse {
     #[prost(message, repeated, tag = "4")]
     pub incidents: ::prost::alloc::vec::Vec<Incident>,
 }
-/// A service that is unhealthy by itself, and those that suffer from it.
+/// A service that is unhealthy by itself, and those that it affects.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Incident {
     /// For example "fraud is slow (700 ms of its own); it delays payments and web."

@@ -40,7 +40,7 @@ pub struct Vote {
     pub term: u64,
     #[prost(uint64, tag = "2")]
     pub member: u64,
-    /// A quorum has voted for `member`, so it leads `term`.
+    /// A quorum has voted for `member`, so it is the leader of `term`.
     #[prost(bool, tag = "3")]
     pub committed: bool,
 }
@@ -617,7 +617,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("meshstore.peer.v1.Peer", "Identify"));
             self.inner.unary(req, path, codec).await
         }
-        /// Asks whether the member would vote for the caller. Changes nothing.
+        /// Checks whether the member would vote for the caller. Changes nothing.
         pub async fn pre_vote(
             &mut self,
             request: impl tonic::IntoRequest<super::VoteRequest>,
@@ -639,7 +639,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("meshstore.peer.v1.Peer", "PreVote"));
             self.inner.unary(req, path, codec).await
         }
-        /// Asks for a vote.
+        /// Requests a vote.
         pub async fn vote(
             &mut self,
             request: impl tonic::IntoRequest<super::VoteRequest>,
@@ -687,7 +687,7 @@ pub mod peer_client {
             self.inner.streaming(req, path, codec).await
         }
         /// An Append request without entries, outside the stream, so that it never waits behind entries. If it names
-        /// no log position either, it only asks whether the member still follows the leader.
+        /// no log position either, it only checks whether the member still follows the leader.
         pub async fn heartbeat(
             &mut self,
             request: impl tonic::IntoRequest<super::AppendRequest>,
@@ -737,7 +737,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("meshstore.peer.v1.Peer", "InstallSnapshot"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Asks a voter to accept another member as the next leader. Sent by the leader.
+        /// Requests that a voter accept another member as the next leader. Sent by the leader.
         pub async fn transfer_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
@@ -788,8 +788,8 @@ pub mod peer_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Returns the log index that a member must apply before it can serve a linearizable read. The leader first confirms with a
-        /// quorum that it still leads. Responses come in the order of the requests. Release 0.1 accepts one request in a stream, and
-        /// responds after the end of the stream.
+        /// quorum that it is still the leader. Responses come in the order of the requests. Release 0.1 accepts one request in
+        /// a stream, and responds after the end of the stream.
         pub async fn read_index(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ReadIndexRequest>,
@@ -814,7 +814,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("meshstore.peer.v1.Peer", "ReadIndex"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Asks the leader for a membership change, or to transfer the leadership.
+        /// Requests a membership change or a leadership transfer from the leader.
         pub async fn change(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRequest>,
@@ -864,12 +864,12 @@ pub mod peer_server {
             tonic::Response<super::IdentifyResponse>,
             tonic::Status,
         >;
-        /// Asks whether the member would vote for the caller. Changes nothing.
+        /// Checks whether the member would vote for the caller. Changes nothing.
         async fn pre_vote(
             &self,
             request: tonic::Request<super::VoteRequest>,
         ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status>;
-        /// Asks for a vote.
+        /// Requests a vote.
         async fn vote(
             &self,
             request: tonic::Request<super::VoteRequest>,
@@ -886,7 +886,7 @@ pub mod peer_server {
             request: tonic::Request<tonic::Streaming<super::AppendRequest>>,
         ) -> std::result::Result<tonic::Response<Self::AppendStream>, tonic::Status>;
         /// An Append request without entries, outside the stream, so that it never waits behind entries. If it names
-        /// no log position either, it only asks whether the member still follows the leader.
+        /// no log position either, it only checks whether the member still follows the leader.
         async fn heartbeat(
             &self,
             request: tonic::Request<super::AppendRequest>,
@@ -906,7 +906,7 @@ pub mod peer_server {
             tonic::Response<Self::InstallSnapshotStream>,
             tonic::Status,
         >;
-        /// Asks a voter to accept another member as the next leader. Sent by the leader.
+        /// Requests that a voter accept another member as the next leader. Sent by the leader.
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
@@ -932,13 +932,13 @@ pub mod peer_server {
             + std::marker::Send
             + 'static;
         /// Returns the log index that a member must apply before it can serve a linearizable read. The leader first confirms with a
-        /// quorum that it still leads. Responses come in the order of the requests. Release 0.1 accepts one request in a stream, and
-        /// responds after the end of the stream.
+        /// quorum that it is still the leader. Responses come in the order of the requests. Release 0.1 accepts one request in
+        /// a stream, and responds after the end of the stream.
         async fn read_index(
             &self,
             request: tonic::Request<tonic::Streaming<super::ReadIndexRequest>>,
         ) -> std::result::Result<tonic::Response<Self::ReadIndexStream>, tonic::Status>;
-        /// Asks the leader for a membership change, or to transfer the leadership.
+        /// Requests a membership change or a leadership transfer from the leader.
         async fn change(
             &self,
             request: tonic::Request<super::ChangeRequest>,

@@ -25,7 +25,8 @@ pub struct TokenRequest {
     /// Grants nothing unless the bucket has all that is needed. A part of a request's cost would be stranded at its proxy.
     #[prost(bool, tag = "6")]
     pub all_or_nothing: bool,
-    /// Leased tokens that go back to the bucket. The caller has given them up before the call, and never sends them again.
+    /// Leased tokens that are returned to the bucket. The caller has released them before the call, and never sends them
+    /// again.
     #[prost(uint64, tag = "7")]
     pub returned: u64,
     /// The `refill_at` of the lease of the returned tokens. They are ignored after a later refill.
