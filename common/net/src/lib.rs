@@ -24,6 +24,7 @@ mod io;
 mod listen_error;
 mod read_ahead;
 mod read_buffer;
+mod relayed;
 mod revocable;
 mod stream;
 
@@ -42,6 +43,7 @@ pub use io::{ByteStream, Io};
 pub use listen_error::listen_error;
 pub use read_ahead::ReadAhead;
 pub use read_buffer::with_read_buffer;
+pub use relayed::RelayedStream;
 pub use revocable::{Revocable, expiry};
 pub use stream::Connection;
 

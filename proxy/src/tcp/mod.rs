@@ -5,7 +5,6 @@
 //! - A connection without traffic for the idle timeout is closed.
 
 mod outage;
-mod relayed;
 mod report;
 pub(crate) mod request_line;
 
@@ -13,13 +12,13 @@ use std::{future::poll_fn, net::SocketAddr, sync::Arc};
 
 use futures_util::{FutureExt, future::OptionFuture};
 use http1::BufferedSocket;
-use net::{ByteStream, Io};
+use net::{ByteStream, Io, RelayedStream};
 use parking_lot::Mutex;
 use tasks::PollOnWake;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
 
-use self::{outage::OutageWatch, relayed::RelayedStream, report::ConnectionReporter};
+use self::{outage::OutageWatch, report::ConnectionReporter};
 use crate::{
     downstream::{Downstream, Instance},
     resolve::{HostFailure, reaches_own_listener},
