@@ -190,12 +190,13 @@ mod tests {
         let [near, far] = [near, far].map(Cork::new);
         let mut client = h2::client::Builder::new();
         client.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+        let (mut sender, mut client) = client.handshake(near.clone()).await.unwrap();
+        let mut client_pings = client.ping_pong().unwrap();
+        tokio::spawn(poll_fn(move |cx| near.batch(cx, |cx| client.poll_unpin(cx))));
         let mut server = h2::server::Builder::new();
         server.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
-        let ((mut sender, mut client), mut server) =
-            tokio::try_join!(client.handshake(near.clone()), server.handshake(far.clone())).unwrap();
-        let [mut client_pings, mut server_pings] = [client.ping_pong().unwrap(), server.ping_pong().unwrap()];
-        tokio::spawn(poll_fn(move |cx| near.batch(cx, |cx| client.poll_unpin(cx))));
+        let mut server = server.handshake(far.clone()).await.unwrap();
+        let mut server_pings = server.ping_pong().unwrap();
         let (_response, mut upload) = sender.send_request(Request::post("http://a/").body(()).unwrap(), false).unwrap();
         let (_request, mut respond) = poll_fn(|cx| far.batch(cx, |cx| server.poll_accept(cx))).await.unwrap().unwrap();
         let mut download = respond.send_response(Response::new(()), false).unwrap();
