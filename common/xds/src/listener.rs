@@ -145,8 +145,9 @@ pub struct HttpConfig {
     pub headers: ProxyHeaders,
     /// The headers that only gateways may send.
     pub gateway_headers: GatewayHeaders,
-    /// Requests come from outside the mesh, so the proxy appends its peer to `x-forwarded-for`.
-    pub use_remote_address: bool,
+    /// Envoy's `use_remote_address`: requests come from outside the mesh, so the proxy appends its peer to
+    /// `x-forwarded-for`.
+    pub is_edge_proxy: bool,
     /// The number of proxies in front of this one whose `x-forwarded-for` entries are trusted. Unlike in Envoy, it counts the peer
     /// on an inbound listener too, so that 0 trusts no workload.
     pub xff_num_trusted_hops: u32,
@@ -485,7 +486,7 @@ impl HttpConfig {
             upgrades: upgrades(&mut wire)?,
             headers: ProxyHeaders::compile(&mut wire)?,
             gateway_headers: GatewayHeaders::default(),
-            use_remote_address: flag(wire.use_remote_address.take()),
+            is_edge_proxy: flag(wire.use_remote_address.take()),
             xff_num_trusted_hops: mem::take(&mut wire.xff_num_trusted_hops),
             paths: PathRules {
                 // Without a setting, Envoy would route dot segments unchanged. Endpoints resolve them.
@@ -514,7 +515,7 @@ impl HttpConfig {
     /// Whether policies protect it, as they do a sidecar's inbound ports and gateways. Otherwise it carries the workload's
     /// own requests.
     pub fn is_inbound_or_gateway(&self) -> bool {
-        self.direction == Direction::Inbound || self.use_remote_address
+        self.direction == Direction::Inbound || self.is_edge_proxy
     }
 
     /// Whether the endpoint of `route` gets the path that the client has sent. If a route or filter decides by the normalized path,

@@ -91,7 +91,7 @@ pub(super) async fn run(
 
 /// Removes the credentials from a gateway's request, before anything logs them.
 pub(super) fn take_credentials<B>(connection: &HttpConnection, request: http::Request<B>) -> http::Request<B> {
-    if !connection.config.use_remote_address {
+    if !connection.config.is_edge_proxy {
         return request;
     }
     let (mut head, body) = request.into_parts();

@@ -72,7 +72,7 @@ impl Destination<'_> {
     /// What later routes need to check an outbound request again. `is_rerouted`: a filter has changed its route.
     fn forwarded(&self, connection: &HttpConnection, head: &Parts, is_rerouted: bool) -> Option<ForwardedRequest> {
         let cluster = self.cluster.as_ref().ok().filter(|_| connection.config.direction == Direction::Outbound)?;
-        let routed_by = match (connection.config.use_remote_address, is_rerouted) {
+        let routed_by = match (connection.config.is_edge_proxy, is_rerouted) {
             (true, false) => RoutedBy::OriginalHead,
             (true, true) => RoutedBy::FilteredHead(Box::new(head.clone())),
             (false, _) => RoutedBy::Authority {
@@ -158,7 +158,7 @@ fn receive(
     let (mut head, body) = request.into_parts();
     let rules = connection.config.request_rules(connection.shared.limits.uri_bytes_max);
     // The workload may be an HTTP proxy. Over HTTP/2, every request has a scheme.
-    let is_for_workload = connection.config.direction == Direction::Inbound && !connection.config.use_remote_address;
+    let is_for_workload = connection.config.direction == Direction::Inbound && !connection.config.is_edge_proxy;
     let scheme = head.uri.scheme().filter(|_| is_for_workload && head.version != Version::HTTP_2).cloned();
     if head.method == Method::CONNECT && head.uri.authority().is_none() {
         // A path means something to the workload, but is no destination for a proxy.
@@ -194,7 +194,7 @@ fn receive(
         // The client uses this proxy as its HTTP proxy, so the credentials are not for the endpoint.
         head.headers.remove(header::PROXY_AUTHORIZATION);
     }
-    strip_internal(&mut head.headers, connection.config.use_remote_address);
+    strip_internal(&mut head.headers, connection.config.is_edge_proxy);
     connection.config.gateway_headers.sanitize(&mut head.headers, connection.downstream.is_gateway);
     let mut cookies = if head.version == Version::HTTP_2 { concatenate_cookies(&mut head.headers) } else { Vec::new() };
     if !cookies.is_empty() && !is_grpc(&head.headers) {

@@ -133,7 +133,7 @@ pub(crate) fn strip_internal(headers: &mut HeaderMap, is_edge_proxy: bool) {
 /// The value of [`HOPS`] at a gateway. A sidecar removes the header before its workload gets the request.
 pub(crate) fn take_hops(headers: &mut HeaderMap, config: &HttpConfig) -> Option<u8> {
     let header = config.is_inbound_or_gateway().then(|| headers.remove(&HOPS))?;
-    config.use_remote_address.then(|| header.and_then(|hops| hops.to_str().ok()?.parse().ok()).unwrap_or_default())
+    config.is_edge_proxy.then(|| header.and_then(|hops| hops.to_str().ok()?.parse().ok()).unwrap_or_default())
 }
 
 /// Source: gunicorn's `secure_scheme_headers`.
@@ -143,28 +143,28 @@ const OTHER_SCHEME_HEADERS: [&str; 2] = ["x-forwarded-ssl", "x-forwarded-protoco
 /// It trusts `x-forwarded-proto` only if a trusted proxy is in front of it.
 pub(crate) fn set_forwarded(headers: &mut HeaderMap, connection: &HttpConnection) {
     let HttpConnection { config, downstream, peer_ip, .. } = connection;
-    if config.use_remote_address {
+    if config.is_edge_proxy {
         let forwarded = forwarded_for(headers);
         let client = trusted_client(&forwarded, config.xff_num_trusted_hops);
         let all = (!forwarded.is_empty()).then(|| [forwarded.as_bytes(), b",", peer_ip.as_bytes()].concat());
         headers.insert(&X_FORWARDED_FOR, all.and_then(|all| all.try_into().ok()).unwrap_or_else(|| peer_ip.clone()));
         headers.insert(&X_ENVOY_EXTERNAL_ADDRESS, client.map_or_else(|| peer_ip.clone(), ip_header));
     }
-    let is_first_proxy = config.use_remote_address && config.xff_num_trusted_hops == 0;
+    let is_first_proxy = config.is_edge_proxy && config.xff_num_trusted_hops == 0;
     if config.headers.forwarded_port && (is_first_proxy || !headers.contains_key(&X_FORWARDED_PORT)) {
         headers.insert(&X_FORWARDED_PORT, downstream.info.local_address.port().into());
     }
     // A front proxy may have named the scheme by another header. gunicorn rejects a request in which they disagree.
     let has_other_scheme_header =
-        || !config.use_remote_address && headers.keys().any(|name| OTHER_SCHEME_HEADERS.contains(&name.as_str()));
+        || !config.is_edge_proxy && headers.keys().any(|name| OTHER_SCHEME_HEADERS.contains(&name.as_str()));
     if is_first_proxy || !(headers.contains_key(&X_FORWARDED_PROTO) || has_other_scheme_header()) {
-        let scheme = client_scheme(&downstream.info, config.use_remote_address || downstream.is_gateway);
+        let scheme = client_scheme(&downstream.info, config.is_edge_proxy || downstream.is_gateway);
         headers.insert(&X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
     }
     let keeps_elements = downstream.is_gateway && config.gateway_headers.client_cert;
     config.headers.client_cert.apply(headers, downstream.client_cert.as_ref(), keeps_elements);
     // A client outside the mesh cannot choose the ID by which its request is found in logs.
-    if config.headers.request_id && (config.use_remote_address || !headers.contains_key(&X_REQUEST_ID)) {
+    if config.headers.request_id && (config.is_edge_proxy || !headers.contains_key(&X_REQUEST_ID)) {
         headers.insert(&X_REQUEST_ID, request_id());
     }
 }
@@ -196,7 +196,7 @@ fn trusted_client(forwarded: &str, trusted: u32) -> Option<IpAddr> {
 
 /// The client's address after [`set_forwarded`]. `None` if no trusted proxy has forwarded the request.
 pub(crate) fn client_address(headers: &HeaderMap, config: &HttpConfig, downstream: &Downstream) -> Option<IpAddr> {
-    if config.use_remote_address {
+    if config.is_edge_proxy {
         return headers.get(&X_ENVOY_EXTERNAL_ADDRESS)?.to_str().ok()?.parse().ok();
     }
     // A gateway has appended its own peer, also as an egress gateway. On an outbound listener, the peer is the proxy's own workload.

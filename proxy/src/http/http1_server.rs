@@ -62,7 +62,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             headers: limits.headers_max,
             target_bytes: limits.uri_bytes_max,
             // A load balancer in front of a gateway might pass a bare LF as part of a header's value.
-            requires_crlf: connection.config.use_remote_address,
+            requires_crlf: connection.config.is_edge_proxy,
         },
         searched: 0,
         outgoing: Outgoing::default(),
@@ -215,7 +215,7 @@ impl Server {
         let RequestHead { parts, length, keep_alive } = head;
         let to = ResponseContext { method: parts.method.clone(), version: parts.version };
         let body = self.shared.begin(length);
-        self.fin = match (self.connection.config.use_remote_address, keep_alive) {
+        self.fin = match (self.connection.config.is_edge_proxy, keep_alive) {
             (true, _) => ClientFin::Cancels,
             (false, false) => ClientFin::HalfCloses,
             (false, true) => ClientFin::Undecided { request_read: None },

@@ -42,7 +42,7 @@ use super::{
     connection::{ConnectionVersions, HttpConnection},
     handler::handle,
     headers::strip_hop_by_hop,
-    reply::Failure,
+    reply::{Failure, Unprocessed},
     response_body::ResponseBody,
     tunnel::{from_connect, to_connect_response},
 };
@@ -72,7 +72,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let client = versions.borrow().clone();
     let limits = &client.shared.limits;
     let idle = client.idle_timeout();
-    let is_own_workload = !client.config.use_remote_address && client.config.direction == Direction::Outbound;
+    let is_own_workload = !client.config.is_edge_proxy && client.config.direction == Direction::Outbound;
     let streams_max = if is_own_workload { limits.outbound_h2_streams_max } else { limits.h2_streams_max };
     // A connection may carry the requests of many clients, which must not wait for each other's uploads.
     let windows = limits.h2_windows(streams_max);
@@ -117,7 +117,7 @@ fn ping_relay(client: &HttpConnection) -> Option<PingRelay> {
     if client.downstream.info.peer_identity.is_some() {
         Some(PingRelay::for_proxy(upstreams))
     } else {
-        (!client.config.use_remote_address).then(|| PingRelay::for_application(upstreams))
+        (!client.config.is_edge_proxy).then(|| PingRelay::for_application(upstreams))
     }
 }
 
@@ -129,11 +129,11 @@ fn poll_streams(
     versions: &ConnectionVersions,
     streams: &mut JoinSet<()>,
 ) -> Poll<Result<(), h2::Error>> {
-    meter.begin_poll(|windows| {
+    while streams.try_join_next().is_some() {}
+    meter.begin_poll(streams.len(), |windows| {
         connection.set_target_window_size(windows.connection);
         connection.set_initial_window_size(windows.stream).is_ok()
     });
-    while streams.try_join_next().is_some() {}
     while let Poll::Ready(accepted) = connection.poll_accept(cx) {
         let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
         if versions.borrow().server_down.is_cancelled() {
@@ -187,6 +187,10 @@ async fn serve_stream(
         response.await
     };
     let Some((mut head, mut body)) = response.map(Response::into_parts) else { return };
+    if head.extensions.get::<Unprocessed>().is_some() {
+        body.finish();
+        return respond.send_reset(Reason::REFUSED_STREAM);
+    }
     let tunnel = body.take_tunnel();
     if tunnel_input.is_some() {
         to_connect_response(&mut head, tunnel.is_some());

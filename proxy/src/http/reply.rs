@@ -23,6 +23,11 @@ const OVERLOADED: HeaderName = HeaderName::from_static("x-envoy-overloaded");
 /// The type of a local reply with a body.
 pub(super) static DEFAULT_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain");
 
+/// Among the extensions of a local reply: an HTTP/2 client gets `REFUSED_STREAM` in its place. The client can then retry the request,
+/// as it would without a proxy (RFC 9113, section 8.7), also if its body was too long for the proxy's retries.
+#[derive(Clone, Copy)]
+pub(super) struct Unprocessed;
+
 /// Why a request gets no response from an endpoint.
 #[derive(Debug)]
 pub(crate) enum Failure {
@@ -36,7 +41,11 @@ pub(crate) enum Failure {
     Connect(Arc<ConnectFailure>),
     /// The connection closed before the request was sent.
     Unsent,
-    RefusedStream,
+    /// The endpoint has refused the stream of the last attempt.
+    RefusedStream {
+        /// Whether no earlier attempt can have been processed either.
+        is_unprocessed: bool,
+    },
     Reset,
     /// The connection to the endpoint has failed after the response began.
     BrokenResponse,
@@ -79,7 +88,7 @@ impl Failure {
             Self::Overflow => ResponseFlags::OVERFLOW,
             Self::Connect(_) => ResponseFlags::CONNECT,
             Self::Unsent | Self::Reset | Self::BrokenResponse => ResponseFlags::TERMINATED,
-            Self::RefusedStream => ResponseFlags::REFUSED_STREAM,
+            Self::RefusedStream { .. } => ResponseFlags::REFUSED_STREAM,
             Self::Timeout | Self::PerTryTimeout | Self::DeadlineExceeded => ResponseFlags::TIMEOUT,
             Self::Filter(local_reply) => local_reply.flags,
         }
@@ -120,7 +129,7 @@ impl Failure {
             Self::Connect(_) => unavailable(format!("{RESET}remote connection failure")),
             Self::Unsent | Self::Reset => unavailable(format!("{RESET}connection termination")),
             Self::BrokenResponse => unavailable("upstream connection termination".to_owned()),
-            Self::RefusedStream => unavailable(format!("{RESET}remote refused stream reset")),
+            Self::RefusedStream { .. } => unavailable(format!("{RESET}remote refused stream reset")),
             Self::Timeout | Self::PerTryTimeout | Self::DeadlineExceeded => {
                 (StatusCode::GATEWAY_TIMEOUT, Bytes::from_static(b"upstream request timeout"))
             }
@@ -156,6 +165,9 @@ impl Failure {
         match self {
             Self::Connect(failure) if matches!(**failure, ConnectFailure::WorkloadClosed(_)) => {
                 response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static("1"));
+            }
+            Self::RefusedStream { is_unprocessed: true } => {
+                response.extensions_mut().insert(Unprocessed);
             }
             Self::Overflow => {
                 response.headers_mut().insert(OVERLOADED, HeaderValue::from_static("true"));

@@ -74,7 +74,7 @@ impl Client {
         let cork = Cork::new(meter.wrap(io, None));
         let (sender, mut connection) = builder(settings).handshake(cork.clone()).await?;
         poll_fn(|cx| {
-            meter.begin_poll(|_| false);
+            meter.begin_poll(0, |_| false);
             match Pin::new(&mut connection).poll(cx) {
                 Poll::Ready(closed) => Poll::Ready(closed.and(Err(h2::Reason::REFUSED_STREAM.into()))),
                 Poll::Pending if connection.max_concurrent_send_streams() > 0 => Poll::Ready(Ok(())),
@@ -92,7 +92,7 @@ impl Client {
             let ping_timeout =
                 OptionFuture::from(times.map(|times| meter.keep_alive(connection.ping_pong(), times, should_ping)));
             let closed = poll_fn(|cx| {
-                meter.begin_poll(|windows| {
+                meter.begin_poll(streams.load(Relaxed) as usize, |windows| {
                     connection.set_target_window_size(windows.connection);
                     connection.set_initial_window_size(windows.stream).is_ok()
                 });
@@ -112,10 +112,14 @@ impl Client {
         self.unfinished.fetch_sub(1, Relaxed);
     }
 
-    /// Whether the connection accepts another request.
+    /// Whether the connection accepts another request. One whose grown windows cannot cover a further stream is drained.
     pub(super) fn is_reusable(&self) -> bool {
-        let cancelled = self.unfinished.load(Relaxed).saturating_sub(self.streams.load(Relaxed));
-        cancelled < CANCELLED_MAX && !self.meter.is_unresponsive(PING_INTERVAL) && self.open_sender().is_some()
+        let streams = self.streams.load(Relaxed);
+        let cancelled = self.unfinished.load(Relaxed).saturating_sub(streams);
+        cancelled < CANCELLED_MAX
+            && !self.meter.is_unresponsive(PING_INTERVAL)
+            && self.open_sender().is_some()
+            && self.meter.cover_streams(streams as usize + 1)
     }
 
     /// Whether another stream is within `streams_max`, and within the endpoint's limit.

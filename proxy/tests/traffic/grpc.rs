@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{Request, Response};
+use proto::envoy::config::route::v3::{RetryPolicy, RouteAction};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -21,8 +22,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     app::{App, local},
+    mesh::eventually,
     protected::{H2Client, TEST_TIMEOUT, streaming_app},
-    resources::{assignment, h2_cluster, route_to},
+    resources::{assignment, forward, h2_cluster, number, on_prefix, route_to},
     routing::Fixture,
 };
 
@@ -177,8 +179,51 @@ async fn unread_streams_on_a_grown_window_stall_no_other() {
     let mut body = client.begin("GET", "/").0.await.unwrap().into_body();
     read(&mut body, 8 << 20).await;
     let mut unread = Vec::new();
-    for _ in 0..12 {
-        unread.push(client.begin("GET", "/").0.await.unwrap());
+    // The first batch fills the grown windows while the body is read, and the second the initial ones.
+    for batch in [12, 86] {
+        unread.extend(join_all((0..batch).map(|_| client.begin("GET", "/").0)).await.into_iter().map(Result::unwrap));
+        read(&mut body, 10 << 20).await;
     }
-    read(&mut body, 6 << 20).await;
+    read(&mut client.begin("GET", "/").0.await.unwrap().into_body(), 1 << 20).await;
+}
+
+/// Refuses all streams but the first one to `/once`, which gets a 503.
+async fn refusing_server() -> (std::net::SocketAddr, AbortOnDropHandle<()>) {
+    let listener = TcpListener::bind(local(0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let serve = async |socket| {
+        let mut connection = h2::server::handshake(socket).await?;
+        let mut has_responded = false;
+        while let Some((request, mut respond)) = connection.accept().await.transpose()? {
+            if request.uri().path() == "/once" && !std::mem::replace(&mut has_responded, true) {
+                respond.send_response(Response::builder().status(503).body(()).unwrap(), true)?;
+            } else {
+                respond.send_reset(h2::Reason::REFUSED_STREAM);
+            }
+        }
+        Ok::<_, h2::Error>(())
+    };
+    let task = tokio::spawn(async move {
+        let mut connections = JoinSet::new();
+        loop {
+            connections.spawn(serve(listener.accept().await.unwrap().0));
+        }
+    });
+    (address, AbortOnDropHandle::new(task))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_stream_is_propagated_only_if_no_attempt_was_processed() {
+    let (address, _server) = refusing_server().await;
+    let policy = RetryPolicy { retry_on: "5xx".to_owned(), num_retries: number(2), ..RetryPolicy::default() };
+    let route = on_prefix("/", RouteAction { retry_policy: Some(policy), ..forward("h2") });
+    let fixture = Fixture::start(vec![route]).await;
+    fixture.mesh.state.put("h2", &h2_cluster("h2"));
+    fixture.mesh.state.put("h2", &assignment("h2", &[address]));
+    let client = client_of(&fixture).await;
+    eventually("the stream is refused", async || {
+        client.begin("GET", "/").0.await.is_err_and(|error| error.reason() == Some(h2::Reason::REFUSED_STREAM))
+    })
+    .await;
+    assert_eq!(client.status("GET", "/once").await, 503);
 }

@@ -28,6 +28,8 @@ pub(super) struct ReceiveBuffer {
     /// The coalesced payloads of frames that the reader has not taken yet.
     coalesced: BytesMut,
     reader: Waker,
+    /// The bytes that the reader has taken so far.
+    pub(super) read_bytes: usize,
 }
 
 impl Incoming {
@@ -36,7 +38,8 @@ impl Incoming {
         if stream.is_end_stream() {
             return Self { received: None, left: Some(0) };
         }
-        let received = ReceiveBuffer { stream, coalesced: BytesMut::new(), reader: Waker::noop().clone() };
+        let received =
+            ReceiveBuffer { stream, coalesced: BytesMut::new(), reader: Waker::noop().clone(), read_bytes: 0 };
         let received = Arc::new(Mutex::new(received));
         meter.add(&received);
         let left = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
@@ -54,17 +57,6 @@ impl ReceiveBuffer {
         }
     }
 
-    /// `h2` sends `WINDOW_UPDATE` only when some is released. After the window has shrunk, a stream that was read to its end would wait
-    /// forever for what it has released before.
-    pub(super) fn send_window_update(&mut self) {
-        let _closed = self.stream.flow_control().release_capacity(0);
-    }
-
-    /// The bytes that have arrived, and that the reader has not taken.
-    pub(super) fn unread(&mut self) -> usize {
-        self.stream.flow_control().used_capacity()
-    }
-
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         self.reader.clone_from(cx.waker());
         let data = if self.coalesced.is_empty() {
@@ -75,6 +67,7 @@ impl ReceiveBuffer {
         let Some(data) = data else {
             return Poll::Ready(ready!(self.stream.poll_trailers(cx))?.map(Frame::trailers).map(Ok));
         };
+        self.read_bytes = self.read_bytes.saturating_add(data.len());
         // A stream that was reset needs no window.
         let _released = self.stream.flow_control().release_capacity(data.len());
         Poll::Ready(Some(Ok(Frame::data(data))))

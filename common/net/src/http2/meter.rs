@@ -66,7 +66,6 @@ struct Counters {
     /// The second one acknowledges ours, which gives the RTT without a PING.
     settings_frames: u32,
     round_trip: Duration,
-    settings_ack: SettingsAck,
     windows: WindowSizer,
     frames_in_poll: u32,
     small_frames: u32,
@@ -74,15 +73,6 @@ struct Counters {
     /// Tokens a second. `None` for an upstream connection, which has no limit.
     rate: Option<f64>,
     tokens: f64,
-}
-
-/// The processing state of a later SETTINGS frame, which may acknowledge a smaller window.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum SettingsAck {
-    None,
-    Read,
-    /// `h2` reads again only after it has processed all that it has.
-    Processed,
 }
 
 impl FrameMeter {
@@ -109,7 +99,6 @@ impl FrameMeter {
             data_sent: None,
             settings_frames: 0,
             round_trip: Duration::ZERO,
-            settings_ack: SettingsAck::None,
             windows,
             frames_in_poll: 0,
             small_frames: 0,
@@ -142,22 +131,25 @@ impl FrameMeter {
         }
     }
 
-    /// Call it whenever the connection's task is about to poll `h2`. If the receive windows should change, or the peer be
-    /// probed, it passes them to `set_windows`, which sends SETTINGS and returns whether `h2` has applied them.
-    pub fn begin_poll(&self, set_windows: impl FnOnce(Windows) -> bool) {
+    /// Call it with the number of open streams whenever the connection's task is about to poll `h2`. If the receive windows should
+    /// change, or the peer be probed, it passes them to `set_windows`, which sends SETTINGS and returns whether `h2` has applied them.
+    pub fn begin_poll(&self, streams: usize, set_windows: impl FnOnce(Windows) -> bool) {
         let mut counters = self.0.lock();
         let Counters { windows, bodies, round_trip, is_probe_wanted, .. } = &mut *counters;
-        windows.update(*round_trip, || bodies.iter().filter_map(Weak::upgrade).map(|body| body.lock().unread()).sum());
+        let read = bodies.iter().filter_map(Weak::upgrade).map(|body| body.lock().read_bytes);
+        windows.update(*round_trip, streams, || read.max().unwrap_or(0));
         windows.apply(std::mem::take(is_probe_wanted), set_windows);
-        if counters.settings_ack == SettingsAck::Processed {
-            counters.settings_ack = SettingsAck::None;
-            counters.bodies.iter().filter_map(Weak::upgrade).for_each(|body| body.lock().send_window_update());
-        }
         counters.frames_in_poll = 0;
         if counters.small_frames >= SMALL_FRAMES_MAX {
             counters.small_frames = 0;
             counters.bodies.retain(|body| body.upgrade().map(|body| body.lock().coalesce_frames()).is_some());
         }
+    }
+
+    /// Grows the connection's receive window, so that this many streams can stall without blocking each other. Returns false if it
+    /// cannot grow that far.
+    pub fn cover_streams(&self, streams: usize) -> bool {
+        self.0.lock().windows.cover(streams)
     }
 
     pub(super) fn add(&self, body: &Arc<Mutex<ReceiveBuffer>>) {
@@ -243,8 +235,6 @@ impl Counters {
             if kind == SETTINGS && self.settings_frames < 2 {
                 self.settings_frames += 1;
                 self.round_trip = now - self.opened;
-            } else if kind == SETTINGS && self.windows.has_grown() {
-                self.settings_ack = SettingsAck::Read;
             }
         });
     }
@@ -332,10 +322,6 @@ impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
         }
         let mut counters = this.meter.0.lock();
         counters.waker.clone_from(cx.waker());
-        if counters.settings_ack == SettingsAck::Read {
-            counters.settings_ack = SettingsAck::Processed;
-            cx.waker().wake_by_ref();
-        }
         if this.is_standalone && counters.tokens < 0.0 {
             return Poll::Ready(Err(io::Error::other("the client has sent too many control frames")));
         }

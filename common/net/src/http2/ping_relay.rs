@@ -234,7 +234,7 @@ mod tests {
         let headers = frame(HEADERS, 0, b"a");
         assert_eq!(connection.pass(&[&ping[..], &headers[..]].concat()).await, headers);
         let mut probed = None;
-        server.begin_poll(|windows| probed.replace(windows).is_none());
+        server.begin_poll(1, |windows| probed.replace(windows).is_none());
         assert_eq!(probed, Some(WINDOWS));
 
         let ack = frame(SETTINGS, 1, &[]);

@@ -1,8 +1,8 @@
 //! Flow control windows that grow with the bandwidth-delay product of a connection, within a budget of the whole process.
 //!
 //! - The window of streams grows while it limits the throughput: the peer sends a whole window in a few round trips.
-//! - It returns to its initial size when streams are not read. So the connection's window stays larger than what all streams hold,
-//!   and a stalled stream blocks no other.
+//! - The connection's window grows with it and with the number of streams. While it covers them all, a stalled stream blocks no other.
+//! - No window shrinks. That could not take back the data in flight, and Go's HTTP/2 client overruns a reduced window.
 //! - A peer may use the window that it was once given at any time. So a connection returns its share only when it closes.
 
 use std::{sync::Arc, time::Duration};
@@ -15,8 +15,10 @@ use tokio::{
 /// The largest window of a stream. It carries 100 MB/s over a round trip of 40 ms.
 const STREAM_BYTES_MAX: u32 = 4 << 20;
 const GROWTH_FACTOR: u32 = 4;
-/// A connection's window grows by this many windows of a stream. Half of that may wait for slow readers.
-const STREAM_WINDOWS: u32 = 4;
+/// The most that one connection takes from the budget. It covers eight streams with the largest window.
+const CONNECTION_GROWTH_BYTES_MAX: usize = 32 << 20;
+/// A window grows only if this many more streams could use it.
+const SPARE_STREAMS: usize = 3;
 /// A window that arrives within this many round trips is too small.
 const ROUND_TRIPS: u32 = 3;
 /// Source: RFC 9113, section 6.9.1.
@@ -59,43 +61,54 @@ impl WindowSizer {
         Self { initial, wanted: initial, applied: initial, budget, granted: None, sample_start, sample_bytes: 0 }
     }
 
-    pub(super) fn has_grown(&self) -> bool {
-        self.granted.is_some()
-    }
-
     pub(super) fn received(&mut self, bytes: usize) {
         self.sample_bytes += bytes;
     }
 
-    /// Decides again whenever a window of data has arrived. `unread`: the bytes that wait for readers.
-    pub(super) fn update(&mut self, round_trip: Duration, unread: impl FnOnce() -> usize) {
+    /// Follows the number of open `streams`, and decides on growth whenever a window of data has arrived.
+    /// `most_read`: the most bytes that were read from one of them.
+    pub(super) fn update(&mut self, round_trip: Duration, streams: usize, most_read: impl FnOnce() -> usize) {
+        self.cover(streams);
         let window = self.wanted.stream as usize;
         if self.sample_bytes < window {
             return;
         }
         let is_limited = self.sample_start.elapsed() <= round_trip * ROUND_TRIPS;
-        (self.sample_start, self.sample_bytes) = (Instant::now(), 0);
-        if !is_limited && self.wanted.stream == self.initial.stream {
-            return;
-        }
-        let unread = unread();
-        if unread > window * STREAM_WINDOWS as usize / 2 {
-            self.wanted.stream = self.initial.stream;
-        } else if is_limited && unread <= window / 2 && self.wanted.stream < STREAM_BYTES_MAX {
-            self.grow((self.wanted.stream * GROWTH_FACTOR).min(STREAM_BYTES_MAX));
+        self.sample_start = Instant::now();
+        self.sample_bytes = 0;
+        let grown = self.wanted.stream.saturating_mul(GROWTH_FACTOR).min(STREAM_BYTES_MAX);
+        // Neither many short bodies nor a slow reader would gain from it.
+        if is_limited
+            && grown > self.wanted.stream
+            && most_read() >= window / 2
+            && self.reserve(streams + SPARE_STREAMS, grown)
+        {
+            self.wanted.stream = grown;
         }
     }
 
-    fn grow(&mut self, stream: u32) {
+    /// Grows the connection's window to cover this many streams. Returns false if that exceeds its limit or the budget.
+    pub(super) fn cover(&mut self, streams: usize) -> bool {
+        self.reserve(streams, self.wanted.stream)
+    }
+
+    /// The initial window of the connection covers the initial windows of all its streams. This adds their growth.
+    fn reserve(&mut self, streams: usize, stream_window: u32) -> bool {
+        let needed = streams.saturating_mul((stream_window - self.initial.stream) as usize);
         let granted = self.granted.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let missing = (stream * STREAM_WINDOWS).saturating_sub(u32::try_from(granted).unwrap_or(u32::MAX));
-        let Ok(more) = self.budget.0.clone().try_acquire_many_owned(missing) else { return };
+        if needed <= granted {
+            return true;
+        }
+        // In few steps, since each sends SETTINGS.
+        let total = needed.checked_next_power_of_two().filter(|total| *total <= CONNECTION_GROWTH_BYTES_MAX);
+        let Some(missing) = total.and_then(|total| u32::try_from(total - granted).ok()) else { return false };
+        let Ok(more) = self.budget.0.clone().try_acquire_many_owned(missing) else { return false };
         match &mut self.granted {
             Some(granted) => granted.merge(more),
             None => self.granted = Some(more),
         }
-        let connection = self.wanted.connection.saturating_add(missing).min(WINDOW_BYTES_MAX);
-        self.wanted = Windows { stream, connection };
+        self.wanted.connection = self.wanted.connection.saturating_add(missing).min(WINDOW_BYTES_MAX);
+        true
     }
 
     /// Passes a change to `apply`, until that returns true. `is_forced`: also if nothing has changed.
@@ -114,11 +127,11 @@ mod tests {
     const ROUND_TRIP: Duration = Duration::from_millis(40);
 
     /// Receives ten windows, each in `time`. Returns the last window of a stream.
-    async fn receive(sizer: &mut WindowSizer, time: Duration, unread: usize) -> u32 {
+    async fn receive(sizer: &mut WindowSizer, time: Duration, streams: usize, most_read: usize) -> u32 {
         for _ in 0..10 {
             tokio::time::advance(time).await;
             sizer.received(sizer.wanted.stream as usize);
-            sizer.update(ROUND_TRIP, || unread);
+            sizer.update(ROUND_TRIP, streams, || most_read);
         }
         sizer.wanted.stream
     }
@@ -126,21 +139,32 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_window_grows_only_while_it_is_the_limit() {
         let mut sizer = WindowSizer::new(INITIAL, WindowBudget::new(1 << 30));
-        assert_eq!(receive(&mut sizer, 10 * ROUND_TRIP, 0).await, INITIAL.stream, "a slow sender");
-        assert_eq!(receive(&mut sizer, ROUND_TRIP, 60 << 10).await, INITIAL.stream, "a slow reader");
-        assert_eq!(receive(&mut sizer, ROUND_TRIP, 0).await, STREAM_BYTES_MAX);
-        assert_eq!(receive(&mut sizer, ROUND_TRIP, 9 << 20).await, INITIAL.stream, "stalled streams");
-        assert_eq!(sizer.wanted.connection, INITIAL.connection + STREAM_BYTES_MAX * STREAM_WINDOWS);
+        assert_eq!(receive(&mut sizer, 10 * ROUND_TRIP, 1, 1 << 30).await, INITIAL.stream, "a slow sender");
+        assert_eq!(receive(&mut sizer, ROUND_TRIP, 1, 4 << 10).await, INITIAL.stream, "a slow reader");
+        assert_eq!(receive(&mut sizer, ROUND_TRIP, 1, 1 << 30).await, STREAM_BYTES_MAX);
+        assert_eq!(receive(&mut sizer, ROUND_TRIP, 100, 0).await, STREAM_BYTES_MAX, "it never shrinks");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_connection_window_covers_the_streams_that_it_admits() {
+        for (open, window, admitted) in [(1, 4 << 20, 8), (20, 1 << 20, 34), (100, 256 << 10, 170)] {
+            let mut sizer = WindowSizer::new(INITIAL, WindowBudget::new(1 << 30));
+            assert_eq!(receive(&mut sizer, ROUND_TRIP, open, 1 << 30).await, window);
+            assert!(sizer.cover(admitted) && !sizer.cover(admitted + 1), "{open} streams");
+            let growth = (sizer.wanted.connection - INITIAL.connection) as usize;
+            assert!(growth >= admitted * (window - INITIAL.stream) as usize);
+        }
     }
 
     #[tokio::test(start_paused = true)]
     async fn connections_share_the_budget() {
-        let budget = WindowBudget::new((STREAM_BYTES_MAX * STREAM_WINDOWS) as usize);
+        let budget = WindowBudget::new(4 * STREAM_BYTES_MAX as usize);
         let mut first = WindowSizer::new(INITIAL, budget.clone());
         let mut second = WindowSizer::new(INITIAL, budget);
-        assert_eq!(receive(&mut first, ROUND_TRIP, 0).await, STREAM_BYTES_MAX);
-        assert_eq!(receive(&mut second, ROUND_TRIP, 0).await, INITIAL.stream);
+        assert_eq!(receive(&mut first, ROUND_TRIP, 1, 1 << 30).await, STREAM_BYTES_MAX);
+        assert_eq!(receive(&mut second, ROUND_TRIP, 1, 1 << 30).await, INITIAL.stream);
+        assert!(!first.cover(5) && second.cover(100));
         drop(first);
-        assert_eq!(receive(&mut second, ROUND_TRIP, 0).await, STREAM_BYTES_MAX);
+        assert_eq!(receive(&mut second, ROUND_TRIP, 1, 1 << 30).await, STREAM_BYTES_MAX);
     }
 }

@@ -412,7 +412,7 @@ types::limits! {
         /// Initial HTTP/2 flow control window of each stream, in either direction.
         pub h2_window_bytes: u32 = 64 << 10,
         /// Bytes by which the HTTP/2 windows of all connections may grow, where they limit the throughput. One connection takes at
-        /// most 16 MiB.
+        /// most 32 MiB.
         pub h2_window_growth_bytes_max: usize = 256 << 20,
         /// HTTP/2 control frames a second, beyond those that a client's requests and responses need. A client that sends
         /// five times as many in a burst, or more over time, is disconnected.

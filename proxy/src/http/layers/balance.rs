@@ -107,7 +107,7 @@ fn keep_unsent(exchange: &mut Exchange, failure: SendFailure) -> Failure {
         SendFailure::Overflow(request) => (Some(request), Failure::Overflow),
         SendFailure::Connect(request, failure) => (Some(request), Failure::Connect(failure)),
         SendFailure::Unsent(request) => (Some(request), Failure::Unsent),
-        SendFailure::Refused => (None, Failure::RefusedStream),
+        SendFailure::Refused => (None, Failure::RefusedStream { is_unprocessed: true }),
         SendFailure::Malformed(error) => {
             tracing::debug!(%error, "the endpoint's response is malformed");
             (None, Failure::BadResponse)

@@ -85,10 +85,7 @@ impl Trace {
 /// Whether the request has a server span, and whether it has client spans.
 fn span_kinds(tracing: &Tracing, config: &HttpConfig) -> (bool, bool) {
     let is_inbound = config.direction == Direction::Inbound;
-    (
-        is_inbound || config.use_remote_address || tracing.spawns_upstream_span,
-        !is_inbound || tracing.spawns_upstream_span,
-    )
+    (is_inbound || config.is_edge_proxy || tracing.spawns_upstream_span, !is_inbound || tracing.spawns_upstream_span)
 }
 
 impl Telemetry {
