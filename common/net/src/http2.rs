@@ -25,7 +25,7 @@ pub use self::{
     outgoing::{Outgoing, SendBodyError},
     ping_relay::{ActiveUpstreamGuard, ActiveUpstreams, PingRelay},
     tunnel::TunnelStream,
-    window::{WINDOW_BYTES_MAX, WindowBudget, Windows},
+    window::{WINDOW_BYTES_MAX, WindowBudget, WindowChange, Windows},
 };
 
 /// Removes the connection-specific (hop-by-hop) headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.

@@ -26,18 +26,18 @@ pub struct ReadAhead {
     /// Set during a server's handshake, whose last write is a session ticket. The client may have sent its data and reset the
     /// connection by then, and that data must still be read. An incomplete handshake fails at its next read.
     pub ignores_reset_on_write: bool,
+    /// The kernel reports a reset only once. After a write has ignored it, reading would end with a plain EOF.
+    was_reset: bool,
 }
 
 impl ReadAhead {
     /// Wraps a socket before its handshake.
     pub fn new(socket: TcpStream) -> Self {
-        Self { socket, unread: BytesMut::new(), expects_more: false, ignores_reset_on_write: false }
+        Self { socket, unread: BytesMut::new(), expects_more: false, ignores_reset_on_write: false, was_reset: false }
     }
-}
 
-impl AsyncRead for ReadAhead {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { socket, unread, expects_more, .. } = self.get_mut();
+    fn poll_read_buffered(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { socket, unread, expects_more, .. } = self;
         if unread.is_empty() && !*expects_more {
             ready!(Pin::new(socket).poll_read(cx, buffer))?;
             *expects_more = buffer.remaining() == 0;
@@ -58,6 +58,15 @@ impl AsyncRead for ReadAhead {
     }
 }
 
+impl AsyncRead for ReadAhead {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(self.poll_read_buffered(cx, buffer))?;
+        let is_eof = buffer.filled().len() == before;
+        Poll::Ready(if is_eof && self.was_reset { Err(ErrorKind::ConnectionReset.into()) } else { Ok(()) })
+    }
+}
+
 impl AsyncWrite for ReadAhead {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
@@ -71,6 +80,7 @@ impl AsyncWrite for ReadAhead {
         let is_reset = |error: &io::Error| matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe);
         Poll::Ready(match ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, parts)) {
             Err(error) if self.ignores_reset_on_write && is_reset(&error) => {
+                self.was_reset = true;
                 Ok(parts.iter().map(|part| part.len()).sum())
             }
             written => written,
@@ -121,5 +131,20 @@ mod tests {
         assert!(has_read_ahead);
         drop(sender);
         assert_eq!(reader.read(&mut [0; 1]).await.unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_reset_that_a_write_has_ignored_follows_the_data() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut server = ReadAhead::new(listener.accept().await.unwrap().0);
+        client.write_u8(7).await.unwrap();
+        socket2::SockRef::from(&client).set_linger(Some(std::time::Duration::ZERO)).unwrap();
+        drop(client);
+        server.socket.ready(tokio::io::Interest::ERROR).await.unwrap();
+        server.ignores_reset_on_write = true;
+        server.write_all(b"ticket").await.unwrap();
+        assert_eq!(server.read_u8().await.unwrap(), 7);
+        assert_eq!(server.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
     }
 }

@@ -132,8 +132,12 @@ fn poll_streams(
     while streams.try_join_next().is_some() {}
     meter.begin_poll(streams.len(), |windows| {
         connection.set_target_window_size(windows.connection);
-        connection.set_initial_window_size(windows.stream).is_ok()
+        windows.stream.is_none_or(|bytes| connection.set_initial_window_size(bytes).is_ok())
     });
+    // Further uploads could stall each other. A proxy opens another connection for them; some applications would not.
+    if !meter.cover_streams(streams.len() + 1) && versions.borrow().downstream.info.peer_identity.is_some() {
+        connection.graceful_shutdown();
+    }
     while let Poll::Ready(accepted) = connection.poll_accept(cx) {
         let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
         if versions.borrow().server_down.is_cancelled() {

@@ -43,7 +43,7 @@ pub(crate) enum Failure {
     Unsent,
     /// The endpoint has refused the stream of the last attempt.
     RefusedStream {
-        /// Whether no earlier attempt can have been processed either.
+        /// Whether all earlier attempts were safe to repeat, too.
         is_unprocessed: bool,
     },
     Reset,

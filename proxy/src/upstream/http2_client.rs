@@ -94,7 +94,7 @@ impl Client {
             let closed = poll_fn(|cx| {
                 meter.begin_poll(streams.load(Relaxed) as usize, |windows| {
                     connection.set_target_window_size(windows.connection);
-                    connection.set_initial_window_size(windows.stream).is_ok()
+                    windows.stream.is_none_or(|bytes| connection.set_initial_window_size(bytes).is_ok())
                 });
                 cork.batch(cx, |cx| Pin::new(&mut connection).poll(cx))
             });

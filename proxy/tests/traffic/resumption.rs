@@ -105,6 +105,7 @@ fn send_and_reset(config: Arc<ClientConfig>, port: u16, data: &[u8]) {
     let mut tcp = std::net::TcpStream::connect(local(port)).unwrap();
     socket2::SockRef::from(&tcp).set_linger(Some(Duration::ZERO)).unwrap();
     tcp.set_nodelay(true).unwrap();
+    tcp.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     let mut tls = ClientConnection::new(config, "server".try_into().unwrap()).unwrap();
     tls.writer().write_all(data).unwrap();
     loop {
@@ -116,7 +117,7 @@ fn send_and_reset(config: Arc<ClientConfig>, port: u16, data: &[u8]) {
         if !tls.is_handshaking() {
             return;
         }
-        tls.read_tls(&mut tcp).unwrap();
+        assert_ne!(tls.read_tls(&mut tcp).unwrap(), 0);
         tls.process_new_packets().unwrap();
     }
 }

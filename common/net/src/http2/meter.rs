@@ -23,7 +23,7 @@ use tokio::{
 use super::{
     incoming::ReceiveBuffer,
     ping_relay::PingRelay,
-    window::{WindowBudget, WindowSizer, Windows},
+    window::{WindowBudget, WindowChange, WindowSizer, Windows},
 };
 
 pub(super) const PREFACE_BYTES: usize = 24;
@@ -132,8 +132,8 @@ impl FrameMeter {
     }
 
     /// Call it with the number of open streams whenever the connection's task is about to poll `h2`. If the receive windows should
-    /// change, or the peer be probed, it passes them to `set_windows`, which sends SETTINGS and returns whether `h2` has applied them.
-    pub fn begin_poll(&self, streams: usize, set_windows: impl FnOnce(Windows) -> bool) {
+    /// change, or the peer be probed, it passes them to `set_windows`, which returns whether `h2` has applied them.
+    pub fn begin_poll(&self, streams: usize, set_windows: impl FnOnce(WindowChange) -> bool) {
         let mut counters = self.0.lock();
         let Counters { windows, bodies, round_trip, is_probe_wanted, .. } = &mut *counters;
         let read = bodies.iter().filter_map(Weak::upgrade).map(|body| body.lock().read_bytes);

@@ -234,8 +234,8 @@ mod tests {
         let headers = frame(HEADERS, 0, b"a");
         assert_eq!(connection.pass(&[&ping[..], &headers[..]].concat()).await, headers);
         let mut probed = None;
-        server.begin_poll(1, |windows| probed.replace(windows).is_none());
-        assert_eq!(probed, Some(WINDOWS));
+        server.begin_poll(1, |change| probed.replace(change.stream).is_none());
+        assert_eq!(probed, Some(Some(WINDOWS.stream)));
 
         let ack = frame(SETTINGS, 1, &[]);
         let (mut far, near) = duplex(1 << 10);

@@ -44,6 +44,15 @@ pub struct Windows {
     pub connection: u32,
 }
 
+/// New receive windows of a connection, bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WindowChange {
+    /// The stream-level window, if it has to be sent in a SETTINGS frame.
+    pub stream: Option<u32>,
+    /// The connection-level window.
+    pub connection: u32,
+}
+
 /// Sizes the windows of one connection.
 pub(super) struct WindowSizer {
     initial: Windows,
@@ -87,9 +96,11 @@ impl WindowSizer {
         }
     }
 
-    /// Grows the connection's window to cover this many streams. Returns false if that exceeds its limit or the budget.
+    /// Grows the connection's window towards covering this many streams. Returns false if that exceeds its limit or the budget.
     pub(super) fn cover(&mut self, streams: usize) -> bool {
-        self.reserve(streams, self.wanted.stream)
+        let growth = (self.wanted.stream - self.initial.stream) as usize;
+        let streams_max = CONNECTION_GROWTH_BYTES_MAX.checked_div(growth).unwrap_or(usize::MAX);
+        self.reserve(streams.min(streams_max), self.wanted.stream) && streams <= streams_max
     }
 
     /// The initial window of the connection covers the initial windows of all its streams. This adds their growth.
@@ -99,9 +110,8 @@ impl WindowSizer {
         if needed <= granted {
             return true;
         }
-        // In few steps, since each sends SETTINGS.
-        let total = needed.checked_next_power_of_two().filter(|total| *total <= CONNECTION_GROWTH_BYTES_MAX);
-        let Some(missing) = total.and_then(|total| u32::try_from(total - granted).ok()) else { return false };
+        let missing = u32::try_from(needed - granted).ok().filter(|_| needed <= CONNECTION_GROWTH_BYTES_MAX);
+        let Some(missing) = missing else { return false };
         let Ok(more) = self.budget.0.clone().try_acquire_many_owned(missing) else { return false };
         match &mut self.granted {
             Some(granted) => granted.merge(more),
@@ -111,9 +121,11 @@ impl WindowSizer {
         true
     }
 
-    /// Passes a change to `apply`, until that returns true. `is_forced`: also if nothing has changed.
-    pub(super) fn apply(&mut self, is_forced: bool, apply: impl FnOnce(Windows) -> bool) {
-        if (is_forced || self.wanted != self.applied) && apply(self.wanted) {
+    /// Passes a change to `apply`, until that returns true. `is_probe`: SETTINGS are sent although nothing has changed.
+    pub(super) fn apply(&mut self, is_probe: bool, apply: impl FnOnce(WindowChange) -> bool) {
+        let Windows { stream, connection } = self.wanted;
+        let stream = (is_probe || stream != self.applied.stream).then_some(stream);
+        if (is_probe || self.wanted != self.applied) && apply(WindowChange { stream, connection }) {
             self.applied = self.wanted;
         }
     }
@@ -150,9 +162,10 @@ mod tests {
         for (open, window, admitted) in [(1, 4 << 20, 8), (20, 1 << 20, 34), (100, 256 << 10, 170)] {
             let mut sizer = WindowSizer::new(INITIAL, WindowBudget::new(1 << 30));
             assert_eq!(receive(&mut sizer, ROUND_TRIP, open, 1 << 30).await, window);
-            assert!(sizer.cover(admitted) && !sizer.cover(admitted + 1), "{open} streams");
+            assert!(!sizer.cover(admitted + 1), "{open} streams");
             let growth = (sizer.wanted.connection - INITIAL.connection) as usize;
-            assert!(growth >= admitted * (window - INITIAL.stream) as usize);
+            assert_eq!(growth, admitted * (window - INITIAL.stream) as usize);
+            assert!(sizer.cover(admitted));
         }
     }
 
