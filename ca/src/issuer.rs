@@ -265,7 +265,8 @@ impl Issuer {
         {
             return Err(IssueError::SpiffeIdMismatch { token: Box::new(spiffe_id), requested: Box::new(requested) });
         }
-        let caller = if self.log.release() >= WITH_LABELS { Caller::RecordedToken(hash) } else { Caller::Token(hash) };
+        let caller =
+            if self.log.cluster_version() >= WITH_LABELS { Caller::RecordedToken(hash) } else { Caller::Token(hash) };
         self.sign_csr(caller, spiffe_id, csr, ttl).await
     }
 
@@ -284,7 +285,7 @@ impl Issuer {
         }
         self.rate_limits.admit_renewal(&self.quota_identity(&id, serial).await?, self.ttl_for(&id, ttl))?;
         let _permit = self.acquire_permit()?;
-        let caller = match serial.filter(|_| self.log.release() >= WITH_LABELS) {
+        let caller = match serial.filter(|_| self.log.cluster_version() >= WITH_LABELS) {
             Some(serial) => Caller::Certificate(id.clone(), serial),
             None => Caller::Svid(id.clone()),
         };
@@ -308,7 +309,8 @@ impl Issuer {
             ))
         })?;
         let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), account);
-        let caller = if self.log.release() >= WITH_LABELS { Caller::Administrator(by) } else { Caller::Internal };
+        let caller =
+            if self.log.cluster_version() >= WITH_LABELS { Caller::Administrator(by) } else { Caller::Internal };
         self.sign_csr(caller, id, csr, ttl).await
     }
 
@@ -343,7 +345,7 @@ impl Issuer {
         let time = Time::now();
         let expires = time.saturating_add(ttl);
         // A new cluster accepts only the basic commands until its members have agreed on a cluster version.
-        let labels = Some(labels).filter(|labels| !labels.is_empty() || self.log.release() >= WITH_LABELS);
+        let labels = Some(labels).filter(|labels| !labels.is_empty() || self.log.cluster_version() >= WITH_LABELS);
         let command = CreateToken { time, token_hash: token.hash(), spiffe_id: spiffe_id.clone(), expires, labels };
         self.log.propose(LedgerCommand::CreateToken(command)).await??;
         info!(%spiffe_id, %expires, "join token created");
@@ -409,7 +411,7 @@ impl Issuer {
             || random_serial().map(|random| renewed.map_or(random, |renewed| in_lineage_of(&renewed, random)));
         let mut issue = Issue {
             time: Time::now(),
-            profile: if self.log.release() >= WITH_LABELS { Profile::SvidV2 } else { Profile::SvidV1 },
+            profile: if self.log.cluster_version() >= WITH_LABELS { Profile::SvidV2 } else { Profile::SvidV1 },
             issuer_key_id: self.issuer_key_id(by_oldest)?,
             caller: request.caller,
             spiffe_id: request.spiffe_id,

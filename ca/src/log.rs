@@ -20,7 +20,7 @@ pub trait Log: Send + Sync + 'static {
     async fn read_barrier(&self) -> Result<(), LogError>;
 
     /// The cluster version: the release whose commands all members can decode.
-    fn release(&self) -> Release;
+    fn cluster_version(&self) -> Release;
 }
 
 /// Why the outcome of a proposal is not known.

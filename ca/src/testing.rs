@@ -66,7 +66,7 @@ impl Log for TestLog {
         Ok(())
     }
 
-    fn release(&self) -> Release {
+    fn cluster_version(&self) -> Release {
         Release::CURRENT
     }
 }

@@ -5,7 +5,7 @@
 //! Out:  [`OpenStream`], which a service holds as long as the stream is open.
 //!
 //! - Each proxy has a certificate of its own. A service account has as many proxies as its workload has instances.
-//! - The workloads of a joined host count as one account, that of the host: it can create any service account.
+//! - The workloads of a joined host count as one service account, that of the host: it can create any.
 //! - If a certificate has too many streams, its oldest is evicted. After a lost connection, that stream is half-open.
 //! - The tables grow with the open streams only.
 

@@ -7,7 +7,7 @@
 //! - A proxy can register only workloads of its own service account, with labels that an administrator has bound: see
 //!   [`crate::bindings`].
 //! - An entry names the certificate and the host that registered it, so that a revocation or a drain can evict it.
-//! - A workload's name is unique within its service account: see [`owner`]. So accounts cannot take names from each other.
+//! - A workload's name is unique within its service account: see [`owner`]. So no other one can take it.
 //! - An unchanged or rejected registration writes nothing. The size and rate of a service account's writes are limited.
 //! - Its address identifies the same host for all clients: see [`address`].
 //! - A registration belongs to the workload, not to a stream. After a stream closes, the workload stays registered
@@ -652,7 +652,8 @@ pub(crate) fn resource(workload: Workload) -> Result<Resource, Status> {
         let text = format!("{:?} is not a valid --name: use a-z, 0-9 and '-'", workload.name);
         return Err(Status::invalid_argument(text));
     }
-    // Service accounts may have dots. With dots in both, `a.b` of the account `c` would be `a` of the account `b.c`.
+    // Service accounts may have dots. With dots in both, `a.b` of the service account `c` would be
+    // `a` of the service account `b.c`.
     let name = format!("{}.{}", workload.name.replace('.', "-"), workload.service_account);
     let tls_mode = if is_gateway(&workload) { GATEWAY_TLS_MODE } else { "istio" };
     let id = Id { kind: Kind::WorkloadEntry, namespace: workload.namespace, name };

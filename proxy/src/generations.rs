@@ -31,14 +31,14 @@ enum Message {
     Reauthenticated { key: Secret, response: Option<Secret> },
 }
 
-/// The replaced processes, as the current one sees them.
-pub(crate) struct Predecessors {
+/// The processes that hot restarts have replaced, as the current one sees them.
+pub(crate) struct ParentProcesses {
     hot_restart: HotRestart,
     /// One request at a time, so that none reads the response to another.
     request_lock: Mutex<()>,
 }
 
-impl Predecessors {
+impl ParentProcesses {
     pub(crate) fn new(hot_restart: HotRestart) -> Self {
         Self { hot_restart, request_lock: Mutex::default() }
     }
@@ -76,7 +76,7 @@ impl Predecessors {
 
     /// Duplicates for one use. If this process kept them after it is replaced, the others would not notice when their end is closed.
     fn sockets(&self) -> Vec<UnixDatagram> {
-        let sockets = self.hot_restart.get(HotRestart::PREDECESSORS);
+        let sockets = self.hot_restart.get(HotRestart::PARENTS);
         sockets.and_then(|sockets| sockets.into_iter().map(UnixDatagram::from_std).collect()).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot reach the replaced processes of this proxy");
             Vec::new()

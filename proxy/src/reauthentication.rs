@@ -35,7 +35,7 @@ use tokio_rustls::{
 };
 use types::SpiffeId;
 
-use crate::generations::{Predecessors, Secret};
+use crate::generations::{ParentProcesses, Secret};
 
 /// The ALPN protocol of the second connection.
 pub(crate) const ALPN: &[u8] = b"meshstore-reauth/1";
@@ -146,13 +146,13 @@ impl InboundBindings {
         &self,
         mut stream: server::TlsStream<ReadAhead>,
         credentials: &Credentials,
-        predecessors: &Predecessors,
+        parents: &ParentProcesses,
     ) -> io::Result<()> {
         let key = read_secret(&mut stream).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let mut response = self.reauthenticate(&key, chain, credentials);
         if response.is_none() {
-            response = predecessors.reauthenticate(key, chain.iter().map(|der| der.to_vec()).collect()).await;
+            response = parents.reauthenticate(key, chain.iter().map(|der| der.to_vec()).collect()).await;
         }
         let response =
             response.ok_or_else(|| io::Error::other("the client has no such connection to reauthenticate"))?;

@@ -26,7 +26,7 @@ use crate::{
     body::MirrorBudget,
     capture::{self, CaptureState, Egress},
     envoy,
-    generations::{Predecessors, serve_successor},
+    generations::{ParentProcesses, serve_successor},
     listener::Listeners,
     proxyless, rate_limits,
     reauthentication::InboundBindings,
@@ -154,7 +154,7 @@ pub async fn run_captured(
         }
         deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
         draining.cancel();
-        drain_with_predecessors(&workers, &shared, &config).await
+        drain_with_parents(&workers, &shared, &config).await
     };
     rate_limits::flush(&shared, &agent.connections).await;
     updates.shutdown().await;
@@ -179,9 +179,9 @@ async fn finish_connections(workers: &Workers, exclusive: &TaskGroup) {
 }
 
 /// As [`drain`], while the processes that this one has replaced do the same.
-async fn drain_with_predecessors(workers: &Workers, shared: &ProxyShared, config: &Config) -> usize {
+async fn drain_with_parents(workers: &Workers, shared: &ProxyShared, config: &Config) -> usize {
     let mut own = pin!(drain(workers, &shared.upload_backlogs, config));
-    let mut others = pin!(shared.predecessors.drain());
+    let mut others = pin!(shared.parents.drain());
     tokio::select! {
         () = &mut others => own.await,
         aborted = &mut own => {
@@ -231,7 +231,7 @@ impl DataPlane {
             credentials,
             connections: net::ConnectionTable::new("connections-max", limits.client_connections()),
             bindings: InboundBindings::default(),
-            predecessors: Predecessors::new(config.hot_restart.clone()),
+            parents: ParentProcesses::new(config.hot_restart.clone()),
             limits: limits.clone(),
             limiter: Limiter::new(limits.buckets_max),
             usage: UsageCounters::default(),

@@ -21,7 +21,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     authz_cache::AuthzCache,
     body::MirrorBudget,
-    generations::Predecessors,
+    generations::ParentProcesses,
     reauthentication::InboundBindings,
     resolve::{DynamicForwardProxy, HostFailure},
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},
@@ -37,7 +37,7 @@ pub(crate) struct ProxyShared {
     /// Client connections of all listeners.
     pub(crate) connections: Arc<net::ConnectionTable>,
     pub(crate) bindings: InboundBindings,
-    pub(crate) predecessors: Predecessors,
+    pub(crate) parents: ParentProcesses,
     pub(crate) limits: Limits,
     pub(crate) limiter: Limiter,
     pub(crate) usage: UsageCounters,

@@ -29,7 +29,7 @@ impl Issuer {
     pub(super) async fn record_bundle_fetch(&self) -> Result<(), IssueError> {
         let Some(time) = *self.bundle_fetched.lock() else { return Ok(()) };
         let is_recorded = self.ledger.bundle_fetched()?.is_some_and(|recorded| time.since(recorded) < REFRESH_HINT);
-        if !is_recorded && self.log.release() >= Release::WITH_PLUGGED_IN_CA {
+        if !is_recorded && self.log.cluster_version() >= Release::WITH_PLUGGED_IN_CA {
             self.log.propose(LedgerCommand::BundleFetched { time }).await??;
         }
         Ok(())

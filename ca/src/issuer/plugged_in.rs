@@ -35,7 +35,7 @@ impl Issuer {
     }
 
     fn require_plugged_in_release(&self) -> Result<(), IssueError> {
-        let version = self.log.release();
+        let version = self.log.cluster_version();
         let needed = Release::WITH_PLUGGED_IN_CA;
         if version < needed {
             return Err(IssueError::Invalid(format!(

@@ -147,7 +147,7 @@ impl Log for SerialCollisionLog {
         Ok(())
     }
 
-    fn release(&self) -> Release {
+    fn cluster_version(&self) -> Release {
         Release::CURRENT
     }
 }

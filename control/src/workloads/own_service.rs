@@ -1,6 +1,7 @@
 //! The Service that a workload requests when it registers, on a host without an administrator's credentials.
 //!
-//! - It has the name of the workload's service account, and selects that `app`. So no account can take another's name.
+//! - It has the name of the workload's service account, and selects that `app`. So no service account can take
+//!   another's name.
 //! - An existing Service is never changed.
 //! - It outlives its workloads, and a host may create any service account. So the ports of a namespace are bounded.
 

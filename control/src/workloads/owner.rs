@@ -1,6 +1,6 @@
 //! Which workload a name belongs to.
 //!
-//! - The service account is a part of the name, so only workloads of one account can have the same name.
+//! - The service account is a part of the name, so only workloads of one service account can have the same name.
 //! - A name belongs to the workload that registered it, until it deregisters or its lease expires. The workload is
 //!   recognized by its instance, a random ID that its proxy keeps on disk. So it keeps its name when it restarts or
 //!   fails over to another member.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use config::{CompiledMesh, ResolvedEntry, granting, registered};
+use config::{CompiledMesh, ResolvedEntry, host_grant_name, registration_entries_for};
 use proto::mesh::{RegistrationEntriesResponse, RegistrationEntry};
 use tokio::sync::watch;
 use types::SpiffeId;
@@ -23,18 +23,20 @@ impl RegistrationAuthorizer {
     /// The entry by which `proxy` may issue `identity` to a workload with these selectors: `NAMESPACE/NAME`.
     pub fn allowing(&self, proxy: &SpiffeId, identity: &SpiffeId, selectors: &[String]) -> Option<String> {
         let compiled = self.0.borrow().clone()?;
-        let mut entries = registered(&compiled.snapshot, proxy).into_iter();
+        let mut entries = registration_entries_for(&compiled.snapshot, proxy).into_iter();
         let allows = |entry: &ResolvedEntry| {
             entry.identity == *identity && entry.selectors.iter().all(|selector| selectors.contains(selector))
         };
-        entries.find(allows).map(|entry| entry.name).or_else(|| granting(&compiled.snapshot, proxy, identity))
+        entries.find(allows).map(|entry| entry.name).or_else(|| host_grant_name(&compiled.snapshot, proxy, identity))
     }
 }
 
 /// The entries for one proxy: immediately, and again after each change.
 pub(super) fn watch(shared: &WorkloadsState, open: OpenStream) -> Responses<RegistrationEntriesResponse> {
     super::watch_stream::watch(shared, open, |compiled, proxy| {
-        Ok(RegistrationEntriesResponse { entries: registered(&compiled.snapshot, proxy).iter().map(wire).collect() })
+        Ok(RegistrationEntriesResponse {
+            entries: registration_entries_for(&compiled.snapshot, proxy).iter().map(wire).collect(),
+        })
     })
 }
 

@@ -4,7 +4,7 @@
 //! accept connections until the new one reports that it is ready.
 //!
 //! - If the new process fails or takes too long, the old one continues as before.
-//! - The old process keeps its connections until they close. At most [`PREDECESSORS_MAX`] such processes run.
+//! - The old process keeps its connections until they close. At most [`PARENTS_MAX`] such processes run.
 
 pub(crate) mod launcher;
 pub(crate) mod reload;
@@ -41,7 +41,7 @@ const READY: &str = "ready";
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Replaced processes that keep their connections. One more hot restart terminates the oldest, as `mworker-max-reloads`
 /// does in `HAProxy`.
-const PREDECESSORS_MAX: usize = 8;
+const PARENTS_MAX: usize = 8;
 
 /// This process between its parent process and its child process.
 pub struct HotRestarter {
@@ -147,13 +147,13 @@ impl HotRestarter {
         let save_names = || egress.map_or(Ok(()), Egress::save_names).context("cannot save the resolved names");
         save_names()?;
         let mut files = self.hot_restart.files()?;
-        let predecessors = files.entry(HotRestart::PREDECESSORS.to_owned()).or_default();
-        predecessors.retain(is_connected);
+        let parents = files.entry(HotRestart::PARENTS.to_owned()).or_default();
+        parents.retain(is_connected);
         let (successor, own) = pair()?;
         let successor = into_async(successor)?;
         ioctl_fionbio(&own, true)?;
-        predecessors.push(own);
-        let evicted = predecessors.drain(..predecessors.len().saturating_sub(PREDECESSORS_MAX)).count();
+        parents.push(own);
+        let evicted = parents.drain(..parents.len().saturating_sub(PARENTS_MAX)).count();
 
         let started = timeout(READY_TIMEOUT, self.start_child(&files)).await;
         let started =
@@ -168,7 +168,7 @@ impl HotRestarter {
         self.notify(NotifyState::MainPid(pid));
         tracing::info!(pid, "replaced by a new process, keeping open connections until they close");
         if evicted > 0 {
-            tracing::warn!(max = PREDECESSORS_MAX, "too many replaced processes, the oldest closes its connections");
+            tracing::warn!(max = PARENTS_MAX, "too many replaced processes, the oldest closes its connections");
         }
         Ok(ReloadSummary { old_version: VERSION.to_owned(), new_version, proxy_pid: pid })
     }

@@ -313,7 +313,7 @@ impl AcceptLoop {
                 metadata: None,
             }));
         };
-        let ProxyShared { credentials, bindings, predecessors, limits, .. } = &*self.shared;
+        let ProxyShared { credentials, bindings, parents, limits, .. } = &*self.shared;
         let server = generation.tls.get(context).ok_or(CloseReason::NoChain)?;
         let handshake = timeout(limits.tls_handshake_timeout, server.accept(stream, credentials)).await;
         let mut stream = handshake.map_err(|_| CloseReason::TlsTimeout)??;
@@ -327,8 +327,7 @@ impl AcceptLoop {
             return Err(tls::PeerError::Unexpected(peer.clone()).into());
         }
         if is_in_mesh && session.alpn_protocol() == Some(reauthentication::ALPN) {
-            let exchange =
-                timeout(limits.tls_handshake_timeout, bindings.serve(stream, credentials, predecessors)).await;
+            let exchange = timeout(limits.tls_handshake_timeout, bindings.serve(stream, credentials, parents)).await;
             exchange.map_err(|_| CloseReason::TlsTimeout)??;
             return Ok(None);
         }

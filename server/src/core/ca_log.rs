@@ -31,7 +31,7 @@ impl Log for LedgerLog {
         self.0.wait_for_read_index().await.map_err(|status| LogError::Unavailable(status.message().to_owned()))
     }
 
-    fn release(&self) -> Release {
+    fn cluster_version(&self) -> Release {
         self.0.version()
     }
 }

@@ -34,7 +34,7 @@ use crate::mesh::{
     Host, Port,
     gateway_api::{Listener, Resolver},
 };
-use translate::{ListenerContext, RouteEntry, Translation};
+use translate::{ListenerContext, TranslatedRoute, Translation};
 
 /// No cluster has this name, so proxies close the connections that are meant for it.
 const INVALID_BACKEND: &str = "InvalidBackend";
@@ -122,23 +122,23 @@ impl<'a> Resolver<'a> {
 
     /// The rules of `routes`, which are ordered by age, in the order of their precedence.
     fn compile(self, routes: &[Route<'_>], listener_context: ListenerContext) -> Vec<WireRoute> {
-        let mut entries = Vec::new();
+        let mut translated_routes = Vec::new();
         for route in routes {
             for (index, rule) in route.rules().iter().enumerate() {
                 let name = route.rule_name(index, rule);
                 let translation = Translation { resolver: self, route: route.id, rule, name, listener_context };
-                entries.extend(translation.entries().into_iter().map(|entry| (route.id, entry)));
+                translated_routes.extend(translation.routes().into_iter().map(|translated| (route.id, translated)));
             }
         }
-        entries.sort_by_key(|(_, entry)| Reverse(entry.rank));
-        entries
+        translated_routes.sort_by_key(|(_, translated)| Reverse(translated.rank));
+        translated_routes
             .into_iter()
-            .flat_map(|(route, entry)| self.compile_entry(route, &entry, listener_context.port))
+            .flat_map(|(route, translated)| self.compile_translated(route, &translated, listener_context.port))
             .collect()
     }
 
-    fn compile_entry(self, route: &Id, entry: &RouteEntry, port: u16) -> Vec<WireRoute> {
-        // Translated entries have no conditions on the proxy.
+    fn compile_translated(self, route: &Id, translated: &TranslatedRoute, port: u16) -> Vec<WireRoute> {
+        // Translated routes have no conditions on the proxy.
         let context = Context {
             snapshot: self.snapshot,
             registry: self.registry,
@@ -148,21 +148,21 @@ impl<'a> Resolver<'a> {
             namespace: &route.namespace,
             labels: &BTreeMap::new(),
         };
-        let mut routes = http_routes(std::slice::from_ref(&entry.http), context);
+        let mut routes = http_routes(std::slice::from_ref(&translated.http), context);
         for action in routes.iter_mut().filter_map(|route| route.action.as_mut()) {
             // A virtual service never names the default port of a scheme, even where the request's port would stay.
-            if let (Action::Redirect(action), Some(redirect)) = (action, &entry.http.redirect) {
+            if let (Action::Redirect(action), Some(redirect)) = (action, &translated.http.redirect) {
                 action.port_redirect = redirect.port;
             }
         }
         for matched in routes.iter_mut().filter_map(|route| route.r#match.as_mut()) {
-            matched.runtime_fraction = entry.runtime_fraction.map(|numerator| RuntimeFractionalPercent {
+            matched.runtime_fraction = translated.runtime_fraction.map(|numerator| RuntimeFractionalPercent {
                 default_value: Some(FractionalPercent { numerator, denominator: DenominatorType::Million.into() }),
                 ..Default::default()
             });
         }
-        if !entry.revoked_hosts.is_empty() {
-            let revoked = wire::fields([(REVOKED_BACKENDS_KEY, wire::text(&entry.revoked_hosts.join(",")))]);
+        if !translated.revoked_hosts.is_empty() {
+            let revoked = wire::fields([(REVOKED_BACKENDS_KEY, wire::text(&translated.revoked_hosts.join(",")))]);
             for metadata in routes.iter_mut().filter_map(|route| route.metadata.as_mut()) {
                 metadata.filter_metadata.insert(DISCOVERY_METADATA.to_owned(), revoked.clone());
             }

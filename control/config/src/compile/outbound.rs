@@ -1,7 +1,7 @@
 //! The route table of a sidecar's HTTP proxy. Its CONNECT routes also decide where captured connections go.
 //!
 //! - A request is routed by its host and port. The virtual service with the most specific host wins.
-//! - As in Istio, a port keeps its default route if no entry of the virtual service is for this port and this sidecar.
+//! - As in Istio, a port keeps its default route if no route of the virtual service is for this port and this sidecar.
 //! - Routes of the Gateway API that are attached to the port replace the virtual service.
 //! - A request for a host outside the service registry goes to the dynamic forward proxy (`PassthroughCluster`), unless a `Sidecar` with
 //!   `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does not exist.
@@ -292,7 +292,7 @@ impl<'a> Router<'a> {
         for port in service.spec.l4_ports().collect::<BTreeSet<_>>() {
             routes.extend(only_for(wire::regex(&format!(".*:{port}")), self.tunnels(service, name, &[], port)));
         }
-        // No match names port 0, which leaves the entries for all ports.
+        // No match names port 0, which leaves the routes for all ports.
         routes.extend(self.tunnels(service, name, &[], 0));
         // Envoy allows one wildcard in a domain.
         let with_port = if name.starts_with('*') {

@@ -1,4 +1,4 @@
-//! Compiles the entries of a virtual service to Envoy's routes and clusters.
+//! Compiles the routes of a virtual service to Envoy's routes and clusters.
 
 mod connections;
 mod cors;
@@ -55,7 +55,7 @@ use super::{
 };
 use crate::mesh::{
     ServiceRegistry, Snapshot,
-    virtual_services::{delegated_entries, gateway_name},
+    virtual_services::{delegated_routes, gateway_name},
 };
 use connections::{tcp_match_applies, tls_match_applies};
 use cors::cors_policy;
@@ -68,7 +68,7 @@ pub(crate) use retries::{RETRY_ON, inbound_retry_policy};
 /// The names of clusters with their weights.
 pub(crate) type WeightedClusters = Vec<(String, u32)>;
 
-/// Decides which entries of a virtual service apply, and which clusters their destinations mean.
+/// Decides which routes of a virtual service apply, and which clusters their destinations mean.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) snapshot: &'a Snapshot,
@@ -85,21 +85,21 @@ pub(crate) struct Context<'a> {
     pub(crate) labels: &'a BTreeMap<String, String>,
 }
 
-/// The routes of a virtual service. Entries after the first catch-all are omitted.
-pub(crate) fn http_routes(entries: &[HttpRoute], context: Context<'_>) -> Vec<Route> {
+/// Envoy's routes for those of a virtual service. Routes after the first catch-all are omitted.
+pub(crate) fn http_routes(specs: &[HttpRoute], context: Context<'_>) -> Vec<Route> {
     let mut routes = Vec::new();
-    for (index, entry) in entries.iter().enumerate() {
+    for (index, spec) in specs.iter().enumerate() {
         let first = routes.len();
-        if let Some(delegate) = &entry.delegate {
-            let entries = delegated_entries(delegate, context.snapshot, context.service, entry);
-            routes.extend(http_routes(&entries, Context { service: &delegate.id(context.service), ..context }));
-        } else if entry.r#match.is_empty() {
-            routes.push(http_route(entry, index, None, context));
+        if let Some(delegate) = &spec.delegate {
+            let specs = delegated_routes(delegate, context.snapshot, context.service, spec);
+            routes.extend(http_routes(&specs, Context { service: &delegate.id(context.service), ..context }));
+        } else if spec.r#match.is_empty() {
+            routes.push(http_route(spec, index, None, context));
         } else {
-            let matches = entry.r#match.iter().filter(|matched| applies(matched, context));
-            routes.extend(matches.map(|matched| http_route(entry, index, Some(matched), context)));
+            let matches = spec.r#match.iter().filter(|matched| applies(matched, context));
+            routes.extend(matches.map(|matched| http_route(spec, index, Some(matched), context)));
         }
-        // Compiling later entries would also give the proxy their clusters.
+        // Compiling later routes would also give the proxy their clusters.
         if let Some(last) = routes[first..].iter().position(is_catch_all) {
             routes.truncate(first + last + 1);
             break;
@@ -170,24 +170,24 @@ pub(super) fn is_for_gateway(gateways: &[String], context: Context<'_>) -> bool 
     gateways.is_empty() || gateways.iter().any(|name| gateway_name(name, &context.service.namespace) == context.gateway)
 }
 
-fn http_route(entry: &HttpRoute, index: usize, matched: Option<&HttpMatchRequest>, context: Context<'_>) -> Route {
-    let name = entry.route_name(matched);
-    let action = if let Some(redirect) = &entry.redirect {
+fn http_route(route: &HttpRoute, index: usize, matched: Option<&HttpMatchRequest>, context: Context<'_>) -> Route {
+    let name = route.route_name(matched);
+    let action = if let Some(redirect) = &route.redirect {
         route::Action::Redirect(redirect_action(redirect, context.port))
-    } else if let Some(response) = &entry.direct_response {
+    } else if let Some(response) = &route.direct_response {
         let body = response.body.as_ref().and_then(HttpBody::content).and_then(inline);
         route::Action::DirectResponse(DirectResponseAction { status: response.status, body, ..Default::default() })
     } else {
-        route::Action::Route(route_action(entry, context))
+        route::Action::Route(route_action(route, context))
     };
-    let mutations = HeaderMutations::of(route_headers(entry));
+    let mutations = HeaderMutations::of(route_headers(route));
     Route {
         name,
         stat_prefix: matched.map(|matched| matched.stat_prefix.clone()).unwrap_or_default(),
         metadata: Some(source_metadata(context.service, index)),
         r#match: Some(matched.map_or_else(every_path, route_match)),
         action: Some(action),
-        typed_per_filter_config: filter_config(entry),
+        typed_per_filter_config: filter_config(route),
         request_headers_to_add: mutations.request_add,
         request_headers_to_remove: mutations.request_remove,
         response_headers_to_add: mutations.response_add,
@@ -196,15 +196,15 @@ fn http_route(entry: &HttpRoute, index: usize, matched: Option<&HttpMatchRequest
     }
 }
 
-/// The header operations of an entry, then those of its only destination. Source: Istio's `processDestination`.
-fn route_headers(entry: &HttpRoute) -> impl Iterator<Item = &Headers> {
-    let only = entry.route.first().filter(|_| entry.route.len() == 1);
-    entry.headers.iter().chain(only.and_then(|to| to.headers.as_ref()))
+/// The header operations of a route, then those of its only destination. Source: Istio's `processDestination`.
+fn route_headers(route: &HttpRoute) -> impl Iterator<Item = &Headers> {
+    let only = route.route.first().filter(|_| route.route.len() == 1);
+    route.headers.iter().chain(only.and_then(|to| to.headers.as_ref()))
 }
 
 /// Names the source resource of a route, in Istio's format. A proxy that rejects the route puts it into its error
-/// message. Most entries of a virtual service have no name, so their traffic is counted by the index.
-fn source_metadata(service: &Id, entry: usize) -> Metadata {
+/// message. Most routes of a virtual service have no name, so their traffic is counted by the index.
+fn source_metadata(service: &Id, index: usize) -> Metadata {
     let Id { kind, namespace, name } = service;
     let path = match kind {
         Kind::VirtualService => {
@@ -212,14 +212,14 @@ fn source_metadata(service: &Id, entry: usize) -> Metadata {
         }
         _ => format!("/apis/{}/namespaces/{namespace}/{}/{name}", kind.api_version(), kind.name()),
     };
-    let entry = (DISCOVERY_METADATA, fields([(ENTRY_KEY, text(&entry.to_string()))]));
-    let entry = (*kind == Kind::VirtualService).then_some(entry);
-    metadata([("istio", fields([("config", text(&path))]))].into_iter().chain(entry))
+    let route_index = (DISCOVERY_METADATA, fields([(ENTRY_KEY, text(&index.to_string()))]));
+    let route_index = (*kind == Kind::VirtualService).then_some(route_index);
+    metadata([("istio", fields([("config", text(&path))]))].into_iter().chain(route_index))
 }
 
-fn filter_config(entry: &HttpRoute) -> HashMap<String, Any> {
-    let fault = entry.fault.as_ref().map(|spec| (FAULT.to_owned(), any(&fault_filter(spec))));
-    let cors = entry.cors_policy.as_ref().map(|policy| (CORS.to_owned(), any(&cors_policy(policy))));
+fn filter_config(route: &HttpRoute) -> HashMap<String, Any> {
+    let fault = route.fault.as_ref().map(|spec| (FAULT.to_owned(), any(&fault_filter(spec))));
+    let cors = route.cors_policy.as_ref().map(|policy| (CORS.to_owned(), any(&cors_policy(policy))));
     fault.into_iter().chain(cors).collect()
 }
 
@@ -275,24 +275,24 @@ fn query_matcher(name: &str, value: &StringMatch) -> QueryParameterMatcher {
     QueryParameterMatcher { name: name.to_owned(), query_parameter_match_specifier: Some(specifier) }
 }
 
-fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
-    let rewrite = entry.rewrite.as_ref();
+fn route_action(route: &HttpRoute, context: Context<'_>) -> RouteAction {
+    let rewrite = route.rewrite.as_ref();
     let mesh = &context.snapshot.mesh_config;
     let regex_rewrite = rewrite.and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()).map(|rewrite| {
         RegexMatchAndSubstitute { pattern: Some(regex(&rewrite.r#match)), substitution: rewrite.rewrite.clone() }
     });
     // As in Istio, a fault disables timeout and retries, which would hide it from the caller.
-    let no_fault = entry.fault.is_none();
-    let timeout = entry.timeout.filter(|_| no_fault).map(|value| duration(value.0)).unwrap_or_default();
+    let no_fault = route.fault.is_none();
+    let timeout = route.timeout.filter(|_| no_fault).map(|value| duration(value.0)).unwrap_or_default();
     let authority = rewrite.map(|rewrite| rewrite.authority.clone()).filter(|authority| !authority.is_empty());
-    let authority = authority.or_else(|| route_headers(entry).find_map(set_authority));
+    let authority = authority.or_else(|| route_headers(route).find_map(set_authority));
     RouteAction {
-        cluster_specifier: Some(cluster_specifier(&entry.route, authority.is_some(), context)),
+        cluster_specifier: Some(cluster_specifier(&route.route, authority.is_some(), context)),
         prefix_rewrite: rewrite.map(|rewrite| rewrite.uri.clone()).unwrap_or_default(),
         regex_rewrite,
         host_rewrite_specifier: authority.map(HostRewriteSpecifier::HostRewriteLiteral),
-        retry_policy: if no_fault { retry_policy(entry.retries.as_ref(), mesh) } else { None },
-        request_mirror_policies: mirror_policies(entry, context),
+        retry_policy: if no_fault { retry_policy(route.retries.as_ref(), mesh) } else { None },
+        request_mirror_policies: mirror_policies(route, context),
         append_x_forwarded_host: mesh.proxy_headers().x_forwarded_host.is_some_and(|header| header.enabled),
         ..with_timeout(timeout)
     }
@@ -420,21 +420,21 @@ fn set_authority(headers: &Headers) -> Option<String> {
 }
 
 /// The weighted clusters of the first TCP route that matches.
-pub(crate) fn tcp_clusters(entries: &[TcpRoute], context: Context<'_>) -> Option<WeightedClusters> {
-    let fits = |entry: &&TcpRoute| {
-        entry.r#match.is_empty() || entry.r#match.iter().any(|matched| tcp_match_applies(matched, context))
+pub(crate) fn tcp_clusters(routes: &[TcpRoute], context: Context<'_>) -> Option<WeightedClusters> {
+    let fits = |route: &&TcpRoute| {
+        route.r#match.is_empty() || route.r#match.iter().any(|matched| tcp_match_applies(matched, context))
     };
-    entries.iter().find(fits).map(|entry| weighted_clusters(&entry.route, context))
+    routes.iter().find(fits).map(|route| weighted_clusters(&route.route, context))
 }
 
-/// The SNI hosts of each TLS passthrough entry, and the weighted clusters that it routes to.
-pub(crate) fn tls_clusters<'a>(entries: &'a [TlsRoute], context: Context<'_>) -> Vec<(Vec<&'a str>, WeightedClusters)> {
+/// The SNI hosts of each TLS passthrough route, and the weighted clusters that it routes to.
+pub(crate) fn tls_clusters<'a>(routes: &'a [TlsRoute], context: Context<'_>) -> Vec<(Vec<&'a str>, WeightedClusters)> {
     let fits = |matched: &&TlsMatch| tls_match_applies(matched, context);
-    let names = |entry: &'a TlsRoute| {
-        let matches = entry.r#match.iter().filter(fits);
+    let names = |route: &'a TlsRoute| {
+        let matches = route.r#match.iter().filter(fits);
         matches.flat_map(|matched| &matched.sni_hosts).map(String::as_str).collect::<Vec<_>>()
     };
-    let all = entries.iter().map(|entry| (names(entry), weighted_clusters(&entry.route, context)));
+    let all = routes.iter().map(|route| (names(route), weighted_clusters(&route.route, context)));
     all.filter(|(names, _)| !names.is_empty()).collect()
 }
 
@@ -444,11 +444,11 @@ pub(super) fn weighted_clusters(route: &[TcpDestination], context: Context<'_>) 
     weighted.map(|to| (destination_cluster(to.destination.as_ref(), context), to.weight.max(1))).collect()
 }
 
-/// The mirrors of an entry in Envoy's form. Those that get no requests are omitted.
-pub(super) fn mirror_policies(entry: &HttpRoute, context: Context<'_>) -> Vec<RequestMirrorPolicy> {
+/// The mirrors of a route in Envoy's form. Those that get no requests are omitted.
+pub(super) fn mirror_policies(route: &HttpRoute, context: Context<'_>) -> Vec<RequestMirrorPolicy> {
     let value = |percentage: &Option<Percent>| percentage.as_ref().map(|percentage| percentage.value);
-    let single = (&entry.mirror, value(&entry.mirror_percentage).or(entry.mirror_percent.map(f64::from)));
-    let listed = entry.mirrors.iter().map(|mirror| (&mirror.destination, value(&mirror.percentage)));
+    let single = (&route.mirror, value(&route.mirror_percentage).or(route.mirror_percent.map(f64::from)));
+    let listed = route.mirrors.iter().map(|mirror| (&mirror.destination, value(&mirror.percentage)));
     let all = listed.chain([single]).filter_map(|(to, percent)| Some((to.as_ref()?, percent.unwrap_or(100.0))));
     let policy = |(to, percent)| RequestMirrorPolicy {
         cluster: destination_cluster(Some(to), context),

@@ -173,7 +173,7 @@ impl MeshDescription {
         workloads.map(|(_, workload)| format!("{}/{}", host.namespace(), workload.service_account)).collect()
     }
 
-    /// Whether a workload of this service account can have served the host: no unless an endpoint may have that account.
+    /// Whether a workload of this service account can have served the host: no unless an endpoint may have it.
     /// A host without endpoints may just have lost its last one, whose report follows.
     pub fn may_serve(&self, host: &str, service_account: &str) -> bool {
         let Some(compiled) = self.compiled() else { return true };

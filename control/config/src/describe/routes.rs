@@ -97,7 +97,7 @@ impl Routes<'_> {
     }
 }
 
-/// The requests of an entry. Those of earlier entries never reach it.
+/// The requests of a route. Those of earlier routes never reach it.
 fn http_matches(route: &HttpRoute, index: usize) -> String {
     any_of(route.r#match.iter().map(http_match), "requests", index)
 }

@@ -7,7 +7,7 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 use super::Snapshot;
 
 /// The `HostGrant` that lets `host` issue `identity` to a workload: `NAMESPACE/NAME`.
-pub fn granting(snapshot: &Snapshot, host: &SpiffeId, identity: &SpiffeId) -> Option<String> {
+pub fn host_grant_name(snapshot: &Snapshot, host: &SpiffeId, identity: &SpiffeId) -> Option<String> {
     let name = host.host().filter(|_| host.trust_domain() == identity.trust_domain())?;
     let (namespace, account) = identity.service_account()?;
     grant_of(snapshot, name, namespace.as_str(), account.as_str()).map(|_| format!("{namespace}/{name}"))
@@ -30,7 +30,7 @@ pub struct ResolvedEntry {
 }
 
 /// The entries whose identities this proxy may issue, the oldest first.
-pub fn registered(snapshot: &Snapshot, proxy: &SpiffeId) -> Vec<ResolvedEntry> {
+pub fn registration_entries_for(snapshot: &Snapshot, proxy: &SpiffeId) -> Vec<ResolvedEntry> {
     let entries = snapshot.oldest_first::<RegistrationEntry>().into_iter().filter(|(_, entry)| entry.is_for(proxy));
     let read = entries.filter_map(|(stored, entry)| {
         let id = stored.id();
@@ -49,7 +49,7 @@ pub fn registered(snapshot: &Snapshot, proxy: &SpiffeId) -> Vec<ResolvedEntry> {
 mod grant_tests {
     use types::{HOSTS_NAMESPACE, SpiffeId};
 
-    use super::granting;
+    use super::host_grant_name;
     use crate::testing::{errors, mesh};
 
     fn grant(namespace: &str, accounts: &str) -> String {
@@ -72,7 +72,7 @@ mod grant_tests {
             ("a/ns/default/sa/vm", "a/ns/default/sa/shop", None),
         ] {
             let id = |path| SpiffeId::parse(&format!("spiffe://{path}")).expect("valid");
-            assert_eq!(granting(&mesh, &id(host), &id(identity)).as_deref(), expected, "{host} {identity}");
+            assert_eq!(host_grant_name(&mesh, &id(host), &id(identity)).as_deref(), expected, "{host} {identity}");
         }
         assert_eq!(errors(&mesh, &grant(HOSTS_NAMESPACE, "'*'"))[0].field, "metadata.namespace");
     }
@@ -81,7 +81,7 @@ mod grant_tests {
 mod entry_tests {
     use types::SpiffeId;
 
-    use super::registered;
+    use super::registration_entries_for;
     use crate::testing::{errors, mesh};
 
     fn entry(spec: &str) -> String {
@@ -116,7 +116,10 @@ mod entry_tests {
         let mesh = mesh(&entry("serviceAccount: db, selectors: ['unix:uid:70'], proxies: [default/host]"));
         let of = |proxy: &str| {
             let proxy = SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{proxy}")).expect("valid");
-            registered(&mesh, &proxy).into_iter().map(|one| (one.name, one.identity.to_string())).collect::<Vec<_>>()
+            registration_entries_for(&mesh, &proxy)
+                .into_iter()
+                .map(|one| (one.name, one.identity.to_string()))
+                .collect::<Vec<_>>()
         };
         assert_eq!(of("host"), [("default/db".to_owned(), "spiffe://cluster.local/ns/default/sa/db".to_owned())]);
         assert_eq!(of("other"), []);

@@ -34,7 +34,7 @@ mod visibility;
 mod workload_groups;
 
 pub(crate) use endpoints::{service_of, without_selector};
-pub use identities::{ResolvedEntry, grant_of, granting, registered};
+pub use identities::{ResolvedEntry, grant_of, host_grant_name, registration_entries_for};
 pub use indexed::Mesh;
 pub use named_objects::named_objects;
 pub(crate) use ordered_map::OrderedMap;

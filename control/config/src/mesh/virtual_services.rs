@@ -11,7 +11,7 @@ use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
 use bound::bind;
 
 pub(crate) use bound::{BoundVirtualService, bound_to, gateway_name};
-pub(crate) use delegates::{delegated_entries, merged_entries};
+pub(crate) use delegates::{delegated_routes, merged_routes};
 
 /// The virtual services of a snapshot.
 #[derive(Clone, Debug, Default)]

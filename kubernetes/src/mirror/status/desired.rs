@@ -36,7 +36,7 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
     HTTPRouteRetryConnectionError HTTPRouteSchemeRedirect ListenerSet ReferenceGrant TCPRoute TLSRoute TLSRouteModeMixed \
     TLSRouteModeTerminate";
 
-/// What one round has to write.
+/// What one reconciliation has to write.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) writes: Vec<Write>,
@@ -78,7 +78,7 @@ impl Plan {
                 plan.awaits_proxies |= !subject.add_programmed(&mut ours, revision <= acknowledged);
                 ours
             } else {
-                // A change of a `WorkloadEntry` does not start a round.
+                // A change of a `WorkloadEntry` does not start a reconciliation.
                 plan.is_pending |= kind == Kind::WorkloadEntry;
                 continue;
             };

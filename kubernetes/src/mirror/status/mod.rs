@@ -43,7 +43,7 @@ use crate::{
     names::FIELD_MANAGER,
 };
 
-/// A round waits this long for more changes, and for the acknowledgements of proxies.
+/// A reconciliation waits this long for more changes, and for the acknowledgements of proxies.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The backoff while a proxy has not acknowledged a change, or a write has failed.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
@@ -70,7 +70,7 @@ struct LastWrite {
     resource_versions: [String; 2],
 }
 
-/// Writes a round whenever the configuration has changed, or `changed` is notified.
+/// Reconciles whenever the configuration has changed, or `changed` is notified.
 pub(super) async fn run(
     context: &Context,
     state: &Mutex<State>,
@@ -111,7 +111,7 @@ pub(super) async fn run(
             .map(|view| StatusView { deploy_failures: failures.borrow_and_update().clone(), ..view });
         let Some((compiled, view)) = compiled.zip(view) else { continue };
         snapshot = Some(compiled.snapshot.clone());
-        if !writer.round(compiled, Arc::new(view)).await {
+        if !writer.reconcile(compiled, Arc::new(view)).await {
             retry_at = Some(Instant::now() + backoff.next_delay());
         }
     }
@@ -131,7 +131,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     /// Returns whether nothing is left to wait for, or to try again.
-    async fn round(&mut self, compiled: Arc<CompiledMesh>, view: Arc<StatusView>) -> bool {
+    async fn reconcile(&mut self, compiled: Arc<CompiledMesh>, view: Arc<StatusView>) -> bool {
         let Some(mut plan) = make_plan(compiled.clone(), view.clone(), self.acknowledged).await else { return false };
         if plan.awaits_proxies && self.query_proxies(compiled.revision().get(), &view.proxies).await {
             let Some(newer) = make_plan(compiled, view, self.acknowledged).await else { return false };

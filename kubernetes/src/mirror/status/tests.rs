@@ -1,4 +1,4 @@
-//! The status that a round writes.
+//! The status that a reconciliation writes.
 
 use config::GATEWAY_CONTROLLER;
 use resources::{Kind, StoredResource, kinds::gateway_api::GATEWAY_LABEL};
@@ -11,8 +11,8 @@ use crate::mirror::{
     tests::{listed, object, pod, resource, update},
 };
 
-/// A round once `objects` are compiled at revision 1.
-fn round(objects: &[(Source, &Value)], acknowledged: i64, now: &str) -> Plan {
+/// A reconciliation once `objects` are compiled at revision 1.
+fn reconcile(objects: &[(Source, &Value)], acknowledged: i64, now: &str) -> Plan {
     let mut state = listed();
     let mut snapshot = Snapshot::empty(Revision::FIRST);
     for &(source, object) in objects {
@@ -38,17 +38,17 @@ fn a_policy_is_programmed_once_acknowledged_and_then_never_written() {
     let source = Source::Kind(Kind::PeerAuthentication);
     let mut policy = object("a", &json!({"mtls": {"mode": "STRICT"}}));
     policy["status"] = json!({"conditions": [{"type": "Foreign", "status": "True"}]});
-    let mut pending = round(&[(source, &policy)], 0, "first");
+    let mut pending = reconcile(&[(source, &policy)], 0, "first");
     assert!(pending.awaits_proxies);
     policy["status"] = pending.writes.remove(0).merged;
     assert_eq!(condition(&policy["status"], "Programmed")["reason"], "Pending");
 
-    policy["status"] = round(&[(source, &policy)], 1, "second").writes.remove(0).merged;
+    policy["status"] = reconcile(&[(source, &policy)], 1, "second").writes.remove(0).merged;
     let since = |kind| condition(&policy["status"], kind)["lastTransitionTime"].as_str();
     assert_eq!(["Accepted", "Programmed", "Foreign"].map(since), [Some("first"), Some("second"), None]);
 
     policy["status"]["conditions"].as_array_mut().unwrap().reverse();
-    let idle = round(&[(source, &policy)], 0, "third");
+    let idle = reconcile(&[(source, &policy)], 0, "third");
     assert!(idle.writes.is_empty() && !idle.is_pending, "{idle:?}");
 }
 
@@ -59,7 +59,7 @@ fn other_controllers_keep_their_gateways_and_their_entries() {
     route["status"] = json!({"parents": [foreign]});
     let ours = gateway("ours", "meshstore");
     let theirs = gateway("theirs", "istio");
-    let plan = round(&[(GATEWAY, &ours), (GATEWAY, &theirs), (Source::Kind(Kind::HttpRoute), &route)], 0, "");
+    let plan = reconcile(&[(GATEWAY, &ours), (GATEWAY, &theirs), (Source::Kind(Kind::HttpRoute), &route)], 0, "");
     let names: Vec<_> = plan.writes.iter().map(|write| write.name.name.as_str()).collect();
     assert_eq!(names, ["ours", "r"]);
     let parents = items(&plan.writes[1].merged["parents"]);
@@ -85,8 +85,8 @@ fn a_gateway_is_programmed_with_its_address_and_a_ready_pod() {
     ] {
         edge["spec"]["addresses"] = json!([{"type": "IPAddress", "value": address}]);
         let objects = [(GATEWAY, &edge), (Source::Kind(Kind::Service), &service), (Source::Pod, &proxy)];
-        let status = round(&objects[..count], 1, "").writes.remove(0).merged;
-        assert_eq!(round(&objects[..count], 0, "").awaits_proxies, reason == "Programmed");
+        let status = reconcile(&objects[..count], 1, "").writes.remove(0).merged;
+        assert_eq!(reconcile(&objects[..count], 0, "").awaits_proxies, reason == "Programmed");
         assert_eq!(condition(&status, "Programmed")["reason"], reason);
         assert_eq!(items(&status["addresses"]).len(), usize::from(count > 1));
     }
@@ -94,7 +94,7 @@ fn a_gateway_is_programmed_with_its_address_and_a_ready_pod() {
 
 #[test]
 fn a_refusal_is_a_condition_and_an_event() {
-    let plan = round(&[(Source::Kind(Kind::DestinationRule), &object("a", &json!({"hots": "a"})))], 0, "");
+    let plan = reconcile(&[(Source::Kind(Kind::DestinationRule), &object("a", &json!({"hots": "a"})))], 0, "");
     let accepted = condition(&plan.writes[0].merged, "Accepted");
     assert!(accepted["message"].as_str().unwrap().contains("hots"), "{accepted}");
     assert_eq!(plan.events.len(), 1);

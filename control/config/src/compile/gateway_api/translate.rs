@@ -1,7 +1,7 @@
-//! Translates a rule to entries of a virtual service. That way, one compiler makes the routes of both APIs.
+//! Translates a rule to routes of a virtual service. That way, one compiler makes Envoy's routes for both APIs.
 //!
-//! - A rule whose backends differ only in their weights becomes one entry with several destinations.
-//! - Otherwise each backend gets an entry of its own, for its share of the requests. So a backend can have any filter, and the
+//! - A rule whose backends differ only in their weights becomes one route with several destinations.
+//! - Otherwise each backend gets a route of its own, for its share of the requests. So a backend can have any filter, and the
 //!   share of an invalid backend fails alone.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use resources::{
         },
         virtual_service::{
             CorsPolicy, HeaderOperations, HttpDirectResponse, HttpMatchRequest, HttpMirror, HttpRedirect, HttpRetry,
-            HttpRewrite, HttpRoute as HttpEntry, HttpRouteDestination, RegexRewrite, UnmatchedPreflights,
+            HttpRewrite, HttpRoute as IstioRoute, HttpRouteDestination, RegexRewrite, UnmatchedPreflights,
         },
     },
 };
@@ -24,9 +24,9 @@ use crate::{compile::routes::RETRY_ON, mesh::gateway_api::Resolver};
 
 const MILLION: u64 = 1_000_000;
 
-/// An entry of a virtual service, with one match.
-pub(super) struct RouteEntry {
-    pub(super) http: HttpEntry,
+/// A route of a virtual service, with one match.
+pub(super) struct TranslatedRoute {
+    pub(super) http: IstioRoute,
     pub(super) rank: Precedence,
     /// The numerator, per million, of the route's `runtime_fraction`. Envoy uses one random value per request, so it is
     /// cumulative. `None` means all.
@@ -63,18 +63,18 @@ struct BackendShare<'a> {
 }
 
 impl<'a> Translation<'a> {
-    pub(super) fn entries(&self) -> Vec<RouteEntry> {
+    pub(super) fn routes(&self) -> Vec<TranslatedRoute> {
         let shares = self.shares();
         let attachment_point = self.listener_context.attachment_point;
         let backends = self.rule.backends.iter();
         let revoked_hosts: Vec<_> =
             backends.filter_map(|backend| self.resolver.revoked_host(self.route, backend, attachment_point)).collect();
-        let mut entries = Vec::new();
+        let mut routes = Vec::new();
         for matched in &self.rule.matches {
             for alternative in matched.alternatives() {
                 for share in &shares {
-                    let variants = self.with_redirect_port(self.entry(&alternative, share));
-                    entries.extend(variants.into_iter().map(|http| RouteEntry {
+                    let variants = self.with_redirect_port(self.istio_route(&alternative, share));
+                    routes.extend(variants.into_iter().map(|http| TranslatedRoute {
                         http,
                         rank: matched.rank,
                         runtime_fraction: share.runtime_fraction,
@@ -83,7 +83,7 @@ impl<'a> Translation<'a> {
                 }
             }
         }
-        entries
+        routes
     }
 
     fn shares(&self) -> Vec<BackendShare<'a>> {
@@ -112,8 +112,8 @@ impl<'a> Translation<'a> {
         Some(HttpRouteDestination { destination: Some(destination), weight: backend.weight, headers: None })
     }
 
-    fn entry(&self, matched: &HttpMatchRequest, share: &BackendShare<'_>) -> HttpEntry {
-        let mut entry = HttpEntry {
+    fn istio_route(&self, matched: &HttpMatchRequest, share: &BackendShare<'_>) -> IstioRoute {
+        let mut http = IstioRoute {
             name: self.name.clone(),
             r#match: vec![matched.clone()],
             route: share.destinations.clone(),
@@ -121,24 +121,23 @@ impl<'a> Translation<'a> {
         };
         let filters = || self.rule.filters.iter().chain(share.filters);
         for filter in filters() {
-            self.add_filter(&mut entry, filter, matched);
+            self.add_filter(&mut http, filter, matched);
         }
-        if filters().any(|filter| filter.extension_ref.is_some()) || entry.route.is_empty() && entry.redirect.is_none()
-        {
+        if filters().any(|filter| filter.extension_ref.is_some()) || http.route.is_empty() && http.redirect.is_none() {
             // A gRPC client maps status 503 to UNAVAILABLE.
             let status = if self.route.kind == Kind::GrpcRoute { 503 } else { 500 };
-            (entry.redirect, entry.direct_response) = (None, Some(HttpDirectResponse { status, body: None }));
+            (http.redirect, http.direct_response) = (None, Some(HttpDirectResponse { status, body: None }));
         }
-        entry
+        http
     }
 
-    /// An entry with the rule's timeouts and retries.
-    fn timing(&self) -> HttpEntry {
+    /// A route with the rule's timeouts and retries.
+    fn timing(&self) -> IstioRoute {
         let Rule { timeouts, retry, .. } = self.rule;
         let Some(retry) = retry.filter(|retry| retry.attempts != Some(0)) else {
             // At most one attempt reaches a backend, so its timeout is that of the request.
             let timeout = timeouts.backend_request.filter(|value| !value.0.is_zero()).or(timeouts.request);
-            return HttpEntry { timeout, retries: retry.map(|_| HttpRetry::default()), ..HttpEntry::default() };
+            return IstioRoute { timeout, retries: retry.map(|_| HttpRetry::default()), ..IstioRoute::default() };
         };
         let conditions =
             [RETRY_ON, "reset"].map(str::to_owned).into_iter().chain(retry.codes.iter().map(u32::to_string));
@@ -149,26 +148,26 @@ impl<'a> Translation<'a> {
             backoff: retry.backoff,
             ..HttpRetry::default()
         };
-        HttpEntry { timeout: timeouts.request, retries: Some(retries), ..HttpEntry::default() }
+        IstioRoute { timeout: timeouts.request, retries: Some(retries), ..IstioRoute::default() }
     }
 
-    fn add_filter(&self, entry: &mut HttpEntry, filter: &Filter, matched: &HttpMatchRequest) {
+    fn add_filter(&self, http: &mut IstioRoute, filter: &Filter, matched: &HttpMatchRequest) {
         if let Some(modifier) = &filter.request_header_modifier {
-            modify(entry.headers.get_or_insert_default().request.get_or_insert_default(), modifier);
+            modify(http.headers.get_or_insert_default().request.get_or_insert_default(), modifier);
         }
         if let Some(modifier) = &filter.response_header_modifier {
-            modify(entry.headers.get_or_insert_default().response.get_or_insert_default(), modifier);
+            modify(http.headers.get_or_insert_default().response.get_or_insert_default(), modifier);
         }
         if let Some(redirect) = &filter.request_redirect {
-            entry.redirect = Some(self.redirect(redirect, matched));
+            http.redirect = Some(self.redirect(redirect, matched));
         }
         if let Some(own) = &filter.url_rewrite {
-            rewrite(entry.rewrite.get_or_insert_default(), own, matched);
+            rewrite(http.rewrite.get_or_insert_default(), own, matched);
         }
         if let Some(cors) = &filter.cors {
-            entry.cors_policy = Some(cors_policy(cors));
+            http.cors_policy = Some(cors_policy(cors));
         }
-        entry.mirrors.extend(filter.request_mirror.as_ref().and_then(|mirror| self.mirror(mirror)));
+        http.mirrors.extend(filter.request_mirror.as_ref().and_then(|mirror| self.mirror(mirror)));
     }
 
     /// `None` if the backend is invalid. The request itself is served anyway.
@@ -191,21 +190,21 @@ impl<'a> Translation<'a> {
     }
 
     /// Omits the scheme's default port from a redirect. Envoy can replace the port of the request's host but not remove
-    /// it, so requests with a port keep an entry that names the new one.
-    fn with_redirect_port(&self, mut entry: HttpEntry) -> Vec<HttpEntry> {
+    /// it, so requests with a port keep a route that names the new one.
+    fn with_redirect_port(&self, mut http: IstioRoute) -> Vec<IstioRoute> {
         let has_default_port = |redirect: &&HttpRedirect| {
             let named = [Scheme::Http, Scheme::Https].into_iter().find(|scheme| scheme.name() == redirect.scheme);
             redirect.port == named.unwrap_or(self.listener_context.scheme).port()
         };
-        let Some(redirect) = entry.redirect.as_ref().filter(has_default_port) else { return vec![entry] };
-        let without_port = HttpEntry { redirect: Some(HttpRedirect { port: 0, ..redirect.clone() }), ..entry.clone() };
+        let Some(redirect) = http.redirect.as_ref().filter(has_default_port) else { return vec![http] };
+        let without_port = IstioRoute { redirect: Some(HttpRedirect { port: 0, ..redirect.clone() }), ..http.clone() };
         if !redirect.authority.is_empty() {
             return vec![without_port];
         }
-        for matched in &mut entry.r#match {
+        for matched in &mut http.r#match {
             matched.authority = Some(MatchType::Regex.of(".*:[0-9]+"));
         }
-        vec![entry, without_port]
+        vec![http, without_port]
     }
 }
 

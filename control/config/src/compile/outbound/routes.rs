@@ -1,4 +1,4 @@
-//! The routes of a sidecar that no `http` entry describes: CONNECT tunnels, blocked hosts, and matches on `:authority`.
+//! The routes of a sidecar other than `http` routes: CONNECT tunnels, blocked hosts, and matches on `:authority`.
 
 use proto::envoy::{
     config::route::v3::{
@@ -18,7 +18,7 @@ use crate::compile::{
     wire,
 };
 
-/// The tunnels of `tls` and `tcp` entries.
+/// The tunnels of `tls` and `tcp` routes.
 pub(super) fn tunnels(routes: Vec<ConnectionRoute>) -> Vec<Route> {
     let one = |ConnectionRoute { matcher, clusters }| {
         let routes = vec![tunnel(clusters)];

@@ -1,4 +1,4 @@
-//! Where the `tls` and `tcp` entries of a virtual service send the connections of a sidecar.
+//! Where the `tls` and `tcp` routes of a virtual service send the connections of a sidecar.
 
 use resources::{
     Subnet, covers,
@@ -42,18 +42,18 @@ pub(crate) fn connection_routes(
     context: Context<'_>,
 ) -> Vec<ConnectionRoute> {
     let mut found = Vec::new();
-    for entry in &service.tls {
-        let applying = entry.r#match.iter().filter(|matched| tls_match_applies(matched, context));
+    for route in &service.tls {
+        let applying = route.r#match.iter().filter(|matched| tls_match_applies(matched, context));
         let matchers = applying.flat_map(|matched| sni_matches(matched, host, addresses, context));
-        found.extend(matchers.map(|matcher| (matcher, &entry.route)));
+        found.extend(matchers.map(|matcher| (matcher, &route.route)));
     }
-    for entry in &service.tcp {
-        let applying = entry.r#match.iter().filter(|matched| tcp_match_applies(matched, context));
+    for route in &service.tcp {
+        let applying = route.r#match.iter().filter(|matched| tcp_match_applies(matched, context));
         let matchers = applying.flat_map(|matched| within(&matched.destination_subnets, addresses));
         found.extend(
             matchers
-                .chain(entry.r#match.is_empty().then_some(ConnectionMatch::Any))
-                .map(|matcher| (matcher, &entry.route)),
+                .chain(route.r#match.is_empty().then_some(ConnectionMatch::Any))
+                .map(|matcher| (matcher, &route.route)),
         );
     }
     if let Some(last) = found.iter().position(|(matcher, _)| *matcher == ConnectionMatch::Any) {

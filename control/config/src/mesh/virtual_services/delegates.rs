@@ -1,4 +1,4 @@
-//! Merges the entries of a delegate into the entry of its root.
+//! Merges the routes of a delegate into the route of its root.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +11,22 @@ use resources::{
 use super::bound::gateway_name;
 use crate::mesh::Snapshot;
 
-/// The entries that replace the root's `entry`.
-pub(crate) fn delegated_entries(
+/// The routes that replace the root's `route`.
+pub(crate) fn delegated_routes(
     delegate: &Delegate,
     snapshot: &Snapshot,
     root: &Id,
-    entry: &HttpRoute,
+    route: &HttpRoute,
 ) -> Vec<HttpRoute> {
-    merged_entries(delegate, snapshot, root, entry).unwrap_or_default().into_iter().flatten().collect()
+    merged_routes(delegate, snapshot, root, route).unwrap_or_default().into_iter().flatten().collect()
 }
 
-/// Each entry of the delegate, merged with the root's. `None` marks an omitted one.
-pub(crate) fn merged_entries(
+/// Each route of the delegate, merged with the root's. `None` marks an omitted one.
+pub(crate) fn merged_routes(
     delegate: &Delegate,
     snapshot: &Snapshot,
     root: &Id,
-    entry: &HttpRoute,
+    route: &HttpRoute,
 ) -> Result<Vec<Option<HttpRoute>>, DelegateError> {
     let id = delegate.id(root);
     let stored = snapshot.get(&id).ok_or(DelegateError::Missing)?;
@@ -38,7 +38,7 @@ pub(crate) fn merged_entries(
     if !visible(of_mesh_config.as_deref().unwrap_or(&service.export_to), &id.namespace, &root.namespace) {
         return Err(DelegateError::NotExported);
     }
-    let outer = with_full_names(entry, &root.namespace, &snapshot.domain);
+    let outer = with_full_names(route, &root.namespace, &snapshot.domain);
     Ok(service
         .http
         .iter()
@@ -57,16 +57,16 @@ pub(crate) enum DelegateError {
     NotExported,
 }
 
-/// The entry, with names of gateways and mirrors that are fully qualified.
-fn with_full_names(entry: &HttpRoute, namespace: &str, domain: &types::ClusterDomain) -> HttpRoute {
-    let mut entry = entry.clone();
-    for gateway in entry.r#match.iter_mut().flat_map(|matched| &mut matched.gateways) {
+/// The route, with names of gateways and mirrors that are fully qualified.
+fn with_full_names(route: &HttpRoute, namespace: &str, domain: &types::ClusterDomain) -> HttpRoute {
+    let mut route = route.clone();
+    for gateway in route.r#match.iter_mut().flat_map(|matched| &mut matched.gateways) {
         *gateway = gateway_name(gateway, namespace);
     }
-    for mirror in entry.mirrors.iter_mut().flat_map(|mirror| &mut mirror.destination).chain(&mut entry.mirror) {
+    for mirror in route.mirrors.iter_mut().flat_map(|mirror| &mut mirror.destination).chain(&mut route.mirror) {
         mirror.host = domain.fqdn(&mirror.host, namespace);
     }
-    entry
+    route
 }
 
 fn merge(outer: HttpRoute, inner: HttpRoute) -> Option<HttpRoute> {

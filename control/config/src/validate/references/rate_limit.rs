@@ -13,7 +13,7 @@ use resources::{
 };
 
 use super::References;
-use crate::mesh::{Snapshot, policies::service_selector, virtual_services::delegated_entries};
+use crate::mesh::{Snapshot, policies::service_selector, virtual_services::delegated_routes};
 
 pub(super) fn check(limit: &RateLimit, id: &Id, snapshot: &Snapshot, references: &mut References) {
     let by = |wanted: &str| limit.by.iter().position(|name| name == wanted).map(|index| format!("spec.by[{index}]"));
@@ -69,12 +69,12 @@ fn check_routes(limit: &RateLimit, id: &Id, known: &[String], references: &mut R
 fn route_names(snapshot: &Snapshot) -> Vec<String> {
     let mut names = Vec::new();
     for (stored, service) in snapshot.all::<VirtualService>().filter(|(_, service)| !service.gateways.is_empty()) {
-        for entry in &service.http {
-            match &entry.delegate {
+        for route in &service.http {
+            match &route.delegate {
                 Some(to) => {
-                    names.extend(delegated_entries(to, snapshot, stored.id(), entry).iter().flat_map(entry_names));
+                    names.extend(delegated_routes(to, snapshot, stored.id(), route).iter().flat_map(envoy_route_names));
                 }
-                None => names.extend(entry_names(entry)),
+                None => names.extend(envoy_route_names(route)),
             }
         }
     }
@@ -86,9 +86,9 @@ fn route_names(snapshot: &Snapshot) -> Vec<String> {
     names
 }
 
-fn entry_names(entry: &virtual_service::HttpRoute) -> Vec<String> {
-    let matches = entry.r#match.iter().map(Some).chain([None]);
-    matches.map(|matched| entry.route_name(matched)).collect()
+fn envoy_route_names(route: &virtual_service::HttpRoute) -> Vec<String> {
+    let matches = route.r#match.iter().map(Some).chain([None]);
+    matches.map(|matched| route.route_name(matched)).collect()
 }
 
 #[cfg(test)]

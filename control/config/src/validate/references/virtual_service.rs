@@ -11,7 +11,7 @@ use resources::{
 use super::{References, destination};
 use crate::mesh::{
     Mesh, Port, Snapshot,
-    virtual_services::{gateway_name, merged_entries},
+    virtual_services::{gateway_name, merged_routes},
 };
 
 pub(super) fn check(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
@@ -178,22 +178,22 @@ fn check_sidecar_hosts(id: &Id, service: &VirtualService, mesh: &Mesh, reference
     }
 }
 
-/// Warns of entries that have no effect. They are no errors, since different teams apply root and delegate.
+/// Warns of routes that have no effect. They are no errors, since different teams apply root and delegate.
 pub(super) fn check_delegate(
     delegate: &Delegate,
     snapshot: &Snapshot,
     root: &Id,
-    (at, entry): (usize, &HttpRoute),
+    (at, route): (usize, &HttpRoute),
     references: &mut References,
 ) {
     let id = delegate.id(root);
-    match merged_entries(delegate, snapshot, root, entry) {
+    match merged_routes(delegate, snapshot, root, route) {
         Err(reason) => {
-            let message = format!("this entry has no effect: {id} {reason}");
+            let message = format!("this route has no effect: {id} {reason}");
             references.unresolved(None, root, format_args!("spec.http[{at}].delegate"), message, "");
         }
-        Ok(entries) => {
-            for (index, _) in entries.iter().enumerate().filter(|(_, merged)| merged.is_none()) {
+        Ok(routes) => {
+            for (index, _) in routes.iter().enumerate().filter(|(_, merged)| merged.is_none()) {
                 let message =
                     format!("this route is skipped: it matches more than spec.http[{at}] of {root} delegates");
                 let suggestion = "use an exact match or a longer prefix within the root's match";
