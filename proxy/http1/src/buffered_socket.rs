@@ -172,7 +172,7 @@ mod tests {
             let read = poll_fn(|cx| {
                 assert_eq!(ready!(socket.poll_fill(cx)).unwrap(), bytes);
                 let mut spend = || coop::poll_proceed(cx).map(|unit| unit.made_progress()).is_ready();
-                Poll::Ready((0..).take_while(|_| spend()).count())
+                Poll::Ready((0..1000).take_while(|_| spend()).count())
             });
             tokio::task::yield_now().await;
             units_left.push(read.await);

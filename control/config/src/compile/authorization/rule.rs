@@ -57,7 +57,7 @@ pub(crate) fn rule_conditions(rule: &Rule, namespace: &str, port: Port<'_>, allo
     for when in &rule.when {
         match context.condition(when) {
             Some(Either::Left(caller)) => {
-                callers.push(vec![context.scope_to_trust_domains(caller, &sources, rule, allows)])
+                callers.push(vec![context.scope_to_trust_domains(caller, &sources, rule, allows)]);
             }
             Some(Either::Right(request)) => requests.push(vec![request]),
             // Validation rejects such a key.
