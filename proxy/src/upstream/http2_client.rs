@@ -112,20 +112,21 @@ impl Client {
         self.unfinished.fetch_sub(1, Relaxed);
     }
 
-    /// Whether the connection accepts another request. One whose grown windows cannot cover a further stream is drained.
+    /// Whether the connection accepts another request.
     pub(super) fn is_reusable(&self) -> bool {
-        let streams = self.streams.load(Relaxed);
-        let cancelled = self.unfinished.load(Relaxed).saturating_sub(streams);
-        cancelled < CANCELLED_MAX
-            && !self.meter.is_unresponsive(PING_INTERVAL)
-            && self.open_sender().is_some()
-            && self.meter.cover_streams(streams as usize + 1)
+        let cancelled = self.unfinished.load(Relaxed).saturating_sub(self.streams.load(Relaxed));
+        cancelled < CANCELLED_MAX && !self.meter.is_unresponsive(PING_INTERVAL) && self.open_sender().is_some()
     }
 
-    /// Whether another stream is within `streams_max`, and within the endpoint's limit.
+    /// Whether another stream is within `streams_max`, the endpoint's limit, and the connection's window.
     pub(super) fn has_capacity(&self, streams_max: u32) -> bool {
         let streams = self.streams.load(Relaxed);
-        streams < streams_max && (streams as usize) < self.sender.current_max_send_streams()
+        streams < streams_max && (streams as usize) < self.sender.current_max_send_streams() && self.has_window()
+    }
+
+    /// Whether the connection's receive window covers another stream. It may not, once the windows of streams have grown.
+    pub(super) fn has_window(&self) -> bool {
+        self.meter.cover_streams(self.streams.load(Relaxed) as usize + 1)
     }
 
     /// A sender without a waiting stream of its own is ready, unless the connection is closing.

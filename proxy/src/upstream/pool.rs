@@ -338,7 +338,9 @@ impl Endpoint {
             // As in Envoy, each worker may always open one connection, even beyond the circuit breaker's limit.
             // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
             // An HTTP/2 connection that a certificate or a GOAWAY has draining does not count: its streams may last for hours.
-            let has_h2 = || pool.state.lock().h2.iter().any(|one| one.source == source && one.is_usable(connector));
+            // Nor does one whose grown windows allow only a few streams.
+            let counts = |one: &Arc<H2>| one.source == source && one.is_usable(connector) && one.client.has_window();
+            let has_h2 = || pool.state.lock().h2.iter().any(counts);
             let first =
                 pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !connector.limits_reuse() && !has_h2());
             let permit = match breakers.acquire(BreakerResource::Connections, thresholds.connections) {
