@@ -235,7 +235,7 @@ pub enum Caller {
     Svid(SpiffeId),
     /// A renewing workload, with the serial number of its certificate. The new certificate allows the same labels.
     Certificate(SpiffeId, [u8; 16]),
-    /// The member itself, for its own certificate or the first administrator's.
+    /// The member itself, for its own certificate or the first administrator's. In older clusters, also an administrator.
     Internal,
     /// An administrator, authenticated by mTLS, who requests a certificate for a workload or for another administrator.
     Administrator(SpiffeId),

@@ -223,7 +223,7 @@ impl Credentials {
         self.watch_chain(chain, roots)
     }
 
-    /// Signals the revocation of the certificate of this trust domain with this serial number and root.
+    /// Signals the revocation of the certificate of this trust domain with this serial number, or the removal of its root.
     pub fn watch_revocation_of(&self, trust_domain: &TrustDomain, serial: [u8; 16], root: RootId) -> RevocationWatch {
         self.watch(trust_domain, serial, vec![root])
     }

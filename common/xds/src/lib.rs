@@ -3,7 +3,7 @@
 //! Owns: what each resource means, and every decision that needs nothing but the configuration and the request.
 //! In:   xDS resources, from the proxy's ADS client or from the control plane's compiler.
 //! Out:  compiled clusters, endpoints, listeners, route tables and secrets for the proxy; [`evaluate_request`],
-//! [`check_log_format`] and       [`check_expression`] for the control plane.
+//! [`check_log_format`] and [`check_expression`] for the control plane.
 //!
 //! - A resource is accepted as a whole or rejected with a reason. A setting that the proxy does not support is rejected
 //!   by name, never ignored.

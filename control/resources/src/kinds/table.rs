@@ -40,7 +40,7 @@ macro_rules! kinds {
                 match self { $(Self::$kind => $kind::HAS_REFERENCES,)* }
             }
 
-            /// Whether its resources come from other clusters or a CA.
+            /// Whether its resources come from other clusters, a CA or the control plane itself.
             pub fn is_system_managed(self) -> bool {
                 match self { $(Self::$kind => $kind::IS_SYSTEM_MANAGED,)* }
             }
