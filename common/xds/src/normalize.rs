@@ -118,12 +118,14 @@ pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed
     if origin && matches!(path, Cow::Borrowed(same) if same.len() == parts.uri.path().len()) {
         return Ok(());
     }
-    if let (Cow::Borrowed(_), Some(target)) = (&path, parts.uri.path_and_query())
-        && target.as_str().starts_with('/')
-    {
-        // As for nearly every request over HTTP/2, only the scheme and the authority have to be removed.
-        parts.uri = target.clone().into();
-        return Ok(());
+    if let (Cow::Borrowed(_), Some(target)) = (&path, parts.uri.path_and_query()) {
+        // As for nearly every request over HTTP/2, only the scheme and the authority have to be removed. Without them, an
+        // empty path no longer reads as `/`.
+        let relative = Uri::from(target.clone());
+        if target.as_str().starts_with('/') && relative.path().starts_with('/') {
+            parts.uri = relative;
+            return Ok(());
+        }
     }
     let is_changed = matches!(&path, Cow::Owned(path) if path != parts.uri.path());
     let target = match parts.uri.query() {
@@ -436,6 +438,11 @@ mod tests {
         assert_eq!(run(Request::get("/").header(HOST, "a").header(HOST, "a")), Err(Malformed::Host));
         let absolute = run(Request::get("http://Details:9080/x?y").header(HOST, "proxy"));
         assert_eq!(absolute, Ok(("details:9080".to_owned(), "/x?y".to_owned())));
+        for (target, expected) in [("http://a", "/"), ("http://a#", "/"), ("http://a?x", "/?x")] {
+            let (mut parts, ()) = Request::get(target).body(()).expect("a request").into_parts();
+            assert_eq!(normalize(&mut parts, RULES), Ok(()));
+            assert_eq!((parts.uri.path(), parts.uri.to_string().as_str()), ("/", expected), "{target}");
+        }
         let h2 = Request::get("http://a/").version(http::Version::HTTP_2).header(HOST, "b");
         assert_eq!(run(h2), Err(Malformed::Host));
         assert_eq!(run(Request::connect("A:443").header(HOST, "a")), Ok(("a:443".to_owned(), "A:443".to_owned())));
