@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the dependencies against RustSec's advisories: scripts/advisories.sh CARGO_DENY
 #
-# The database is fetched, unless ADVISORY_DB names a directory with a copy of it. Without either, the check is skipped by name.
+# The database is fetched, unless ADVISORY_DB names a directory with a copy of it. Without either, the check is skipped with a message.
 set -euo pipefail
 
 readonly cargo_deny=$1

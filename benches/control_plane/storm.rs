@@ -1,6 +1,6 @@
 //! A reconnect storm: a follower of three members is killed, and starts again once its proxies have failed over.
 //!
-//! The members have their default limits. The proxies choose, ping and leave members by the agent's own code, and keep a
+//! The members have their default limits. The proxies choose a member, ping it and fail over by the agent's own code, and keep a
 //! registration. They send no telemetry.
 
 use std::{

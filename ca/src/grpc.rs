@@ -301,7 +301,7 @@ fn requested_ttl(seconds: i64) -> Result<Option<Duration>, Status> {
 
 /// The identity in the connection's client certificate, which may have expired since the connection was opened.
 fn peer_id(peer: &PeerInfo) -> Result<Option<SpiffeId>, Status> {
-    if peer.not_after.is_some_and(|end| end <= SystemTime::now()) {
+    if peer.not_after.is_some_and(|not_after| not_after <= SystemTime::now()) {
         return Err(Status::unauthenticated(
             "the certificate of this connection has expired: connect with a valid one, or use a new join token",
         ));

@@ -131,7 +131,7 @@ pub(crate) fn ca_tbs(certificate: &CaCertificate<'_>) -> Vec<u8> {
     if certificate.tier == CaTier::Issuing {
         extensions.push(authority_key_id(certificate.root_key));
     }
-    extensions.push(trust_domain_name(certificate.trust_domain));
+    extensions.push(trust_domain_san(certificate.trust_domain));
     let names = IssuerAndSubject {
         issuer: &IssuerFields::generated(CaTier::Root, certificate.root_key),
         subject: &ca_name(certificate.tier, certificate.subject_key),
@@ -149,14 +149,14 @@ pub(crate) fn anchor_tbs(
     validity: (Time, Time),
 ) -> Vec<u8> {
     let mut extensions = ca_extensions(CaTier::Issuing);
-    extensions.extend([subject_key_id(&ca.key_identifier), trust_domain_name(trust_domain)]);
+    extensions.extend([subject_key_id(&ca.key_identifier), trust_domain_san(trust_domain)]);
     tbs(serial, IssuerAndSubject { issuer: ca, subject: &ca.name }, validity, spki, &extensions)
 }
 
 /// The to-be-signed bytes of the request for a plugged-in CA's certificate. Source: RFC 2986, section 4.1.
 pub(crate) fn ca_request_tbs(spki: &[u8], key: &KeyId, trust_domain: &TrustDomain) -> Vec<u8> {
     let mut extensions = ca_extensions(CaTier::Issuing);
-    extensions.extend([subject_key_id(key), trust_domain_name(trust_domain)]);
+    extensions.extend([subject_key_id(key), trust_domain_san(trust_domain)]);
     let requested = der::sequence(&[der::oid(EXTENSION_REQUEST), der::set(&der::sequence(&extensions))]);
     der::sequence(&[
         der::integer(&[0]),
@@ -174,23 +174,23 @@ fn ca_extensions(tier: CaTier) -> Vec<Vec<u8>> {
     vec![key_usage(CERTIFICATE_SIGNING), extension(BASIC_CONSTRAINTS, true, &der::sequence(&constraints))]
 }
 
-fn trust_domain_name(trust_domain: &TrustDomain) -> Vec<u8> {
+fn trust_domain_san(trust_domain: &TrustDomain) -> Vec<u8> {
     extension(SUBJECT_ALT_NAME, false, &der::sequence(&[uri(&format!("spiffe://{trust_domain}"))]))
 }
 
 /// A CA's subject name. It contains the key's identifier, so that verifiers find the issuer by name alone.
 fn ca_name(tier: CaTier, key: &KeyId) -> Vec<u8> {
-    let title = match tier {
+    let common_name = match tier {
         CaTier::Root => "meshstore root",
         CaTier::Issuing => tls::ISSUING_CA_NAME,
     };
-    name(title, key)
+    name(common_name, key)
 }
 
-fn name(title: &str, key: &KeyId) -> Vec<u8> {
+fn name(common_name: &str, key: &KeyId) -> Vec<u8> {
     let attribute = |kind, value| der::set(&der::sequence(&[der::oid(kind), value]));
     der::sequence(&[
-        attribute(COMMON_NAME, der::utf8_string(title)),
+        attribute(COMMON_NAME, der::utf8_string(common_name)),
         attribute(SERIAL_NUMBER, der::printable_string(&const_hex::encode(key))),
     ])
 }

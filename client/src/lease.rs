@@ -72,7 +72,7 @@ fn lease_id(value: i64) -> Result<LeaseId, ClientError> {
 }
 
 impl Client {
-    /// Creates a lease. `ttl`: whole seconds, at most 9,000,000,000. The server raises short ones. `id`: `None` lets
+    /// Creates a lease. `ttl`: whole seconds, at most 9,000,000,000. The server has a minimum TTL. `id`: `None` lets
     /// the server choose. Source: etcd v3 `Lease.LeaseGrant`.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! A client for etcd v3 and for the mesh API, over the network or within one process.
+//! A client for etcd v3 and for the mesh API, over the network or in-process.
 //!
 //! Owns: endpoint failover, retries, the login, and the position of watches.
 //!
@@ -99,7 +99,7 @@ impl Client {
         Ok(Self { transport: Transport::network(config)?, campaigns: Arc::default() })
     }
 
-    /// Creates a client with its own network, such as a simulated one. `dial` creates a lazy and reconnecting channel
+    /// Creates a client with a custom dialer, as for a simulated network. `dial` creates a lazy and reconnecting channel
     /// to an endpoint. Connect timeout, TLS and keepalive are up to `dial`.
     ///
     /// # Errors

@@ -39,7 +39,7 @@ pub struct StatusResponse {
 pub enum AlarmKind {
     /// A member has no disk space left, or its quota is exceeded.
     NoSpace,
-    /// A member has other data than the others.
+    /// A member's data is inconsistent with that of the others.
     Corrupt,
     /// A type that this client does not know.
     Unknown(i32),

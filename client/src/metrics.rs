@@ -12,12 +12,12 @@ impl Client {
     /// The metrics of the first endpoint in Prometheus' text format.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] if it cannot be reached or has no metrics, `Config` for a client within one
-    /// process.
+    /// [`ClientError::Unavailable`] if it cannot be reached or has no metrics, `Config` for an in-process
+    /// client.
     pub async fn metrics(&self) -> Result<String, ClientError> {
         let source = self.transport.metrics_source();
         let (http, url) =
-            source.ok_or_else(|| ClientError::Config("a client within one process has no metrics".to_owned()))?;
+            source.ok_or_else(|| ClientError::Config("an in-process client has no metrics".to_owned()))?;
         let failed = |error: String| ClientError::Unavailable { text: format!("{url}: {error}") };
         let request = Request::get(url).body(Bytes::new()).map_err(|error| failed(error.to_string()))?;
         let limit = self.transport.request_timeout();

@@ -156,7 +156,7 @@ impl Transport {
         }
     }
 
-    /// The metrics of the first endpoint. `None` within one process.
+    /// The metrics of the first endpoint. `None` for an in-process client.
     pub(crate) fn metrics_source(&self) -> Option<&(HttpClient, String)> {
         self.shared.endpoints.first().and_then(|endpoint| endpoint.metrics.as_ref())
     }

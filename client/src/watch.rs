@@ -135,17 +135,17 @@ pub struct WatchBatch {
 /// It ends after an error. That is [`ClientError::Compacted`] if the next revision is compacted, or an error that any
 /// endpoint would return, such as [`ClientError::Denied`].
 #[derive(derive_more::Debug)]
-#[debug("Watch {{ since: {since:?}, .. }}")]
+#[debug("Watch {{ start_revision: {start_revision:?}, .. }}")]
 pub struct Watch {
-    since: Revision,
+    start_revision: Revision,
     progress: ProgressRequester,
     batches: Pin<Box<dyn Stream<Item = Result<WatchBatch, ClientError>> + Send>>,
 }
 
 impl Watch {
     /// The first revision of the watch: [`WatchOptions::start`], else the first after its creation.
-    pub fn since(&self) -> Revision {
-        self.since
+    pub fn start_revision(&self) -> Revision {
+        self.start_revision
     }
 
     /// A handle to request progress notifications.
@@ -211,12 +211,12 @@ impl Client {
         };
         let progress = cursor.progress.clone();
         let deadline = Instant::now() + self.transport.request_timeout();
-        let (connection, since) = cursor.connect(Some(deadline)).await?;
+        let (connection, start_revision) = cursor.connect(Some(deadline)).await?;
         let batches = stream::try_unfold((cursor, Some(connection)), |(mut cursor, connection)| async move {
             let (batch, connection) = cursor.next_batch(connection).await?;
             Ok(Some((batch, (cursor, connection))))
         });
-        Ok(Watch { since, progress, batches: Box::pin(batches) })
+        Ok(Watch { start_revision, progress, batches: Box::pin(batches) })
     }
 }
 
@@ -328,10 +328,10 @@ impl Cursor {
         let opened = timeout(self.transport.request_timeout(), open).await;
         let opened = opened.unwrap_or_else(|_| Err(Status::unavailable("no response to a watch")));
         let (responses, created) = opened.map_err(WatchFailure::of)?;
-        let since = self.created(&created)?;
+        let start_revision = self.created(&created)?;
         self.progress.connected(requests);
         let connection = Connection { responses, partial: Vec::new(), opened: Instant::now() };
-        Ok((connection, since))
+        Ok((connection, start_revision))
     }
 
     fn create_request(&self) -> pb::WatchRequest {
@@ -361,15 +361,15 @@ impl Cursor {
         if !response.created {
             return Err(WatchFailure::Watch(ClientError::Protocol("a response to a watch that is not created")));
         }
-        let since = match self.next {
+        let start_revision = match self.next {
             Some(next) => next,
             None => Header::from_wire(response.header)
                 .1
                 .ok_or(WatchFailure::Watch(ClientError::Protocol("a created watch without a revision")))?
                 .next(),
         };
-        self.next = Some(since);
-        Ok(since)
+        self.next = Some(start_revision);
+        Ok(start_revision)
     }
 
     /// Receives responses until a batch is complete.

@@ -73,7 +73,7 @@ async fn a_dropped_keep_alive_stops_renewing() {
 }
 
 #[tokio::test]
-async fn an_unknown_lease_is_not_kept() {
+async fn an_unknown_lease_is_not_kept_alive() {
     let client = Client::in_process(Fake::new().routes());
     assert!(client.lease_keep_alive(lease()).await.is_err());
 }

@@ -47,7 +47,7 @@ async fn a_watch_without_a_start_revision_sees_later_events() {
     let fake = Fake::new();
     fake.write(&["before"]);
     let mut watch = watch_from(&Client::in_process(fake.routes()), None).await;
-    assert_eq!(watch.since().get(), 3);
+    assert_eq!(watch.start_revision().get(), 3);
     fake.write(&["a"]);
     fake.write(&["b"]);
     assert_eq!(read_until(&mut watch, 4).await, [(3, vec!["a".into()]), (4, vec!["b".into()])]);

@@ -5,7 +5,7 @@
 //! Out:  redirects. Each closes an agent's `Servers` stream, and names the least loaded member in the trailer `location`.
 //!
 //! - No proxy moves while the load is nearly even.
-//! - An agent leaves only once it has connected to the other member. Clients without an agent are never redirected.
+//! - An agent disconnects only once it has connected to the other member. Clients without an agent are never redirected.
 //! - While redirects have no effect, because the other member is down or unreachable, they are repeated only once a minute.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const LAG_ROUNDS: usize = 4;
 /// The pause after redirects that had no effect.
 const RETRY_INTERVAL: Duration = Duration::from_mins(1);
-/// After this time, a redirected agent has either left or opened its stream again.
+/// After this time, a redirected agent has either disconnected or reopened its stream.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Two members count as evenly loaded if they differ by this many proxies, or by a tenth of the mean.
 const TOLERANCE_MIN: usize = 8;

@@ -215,8 +215,8 @@ impl OpenStream {
         }
     }
 
-    /// Records that the stream keeps `bytes` of what the client sent.
-    pub(crate) fn keep(&mut self, bytes: usize) -> Result<(), Status> {
+    /// Records that the stream retains `bytes` of what the client sent.
+    pub(crate) fn set_retained_bytes(&mut self, bytes: usize) -> Result<(), Status> {
         let mut open = self.limiter.0.open.lock();
         let usage = open.accounts.entry(self.certificate.quota_identity.clone()).or_default();
         let others = usage.bytes - self.bytes;
@@ -346,12 +346,12 @@ mod tests {
         let limiter = StreamLimiter::new(&limits(), &CancellationToken::new());
         let mut first = limiter.open(&request("a", 1)).unwrap();
         let mut second = limiter.open(&request("a", 2)).unwrap();
-        first.keep(8).unwrap();
-        assert_eq!(second.keep(3).unwrap_err().code(), tonic::Code::ResourceExhausted);
-        first.keep(7).unwrap();
-        second.keep(3).unwrap();
+        first.set_retained_bytes(8).unwrap();
+        assert_eq!(second.set_retained_bytes(3).unwrap_err().code(), tonic::Code::ResourceExhausted);
+        first.set_retained_bytes(7).unwrap();
+        second.set_retained_bytes(3).unwrap();
         drop(first);
-        second.keep(10).unwrap();
+        second.set_retained_bytes(10).unwrap();
     }
 
     #[test]

@@ -43,8 +43,8 @@ use crate::{
     watched::{RETRY_DELAY, WriteError, apply, call, watch},
 };
 
-/// The least time between two passes. Each change of a pod starts one.
-const PASS_INTERVAL: Duration = Duration::from_millis(100);
+/// The minimum interval between two reconciliations. Each change of a pod starts one.
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why the objects of a Gateway are not as they should be.
 #[derive(Debug, thiserror::Error)]
@@ -99,10 +99,10 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
             }
             let has_failed = !failed.is_empty();
             failures.send_if_modified(|known| std::mem::replace(known, failed) != *known);
-            accounts.forget_deleted();
-            deployments.forget_deleted();
-            services.forget_deleted();
-            sleep(PASS_INTERVAL).await;
+            accounts.prune_deleted();
+            deployments.prune_deleted();
+            services.prune_deleted();
+            sleep(RECONCILE_INTERVAL).await;
             tokio::select! {
                 () = changed.notified() => {}
                 Ok(()) = configuration.changed() => {}
@@ -182,7 +182,7 @@ where
         Ok(())
     }
 
-    fn forget_deleted(&mut self) {
+    fn prune_deleted(&mut self) {
         self.applied.retain(|key, _| self.cache.get(key).is_some());
     }
 }

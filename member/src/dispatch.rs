@@ -50,7 +50,7 @@ pub(super) struct Services {
     pub(super) authorize: Option<AuthorizeFn>,
     /// With it, users are rejected whose certificates are missing from the ledger after a restore.
     pub(super) ledger: Option<LedgerView>,
-    /// The most memory of one decoded gRPC message.
+    /// Memory limit for one decoded gRPC message.
     pub(super) decoded_bytes_max: Option<usize>,
 }
 

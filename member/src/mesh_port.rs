@@ -38,11 +38,11 @@ use super::{
 /// Lifetime of the port's certificate.
 const CERTIFICATE_TTL: Duration = Duration::from_hours(24);
 /// How long a stopping member waits until backends have received the last telemetry.
-const FLUSH_MAX: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it tries to release its locks. Without a quorum it cannot.
-const RESIGN_MAX: Duration = Duration::from_secs(2);
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a stopping coordinator of rate limits stores its buckets. Requests wait for tokens meanwhile.
-const HANDOVER_MAX: Duration = Duration::from_secs(1);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The directory of the data directory for files with telemetry.
 const TELEMETRY: &str = "telemetry";
 /// The directory of the data directory for the history of traffic.
@@ -272,11 +272,11 @@ impl MeshPort {
         let listening = supervisor.group(stop.clone());
         listening.spawn_fallible("mesh-listener", server.serve(services, listener, stop.clone()));
         stop.cancelled().await;
-        rate_limits.hand_over(HANDOVER_MAX).await;
+        rate_limits.hand_over(HANDOVER_TIMEOUT).await;
         resign(&client).await;
         // This closes all xDS streams, so that the connections can drain.
         control.shutdown().await;
-        tokio::join!(observe.flush(FLUSH_MAX), rate_limits.flush(FLUSH_MAX));
+        tokio::join!(observe.flush(FLUSH_TIMEOUT), rate_limits.flush(FLUSH_TIMEOUT));
         tasks.shutdown().await;
         listening.shutdown().await;
         Ok(())
@@ -285,7 +285,7 @@ impl MeshPort {
 
 /// Resigns from leader-only work, such as the coordination of rate limits. The store has to be running.
 async fn resign(client: &Client) {
-    if timeout(RESIGN_MAX, client.resign_all()).await.is_err() {
+    if timeout(RESIGN_TIMEOUT, client.resign_all()).await.is_err() {
         warn!("cannot release the locks of leader-only work: other members take over when they expire");
     }
 }

@@ -9,7 +9,7 @@
 //! - Only the two ends of a connection know its channel binding. So the renewal of a certificate does not extend the connection of an
 //!   attacker who has stolen the old one.
 //! - The SPIFFE ID has to be the same.
-//! - The client does this before a certificate expires, and as soon as both sides have left a CA that a rotation has superseded.
+//! - The client does this before a certificate expires, and as soon as both sides have rotated away from a superseded CA.
 //! - A connection whose peer does not support this, such as Envoy, is closed when a certificate expires or its CA is removed.
 
 use std::{

@@ -216,7 +216,7 @@ impl DataPlane {
         let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
         let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone())
             .with_app(AppNetwork::new(config));
-        let names = DnsClusters::new(
+        let dns_clusters = DnsClusters::new(
             resolver.clone(),
             telemetry.clone(),
             limits.dns_endpoints_max,
@@ -260,7 +260,7 @@ impl DataPlane {
         let swept = shared.clone();
         let swept_capture = captured.clone();
         tasks.spawn_restarting("idle-connections", move || sweep(swept.clone(), swept_capture.clone()));
-        let builder = SnapshotBuilder::new(clusters, names, limits.warming_timeout);
+        let builder = SnapshotBuilder::new(clusters, dns_clusters, limits.warming_timeout);
         let listeners = Listeners::new(shared.clone(), captured, config);
         let ready = Arc::<SharedFlag>::default();
         let client = Client::new(

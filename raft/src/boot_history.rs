@@ -61,7 +61,7 @@ pub(crate) enum Mismatch {
     Disk,
     /// It has been started more often than it reports.
     BootCount { now: u64, before: u64 },
-    /// It reports that a boot had another boot ID than the one that is remembered.
+    /// It reports that a boot had another boot ID than the recorded one.
     BootId { boot_count: u64 },
     /// It lacks a committed entry that it had.
     Log { log_end: LogId, acknowledged: LogId },
@@ -78,7 +78,7 @@ impl fmt::Display for Mismatch {
             Self::BootId { boot_count } => {
                 write!(
                     f,
-                    "had another boot {boot_count}: this disk is an older copy, or the member was started on two copies"
+                    "had another boot ID at boot {boot_count}: this disk is an older copy, or the member was started on two copies"
                 )
             }
             Self::Log { log_end, acknowledged } => write!(
@@ -138,7 +138,7 @@ impl BootHistory {
 }
 
 impl LastSeen {
-    /// Remembers an entry that the member has, if it is later than the one known. Returns whether it is.
+    /// Records an entry that the member has, if it is later than the one known. Returns whether it is.
     pub(crate) fn record_acknowledged(&mut self, acknowledged: AcknowledgedEntry) -> bool {
         let more = self.acknowledged.is_none_or(|known| known.log_id < acknowledged.log_id);
         if more {

@@ -33,7 +33,7 @@ const CRC_BYTES: usize = size_of::<u32>();
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
     #[error("it is truncated")]
-    Short,
+    Truncated,
     #[error("its checksum does not match")]
     Checksum,
     #[error("this release does not know format {0}")]
@@ -41,7 +41,7 @@ pub(crate) enum DecodeError {
     #[error("field {0} has an invalid value")]
     Value(&'static str),
     #[error("it has trailing bytes")]
-    Long,
+    TrailingBytes,
 }
 
 impl DecodeError {
@@ -105,7 +105,7 @@ pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
 }
 
 pub(crate) fn decode_entry(bytes: Bytes) -> Result<Entry, DecodeError> {
-    open(bytes, |fields| {
+    decode_record(bytes, |fields| {
         let log_id = fields.log_id()?;
         let payload = match fields.u8()? {
             0 => EntryPayload::Blank,
@@ -141,7 +141,7 @@ pub(crate) fn encode_proposal(proposal: &Proposal) -> Bytes {
 }
 
 pub(crate) fn decode_proposal(bytes: Bytes) -> Result<Proposal, DecodeError> {
-    open(bytes, Fields::proposal)
+    decode_record(bytes, Fields::proposal)
 }
 
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
@@ -153,7 +153,7 @@ pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
 }
 
 pub(crate) fn decode_vote(bytes: Bytes) -> Result<Vote, DecodeError> {
-    open(bytes, |fields| {
+    decode_record(bytes, |fields| {
         let (term, voted_for) = (fields.bounded_count("term")?, fields.u64()?);
         Ok(if fields.flag("committed")? { Vote::new_committed(term, voted_for) } else { Vote::new(term, voted_for) })
     })
@@ -164,7 +164,7 @@ pub(crate) fn encode_log_id(log_id: &LogId) -> Bytes {
 }
 
 pub(crate) fn decode_log_id(bytes: Bytes) -> Result<LogId, DecodeError> {
-    open(bytes, Fields::log_id)
+    decode_record(bytes, Fields::log_id)
 }
 
 pub(crate) fn encode_identity(identity: &Identity) -> Bytes {
@@ -177,7 +177,7 @@ pub(crate) fn encode_identity(identity: &Identity) -> Bytes {
 }
 
 pub(crate) fn decode_identity(bytes: Bytes) -> Result<Identity, DecodeError> {
-    open(bytes, |fields| {
+    decode_record(bytes, |fields| {
         let (cluster, member, boot_count) = (fields.u64()?, fields.u64()?, fields.bounded_count("boot count")?);
         let incarnation = if fields.format > 1 { fields.u64()? } else { 0 };
         Ok(Identity { cluster, member, disk: Disk { incarnation, boot_count } })
@@ -195,11 +195,11 @@ pub(crate) fn encode_boot_ids(BootIds { boot_count, boot_ids }: &BootIds) -> Byt
 }
 
 pub(crate) fn decode_boot_ids(bytes: Bytes) -> Result<BootIds, DecodeError> {
-    open(bytes, |fields| {
+    decode_record(bytes, |fields| {
         let boot_count = fields.u64()?;
         let count = fields.count(size_of::<u64>())?;
         if count > BOOT_IDS_MAX {
-            return Err(DecodeError::Value("sessions"));
+            return Err(DecodeError::Value("boot IDs"));
         }
         Ok(BootIds { boot_count, boot_ids: (0..count).map(|_| fields.u64()).collect::<Result<_, _>>()? })
     })
@@ -213,7 +213,7 @@ pub(crate) fn encode_disk(disk: &Disk) -> Bytes {
 }
 
 pub(crate) fn decode_disk(bytes: Bytes) -> Result<Disk, DecodeError> {
-    open(bytes, |fields| Ok(Disk { incarnation: fields.u64()?, boot_count: fields.u64()? }))
+    decode_record(bytes, |fields| Ok(Disk { incarnation: fields.u64()?, boot_count: fields.u64()? }))
 }
 
 /// What is known of a member. Repeats its disk, to detect that release 0.1 has stored a later boot since.
@@ -228,7 +228,7 @@ pub(crate) fn encode_last_seen(known: &LastSeen) -> Bytes {
 }
 
 pub(crate) fn decode_last_seen(bytes: Bytes) -> Result<LastSeen, DecodeError> {
-    open(bytes, |fields| {
+    decode_record(bytes, |fields| {
         let disk = Disk { incarnation: fields.u64()?, boot_count: fields.u64()? };
         let (boot_id, boot_count) = (fields.u64()?, fields.u64()?);
         let acknowledged = fields.optional_log_id()?.map(|log_id| AcknowledgedEntry { boot_count, log_id });
@@ -250,7 +250,7 @@ pub(crate) fn encode_applied_state(state: &AppliedState) -> Bytes {
 }
 
 pub(crate) fn decode_applied_state(bytes: Bytes) -> Result<AppliedState, DecodeError> {
-    open(bytes, |fields| {
+    decode_record(bytes, |fields| {
         let applied = fields.optional_log_id()?;
         let changed_at = fields.optional_log_id()?;
         let membership = StoredMembership::new(changed_at, fields.membership()?);
@@ -270,9 +270,12 @@ fn with_checksum(bytes: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
 }
 
 /// Decodes a record. `read` must consume all fields.
-fn open<T>(mut bytes: Bytes, read: impl FnOnce(&mut Fields) -> Result<T, DecodeError>) -> Result<T, DecodeError> {
+fn decode_record<T>(
+    mut bytes: Bytes,
+    read: impl FnOnce(&mut Fields) -> Result<T, DecodeError>,
+) -> Result<T, DecodeError> {
     if bytes.len() <= CRC_BYTES {
-        return Err(DecodeError::Short);
+        return Err(DecodeError::Truncated);
     }
     let mut checksum = bytes.split_off(bytes.len() - CRC_BYTES);
     if checksum.get_u32() != crc32fast::hash(&bytes) {
@@ -284,7 +287,7 @@ fn open<T>(mut bytes: Bytes, read: impl FnOnce(&mut Fields) -> Result<T, DecodeE
     }
     let mut fields = Fields { format, rest: bytes };
     let value = read(&mut fields)?;
-    if fields.rest.is_empty() { Ok(value) } else { Err(DecodeError::Long) }
+    if fields.rest.is_empty() { Ok(value) } else { Err(DecodeError::TrailingBytes) }
 }
 
 fn put_log_id(out: &mut BytesMut, log_id: &LogId) {
@@ -357,11 +360,11 @@ struct Fields {
 
 impl Fields {
     fn u8(&mut self) -> Result<u8, DecodeError> {
-        self.rest.try_get_u8().map_err(|_| DecodeError::Short)
+        self.rest.try_get_u8().map_err(|_| DecodeError::Truncated)
     }
 
     fn u64(&mut self) -> Result<u64, DecodeError> {
-        self.rest.try_get_u64().map_err(|_| DecodeError::Short)
+        self.rest.try_get_u64().map_err(|_| DecodeError::Truncated)
     }
 
     fn bounded_count(&mut self, field: &'static str) -> Result<u64, DecodeError> {
@@ -379,8 +382,8 @@ impl Fields {
 
     /// The number of items that follow, each of at least `item_bytes`. Fails if the record is too short for them.
     fn count(&mut self, item_bytes: usize) -> Result<usize, DecodeError> {
-        let count = self.rest.try_get_u32().map_err(|_| DecodeError::Short)? as usize;
-        if count > self.rest.len() / item_bytes { Err(DecodeError::Short) } else { Ok(count) }
+        let count = self.rest.try_get_u32().map_err(|_| DecodeError::Truncated)? as usize;
+        if count > self.rest.len() / item_bytes { Err(DecodeError::Truncated) } else { Ok(count) }
     }
 
     fn log_id(&mut self) -> Result<LogId, DecodeError> {

@@ -65,7 +65,7 @@ pub fn messages(bytes: &[u8]) {
                 assert_eq!(last.map_or(0, |last| last.index + 1), entry.log_id.index);
                 last = Some(entry.log_id);
             }
-            let again = wire::append_from_wire(wire::append_to_wire(None, &request)).expect("it was taken once");
+            let again = wire::append_from_wire(wire::append_to_wire(None, &request)).expect("it was decoded once");
             assert_eq!((&again.entries, again.prev_log_id), (&request.entries, request.prev_log_id));
         }
     }

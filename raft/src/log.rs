@@ -102,7 +102,7 @@ pub(crate) struct LogStore {
 
 impl LogStore {
     /// Creates the store from what was recovered from `engine`, its writer, which runs on a thread of its own, and a
-    /// handle to wait for the end of both.
+    /// handle to wait until both have stopped.
     pub(crate) fn new(
         engine: Engine,
         recovered: RecoveredLog,

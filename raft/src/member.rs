@@ -364,7 +364,7 @@ impl<M: StateMachine> Raft<M> {
 
     /// Round-trip times to the other members, measured every ten seconds since this one started.
     pub fn round_trips(&self) -> Vec<(MemberId, Arc<DurationHistogram>)> {
-        self.0.ping_results.round_trips().into_iter().map(|(member, taken)| (MemberId(member), taken)).collect()
+        self.0.ping_results.round_trips().into_iter().map(|(member, histogram)| (MemberId(member), histogram)).collect()
     }
 
     /// Adds a learner. It may start with [`crate::InitialClusterState::Existing`] before or after this call. Like all
@@ -419,14 +419,14 @@ impl<M: StateMachine> Raft<M> {
         let openraft = &self.0.openraft;
         // openraft's metrics may not show it yet.
         let Some(applied) = *self.0.applied.borrow() else { return Ok(()) };
-        let ended = |reason: String| self.0.fatal.get().unwrap_or_else(|| stopped(&reason));
-        openraft.trigger().snapshot().await.map_err(|error| ended(error.to_string()))?;
+        let stop_error = |reason: String| self.0.fatal.get().unwrap_or_else(|| stopped(&reason));
+        openraft.trigger().snapshot().await.map_err(|error| stop_error(error.to_string()))?;
         let all = openraft.wait(None);
         let durable = all.metrics(|metrics| metrics.snapshot >= Some(applied), "the state is durable").await;
-        durable.map_err(|error| ended(error.to_string()))?;
-        openraft.trigger().purge_log(applied.index).await.map_err(|error| ended(error.to_string()))?;
+        durable.map_err(|error| stop_error(error.to_string()))?;
+        openraft.trigger().purge_log(applied.index).await.map_err(|error| stop_error(error.to_string()))?;
         let purged = all.metrics(|metrics| metrics.purged >= Some(applied), "the log is purged").await;
-        purged.map(drop).map_err(|error| ended(error.to_string()))
+        purged.map(drop).map_err(|error| stop_error(error.to_string()))
     }
 
     /// The fsync latency of the log, since startup.

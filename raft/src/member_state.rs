@@ -138,9 +138,9 @@ pub(crate) fn watch_leadership(
                 Ok(()) = applied.changed(), if is_new_leader => {}
             }
         }
-        let ended = Leadership { term: sender.borrow().term, ..Leadership::default() };
-        member_state.set(ended, false, false);
-        sender.send_replace(ended);
+        let stopped = Leadership { term: sender.borrow().term, ..Leadership::default() };
+        member_state.set(stopped, false, false);
+        sender.send_replace(stopped);
         match &metrics.borrow_watched().running_state {
             Ok(()) | Err(OpenraftFatal::Stopped) => info!(%member, "raft stopped"),
             Err(error) => fatal.report(RaftError::Stopped { reason: error.to_string() }),

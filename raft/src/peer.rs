@@ -5,7 +5,7 @@
 //! Out:  calls to the gRPC service `meshstore.peer.v1.Peer` of other members; rejections.
 //!
 //! - Every call is checked before it is handled. The caller must belong to this cluster, still be a member, and run on
-//!   its original disk; and it must mean this member, on this disk. Both sides thereby notice a voter that lost its
+//!   its original disk; and it must address this member, on this disk. Both sides thereby notice a voter that lost its
 //!   votes.
 //! - Heartbeats and votes have a connection of their own, and so do snapshots.
 //! - Data from another member has size limits, and is either valid or an error. It never causes a panic.

@@ -190,7 +190,7 @@ impl<A: Send + 'static> Batcher<A> {
     /// Runs until `stop`. Then rejects what is still queued, and waits for the entries in flight.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         self.follow_leader();
-        let mut overdue_check = tokio::time::interval((self.limits.request_timeout / 4).max(Duration::from_millis(1)));
+        let mut timeout_check = tokio::time::interval((self.limits.request_timeout / 4).max(Duration::from_millis(1)));
         loop {
             tokio::select! {
                 biased;
@@ -199,7 +199,7 @@ impl<A: Send + 'static> Batcher<A> {
                 Ok(()) = self.leadership.changed() => self.follow_leader(),
                 () = self.pending.lost() => self.retry_lost(),
                 outcome = self.leader_connection.next() => self.on_forward_outcome(outcome),
-                _ = overdue_check.tick() => self.fail_overdue(),
+                _ = timeout_check.tick() => self.fail_timed_out(),
                 () = tokio::time::sleep_until(self.retry_at), if self.leader_connection.is_connected() && !self.retries.is_empty() => {
                     self.send_retries().await;
                 }
@@ -332,7 +332,7 @@ impl<A: Send + 'static> Batcher<A> {
     }
 
     /// Fails the callers that have waited for `request_timeout`.
-    fn fail_overdue(&mut self) {
+    fn fail_timed_out(&mut self) {
         self.remove_completed();
         let cutoff = Instant::now().checked_sub(self.limits.request_timeout);
         let Some(cutoff) = cutoff else { return };

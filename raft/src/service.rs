@@ -237,7 +237,7 @@ impl Inner {
         mut requests: Streaming<pb::InstallSnapshotRequest>,
         progress_sender: ReceivedBytesSender,
     ) -> SnapshotOutcome {
-        let (permit, end) = self.snapshot_slot.acquire(self.config.election_timeout).await?;
+        let (permit, cancellation) = self.snapshot_slot.acquire(self.config.election_timeout).await?;
         let offer = SnapshotOffer::read(offer).map_err(|rejection| self.reject_invalid(&rejection))?;
         let partial = self.apply_handle.receive_snapshot(offer.id.clone()).await;
         let partial = partial.map_err(|error| Status::internal(error.to_string()))?;
@@ -249,7 +249,7 @@ impl Inner {
         if progress_sender.send(pb::SnapshotProgress { bytes }).is_err() {
             return Err(Status::cancelled("the sender has disconnected"));
         }
-        let received = snapshot_receiver::receive_chunks(&offer.parts, received, &mut requests, &end).await?;
+        let received = snapshot_receiver::receive_chunks(&offer.parts, received, &mut requests, &cancellation).await?;
         let (vote, snapshot) = offer.snapshot(received);
         let installed = self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
         Ok(wire::vote_to_wire(&installed.vote))

@@ -6,7 +6,7 @@ use types::Release;
 
 use crate::MemberId;
 
-/// One member's view at one moment. Entry 0 forms the cluster, so an index of 0 means that there are no further
+/// One member's view at one moment. Entry 0 bootstraps the cluster, so an index of 0 means that there are no further
 /// entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {

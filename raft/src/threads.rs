@@ -19,25 +19,25 @@ pub(crate) struct Threads {
     handles: Vec<thread::JoinHandle<()>>,
     /// In a simulation: tasks in place of threads.
     tasks: Vec<tokio::task::JoinHandle<()>>,
-    end: CancellationToken,
+    stop: CancellationToken,
 }
 
 /// How a thread gets its next work item, until shutdown.
 #[derive(Default)]
 pub(crate) struct WorkLoop {
-    end: CancellationToken,
+    stop: CancellationToken,
 }
 
 impl WorkLoop {
     /// The next request. `None` when the queue is closed or the thread must exit.
     pub(crate) async fn next<T>(&self, queue: &mut mpsc::Receiver<T>) -> Option<T> {
-        self.end.run_until_cancelled(queue.recv()).await.flatten()
+        self.stop.run_until_cancelled(queue.recv()).await.flatten()
     }
 }
 
 impl Threads {
     pub(crate) fn new(execution_mode: ExecutionMode) -> Self {
-        Self { execution_mode, handles: Vec::new(), tasks: Vec::new(), end: CancellationToken::new() }
+        Self { execution_mode, handles: Vec::new(), tasks: Vec::new(), stop: CancellationToken::new() }
     }
 
     /// Starts a thread for `body`, which may block it. If it panics, the member stops. Must be called in the member's
@@ -48,7 +48,7 @@ impl Threads {
         fatal: Fatal,
         body: impl FnOnce(WorkLoop) -> F,
     ) -> Result<(), RaftError> {
-        let guarded = fatal.guard(name, body(WorkLoop { end: self.end.clone() }));
+        let guarded = fatal.guard(name, body(WorkLoop { stop: self.stop.clone() }));
         match self.execution_mode {
             ExecutionMode::Threads => {
                 let runtime = Handle::current();
@@ -73,7 +73,7 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        self.end.cancel();
+        self.stop.cancel();
         join(std::mem::take(&mut self.handles));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! - A leader transfers leadership if one disk write stalls for an election timeout: it cannot acknowledge
 //!   anything.
-//! - A member takes no more requests if one disk write stalls for twice as long, so that clients fail over to
+//! - A member accepts no more requests if one disk write stalls for twice as long, so that clients fail over to
 //!   others.
 //! - A leader completes a voter change that an earlier leader left unfinished.
 //! - A member that was removed stops.
@@ -32,12 +32,12 @@ pub(crate) struct Watchdog {
 impl Watchdog {
     /// Runs the checks until `stop`.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
-        let pause = (self.config.election_timeout / 4).clamp(Duration::from_millis(10), Duration::from_secs(1));
+        let interval = (self.config.election_timeout / 4).clamp(Duration::from_millis(10), Duration::from_secs(1));
         let mut joint = None;
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(interval) => {}
                 Ok(()) = self.member_set.changed() => {}
             }
             if self.is_removed() {

@@ -87,7 +87,7 @@ impl Host {
         }
     }
 
-    /// All addresses, so that commands on the member's host can use loopback. A member on loopback stays there.
+    /// The wildcard address, so that commands on the member's host can use loopback. A member on loopback stays there.
     pub(super) fn listen_ip(&self) -> IpAddr {
         match self {
             Self::Ip(ip) if ip.is_loopback() => *ip,

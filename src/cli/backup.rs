@@ -1,7 +1,7 @@
 //! `meshstore backup` and `meshstore restore`: the store and the CA's keys in one encrypted file.
 //!
-//! - A backup gets its name only after it was synced and decrypted again. Only then are older ones deleted.
-//! - `backup` writes no plaintext. `restore` decrypts the snapshot into a file without a name, which no crash leaves behind.
+//! - A backup is renamed into place only after it was synced and decrypted again. Only then are older ones deleted.
+//! - `backup` writes no plaintext. `restore` decrypts the snapshot into an unlinked temporary file, which no crash leaves behind.
 
 mod file;
 mod restore;

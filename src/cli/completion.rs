@@ -11,8 +11,8 @@ const FISH_DEPTH: usize = 2;
 
 /// The script for `shell`. It offers no hidden flags or commands.
 pub(crate) fn script(shell: Shell, command: &Command) -> Vec<u8> {
-    let mut command =
-        visible(command).mut_subcommand("mesh", |mesh| mesh.mut_subcommands(|verb| verb.mut_args(with_kinds)));
+    let mut command = visible(command)
+        .mut_subcommand("mesh", |mesh| mesh.mut_subcommands(|subcommand| subcommand.mut_args(with_kinds)));
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "meshstore", &mut script);
     if shell == Shell::Fish {
@@ -24,13 +24,13 @@ pub(crate) fn script(shell: Shell, command: &Command) -> Vec<u8> {
 /// A copy of the command without hidden flags and subcommands.
 fn visible(command: &Command) -> Command {
     let flags = command.get_arguments().filter(|argument| !argument.is_hide_set()).map(without_optional_value);
-    let verbs = command.get_subcommands().filter(|verb| !verb.is_hide_set()).map(visible);
+    let subcommands = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).map(visible);
     let about = command.get_about().cloned().unwrap_or_default();
     Command::new(command.get_name().to_owned())
         .about(about)
         .visible_aliases(command.get_visible_aliases().map(str::to_owned).collect::<Vec<_>>())
         .args(flags)
-        .subcommands(verbs)
+        .subcommands(subcommands)
 }
 
 /// The generators would require a value after `--prefix[=BOOL]`, and complete nothing else there.

@@ -415,10 +415,10 @@ impl ProxyArgs {
         let servers = self.server.addresses()?;
         let state_dir = self.state_dir.unwrap_or_else(|| default.state_dir.join(&name));
         let admin = match (self.admin, default.admin) {
-            (None, Some(usual)) if !self.pod => {
-                Some(capture::default_port(&default.hot_restart, &state_dir, "admin port", usual)?)
+            (None, Some(default_address)) if !self.pod => {
+                Some(capture::default_port(&default.hot_restart, &state_dir, "admin port", default_address)?)
             }
-            (given, usual) => given.or(usual),
+            (given, default_address) => given.or(default_address),
         };
         Ok(Config {
             servers: if servers.is_empty() { default.servers } else { servers },

@@ -61,7 +61,7 @@ impl PinnedRevisions {
     /// Waits until a pin is dropped or expires.
     pub(crate) async fn released(&self) {
         let oldest = self.state.lock().pins.values().map(|(_, since)| *since).next();
-        let too_long = async {
+        let expired = async {
             match oldest {
                 Some(since) => sleep_until(since + self.pinned_max).await,
                 None => pending().await,
@@ -69,7 +69,7 @@ impl PinnedRevisions {
         };
         tokio::select! {
             () = self.released.notified() => {}
-            () = too_long => {}
+            () = expired => {}
         }
     }
 }

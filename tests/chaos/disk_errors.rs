@@ -50,7 +50,7 @@ async fn a_leader_whose_disk_hangs_steps_down() {
     run.finish().await;
 }
 
-/// A follower whose disk hangs delays no other member, and sends its clients to others.
+/// A follower whose disk hangs delays no other member, and its clients fail over to others.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_whose_disk_hangs_delays_no_other_member() {
     let mut run = Run::start("a_follower_whose_disk_hangs_delays_no_other_member").await;

@@ -65,7 +65,7 @@ async fn victims(run: &mut Run) -> Vec<usize> {
     }
 }
 
-/// Starts a member that strace kills at its `n`th sync, and waits until it is dead. The load makes it sync.
+/// Starts a member that strace kills at its `n`th sync, and waits until it has exited. The load makes it sync.
 async fn start_and_kill_during_a_sync(run: &mut Run, at: usize) {
     let sync = run.rng.random_range(1..SYNCS_MAX);
     let command = strace::killed_at_sync(sync);

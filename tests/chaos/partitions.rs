@@ -30,7 +30,7 @@ enum Fault {
     /// One member receives nothing.
     InboundDropped,
     /// Two members cannot reach each other, but both reach the third.
-    Pair,
+    PartialPartition,
     /// All messages have latency and jitter.
     Slow,
     /// Connections are reset repeatedly, after some bytes.
@@ -43,7 +43,7 @@ const FAULTS: [Fault; 7] = [
     Fault::Isolated,
     Fault::OutboundDropped,
     Fault::InboundDropped,
-    Fault::Pair,
+    Fault::PartialPartition,
     Fault::Slow,
     Fault::Flapping,
     Fault::Resets,
@@ -110,7 +110,7 @@ async fn inject(run: &mut Run, fault: Fault, victim: usize) {
         Fault::Isolated => net.around(victim, &members, block),
         Fault::OutboundDropped => net.from(victim, &members, block),
         Fault::InboundDropped => net.to(victim, &members, block),
-        Fault::Pair => net.around(victim, &[(victim + 1) % 3], block),
+        Fault::PartialPartition => net.around(victim, &[(victim + 1) % 3], block),
         Fault::Slow => {
             for at in &members {
                 net.from(*at, &members, |link| {
@@ -138,7 +138,7 @@ async fn inject_in(namespaces: &Namespaces, rng: &mut Xoshiro256PlusPlus, fault:
         Fault::Isolated => namespaces.set_link_down(victim),
         Fault::OutboundDropped => others.iter().for_each(|other| namespaces.drop_packets(victim, *other)),
         Fault::InboundDropped => others.iter().for_each(|other| namespaces.drop_packets(*other, victim)),
-        Fault::Pair => {
+        Fault::PartialPartition => {
             namespaces.drop_packets(victim, others[0]);
             namespaces.drop_packets(others[0], victim);
         }

@@ -80,9 +80,9 @@ async fn relay(net: Arc<Network>, to: usize, mut inbound: TcpStream, target: Soc
     let reason = {
         let (read_in, write_in) = inbound.split();
         let (read_out, write_out) = outbound.split();
-        let there = pin!(forward(read_in, write_out, net.link(from, to)));
-        let back = pin!(forward(read_out, write_in, net.link(to, from)));
-        tokio::select! { reason = there => reason, reason = back => reason }
+        let to_upstream = pin!(forward(read_in, write_out, net.link(from, to)));
+        let to_downstream = pin!(forward(read_out, write_in, net.link(to, from)));
+        tokio::select! { reason = to_upstream => reason, reason = to_downstream => reason }
     };
     if reason == CloseReason::Reset {
         inbound.set_zero_linger()?;
@@ -176,9 +176,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listen = harness::free_port();
         let relay = Relay::start(Arc::clone(&net), 1, listen, listener.local_addr().unwrap()).await.unwrap();
-        let near = TcpStream::connect(listen).await.unwrap();
-        let (far, _) = listener.accept().await.unwrap();
-        (net, relay, near, far)
+        let downstream = TcpStream::connect(listen).await.unwrap();
+        let (upstream, _) = listener.accept().await.unwrap();
+        (net, relay, downstream, upstream)
     }
 
     async fn read(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
@@ -189,49 +189,49 @@ mod tests {
 
     #[tokio::test]
     async fn a_blocked_link_delays_one_direction_until_it_is_healed() {
-        let (net, _relay, mut near, mut far) = connected().await;
+        let (net, _relay, mut downstream, mut upstream) = connected().await;
         net.change(0, 1, block);
-        near.write_all(b"there").await.unwrap();
-        far.write_all(b"back").await.unwrap();
-        assert_eq!(read(&mut near).await.unwrap(), b"back");
-        let nothing = tokio::time::timeout(Duration::from_millis(100), read(&mut far)).await;
+        downstream.write_all(b"there").await.unwrap();
+        upstream.write_all(b"back").await.unwrap();
+        assert_eq!(read(&mut downstream).await.unwrap(), b"back");
+        let nothing = tokio::time::timeout(Duration::from_millis(100), read(&mut upstream)).await;
         assert!(nothing.is_err(), "{nothing:?}");
         net.heal();
-        assert_eq!(read(&mut far).await.unwrap(), b"there");
+        assert_eq!(read(&mut upstream).await.unwrap(), b"there");
     }
 
     #[tokio::test]
     async fn a_link_reset_aborts_its_connections() {
-        let (net, _relay, mut near, mut far) = connected().await;
-        near.write_all(b"there").await.unwrap();
-        assert_eq!(read(&mut far).await.unwrap(), b"there");
+        let (net, _relay, mut downstream, mut upstream) = connected().await;
+        downstream.write_all(b"there").await.unwrap();
+        assert_eq!(read(&mut upstream).await.unwrap(), b"there");
         net.change(1, 0, reset_connections);
-        assert_eq!(read(&mut near).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
-        assert_eq!(read(&mut far).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+        assert_eq!(read(&mut downstream).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+        assert_eq!(read(&mut upstream).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     }
 
     #[tokio::test]
     async fn a_link_forwards_no_more_than_its_limit() {
-        let (net, _relay, mut near, mut far) = connected().await;
+        let (net, _relay, mut downstream, mut upstream) = connected().await;
         net.change(0, 1, |link| link.reset_after_bytes = Some(3));
-        near.write_all(b"there").await.unwrap();
+        downstream.write_all(b"there").await.unwrap();
         let mut received = Vec::new();
-        let end = far.read_to_end(&mut received).await;
+        let end = upstream.read_to_end(&mut received).await;
         // A reset can overtake data, which is then lost.
         assert!(received.len() <= 3 && b"there".starts_with(&received) && end.is_err(), "{received:?} {end:?}");
     }
 
     #[tokio::test]
     async fn a_delay_keeps_the_order_and_a_close_comes_last() {
-        let (net, _relay, mut near, mut far) = connected().await;
+        let (net, _relay, mut downstream, mut upstream) = connected().await;
         net.change(0, 1, |link| (link.delay, link.jitter) = (Duration::from_millis(5), Duration::from_millis(20)));
         for number in 0..50_u8 {
-            near.write_all(&[number]).await.unwrap();
+            downstream.write_all(&[number]).await.unwrap();
             tokio::task::yield_now().await;
         }
-        drop(near);
+        drop(downstream);
         let mut received = Vec::new();
-        far.read_to_end(&mut received).await.unwrap();
+        upstream.read_to_end(&mut received).await.unwrap();
         assert_eq!(received, (0..50).collect::<Vec<_>>());
     }
 }

@@ -133,10 +133,10 @@ impl Run {
 
     /// Starts the relay through which the others reach a member.
     async fn relay_to(&mut self, at: usize) {
-        let outside = self.cluster.member(at).peer;
-        let inside = free_port();
-        self.cluster.member_mut(at).listen_to_peers(inside);
-        self.relays.push(Relay::start(Arc::clone(&self.net), at, outside, inside).await.unwrap());
+        let advertised = self.cluster.member(at).peer;
+        let listen = free_port();
+        self.cluster.member_mut(at).listen_to_peers(listen);
+        self.relays.push(Relay::start(Arc::clone(&self.net), at, advertised, listen).await.unwrap());
     }
 
     /// Starts clients and watchers of a member.

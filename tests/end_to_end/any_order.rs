@@ -15,23 +15,23 @@ async fn requests_to_a_subset_fail_only_while_it_is_missing() {
     mesh.apply_examples(&["services.yaml"]).await;
     let _ratings = mesh.start_pod("ratings", "bookinfo-ratings").await;
     let details = mesh.start_pod("details", "bookinfo-details").await;
-    let responses = async |expected: u16| {
+    let wait_for_status = async |expected: u16| {
         eventually(&format!("status {expected}"), || async {
             get(details.outbound, "ratings:9080", "/ratings/0").await.filter(|(status, _)| *status == expected)
         })
         .await;
     };
-    responses(200).await;
+    wait_for_status(200).await;
 
     mesh.apply_text("route.yaml", ROUTE).await;
-    responses(503).await;
+    wait_for_status(503).await;
     mesh.apply_text("subsets.yaml", SUBSETS).await;
-    responses(200).await;
+    wait_for_status(200).await;
 
     let rejection = mesh.mesh(&["delete", "destinationrule", "ratings", "--strict"]).await.unwrap_err();
     assert!(rejection.contains("v1"), "{rejection}");
     mesh.mesh(&["delete", "destinationrule", "ratings"]).await.unwrap();
-    responses(503).await;
+    wait_for_status(503).await;
     mesh.mesh(&["delete", "virtualservice", "ratings"]).await.unwrap();
-    responses(200).await;
+    wait_for_status(200).await;
 }

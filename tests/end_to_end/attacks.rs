@@ -116,10 +116,10 @@ async fn a_stream_is_closed_when_its_certificate_expires() {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     fs::write(path("ca.crt"), issuer.pem()).unwrap();
-    let issue = |name: &str, life: Duration| {
+    let issue = |name: &str, lifetime: Duration| {
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        params.not_after = (SystemTime::now() + life).into();
+        params.not_after = (SystemTime::now() + lifetime).into();
         let key = KeyPair::generate().unwrap();
         fs::write(path(&format!("{name}.crt")), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
         fs::write(path(&format!("{name}.key")), key.serialize_pem()).unwrap();

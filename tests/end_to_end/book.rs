@@ -42,7 +42,7 @@ pub(crate) fn matches_pattern(printed: &str, text: &str) -> bool {
 }
 
 #[test]
-fn an_output_may_have_other_secrets() {
+fn an_ellipsis_is_a_wildcard_within_a_word() {
     assert!(matches_pattern("shop  SYNCED\n23h ok", "shop SYNCED …h ok"));
     assert!(!matches_pattern("shop SYNCED 23h", "shop SYNCED …m"));
     assert!(!matches_pattern("shop SYNCED 23h", "shop SYNCED"));

@@ -185,7 +185,7 @@ impl Pair {
         known_differences: &mut KnownDifferences,
     ) -> Result<(), String> {
         if operation.needs_synced_watches() {
-            if self.etcd.watches.waits_beyond(self.revision) {
+            if self.etcd.watches.has_future_watch(self.revision) {
                 return Ok(());
             }
             self.compare_synced_watches().await?;

@@ -57,7 +57,7 @@ async fn a_workload_gets_the_identity_of_its_token() {
     let token = mesh.create_token("default/stock", &[]).await;
     let log = Sidecar::start(&mesh, "spoofing", "stock", &token, &["--labels", "app=orders"]).fails().await;
     assert!(log.contains("meshstore cluster token create default/stock --labels app=orders"), "{log}");
-    // The certificate remains, and another label is free.
+    // The certificate remains, and an unrestricted label needs no binding.
     let flags = ["--labels", "app=stock,version=v1", "--state-dir", &mesh.path("spoofing-state")];
     let honest = Sidecar::start(&mesh, "honest", "stock", &token, &flags);
     honest.wait_for_log("workload registered").await;

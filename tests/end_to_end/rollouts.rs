@@ -28,12 +28,12 @@ const SERVICES: &str = "
 {apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, ports: [{name: http, port: 80, targetPort: http}]}}
 ";
 
-struct Site {
+struct Testbed {
     cluster: Cluster,
     proxies: Vec<Process>,
 }
 
-impl Site {
+impl Testbed {
     fn servers(&self) -> String {
         (0..3).map(|at| self.cluster.member(at).mesh.to_string()).collect::<Vec<_>>().join(",")
     }
@@ -127,60 +127,60 @@ async fn served_by(callers: [SocketAddr; 2], expected: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_rollouts_are_rolled_back_and_a_good_one_is_promoted_while_members_die() {
-    let mut site = Site { cluster: Cluster::of_three().await, proxies: Vec::new() };
+    let mut testbed = Testbed { cluster: Cluster::of_three().await, proxies: Vec::new() };
     // The machine's load decides the latencies here.
     let rollout = "{apiVersion: meshstore.io/v1, kind: Rollout, metadata: {name: web}, spec: {stable: v1, canary: v2, \
                    steps: [{weight: 50, duration: 1h}], analysis: {minRequests: 20, maxLatencyIncrease: 100000}}}";
-    std::fs::write(site.cluster.path("mesh.yaml"), format!("{SERVICES}---\n{rollout}")).unwrap();
-    site.run(&format!("mesh apply -f {}", site.cluster.path("mesh.yaml"))).await.unwrap();
-    site.start_app("db", "v1", 500).await;
-    site.start_app("web", "v1", 200).await;
-    let (ours, _calling) = site.start_caller("shop", None).await;
-    let (envoy, _calling) = site.start_caller("blog", Some(&envoy_binary())).await;
+    std::fs::write(testbed.cluster.path("mesh.yaml"), format!("{SERVICES}---\n{rollout}")).unwrap();
+    testbed.run(&format!("mesh apply -f {}", testbed.cluster.path("mesh.yaml"))).await.unwrap();
+    testbed.start_app("db", "v1", 500).await;
+    testbed.start_app("web", "v1", 200).await;
+    let (ours, _calling) = testbed.start_caller("shop", None).await;
+    let (envoy, _calling) = testbed.start_caller("blog", Some(&envoy_binary())).await;
     let callers = [ours, envoy];
-    site.wait_for("Pending", 0).await;
+    testbed.wait_for("Pending", 0).await;
     served_by(callers, &["v1"]).await;
 
-    let canary = site.start_app("web", "v2", 500).await;
+    let canary = testbed.start_app("web", "v2", 500).await;
     for attempt in 0..2 {
-        let status = site.wait_for("RolledBack", 0).await;
+        let status = testbed.wait_for("RolledBack", 0).await;
         assert!(status["message"].as_str().unwrap().contains("its error rate is 100.0 %"), "{attempt}: {status}");
         served_by(callers, &["v1"]).await;
         if attempt == 1 {
             canary.store(200, Relaxed);
         }
-        site.run("mesh rollout retry web").await.unwrap();
+        testbed.run("mesh rollout retry web").await.unwrap();
     }
-    site.wait_for("Progressing", 50).await;
-    site.run("mesh rollout pause web").await.unwrap();
-    site.run("mesh rollout start web --to v2 --steps 50,60,70,80 --step-duration 5s").await.unwrap();
+    testbed.wait_for("Progressing", 50).await;
+    testbed.run("mesh rollout pause web").await.unwrap();
+    testbed.run("mesh rollout start web --to v2 --steps 50,60,70,80 --step-duration 5s").await.unwrap();
     served_by(callers, &["v1", "v2"]).await;
-    site.wait_for("Paused", 50).await;
+    testbed.wait_for("Paused", 50).await;
     eventually("both versions have a mean latency", || async {
-        let status = site.wait_for("Paused", 50).await;
+        let status = testbed.wait_for("Paused", 50).await;
         ["stable", "canary"].iter().all(|version| status[version]["meanMs"].as_f64() > Some(0.0)).then_some(())
     })
     .await;
-    let waited = site.run("mesh rollout status web --wait --timeout 1s").await.unwrap_err();
+    let waited = testbed.run("mesh rollout status web --wait --timeout 1s").await.unwrap_err();
     assert!(waited.contains("has not finished in 1s"), "{waited}");
 
     // One of the members is the controller, and each has to be replaced in the middle of a step.
     for (at, weight) in [60, 70, 80].into_iter().enumerate() {
-        site.cluster.kill(at);
-        eventually("the resume", || async { site.run("mesh rollout resume web").await.ok() }).await;
-        site.wait_for("Progressing", weight).await;
-        site.run("mesh rollout pause web").await.unwrap();
-        site.cluster.start(at).await;
+        testbed.cluster.kill(at);
+        eventually("the resume", || async { testbed.run("mesh rollout resume web").await.ok() }).await;
+        testbed.wait_for("Progressing", weight).await;
+        testbed.run("mesh rollout pause web").await.unwrap();
+        testbed.cluster.start(at).await;
     }
-    site.run("mesh rollout resume web").await.unwrap();
-    site.wait_for("Promoted", 100).await;
+    testbed.run("mesh rollout resume web").await.unwrap();
+    testbed.wait_for("Promoted", 100).await;
     served_by(callers, &["v2"]).await;
 
-    assert!(site.run("mesh rollout pause web").await.unwrap_err().contains("it is Promoted and cannot be paused"));
-    site.run("mesh rollout abort web").await.unwrap();
+    assert!(testbed.run("mesh rollout pause web").await.unwrap_err().contains("it is Promoted and cannot be paused"));
+    testbed.run("mesh rollout abort web").await.unwrap();
     served_by(callers, &["v1"]).await;
-    assert_eq!(site.run("mesh history --limit 100").await.unwrap().matches("v2 is rolled back").count(), 3);
-    site.run("mesh delete rollout web").await.unwrap();
+    assert_eq!(testbed.run("mesh history --limit 100").await.unwrap().matches("v2 is rolled back").count(), 3);
+    testbed.run("mesh delete rollout web").await.unwrap();
     served_by(callers, &["v1", "v2"]).await;
-    eventually("the state is deleted", || async { site.run("mesh get rolloutstate web").await.err() }).await;
+    eventually("the state is deleted", || async { testbed.run("mesh get rolloutstate web").await.err() }).await;
 }

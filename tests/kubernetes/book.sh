@@ -27,7 +27,7 @@ trap finish EXIT
 
 # Runs commands in a shell that has the variables of the earlier ones.
 run() {
-  ((SECONDS < DEADLINE)) || fail "five minutes are over"
+  ((SECONDS < DEADLINE)) || fail "timed out after five minutes"
   timeout $((DEADLINE - SECONDS)) bash -eo pipefail -c $'source variables\nset -a\n'"$1"$'\nexport -p >variables' >output 2>&1 </dev/null
 }
 

@@ -20,7 +20,7 @@ def shell(script):
 
 
 def eventually(attempt):
-    """Repeats `attempt` until it raises no AssertionError, and returns its result."""
+    """Retries `attempt` until it raises no AssertionError, and returns its result."""
     deadline = time.monotonic() + TIMEOUT_SECONDS / 2
     while True:
         try:

@@ -3,7 +3,7 @@
 
 A block `sh HOST...` runs on each of its hosts in turn, and must succeed at the first try. A command that ends in `…`
 stands for the next such command that an earlier one has printed. A `text` block has lines of the output. Only a block that
-the page introduces by "after a few seconds" is repeated until it succeeds.
+the page introduces by "after a few seconds" is retried until it succeeds.
 
 From the gateway's start on, a client sends POST and GET requests, none of which may fail.
 """
@@ -34,7 +34,7 @@ class Load(threading.Thread):
         super().__init__(daemon=True)
         self.count = 0
         self.failures = []
-        # Python's web server responds to POST with 501. No proxy does, and none repeats a POST.
+        # Python's web server responds to POST with 501. No proxy does, and none retries a POST.
         self.expected = {"GET": 200, "POST": 501}
 
     def run(self):

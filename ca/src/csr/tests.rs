@@ -4,7 +4,7 @@ use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_
 use super::*;
 use crate::testing::{csr, csr_of};
 
-/// RSA keys take seconds to make in a debug build, and rcgen makes none below 2048 bits: these are openssl's.
+/// RSA keys take seconds to generate in a debug build, and rcgen generates none below 2048 bits: these are openssl's.
 fn rsa(bits: u32) -> String {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("key");

@@ -24,7 +24,8 @@ impl Issuer {
         ttl: Option<Duration>,
     ) -> Result<(JoinToken, Time), IssueError> {
         let ttl = self.token_ttl(ttl)?;
-        for (token_hash, _) in self.ledger().pending_member_tokens()?.into_iter().filter(|(_, open)| open.name == name)
+        for (token_hash, _) in
+            self.ledger().pending_member_tokens()?.into_iter().filter(|(_, token)| token.name == name)
         {
             self.revoke_member_token(token_hash).await?;
         }

@@ -25,7 +25,7 @@ use crate::{
 pub(super) const TTL_MIN: Duration = Duration::from_mins(1);
 const TTL_MAX: Duration = Duration::from_hours(366 * 24);
 /// Maximum number of DNS and IP SANs in one certificate.
-const NAMES_MAX: usize = 64;
+const SANS_MAX: usize = 64;
 /// Longest public key, bytes of DER: RSA with 8192 bits takes 1070.
 const SPKI_BYTES_MAX: usize = 1100;
 
@@ -99,9 +99,9 @@ impl Ledger {
                 Some(_) => Ok(()),
             },
         };
-        let named = !issue.dns.is_empty() || !issue.ips.is_empty();
+        let has_sans = !issue.dns.is_empty() || !issue.ips.is_empty();
         allowed?;
-        if named { Err(Rejection::SansNotAllowed.into()) } else { Ok(()) }
+        if has_sans { Err(Rejection::SansNotAllowed.into()) } else { Ok(()) }
     }
 
     /// Writes the issued certificate and marks the token as used. Returns the hash of the to-be-signed bytes.
@@ -183,7 +183,7 @@ fn check_well_formed(issue: &Issue, signer: &Signer, time: Time) -> Result<(), R
     require_valid("serial", (0x01..0x80).contains(&issue.serial[0]))?;
     require_valid("ttl", (TTL_MIN..=TTL_MAX).contains(&ttl(issue)))?;
     require_valid("public key", issue.spki.len() <= SPKI_BYTES_MAX && profile::key_id(&issue.spki).is_some())?;
-    require_valid("names", issue.dns.len() + issue.ips.len() <= NAMES_MAX)?;
+    require_valid("names", issue.dns.len() + issue.ips.len() <= SANS_MAX)?;
     require_valid("DNS name", issue.dns.iter().all(|name| types::is_dns_name(name)))?;
     let distinct = issue.dns.iter().collect::<BTreeSet<_>>().len() == issue.dns.len();
     require_valid("DNS names", distinct)?;

@@ -35,7 +35,8 @@ impl SigningKey {
     /// Generates a P-256 key.
     pub(crate) fn generate() -> Result<Self, CaError> {
         let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING).ok();
-        pair.and_then(|pair| Self::new(Pair::Ecdsa(pair), Algorithm::P256Sha256)).ok_or(CaError::Crypto("make a key"))
+        pair.and_then(|pair| Self::new(Pair::Ecdsa(pair), Algorithm::P256Sha256))
+            .ok_or(CaError::Crypto("generate a key"))
     }
 
     /// Parses PKCS#8, SEC1 or PKCS#1. `None` unless it is a key of P-256, P-384, or RSA with 2048 to 8192 bits.

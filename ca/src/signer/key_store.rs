@@ -90,7 +90,7 @@ impl KeyStore {
         self.dir.symlink_metadata().is_ok()
     }
 
-    /// The trust domain that the keys were made for; `None` if there are no keys.
+    /// The trust domain that the keys were generated for; `None` if there are no keys.
     pub fn trust_domain(&self) -> Result<Option<TrustDomain>, CaError> {
         if self.exists() { self.ca_init().map(|ca_init| Some(ca_init.trust_domain)) } else { Ok(None) }
     }
@@ -102,7 +102,7 @@ impl KeyStore {
     /// [`CaError::TrustDomain`] if the existing keys belong to another trust domain; otherwise the disk's error.
     pub fn create(&self, trust_domain: &TrustDomain, now: Time) -> Result<CaInit, CaError> {
         if !self.exists() {
-            self.make(trust_domain, now)?;
+            self.generate(trust_domain, now)?;
         }
         let ca_init = self.ca_init()?;
         if ca_init.trust_domain == *trust_domain {
@@ -213,7 +213,7 @@ impl KeyStore {
             return Err(malformed());
         }
         let shared = SharedSecret::of(&given.shared_secret).ok_or_else(malformed)?;
-        let kek = self.make_kek()?;
+        let kek = self.ensure_kek()?;
         create_dir_atomically(&self.dir, |staging| {
             write_new(&staging.join(ROOT_CERTIFICATE), &given.root)?;
             write_new(&staging.join(ISSUING_CERTIFICATE), &given.issuing)?;
@@ -242,8 +242,8 @@ impl KeyStore {
         })
     }
 
-    fn make(&self, trust_domain: &TrustDomain, now: Time) -> Result<(), CaError> {
-        let kek = self.make_kek()?;
+    fn generate(&self, trust_domain: &TrustDomain, now: Time) -> Result<(), CaError> {
+        let kek = self.ensure_kek()?;
         let root_key = SigningKey::generate()?;
         let issuing_key = SigningKey::generate()?;
         let certificate = |tier| ca_certificate(tier, trust_domain, now, &root_key, &issuing_key);
@@ -258,7 +258,7 @@ impl KeyStore {
     }
 
     /// Generates the key-encryption key, unless the administrator has provided one.
-    fn make_kek(&self) -> Result<Kek, CaError> {
+    fn ensure_kek(&self) -> Result<Kek, CaError> {
         if self.kek.symlink_metadata().is_err() {
             let kek: Kek = Zeroizing::new(random()?);
             // A crash must not leave an empty file, which every later start would reject.

@@ -51,10 +51,10 @@ impl CaSigner {
     ) -> Result<Option<PrepareCa>, CaError> {
         let own = keys.ca_init()?;
         // The root shows when the mesh got a CA. The certificate of a plugged-in one may be much older.
-        let begin = |root: &[u8]| IssuerInfo::of(root).map(|info| info.not_before);
+        let not_before = |root: &[u8]| IssuerInfo::of(root).map(|info| info.not_before);
         if own.trust_domain != active.trust_domain
             || own.issuer_key_id == active.issuer_key_id
-            || begin(&own.root) < begin(&active.root)
+            || not_before(&own.root) < not_before(&active.root)
         {
             return Ok(None);
         }

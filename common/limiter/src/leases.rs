@@ -179,14 +179,14 @@ impl Lease {
         if surplus > 0 {
             return self.return_request(key, surplus);
         }
-        let (target, least) =
+        let (target, prefetch_min) =
             if self.rate.is_quota() { (QUOTA_LEASE_TARGET, QUOTA_PREFETCH_MIN) } else { (LEASE_TARGET, 1) };
         let prefetch = match self.remaining {
             None => 0,
             // No prefetch could cover such a request. It would only leave the bucket short for another proxy.
             Some(_) if self.cost > (self.rate.burst() / PREFETCH_DIVISOR).max(1) => 0,
-            Some((_, at)) if now < at + target => self.size.saturating_mul(2).max(least),
-            Some(_) => (self.size / 2).max(least),
+            Some((_, at)) if now < at + target => self.size.saturating_mul(2).max(prefetch_min),
+            Some(_) => (self.size / 2).max(prefetch_min),
         };
         let held = self.held(now);
         let all_or_nothing = self.waiters.iter().any(|(cost, _)| *cost > 1);

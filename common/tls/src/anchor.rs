@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_cannot_pass_for_another_with_the_same_subject() {
+    fn a_ca_cannot_impersonate_another_with_the_same_subject() {
         let anchor =
             |identifier, key| Ca::self_signed(params(identifier, BasicConstraints::Constrained(0)), key).unwrap();
         let [old, new] = [1, 2].map(|identifier| anchor(identifier, KeyPair::generate().unwrap()));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn an_external_ca_proves_only_its_own_workloads_where_they_are_expected() {
+    fn an_external_ca_authenticates_only_its_own_workloads_where_they_are_expected() {
         let unconstrained = || params(1, BasicConstraints::Unconstrained);
         let external = Ca::self_signed(unconstrained(), KeyPair::generate().unwrap()).unwrap();
         let below = Ca::signed_by(unconstrained(), KeyPair::generate().unwrap(), &external).unwrap();

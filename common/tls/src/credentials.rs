@@ -281,7 +281,7 @@ impl Credentials {
         }
     }
 
-    /// Whether the CA of our own certificate has left the trust bundle.
+    /// Whether the CA of our own certificate was removed from the trust bundle.
     pub fn is_ca_removed(&self) -> bool {
         let state = self.0.state.load();
         state.svid.as_ref().is_some_and(|svid| !state.bundles.own().root_ids.contains(&svid.root()))

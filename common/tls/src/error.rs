@@ -29,7 +29,7 @@ pub enum CredentialsError {
         source: io::Error,
     },
     /// A self-signed certificate could not be created.
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot generate a certificate: {0}")]
     SelfSigned(String),
     /// Other users have access to the private key.
     #[error("{path} has mode {mode:03o}, so other users can access it: run chmod 600 {path}")]

@@ -61,7 +61,7 @@ pub const ISSUING_CA_NAME: &str = "meshstore issuing";
 /// Identifies a trust anchor. The default is that of none.
 ///
 /// For a self-signed root of the mesh, it is a hash of the subject, which names the key. The anchor of any other CA issues leaves
-/// directly. Its hash also covers the key identifier, since successive intermediates of a company often have the same subject.
+/// directly. Its hash also covers the key identifier, since successive intermediates of an external PKI often have the same subject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RootId(pub [u8; 16]);
 

@@ -1,6 +1,6 @@
 //! The verifier of peers, for both directions.
 //!
-//! - [`crate::peer`] parses the identity. It decides whose roots check the certificate: those of its own trust domain.
+//! - [`crate::peer`] parses the identity. It decides whose roots verify the certificate: those of its own trust domain.
 //! - webpki checks chain, validity and extended key usage.
 //! - A revoked certificate is rejected with the alert `certificate_revoked`.
 //! - Roots and revocations are those that the credentials hold at the moment of the handshake.
@@ -17,7 +17,7 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 
 use crate::{Credentials, PeerError, RootId, TrustBundle, TrustBundles, anchor::Usage, peer};
 
-/// Whether clients need a certificate. If a client sends one, it is always checked.
+/// Whether clients need a certificate. If a client sends one, it is always verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
     /// The server does not request one.

@@ -27,11 +27,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
         return Ok(Duration::ZERO);
     }
     let malformed = || DurationError::Malformed(text.to_owned());
-    let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
+    let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
     let mut rest = text;
     let mut nanos: u128 = 0;
     loop {
-        let (number, after) = rest.split_at(rest.find(|letter| !is_numeric(letter)).ok_or_else(malformed)?);
+        let (number, after) = rest.split_at(rest.find(|character| !is_numeric(character)).ok_or_else(malformed)?);
         let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
         nanos += nanoseconds(number, unit).ok_or_else(malformed)?;
         if nanos > NANOS_MAX {

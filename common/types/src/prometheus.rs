@@ -110,8 +110,8 @@ impl Family<'_> {
 }
 
 fn escape(value: &str, exposition: &mut String) {
-    for letter in value.chars() {
-        match letter {
+    for character in value.chars() {
+        match character {
             '\\' => exposition.push_str("\\\\"),
             '"' => exposition.push_str("\\\""),
             '\n' => exposition.push_str("\\n"),

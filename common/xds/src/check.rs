@@ -79,7 +79,8 @@ pub fn check_log_format(text: &str) -> Result<(), CheckError> {
 
 /// Checks a command operator without its first `%`, and returns what follows it.
 fn check_command(text: &str) -> Result<&str, CheckError> {
-    let name = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').next().unwrap_or_default();
+    let name =
+        text.split(|character: char| !character.is_ascii_alphanumeric() && character != '_').next().unwrap_or_default();
     let Some((_, argument)) = operators().find(|(known, _)| *known == name) else {
         let error = CheckError::new(format!("proxies do not support %{name}%"), "write %% for a percent sign");
         return Err(error.with_unknown(name, operators().map(|(known, _)| known).collect()));

@@ -35,7 +35,7 @@ pub struct EdgeTls {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SecretSource {
     /// By ADS, under this name.
-    Named(Arc<str>),
+    Sds(Arc<str>),
     /// From the proxy's machine.
     Files(SecretFiles),
 }
@@ -68,7 +68,7 @@ pub struct ClientValidation {
     pub is_required: bool,
     /// Whether a certificate that fails the checks is accepted anyway (`ACCEPT_UNTRUSTED`).
     pub accepts_untrusted: bool,
-    names: Vec<(SanType, String)>,
+    sans: Vec<(SanType, String)>,
     /// SHA-256 of certificates, in hexadecimal digits in lower case.
     fingerprints: Vec<String>,
     /// SPKI hashes: SHA-256, in Base64.
@@ -103,14 +103,14 @@ impl EdgeTls {
     /// The secrets that it needs from ADS.
     pub(super) fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
         let all = self.certificates.iter().chain(self.clients.as_ref().map(|clients| &clients.ca_certificates));
-        all.filter_map(|source| if let SecretSource::Named(name) = source { Some(name) } else { None })
+        all.filter_map(|source| if let SecretSource::Sds(name) = source { Some(name) } else { None })
     }
 }
 
 impl ClientValidation {
     fn compile(wire: ValidationContextType, requires_certificate: bool) -> Result<Self, XdsError> {
         let (ca_certificates, mut wire) = ca_certificates(wire)?;
-        let names: Vec<_> = wire.match_typed_subject_alt_names.drain(..).map(exact_name).collect::<Result<_, _>>()?;
+        let sans: Vec<_> = wire.match_typed_subject_alt_names.drain(..).map(exact_name).collect::<Result<_, _>>()?;
         let fingerprints = wire.verify_certificate_hash.drain(..);
         let fingerprints: Vec<_> = fingerprints.map(|hash| hash.replace(':', "").to_ascii_lowercase()).collect();
         let spki_hashes = mem::take(&mut wire.verify_certificate_spki);
@@ -118,9 +118,9 @@ impl ClientValidation {
             mem::take(&mut wire.trust_chain_verification) == i32::from(TrustChainVerification::AcceptUntrusted);
         reject_unread_fields(&wire)?;
         // As in Envoy, a client without a certificate matches no SAN or hash list.
-        let has_lists = !(names.is_empty() && fingerprints.is_empty() && spki_hashes.is_empty());
+        let has_lists = !(sans.is_empty() && fingerprints.is_empty() && spki_hashes.is_empty());
         let is_required = requires_certificate || (has_lists && !accepts_untrusted);
-        Ok(Self { ca_certificates, is_required, accepts_untrusted, names, fingerprints, spki_hashes })
+        Ok(Self { ca_certificates, is_required, accepts_untrusted, sans, fingerprints, spki_hashes })
     }
 
     /// Whether a certificate has one of the SANs, and one of the hashes. An empty list matches any certificate.
@@ -133,7 +133,7 @@ impl ClientValidation {
         let has_hash = (self.fingerprints.is_empty() && self.spki_hashes.is_empty())
             || self.fingerprints.contains(&certificate.fingerprint())
             || self.spki_hashes.contains(&certificate.spki_hash());
-        has_hash && (self.names.is_empty() || self.names.iter().any(has_name))
+        has_hash && (self.sans.is_empty() || self.sans.iter().any(has_name))
     }
 }
 
@@ -168,7 +168,7 @@ fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, Certifi
 
 fn named(secret: SdsSecretConfig) -> Result<SecretSource, XdsError> {
     match secret.sds_config.and_then(|source| source.config_source_specifier) {
-        Some(ConfigSourceSpecifier::Ads(_)) => Ok(SecretSource::Named(secret.name.into())),
+        Some(ConfigSourceSpecifier::Ads(_)) => Ok(SecretSource::Sds(secret.name.into())),
         _ => Err(XdsError::Unsupported(format!("secret {:?} from a source other than ADS", secret.name))),
     }
 }

@@ -40,7 +40,7 @@ const ROOTS: [Root; 7] = [
     ("xds", xds),
 ];
 
-/// The outermost names of the attributes.
+/// The top-level names of the attributes.
 pub(crate) fn roots() -> impl Iterator<Item = &'static str> {
     ROOTS.iter().map(|(name, _)| *name)
 }

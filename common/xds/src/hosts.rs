@@ -12,7 +12,7 @@ pub(crate) struct HostIndex {
     /// Without the `*`, longest first.
     suffixes: Vec<(Box<str>, usize)>,
     prefixes: Vec<(Box<str>, usize)>,
-    /// `HOST:*`, without the end. They are prefixes, too, but a mesh has one for each name of each service.
+    /// `HOST:*`, without the `:*`. They are prefixes, too, but a mesh has one for each name of each service.
     any_port: HashMap<Box<str>, usize>,
     any: Option<usize>,
 }

@@ -71,7 +71,7 @@ pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
 pub use evaluate::{FilterChainResult, evaluate_connection, evaluate_request};
 pub use ext_authz::{
     Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheEntries, CacheEntry, CacheKey,
-    ConnectionAuthorizer, ResponseCache, change_response,
+    ConnectionAuthorizer, ResponseCache, apply_response_mutations,
 };
 pub use flags::ResponseFlags;
 pub use format::EXPANDED_BYTES_MAX;

@@ -534,7 +534,7 @@ impl HttpConfig {
         RequestRules { uri_bytes_max, paths: self.paths, upper_case_methods: self.is_inbound_or_gateway() }
     }
 
-    /// Whether logs or metrics need more of each request than what is counted.
+    /// Whether access logs or metric overrides need a full record of each request.
     pub fn records_requests(&self) -> bool {
         !self.logs.is_empty() || self.metrics.as_ref().is_some_and(|metrics| metrics.has_values())
     }

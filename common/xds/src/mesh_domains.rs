@@ -15,9 +15,9 @@ const NAME_BYTES_MAX: usize = 253;
 #[derive(Debug, Default)]
 pub struct MeshDomains {
     exact: HashSet<Box<str>>,
-    /// `*.PARENT` without its start. The wildcard matches one label.
+    /// `*.PARENT` without the `*.`. The wildcard matches one label.
     parents: HashSet<Box<str>>,
-    /// `10.96.*` without its end: the first half of IPv4 addresses.
+    /// `10.96.*` without the `.*`: an IPv4 /16 prefix.
     ranges: HashSet<Box<str>>,
 }
 

@@ -139,14 +139,14 @@ impl MetricOverrides {
         vec![UNKNOWN.to_owned(); self.expressions.len()]
     }
 
-    /// The labels of one metric with these values. `None`: it is off.
+    /// The labels of one metric with these values. `None`: it is disabled.
     pub fn apply(&self, metric: Metric, values: &[String], labels: &Labels) -> Option<Labels> {
         let mut labels = labels.clone();
-        for change in self.metrics.iter().filter(|change| change.metric == metric) {
-            if change.disabled {
+        for metric_override in self.metrics.iter().filter(|metric_override| metric_override.metric == metric) {
+            if metric_override.disabled {
                 return None;
             }
-            for (tag, value) in &change.tags {
+            for (tag, value) in &metric_override.tags {
                 let position = labels.iter().position(|(name, _)| name == tag);
                 match (position, value.and_then(|value| values.get(value))) {
                     (Some(position), Some(value)) => labels[position].1.clone_from(value),
@@ -192,7 +192,7 @@ mod tests {
         let off =
             fields(&[("metric", text("REQUEST_SIZE")), ("disabled", Value { kind: Some(Kind::BoolValue(true)) })]);
         let overrides = compile(vec![fields(&[("metric", text("REQUEST_COUNT")), ("tags", tags)]), off]);
-        let overrides = overrides.expect("valid").expect("there are changes");
+        let overrides = overrides.expect("valid").expect("there are overrides");
         let labels = vec![("code".into(), "200".to_owned()), ("flags".into(), "-".to_owned())];
         let mut values = overrides.unknown_values();
         assert_eq!(values.len(), 2);

@@ -79,7 +79,7 @@ impl Mutations {
         Ok(())
     }
 
-    /// Adds a change whose value is sent as it is.
+    /// Adds a mutation with a literal value.
     pub(crate) fn add(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), XdsError> {
         let value = HeaderValue::from_bytes(value).map_err(|error| XdsError::invalid("header value", error))?;
         if name.eq_ignore_ascii_case(":authority") || name.eq_ignore_ascii_case("host") {

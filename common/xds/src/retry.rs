@@ -49,7 +49,7 @@ pub struct RetryPolicy {
 
 /// The failures that are retried.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each is one independent word of Envoy's retry_on list")]
+#[expect(clippy::struct_excessive_bools, reason = "each is one independent condition of Envoy's retry_on list")]
 pub struct RetryOn {
     /// `connect-failure`.
     pub connect_failure: bool,
@@ -138,8 +138,8 @@ impl RetryOn {
     fn parse(list: &str) -> Result<(Self, Vec<StatusCode>), XdsError> {
         let mut on = Self::default();
         let mut statuses = Vec::new();
-        for word in list.split(',').map(str::trim).filter(|word| !word.is_empty()) {
-            match word {
+        for condition in list.split(',').map(str::trim).filter(|condition| !condition.is_empty()) {
+            match condition {
                 "connect-failure" => on.connect_failure = true,
                 "refused-stream" => on.refused_stream = true,
                 "reset" => on.reset = true,
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn the_list_decides_which_responses_are_retried() {
         let grpc = |status| Some(("grpc-status", status));
-        for (words, code, header, expected) in [
+        for (conditions, code, header, expected) in [
             ("5xx", 500, None, true),
             ("5xx", 499, None, false),
             ("gateway-error", 500, None, false),
@@ -220,7 +220,7 @@ mod tests {
             ("5xx", 200, Some(("x-busy", "yes")), false),
         ] {
             let wire = WireRetry {
-                retry_on: words.to_owned(),
+                retry_on: conditions.to_owned(),
                 retriable_headers: vec![HeaderMatcher { name: "x-busy".to_owned(), ..HeaderMatcher::default() }],
                 ..WireRetry::default()
             };
@@ -229,7 +229,7 @@ mod tests {
             let headers = header
                 .into_iter()
                 .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
-            assert_eq!(policy.retries_response(status, &headers.collect()), expected, "{words} {code} {header:?}");
+            assert_eq!(policy.retries_response(status, &headers.collect()), expected, "{conditions} {code} {header:?}");
         }
         assert!(policy("never").is_err());
     }

@@ -79,9 +79,9 @@ struct VirtualHost {
 pub struct Route {
     /// It may be empty.
     pub name: Arc<str>,
-    /// The resource that it was made of, such as `VirtualService default/reviews`.
+    /// The resource that it was generated from, such as `VirtualService default/reviews`.
     pub source: Option<Box<str>>,
-    /// What its traffic is counted as. Empty for the route of a port that has no other.
+    /// Its label in metrics. Empty for the route of a port that has no other.
     pub label: Arc<str>,
     /// What the proxy does with a request.
     pub action: Action,
@@ -180,7 +180,7 @@ impl RouteTable {
         if let Some(redirect) = host.https_redirect.as_ref().filter(|_| request.scheme != "https") {
             return Some(redirect);
         }
-        // As in Envoy, a request has one random value for all routes. So growing fractions split the requests among them.
+        // As in Envoy, a request has one random value for all routes. So cumulative fractions split the requests among them.
         let mut random_value = None;
         let mut steps = 0;
         for (matcher, route) in &host.routes {
@@ -197,7 +197,7 @@ impl RouteTable {
         None
     }
 
-    /// Whether the result of [`Self::route_to`] depends on an attribute that was not recorded, or on chance.
+    /// Whether the result of [`Self::route_to`] depends on an attribute that was not recorded, or on a `runtime_fraction`.
     pub fn is_indeterminate(&self, destination: &str, request: &RequestView<'_>, recorded: RecordedAttributes) -> bool {
         let Some(host) = self.virtual_host(destination) else { return false };
         let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, &self.virtual_hosts[any]));
@@ -295,7 +295,7 @@ impl VirtualHost {
     }
 }
 
-/// Names a route in error messages: its number, its name, and the resource that it was made of.
+/// Names a route in error messages: its number, its name, and the resource that it was generated from.
 fn location(at: usize, route: &WireRoute) -> String {
     let resource = source_resource(route.metadata.as_ref()).map(|name| format!(" of {name}")).unwrap_or_default();
     format!("route {at} {:?}{resource}", route.name)
@@ -426,7 +426,7 @@ impl RouteMatch {
         !is_any || self.headers.iter().any(HeaderMatch::reads_path)
     }
 
-    /// As [`Self::matches`]. `None` if that depends on an unrecorded attribute, or on chance.
+    /// As [`Self::matches`]. `None` if that depends on an unrecorded attribute, or on a `runtime_fraction`.
     fn decide(&self, request: &RequestView<'_>, recorded: RecordedAttributes) -> Option<bool> {
         if (request.method == http::Method::CONNECT) != matches!(self.path, PathMatch::Connect) {
             return Some(false);

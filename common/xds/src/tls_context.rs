@@ -249,22 +249,22 @@ fn origination(mut context: UpstreamTlsContext) -> Result<TlsOrigination, XdsErr
 /// The CA certificates that verify servers, and the file with their revocation lists.
 fn verification(wire: &mut CertificateValidationContext) -> Result<(ServerVerification, Option<PathBuf>), XdsError> {
     let roots = wire.trusted_ca.take();
-    let lists = wire.crl.take();
+    let crls = wire.crl.take();
     // The proxy checks only leaf certificates against the CRLs.
     wire.only_verify_leaf_cert_crl = false;
     let Ok(path) = file("trusted_ca", roots.clone()) else {
         let ca_certificates = inline("trusted_ca", roots)?.into();
-        let crls = inline("crl", lists)?.into();
+        let crls = inline("crl", crls)?.into();
         return Ok((ServerVerification::Pem { ca_certificates, crls }, None));
     };
-    let lists = lists.map(|lists| file("crl", Some(lists))).transpose()?;
+    let crls = crls.map(|crls| file("crl", Some(crls))).transpose()?;
     Ok((
-        if path == Path::new(SYSTEM_ROOTS) && lists.is_none() {
+        if path == Path::new(SYSTEM_ROOTS) && crls.is_none() {
             ServerVerification::System
         } else {
             ServerVerification::File(path)
         },
-        lists,
+        crls,
     ))
 }
 

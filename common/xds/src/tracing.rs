@@ -91,9 +91,9 @@ impl Tracing {
         ((requested && self.client.sample()) || self.random.sample()) && self.overall.sample()
     }
 
-    /// The configured name of a span. `sent`: of a request that the proxy sends.
-    pub fn operation(&self, record: &Record, sent: bool) -> Option<String> {
-        let format = if sent { &self.upstream_operation } else { &self.operation };
+    /// The configured name of a span. `is_upstream`: whether it is the span of an upstream request.
+    pub fn operation(&self, record: &Record, is_upstream: bool) -> Option<String> {
+        let format = if is_upstream { &self.upstream_operation } else { &self.operation };
         format.as_ref().map(|format| format.text(record, ""))
     }
 

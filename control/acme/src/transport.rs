@@ -37,8 +37,9 @@ impl instant_acme::HttpClient for Transport {
     fn request(&self, request: Request<BodyWrapper<Bytes>>) -> BoxFuture<'static, Result<BytesResponse, Error>> {
         let client = self.0.clone();
         Box::pin(async move {
-            let late = |_| Error::Other(format!("the ACME server did not respond within {REQUEST_TIMEOUT:?}").into());
-            timeout(REQUEST_TIMEOUT, exchange(client, request)).await.map_err(late)?.map_err(Error::Other)
+            let timed_out =
+                |_| Error::Other(format!("the ACME server did not respond within {REQUEST_TIMEOUT:?}").into());
+            timeout(REQUEST_TIMEOUT, exchange(client, request)).await.map_err(timed_out)?.map_err(Error::Other)
         })
     }
 }

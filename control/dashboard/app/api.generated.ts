@@ -146,7 +146,7 @@ name: string, namespace: string,
  */
 cluster: string,
 /**
- * It is slower than its baseline, or requests wait for it.
+ * It is slower than its baseline, or it has hung requests.
  */
 slow: boolean,
 /**

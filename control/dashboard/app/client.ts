@@ -12,11 +12,11 @@ export const unreachableSince = signal<number | null>(null);
 /** The message of the last poll's 5xx response; null if there was none. */
 export const memberFailure = signal<string | null>(null);
 
-/** A change needs this token besides the cookie. Unlike a cookie, the storage is private to this port of the host. */
+/** A write request needs this token besides the cookie. Unlike a cookie, localStorage is scoped to the origin. */
 const WRITE_TOKEN = "x-write-token";
 let writeToken = globalThis.window?.localStorage?.getItem(WRITE_TOKEN) ?? "";
 
-function keepWriteToken(token: string | null) {
+function storeWriteToken(token: string | null) {
   if (token === null) return;
   writeToken = token;
   localStorage.setItem(WRITE_TOKEN, token);
@@ -41,12 +41,12 @@ export async function fetchJson<T>(path: string, options: RequestInit = {}): Pro
 
 async function send(path: string, options: RequestInit): Promise<Response> {
   try {
-    // The member accepts DELETE and the like only with a header that other sites cannot send.
+    // CSRF protection: the member accepts unsafe methods only with a custom header.
     const response = await fetch(path, {
       ...options,
       headers: { ...options.headers, "x-requested-with": "dashboard", [WRITE_TOKEN]: writeToken },
     });
-    keepWriteToken(response.headers.get(WRITE_TOKEN));
+    storeWriteToken(response.headers.get(WRITE_TOKEN));
     // A member returns its errors as JSON. Any other 5xx is from a proxy in front of a member that has stopped.
     const isMemberError = response.headers.get("content-type")?.startsWith("application/json");
     if (response.status >= 500 && !isMemberError) throw new Error(response.statusText);

@@ -4,7 +4,7 @@ import { duration, milliseconds, percent, rate } from "./format.ts";
 
 const plain = (text) => text.replace("\u202f", " ");
 
-test("percentages never round up to all or down to nothing", () => {
+test("percentages never round up to 100 or down to 0", () => {
   const cases = [
     [0, "0 %"],
     [0.01, "<0.1 %"],

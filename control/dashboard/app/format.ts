@@ -18,7 +18,7 @@ export function short(value: number): string {
 
 export function percent(value: number): string {
   if (value > 0 && value < 0.05) return `<0.1${THIN_SPACE}%`;
-  // 99.96 percent is not all.
+  // 99.96 % must not round up to 100 %.
   if (value >= 99.9 && value < 100) return `${(Math.floor(value * 100) / 100).toFixed(2)}${THIN_SPACE}%`;
   const isWhole = Number.isInteger(value) || value > 100 || (Math.abs(value) >= 9.95 && value < 90);
   return `${value.toFixed(isWhole ? 0 : 1)}${THIN_SPACE}%`;

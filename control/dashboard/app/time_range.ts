@@ -3,10 +3,10 @@ import { computed } from "@preact/signals";
 import { moment, span } from "./format";
 import { parameters, setParameters } from "./route";
 
-/** Without `until` it ends now. Without `seconds`, numbers cover a minute and charts 15 minutes. */
+/** Without `until` it ends now. Without `seconds`, stats cover a minute and charts 15 minutes. */
 export type TimeRange = { until?: number; seconds?: number };
 
-export const NUMBERS_SECONDS = 60;
+export const STATS_SECONDS = 60;
 export const CHART_SECONDS = 900;
 /** Two steps of a chart. */
 const SECONDS_MIN = 10;
@@ -37,7 +37,7 @@ export function setRange({ until, seconds }: TimeRange): void {
 export const chartRange = (): TimeRange => ({ ...range.value, seconds: range.value.seconds ?? CHART_SECONDS });
 
 /** For example "last 15 min", or "28 Dec 04:10:00 – 04:12:30". */
-export function describe({ until, seconds = NUMBERS_SECONDS }: TimeRange = range.value): string {
+export function describe({ until, seconds = STATS_SECONDS }: TimeRange = range.value): string {
   if (until === undefined) return seconds === 60 ? "last minute" : `last ${span(seconds)}`;
   const [from, to] = [until - seconds, until].map(moment) as [string, string];
   const day = from.slice(0, from.lastIndexOf(" ") + 1);

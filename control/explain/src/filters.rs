@@ -32,7 +32,7 @@ impl Walk<'_> {
             match reply.details.as_deref() {
                 Some(details) => self.denied(xds, details, connection),
                 None if reply.status.is_success() => {
-                    self.step(Stage::Route, Outcome::Ok, format!("{name} responds itself"), String::new());
+                    self.step(Stage::Route, Outcome::Ok, format!("{name} sends a local reply"), String::new());
                 }
                 None => {
                     let text = format!("{name} responds with status {}", reply.status.as_u16());
@@ -94,7 +94,7 @@ impl Walk<'_> {
                 }
                 Some(id) => format!("add an ALLOW rule for the principal {}", id.trim_start_matches("spiffe://")),
                 None if xds.proxy.role == Role::Gateway => {
-                    "a default deny also closes gateways: add an ALLOW policy that selects this one".to_owned()
+                    "a default deny also blocks gateways: add an ALLOW policy that selects this one".to_owned()
                 }
                 None => {
                     "the caller has no identity: give it a sidecar, or add an ALLOW rule without principals".to_owned()

@@ -29,12 +29,12 @@ pub struct Impact {
 /// The effect on a call, why, and the resources that decide.
 type CallEffect = (Effect, String, String);
 
-/// Compares two configurations. Once `is_late` returns true, the remaining calls count as not evaluated.
+/// Compares two configurations. Once `is_deadline_exceeded` returns true, the remaining calls count as not evaluated.
 pub fn plan(
     before: &CompiledMesh,
     after: &CompiledMesh,
     reported: &[ProxyCalls],
-    is_late: &dyn Fn() -> bool,
+    is_deadline_exceeded: &dyn Fn() -> bool,
 ) -> Impact {
     let sides = [before, after].map(|compiled| Proxies::new(compiled, reported, &[]));
     let mut impact = Impact::default();
@@ -42,7 +42,7 @@ pub fn plan(
     for ProxyCalls { proxy, calls, .. } in reported {
         let proxy = Proxy::from(proxy.clone().unwrap_or_default());
         for call in calls.iter().filter(|call| !call.rejected) {
-            let call_effect = if is_late() {
+            let call_effect = if is_deadline_exceeded() {
                 Some(not_evaluated("the time limit of the plan was reached"))
             } else {
                 impact.replayed += 1;
@@ -53,7 +53,7 @@ pub fn plan(
         }
     }
     for proxy in &sides[0].connected {
-        if is_late() {
+        if is_deadline_exceeded() {
             impact.skipped_proxies += 1;
         } else if differs(&before_and_after(&sides, proxy)) {
             impact.changed_proxies.push(proxy.id.clone());

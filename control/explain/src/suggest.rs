@@ -57,7 +57,7 @@ pub fn suggest(compiled: &CompiledMesh, request: &SuggestRequest, reported: &[Pr
         callee.notes.extend(
             existing
                 .iter()
-                .map(|policy| format!("ALLOW policies add up: this one bypasses the conditions of {policy}.")),
+                .map(|policy| format!("ALLOW policies are additive: this one bypasses the conditions of {policy}.")),
         );
         for call in calls {
             // An Envoy gateway does not report the port, so all of its listeners count.

@@ -138,9 +138,9 @@ fn typical_mistakes_are_named_with_their_fix() {
         (
             &deny_all,
             "outside shop.example",
-            &["default/ingress-1 v1 denies", "istio-system/deny-all", "also closes gateways"],
+            &["default/ingress-1 v1 denies", "istio-system/deny-all", "also blocks gateways"],
         ),
-        (&deny_all, "outside default/ingress", &["also closes gateways"]),
+        (&deny_all, "outside default/ingress", &["also blocks gateways"]),
         (&to_subset("v2"), "shop orders GET /", &["subset v2 selects version=v2", "DestinationRule default/orders"]),
         (&to_subset("v3"), "shop orders GET /", &["defines the subset v3", "VirtualService default/orders"]),
         ("", "shop api", &["api-1 runs, but its application is not ready", "listens on port 8080"]),

@@ -162,7 +162,7 @@ fn bounded(mut traffic: Traffic, responses: &[Responses]) -> Traffic {
     traffic
 }
 
-/// Without the name of the own cluster.
+/// Clears the cluster name if it is that of the local cluster.
 pub(crate) fn localized(mut peer: TrafficPeer, own: &TrustDomain) -> TrafficPeer {
     if peer.cluster == own.as_str() {
         peer.cluster.clear();
@@ -174,11 +174,11 @@ pub(crate) fn localized(mut peer: TrafficPeer, own: &TrustDomain) -> TrafficPeer
 fn is_own_target(target: &str, own: Option<IpAddr>) -> bool {
     let target = target.parse::<SocketAddr>().map(|target| target.ip().to_canonical());
     let Some(own) = own.map(|own| own.to_canonical()) else { return false };
-    target.is_ok_and(|ip| ip == own || (own.is_loopback() && (ip.is_loopback() || is_of_this_host(ip))))
+    target.is_ok_and(|ip| ip == own || (own.is_loopback() && (ip.is_loopback() || is_local_address(ip))))
 }
 
 /// The kernel routes to an address of this host from that same address. Connecting a UDP socket sends nothing.
-fn is_of_this_host(ip: IpAddr) -> bool {
+fn is_local_address(ip: IpAddr) -> bool {
     let source = || {
         let socket =
             UdpSocket::bind((if ip.is_ipv4() { IpAddr::from([0_u8; 4]) } else { IpAddr::from([0_u8; 16]) }, 0))?;

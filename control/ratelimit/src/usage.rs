@@ -1,7 +1,7 @@
 //! The usage of APIs in the store.
 //!
 //! - A key is `PREFIX/DAY/NAMESPACE/CLIENT/PRODUCT/STATUS/REPORTER/OPERATION`. Its value is the reporter's total, with leading zeros.
-//! - A total only grows, so a report that is repeated or late changes nothing.
+//! - A total is monotonic, so a duplicate or late report changes nothing.
 
 use std::{
     collections::BTreeMap,

@@ -51,8 +51,8 @@ impl RetainedHosts {
         !self.draining.is_empty()
     }
 
-    /// Follows the NACKs of a session. Returns whether that has changed the hosts.
-    pub(super) fn follow_nacks(&mut self, session: &Session) -> bool {
+    /// Tracks the NACKs of a session. Returns whether that has changed the hosts.
+    pub(super) fn track_nacks(&mut self, session: &Session) -> bool {
         let is_rejected = session.has_rejected_referrers();
         let has_changed = is_rejected != self.rejected.is_some();
         if has_changed {

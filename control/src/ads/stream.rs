@@ -223,8 +223,9 @@ impl<F: XdsVariant> Connection<F> {
             session.request(resource_type, request);
             let unknown_names = session.config().unknown_names().saturating_sub(UNKNOWN_NAMES_FREE);
             let listeners = port_bytes(proxy) + self.proxyless.as_ref().map_or(0, ProxylessStream::bytes);
-            self.open.keep(listeners + session.missing_bytes() + unknown_names * BYTES_PER_UNKNOWN_NAME)?;
-            if self.retention.follow_nacks(session) {
+            self.open
+                .set_retained_bytes(listeners + session.missing_bytes() + unknown_names * BYTES_PER_UNKNOWN_NAME)?;
+            if self.retention.track_nacks(session) {
                 self.recompile()?;
             }
         }
@@ -307,11 +308,11 @@ impl<F: XdsVariant> Connection<F> {
         }
         check_name(&proxy)?;
         proxy.uses_vhds &= F::PROTOCOL == Protocol::Delta;
-        self.open.keep(port_bytes(&proxy))?;
+        self.open.set_retained_bytes(port_bytes(&proxy))?;
         self.certificate = certificate_of(self.config.ledger.as_ref(), &self.open).await?;
         let compiled = self.first_configuration().await?;
         let (checked, checks) = recording(|| {
-            follow_pod(self.certificate.as_ref(), &compiled, &mut proxy);
+            sync_with_pod(self.certificate.as_ref(), &compiled, &mut proxy);
             check_node(self.certificate.as_ref(), &compiled, &proxy)
         });
         checked?;
@@ -351,7 +352,7 @@ impl<F: XdsVariant> Connection<F> {
         let Some(compiled) = self.compiled.borrow().clone() else { return Ok(()) };
         if let Some((proxy, session)) = &mut self.state {
             let (is_relabelled, checks) = recording(|| {
-                let is_relabelled = follow_pod(self.certificate.as_ref(), &compiled, proxy);
+                let is_relabelled = sync_with_pod(self.certificate.as_ref(), &compiled, proxy);
                 // What a grant binds can change, unlike what a token binds.
                 check_node(self.certificate.as_ref().filter(|one| one.is_granted || is_relabelled), &compiled, proxy)
                     .map(|()| is_relabelled)
@@ -402,7 +403,7 @@ fn port_bytes(proxy: &Proxy) -> usize {
 }
 
 /// Gives the proxy of a pod the pod's labels and ports. Returns whether they have changed. A deleted pod keeps its last ones.
-fn follow_pod(certificate: Option<&IssuedCertificate>, compiled: &CompiledMesh, proxy: &mut Proxy) -> bool {
+fn sync_with_pod(certificate: Option<&IssuedCertificate>, compiled: &CompiledMesh, proxy: &mut Proxy) -> bool {
     let Some((labels, pod)) = certificate.and_then(|one| pod_of(one, &compiled.snapshot)) else { return false };
     let has_changed = proxy.labels != labels || proxy.pod.as_ref() != Some(&pod);
     proxy.labels = labels;

@@ -135,7 +135,7 @@ impl Change {
         Err(self.diagnostic("metadata.name", format!("{} belongs to the owner {owner}", self.key), suggestion).into())
     }
 
-    /// Checks that the resource does not pose as a mirrored one, or as a pod.
+    /// Checks that the resource does not impersonate a mirrored one, or a pod.
     fn check_not_mirrored(&self) -> Result<(), Box<Diagnostic>> {
         let Some(resource) = self.resource() else { return Ok(()) };
         let Some(mark) = pod_label(resource).or(resource.is_mirrored().then_some(UID_ANNOTATION)) else {

@@ -61,7 +61,7 @@ pub enum Mode {
     /// keeps its last valid version, and its status records the errors. Conflicts and missing references become
     /// conditions.
     PerObject {
-        /// Each transaction is made only if these hold, such as the lock of a leader.
+        /// Each transaction commits only if these comparisons hold, such as the lock of a leader.
         fence: Vec<Comparison>,
     },
 }

@@ -140,7 +140,7 @@ async fn kubernetes_takes_over_but_deletes_only_its_own() {
 }
 
 #[tokio::test]
-async fn no_other_author_poses_as_kubernetes() {
+async fn no_other_author_impersonates_kubernetes() {
     let (_, config_store) = start();
     let mut route = route("a", 200);
     route.annotations.insert(resources::UID_ANNOTATION.to_owned(), "u".to_owned());

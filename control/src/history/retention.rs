@@ -3,7 +3,7 @@
 //! - Audit events, changes and replaced versions each have a share of the limit. So large resources evict only replaced versions,
 //!   and no number of changes evicts an audit event.
 //! - Changes are deleted oldest first, so the undo log has no gap.
-//! - Every member does this. A transaction holds only if no other member has made it already, so they need no leader.
+//! - Every member does this. A transaction succeeds only if no other member has committed it, so they need no leader.
 
 use std::time::{Duration, SystemTime};
 

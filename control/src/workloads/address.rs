@@ -14,7 +14,7 @@ use tonic::Status;
 
 /// Checks the `address` that the proxy at `peer` registers.
 pub(super) fn check_address(address: &str, peer: Option<SocketAddr>) -> Result<(), Status> {
-    let Ok(ip) = address.parse::<IpAddr>() else { return Ok(()) }; // validation of the entry names the mistake
+    let Ok(ip) = address.parse::<IpAddr>() else { return Ok(()) }; // validation of the entry reports the error
     let Some(kind) = special_address_kind(ip.to_canonical()) else { return Ok(()) };
     let is_local = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
     if ip.to_canonical().is_loopback() && is_local {

@@ -124,11 +124,11 @@ async fn a_workload_stays_while_its_proxy_keeps_it_alive() {
     store.expire(lease);
     assert_eq!(store.get(KEY), None);
     peer.requests.send(keep_alive()).await.expect("open");
-    assert_eq!(peer.response().await.expect("put back"), Some(10));
+    assert_eq!(peer.response().await.expect("registered again"), Some(10));
     assert_eq!(store.get(KEY).expect("again").1, 2);
 
     peer.requests.send(deregister()).await.expect("open");
-    assert_eq!(peer.response().await.expect("left"), Some(0));
+    assert_eq!(peer.response().await.expect("deregistered"), Some(0));
     assert_eq!(store.get(KEY), None);
 }
 

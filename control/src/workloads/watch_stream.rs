@@ -22,7 +22,7 @@ use crate::{
 pub(super) struct Watchers(Arc<Mutex<HashMap<String, watch::Sender<()>>>>);
 
 impl Watchers {
-    /// Follows the configuration until the member stops.
+    /// Watches the configuration until the member stops.
     pub(super) async fn run(self, mut compiled: watch::Receiver<Option<Arc<CompiledMesh>>>) {
         let mut known = None;
         compiled.mark_changed();

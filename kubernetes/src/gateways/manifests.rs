@@ -25,7 +25,7 @@ use types::pod::MANAGED_LABEL;
 
 use crate::{context::Settings, names::INJECT_LABEL, proxy_container};
 
-/// The fields that a patch may have, each as its key and its path. The server applies a patch with its own rights, so none may choose
+/// The fields that a patch may have, each as its key and its path. The server applies a patch with its own permissions, so none may choose
 /// what runs, its security context or its service account.
 const PATCHABLE: [&str; 28] = [
     "serviceAccount.metadata.labels",

@@ -45,7 +45,7 @@ pub enum InstallError {
     /// The servers belong to a release of Helm.
     #[error("Helm has installed this mesh: change it with 'helm upgrade'")]
     ManagedByHelm,
-    /// The time to wait is over.
+    /// The timeout has expired.
     #[error("timed out: {0}")]
     Timeout(String),
 }
@@ -72,7 +72,7 @@ impl Cluster {
 
     /// The object that a manifest names. Null if there is none.
     pub(super) async fn get(&self, manifest: &Value) -> Result<Value, InstallError> {
-        let found = unless_missing(call(self.api(manifest).get(name(manifest))).await);
+        let found = ignore_not_found(call(self.api(manifest).get(name(manifest))).await);
         Ok(json!(found.map_err(|error| failed("get", &title(manifest), &error))?))
     }
 
@@ -87,7 +87,7 @@ impl Cluster {
     /// Returns whether the object existed.
     pub(super) async fn delete(&self, manifest: &Value) -> Result<bool, InstallError> {
         let deleted =
-            unless_missing(call(self.api(manifest).delete(name(manifest), &DeleteParams::background())).await);
+            ignore_not_found(call(self.api(manifest).delete(name(manifest), &DeleteParams::background())).await);
         Ok(deleted.map_err(|error| failed("delete", &title(manifest), &error))?.is_some())
     }
 
@@ -101,7 +101,7 @@ impl Cluster {
         let mut parameters = ListParams::default().limit(PAGE_SIZE);
         let mut selected = Vec::new();
         loop {
-            let page = unless_missing(call(api.list(&parameters)).await);
+            let page = ignore_not_found(call(api.list(&parameters)).await);
             let Some(page) = page.map_err(|error| failed("list", &resource.plural, &error))? else { return Ok(None) };
             selected.extend(page.items.iter().filter_map(|object| select(&json!(object))));
             parameters.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
@@ -155,7 +155,7 @@ pub(super) fn title(object: &Value) -> String {
 }
 
 /// The code counts, not the reason: the 404 for an unknown resource has no `Status`.
-fn unless_missing<T>(result: Result<T, WriteError>) -> Result<Option<T>, WriteError> {
+fn ignore_not_found<T>(result: Result<T, WriteError>) -> Result<Option<T>, WriteError> {
     match result {
         Err(WriteError::Api(kube::Error::Api(status))) if status.code == 404 => Ok(None),
         other => other.map(Some),

@@ -1,4 +1,4 @@
-//! Converts Kubernetes' own kinds. Only known fields are taken, so that those of a newer Kubernetes refuse nothing.
+//! Converts Kubernetes' built-in kinds. Only known fields are taken, so that those of a newer Kubernetes refuse nothing.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use crate::names::PROXYLESS_FLAG;
 const LOCALITY_LABELS: [&str; 3] =
     ["topology.kubernetes.io/region", "topology.kubernetes.io/zone", "topology.istio.io/subzone"];
 
-/// A Service, `EndpointSlice`, Namespace, Secret or `ConfigMap`. `None` for a slice of DNS names.
+/// A Service, `EndpointSlice`, Namespace, Secret or `ConfigMap`. `None` for an `EndpointSlice` of the address type FQDN.
 pub(super) fn resource(kind: Kind, object: &Value) -> Option<Resource> {
     let id = id(kind, object);
     let mut metadata = pick(&object["metadata"], &["name", "namespace", "labels"]);

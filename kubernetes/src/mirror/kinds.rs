@@ -45,11 +45,11 @@ pub(super) fn api_resource(group: &str, version: &str, kind: &str, plural: &str)
 /// From where Kubernetes may write a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// It is one of Kubernetes' own.
+    /// A built-in kind of Kubernetes.
     Builtin,
     /// A custom resource in any namespace, as in Istio.
     Custom,
-    /// A custom resource that counts in the root namespace only, since it affects all others.
+    /// A custom resource that takes effect in the root namespace only, since it affects all others.
     RootNamespace,
     /// Only the mesh API writes it.
     Never,

@@ -134,7 +134,7 @@ pub(super) struct ParsedObject {
 pub(super) fn parse(kind: Kind, object: &Value) -> ParsedObject {
     let id = id(kind, object);
     if access(kind) == Access::RootNamespace && id.namespace != ROOT_NAMESPACE {
-        let message = format!("a {} affects the whole mesh, so it counts only in {ROOT_NAMESPACE}", kind.name());
+        let message = format!("a {} affects the whole mesh, so it is valid only in {ROOT_NAMESPACE}", kind.name());
         return refusal("metadata.namespace", message, "move it there, or use `meshstore mesh apply`");
     }
     let source = SourceText { name: String::new(), text: document(kind, object).to_string() };

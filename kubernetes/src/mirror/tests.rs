@@ -86,7 +86,7 @@ fn a_pod_has_an_entry_until_it_finishes() {
 }
 
 #[test]
-fn unknown_fields_of_kubernetes_own_kinds_are_dropped() {
+fn unknown_fields_of_builtin_kinds_are_dropped() {
     let port = json!({"port": 80, "targetPort": "http", "protocol": "TCP", "nodePort": 30_000, "later": 1});
     let service = object("a", &json!({"type": "LoadBalancer", "ports": [port], "later": 1}));
     assert_eq!(resource(Source::Kind(Kind::Service), &service).validate()[0], []);
@@ -111,8 +111,8 @@ fn a_policy_that_does_not_parse_fails_closed() {
 
 #[test]
 fn what_a_namespace_may_not_write_never_reaches_the_store() {
-    let posing = object("a", &json!({"address": "10.0.0.1", "labels": {"meshstore.io/pod-uid": "a"}}));
-    for (kind, object) in [(Kind::WorkloadEntry, posing), (Kind::TelemetryBackend, object("a", &json!({})))] {
+    let spoofed = object("a", &json!({"address": "10.0.0.1", "labels": {"meshstore.io/pod-uid": "a"}}));
+    for (kind, object) in [(Kind::WorkloadEntry, spoofed), (Kind::TelemetryBackend, object("a", &json!({})))] {
         let ParsedObject { resource, errors, .. } = object::parse(kind, &object);
         assert_eq!((resource, errors.len()), (None, 1), "{kind:?}");
     }

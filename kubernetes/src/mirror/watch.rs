@@ -31,7 +31,7 @@ use super::{
     state::Update,
 };
 
-/// The longest wait for a response of the API server. For a list, that is one page.
+/// Timeout of a request to the API server. For a list, that is one page.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The backoff after a failed request.
 pub(super) const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));

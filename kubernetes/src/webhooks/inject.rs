@@ -154,7 +154,7 @@ impl Injector<'_> {
     }
 }
 
-/// The webhook's selectors have chosen the pod, which may opt out. Our label counts first, then Istio's, then its annotation.
+/// The webhook's selectors have chosen the pod, which may opt out. Our label takes precedence, then Istio's, then its annotation.
 fn wants_sidecar(metadata: &ObjectMeta) -> Result<bool, InvalidValue> {
     let invalid =
         |key: &str, value: &str, expected| InvalidValue { key: key.to_owned(), value: value.to_owned(), expected };

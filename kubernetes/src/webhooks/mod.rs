@@ -39,7 +39,7 @@ use crate::{
 
 /// A review has the old and the new object, and the API server accepts 3 MiB for one.
 const REVIEW_BYTES_MAX: usize = 7 << 20;
-/// The API server waits no longer for a webhook.
+/// The API server's maximum timeout for a webhook.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The label of a namespace that has its Pod Security Standard.
 const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
@@ -110,13 +110,13 @@ impl Webhooks {
         let namespace = self.enforcing.get(&ObjectRef::new(request["namespace"].as_str().unwrap_or_default()));
         let standard = namespace.as_ref().and_then(|namespace| namespace.labels().get(ENFORCE_LABEL));
         let injector = inject::Injector { settings: &self.context.settings, standard: standard.map(String::as_str) };
-        let verdict = match path {
+        let admission_response = match path {
             VALIDATE_PATH => review::validate(request),
             INJECT_PATH => review::inject(request, &injector),
             WARN_PATH => review::warn_of_template(request, &injector),
             _ => return Err(StatusCode::NOT_FOUND),
         };
-        Ok(verdict.into_review(uid))
+        Ok(admission_response.into_review(uid))
     }
 }
 

@@ -125,8 +125,8 @@ mod tests {
         let injector = Injector { settings: &settings(), standard: Some("baseline") };
         let spec = json!({"template": {"spec": {"containers": [{"name": "web"}]}}});
         for spec in [json!({"jobTemplate": {"spec": spec}}), spec] {
-            let verdict = warn_of_template(&json!({"object": {"spec": spec}}), &injector);
-            assert!(verdict.denial.is_none() && verdict.warnings[0].contains("baseline"), "{verdict:?}");
+            let response = warn_of_template(&json!({"object": {"spec": spec}}), &injector);
+            assert!(response.denial.is_none() && response.warnings[0].contains("baseline"), "{response:?}");
         }
     }
 }

@@ -202,7 +202,7 @@ pub struct HistoryRequest {
     /// Only entries from this Unix time in microseconds on.
     #[prost(int64, tag = "4")]
     pub since: i64,
-    /// The most entries, up to 1,000; 0 means 20.
+    /// Maximum number of entries, up to 1,000; 0 means 20.
     #[prost(uint32, tag = "5")]
     pub limit: u32,
 }

@@ -27,7 +27,7 @@ pub struct Header {
     /// The end of the sender's log when it started. Release 0.1 does not send it.
     #[prost(message, optional, tag = "9")]
     pub sender_log_end_at_start: ::core::option::Option<LogId>,
-    /// What the sender remembers of the recipient, if anything. Release 0.1 does not send it.
+    /// What the sender has recorded about the recipient, if anything. Release 0.1 does not send it.
     #[prost(message, optional, tag = "10")]
     pub recipient_known: ::core::option::Option<KnownMember>,
     /// The recipient has lost entries that it had acknowledged to the sender.
@@ -51,7 +51,7 @@ pub struct LogId {
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
-/// What members remember of another member.
+/// What members record about another member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KnownMember {
     #[prost(uint64, tag = "1")]
@@ -592,7 +592,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("meshstore.peer.v1.Peer", "Ping"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the member at this address, and the ID of its current start. Changes nothing.
+        /// Returns the member at this address, and its current boot ID. Changes nothing.
         pub async fn identify(
             &mut self,
             request: impl tonic::IntoRequest<super::IdentifyRequest>,
@@ -856,7 +856,7 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::PingRequest>,
         ) -> std::result::Result<tonic::Response<super::PingResponse>, tonic::Status>;
-        /// Returns the member at this address, and the ID of its current start. Changes nothing.
+        /// Returns the member at this address, and its current boot ID. Changes nothing.
         async fn identify(
             &self,
             request: tonic::Request<super::IdentifyRequest>,

@@ -128,13 +128,13 @@ fn inbound_port(config: &mut Config, ip: IpAddr, app_port: u16) -> anyhow::Resul
         return Ok(given.bind.port());
     }
     capture_exclusively(config, &format!("port {app_port}"))?;
-    let usual = app_port.checked_add(PORT_OFFSET).unwrap_or_else(|| app_port - PORT_OFFSET);
+    let preferred = app_port.checked_add(PORT_OFFSET).unwrap_or_else(|| app_port - PORT_OFFSET);
     let name = format!("auto-{app_port}");
     let bind = default_port(
         &config.hot_restart,
         &config.state_dir,
         &format!("inbound port for {app_port}"),
-        (ip, usual).into(),
+        (ip, preferred).into(),
     )?;
     config.inbound.push(InboundPort { name, protocol: "auto".to_owned(), bind, app_port });
     Ok(bind.port())
@@ -165,9 +165,9 @@ fn open_outbound(config: &mut Config, uid: u32) -> anyhow::Result<Outbound> {
     config.outbound_users.push(OutboundUser::Uid(uid));
     if config.http_outbound.is_none() {
         capture_exclusively(config, &format!("user {uid}"))?;
-        let usual = (Ipv4Addr::LOCALHOST, OUTBOUND_PORT).into();
+        let preferred = (Ipv4Addr::LOCALHOST, OUTBOUND_PORT).into();
         config.http_outbound =
-            Some(default_port(&config.hot_restart, &config.state_dir, "outbound port", usual)?.port());
+            Some(default_port(&config.hot_restart, &config.state_dir, "outbound port", preferred)?.port());
     }
     let (port, capture) = open_sockets(config, 0)?;
     let dns_udp = capture.dns_udp.as_ref().map(UdpSocket::local_addr).transpose()?.map_or(0, |address| address.port());

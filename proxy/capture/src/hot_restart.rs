@@ -3,7 +3,7 @@
 //! The proxy re-executes its own command line, and sends its file descriptors to the new process, one message for each name. Both
 //! accept connections until the new one reports that it is ready.
 //!
-//! - If the new process fails or takes too long, the old one continues as before.
+//! - If the new process fails or times out, the old one continues as before.
 //! - The old process keeps its connections until they close. At most [`PARENTS_MAX`] such processes run.
 
 pub(crate) mod launcher;

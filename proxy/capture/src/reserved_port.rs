@@ -52,7 +52,7 @@ pub(crate) fn reserve_name(hot_restart: &HotRestart, name: String) -> io::Result
     Ok(())
 }
 
-/// The address for a port that no flag names: `usual` if it is free, or else another port. A hot restart keeps the choice, by the name
+/// The address for a port that no flag names: `preferred` if it is free, or else another port. A hot restart keeps the choice, by the name
 /// `purpose`. So does the state directory: its saved configuration has the port, and the proxies of a host start in any order.
 ///
 /// # Errors
@@ -61,19 +61,20 @@ pub fn default_port(
     hot_restart: &HotRestart,
     state_dir: &Path,
     purpose: &str,
-    usual: SocketAddr,
+    preferred: SocketAddr,
 ) -> anyhow::Result<SocketAddr> {
     if hot_restart.is_taking_over() {
-        // Release 0.2 saves nothing, and always has the usual port.
-        return Ok(hot_restart.load(purpose)?.unwrap_or(usual));
+        // Release 0.2 saves nothing, and always has the default port.
+        return Ok(hot_restart.load(purpose)?.unwrap_or(preferred));
     }
     let file = purpose.replace(' ', "-");
     let last =
-        fs::read_to_string(state_dir.join(&file)).ok().and_then(|text| text.parse().ok()).unwrap_or(usual.port());
-    let port = reserve_port(hot_restart, usual.ip(), [last].into_iter().chain(port_candidates(Some(usual.port()))));
-    let address = SocketAddr::new(usual.ip(), port.with_context(|| format!("cannot find a free {purpose}"))?);
+        fs::read_to_string(state_dir.join(&file)).ok().and_then(|text| text.parse().ok()).unwrap_or(preferred.port());
+    let port =
+        reserve_port(hot_restart, preferred.ip(), [last].into_iter().chain(port_candidates(Some(preferred.port()))));
+    let address = SocketAddr::new(preferred.ip(), port.with_context(|| format!("cannot find a free {purpose}"))?);
     if address.port() != last {
-        tracing::info!(purpose, usual = last, %address, "the usual port is in use, listening on another");
+        tracing::info!(purpose, preferred = last, %address, "the default port is in use, listening on another");
         let saved = StateDir::open(state_dir, &HotRestart::default())
             .and_then(|directory| directory.write(&file, address.port().to_string().as_bytes()));
         // A busy directory belongs to a proxy that is running. This one then reports that when it starts.
@@ -97,9 +98,9 @@ mod tests {
     #[test]
     fn each_proxy_gets_its_own_port_and_keeps_it() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let usual = taken.local_addr().unwrap();
+        let preferred = taken.local_addr().unwrap();
         let state = tempfile::tempdir().unwrap();
-        let port = |proxy: &HotRestart| default_port(proxy, state.path(), "port", usual).unwrap();
+        let port = |proxy: &HotRestart| default_port(proxy, state.path(), "port", preferred).unwrap();
         let first = HotRestart::new(NamedFds::new());
         let chosen = port(&first);
         assert!(FALLBACK_PORTS.contains(&chosen.port()));

@@ -13,25 +13,25 @@ pub struct DeadlineTimer {
     timer: Pin<Box<Sleep>>,
     deadline: Instant,
     /// It replaces the deadline at the next poll. Most steps finish without one, and so need not read the clock.
-    limit: Option<Duration>,
+    timeout: Option<Duration>,
 }
 
 impl DeadlineTimer {
-    /// A deadline `limit` from now.
-    pub fn after(limit: Duration) -> Self {
-        let deadline = Instant::now() + limit;
-        Self { timer: Box::pin(sleep_until(deadline)), deadline, limit: None }
+    /// A deadline `timeout` from now.
+    pub fn after(timeout: Duration) -> Self {
+        let deadline = Instant::now() + timeout;
+        Self { timer: Box::pin(sleep_until(deadline)), deadline, timeout: None }
     }
 
-    /// Sets the deadline to `limit` after the next poll.
-    pub fn set(&mut self, limit: Duration) {
-        self.limit = Some(limit);
+    /// Sets the deadline to `timeout` after the next poll.
+    pub fn set(&mut self, timeout: Duration) {
+        self.timeout = Some(timeout);
     }
 
     /// Waits until the deadline has passed.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if let Some(limit) = self.limit.take() {
-            self.deadline = Instant::now() + limit;
+        if let Some(timeout) = self.timeout.take() {
+            self.deadline = Instant::now() + timeout;
             if self.deadline < self.timer.deadline() || self.timer.is_elapsed() {
                 self.timer.as_mut().reset(self.deadline);
             }

@@ -115,7 +115,7 @@ impl Client {
             self.shared.telemetry.gauges.xds_connected.set(false);
             match result {
                 Ok(()) => break,
-                // The agent logs why it has left the member.
+                // The agent logs why it has disconnected from the member.
                 Err(session::SessionError::Lost) => {}
                 Err(_) if connection.has_expired() => {}
                 Err(error) => tracing::warn!(%error, "xDS stream closed, serving the last configuration"),

@@ -78,7 +78,7 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
         biased;
         () = stop.cancelled() => Ok(()),
         error = agent.failure() => Err(error),
-        ended = envoy.wait() => Err(ended.map_or_else(cannot("run Envoy"), ProxyError::EnvoyExited)),
+        exited = envoy.wait() => Err(exited.map_or_else(cannot("run Envoy"), ProxyError::EnvoyExited)),
     };
     if config.has_inbound() && matches!(outcome, Ok(()) | Err(ProxyError::Task(_))) {
         agent.deregister().await;

@@ -93,8 +93,8 @@ fn builder() -> SnapshotBuilder {
     let clusters = cluster_builder();
     let limits = Limits::default();
     let resolver = Resolver::new(Some(([127, 0, 0, 1], 53).into())).expect("a resolver needs only an address");
-    let names = DnsClusters::new(resolver, TELEMETRY.clone(), limits.dns_endpoints_max, true);
-    SnapshotBuilder::new(clusters, names, limits.warming_timeout)
+    let dns_clusters = DnsClusters::new(resolver, TELEMETRY.clone(), limits.dns_endpoints_max, true);
+    SnapshotBuilder::new(clusters, dns_clusters, limits.warming_timeout)
 }
 
 /// Sends requests to the route table, if it is active, for each of its domains.

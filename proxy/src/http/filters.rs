@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::{Extensions, Response, StatusCode, header::SERVER, request::Parts};
 use xds::{
     BufferedBody, Decision, EXPANDED_BYTES_MAX, ExtAuthzCheck, FilterRequest, GrpcWebCall, HeaderMutation, LocalReply,
-    RequestBodyLimit, ResponseFlags, Route, RouteTable, change_response,
+    RequestBodyLimit, ResponseFlags, Route, RouteTable, apply_response_mutations,
 };
 
 use super::{
@@ -120,7 +120,7 @@ pub(super) fn respond(
     filter_state: &Extensions,
     response: &mut Response<ResponseBody>,
 ) {
-    change_response(filter_state, response.headers_mut());
+    apply_response_mutations(filter_state, response.headers_mut());
     if let Some(verdict) = filter_state.get() {
         limits::add_headers(verdict, response.headers_mut());
     }

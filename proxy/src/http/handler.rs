@@ -95,14 +95,14 @@ pub(super) async fn handle(
     let request = filters::take_credentials(&connection, request);
     let mut report = RequestReporter::begin(&connection, &request, active);
     let grpc = is_grpc(request.headers());
-    let allowed = grpc.then(|| xds::grpc::timeout::parse(request.headers())).flatten();
+    let grpc_timeout = grpc.then(|| xds::grpc::timeout::parse(request.headers())).flatten();
     let gets_body = ![Method::HEAD, Method::CONNECT].contains(request.method());
     let coding = connection.config.filters.accepted_coding(request.headers()).filter(|_| gets_body);
     let outcome = match receive(&connection, request, interim, &mut report) {
         // The deadline is the client's choice, so it does not count for outlier detection.
         Ok(received) => {
             let served = pin!(serve(&connection, access, received, grpc, &mut report));
-            within(allowed, served).await.ok_or(Failure::DeadlineExceeded)
+            within(grpc_timeout, served).await.ok_or(Failure::DeadlineExceeded)
         }
         Err(failure) => Err(failure),
     };

@@ -141,7 +141,7 @@ fn poll_streams(
     while let Poll::Ready(accepted) = connection.poll_accept(cx) {
         let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
         if versions.borrow().server_down.is_cancelled() {
-            // It has crossed the GOAWAY. The client sends it again, on a new connection (RFC 9113, section 8.7).
+            // It has raced with the GOAWAY. The client retries it on a new connection (RFC 9113, section 8.7).
             respond.send_reset(Reason::REFUSED_STREAM);
             continue;
         }

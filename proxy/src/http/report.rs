@@ -54,7 +54,7 @@ pub(crate) struct RequestReporter {
     /// Only if a log, a trace or a tap needs it.
     record: Option<Box<Record>>,
     trace: Option<Box<Trace>>,
-    sent: Option<ClientSpans>,
+    client_spans: Option<ClientSpans>,
     /// Only for a gRPC call of an API client, whose status comes at the end of the response.
     api_call: Option<Box<ApiCall>>,
     call: Option<OpenCall>,
@@ -101,7 +101,7 @@ impl RequestReporter {
             _active: active,
             record: None,
             trace: None,
-            sent: None,
+            client_spans: None,
             api_call: None,
             call: None,
             open: None,
@@ -268,7 +268,7 @@ impl RequestReporter {
     pub(crate) fn attempted(&mut self, stats: AttemptStats) {
         self.flags.add(stats.flags);
         self.destination = stats.labels.unwrap_or(self.destination);
-        self.sent = stats.spans;
+        self.client_spans = stats.spans;
         (self.summary.upstream, self.summary.attempts) = (stats.upstream, stats.attempts);
         for destination in stats.retried {
             self.telemetry().shard(self.connection.worker).retried(StreamKey { destination, ..self.stream_key() });
@@ -493,7 +493,7 @@ impl RequestReporter {
         let config = &self.connection.config;
         telemetry.log(record, &config.logs);
         if let (Some(trace), Some(tracing)) = (&self.trace, &config.tracing) {
-            telemetry.trace(tracing, record, trace, self.sent.as_ref());
+            telemetry.trace(tracing, record, trace, self.client_spans.as_ref());
         }
     }
 }

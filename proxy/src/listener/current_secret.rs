@@ -21,7 +21,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// A certificate, or the CAs of clients.
 pub(super) enum CurrentSecret {
-    Named(Arc<str>, Arc<ProxyShared>),
+    Sds(Arc<str>, Arc<ProxyShared>),
     Files(SecretFiles, Box<Mutex<LoadedFiles>>),
 }
 
@@ -39,7 +39,7 @@ pub(super) struct LoadedFiles {
 impl CurrentSecret {
     pub(super) fn new(source: &SecretSource, shared: &Arc<ProxyShared>) -> Self {
         match source {
-            SecretSource::Named(name) => Self::Named(name.clone(), shared.clone()),
+            SecretSource::Sds(name) => Self::Sds(name.clone(), shared.clone()),
             SecretSource::Files(files) => {
                 let mut loaded = LoadedFiles::default();
                 loaded.refresh(files, Instant::now());
@@ -51,7 +51,7 @@ impl CurrentSecret {
     /// Without content, the handshake fails.
     pub(super) fn content(&self) -> Option<SecretContent> {
         match self {
-            Self::Named(name, shared) => shared.snapshot.load().secrets.get(name).cloned(),
+            Self::Sds(name, shared) => shared.snapshot.load().secrets.get(name).cloned(),
             Self::Files(files, loaded) => {
                 let mut loaded = loaded.lock();
                 loaded.refresh(files, Instant::now());
@@ -64,7 +64,7 @@ impl CurrentSecret {
 impl fmt::Debug for CurrentSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Named(name, _) => name.fmt(f),
+            Self::Sds(name, _) => name.fmt(f),
             Self::Files(files, _) => files.fmt(f),
         }
     }

@@ -51,7 +51,7 @@ impl TlsServer {
                 };
                 let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
                 let mut alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
-                // An Istio sidecar that takes the port for TCP offers no version of HTTP.
+                // An Istio sidecar that treats the port as TCP offers no version of HTTP.
                 if !alpn.is_empty() {
                     alpn.push(b"istio");
                 }

@@ -117,9 +117,9 @@ impl DynamicForwardProxy {
         if endpoints.iter().any(|endpoint| reaches_own_listener(endpoint.address, own)) {
             return Err(HostFailure::Loop(own));
         }
-        let is_named = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST && self.loopback_ports.contains(&port);
+        let is_allowed = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST && self.loopback_ports.contains(&port);
         let mut addresses = endpoints.iter().map(|endpoint| endpoint.address.ip());
-        if !allows_loopback && addresses.any(|ip| is_on_loopback(ip) && !is_named(ip)) {
+        if !allows_loopback && addresses.any(|ip| is_on_loopback(ip) && !is_allowed(ip)) {
             return Err(HostFailure::Loopback(host.to_owned()));
         }
         let named = ClusterConfig {

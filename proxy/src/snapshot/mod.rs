@@ -78,7 +78,7 @@ pub(crate) enum ResourceError {
 /// Keeps the accepted resources, and builds snapshots from them.
 pub(crate) struct SnapshotBuilder {
     cluster_builder: ClusterBuilder,
-    names: DnsClusters,
+    dns_clusters: DnsClusters,
     /// The warming timeout.
     warming: Duration,
     clusters: Accepted<ClusterConfig>,
@@ -103,10 +103,10 @@ pub(crate) struct BuiltSnapshot {
 }
 
 impl SnapshotBuilder {
-    pub(crate) fn new(cluster_builder: ClusterBuilder, names: DnsClusters, warming: Duration) -> Self {
+    pub(crate) fn new(cluster_builder: ClusterBuilder, dns_clusters: DnsClusters, warming: Duration) -> Self {
         Self {
             cluster_builder,
-            names,
+            dns_clusters,
             warming,
             clusters: BTreeMap::new(),
             endpoints: BTreeMap::new(),
@@ -209,7 +209,7 @@ impl SnapshotBuilder {
 
     /// Notified when DNS has resolved other endpoints. Build again then.
     pub(crate) fn endpoints_changed(&self) -> Arc<Notify> {
-        self.names.changed()
+        self.dns_clusters.changed()
     }
 
     /// Builds the next active snapshot.
@@ -224,11 +224,12 @@ impl SnapshotBuilder {
         };
         for (name, (config, _)) in &self.clusters {
             if let Discovery::Dns(dns) = &config.discovery {
-                self.names.resolve(name, dns);
+                self.dns_clusters.resolve(name, dns);
             }
         }
         self.cluster_builder.certificates.replace(&self.secrets);
-        let sources = Sources { builder: &self.cluster_builder, endpoints: &self.endpoints, names: &self.names };
+        let sources =
+            Sources { builder: &self.cluster_builder, endpoints: &self.endpoints, dns_clusters: &self.dns_clusters };
         let mut clusters = build_clusters(&sources, &self.clusters, &self.current, &mut may_wait);
         let is_resuming = !self.awaited_types.is_empty();
         let is_awaited = |name: &Arc<str>| {
@@ -254,7 +255,7 @@ impl SnapshotBuilder {
             }
         }
         let uses_dns = |config: &ClusterConfig| matches!(config.discovery, Discovery::Dns(_));
-        self.names.retain(|name| {
+        self.dns_clusters.retain(|name| {
             let accepted = self.clusters.get(name).is_some_and(|(config, _)| uses_dns(config));
             accepted || clusters.get(name).is_some_and(|cluster| uses_dns(&cluster.config))
         });
@@ -294,7 +295,7 @@ fn same_name(envelope: &str, content: &str) -> Result<(), XdsError> {
 struct Sources<'a> {
     builder: &'a ClusterBuilder,
     endpoints: &'a BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
-    names: &'a DnsClusters,
+    dns_clusters: &'a DnsClusters,
 }
 
 impl Sources<'_> {
@@ -306,7 +307,7 @@ impl Sources<'_> {
         let endpoints = match &config.discovery {
             Discovery::Static(endpoints) => Some(endpoints.clone()),
             Discovery::Eds(service) => self.endpoints.get(service).cloned(),
-            Discovery::Dns(dns) => self.names.endpoints(&config.name, dns),
+            Discovery::Dns(dns) => self.dns_clusters.endpoints(&config.name, dns),
             // Each host gets a cluster of its own.
             Discovery::DynamicForwardProxy(_) => Some(Arc::default()),
         };

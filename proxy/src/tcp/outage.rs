@@ -1,6 +1,6 @@
 //! Makes an application's own TCP keepalive work through its sidecar.
 //!
-//! The application's probes end at the sidecar's socket. So while the remote peer does not acknowledge the sidecar's probes, that
+//! The application's probes terminate at the sidecar's socket. So while the remote peer does not acknowledge the sidecar's probes, that
 //! socket drops the application's. The application's kernel then decides by its own settings, which the sidecar need not know.
 //!
 //! - Without keepalive, a connection outlasts an outage for as long as [`RELAY_KEEPALIVE`] allows, unless its endpoint has left the mesh.
@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
 /// This many unacknowledged probes or retransmissions are an outage. The last one may still be in flight.
 const UNACKNOWLEDGED_MIN: u8 = 2;
-/// How long an endpoint may be silent once the control plane has removed it.
+/// How long an endpoint may be unresponsive once the control plane has removed it.
 const REMOVED_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A classic BPF program that drops segments with only an ACK and no data. Its input begins with the TCP header.
@@ -80,24 +80,24 @@ impl OutageWatch<'_> {
         application: &Mutex<impl ByteStream>,
         received: impl Fn() -> u64,
     ) -> Infallible {
-        let mut was_silent = false;
+        let mut was_unresponsive = false;
         let mut was_removed = false;
         loop {
             let before = received();
-            sleep(if was_silent { OUTAGE_INTERVAL } else { INTERVAL }).await;
-            let silence =
-                if received() == before { remote.lock().connection().and_then(is_silent) } else { Some(false) };
-            let is_silent = silence == Some(true);
-            if is_silent != was_silent {
+            sleep(if was_unresponsive { OUTAGE_INTERVAL } else { INTERVAL }).await;
+            let unresponsive =
+                if received() == before { remote.lock().connection().and_then(is_unresponsive) } else { Some(false) };
+            let is_unresponsive = unresponsive == Some(true);
+            if is_unresponsive != was_unresponsive {
                 configure(application, |socket| {
-                    if is_silent { socket.attach_filter(&DROP_PROBES) } else { socket.detach_filter() }
+                    if is_unresponsive { socket.attach_filter(&DROP_PROBES) } else { socket.detach_filter() }
                 });
             }
-            let is_removed = silence != Some(false) && self.is_removed();
+            let is_removed = unresponsive != Some(false) && self.is_removed();
             if is_removed != was_removed {
                 configure(remote, |socket| socket.set_tcp_user_timeout(is_removed.then_some(REMOVED_TIMEOUT)));
             }
-            was_silent = is_silent;
+            was_unresponsive = is_unresponsive;
             was_removed = is_removed;
         }
     }
@@ -113,7 +113,7 @@ impl OutageWatch<'_> {
 }
 
 /// Whether the peer has stopped acknowledging. `None` if that is unknown, as on a kernel without `tcp_diag`.
-fn is_silent(connection: &Io) -> Option<bool> {
+fn is_unresponsive(connection: &Io) -> Option<bool> {
     let socket = connection.socket();
     let found = sock_diag::find(socket.local_addr().ok()?.as_socket()?, socket.peer_addr().ok()?.as_socket()?);
     Some(found.ok()??.unacknowledged >= UNACKNOWLEDGED_MIN)

@@ -20,7 +20,7 @@ const SLOTS: usize = 2048;
 const PROBES: usize = 16;
 /// The calls of one edge, in each worker.
 const EDGE_CALLS_MAX: usize = 64;
-/// A call loses its slot after this many reports without a use.
+/// A call is evicted after it has been idle for this many reports.
 const IDLE_REPORTS_MAX: u32 = 10;
 
 /// A request or a connection.

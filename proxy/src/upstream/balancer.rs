@@ -65,7 +65,7 @@ pub(crate) struct LoadBalancerContext<'a> {
     pub(crate) hash: Option<u64>,
     /// The endpoints of earlier attempts. They are deprioritized.
     pub(crate) tried: &'a [EndpointId],
-    /// The number of priorities that earlier attempts have exhausted. After the last one comes the first again.
+    /// The number of priorities that earlier attempts have exhausted. It wraps around after the last one.
     pub(crate) priorities_tried: usize,
 }
 
@@ -111,14 +111,14 @@ impl LoadBalancer {
     }
 
     /// Chooses an endpoint. If none is healthy yet, waits for the first health checks, which have a timeout.
-    pub(crate) async fn choose(&self, preference: LoadBalancerContext<'_>) -> Option<&Arc<Endpoint>> {
-        if let Some(endpoint) = self.pick(Instant::now(), preference) {
+    pub(crate) async fn choose(&self, context: LoadBalancerContext<'_>) -> Option<&Arc<Endpoint>> {
+        if let Some(endpoint) = self.pick(Instant::now(), context) {
             return Some(endpoint);
         }
         loop {
             let changed = self.changes.changed.notified();
             let is_pending = self.has_pending();
-            match self.pick(Instant::now(), preference) {
+            match self.pick(Instant::now(), context) {
                 None if is_pending => changed.await,
                 found => return found,
             }
@@ -133,16 +133,16 @@ impl LoadBalancer {
     }
 
     /// Chooses an endpoint. `None` if none is healthy.
-    pub(crate) fn pick(&self, now: Instant, preference: LoadBalancerContext<'_>) -> Option<&Arc<Endpoint>> {
+    pub(crate) fn pick(&self, now: Instant, context: LoadBalancerContext<'_>) -> Option<&Arc<Endpoint>> {
         let picker = self.picker.load();
         let changes = self.changes.count.load(Ordering::Acquire);
         if let Some(picker) = picker.as_ref().filter(|picker| picker.is_current(changes, now)) {
-            return picker.pick(&self.lb_endpoints, now, preference);
+            return picker.pick(&self.lb_endpoints, now, context);
         }
         // Several workers may do this concurrently. That costs less than making them wait for each other.
         let next = Arc::new(Picker::new(&self.settings, &self.lb_endpoints, changes, now, picker.as_deref()));
         self.picker.store(Some(next.clone()));
-        next.pick(&self.lb_endpoints, now, preference)
+        next.pick(&self.lb_endpoints, now, context)
     }
 }
 

@@ -393,14 +393,15 @@ async fn serve_stream(
                         let name = node.id.split('~').nth(2).unwrap_or_default();
                         name.split('.').next().unwrap_or_default().clone_into(&mut proxy);
                     }
-                    take(&state, &mut subscriptions, request);
+                    handle_request(&state, &mut subscriptions, request);
                 }
                 _ => return,
             },
             changed = revisions.changed() => if changed.is_err() { return },
         }
         for type_url in ORDER {
-            if let Some(response) = subscriptions.get_mut(type_url).and_then(|sub| due(&state, &proxy, type_url, sub))
+            if let Some(response) =
+                subscriptions.get_mut(type_url).and_then(|sub| next_response(&state, &proxy, type_url, sub))
                 && responses.send(Ok(response)).await.is_err()
             {
                 return;
@@ -409,7 +410,7 @@ async fn serve_stream(
     }
 }
 
-fn take(state: &State, subscriptions: &mut BTreeMap<String, Subscription>, request: DeltaDiscoveryRequest) {
+fn handle_request(state: &State, subscriptions: &mut BTreeMap<String, Subscription>, request: DeltaDiscoveryRequest) {
     if let Some(error) = request.error_detail {
         state.nacks.lock().unwrap().push(error.message);
     }
@@ -428,7 +429,12 @@ fn take(state: &State, subscriptions: &mut BTreeMap<String, Subscription>, reque
     subscription.names.extend(request.resource_names_subscribe);
 }
 
-fn due(state: &State, proxy: &str, type_url: &str, subscription: &mut Subscription) -> Option<DeltaDiscoveryResponse> {
+fn next_response(
+    state: &State,
+    proxy: &str,
+    type_url: &str,
+    subscription: &mut Subscription,
+) -> Option<DeltaDiscoveryResponse> {
     // Read this before taking the lock below, because a change takes the two in this order as well.
     let nonce = state.revision.borrow().to_string();
     let resources = state.resources.lock().unwrap();

@@ -212,7 +212,7 @@ async fn idle_http2_connections_close() {
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_opens_a_tunnel() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    // Without the listener's permission there is none.
+    // Without a CONNECT upgrade config on the listener, it is rejected.
     let connect = async |port, host: &str| {
         let mut stream = TcpStream::connect(local(port)).await.unwrap();
         let head = format!("CONNECT {host} HTTP/1.1\r\nhost: {host}\r\n\r\n");

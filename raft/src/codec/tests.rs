@@ -154,7 +154,7 @@ fn a_count_beyond_the_record_allocates_nothing() {
         out.put_slice(&[0; 24]);
         out.put_u32(u32::MAX);
     });
-    assert_eq!(decode_entry(bytes), Err(DecodeError::Short));
+    assert_eq!(decode_entry(bytes), Err(DecodeError::Truncated));
 }
 
 #[test]

@@ -76,7 +76,7 @@ impl suite::StoreBuilder<Types, LogStore, ApplyHandle, TempDir> for Builder {
 }
 
 /// openraft's own test suite for storages, except for the transfer of snapshots: it assumes that a snapshot goes from
-/// one state machine to another without a snapshot.
+/// one state machine to another directly.
 macro_rules! openraft_suite {
     ($($name:ident),* $(,)?) => {$(
         #[tokio::test(flavor = "multi_thread")]

@@ -212,7 +212,7 @@ impl Peers {
         let own = known.get(&member).ok_or(wire::InvalidMessage::Missing("disk")).map_err(to_call_error)?;
         let history = wire::boot_history_from_wire(own.disk, &response.boot_ids, response.log_end_at_start)
             .map_err(to_call_error)?;
-        let checked = self.known.check_and_remember(member, &history).await;
+        let checked = self.known.check_and_persist(member, &history).await;
         checked
             .map_err(|rejection| CallError::Unreachable { member: MemberId(member), reason: rejection.to_string() })?;
         self.known.merge(member, known).await;

@@ -122,7 +122,7 @@ impl KnownPeers {
         if self.member_set.borrow().removed.contains(&sender) {
             return Err(Rejection::Removed(MemberId(sender)));
         }
-        self.check_and_remember(sender, &wire::sender_from_wire(header).map_err(Rejection::Invalid)?).await?;
+        self.check_and_persist(sender, &wire::sender_from_wire(header).map_err(Rejection::Invalid)?).await?;
         let release = Release::from_number(header.sender_release);
         match self.releases.record(sender, release) {
             Some(version) if release < version => Err(Rejection::TooOld { member: MemberId(sender), release, version }),
@@ -172,8 +172,8 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// Remembers a member's boot. Rejects a member that is on another disk or an older copy.
-    pub(crate) async fn check_and_remember(&self, member: u64, now: &BootHistory) -> Result<(), Rejection> {
+    /// Persists a member's boot. Rejects a member that is on another disk or an older copy.
+    pub(crate) async fn check_and_persist(&self, member: u64, now: &BootHistory) -> Result<(), Rejection> {
         if self.check(member, now)? {
             return Ok(());
         }
@@ -181,7 +181,7 @@ impl KnownPeers {
         if self.check(member, now)? {
             return Ok(());
         }
-        self.remember(member, now.last_seen()).await
+        self.persist_boot(member, now.last_seen()).await
     }
 
     /// Returns whether the member's boot is already known. Rejects a member that is on another disk or an older copy.
@@ -202,7 +202,7 @@ impl KnownPeers {
     }
 
     /// Saves a member's boot on stable storage. Called with `saving` held.
-    async fn remember(&self, member: u64, now: LastSeen) -> Result<(), Rejection> {
+    async fn persist_boot(&self, member: u64, now: LastSeen) -> Result<(), Rejection> {
         let before = self.known.lock().get(&member).and_then(|before| before.known.acknowledged);
         let known = LastSeen { acknowledged: now.acknowledged.or(before), ..now };
         self.peer_store.save(member, known).await.map_err(|_| Rejection::Stopped)?;
@@ -270,7 +270,7 @@ impl KnownPeers {
             }
             Some(_) => Ok(()),
             None if theirs.disk.incarnation == 0 => Err(Rejection::Invalid(InvalidMessage::Missing("incarnation"))),
-            None => self.remember(member, theirs).await,
+            None => self.persist_boot(member, theirs).await,
         }
     }
 

@@ -283,7 +283,7 @@ impl RaftNetworkV2<Types> for MemberConnection {
     }
 
     /// Entries are retried after a heartbeat interval. Snapshots are retried with exponential backoff: a member that
-    /// cannot take a snapshot can rarely do so a moment later.
+    /// cannot accept a snapshot can rarely do so a moment later.
     fn backoff(&self) -> Option<Backoff> {
         let heartbeat = self.peers.config.heartbeat;
         let doublings_max = if self.class == ConnectionClass::Snapshots { 5 } else { 0 };

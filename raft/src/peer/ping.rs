@@ -33,10 +33,10 @@ impl PingResults {
         let mut round_trips = self.round_trips.lock();
         round_trips.retain(|member, _| pinged.contains(member));
         for (member, replies) in &replies {
-            let taken = round_trips
+            let histogram = round_trips
                 .entry(*member)
                 .or_insert_with(|| Arc::new(DurationHistogram::new(DurationHistogram::NETWORK)));
-            taken.record(replies.round_trip);
+            histogram.record(replies.round_trip);
         }
         *self.last.lock() = replies;
     }
@@ -57,12 +57,12 @@ pub(crate) async fn ping_peers(
     ping_results: Arc<PingResults>,
     stop: CancellationToken,
 ) {
-    let pause = peers.config.election_timeout.min(PING_INTERVAL);
+    let interval = peers.config.election_timeout.min(PING_INTERVAL);
     loop {
         let others = others(&peers, &server);
         let all = ping_all(&peers, &others, &ping_results).await;
         // Until all members have responded, the pings are repeated sooner.
-        let pause = if all { PING_INTERVAL } else { pause };
+        let interval = if all { PING_INTERVAL } else { interval };
         let mut server = server.clone();
         let changed = async {
             // A new member is pinged immediately.
@@ -78,7 +78,7 @@ pub(crate) async fn ping_peers(
         };
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(interval) => {}
             () = changed => {}
         }
     }
@@ -127,7 +127,7 @@ mod tests {
         ping_results.record(&[2, 3], BTreeMap::from([(2, replies(1)), (3, replies(2))]));
         ping_results.record(&[2, 3], BTreeMap::from([(2, replies(3))]));
         assert!(ping_results.last().keys().eq(&[2]), "only the last ping counts");
-        let measured = |member| ping_results.round_trips().get(&member).map(|taken| taken.snapshot());
+        let measured = |member| ping_results.round_trips().get(&member).map(|histogram| histogram.snapshot());
         let [second, third] = [2, 3].map(|member| measured(member).unwrap());
         assert_eq!((second.count, second.sum, third.count), (2, Duration::from_millis(4), 1));
         ping_results.record(&[3], BTreeMap::new());

@@ -35,14 +35,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) struct SnapshotSlot {
     semaphore: Arc<Semaphore>,
     /// Cancels the current transfer.
-    end: Mutex<CancellationToken>,
+    cancellation: Mutex<CancellationToken>,
     /// Where snapshots are written.
     pub(super) execution_mode: ExecutionMode,
 }
 
 impl SnapshotSlot {
     pub(crate) fn new(execution_mode: ExecutionMode) -> Self {
-        Self { semaphore: Arc::new(Semaphore::new(1)), end: Mutex::default(), execution_mode }
+        Self { semaphore: Arc::new(Semaphore::new(1)), cancellation: Mutex::default(), execution_mode }
     }
 
     /// Cancels the current transfer, and waits until the slot is free. Fails if the other snapshot is being installed.
@@ -52,7 +52,7 @@ impl SnapshotSlot {
         request_timeout: Duration,
     ) -> Result<(OwnedSemaphorePermit, CancellationToken), Status> {
         let token = CancellationToken::new();
-        std::mem::replace(&mut *self.end.lock(), token.clone()).cancel();
+        std::mem::replace(&mut *self.cancellation.lock(), token.clone()).cancel();
         match timeout(request_timeout, Arc::clone(&self.semaphore).acquire_owned()).await {
             Ok(Ok(permit)) => Ok((permit, token)),
             Ok(Err(_)) | Err(_) => Err(Status::unavailable("another snapshot is being installed")),
@@ -103,11 +103,11 @@ pub(super) async fn receive_chunks(
     parts: &[SnapshotPart],
     mut received: ReceivedSnapshot,
     requests: &mut Streaming<pb::InstallSnapshotRequest>,
-    end: &CancellationToken,
+    cancellation: &CancellationToken,
 ) -> Result<ReceivedSnapshot, Status> {
     use pb::install_snapshot_request::Step;
     loop {
-        let request = end.run_until_cancelled(timeout(IDLE_TIMEOUT, requests.message())).await;
+        let request = cancellation.run_until_cancelled(timeout(IDLE_TIMEOUT, requests.message())).await;
         let request = request.ok_or_else(|| Status::aborted("another snapshot transfer has started"))?;
         let request = request.map_err(|_| Status::deadline_exceeded("the transfer of the snapshot stalled"))??;
         let request = request.ok_or_else(|| Status::aborted("the transfer of the snapshot ended prematurely"))?;

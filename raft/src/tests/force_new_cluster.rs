@@ -63,7 +63,7 @@ async fn the_remaining_member_keeps_all_data_and_rejects_the_others() {
     cluster.leader_among(&others).await;
     cluster.net.heal();
     for other in others {
-        let fatal = with_timeout("end", cluster.raft(other).fatal()).await;
+        let fatal = with_timeout("fatal error", cluster.raft(other).fatal()).await;
         assert!(matches!(fatal, RaftError::Removed), "{fatal}");
         drop(cluster.stop(other).await);
     }

@@ -29,7 +29,7 @@ async fn a_cluster_grows_from_one_member_to_three() {
                 tokio::task::yield_now().await;
             }
         };
-        with_timeout("vote", promoted).await;
+        with_timeout("promotion", promoted).await;
         assert_eq!(raft.members().last().map(|member| member.node.clone()), Some(node(member)));
     }
     let journal = cluster.wait_for_agreement(&[1, 2, 3], 3).await;
@@ -99,7 +99,7 @@ async fn a_removed_member_stops_permanently() {
     let follower = cluster.follower().await;
     let left: Vec<u64> = (1..=3).filter(|member| *member != follower).collect();
     cluster.raft(left[0]).remove(MemberId(follower)).await.unwrap();
-    let fatal = with_timeout("end", cluster.raft(follower).fatal()).await;
+    let fatal = with_timeout("fatal error", cluster.raft(follower).fatal()).await;
     assert!(matches!(fatal, RaftError::Removed), "{fatal}");
     assert!(matches!(cluster.stop(follower).await, Err(RaftError::Removed)));
     cluster.raft(left[1]).propose(command(0)).await.unwrap();
@@ -107,7 +107,7 @@ async fn a_removed_member_stops_permanently() {
 
     // It cannot rejoin on its old disk either.
     let fatal = match cluster.try_start(follower, cluster.new_cluster()).await {
-        Ok(()) => with_timeout("end", cluster.raft(follower).fatal()).await,
+        Ok(()) => with_timeout("fatal error", cluster.raft(follower).fatal()).await,
         Err(error) => error,
     };
     assert!(matches!(fatal, RaftError::Removed), "{fatal}");
@@ -119,7 +119,7 @@ async fn the_leader_transfers_leadership_before_it_is_removed() {
     let cluster = Cluster::with_members(3).await;
     let leader = cluster.leader().await;
     with_timeout("removal", cluster.raft(leader).remove(MemberId(leader))).await.unwrap();
-    assert!(matches!(with_timeout("end", cluster.raft(leader).fatal()).await, RaftError::Removed));
+    assert!(matches!(with_timeout("fatal error", cluster.raft(leader).fatal()).await, RaftError::Removed));
     let left: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     assert!(left.contains(&cluster.leader_among(&left).await));
     cluster.raft(left[0]).propose(command(0)).await.unwrap();
@@ -247,7 +247,7 @@ async fn a_voter_that_lost_its_disk_is_rejected() {
         let kept = cluster.disks.insert(wiped, Disk::in_memory()).unwrap();
         let fatal = match cluster.try_start(wiped, initial_state).await {
             Ok(()) => {
-                let fatal = with_timeout("end", cluster.raft(wiped).fatal()).await;
+                let fatal = with_timeout("fatal error", cluster.raft(wiped).fatal()).await;
                 assert!(matches!(
                     cluster.raft(wiped).propose(command(9)).await,
                     Err(ProposeError::Stopped | ProposeError::Unknown)

@@ -203,7 +203,7 @@ async fn a_copy_started_while_the_member_runs_is_rejected() {
         let copy = cluster.disks[&member].copy();
         let fatal = match cluster.launch(member, cluster.new_cluster(), &copy).await {
             Ok(duplicate) => {
-                let fatal = with_timeout("end", duplicate.fatal()).await;
+                let fatal = with_timeout("fatal error", duplicate.fatal()).await;
                 drop(duplicate.shutdown().await);
                 fatal
             }

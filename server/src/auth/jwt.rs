@@ -145,9 +145,9 @@ impl Jwt {
 
     fn sign_at(&self, username: &str, revision: u64, now: Duration) -> Result<String, Status> {
         let signer = self.signer.as_ref().ok_or_else(tokens_are_only_verified)?;
-        let end = now.saturating_add(self.ttl).as_secs();
+        let expires_at = now.saturating_add(self.ttl).as_secs();
         #[expect(clippy::cast_precision_loss, reason = "a time in seconds is far below 2^53")]
-        let claims = Claims { username: username.to_owned(), revision, exp: Some(end as f64), nbf: None };
+        let claims = Claims { username: username.to_owned(), revision, exp: Some(expires_at as f64), nbf: None };
         let header = Header { alg: &self.method.to_string(), typ: "JWT" };
         let mut token = [part(&header)?, part(&claims)?].join(".");
         let signature = signer.sign(token.as_bytes()).ok_or_else(token_cannot_be_signed)?;
@@ -167,7 +167,7 @@ impl Jwt {
         let header: Header<'_> = serde_json::from_slice(&header).ok()?;
         let claims: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
         let now = now.as_secs_f64();
-        let is_current = claims.exp.is_none_or(|end| now < end) && claims.nbf.is_none_or(|begin| begin <= now);
+        let is_current = claims.exp.is_none_or(|exp| now < exp) && claims.nbf.is_none_or(|nbf| nbf <= now);
         let valid = header.alg == self.method.to_string() && is_current;
         valid.then(|| Principal::User { name: claims.username.into(), revision: claims.revision })
     }

@@ -29,7 +29,7 @@ impl Default for AuthConfig {
 /// The tokens that a login returns. Source: etcd `--auth-token`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenConfig {
-    /// Random strings that the members remember.
+    /// Random strings that the members keep in memory.
     Simple,
     /// JWTs.
     Jwt(JwtConfig),

@@ -45,11 +45,11 @@ pub(crate) async fn revoke_tokens(core: &Arc<Core>, ledger: &LedgerView) -> Resu
     if ledger.ca_init()?.is_none() {
         return Ok(UnusedTokens::default());
     }
-    let open = ledger.usable_tokens(Time::now())?;
+    let unused = ledger.usable_tokens(Time::now())?;
     let outcome = LedgerLog(Arc::clone(core)).propose(LedgerCommand::RevokeTokens).await;
     let failed = |error: &dyn std::fmt::Display| ServerError::TokensNotRevoked(error.to_string());
     outcome.map_err(|error| failed(&error))?.map_err(|rejection| failed(&rejection))?;
-    Ok(open)
+    Ok(unused)
 }
 
 /// Keeps the time in the ledger close to this member's clock while this member is the leader.

@@ -3,7 +3,7 @@
 //! - A web page can make a user's browser send requests to a server that only this user reaches. The browser
 //!   names the page in the header `Origin`. A request with an origin that is not allowed is rejected. Other clients,
 //!   such as curl and etcd's clients, send no such header.
-//! - By DNS rebinding, the name of the page's own host gets the address of this server, and the browser takes both for
+//! - By DNS rebinding, the page's own host name resolves to the address of this server, and the browser takes both for
 //!   the same origin. So a plaintext request for an unknown host name is rejected. With TLS, the certificate ensures
 //!   the name.
 

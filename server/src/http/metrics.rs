@@ -136,7 +136,7 @@ fn write_disk(core: &Core, exposition: &mut Exposition) {
 
 fn write_store(core: &Core, exposition: &mut Exposition) {
     let view = &core.view;
-    let watches = core.view.watches().load();
+    let watches = core.view.watches().stats();
     exposition.gauge("etcd_debugging_mvcc_current_revision", "The store's revision.").set(view.revision().get());
     let compacted = view.compacted().map_or(0, types::Revision::get);
     exposition.gauge("etcd_debugging_mvcc_compact_revision", "The compacted revision.").set(compacted);

@@ -1,4 +1,4 @@
-//! Ids of members and clusters. They follow from the members' addresses, as in etcd.
+//! Ids of members and clusters. They are derived from the members' addresses, as in etcd.
 //!
 //! Source: etcd `server/etcdserver/api/membership`: the first 8 bytes, big-endian, of a SHA-1.
 

@@ -195,11 +195,11 @@ async fn a_corrupt_file_restores_nothing() {
     let mut flipped = whole.clone();
     flipped[9_000] ^= 1;
     let without_digest = &whole[..whole.len() - 32];
-    let cut = &whole[..4096 * 3];
+    let truncated = &whole[..4096 * 3];
     let cases = [
         (&flipped[..], false, "the snapshot is corrupt: its checksum does not match"),
         (without_digest, false, "the snapshot has no checksum: it is incomplete, or was copied from a data directory"),
-        (cut, true, "page 1: the file is truncated"),
+        (truncated, true, "page 1: the file is truncated"),
         (b"no database", true, "not a bbolt database: neither of its meta pages is valid"),
     ];
     for (bytes, skip_hash_check, expected) in cases {

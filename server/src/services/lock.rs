@@ -29,9 +29,9 @@ impl Lock for LockService {
         let (LockRequest { name, lease }, session) = self.0.open(request);
         let lease = session.lease(lease).await?;
         let prefix = lock_queue::prefix(&name);
-        let claim = LockWaiter { key: lock_queue::key(&prefix, lease), prefix, lease, session };
-        let key = claim.key.clone();
-        let header = claim.hold().await?;
+        let waiter = LockWaiter { key: lock_queue::key(&prefix, lease), prefix, lease, session };
+        let key = waiter.key.clone();
+        let header = waiter.hold().await?;
         Ok(Response::new(LockResponse { header: Some(header), key }))
     }
 

@@ -102,7 +102,7 @@ fn is_empty(dir: &Path) -> Result<bool, ServerError> {
         Ok(entries) => {
             let names = entries.map(|entry| entry.map(|entry| entry.file_name())).collect::<io::Result<Vec<_>>>();
             let names = names.map_err(data_dir_error(dir))?;
-            Ok(names.iter().all(|name| IGNORED.iter().any(|idle| name == OsStr::new(idle))))
+            Ok(names.iter().all(|name| IGNORED.iter().any(|ignored| name == OsStr::new(ignored))))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(data_dir_error(dir)(error)),

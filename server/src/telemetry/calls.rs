@@ -129,7 +129,7 @@ impl Calls {
 
     /// Flushes the remaining spans. Blocks until they are exported, or until a timeout.
     pub(crate) fn flush_traces(&self) {
-        self.traces.iter().for_each(Traces::end);
+        self.traces.iter().for_each(Traces::shutdown);
     }
 
     /// Writes the sums over all threads. Codes that never occurred are left out, except `OK`.

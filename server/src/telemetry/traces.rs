@@ -77,7 +77,7 @@ impl Traces {
     }
 
     /// Flushes the remaining spans. Blocks for a few seconds at most.
-    pub(crate) fn end(&self) {
+    pub(crate) fn shutdown(&self) {
         // The exporter logs its own errors.
         drop(self.provider.shutdown());
     }

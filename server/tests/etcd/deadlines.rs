@@ -119,10 +119,10 @@ async fn idle_and_busy_streams_are_cancelled_at_their_deadline() {
 async fn malformed_timeouts_are_rejected_and_long_ones_do_no_harm() {
     let server = Server::start().await;
     for field in ["1H", "5000m", "4999966u", "99999999H"] {
-        server.put("a", field).await.expect("it has time");
+        server.put("a", field).await.expect("a valid timeout");
     }
     for field in ["soon", "1", "-1S", "123456789m"] {
-        let rejected = server.put("b", field).await.expect_err("no time");
+        let rejected = server.put("b", field).await.expect_err("a malformed timeout");
         assert_eq!(rejected.code(), Code::Internal, "{field}");
         assert!(rejected.message().starts_with("malformed grpc-timeout: "), "{rejected}");
     }

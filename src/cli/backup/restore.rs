@@ -105,7 +105,7 @@ impl RestoreArgs {
             .await
     }
 
-    /// Decrypts the snapshot into a file without a name in `directory`, verifies it, and says what the backup contains.
+    /// Decrypts the snapshot into an unlinked temporary file in `directory`, verifies it, and says what the backup contains.
     async fn extract(&self, directory: &Path) -> Result<(File, CaKeys), Failure> {
         let passphrase = self.passphrase.read(false).await?;
         let mut snapshot = tempfile::tempfile_in(directory).map_err(|error| unwritable(directory, &error))?;

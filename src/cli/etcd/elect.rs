@@ -54,21 +54,21 @@ impl ElectArgs {
     }
 
     async fn campaign(&self, context: &Context, proposal: Bytes, stop: CancellationToken) -> Result<(), Failure> {
-        let mut member = context.client()?.session(TTL).await?;
-        let outcome = match stop.run_until_cancelled(member.campaign(&self.name, proposal)).await {
+        let mut session = context.client()?.session(TTL).await?;
+        let outcome = match stop.run_until_cancelled(session.campaign(&self.name, proposal)).await {
             None => Err(Failure::error("interrupted while waiting to be elected")),
             Some(Err(error)) => Err(error.into()),
-            Some(Ok(leadership)) => lead(context, &mut member, leadership, stop).await,
+            Some(Ok(leadership)) => lead(context, &mut session, leadership, stop).await,
         };
         // If the session cannot be closed, its lease expires. The error was printed already.
-        let _ = member.close().await;
+        let _ = session.close().await;
         outcome
     }
 }
 
 async fn lead(
     context: &Context,
-    member: &mut client::Session,
+    session: &mut client::Session,
     leadership: client::Leadership,
     stop: CancellationToken,
 ) -> Result<(), Failure> {
@@ -76,6 +76,6 @@ async fn lead(
     context.print(&Response::Get(&won, GetOutput::KeyAndValue))?;
     tokio::select! {
         () = stop.cancelled() => Ok(leadership.resign().await?),
-        lost = member.lost() => Err(Failure::error(format!("elect: session expired: {lost}"))),
+        lost = session.lost() => Err(Failure::error(format!("elect: session expired: {lost}"))),
     }
 }

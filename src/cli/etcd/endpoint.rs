@@ -19,7 +19,7 @@ pub(crate) struct EndpointArgs {
     #[command(flatten)]
     endpoints: Endpoints,
     #[command(subcommand)]
-    verb: Endpoint,
+    subcommand: Endpoint,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -64,7 +64,7 @@ impl Endpoints {
 impl EndpointArgs {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let endpoints = self.endpoints.of(&context).await?;
-        match self.verb {
+        match self.subcommand {
             Endpoint::Status => status(&context, endpoints).await,
             Endpoint::Health => health(&context, endpoints).await,
             Endpoint::HashKv { rev } => hash(&context, endpoints, Revision::new(rev)).await,

@@ -39,23 +39,23 @@ impl LockArgs {
     }
 
     async fn work(&self, context: &Context, stop: CancellationToken) -> Result<(), Failure> {
-        let mut holder = context.client()?.session(Duration::from_secs(self.ttl)).await?;
-        let taken = stop.run_until_cancelled(holder.lock(&self.name)).await;
-        let outcome = match taken {
+        let mut session = context.client()?.session(Duration::from_secs(self.ttl)).await?;
+        let acquired = stop.run_until_cancelled(session.lock(&self.name)).await;
+        let outcome = match acquired {
             None => Err(Failure::error("interrupted while waiting for the lock")),
             Some(Err(error)) => Err(error.into()),
-            Some(Ok(lock)) if self.command.is_empty() => self.hold(context, &mut holder, lock, stop).await,
+            Some(Ok(lock)) if self.command.is_empty() => self.hold(context, &mut session, lock, stop).await,
             Some(Ok(lock)) => self.run_command(lock).await,
         };
         // If the session cannot be closed, its lease expires. The error was printed already.
-        let _ = holder.close().await;
+        let _ = session.close().await;
         outcome
     }
 
     async fn hold(
         &self,
         context: &Context,
-        holder: &mut client::Session,
+        session: &mut client::Session,
         lock: Lock,
         stop: CancellationToken,
     ) -> Result<(), Failure> {
@@ -66,7 +66,7 @@ impl LockArgs {
         context.print(&Response::Get(&held, GetOutput::KeyAndValue))?;
         tokio::select! {
             () = stop.cancelled() => Ok(lock.unlock().await?),
-            lost = holder.lost() => Err(Failure::error(format!("session expired: {lost}"))),
+            lost = session.lost() => Err(Failure::error(format!("session expired: {lost}"))),
         }
     }
 

@@ -80,7 +80,7 @@ impl VerifyArgs {
         }
         let Some(earlier) = earlier else { return Ok(()) };
         if self.proof.is_some() && earlier.head.size != head.head.size {
-            let failure = Failure::bad_args("--proof and --tree-head are of different times");
+            let failure = Failure::bad_args("--proof and --tree-head have different tree sizes");
             return Err(failure.hint("leave --proof out: the server can supply a consistency proof"));
         }
         verify_consistency(&earlier.head, &head.head, &consistency).map_err(Failure::error)?;

@@ -163,7 +163,7 @@ fn print_table(
         } else {
             "send one through a sidecar: http_proxy=127.0.0.1:PORT curl http://SERVICE/, with the port of --http-outbound."
         };
-        writeln!(out, "No request in this time: {next}")?;
+        writeln!(out, "No request in this time window: {next}")?;
     } else {
         let mut header = vec!["FROM", "TO", "REQ/S", "ERRORS", "P50", "P99", "TLS"];
         if wide {
@@ -173,7 +173,7 @@ fn print_table(
         table::columns(&header, &cells, out)?;
         for ((from, to, _), row) in rows {
             let hung = Some(row.traffic.hung_requests).filter(|count| *count > 0);
-            let hung = hung.map(|count| format!("requests that wait for a response: {count}"));
+            let hung = hung.map(|count| format!("hung requests: {count}"));
             for note in Some(row.reason.clone()).filter(|reason| !reason.is_empty()).into_iter().chain(hung) {
                 writeln!(out, "{}", types::printable(&format!("{from} → {to}: {note}")))?;
             }
@@ -326,6 +326,6 @@ mod tests {
 
     #[test]
     fn without_calls_the_next_step_is_printed() {
-        assert!(printed(Vec::new(), Output::Table).starts_with("No request in this time: "));
+        assert!(printed(Vec::new(), Output::Table).starts_with("No request in this time window: "));
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct HistoryArgs {
     /// Only the changes before this revision, for the next page
     #[arg(long, value_name = "REVISION", value_parser = revision())]
     before: Option<i64>,
-    /// The most changes to list
+    /// Maximum number of changes to list
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
     /// Output format

@@ -43,7 +43,7 @@ pub(crate) struct KubernetesMesh {
 impl From<ServerPodError> for Failure {
     fn from(error: ServerPodError) -> Self {
         Self::error(error).hint(
-            "you need the rights to list pods, exec and port-forward in meshstore-system; --context selects another cluster",
+            "you need RBAC permissions to list pods, exec and port-forward in meshstore-system; --context selects another cluster",
         )
     }
 }

@@ -46,7 +46,7 @@ pub(crate) struct PlanArgs {
     /// Plan to delete the resources of the files
     #[arg(long)]
     delete: bool,
-    /// Replay the calls of this time, up to 6h
+    /// Replay the calls in this time window, up to 6h
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::parse_ttl)]
     since: Duration,
     /// Also exit with status 2 if calls could not be evaluated, or may be missing
@@ -147,7 +147,7 @@ fn print(plan: &PlanResponse, out: &mut dyn Write) -> io::Result<()> {
     }
     writeln!(
         out,
-        "Distinct calls: {} replayed, {} would break, {} would go elsewhere, {} not evaluated.",
+        "Distinct calls: {} replayed, {} would break, {} would be rerouted, {} not evaluated.",
         plan.replayed,
         broken(plan),
         count(plan, Effect::Rerouted),

@@ -28,7 +28,7 @@ pub(crate) struct SuggestArgs {
     /// Only for this namespace [default: all]
     #[arg(short, long)]
     namespace: Option<String>,
-    /// Use the calls of this time, up to 6h
+    /// Use the calls in this time window, up to 6h
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::parse_ttl)]
     since: Duration,
     /// Also restrict methods and paths

@@ -33,7 +33,7 @@ pub(crate) struct RequestsArgs {
     /// Only requests with this request ID or trace ID
     #[arg(long)]
     id: Option<String>,
-    /// Only requests of this last time [default: all that are kept]
+    /// Only requests in this time window [default: all that are kept]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     since: Option<Duration>,
     /// Maximum number of requests

@@ -73,7 +73,7 @@ pub(crate) struct StartArgs {
     /// The canary's percentages of the traffic [default: 10,25,50]
     #[arg(long, value_name = "WEIGHTS", value_delimiter = ',')]
     steps: Vec<u32>,
-    /// The shortest time of each step [default: 2m]
+    /// Minimum duration of each step [default: 2m]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     step_duration: Option<Duration>,
     /// Return only when the canary is promoted; fail if it is rolled back
@@ -141,7 +141,7 @@ impl StartArgs {
         if matches!(output, Output::Table | Output::Wide) {
             result.print(output)?;
         }
-        status::wait_for_end(&client, self.common.request(), revision, self.timeout, output).await
+        status::wait_for_completion(&client, self.common.request(), revision, self.timeout, output).await
     }
 
     /// The stored Rollout, or a new one without a spec.

@@ -119,22 +119,22 @@ impl Fields<'_> {
     }
 
     fn key_value(&mut self, prefix: &str, kv: &KeyValue) -> Result<()> {
-        let create = kv.create_revision.get();
-        let change = kv.mod_revision.get();
-        self.key(prefix, &kv.key, [create, change, kv.version], &kv.value, kv.lease)
+        let create_revision = kv.create_revision.get();
+        let mod_revision = kv.mod_revision.get();
+        self.key(prefix, &kv.key, [create_revision, mod_revision, kv.version], &kv.value, kv.lease)
     }
 
     fn key(
         &mut self,
         prefix: &str,
         key: &Bytes,
-        [create, change, version]: [i64; 3],
+        [create_revision, mod_revision, version]: [i64; 3],
         value: &Bytes,
         lease: Option<LeaseId>,
     ) -> Result<()> {
         self.quoted(&format!("{prefix}Key"), key)?;
-        self.field(&format!("{prefix}CreateRevision"), create)?;
-        self.field(&format!("{prefix}ModRevision"), change)?;
+        self.field(&format!("{prefix}CreateRevision"), create_revision)?;
+        self.field(&format!("{prefix}ModRevision"), mod_revision)?;
         self.field(&format!("{prefix}Version"), version)?;
         self.quoted(&format!("{prefix}Value"), value)?;
         self.field(&format!("{prefix}Lease"), lease.map_or(0, LeaseId::get))

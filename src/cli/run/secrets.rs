@@ -40,13 +40,14 @@ impl Args {
         let credentials_parent = credentials.as_ref().map(|directory| directory.join(".."));
         let searched =
             [PathBuf::from(".")].into_iter().chain(credentials_parent).flat_map(|parent| subdirectories(&parent));
-        let usual = [CREDENTIALS]
+        let defaults = [CREDENTIALS]
             .into_iter()
             .chain(DATA_DIRS)
             .map(PathBuf::from)
             .chain(env::var_os("ETCD_DATA_DIR").map(Into::into));
-        let found =
-            searched.chain(usual).filter(|directory| has_admin_key(directory) || workload_ca_keys(directory).exists());
+        let found = searched
+            .chain(defaults)
+            .filter(|directory| has_admin_key(directory) || workload_ca_keys(directory).exists());
         let named = [credentials.clone(), self.state_dir.clone(), self.token_file.clone()].into_iter().flatten();
         let all = found
             .chain(named)

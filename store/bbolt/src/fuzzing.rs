@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn the_unchanged_sample_is_intact() {
-        let summary = check(&SAMPLE[..]).expect("whole");
+        let summary = check(&SAMPLE[..]).expect("intact");
         assert_eq!((summary.buckets, summary.values), (3, 5_003));
         corrupt(&[]);
     }

@@ -58,8 +58,8 @@ proptest! {
     #[test]
     fn a_file_round_trips(buckets in any_buckets()) {
         let file = write(&buckets);
-        prop_assert_eq!(&read(&file).expect("whole"), &buckets);
-        let summary = check(&file[..]).expect("whole");
+        prop_assert_eq!(&read(&file).expect("intact"), &buckets);
+        let summary = check(&file[..]).expect("intact");
         let values: usize = buckets.values().map(BTreeMap::len).sum();
         prop_assert_eq!((summary.buckets, summary.values), (buckets.len() as u64, values as u64));
     }
@@ -97,13 +97,13 @@ fn many_keys_make_a_tree_of_several_levels() {
     let entries: BTreeMap<Vec<u8>, Vec<u8>> =
         (0..60_000_u32).map(|key| (key.to_be_bytes().to_vec(), vec![1; 20])).collect();
     let buckets = Buckets::from([(b"many".to_vec(), entries), (b"none".to_vec(), BTreeMap::new())]);
-    assert_eq!(read(&write(&buckets)).expect("whole"), buckets);
+    assert_eq!(read(&write(&buckets)).expect("intact"), buckets);
 }
 
 #[test]
 fn the_newer_meta_page_is_used_and_one_is_enough() {
     let file = write(&Buckets::from([(b"key".to_vec(), BTreeMap::from([(b"a".to_vec(), b"b".to_vec())]))]));
-    let expected = read(&file).expect("whole");
+    let expected = read(&file).expect("intact");
     for meta in [0, 1] {
         let mut corrupted = file.clone();
         corrupted[meta * format::PAGE_BYTES + 60] ^= 1;
@@ -122,8 +122,8 @@ fn a_cycle_in_the_tree_is_corruption() {
     let entries: BTreeMap<Vec<u8>, Vec<u8>> =
         (0..1000_u32).map(|key| (key.to_be_bytes().to_vec(), vec![1; 20])).collect();
     let mut file = write(&Buckets::from([(b"many".to_vec(), entries)]));
-    let database = Database::open(&file[..]).expect("whole");
-    let bucket = database.bucket(b"many").expect("whole").expect("there");
+    let database = Database::open(&file[..]).expect("intact");
+    let bucket = database.bucket(b"many").expect("intact").expect("there");
     let root = usize::try_from(bucket.root_page().expect("not inline")).expect("few pages");
     let first_child = root * format::PAGE_BYTES + format::HEADER_BYTES + 8;
     file[first_child..][..8].copy_from_slice(&(root as u64).to_le_bytes());

@@ -52,8 +52,8 @@ pub(super) fn assert_same_view(view: &View, model: &Model, ranges: &[Range]) {
     assert_eq!(view.leases(), leases);
     for range in ranges {
         let response = view.range(range).map_err(rejection);
-        if let Some(at_once) = view.range_from_memory(range, usize::MAX).expect("the engine works") {
-            assert_eq!(Ok(&at_once), response.as_ref(), "{range:?}");
+        if let Some(from_memory) = view.range_from_memory(range, usize::MAX).expect("the engine works") {
+            assert_eq!(Ok(&from_memory), response.as_ref(), "{range:?}");
         }
         assert_eq!(in_pages(view, range).map_err(rejection), response, "{range:?}");
         assert_eq!(response, model.range(range), "{range:?}");

@@ -88,20 +88,20 @@ fn recently_read_keys_and_their_updates_are_served_from_the_cache() {
     let mut fixture = Fixture::on_disk();
     fixture.apply((0..10).map(|number| put(&format!("k{number}"), "value")).collect());
     let all = Range::new(KeyRange::FromKey(bytes("k")));
-    let at_once = |fixture: &Fixture, keys_max| {
+    let from_memory = |fixture: &Fixture, keys_max| {
         let response = fixture.view().range_from_memory(&all, keys_max).expect("the engine works");
         response.map(|response| response.kvs.iter().map(text).collect::<Vec<_>>())
     };
-    assert_eq!(at_once(&fixture, 10), None, "only the disk has them");
+    assert_eq!(from_memory(&fixture, 10), None, "only the disk has them");
     let read = fixture.pairs(KeyRange::FromKey(bytes("k")));
-    assert_eq!(at_once(&fixture, 10), Some(read));
-    assert_eq!(at_once(&fixture, 9), None, "too many");
+    assert_eq!(from_memory(&fixture, 10), Some(read));
+    assert_eq!(from_memory(&fixture, 9), None, "too many");
 
     fixture.apply(vec![put("k3", "once"), put("k3", "twice"), put("k5", "once")]);
-    let now = at_once(&fixture, 10).expect("all are in memory");
+    let now = from_memory(&fixture, 10).expect("all are in memory");
     assert_eq!(now, fixture.pairs(KeyRange::FromKey(bytes("k"))));
     fixture.reopen();
-    assert_eq!(at_once(&fixture, 10), None, "only the disk has them");
+    assert_eq!(from_memory(&fixture, 10), None, "only the disk has them");
 }
 
 #[test]

@@ -96,8 +96,8 @@ pub(super) fn lease_delete_events(
         let keys = layout::attached(&snapshot, lease)?;
         events.extend(keys.into_iter().map(|key| Event::superseding_newest(Change::Delete { key, revision })));
     }
-    let is_whole = shared.published().compacted.0 < revision.get();
-    Ok(is_whole.then(|| RevisionEvents::new(revision, events)))
+    let is_complete = shared.published().compacted.0 < revision.get();
+    Ok(is_complete.then(|| RevisionEvents::new(revision, events)))
 }
 
 impl Chunk {

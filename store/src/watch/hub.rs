@@ -145,17 +145,17 @@ impl WatchHub {
     }
 
     /// Current statistics.
-    pub fn load(&self) -> WatchStats {
-        let mut load = WatchStats::default();
+    pub fn stats(&self) -> WatchStats {
+        let mut stats = WatchStats::default();
         for inbox in self.core.registry.lock().inboxes.values() {
             let watchers = inbox.watchers.load(Ordering::Relaxed);
             let queued = inbox.state.lock();
-            load.streams += 1;
-            load.watchers += watchers;
-            load.unsynced += if queued.missed.is_some() { watchers } else { 0 };
-            load.pending_events += queued.revisions.iter().map(|revision| revision.events.len()).sum::<usize>();
+            stats.streams += 1;
+            stats.watchers += watchers;
+            stats.unsynced += if queued.missed.is_some() { watchers } else { 0 };
+            stats.pending_events += queued.revisions.iter().map(|revision| revision.events.len()).sum::<usize>();
         }
-        load
+        stats
     }
 
     /// Whether any watcher requested previous key-values.

@@ -5,7 +5,7 @@
 //! - A stream has a single owner and shares only its queue. So a slow client delays only itself.
 //! - A watcher's `next` is the first revision that it has not processed. Earlier revisions are never delivered, and all
 //!   others always are: from the queue if the watcher is synced, otherwise from history.
-//! - A watcher lags (is unsynced, in etcd's terms) while `next` is at most `behind`. It then ignores the queue, and `behind` advances instead.
+//! - A watcher is unsynced while `next` is at most `behind`. It then ignores the queue, and `behind` advances instead.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},

@@ -220,7 +220,7 @@ async fn an_application_that_died_gets_no_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn proxies_spread_over_a_restarted_member_and_are_sent_only_what_they_lack() {
+async fn proxies_rebalance_to_a_restarted_member_and_get_only_changed_resources() {
     const PROXIES: usize = 24;
     const SENT: &str = "pilot_xds_config_size_bytes_sum";
     let mut mesh = Mesh::start().await;
@@ -236,8 +236,8 @@ async fn proxies_spread_over_a_restarted_member_and_are_sent_only_what_they_lack
     let _others = join_all((3..PROXIES).map(async |number| mesh.workload(&format!("p{number}"), 0, false).await)).await;
     // The agent of the Envoy has a stream of its own.
     let are_all = |streams: &[usize]| streams.iter().sum::<usize>() == PROXIES + 1;
-    let are_spread = |streams: &[usize]| are_all(streams) && streams.iter().all(|count| *count >= 2);
-    mesh.has_streams(&[0, 1, 2], are_spread).await;
+    let are_balanced = |streams: &[usize]| are_all(streams) && streams.iter().all(|count| *count >= 2);
+    mesh.has_streams(&[0, 1, 2], are_balanced).await;
     for moved in [&envoy, &instance, &caller] {
         eventually("a move", || async { moved.sidecar.log().contains("moving to a member").then_some(()) }).await;
     }
@@ -245,12 +245,12 @@ async fn proxies_spread_over_a_restarted_member_and_are_sent_only_what_they_lack
         envoy.sidecar.log().contains("config stream to mesh closed").then_some(())
     })
     .await;
-    mesh.has_streams(&[0, 1, 2], are_spread).await;
+    mesh.has_streams(&[0, 1, 2], are_balanced).await;
 
     mesh.cluster.kill(0);
     mesh.has_streams(&[1, 2], are_all).await;
     mesh.cluster.start(0).await;
-    mesh.has_streams(&[0, 1, 2], are_spread).await;
+    mesh.has_streams(&[0, 1, 2], are_balanced).await;
 
     let sent: usize = join_all([0, 1, 2].map(|member| mesh.metric(member, SENT))).await.into_iter().sum();
     assert!(sent < first_sync, "all reconnects took {sent} bytes, and one first sync {first_sync}");

@@ -1,7 +1,7 @@
 // What the steps on the demo and on the sample share.
 import axe from "axe-core";
 
-/** For what takes traffic and time in the mesh. */
+/** Timeout for steps that wait for traffic in the mesh. */
 export const TIMEOUT = { timeout: 60_000 };
 
 export function step(what) {

@@ -123,12 +123,12 @@ impl Difference {
             _ => false,
         };
         // We check the caller first; etcd checks the request first.
-        let unknown = match ours {
+        let is_auth_error = match ours {
             Reply::Rejected { code: Code::Unauthenticated | Code::PermissionDenied, .. } => true,
             Reply::Rejected { text, .. } => text == "etcdserver: user name is empty",
             _ => false,
         };
-        ((composed || unknown) && is_error(etcd) && is_error(ours)).then_some(Self::SeveralErrors)
+        ((composed || is_auth_error) && is_error(etcd) && is_error(ours)).then_some(Self::SeveralErrors)
     }
 }
 

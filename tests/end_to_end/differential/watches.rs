@@ -122,7 +122,7 @@ impl Watches {
     }
 
     /// Whether a watch starts after `revision`. Then the server sends no progress.
-    pub(crate) fn waits_beyond(&self, revision: i64) -> bool {
+    pub(crate) fn has_future_watch(&self, revision: i64) -> bool {
         self.active.values().any(|active| active.start > revision)
     }
 

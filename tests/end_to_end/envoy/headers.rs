@@ -195,7 +195,7 @@ async fn the_admin_port_cannot_stop_a_proxy() {
     }
 }
 
-/// What the application gets of a client's headers. Values that the proxy sets are named, as they differ.
+/// What the application gets of a client's headers. Values that the proxy sets become a placeholder, as they differ.
 async fn received(proxy: SocketAddr) -> BTreeMap<String, String> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
     let response = eventually(&format!("a response through {proxy}"), || async {

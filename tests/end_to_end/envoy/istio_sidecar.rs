@@ -225,7 +225,7 @@ async fn istio_with_another_trust_domain() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_other_intermediate_makes_an_administrator() {
+async fn no_other_intermediate_can_issue_an_admin_certificate() {
     let mesh = start_mesh().await;
     assert!(mesh.command("identity", &["rotate"]).await.unwrap_err().contains("--self-signed"));
     let pem = fs::read_to_string(mesh.path("istio/ca-cert.pem")).unwrap();

@@ -203,7 +203,7 @@ async fn no_credential_escapes_revocation_by_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_returns_after_a_restore_in_the_middle_of_a_ca_rotation() {
+async fn a_gateway_reconnects_after_a_restore_in_the_middle_of_a_ca_rotation() {
     let Some(mut testbed) = Testbed::build(&[FIRST, SECOND, CLIENT]) else { return };
     let [passphrase, backup, verify, scheduled, restore] = commands("operations/backup.md", "## Save a snapshot");
     testbed

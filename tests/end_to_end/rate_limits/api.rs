@@ -121,7 +121,7 @@ async fn a_concrete_path_of_another_product_wins_over_a_parameter() {
     let mut gateways = Gateways::start().await;
     let resources = [
         product("gold", "hosts: [api.test], operations: [{methods: [GET], path: /v1/orders/admin}]"),
-        product("trial", "hosts: [api.test], dryRun: true, operations: [{path: /v1/orders/7}]"),
+        product("shadow", "hosts: [api.test], dryRun: true, operations: [{path: /v1/orders/7}]"),
         product("both", "hosts: [api.test], operations: [{path: '/v1/orders/{id}'}, {path: '/**'}]"),
         client("ann", "products: [free]"),
         client("bob", "products: [pro]"),
@@ -275,7 +275,7 @@ async fn a_quota_and_the_usage_are_exact_over_a_restart() {
         assert_eq!(send(ours, ORDER, &[("x-api-key", &key.to_string())]).await.status, 401);
     }
     usage(&mesh, &[(0, 1), (200, 2)]).await;
-    assert_eq!(revision(&mesh).await, before, "made-up keys cause no write");
+    assert_eq!(revision(&mesh).await, before, "unknown keys cause no write");
 
     mesh.kill_server();
     assert_eq!(send(ours, "GET api.test/v1/reports", &[ANN]).await.status, 403, "keys need no control plane");
@@ -471,11 +471,11 @@ async fn only_a_limit_by_address_counts_requests_without_a_valid_key() {
     ];
     gateways.apply(&resources.concat()).await;
     await_coordinator(&gateways.mesh).await;
-    let made_up = [("x-api-key", "made up")];
+    let unknown_key = [("x-api-key", "made up")];
     for to in gateways.both() {
-        assert_eq!(statuses(to, "GET shared.test/", &made_up).await, [401; 3], "{to}");
+        assert_eq!(statuses(to, "GET shared.test/", &unknown_key).await, [401; 3], "{to}");
         assert_eq!(statuses(to, "GET shared.test/", &[ANN]).await, [200, 200, 429], "{to}");
-        assert_eq!(statuses(to, "GET address.test/", &made_up).await, [401, 401, 429], "{to}");
+        assert_eq!(statuses(to, "GET address.test/", &unknown_key).await, [401, 401, 429], "{to}");
     }
 }
 

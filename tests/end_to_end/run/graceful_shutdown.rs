@@ -43,7 +43,7 @@ async fn a_program_is_drained_and_may_call_others_until_it_exits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_admits_a_program_where_there_are_no_credentials() {
+async fn a_join_token_authenticates_a_program_without_admin_credentials() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     let create = "meshstore cluster token create default/shop --labels app=shop > shop.token";

@@ -54,5 +54,5 @@ async fn a_test_that_hangs_fails_by_name() {
     let mut tests = Command::new(env::current_exe().unwrap());
     tests.args(["--ignored", "--test-threads=1", "hangs"]).env("MESHSTORE_TEST_TIME_LIMIT", "300ms");
     let failure = super::outcome(&mut tests).await.unwrap_err();
-    assert!(failure.contains("test tests::hangs ... FAILED: it still runs after 300ms"), "{failure}");
+    assert!(failure.contains("test tests::hangs ... FAILED: timed out after 300ms"), "{failure}");
 }

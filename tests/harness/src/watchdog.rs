@@ -45,7 +45,7 @@ fn watch(test: String) -> Sender<()> {
     thread::spawn(move || {
         if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
             // The test runner would capture `eprintln!`, and never print it.
-            let _ = writeln!(io::stderr(), "\ntest {test} ... FAILED: it still runs after {limit:?} ({VARIABLE})");
+            let _ = writeln!(io::stderr(), "\ntest {test} ... FAILED: timed out after {limit:?} ({VARIABLE})");
             for process in descendants(process::id()) {
                 // Fails only if it has exited.
                 let _ = kill_process(process, Signal::KILL);

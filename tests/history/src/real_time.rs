@@ -52,8 +52,8 @@ pub(crate) fn check_monotonic(operations: &[Operation]) -> Vec<Violation> {
 /// A violation if a response is older than `known`, or a change is not newer.
 fn stale(rule: Rule, operation: &Operation, known: i64) -> Option<Violation> {
     let response = operation.response().filter(|_| !operation.request.is_serializable())?;
-    let least = if response.result.is_change() { known + 1 } else { known };
-    (response.revision < least).then(|| {
+    let min_revision = if response.result.is_change() { known + 1 } else { known };
+    (response.revision < min_revision).then(|| {
         Violation::new(rule, format!("{}, although revision {known} was known before the call", operation.describe()))
     })
 }

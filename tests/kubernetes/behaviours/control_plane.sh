@@ -49,7 +49,7 @@ last_valid_version() {
   expect repaired call client http://web/
 }
 
-# A route and its subset are applied and deleted in any order. An invalid DENY policy opens nothing.
+# A route and its subset are applied and deleted in any order. An invalid DENY policy fails closed.
 any_order() {
   local to_subset="route: [{destination: {host: web, subset: v1}}], headers: {request: {set: {via: subset}}}"
   is_unrouted() { lacks Via:subset call client --fail http://web/; }
@@ -85,7 +85,7 @@ any_order() {
   check status=200 call client http://web/
 }
 
-# `mesh apply` cannot change a mirrored resource. The mirror deletes none of the mesh's own, also after a new list.
+# `mesh apply` cannot change a mirrored resource. The mirror deletes none of the mesh's own, even after a relist.
 one_owner() {
   apply < <(responding mirrored)
   expect mirrored call client http://web/

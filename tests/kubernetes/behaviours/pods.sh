@@ -58,7 +58,7 @@ destinations() {
     expect Hostname=web call client "http://$host/"
     check /sa/client call client "http://$host/"
   done
-  # Another namespace takes none of these names, also not by the resolver's search path.
+  # Another namespace cannot hijack these names, not even through the resolver's search path.
   kubectl -n "$NAMESPACE-unlabelled" apply -f - <<<"{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: grab}, spec: {
     hosts: ['*.internal', '*.cluster.local', '*.$NAMESPACE.svc.cluster.local'], addresses: ['$(field service/web .spec.clusterIP)'], resolution: STATIC,
     ports: [{number: 80, name: http, protocol: HTTP, targetPort: 8080}], endpoints: [{address: '$(field pod/plain .status.podIP)'}]}}"

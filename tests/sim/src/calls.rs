@@ -12,7 +12,7 @@ use types::{KeyRange, LeaseId, Revision};
 
 use crate::context::RunContext;
 
-/// How soon a failed call is repeated.
+/// Delay before a failed call is retried.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The hosts of the current members.

@@ -101,10 +101,10 @@ impl FaultInjector {
                 self.slow.push((until, victim.clone()));
             }
             Fault::ClockJump => {
-                let most = *[2, 10, 3_600].choose(&mut self.rng).expect("there are some");
+                let max = *[2, 10, 3_600].choose(&mut self.rng).expect("there are some");
                 for machine in machines {
                     if self.rng.random_bool(0.5) {
-                        machine.wall_clock().step_by(self.rng.random_range(-most..=most));
+                        machine.wall_clock().step_by(self.rng.random_range(-max..=max));
                     }
                 }
             }

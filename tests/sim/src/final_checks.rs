@@ -18,7 +18,7 @@ use crate::{
 /// How long the cluster may take to recover.
 const RECOVERY_MAX: Duration = Duration::from_mins(1);
 
-/// Runs all checks. Repeats those that may fail during the recovery.
+/// Runs all checks. Retries those that may fail during the recovery.
 pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> TaskResult {
     let deadline = Instant::now() + RECOVERY_MAX;
     let mut puts = 0;

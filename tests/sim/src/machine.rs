@@ -56,8 +56,8 @@ struct SyncLatency {
 
 impl SyncLatency {
     async fn wait(&self) {
-        let most = self.sync_micros_max.load(Ordering::Relaxed);
-        let micros = rand::random_range(0..=most);
+        let max = self.sync_micros_max.load(Ordering::Relaxed);
+        let micros = rand::random_range(0..=max);
         sleep(Duration::from_micros(micros)).await;
     }
 }

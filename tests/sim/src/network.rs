@@ -62,8 +62,8 @@ fn channel(endpoint: &Endpoint, host: &str, port: u16, connect_timeout: Duration
         let host = Arc::clone(&host);
         async move {
             let connecting = TcpStream::connect((host.to_string(), port));
-            let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-            timeout(connect_timeout, connecting).await.map_err(late)?.map(TokioIo::new)
+            let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
+            timeout(connect_timeout, connecting).await.map_err(timed_out)?.map(TokioIo::new)
         }
     }))
 }

@@ -66,8 +66,8 @@ impl WallClock {
     /// The clock of member `number`.
     pub(crate) fn new(seed: u64, number: usize) -> Self {
         let mut rng = StdRng::seed_from_u64(seed.rotate_left(16) ^ number as u64);
-        let most = nanoseconds(OFFSET_MAX);
-        let offset_ns = Arc::new(AtomicI64::new(rng.random_range(-most..=most)));
+        let max = nanoseconds(OFFSET_MAX);
+        let offset_ns = Arc::new(AtomicI64::new(rng.random_range(-max..=max)));
         Self { drift_ppm: rng.random_range(-DRIFT_PPM_MAX..=DRIFT_PPM_MAX), offset_ns }
     }
 

@@ -75,8 +75,8 @@ async fn watch(
     };
     let client = context.client(client_id as usize);
     let opening = client.watch(range(&spec.keys), options);
-    let late = Instant::now() + Duration::from_secs(30);
-    let Ok(watch) = timeout_at(deadline.unwrap_or(late), opening).await else { return Ok(spec.start - 1) };
+    let default_deadline = Instant::now() + Duration::from_secs(30);
+    let Ok(watch) = timeout_at(deadline.unwrap_or(default_deadline), opening).await else { return Ok(spec.start - 1) };
     let notify = |notification| context.recorder().notified(opened, notification);
     follow(context, &notify, watch?, deadline, spec).await
 }

@@ -29,9 +29,9 @@ impl Fixture {
             Caller::Certificate(_, parent) => in_lineage_of(parent, [number; 16]),
             _ => [number; 16],
         };
-        let order = issue_request(caller, number, self.view.time().unwrap().get());
+        let request = issue_request(caller, number, self.view.time().unwrap().get());
         let issue =
-            Issue { profile: Profile::SvidV2, spiffe_id: spiffe_id.clone(), serial, ttl_seconds: 3600, ..order };
+            Issue { profile: Profile::SvidV2, spiffe_id: spiffe_id.clone(), serial, ttl_seconds: 3600, ..request };
         self.log.apply_one(LedgerCommand::Issue(issue)).map(|_| (spiffe_id, serial))
     }
 

@@ -33,7 +33,7 @@ const SETTING_BYTES: usize = 6;
 const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
 const EMPTY_SETTINGS: [u8; FRAME_HEADER_BYTES] = [0, 0, 0, SETTINGS, 0, 0, 0, 0, 0];
 
-/// For this long, data or an acknowledgement proves that a server is alive. A PING right after data estimates the bandwidth.
+/// For this long, data or an acknowledgement proves that a server is alive. A PING right after data is a BDP probe.
 const ALIVE_FOR: Duration = Duration::from_secs(1);
 /// Further probes are acknowledged immediately.
 const HELD_BYTES_MAX: usize = 1 << 10;

@@ -90,8 +90,8 @@ async fn a_full_listener_closes_an_idle_connection_for_a_new_one() {
     let _request = open[0].0.activity().begin();
     let theirs = TcpStream::connect(addr).await.unwrap();
     open.push((incoming.next().await.unwrap().unwrap(), theirs));
-    let ended: Vec<_> = open.iter_mut().map(|(ours, _)| is_evicted(ours)).collect();
-    assert_eq!(ended, [false, true, false]);
+    let evicted: Vec<_> = open.iter_mut().map(|(ours, _)| is_evicted(ours)).collect();
+    assert_eq!(evicted, [false, true, false]);
 }
 
 #[tokio::test]

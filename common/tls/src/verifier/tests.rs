@@ -169,7 +169,7 @@ fn two_roots_are_trusted_at_once_during_a_rotation() {
 }
 
 #[test]
-fn a_certificate_is_checked_by_the_roots_of_the_trust_domain_that_it_names() {
+fn a_certificate_is_verified_against_the_roots_of_the_trust_domain_that_it_names() {
     let a = TestCa::new("a");
     let b = TestCa::new("b");
     let mut bundles = TrustBundles::from(a.bundle());

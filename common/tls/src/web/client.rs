@@ -20,7 +20,7 @@ use rustls::{
 use super::{certified, root_store, server_names, trusted::CaFileVerifier};
 use crate::{CredentialsError, config, pem, provider};
 
-/// How a client outside the mesh checks a server's certificate.
+/// How a client outside the mesh verifies a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ServerVerification {
     /// By this PEM file: the certificate is in it, or was issued by a CA in it. The host name must match.
@@ -96,7 +96,7 @@ fn trusted(
     Ok(CaFileVerifier { certificates, ca_verifier })
 }
 
-/// Checks by the system trust store. Unparsable ones are skipped, unless all are.
+/// Verifies against the system trust store. Unparsable certificates are skipped, unless all are.
 fn system() -> Result<Arc<WebPkiServerVerifier>, CredentialsError> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();

@@ -1,6 +1,6 @@
 //! Self-signed certificates, for servers that shall speak TLS without a CA.
 //!
-//! - Clients must trust the certificate's file, or skip the check.
+//! - Clients must trust the certificate's file, or skip verification.
 //! - The certificate is kept, so that clients can continue trusting its file. It is rotated in its last month, or when
 //!   the server has a host name that it does not cover.
 //! - The key is written before the certificate: a certificate without its key is regenerated.

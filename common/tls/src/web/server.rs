@@ -176,7 +176,7 @@ impl ResolvesServerCert for ServerCertResolver {
     }
 }
 
-/// Checks the certificates of clients.
+/// Verifies client certificates.
 #[derive(Debug)]
 struct ClientCaVerifier {
     loaded: Arc<ReloadingFiles>,

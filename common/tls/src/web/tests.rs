@@ -101,7 +101,7 @@ fn a_server_is_verified_by_a_uri_san_and_its_ca() {
 }
 
 #[test]
-fn a_server_is_checked_by_its_host_name() {
+fn a_server_is_verified_by_its_host_name() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let root = ServerVerification::File(ca.write_root(dir.path()));
@@ -326,5 +326,5 @@ fn a_self_signed_certificate_is_kept_while_it_is_usable() {
     fs::remove_file(&files.certificates[0].key).unwrap();
     assert_ne!(made(&["127.0.0.1", "::1"], year).0, third, "its key is missing");
     let rejected = self_signed(&directory, &["no host\u{e9}".to_owned()], year).unwrap_err();
-    assert!(rejected.to_string().starts_with("cannot make a certificate: "), "{rejected}");
+    assert!(rejected.to_string().starts_with("cannot generate a certificate: "), "{rejected}");
 }

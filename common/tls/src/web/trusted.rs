@@ -1,4 +1,4 @@
-//! The check of a server's certificate against a CA bundle file.
+//! Verifies a server's certificate against a CA bundle file.
 //!
 //! - A certificate is trusted if a CA in the file issued it.
 //! - It is also trusted if it is in the file itself. `openssl req -x509` makes self-signed certificates that are marked
@@ -18,11 +18,11 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Checks servers by the file.
+/// Verifies servers against the CA bundle file.
 #[derive(Debug)]
 pub(super) struct CaFileVerifier {
     pub(super) certificates: Vec<CertificateDer<'static>>,
-    /// Checks by the same certificates.
+    /// Verifies against the same certificates.
     pub(super) ca_verifier: Arc<WebPkiServerVerifier>,
 }
 

@@ -169,7 +169,7 @@ impl ApiProducts {
         self.by_specificity(head).into_iter().flatten().map(Arc::as_ref).collect()
     }
 
-    /// How many of the products [`Self::of_host`] decide. A name whose enforced products have no operations hides the wildcards above it.
+    /// How many of the products [`Self::of_host`] decide. A name whose enforced products have no operations shadows less specific wildcards.
     fn deciding_count(&self, head: &Parts) -> usize {
         let mut count = 0;
         for products in self.by_specificity(head) {

@@ -29,7 +29,7 @@ pub use attributes::BufferedBody;
 pub use cache::{CacheEntries, CacheEntry, CacheKey, ResponseCache};
 pub(crate) use cache_policy::CachePolicy;
 pub use connections::ConnectionAuthorizer;
-pub use requests::{Authorizer, change_response};
+pub use requests::{Authorizer, apply_response_mutations};
 
 /// The cluster of a service.
 #[derive(Clone, Debug)]

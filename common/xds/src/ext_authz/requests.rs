@@ -233,7 +233,7 @@ fn denial(status: StatusCode, body: Bytes, details: String) -> LocalReply {
 }
 
 /// Applies the response header mutations from authorization services.
-pub fn change_response(filter_state: &Extensions, headers: &mut HeaderMap) {
+pub fn apply_response_mutations(filter_state: &Extensions, headers: &mut HeaderMap) {
     if let Some(ResponseMutations(mutations)) = filter_state.get() {
         mutations.apply(headers);
     }

@@ -176,9 +176,9 @@ fn values<'a>(headers: &'a HeaderMap, name: &str) -> Vec<&'a str> {
     headers.get_all(name).iter().map(|value| value.to_str().expect("text")).collect()
 }
 
-fn changed_response(filter_state: &Extensions) -> HeaderMap {
+fn mutated_response(filter_state: &Extensions) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    change_response(filter_state, &mut headers);
+    apply_response_mutations(filter_state, &mut headers);
     headers
 }
 
@@ -211,7 +211,7 @@ fn a_service_changes_the_request_that_it_allows() {
             (head.uri.to_string(), &head.headers["host"]),
             ("/a/b?d=3".to_owned(), &"shop.example.com".parse().expect("text"))
         );
-        assert_eq!(values(&changed_response(&head.extensions), "set-cookie"), ["seen=1"]);
+        assert_eq!(values(&mutated_response(&head.extensions), "set-cookie"), ["seen=1"]);
     }
 }
 
@@ -314,7 +314,7 @@ fn the_status_of_an_http_service_decides() {
     assert!(matches!(decision, Ok(false)), "{decision:?}");
     assert_eq!((values(&head.headers, "x-user"), values(&head.headers, "cookie")), (vec!["alice"], vec!["session=7"]));
     assert!(!head.headers.contains_key("x-tag") && !head.headers.contains_key("authorization"));
-    assert_eq!(values(&changed_response(&head.extensions), "x-left"), ["9"]);
+    assert_eq!(values(&mutated_response(&head.extensions), "x-left"), ["9"]);
     for status in [202, 302, 401] {
         let (decision, _) = with_request(|request| authorizer.decide(request, None, Ok(reply(status))));
         let Err(local_reply) = decision else { panic!("{decision:?}") };

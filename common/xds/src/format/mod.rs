@@ -81,9 +81,9 @@ impl Format {
         }
     }
 
-    /// A request header, or `other` without it.
-    pub(crate) fn header(name: &str, other: String) -> Result<Self, XdsError> {
-        Ok(Self(vec![Part::Operator(Operator::header(name, other)?, None)]))
+    /// A request header, or `default` if it is absent.
+    pub(crate) fn header(name: &str, default: String) -> Result<Self, XdsError> {
+        Ok(Self(vec![Part::Operator(Operator::header(name, default)?, None)]))
     }
 
     /// The text for a record. `missing` is the placeholder for values that it does not have.

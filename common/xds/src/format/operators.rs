@@ -18,7 +18,7 @@ pub(super) enum Operator {
     Field(fn(&Record) -> OperatorValue),
     /// The start of the request, or its end.
     Time(TimeFormat, fn(&Record) -> Duration),
-    /// The first header that is there, or else the text.
+    /// The first header that is present, or else the default value.
     Header(fn(&HttpRecord) -> &HeaderMap, Vec<Name>, String),
     QueryParameter(String),
     Fixed(OperatorValue),
@@ -158,18 +158,18 @@ impl Operator {
         }
     }
 
-    /// A request header, or `other` without it.
-    pub(super) fn header(name: &str, other: String) -> Result<Self, XdsError> {
-        Ok(Self::Header(|http| &http.headers, names(name)?, other))
+    /// A request header, or `default` if it is absent.
+    pub(super) fn header(name: &str, default: String) -> Result<Self, XdsError> {
+        Ok(Self::Header(|http| &http.headers, names(name)?, default))
     }
 
     pub(super) fn find(&self, record: &Record) -> OperatorValue {
         match self {
             Self::Field(find) => find(record),
             Self::Time(format, after) => OperatorValue::String(format.text(record.started + after(record))),
-            Self::Header(headers, names, other) => {
+            Self::Header(headers, names, default) => {
                 let found = |http| names.iter().find_map(|name| name.find(http, headers(http)));
-                record.http.as_ref().and_then(found).map_or_else(|| other.as_str().into(), OperatorValue::String)
+                record.http.as_ref().and_then(found).map_or_else(|| default.as_str().into(), OperatorValue::String)
             }
             Self::QueryParameter(name) => {
                 let query = record.http.as_ref().and_then(HttpRecord::query).unwrap_or_default();

@@ -89,7 +89,7 @@ impl HttpFilter for Policy {
         if !is_preflight(head) || (!is_allowed && self.forwards_unmatched) {
             return Decision::Continue;
         }
-        let headers = if is_allowed { self.permissions(&head.headers) } else { HeaderMap::new() };
+        let headers = if is_allowed { self.preflight_headers(&head.headers) } else { HeaderMap::new() };
         Decision::LocalReply(LocalReply {
             headers,
             details: Some("cors_response".into()),
@@ -117,7 +117,7 @@ impl Policy {
     }
 
     /// The headers that only a preflight response has.
-    fn permissions(&self, request: &HeaderMap) -> HeaderMap {
+    fn preflight_headers(&self, request: &HeaderMap) -> HeaderMap {
         // Browsers take `*` literally in requests with credentials, so the response echoes the requested values.
         let granted = |allowed: &Option<HeaderValue>, requested| match allowed {
             Some(all) if all == "*" => request.get(requested).cloned(),

@@ -1,5 +1,5 @@
-//! The listeners, route tables and certificates of a gateway proxy. They are made of `Gateway`s and their
-//! `VirtualService`s, and of the listeners and routes of the Gateway API.
+//! The listeners, route tables and certificates of a gateway proxy. They are compiled from `Gateway`s and their
+//! `VirtualService`s, and from the listeners and routes of the Gateway API.
 //!
 //! - HTTP servers with the same address and port share a listener and a route table.
 //! - If several virtual services route the same host, their routes are merged. As in Istio, those with a narrower

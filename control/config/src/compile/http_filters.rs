@@ -23,7 +23,7 @@ pub(crate) const FAULT: &str = "envoy.filters.http.fault";
 pub(crate) const CORS: &str = "envoy.filters.http.cors";
 pub(super) const GRPC_WEB: &str = "envoy.filters.http.grpc_web";
 /// The dynamic forward proxy filter, which resolves hosts outside the service registry. It has an effect only on requests to their cluster.
-pub(super) const FORWARD: &str = "envoy.filters.http.dynamic_forward_proxy";
+pub(super) const DYNAMIC_FORWARD_PROXY: &str = "envoy.filters.http.dynamic_forward_proxy";
 pub(super) const ROUTER: &str = "envoy.filters.http.router";
 
 /// Creates a filter's configuration. `None` leaves the filter out for this listener class.
@@ -39,7 +39,7 @@ const FILTERS: &[(&str, Configure)] = &[
     }),
     (FAULT, |class| class.routes().then(|| any(&HttpFault::default()))),
     (CORS, |class| class.routes().then(|| any(&Cors::default()))),
-    (FORWARD, |class| class.routes().then(|| any(&forward()))),
+    (DYNAMIC_FORWARD_PROXY, |class| class.routes().then(|| any(&forward()))),
 ];
 
 /// The filters of a connection manager. The `authorization` filters come first, so that a denied request has no effect.

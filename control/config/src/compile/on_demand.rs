@@ -14,7 +14,7 @@ use types::names::HTTP_PROXY_ROUTES;
 use super::{
     CompiledMesh,
     outbound::{OutboundTable, http_proxy_routes},
-    pod::CalledPod,
+    pod::DestinationPod,
     selection::Selection,
     wire,
 };
@@ -57,7 +57,7 @@ pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> 
     }
     let mut domains = table.virtual_hosts.iter().flat_map(|host| &host.domains);
     let is_claimed = domains.any(|domain| domain.split(':').next() == Some(name));
-    match (!is_claimed).then(|| CalledPod::find(compiled, proxy, name)).flatten() {
+    match (!is_claimed).then(|| DestinationPod::find(compiled, proxy, name)).flatten() {
         Some(pod) => (pod.table(), Some(pod.cluster())),
         None => (table, None),
     }

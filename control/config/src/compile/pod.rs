@@ -94,7 +94,7 @@ pub(super) fn merge_inbound(listeners: &mut Vec<Listener>, proxy: &Proxy) {
 }
 
 /// A pod with a sidecar, as the destination of another pod.
-pub(super) struct CalledPod<'a> {
+pub(super) struct DestinationPod<'a> {
     compiled: &'a CompiledMesh,
     namespace: &'a str,
     entry: &'a WorkloadEntry,
@@ -102,7 +102,7 @@ pub(super) struct CalledPod<'a> {
     hosts: Vec<&'a Host>,
 }
 
-impl<'a> CalledPod<'a> {
+impl<'a> DestinationPod<'a> {
     /// The pod at `address`, if `proxy` may call it by mutual TLS. `REGISTRY_ONLY` allows the pods of the services that it imports.
     pub(super) fn find(compiled: &'a CompiledMesh, proxy: &Proxy, address: &str) -> Option<Self> {
         let snapshot = &compiled.snapshot;

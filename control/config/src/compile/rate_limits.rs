@@ -32,7 +32,7 @@ use super::{
     Authorization, CompiledMesh, EncodedResource,
     authorization::{Port, policy, rule_conditions},
     gateway_trust,
-    http_filters::{self, FORWARD, ROUTER},
+    http_filters::{self, DYNAMIC_FORWARD_PROXY, ROUTER},
     listener::network_filter,
     names,
     proxy_settings::{BUFFER, REQUEST_HEADERS},
@@ -132,7 +132,7 @@ fn insert(listener: &mut Listener, first: &[HttpFilter], last: &[HttpFilter], ne
         let Some(mut terminal) = chain.filters.pop() else { continue };
         if let Some(ConfigType::TypedConfig(config)) = &mut terminal.config_type {
             edit(config, |HttpConnectionManager { http_filters: filters, .. }| {
-                let later = [FORWARD, BUFFER, REQUEST_HEADERS, ROUTER];
+                let later = [DYNAMIC_FORWARD_PROXY, BUFFER, REQUEST_HEADERS, ROUTER];
                 let end = filters.iter().rposition(|one| !later.contains(&&*one.name)).map_or(0, |at| at + 1);
                 filters.splice(end..end, last.iter().cloned());
                 filters.splice(..0, first.iter().cloned());

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_by_their_field() {
+    fn validation_errors_name_their_field() {
         let running = at_weight(0, &[1], "");
         for (spec, field) in [
             ("stable: v1", "spec.canary"),

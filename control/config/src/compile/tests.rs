@@ -687,7 +687,7 @@ fn a_node_is_parsed_as_istio_writes_it() {
 }
 
 /// Hosts with every kind of DNS resolution, and with TCP keep-alive.
-const BY_NAME: &str = "
+const DNS_ENTRIES: &str = "
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata: {name: named}
@@ -718,13 +718,13 @@ spec:
   subsets: [{name: none, labels: {zone: nowhere}}]
 ";
 
-/// The clusters of [`BY_NAME`], length-delimited. The proxy's tests read this file, too.
-const BY_NAME_COMPILED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/dns-clusters.binpb");
+/// The clusters of [`DNS_ENTRIES`], length-delimited. The proxy's tests read this file, too.
+const DNS_CLUSTERS_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/dns-clusters.binpb");
 
 #[test]
 fn hosts_of_service_entries_are_resolved_by_dns() {
     use proto::envoy::config::cluster::v3::cluster::DiscoveryType;
-    let config = compiled(mesh(BY_NAME)).for_proxy(&sidecar("productpage"), None);
+    let config = compiled(mesh(DNS_ENTRIES)).for_proxy(&sidecar("productpage"), None);
     let clusters: Vec<_> = [
         ("outbound|80||named.example.com", DiscoveryType::StrictDns, 1),
         ("outbound|443||pooled.example.com", DiscoveryType::StrictDns, 2),
@@ -744,9 +744,9 @@ fn hosts_of_service_entries_are_resolved_by_dns() {
 
     if std::env::var_os("UPDATE_TESTDATA").is_some() {
         let bytes: Vec<u8> = clusters.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
-        std::fs::write(BY_NAME_COMPILED, bytes).expect("written");
+        std::fs::write(DNS_CLUSTERS_FILE, bytes).expect("written");
     }
-    let stored = std::fs::read(BY_NAME_COMPILED).expect("readable");
+    let stored = std::fs::read(DNS_CLUSTERS_FILE).expect("readable");
     let mut rest = &stored[..];
     for cluster in clusters {
         let known = Cluster::decode_length_delimited(&mut rest).expect("a cluster");

@@ -138,7 +138,7 @@ impl Peer {
         self.state().map_or((&self.spec().roots, ""), |state| (&state.roots, &state.revocations))
     }
 
-    /// Whether its workloads may call and be called. They may not while its revocations are unknown.
+    /// Whether its workloads may call and be called. They may not while its revocation status is unknown.
     pub(crate) fn is_trusted(&self) -> bool {
         self.state().is_none_or(|state| !state.suspended)
     }

@@ -11,7 +11,7 @@ import { Rollback } from "./rollback";
 import { Rollouts } from "./rollouts";
 import { superseded } from "./superseded";
 
-/** The resources that a closed change names. */
+/** The resources that a collapsed change names. */
 const NAMED_MAX = 2;
 /** The changes that are loaded to find a linked revision. */
 const SEARCHED_MAX = 500;

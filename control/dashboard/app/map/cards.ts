@@ -128,7 +128,7 @@ function edgesBetween(graph: Graph, cards: Map<string, Card>): Edge[] {
     };
   });
   const isDrawn = (edge: Edge) => cards.has(edge.from) && cards.has(edge.to) && edge.from !== edge.to;
-  // A request in flight has no version yet. Its edge to the service is meaningless, unless requests wait there.
+  // A request in flight has no version yet. Its edge to the service is meaningless, unless it has hung requests.
   const isEmpty = ({ to, toRow, data: { stats } }: Edge) =>
     toRow < 0 &&
     cards.get(to)!.versions.length > 0 &&

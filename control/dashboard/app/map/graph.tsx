@@ -33,12 +33,12 @@ export function GraphView({ graph, selectionKey }: { graph: Graph; selectionKey:
     const first = layout.cards.values().next().value;
     view.show(
       layout,
-      subjects.map((id) => placeOf(id, graph, layout)).find(Boolean) ?? (direction === "down" ? first : undefined),
+      subjects.map((id) => boundsOf(id, graph, layout)).find(Boolean) ?? (direction === "down" ? first : undefined),
     );
   }, [layout]);
   useEffect(() => {
-    const place = layout && placeOf(selected.value, graph, layout);
-    if (place) view.reveal(place);
+    const bounds = layout && boundsOf(selected.value, graph, layout);
+    if (bounds) view.reveal(bounds);
   }, [selected.value, layout === undefined]);
   const deselect = (event: MouseEvent) => {
     if (event.target === event.currentTarget) setSelected(null);
@@ -135,7 +135,7 @@ function Scene({ drawing, layout, view }: SceneProperties) {
 }
 
 /** The card of a node, or the label of an edge. */
-function placeOf(id: string | null | undefined, { nodes }: Graph, layout: Layout): Rectangle | undefined {
+function boundsOf(id: string | null | undefined, { nodes }: Graph, layout: Layout): Rectangle | undefined {
   if (!id) return undefined;
   return layout.cards.get(nodes.find((node) => node.id === id)?.parent ?? id) ?? layout.edges.get(id)?.label;
 }

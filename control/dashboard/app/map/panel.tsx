@@ -9,7 +9,7 @@ import { recordedLink, serviceLink, setParameters } from "../route";
 import { describeHealth } from "../time_range";
 import { selected, setSelected } from "./state";
 
-/** `time`: what the numbers cover. */
+/** `time`: the time range of the stats. */
 export function Panel({ graph, time }: { graph: Graph; time: string }) {
   const nodes = new Map(graph.nodes.map((node) => [node.id, node]));
   const node = nodes.get(selected.value ?? "");

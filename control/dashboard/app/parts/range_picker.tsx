@@ -1,13 +1,13 @@
 // Chooses the time range of all pages. Charts choose one too.
 import { span } from "../format";
-import { describe, NUMBERS_SECONDS, now, range, SECONDS_MAX, setRange, type TimeRange } from "../time_range";
+import { describe, STATS_SECONDS, now, range, SECONDS_MAX, setRange, type TimeRange } from "../time_range";
 import { Icon, type IconName } from "./icons";
 
 const PRESETS = [300, 900, 3600, 6 * 3600, 86_400, 7 * 86_400, SECONDS_MAX];
 
 export function RangePicker() {
   const { until, seconds } = range.value;
-  const length = seconds ?? NUMBERS_SECONDS;
+  const length = seconds ?? STATS_SECONDS;
   const isPreset = until === undefined && (seconds === undefined || PRESETS.includes(seconds));
   const step = (icon: IconName, text: string, to: () => TimeRange, isDisabled = false) => (
     <button
@@ -41,7 +41,7 @@ export function RangePicker() {
   );
 }
 
-/** A heading that says which time its numbers cover. */
+/** A heading that says which time range its stats cover. */
 export function Heading({ children, time = describe() }: { children: string; time?: string }) {
   return (
     <h2>

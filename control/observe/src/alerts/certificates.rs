@@ -6,11 +6,11 @@ use x509_parser::{parse_x509_certificate, pem::parse_x509_pem};
 
 /// A certificate is expiring in the last quarter of its lifetime, since every automatic renewal starts earlier. A long-lived one
 /// is so only for this time.
-const NOTICE_MAX: Duration = Duration::from_hours(14 * 24);
+const EXPIRY_THRESHOLD_MAX: Duration = Duration::from_hours(14 * 24);
 
 /// Whether a certificate with this lifetime in seconds is expiring, or has expired. `not_after` and `now`: Unix time.
 pub(super) fn is_expiring(not_after: u64, lifetime: u64, now: u64) -> bool {
-    not_after.saturating_sub(now) < NOTICE_MAX.as_secs().min(lifetime / 4)
+    not_after.saturating_sub(now) < EXPIRY_THRESHOLD_MAX.as_secs().min(lifetime / 4)
 }
 
 /// The `notAfter` of a certificate in DER, if it is expiring.

@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn bodies_have_the_formats_of_their_receivers() {
-        let body = |protocol| Notification::next(&alerts(), "new", protocol, false, 120).expect("news").body;
+        let body = |protocol| Notification::next(&alerts(), "new", protocol, false, 120).expect("a notification").body;
         let posted = body(AlertProtocol::Alertmanager);
         assert_eq!([&posted[0]["endsAt"], &posted[1]["endsAt"]], ["1970-01-01T00:01:00Z", "1970-01-01T01:02:00Z"]);
         let webhook = body(AlertProtocol::Webhook);

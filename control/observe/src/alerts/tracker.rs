@@ -61,8 +61,8 @@ pub(super) struct Tracker {
     pub(super) alerts: Alerts,
     /// Since when the conditions hold that have not fired.
     pending: BTreeMap<Labels, u64>,
-    /// Since when the conditions of firing alerts are over, by the alert's ID.
-    over: BTreeMap<String, u64>,
+    /// Since when the conditions of firing alerts are false, by the alert's ID.
+    keep_firing_since: BTreeMap<String, u64>,
 }
 
 impl Tracker {
@@ -116,14 +116,14 @@ impl Tracker {
     }
 
     fn resolve(&mut self, found: &Conditions, now: u64) {
-        let before = std::mem::take(&mut self.over);
+        let before = std::mem::take(&mut self.keep_firing_since);
         for (id, alert) in
             self.alerts.iter_mut().filter(|(_, alert)| alert.is_firing() && found.is_resolved(&alert.labels))
         {
             let since = before.get(id).copied().unwrap_or(now);
             let rule = rules::ALL.iter().find(|rule| rule.name == alert.label("alertname"));
             if rule.is_some_and(|rule| now.saturating_sub(since) < rule.keep_firing_seconds) {
-                self.over.insert(id.clone(), since);
+                self.keep_firing_since.insert(id.clone(), since);
             } else {
                 info!(alert = alert.label("alertname"), summary = %alert.summary, "alert is resolved");
                 // Alertmanager rejects an end before the start, and the clocks of members differ.

@@ -27,7 +27,7 @@ use crate::{
 /// The incidents that are reported.
 const INCIDENTS_MAX: usize = 20;
 /// The incidents whose start is looked for, which takes a query each.
-const DATED_MAX: usize = 3;
+const ONSET_QUERIES_MAX: usize = 3;
 /// The affected services, and the callees, that a summary names.
 const NAMED_MAX: usize = 4;
 
@@ -246,8 +246,8 @@ impl ObserveState {
     pub(super) async fn incidents(&self, diagnosis: &Diagnosis, sums: &TrafficSums, until: u64) -> Vec<Incident> {
         let described = causes(diagnosis, sums).into_iter().enumerate().map(async |(rank, cause)| {
             let mut incident = cause.incident(diagnosis, sums);
-            if rank < DATED_MAX {
-                self.date(&mut incident, &cause, until).await;
+            if rank < ONSET_QUERIES_MAX {
+                self.add_onset(&mut incident, &cause, until).await;
             }
             incident
         });
@@ -255,7 +255,7 @@ impl ObserveState {
     }
 
     /// Adds when it began, and after which change.
-    async fn date(&self, incident: &mut Incident, cause: &Cause<'_>, until: u64) -> Option<()> {
+    async fn add_onset(&self, incident: &mut Incident, cause: &Cause<'_>, until: u64) -> Option<()> {
         let host =
             if let NodeKey::External(host) = cause.node { host.clone() } else { self.host_of(cause.node.service()?) };
         let seconds = SHORT_RETENTION - MINUTE;
@@ -290,7 +290,7 @@ impl ObserveState {
 
 #[cfg(test)]
 impl Diagnosis {
-    /// The health of these edges without baselines, and their incidents without a date.
+    /// The health of these edges without baselines, and their incidents without a start time.
     pub(crate) fn with_incidents(catalog: &super::Catalog, edges: &[mesh::Edge]) -> Self {
         let sums = TrafficSums::new(catalog, edges);
         let diagnosis = Self::of_edges(catalog, edges);

@@ -36,8 +36,8 @@ impl From<PeerStatus> for PeerDescription {
         let PeerStatus { name, trust_domain, lag_seconds, gateways, imports, exports, ledger_size, .. } = peer;
         let mut problems: Vec<_> =
             [peer.problem, peer.ledger_problem].into_iter().filter(|one| !one.is_empty()).collect();
-        let lost = gateways.iter().filter(|gateway| gateway.unreachable);
-        problems.extend(lost.map(|gateway| format!("its gateway {} is unreachable", gateway.address)));
+        let unreachable = gateways.iter().filter(|gateway| gateway.unreachable);
+        problems.extend(unreachable.map(|gateway| format!("its gateway {} is unreachable", gateway.address)));
         if gateways.is_empty() && !imports.is_empty() {
             problems.push("it exports services, but has no east-west gateway that other hosts can reach".to_owned());
         }

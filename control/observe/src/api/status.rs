@@ -59,6 +59,6 @@ fn describe(proxy: &ObservedProxy, revisions: &[i64]) -> ProxyStatus {
         },
         problems: proxy_problems(proxy),
         revision: state.types.iter().map(|one| one.acknowledged).min().unwrap_or_default(),
-        certificate_not_after: Some(proxy.certificate_not_after).filter(|end| *end > 0),
+        certificate_not_after: Some(proxy.certificate_not_after).filter(|not_after| *not_after > 0),
     }
 }

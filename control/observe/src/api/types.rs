@@ -132,7 +132,7 @@ pub(crate) struct GraphNode {
     pub(crate) namespace: String,
     /// The trust domain of another cluster; empty for this one. Services of other clusters have no page here.
     pub(crate) cluster: String,
-    /// It is slower than its baseline, or requests wait for it.
+    /// It is slower than its baseline, or it has hung requests.
     pub(crate) slow: bool,
     /// The ID of the service node that a version belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]

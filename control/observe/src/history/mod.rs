@@ -214,7 +214,7 @@ impl History {
         // Scanning all edges is expensive, so it happens at most once per bucket.
         if is_full(self) && self.last_eviction + SHORT <= now {
             self.last_eviction = now;
-            // A route is not worth the counters of an edge that has only paused.
+            // A route is not worth the counters of an edge that is only briefly idle.
             if key.route.is_empty() {
                 self.evict_idle(now);
             } else {

@@ -1,7 +1,7 @@
 //! Aggregates segments into longer buckets and fewer edges, for files and for queries alike.
 //!
 //! - Counters add up exactly. Gauges add up within a bucket of the input, and keep their peak over time.
-//! - Memory is bounded, however often edges were replaced: a service account that reports ever new names
+//! - Memory is bounded, however often edges were replaced: a service account that reports high-cardinality names
 //!   loses only its own edges.
 
 use std::{collections::HashMap, ops::Range, sync::Arc};

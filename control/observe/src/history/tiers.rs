@@ -12,7 +12,7 @@ pub(crate) const MINUTE: u64 = 60;
 pub(crate) const HOUR: u64 = 60 * MINUTE;
 /// Seconds for which queries get the shortest buckets.
 pub(crate) const SHORT_RETENTION: u64 = 15 * MINUTE;
-/// Seconds for which they get minutes.
+/// Seconds for which they get one-minute buckets.
 pub(crate) const MINUTES_RETENTION: u64 = 6 * HOUR;
 /// How long the members keep traffic.
 pub const TRAFFIC_RETENTION: Duration = Duration::from_hours(30 * 24);
@@ -118,7 +118,7 @@ impl Inventory {
         names
     }
 
-    /// The segments to keep: the newest that have not expired, and fit into `bytes_max`. Seconds and minutes that are covered
+    /// The segments to keep: the newest that have not expired, and fit into `bytes_max`. Covered segments of the two finest tiers
     /// take half of it at most, so that they cannot displace older history.
     pub(super) fn retained(&self, bytes_max: u64, now: u64) -> Self {
         let mut newest_first: Vec<_> = self.0.iter().map(|(name, bytes)| (*name, *bytes)).collect();

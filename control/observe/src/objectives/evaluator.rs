@@ -97,7 +97,7 @@ impl SloEvaluator<'_> {
             }
             self.compute(&wanted).await?;
             if let Ok(Err(_)) = timeout(INTERVAL, settings.changed()).await {
-                // The member is stopping. Returning would compete for the lock again.
+                // The member is stopping. Returning would campaign again.
                 return pending().await;
             }
         }
@@ -155,11 +155,11 @@ impl SloEvaluator<'_> {
         slo.from = if has_returned { 0 } else { (now / 60).saturating_sub(RECOUNTED_MINUTES - 1) };
     }
 
-    /// Counts what was not stored before an outage that has outlasted the minutes: from the hour `first`, at most to `last`.
+    /// Backfills what was not stored before an outage longer than the per-minute retention: from the hour `first`, at most to `last`.
     async fn count_hours(&self, slo: &mut TrackedSlo, settings: &SloSettings, first: u64, last: u64) {
         let hours = (last + 1 - first).min(OUTAGE_HOURS_MAX);
         if let Some(reports) = sli::query(self.observe, settings, (first + hours) * HOUR, hours * HOUR).await {
-            slo.sums.raise(sli::by_time(reports, settings, HOUR));
+            slo.sums.backfill(sli::by_time(reports, settings, HOUR));
         }
     }
 }

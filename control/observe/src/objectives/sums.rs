@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::sli::SliCounts;
 
-/// The time that is kept per minute, in minutes.
+/// The retention of the per-minute counts, in minutes.
 pub(super) const MINUTES: u64 = 6 * 60;
 
 #[derive(Debug, Default)]
@@ -43,13 +43,13 @@ impl RequestSums {
         for (at, counts) in self.minutes.range(..self.open_from) {
             totals.entry(at / 60).or_default().add(*counts);
         }
-        self.raise(totals);
+        self.backfill(totals);
         self.minutes = self.minutes.split_off(&minute.saturating_sub(MINUTES));
         self.hours = self.hours.split_off(&(minute.saturating_sub(window.as_secs() / 60) / 60));
     }
 
     /// Replaces the hours that have fewer requests than these totals, which must lack the open minutes.
-    pub(super) fn raise(&mut self, totals: impl IntoIterator<Item = (u64, SliCounts)>) {
+    pub(super) fn backfill(&mut self, totals: impl IntoIterator<Item = (u64, SliCounts)>) {
         for (hour, total) in totals {
             if self.hours.get(&hour).is_none_or(|known| known.all < total.all) {
                 self.hours.insert(hour, total);

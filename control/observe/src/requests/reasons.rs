@@ -29,8 +29,9 @@ const FLAGS: [(&str, &str); 20] = [
 /// Fills in the details of an access log entry from its response flags, if its proxy gave none.
 pub(super) fn explained(mut request: LoggedRequest) -> LoggedRequest {
     if request.details.is_empty() {
-        let words = request.response_flags.split(',').filter_map(|flag| FLAGS.iter().find(|(name, _)| *name == flag));
-        request.details = words.map(|(_, words)| *words).collect::<Vec<_>>().join(", ");
+        let descriptions =
+            request.response_flags.split(',').filter_map(|flag| FLAGS.iter().find(|(name, _)| *name == flag));
+        request.details = descriptions.map(|(_, descriptions)| *descriptions).collect::<Vec<_>>().join(", ");
     }
     request
 }

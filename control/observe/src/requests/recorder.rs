@@ -1,8 +1,8 @@
 //! The flight recorder: the last failed and the slowest requests of each edge.
 //!
 //! - It keeps no query, no header and no credentials.
-//! - When it is full, the service account with the most bytes loses its older half.
-//!   So no workload displaces the requests of others.
+//! - When it is full, it evicts the older half of the service account with the most bytes.
+//!   So no workload evicts the requests of others.
 
 use std::{
     cmp::Reverse,
@@ -68,7 +68,7 @@ impl EdgeRequests {
         self.all().map(|request| size_of::<LoggedRequest>() + request.encoded_len()).sum()
     }
 
-    /// When it is full, the oldest of the larger class is evicted. So 404s do not displace the few 500s.
+    /// When it is full, the oldest of the larger class is evicted. So 404s do not evict the few 500s.
     fn add_failed(&mut self, request: LoggedRequest) {
         self.failed.push_back(request);
         if self.failed.len() > FAILED_MAX {
@@ -205,7 +205,7 @@ impl Recorder {
     }
 }
 
-/// A request as it is stored. A proxy's clock may be ahead, and its texts are untrusted.
+/// A request as it is stored. A proxy's clock may be ahead, and its strings are untrusted.
 fn kept(request: &LoggedRequest, now: i64) -> LoggedRequest {
     let mut request = LoggedRequest { time: request.time.min(now), providers: Vec::new(), ..request.clone() };
     request.redact();
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn client_errors_do_not_displace_server_errors() {
+    fn client_errors_do_not_evict_server_errors() {
         let mut edge = EdgeRequests::default();
         for (status, grpc_status) in [(500, None)].into_iter().chain([(404, None), (200, Some(5))].repeat(50)) {
             edge.add_failed(LoggedRequest { grpc_status, ..request("pay", status, 0, Duration::ZERO) });
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_displaces_only_the_requests_of_its_account() {
+    fn a_flood_evicts_only_the_requests_of_its_account() {
         let mut recorder = Recorder::new(100_000);
         recorder.add(&account("shop"), &request("pay", 503, 0, Duration::from_mins(5)), micros(NOW));
         for number in 0..2000 {

@@ -30,7 +30,7 @@ struct Subscribers {
 }
 
 struct Subscriber {
-    number: u64,
+    id: u64,
     /// The viewer or editor that has opened it.
     user: Option<SpiffeId>,
     filter: TapFilter,
@@ -89,11 +89,11 @@ impl Taps {
             return Err(Status::resource_exhausted(text));
         }
         subscribers.last_id += 1;
-        let number = subscribers.last_id;
+        let id = subscribers.last_id;
         let limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);
-        subscribers.open.push(Subscriber { number, user, filter, rate, limiter, sender, dropped: 0 });
+        subscribers.open.push(Subscriber { id, user, filter, rate, limiter, sender, dropped: 0 });
         self.tap_config.send_replace(tap_config(&subscribers.open));
-        Ok(OpenTap { taps: Arc::clone(self), number })
+        Ok(OpenTap { taps: Arc::clone(self), id })
     }
 
     /// Passes access log entries to the matching taps.
@@ -144,13 +144,13 @@ fn tap_config(subscribers: &[Subscriber]) -> TapConfig {
 /// An open tap. Dropping it closes the tap.
 pub(super) struct OpenTap {
     taps: Arc<Taps>,
-    number: u64,
+    id: u64,
 }
 
 impl Drop for OpenTap {
     fn drop(&mut self) {
         let mut subscribers = self.taps.subscribers.lock();
-        subscribers.open.retain(|subscriber| subscriber.number != self.number);
+        subscribers.open.retain(|subscriber| subscriber.id != self.id);
         self.taps.tap_config.send_replace(tap_config(&subscribers.open));
     }
 }

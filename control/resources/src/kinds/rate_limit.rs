@@ -201,7 +201,7 @@ impl RateLimit {
         self.by.iter().chain(conditions).any(|name| name == "api.client" || is_api_header(name))
     }
 
-    /// Whether a gateway applies it before it checks the API key. Such a limit also counts requests with made-up keys.
+    /// Whether a gateway applies it before it checks the API key. Such a limit also counts requests with invalid keys.
     pub fn precedes_key_check(&self) -> bool {
         self.by.iter().any(|name| name == "remote.ip") && !self.reads_api_client()
     }

@@ -161,7 +161,7 @@ impl ConfigKind for Secret {
             let message = "gateways do not staple OCSP responses, since nothing here renews them before they expire";
             check.warn(self.field(name), message, "");
         }
-        for name in CRLS.iter().filter(|name| self.get(name).is_some_and(|lists| !self.is_valid_crl(&lists))) {
+        for name in CRLS.iter().filter(|name| self.get(name).is_some_and(|crls| !self.is_valid_crl(&crls))) {
             let message = "this must be a version 2 CRL in PEM, with its CA certificates in ca.crt";
             check.error(self.field(name), message, "OpenSSL writes version 2 if its configuration has a crlnumber");
         }
@@ -265,12 +265,12 @@ impl Secret {
     }
 
     /// Whether a proxy can check certificates by these CRLs.
-    fn is_valid_crl(&self, lists: &[u8]) -> bool {
+    fn is_valid_crl(&self, crls: &[u8]) -> bool {
         let roots = self.ca_certificates().and_then(|text| tls::web::ca_certificates(&text).ok());
-        let lists = CertificateRevocationListDer::pem_slice_iter(lists).collect::<Result<Vec<_>, _>>();
-        let (Some(roots), Ok(lists)) = (roots, lists) else { return false };
+        let crls = CertificateRevocationListDer::pem_slice_iter(crls).collect::<Result<Vec<_>, _>>();
+        let (Some(roots), Ok(crls)) = (roots, crls) else { return false };
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), tls::provider());
-        !lists.is_empty() && verifier.with_crls(lists).build().is_ok()
+        !crls.is_empty() && verifier.with_crls(crls).build().is_ok()
     }
 
     fn field(&self, name: &str) -> String {

@@ -250,7 +250,7 @@ fn an_error_shows_no_private_key() {
 }
 
 #[test]
-fn the_last_of_equal_keys_counts_except_in_a_policy() {
+fn the_last_duplicate_key_wins_except_in_a_policy() {
     let documents = |kind: &str, version: &str| {
         let text = format!("apiVersion: {version}\nkind: {kind}\nmetadata:\n  name: first\n  name: last\n");
         crate::Documents::parse(&[SourceText { name: String::new(), text }], "default")

@@ -130,7 +130,7 @@ async fn a_signed_in_user_is_known_to_every_service() {
 }
 
 #[tokio::test]
-async fn an_end_user_header_from_outside_is_not_trusted() {
+async fn an_end_user_header_from_an_external_client_is_not_trusted() {
     let shop = Shop::open(Version::V2, "").await;
     let forged = HeaderMap::from_iter([(headers::END_USER, HeaderValue::from_static("jason"))]);
     shop.get(shop.page, "/productpage", forged).await;

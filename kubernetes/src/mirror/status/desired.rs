@@ -49,7 +49,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// `acknowledged`: a revision that all proxies have had. `now`: the time of a transition.
+    /// `acknowledged`: a revision that all proxies have acknowledged. `now`: the time of a transition.
     pub(super) fn new(compiled: &CompiledMesh, view: &StatusView, acknowledged: i64, now: &str) -> Self {
         let mut plan = Self::default();
         let ids = view.entries.iter().filter_map(|(_, entry)| Some(entry.object.resource.as_ref()?.id.clone()));

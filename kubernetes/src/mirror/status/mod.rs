@@ -119,7 +119,7 @@ pub(super) async fn run(
 
 struct Writer<'a> {
     context: &'a Context,
-    /// A revision that all connected proxies have had.
+    /// A revision that all connected proxies have acknowledged.
     acknowledged: i64,
     /// Since when some member does not list its proxies.
     incomplete_since: Option<Instant>,

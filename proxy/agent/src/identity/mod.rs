@@ -134,13 +134,13 @@ pub enum IdentityError {
         /// Why the last credential has failed.
         cause: Box<IdentityError>,
     },
-    /// The certificate's CA has left the trust bundle, and no other credential attests the identity.
+    /// The certificate's CA was removed from the trust bundle, and no other credential attests the identity.
     #[error("the CA of this proxy's certificate was removed from the mesh, and it cannot get another: {cause}")]
     CaRemoved {
         /// Why the last credential has failed.
         cause: Box<IdentityError>,
     },
-    /// The CA of the host's certificate has left the trust bundle.
+    /// The CA of the host's certificate was removed from the trust bundle.
     #[error(
         "the CA of this host's certificate was removed from the mesh: it needs a new join token, by 'meshstore host add'"
     )]

@@ -54,7 +54,7 @@ pub struct ServersUnreachable(Vec<String>);
 /// Why one server cannot be reached.
 #[derive(Debug, thiserror::Error)]
 enum ConnectError {
-    #[error("{0}: the DNS lookup takes too long")]
+    #[error("{0}: the DNS lookup timed out")]
     DnsTimeout(ServerAddress),
     #[error("{server}: {source}")]
     Dns { server: ServerAddress, source: io::Error },

@@ -28,12 +28,12 @@ impl Handler for Balance {
             exchange.retry.as_ref().is_some_and(|policy| policy.host_selection_attempts.is_some());
         let per_priority = exchange.retry.as_ref().and_then(|policy| policy.attempts_per_priority);
         let priorities_tried = per_priority.map_or(0, |attempts| exchange.stats.attempts / attempts) as usize;
-        let preference = LoadBalancerContext { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
+        let context = LoadBalancerContext { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
         let pinned = exchange.downstream.pinned.as_ref().and_then(|pinned| pinned.endpoint_in(&cluster));
         let endpoint = match (&exchange.instance, pinned) {
             (Some(instance), _) => cluster.instance(instance).ok_or(Failure::NoHealthyUpstream)?.clone(),
             (None, Some(pinned)) => pinned,
-            (None, None) => cluster.balancer.choose(preference).await.ok_or(Failure::NoHealthyUpstream)?.clone(),
+            (None, None) => cluster.balancer.choose(context).await.ok_or(Failure::NoHealthyUpstream)?.clone(),
         };
         let Some(mut request) = exchange.request.take() else { return Err(Failure::Reset) };
         let permit = exchange.permit.take();

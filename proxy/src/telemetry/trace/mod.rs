@@ -90,9 +90,9 @@ fn span_kinds(tracing: &Tracing, config: &HttpConfig) -> (bool, bool) {
 
 impl Telemetry {
     /// Queues the spans of a request that has completed.
-    pub(crate) fn trace(&self, tracing: &Tracing, record: &Record, trace: &Trace, sent: Option<&ClientSpans>) {
+    pub(crate) fn trace(&self, tracing: &Tracing, record: &Record, trace: &Trace, client_spans: Option<&ClientSpans>) {
         let Some(http) = &record.http else { return };
-        for span in (SpanBuilder { record, http, tracing, trace }).spans(sent) {
+        for span in (SpanBuilder { record, http, tracing, trace }).spans(client_spans) {
             self.spans.push((tracing.target.clone(), span));
         }
     }

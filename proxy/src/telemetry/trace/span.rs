@@ -20,9 +20,9 @@ pub(super) struct SpanBuilder<'a> {
 
 impl SpanBuilder<'_> {
     /// The server span, and a client span for each attempt.
-    pub(super) fn spans(&self, sent: Option<&ClientSpans>) -> Vec<Span> {
+    pub(super) fn spans(&self, client_spans: Option<&ClientSpans>) -> Vec<Span> {
         let mut spans: Vec<_> = self.trace.server_span_id.map(|id| self.server_span(id)).into_iter().collect();
-        let attempts = sent.map_or(&[][..], |sent| &sent.spans);
+        let attempts = client_spans.map_or(&[][..], |client| &client.spans);
         spans.extend(attempts.iter().enumerate().map(|(index, attempt)| {
             let is_last = index + 1 == attempts.len();
             self.client_span(attempt, index, is_last)
@@ -113,8 +113,8 @@ impl SpanBuilder<'_> {
     }
 
     /// Method and service. A path would make span names high-cardinality.
-    fn name(&self, sent: bool) -> String {
-        let configured = self.tracing.operation(self.record, sent && self.trace.server_span_id.is_some());
+    fn name(&self, is_client: bool) -> String {
+        let configured = self.tracing.operation(self.record, is_client && self.trace.server_span_id.is_some());
         configured.filter(|name| !name.is_empty()).unwrap_or_else(|| {
             let method = &self.http.method;
             let service = &self.record.destination.service.host;

@@ -44,11 +44,11 @@ fn ring(hosts: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u32)
     let least = hosts.iter().map(|(_, share)| *share).fold(1.0, f64::min);
     let size = ((least * f64::from(size_min)).ceil() / least).min(size_max.into());
     let mut points = Vec::new();
-    let mut due = 0.0;
+    let mut target_hashes = 0.0;
     for (host, (address, share)) in (0..).zip(hosts) {
-        due += size * share;
+        target_hashes += size * share;
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "from 0 to about `size_max`")]
-        let count = due.ceil() as usize - points.len();
+        let count = target_hashes.ceil() as usize - points.len();
         points.extend((0..count).map(|number| (xxhash(0, format!("{address}_{number}").as_bytes()), host)));
     }
     points.sort_unstable();

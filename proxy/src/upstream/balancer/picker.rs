@@ -92,9 +92,9 @@ impl Picker {
         &self,
         lb_endpoints: &'a [LbEndpoint],
         now: Instant,
-        preference: LoadBalancerContext<'_>,
+        context: LoadBalancerContext<'_>,
     ) -> Option<&'a Arc<Endpoint>> {
-        let LoadBalancerContext { hash, tried, priorities_tried } = preference;
+        let LoadBalancerContext { hash, tried, priorities_tried } = context;
         let first = hash.map_or_else(|| self.loads.sample(), |hash| self.loads.at(hash));
         let priority = self.priorities.iter().cycle().nth(first + priorities_tried)?;
         let is_new = |endpoint: &Endpoint| !tried.contains(&endpoint.id());

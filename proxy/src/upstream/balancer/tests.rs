@@ -111,8 +111,8 @@ fn a_retry_gets_another_endpoint_while_there_is_one() {
         let by_key = LoadBalancerContext { hash: Some(7), ..LoadBalancerContext::default() };
         let mut tried = Vec::new();
         for attempt in 0..=20 {
-            let preference = LoadBalancerContext { tried: &tried, ..by_key };
-            let chosen = cluster.balancer.pick(Instant::now(), preference).unwrap().id();
+            let context = LoadBalancerContext { tried: &tried, ..by_key };
+            let chosen = cluster.balancer.pick(Instant::now(), context).unwrap().id();
             assert_eq!(tried.contains(&chosen), attempt == 20, "{policy:?}");
             tried.push(chosen);
         }

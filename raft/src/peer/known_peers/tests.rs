@@ -100,7 +100,7 @@ async fn a_caller_on_an_older_copy_is_rejected() {
     let reason = data_lost(copied.call(&one).await);
     assert_eq!(
         reason,
-        "member 2 had another boot 2: this disk is an older copy, or the member was started on two copies"
+        "member 2 had another boot ID at boot 2: this disk is an older copy, or the member was started on two copies"
     );
 }
 
@@ -109,7 +109,7 @@ async fn a_called_member_on_an_older_copy_stops_permanently() {
     let (one, copied, older) = one_and_a_copy().await;
     assert_eq!(one.call(&copied).await, Err(Rejection::Stopped));
     let reason = copied.reason();
-    assert!(reason.starts_with("member 1 reports that this member had another boot 2"), "{reason}");
+    assert!(reason.starts_with("member 1 reports that this member had another boot ID at boot 2"), "{reason}");
     let third = TestMember::start(3, &disk());
     assert_eq!(third.call(&copied).await, Err(Rejection::Stopped), "for any caller");
     copied.shutdown().await;
@@ -123,7 +123,7 @@ async fn a_called_member_on_an_older_copy_stops_permanently() {
 async fn a_member_stops_when_a_peer_reports_that_its_disk_is_stale() {
     let (one, copied, _) = one_and_a_copy().await;
     copied.known_peers.merge(1, one.known_peers.all()).await;
-    assert!(copied.reason().starts_with("member 1 reports that this member had another boot 2"));
+    assert!(copied.reason().starts_with("member 1 reports that this member had another boot ID at boot 2"));
 }
 
 /// Release 0.1 sends only the disk that it expects the other side to be on.

@@ -85,17 +85,17 @@ pub(super) struct Pacer {
     permits: Arc<Semaphore>,
     done: Arc<AtomicU64>,
     /// Maximum number of permits that no client has acquired yet (the burst size).
-    waiting_max: usize,
+    burst: usize,
 }
 
 impl Pacer {
-    pub(super) fn new(waiting_max: usize) -> Self {
-        Self { permits: Arc::new(Semaphore::new(0)), done: Arc::default(), waiting_max }
+    pub(super) fn new(burst: usize) -> Self {
+        Self { permits: Arc::new(Semaphore::new(0)), done: Arc::default(), burst }
     }
 
     /// Starts up to `count` writes. Returns how many, which is less if the clients are busy.
     pub(super) fn start(&self, count: usize) -> usize {
-        let started = self.waiting_max.saturating_sub(self.permits.available_permits()).min(count);
+        let started = self.burst.saturating_sub(self.permits.available_permits()).min(count);
         self.permits.add_permits(started);
         started
     }

@@ -27,7 +27,7 @@ use crate::cli::{
 const INTERVAL: Duration = Duration::from_secs(1);
 /// `--wait` prints the progress within a step at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// `--wait` outlasts an outage of the control plane for this long.
+/// `--wait` tolerates an outage of the control plane for this long.
 const OUTAGE_MAX: Duration = Duration::from_mins(1);
 
 /// Shows rollouts, or compares the two versions of one
@@ -69,7 +69,7 @@ impl StatusArgs {
             return self.output.print(&rollouts.iter().map(document).collect(), out, |out| print_all(&rollouts, out));
         }
         if self.wait {
-            return wait_for_end(&client, request, 0, self.timeout, self.output).await;
+            return wait_for_completion(&client, request, 0, self.timeout, self.output).await;
         }
         let rollout = rollouts.first().ok_or_else(|| not_found(&request))?;
         self.output.print(&document(rollout), out, |out| print_one(rollout, out))
@@ -77,7 +77,7 @@ impl StatusArgs {
 }
 
 /// Prints the progress of one rollout until it is promoted. Fails if it is rolled back. `revision`: the oldest that counts.
-pub(super) async fn wait_for_end(
+pub(super) async fn wait_for_completion(
     client: &Client,
     request: RolloutsRequest,
     revision: i64,

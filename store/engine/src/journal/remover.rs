@@ -51,11 +51,11 @@ impl SegmentRemover {
     /// Queues a segment for deletion. Snapshots that use it can still read it.
     pub(super) fn remove(&mut self, segment: Arc<Segment>) -> Result<(), EngineError> {
         let is_queued = self.queue.as_ref().is_some_and(|queue| queue.send(segment).is_ok());
-        if is_queued { Ok(()) } else { self.end() }
+        if is_queued { Ok(()) } else { self.shut_down() }
     }
 
     /// Waits until the queue is empty. Returns how the thread exited.
-    fn end(&mut self) -> Result<(), EngineError> {
+    fn shut_down(&mut self) -> Result<(), EngineError> {
         self.queue = None;
         self.is_closing.store(true, Ordering::Relaxed);
         if let Some(thread) = &self.thread {
@@ -74,7 +74,7 @@ impl SegmentRemover {
 impl Drop for SegmentRemover {
     fn drop(&mut self) {
         // The next start deletes what is left.
-        let _left_behind = self.end().is_err();
+        let _left_behind = self.shut_down().is_err();
     }
 }
 

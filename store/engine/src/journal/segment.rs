@@ -69,9 +69,9 @@ pub(super) struct Segment {
 impl Segment {
     /// The numbers of the segments in a directory, sorted. Deletes a segment whose creation was interrupted.
     pub(super) fn numbers(dir: &Path) -> Result<Vec<u64>, EngineError> {
-        let unnamed = dir.join(TEMP_FILE);
-        match fs::remove_file(&unnamed) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io_error(&unnamed)(error)),
+        let temp_path = dir.join(TEMP_FILE);
+        match fs::remove_file(&temp_path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io_error(&temp_path)(error)),
             _ => {}
         }
         let mut numbers = Vec::new();
@@ -88,7 +88,7 @@ impl Segment {
 
     /// Creates an empty segment and syncs its directory.
     pub(super) fn create(dir: &Path, number: u64, first: u64) -> Result<Self, EngineError> {
-        let unnamed = dir.join(TEMP_FILE);
+        let temp_path = dir.join(TEMP_FILE);
         let path = path_of(dir, number);
         let salt: u64 = rand::rng().random_range(1..=u64::MAX);
         let mut header = Vec::with_capacity(HEADER_BYTES);
@@ -98,10 +98,10 @@ impl Segment {
         header.put_u64_le(salt);
         header.put_u32_le(crc32c::crc32c(&header));
         header.resize(HEADER_BYTES, 0);
-        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&unnamed);
-        let file = file.map_err(io_error(&unnamed))?;
-        file.write_all_at(&header, 0).and_then(|()| file.sync_all()).map_err(io_error(&unnamed))?;
-        fs::rename(&unnamed, &path).map_err(io_error(&unnamed))?;
+        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&temp_path);
+        let file = file.map_err(io_error(&temp_path))?;
+        file.write_all_at(&header, 0).and_then(|()| file.sync_all()).map_err(io_error(&temp_path))?;
+        fs::rename(&temp_path, &path).map_err(io_error(&temp_path))?;
         sync_dir(dir)?;
         Ok(Self { path, file, number, first, salt })
     }

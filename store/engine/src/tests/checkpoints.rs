@@ -85,7 +85,7 @@ fn copy(checkpoint: &Checkpoint, incoming: &mut IncomingCheckpoint, chunks_max: 
 fn receive_all(checkpoint: &Checkpoint, dir: &EngineDir) -> IncomingCheckpoint {
     let mut incoming = dir.receive_checkpoint(checkpoint.id()).expect("an id");
     assert!(copy(checkpoint, &mut incoming, usize::MAX));
-    incoming.finish(checkpoint.parts()).expect("it is whole");
+    incoming.finish(checkpoint.parts()).expect("it is complete");
     incoming
 }
 

@@ -53,12 +53,12 @@ pub(super) fn http_check(check: &HttpCheck, host: &str, protocol: Protocol) -> H
         ..Default::default()
     };
     let only = |status: &u32| Int64Range { start: i64::from(*status), end: i64::from(*status) + 1 };
-    let usual = check.expected_statuses.is_empty().then_some(Int64Range { start: 200, end: 300 });
+    let default_statuses = check.expected_statuses.is_empty().then_some(Int64Range { start: 200, end: 300 });
     HttpHealthCheck {
         host: if check.host.is_empty() { host } else { &check.host }.to_owned(),
         path: check.path.clone(),
         request_headers_to_add: check.headers.iter().map(header).collect(),
-        expected_statuses: check.expected_statuses.iter().map(only).chain(usual).collect(),
+        expected_statuses: check.expected_statuses.iter().map(only).chain(default_statuses).collect(),
         // Otherwise one wrong status is enough for Envoy, whatever the threshold.
         retriable_statuses: vec![Int64Range { start: 100, end: 600 }],
         codec_client_type: if protocol.is_http2() { CodecClientType::Http2 } else { CodecClientType::Http1 }.into(),

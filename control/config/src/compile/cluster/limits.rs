@@ -64,7 +64,7 @@ pub(super) fn outliers(policy: &Policy) -> Option<OutlierDetection> {
         interval: optional_duration(outliers.interval),
         base_ejection_time: optional_duration(outliers.base_ejection_time),
         max_ejection_percent: unless_zero(outliers.max_ejection_percent),
-        // The usual 10 % of a few endpoints would be none.
+        // The default 10 % of a few endpoints would be none.
         always_eject_one_host: boolean(true),
         // An endpoint may pass its health checks and still fail requests.
         successful_active_health_check_uneject_host: policy.health_check.as_ref().and(boolean(false)),

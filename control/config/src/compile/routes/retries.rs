@@ -52,7 +52,7 @@ fn previous_priorities() -> RetryPriority {
 }
 
 /// The retry policy between a sidecar and its workload, which may close an idle connection or send a GOAWAY at any time.
-/// Istio's lacks `refused-stream`, so the streams that cross a GOAWAY get a 503, where a client would have retried them.
+/// Istio's lacks `refused-stream`, so the streams that race with a GOAWAY get a 503, where a client would have retried them.
 pub(crate) fn inbound_retry_policy() -> RetryPolicy {
     let retry_on = "refused-stream,reset-before-request".to_owned();
     RetryPolicy { retry_on, num_retries: number(ATTEMPTS), ..Default::default() }

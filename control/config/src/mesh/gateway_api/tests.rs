@@ -279,11 +279,11 @@ fn the_ancestors_of_a_policy_are_the_gateways_with_a_route_to_its_service() {
 }
 
 #[test]
-fn a_garbled_certificate_and_unknown_parameters_show_in_the_status() {
-    let garbled = "{apiVersion: v1, kind: Secret, metadata: {name: x}, stringData: {tls.crt: x, tls.key: x}}";
+fn a_malformed_certificate_and_unknown_parameters_show_in_the_status() {
+    let malformed = "{apiVersion: v1, kind: Secret, metadata: {name: x}, stringData: {tls.crt: x, tls.key: x}}";
     let listeners = "listeners: [{name: a, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: x}]}}]";
     let gateway = |rest: &str| resource("Gateway", "g", &format!("gatewayClassName: istio, {listeners}, {rest}"));
-    let snapshot = with(&base(), garbled);
+    let snapshot = with(&base(), malformed);
     let listener = abnormal(&status(&snapshot, &gateway(""))["listeners"][0]);
     assert_eq!(listener, "ResolvedRefs:InvalidCertificateRef Programmed:Invalid");
     for (reference, is_valid) in

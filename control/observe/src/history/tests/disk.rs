@@ -128,13 +128,13 @@ proptest! {
             let query = query(seconds, now);
             let expected = sum(reports.iter().filter(|(at, _)| *at >= query.range.from).map(|(_, traffic)| traffic));
             prop_assert_eq!(&total(&member.own(&query, now)), &expected, "{} s", seconds);
-            let copies = replica.archive.replicated_traffic(&query, &BTreeMap::new());
-            prop_assert_eq!(&sum(copies.iter().map(total).collect::<Vec<_>>().iter()), &expected, "{} s", seconds);
+            let replicated = replica.archive.replicated_traffic(&query, &BTreeMap::new());
+            prop_assert_eq!(&sum(replicated.iter().map(total).collect::<Vec<_>>().iter()), &expected, "{} s", seconds);
         }
     }
 
     #[test]
-    fn a_damaged_file_is_never_read_as_other_traffic(at in any::<usize>(), flip in 1..=255_u8) {
+    fn a_corrupt_file_is_never_read_as_other_traffic(at in any::<usize>(), flip in 1..=255_u8) {
         let mut member = Member::new(u64::MAX);
         member.serve(7, START);
         let name = *member.archive.inventory().0.keys().next().unwrap();
@@ -212,13 +212,13 @@ fn the_oldest_is_dropped_at_the_size_limit_and_after_the_retention() {
     assert!(total(&small.last(2 * DAY, now)).succeeded < 48);
     assert_eq!(fs::read_dir(small.directory.path().join("traffic")).unwrap().count(), small.files().len() + 1);
     small.pull(&large, now);
-    assert_eq!(small.archive.missing(large.archive.inventory(), now), [], "what is dropped is not copied again");
+    assert_eq!(small.archive.missing(large.archive.inventory(), now), [], "what is dropped is not replicated again");
     large.save(now + 31 * DAY);
     assert!(large.files().is_empty());
 }
 
 #[test]
-fn hours_merge_the_instances_of_a_workload_and_keep_the_peak_of_their_sum() {
+fn hourly_rollups_merge_the_instances_of_a_workload_and_keep_the_peak_of_their_sum() {
     let mut member = Member::new(u64::MAX);
     let open = |open_connections| Traffic { open_connections, longest_wait_micros: 9, ..Traffic::default() };
     member.add("orders-x7k2p", &open(2), START);
@@ -244,7 +244,7 @@ fn the_whole_mesh_is_one_edge_of_what_the_callers_report() {
 }
 
 #[test]
-fn ever_new_names_displace_no_other_account() {
+fn high_cardinality_names_evict_no_other_account() {
     let mut member = Member::new(u64::MAX);
     for number in 0..100 {
         member.add(&format!("instance{number}"), &traffic(&[(1, 0, 1)]), START + number / 10 * 2 * MINUTE);

@@ -1,4 +1,4 @@
-//! Cross-origin resource sharing (CORS): which web pages may call a route.
+//! Cross-origin resource sharing (CORS): which origins may call a route.
 
 use crate::{
     document::{
