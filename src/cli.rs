@@ -20,6 +20,7 @@ mod document;
 mod duration;
 mod empty_values;
 mod etcd;
+mod exec;
 mod expiry;
 mod failure;
 mod federation;
@@ -81,6 +82,7 @@ enum Command {
     Demo(demo::Args),
     Server(Box<server::Args>),
     Run(Box<run::Args>),
+    Exec(exec::Args),
     Install(install::InstallArgs),
     Uninstall(install::UninstallArgs),
     #[command(subcommand)]
@@ -266,6 +268,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Demo(arguments) => Ok(demo::run(arguments, browser::open).await?),
         Command::Server(arguments) => Box::pin(arguments.run()).await,
         Command::Run(arguments) => Box::pin(arguments.run()).await,
+        Command::Exec(arguments) => arguments.run().await,
         Command::Install(arguments) => Box::pin(arguments.run()).await,
         Command::Uninstall(arguments) => Box::pin(arguments.run()).await,
         Command::Host(host) => host.run().await,

@@ -12,7 +12,7 @@ Usage: meshstore <COMMAND>      'meshstore COMMAND --help' has examples
 Get started:
   demo                 Runs a demo mesh on this machine
   server               Runs the control plane and its store
-  run                  Runs a program in the mesh, unchanged
+  run, exec            Run a program in the mesh, unchanged; a command beside it
   install, uninstall   Install the mesh in a Kubernetes cluster; remove it
   dashboard            Opens the dashboard
   doctor               Checks this host and its mesh, and suggests fixes
@@ -55,8 +55,8 @@ mod tests {
     fn help_has_no_markdown() {
         let help = "Where [env: `A_B`] [default: <http://localhost:1>]";
         let command = without_markup(Command::new("a").subcommand(Command::new("b").arg(Arg::new("c").help(help))));
-        let verb = command.find_subcommand("b").expect("it is there");
-        let help = verb.get_arguments().next().and_then(Arg::get_help).map(ToString::to_string);
+        let subcommand = command.find_subcommand("b").expect("it is there");
+        let help = subcommand.get_arguments().next().and_then(Arg::get_help).map(ToString::to_string);
         assert_eq!(help.as_deref(), Some("Where [env: A_B] [default: http://localhost:1]"));
     }
 }

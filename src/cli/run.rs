@@ -20,8 +20,8 @@ use super::{
 };
 use crate::host_address;
 use capture::{
-    HotRestarter, NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramSpec, ProgramUser, port_candidates,
-    reserve_port,
+    HotRestarter, InstanceName, NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramSpec, ProgramUser,
+    port_candidates, reserve_port,
 };
 use futures_util::future::select_ok;
 use proxy::{Config, HealthCheck, HotRestart, InboundPort, JoinToken, Limits, OutboundUser, Program, ServerAddress};
@@ -56,7 +56,7 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 /// The program calls services of the mesh by their names, and others reach it by the name of its service, all by mutual
 /// TLS. It runs in its own network namespace, where all its traffic passes its sidecar. UDP is not encrypted. The
 /// mesh's credentials, keys and tokens are hidden from the program. 'meshstore proxy reload' upgrades the sidecar
-/// while the program runs.
+/// while the program runs. 'meshstore exec' runs a command in its namespace.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(
@@ -236,6 +236,7 @@ impl Args {
         variables.extend(with_api.map(|network| ("SPIFFE_ENDPOINT_SOCKET", network.workload_api_endpoint())));
         let start_timeout = Some(self.start_timeout).filter(|limit| !limit.is_zero());
         let launch = ProgramSpec {
+            name: self.instance_name(&config),
             command: &self.command,
             variables: &variables,
             user: user.as_ref(),
@@ -246,6 +247,10 @@ impl Args {
             Box::pin(host::with_certificate_renewal(host, capture::run(config, launch, network, sockets, restarter)))
                 .await;
         exit_as(status)
+    }
+
+    fn instance_name(&self, config: &Config) -> InstanceName {
+        InstanceName { namespace: self.namespace.to_string(), service: self.service.clone(), name: config.name.clone() }
     }
 
     /// The servers of `--server`, else those with which the program joins.
@@ -314,9 +319,14 @@ impl Args {
                 let message = format!("no port from {} to {} is free: {error}", range.start(), range.end());
                 Failure::error(message).hint("give --proxy-ports one port for each --port of each program on this host")
             })?
-        } else if let Some((state_dir, usual)) = self.state_dir.as_ref().zip(preferred) {
-            capture::default_port(hot_restart, state_dir, &format!("inbound port for {usual}"), (bind, usual).into())?
-                .port()
+        } else if let Some((state_dir, preferred_port)) = self.state_dir.as_ref().zip(preferred) {
+            capture::default_port(
+                hot_restart,
+                state_dir,
+                &format!("inbound port for {preferred_port}"),
+                (bind, preferred_port).into(),
+            )?
+            .port()
         } else {
             reserve_port(hot_restart, bind, port_candidates(preferred))?
         };

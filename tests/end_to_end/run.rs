@@ -3,6 +3,7 @@
 //! Each test has a host of its own, without a link to others, on which default ports are free.
 
 mod clustered;
+mod exec;
 mod graceful_shutdown;
 pub(crate) mod host;
 mod killed;

@@ -19,6 +19,7 @@ use tokio::{
 use types::names::INBOUND_SOURCE;
 
 use crate::{
+    health::checked_ports,
     listening_sockets::ListenerCache,
     outbound_sockets,
     settings::{AppRoute, Config, SocketRequest},
@@ -41,13 +42,35 @@ struct Workload {
     sockets: Option<mpsc::Sender<SocketRequest>>,
     route: Option<AppRoute>,
     listeners: ListenerCache,
+    /// The workload is registered only while these are open.
+    checked_ports: Vec<u16>,
 }
 
 impl AppNetwork {
     /// The network path to the proxy's own workload.
     pub fn new(config: &Config) -> Self {
         let sockets = config.capture.as_ref().and_then(|capture| capture.sockets.clone());
-        Self(Some(Arc::new(Workload { sockets, route: config.app_route.clone(), listeners: ListenerCache::default() })))
+        Self(Some(Arc::new(Workload {
+            sockets,
+            route: config.app_route.clone(),
+            listeners: ListenerCache::new(),
+            checked_ports: checked_ports(config),
+        })))
+    }
+
+    /// Whether [`Self::connect`] would be refused, although the workload is healthy. The workload sees no connection. `false`
+    /// if that is not known, as without a network namespace of its own.
+    pub async fn is_closed(&self, address: SocketAddr) -> bool {
+        let port = address.port();
+        let Some(workload) = self.0.as_ref().filter(|workload| !workload.checked_ports.contains(&port)) else {
+            return false;
+        };
+        let Some(AppRoute { proc_net: Some(proc_net), publishes_loopback, .. }) = workload.route_to(port) else {
+            return false;
+        };
+        let is_reached =
+            |socket: &SocketAddr| socket.port() == port && (*publishes_loopback || !socket.ip().is_loopback());
+        address.ip().is_loopback() && workload.listeners.any(proc_net, is_reached).await.is_ok_and(|found| !found)
     }
 
     /// The original source address that the workload sees, if it can be preserved. A caller on the same host has that of the host.

@@ -39,6 +39,8 @@ const STARTUP_PERIOD: Duration = Duration::from_secs(30);
 enum Failure {
     #[error("port {port} refuses connections")]
     Refused { port: u16 },
+    #[error("port {port} refuses connections; if the application opens it only at times, give --health tcp:{open}")]
+    PartlyOpen { port: u16, open: u16 },
     #[error(transparent)]
     LoopbackOnly(LoopbackOnly),
     #[error("port {port}: {source}")]
@@ -63,6 +65,23 @@ impl Failure {
     }
 }
 
+/// The workload's ports, without those that it opens at run time.
+fn static_ports(config: &Config) -> impl Iterator<Item = u16> {
+    let ports = config.inbound.iter().map(|port: &InboundPort| port.app_port);
+    ports.filter(|port| !config.dynamic_ports.contains(port))
+}
+
+/// The ports that must be open for the workload to pass its health check.
+pub(crate) fn checked_ports(config: &Config) -> Vec<u16> {
+    match &config.health {
+        HealthCheck::None => Vec::new(),
+        HealthCheck::Tcp { port: None } | HealthCheck::Listening { .. } => static_ports(config).collect(),
+        HealthCheck::Tcp { port } | HealthCheck::Http { port, .. } | HealthCheck::Grpc { port, .. } => {
+            port.or_else(|| static_ports(config).next()).into_iter().collect()
+        }
+    }
+}
+
 /// The health check of one workload.
 pub(crate) struct HealthChecker {
     check: HealthCheck,
@@ -77,13 +96,11 @@ pub(crate) struct HealthChecker {
 
 impl HealthChecker {
     pub(crate) fn new(config: &Config, problems: Problems) -> Self {
-        let app_ports = config.inbound.iter().map(|port: &InboundPort| port.app_port);
-        let app_ports = app_ports.filter(|port| !config.dynamic_ports.contains(port)).collect();
         let healthy = watch::Sender::new(config.health == HealthCheck::None);
         let app = AppNetwork::new(config);
         Self {
             check: config.health.clone(),
-            app_ports,
+            app_ports: static_ports(config).collect(),
             limits: config.limits.clone(),
             healthy,
             problems,
@@ -124,8 +141,10 @@ impl HealthChecker {
                 }
                 Err(reason) => {
                     failures += 1;
-                    let is_unhealthy = matches!(reason, Failure::Refused { .. } | Failure::LoopbackOnly(_))
-                        || failures >= self.limits.health_failure_threshold;
+                    let is_unhealthy = matches!(
+                        reason,
+                        Failure::Refused { .. } | Failure::PartlyOpen { .. } | Failure::LoopbackOnly(_)
+                    ) || failures >= self.limits.health_failure_threshold;
                     if is_unhealthy && reported.replace(reason.is_loopback_only()) != Some(reason.is_loopback_only()) {
                         self.healthy.send_replace(false);
                         tracing::warn!(%reason, "the application fails its health check: it gets no requests until it passes");
@@ -187,7 +206,9 @@ impl HealthChecker {
         if addresses().any(|ip| !ip.is_loopback()) {
             Ok(())
         } else if !addresses().any(|ip| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST) {
-            Err(Failure::Refused { port })
+            let is_open = |other: &&u16| sockets.iter().any(|socket| socket.port() == **other && socket.port() != port);
+            let open = self.app_ports.iter().find(is_open);
+            Err(open.map_or(Failure::Refused { port }, |&open| Failure::PartlyOpen { port, open }))
         } else if self.app.blocks_loopback_port(port) {
             Err(Failure::LoopbackOnly(LoopbackOnly(port)))
         } else {

@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tokio::{sync::Semaphore, task::spawn_blocking};
 
 /// `TCP_LISTEN`, as the tables print it.
 const LISTEN: &str = "0A";
@@ -16,18 +17,57 @@ const LISTEN: &str = "0A";
 const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The listening sockets of one network namespace, and when they were read.
-#[derive(Debug, Default)]
-pub(crate) struct ListenerCache(Mutex<Option<(Instant, Vec<SocketAddr>)>>);
+#[derive(Debug)]
+pub(crate) struct ListenerCache {
+    latest: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
+    /// One permit, so that concurrent lookups share a read.
+    reader: Semaphore,
+}
 
 impl ListenerCache {
+    pub(crate) fn new() -> Self {
+        Self { latest: Mutex::default(), reader: Semaphore::new(1) }
+    }
+
+    /// Whether a listening socket matches. A match may be cached, but a miss never is: a client may connect as soon as a port opens.
+    ///
+    /// # Errors
+    /// The tables cannot be read.
+    pub(crate) async fn any(&self, proc_net: &Path, matches: impl Fn(&SocketAddr) -> bool) -> io::Result<bool> {
+        let called_at = Instant::now();
+        let cached = || {
+            let latest = self.latest.lock();
+            let (read_at, sockets) = latest.as_ref().filter(|(read_at, _)| read_at.elapsed() < CACHE_TTL)?;
+            let found = sockets.iter().any(&matches);
+            (found || *read_at > called_at).then_some(found)
+        };
+        if let Some(found) = cached() {
+            return Ok(found);
+        }
+        let _permit = self.reader.acquire().await;
+        if let Some(found) = cached() {
+            return Ok(found);
+        }
+        let read_at = Instant::now();
+        let proc_net = proc_net.to_owned();
+        // Twice, since a read may skip a socket while others close.
+        let sockets = spawn_blocking(move || io::Result::Ok([read(&proc_net)?, read(&proc_net)?].concat())).await??;
+        let found = sockets.iter().any(&matches);
+        *self.latest.lock() = Some((read_at, sockets));
+        Ok(found)
+    }
+
     /// The addresses with a listener on this port, other than the wildcard, loopback and IPv6 link-local ones.
     pub(crate) fn specific_addresses(&self, proc_net: &Path, port: u16) -> Vec<IpAddr> {
-        let mut cached = self.0.lock();
-        cached.take_if(|(read_at, _)| read_at.elapsed() >= CACHE_TTL);
-        // A sandbox may hide the tables.
-        let (_, sockets) = cached.get_or_insert_with(|| (Instant::now(), read(proc_net).unwrap_or_default()));
+        let mut latest = self.latest.lock();
+        if latest.as_ref().is_none_or(|(read_at, _)| read_at.elapsed() >= CACHE_TTL) {
+            let read_at = Instant::now();
+            // A sandbox may hide the tables.
+            *latest = read(proc_net).ok().map(|sockets| (read_at, sockets));
+        }
+        let sockets = latest.iter().flat_map(|(_, sockets)| sockets);
         let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-        let addresses = sockets.iter().filter(|socket| socket.port() == port).map(SocketAddr::ip);
+        let addresses = sockets.filter(|socket| socket.port() == port).map(SocketAddr::ip);
         addresses.filter(|ip| !ip.is_unspecified() && !ip.is_loopback() && !is_link_local(ip)).collect()
     }
 }
@@ -71,6 +111,17 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_new_listener_is_found_immediately() {
+        let cache = ListenerCache::new();
+        let proc_net = Path::new("/proc/self/net");
+        assert!(!cache.any(proc_net, |socket| socket.port() == 0).await.expect("read"));
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("bound");
+        assert!(cache.any(proc_net, |socket| *socket == address).await.expect("read"));
+        assert!(ListenerCache::new().any(Path::new("/hidden"), |_| true).await.is_err());
+    }
 
     #[test]
     fn listening_sockets_are_found_with_their_addresses() {

@@ -11,6 +11,7 @@
 //!   so that no traffic bypasses the sidecar.
 //! - Helper processes re-execute the calling binary. It has to run [`HelperProcess`] for [`HELPER_COMMAND`], before it starts a thread.
 
+mod abstract_socket;
 mod fd_passing;
 mod helper_process;
 mod host_capture;
@@ -32,6 +33,7 @@ pub use hot_restart::{
 };
 pub use reserved_port::{default_port, port_candidates, reserve_port};
 pub use run::{
-    NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramSpec, ProgramUser, check_support, run, run_proxy_only,
+    InstanceName, NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramSpec, ProgramUser, RunningInstance,
+    RunningInstances, check_support, run, run_proxy_only,
 };
 pub use subprocess::HELPER_COMMAND;

@@ -152,7 +152,6 @@ async fn preconnect(routes: CapturedRoutes<'_>, destination: &Destination) -> Op
     };
     let first = clusters.first()?.clone();
     let endpoints: Vec<_> = clusters.iter().flat_map(|cluster| endpoints_for(cluster, destination)).collect();
-    // A workload is an endpoint only while its port is open.
     let has_workloads = endpoints.iter().any(|one| one.connector.settings.is_proxy);
     if endpoints.is_empty() || !(may_be_http || has_workloads) {
         return Some(routes.connect_to(Ok(first), destination).await);

@@ -48,6 +48,7 @@ use crate::{
 };
 
 pub use self::egress::{ConnectDecision, Egress, Unreachable};
+pub(crate) use self::reachability::respond_to_probe;
 pub(crate) use self::{
     destination::{CapturedRoutes, RequestedName, original_dst_cluster},
     dns::serve_dns,
@@ -56,7 +57,8 @@ pub(crate) use self::{
 /// Addresses outside the mesh whose names are kept, and the names of each.
 const RESOLVED_ADDRESSES_MAX: usize = 4_096;
 const RESOLVED_NAMES_MAX: usize = 8;
-const HTTP_DESTINATIONS_MAX: usize = 1_024;
+/// Destinations whose detected protocol is kept.
+const DETECTED_DESTINATIONS_MAX: usize = 1_024;
 /// A connection that was opened for a SYN is closed if the application's connection does not arrive in this time.
 const PRECONNECTED_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -84,6 +86,8 @@ pub(crate) struct CaptureState {
     resolved: Cache<IpAddr, Vec<Arc<str>>>,
     /// The authorities of the services that the application has sent HTTP/1.1 to.
     http_destinations: Cache<Arc<str>, ()>,
+    /// The authorities of the destinations whose last connection had a server-first protocol, such as SMTP.
+    pub(crate) server_first_destinations: Cache<Arc<str>, ()>,
     reachable: ReachableSidecars,
     /// The HTTP configuration of the listener for the application's connections.
     listener: ArcSwapOption<HttpConfig>,
@@ -105,7 +109,8 @@ impl CaptureState {
             own_ports: own_ports.collect(),
             host_address,
             resolved: Cache::new(RESOLVED_ADDRESSES_MAX),
-            http_destinations: Cache::new(HTTP_DESTINATIONS_MAX),
+            http_destinations: Cache::new(DETECTED_DESTINATIONS_MAX),
+            server_first_destinations: Cache::new(DETECTED_DESTINATIONS_MAX),
             reachable: ReachableSidecars::new(),
             listener: ArcSwapOption::empty(),
             preconnected: Mutex::default(),

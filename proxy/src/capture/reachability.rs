@@ -1,10 +1,14 @@
 //! Probes the sidecars of a destination before the application's `connect` returns. A crashed workload stays an endpoint until its lease
 //! expires, and clients such as libpq and nginx fail over only if `connect` fails.
 //!
-//! - A probe is a TCP handshake and a reset. It sends no byte, so the sidecar neither reports it nor passes it to its workload.
+//! - A probe is a TCP handshake and a half-close. It sends no byte, so the sidecar neither reports it nor passes it to its workload.
+//! - The sidecar responds with [`PORT_CLOSED`] if its workload does not listen on that port, as a follower of `ZooKeeper` does not on
+//!   its quorum port. Any other outcome counts as open, since Envoy and load balancers close or reset such a connection.
+//! - The response is not authenticated, but neither is the reset of a closed port.
 
 use std::{
     cmp::Reverse,
+    io,
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -15,13 +19,23 @@ use quick_cache::sync::Cache;
 use rand::seq::SliceRandom;
 use socket2::SockRef;
 use tokio::{
-    net::TcpSocket,
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpSocket, TcpStream},
     sync::Semaphore,
     time::{sleep, timeout},
 };
 
-use crate::upstream::{ConnectFailure, Endpoint};
+use xds::ListenerConfig;
 
+use crate::{
+    upstream::{ConnectFailure, Endpoint},
+    worker::ProxyShared,
+};
+
+/// The response to a probe of a port on which the workload does not listen.
+const PORT_CLOSED: [u8; 22] = *b"meshstore: port closed";
+/// A sidecar that takes longer to respond to a probe counts as reachable.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most endpoints that are probed. Beyond that, a sample of this size decides.
 const ENDPOINTS_MAX: usize = 32;
 /// Each probe starts this long after the one before, as in RFC 8305. So a healthy service gets only one.
@@ -83,8 +97,34 @@ async fn probe(endpoint: &Endpoint, delay: Duration) -> Result<SocketAddr, (Sock
         socket.connect(address).await
     };
     match timeout(endpoint.connector.settings.connect_timeout, connect).await {
-        Ok(Ok(_stream)) => Ok(address),
+        Ok(Ok(stream)) => match timeout(RESPONSE_TIMEOUT, read_response(stream)).await {
+            Ok(Ok(PORT_CLOSED)) => Err((address, ConnectFailure::Io(io::ErrorKind::ConnectionRefused.into()))),
+            _ => Ok(address),
+        },
         Ok(Err(error)) => Err((address, ConnectFailure::Io(error))),
         Err(_) => Err((address, ConnectFailure::Timeout)),
+    }
+}
+
+async fn read_response(mut stream: TcpStream) -> io::Result<[u8; PORT_CLOSED.len()]> {
+    stream.shutdown().await?;
+    let mut response = [0; PORT_CLOSED.len()];
+    stream.read_exact(&mut response).await?;
+    Ok(response)
+}
+
+/// Responds to a probe of this inbound listener.
+pub(crate) async fn respond_to_probe(
+    shared: &ProxyShared,
+    listener: &ListenerConfig,
+    mut stream: TcpStream,
+) -> io::Result<()> {
+    let cluster = listener.workload_cluster().and_then(|name| shared.snapshot.load().clusters.get(name).cloned());
+    let workload = cluster.and_then(|cluster| cluster.balancer.endpoints().next().cloned());
+    match workload {
+        Some(workload) if workload.connector.network.is_closed(workload.address).await => {
+            stream.write_all(&PORT_CLOSED).await
+        }
+        _ => Ok(()),
     }
 }

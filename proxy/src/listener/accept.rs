@@ -33,7 +33,7 @@ use super::{
     serve::ActiveConnection,
 };
 use crate::{
-    capture::{CaptureState, redirected_from},
+    capture::{CaptureState, redirected_from, respond_to_probe},
     downstream::Downstream,
     reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
     telemetry::peer_metadata,
@@ -156,7 +156,13 @@ impl AcceptLoop {
             let client = timeout(limit, proxy_protocol::read_client(&mut stream)).await.map_err(io::Error::from)??;
             address = client.unwrap_or(address);
         }
-        let mut start = self.inspect(&stream, config).await?;
+        let mut start = match self.inspect(&stream, config).await {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && has_mtls(config) => {
+                // Boxed, so that the future of every connection does not grow by it.
+                return Ok(Box::pin(respond_to_probe(&self.shared, config, stream)).await?);
+            }
+            inspected => inspected?,
+        };
         let chain = config.chain(&start);
         if start.protocol == TransportProtocol::Raw && chain.is_none_or(|chain| chain.tls.is_some()) && has_mtls(config)
         {

@@ -39,15 +39,16 @@ pub(super) async fn detect(
     original_destination: &Destination,
     stream: &TcpStream,
 ) -> io::Result<(Destination, DetectedProtocol)> {
-    let mut early = routes.state.take_preconnected(routes.client.peer_address, routes.client.local_address);
+    let mut preconnected = routes.state.take_preconnected(routes.client.peer_address, routes.client.local_address);
     let original_destination = &routes.loaded(original_destination).await;
     let assumed = routes.named(original_destination, None).await;
-    if early.is_none() {
+    if preconnected.is_none() {
         routes.await_endpoint(&assumed).await;
     }
     // A real address may have several names.
     let is_inspected = original_destination.address.is_some() || !routes.is_opaque(&assumed).await;
-    let first = if is_inspected { client_speaks_first(routes, &assumed, stream, &mut early).await } else { None };
+    let first =
+        if is_inspected { client_speaks_first(routes, &assumed, stream, &mut preconnected).await } else { None };
     let (http_version, requested) = match first {
         Some(protocol) => inspect(routes, original_destination, stream, protocol).await?,
         None => (None, None),
@@ -66,38 +67,48 @@ pub(super) async fn detect(
         }
         return Ok((destination, DetectedProtocol::Http));
     }
-    let attempt = match early.filter(|_| destination == assumed) {
+    let attempt = match preconnected.filter(|_| destination == assumed) {
         Some(attempt) => attempt,
         None => routes.connect(&destination).await,
     };
     Ok((destination, DetectedProtocol::Tcp(Box::new(attempt), requested)))
 }
 
-/// Waits until either side speaks. Returns what the client begins with, if it is first. `early` gets the connection to the server,
+/// Waits until either side speaks. Returns what the client begins with, if it is first. `preconnected` gets the connection to the server,
 /// if one is needed for that.
 async fn client_speaks_first(
     routes: CapturedRoutes<'_>,
     destination: &Destination,
     stream: &TcpStream,
-    early: &mut Option<ConnectAttempt>,
+    preconnected: &mut Option<ConnectAttempt>,
 ) -> Option<TransportProtocol> {
-    let limits = &routes.shared.limits;
+    let server_first = &routes.state.server_first_destinations;
     let server_decides = async {
-        let attempt = if let Some(attempt) = early {
+        let attempt = if let Some(attempt) = preconnected {
             attempt
         } else {
-            sleep(limits.captured_protocol_detection_timeout).await;
-            early.insert(routes.connect(destination).await)
+            // The delay spares a server of HTTP an empty connection. Otherwise it would only add to each connection's latency.
+            if server_first.get(&destination.authority).is_none() {
+                sleep(routes.shared.limits.captured_protocol_detection_timeout).await;
+            }
+            preconnected.insert(routes.connect(destination).await)
         };
+        let has_spoken = attempt.server_speaks_first().await;
+        if has_spoken && !attempt.has_http2_preface() {
+            server_first.insert(destination.authority.clone(), ());
+        }
         // A service may refuse raw TCP connections and still accept requests, so its client gets more time.
-        if !attempt.server_speaks_first().await && destination.address.is_none() {
+        if !has_spoken && destination.address.is_none() {
             sleep(routes.request_grace()).await;
         }
     };
     tokio::select! {
         biased;
         // A client that has half-closed without sending anything may still want to read.
-        first = transport_protocol(stream) => first.ok(),
+        first = transport_protocol(stream) => {
+            server_first.remove(&destination.authority);
+            first.ok()
+        }
         () = server_decides => None,
     }
 }

@@ -86,7 +86,7 @@ struct Upstream {
     socket: BufferedSocket,
     labels: PeerLabelsId,
     timeouts: TcpTimeouts,
-    busy: InFlightGuard,
+    in_flight: InFlightGuard,
     _permit: Permit,
 }
 
@@ -112,7 +112,7 @@ impl Upstream {
                 None => cluster.choose_for(client.peer_address.ip(), tried).await,
             };
             let endpoint = endpoint.ok_or(Failure::NoHealthyUpstream)?;
-            let busy = endpoint.track_in_flight();
+            let in_flight = endpoint.track_in_flight();
             tried.push(endpoint.id());
             let connected = match cluster.open_stream(endpoint, Some(client.into())).await {
                 Err(_) if tried.len() < attempts_max => continue,
@@ -122,7 +122,7 @@ impl Upstream {
                 labels: endpoint.labels(connected.peer.map(|peer| peer.to_string())),
                 socket: BufferedSocket::new(connected.io),
                 timeouts: cluster.config.tcp.timeouts,
-                busy,
+                in_flight,
                 _permit: permit,
             });
         }
@@ -172,6 +172,11 @@ impl ConnectAttempt {
         Self { outcome: self.outcome.and_then(adopt), ..self }
     }
 
+    /// Whether the server has begun with a SETTINGS frame, as one of HTTP/2 may before its client's preface.
+    pub(crate) fn has_http2_preface(&self) -> bool {
+        self.outcome.as_ref().is_ok_and(|upstream| matches!(upstream.socket.input[..], [0, _, _, 4, ..]))
+    }
+
     /// Waits until the server has sent something. Returns false if it never will. Cancel-safe.
     pub(crate) async fn server_speaks_first(&mut self) -> bool {
         let Ok(Upstream { socket, .. }) = &mut self.outcome else { return false };
@@ -197,9 +202,9 @@ pub(crate) async fn serve(
     let mut report = ConnectionReporter::begin(shared, worker, config, downstream, &name);
     report.attempted(&attempt);
     match attempt.outcome {
-        Ok(Upstream { socket, mut timeouts, busy, _permit, .. }) => {
+        Ok(Upstream { socket, mut timeouts, in_flight, _permit, .. }) => {
             timeouts.idle = timeouts.idle.or(config.idle_timeout);
-            let outages = OutageWatch { shared, direction: config.direction, cluster: &name, endpoint: &busy.0 };
+            let outages = OutageWatch { shared, direction: config.direction, cluster: &name, endpoint: &in_flight.0 };
             let is_reset = relay(shared, client, socket, timeouts, &report.counters, Some(outages)).await;
             // Later resets are common: some servers close that way. And a client that has sent nothing is a probe.
             report.is_reset = is_reset && matches!(report.counters.bytes(), (1.., 0));

@@ -62,6 +62,7 @@ impl Args {
             ..self.config(chosen, None, join_config)?
         };
         let launch = ProgramSpec {
+            name: self.instance_name(&config),
             command: &self.command,
             variables: &[("GRPC_XDS_BOOTSTRAP", temporary.path().join(GRPC_BOOTSTRAP_FILE).display().to_string())],
             user: user.as_ref(),

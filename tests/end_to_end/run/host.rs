@@ -169,7 +169,7 @@ impl Host {
     }
 
     /// Runs a command as root, whichever user the host has.
-    pub(crate) async fn administer(&self, command: &str) -> Result<String, String> {
+    pub(crate) async fn run_as_root(&self, command: &str) -> Result<String, String> {
         let argv = self.network.within(self.index);
         harness::outcome(Command::new(&argv[0]).args(&argv[1..]).args(["sh", "-c", command])).await
     }
@@ -177,6 +177,11 @@ impl Host {
     /// A process that [`start`](Self::start) has started.
     pub(crate) fn process(&mut self, name: &str) -> &mut Process {
         self.processes.get_mut(name).unwrap()
+    }
+
+    /// The PID of such a process.
+    pub(crate) fn pid(&self, name: &str) -> u32 {
+        self.processes[name].id()
     }
 
     /// The output of a process so far.

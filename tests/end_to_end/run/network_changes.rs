@@ -26,7 +26,7 @@ async fn only_its_own_keepalive_closes_a_programs_connection_in_an_outage() {
         second.printed(name, "all are idle").await;
     }
     for host in [&first, &second] {
-        host.administer(OUTAGE).await.unwrap();
+        host.run_as_root(OUTAGE).await.unwrap();
     }
     for name in ["outside", "db"] {
         first.printed(name, "with keepalive: Connection timed out").await;
@@ -35,7 +35,7 @@ async fn only_its_own_keepalive_closes_a_programs_connection_in_an_outage() {
         second.printed(name, "with keepalive: Connection timed out").await;
     }
     for host in [&first, &second] {
-        host.administer("nft delete table inet outage").await.unwrap();
+        host.run_as_root("nft delete table inet outage").await.unwrap();
     }
     second.write("restored", "");
     for (name, ..) in clients {
@@ -44,7 +44,7 @@ async fn only_its_own_keepalive_closes_a_programs_connection_in_an_outage() {
 }
 
 /// Keeps its addresses in a file, and serves on 10.0.0.99 once it has that.
-const FOLLOWER: &str =
+const ADDRESS_WATCHER: &str =
     "while sleep 0.1; do ip -o address show scope global | awk '{print $2, $4}' | sort > next; mv next seen; done &
 until grep -qs 10.0.0.99 seen; do sleep 0.1; done
 exec python3 -m http.server --bind 10.0.0.99 8001";
@@ -53,26 +53,26 @@ const CALL: &str = "meshstore run --service shop -- curl --silent http://web:800
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_follows_the_addresses_of_its_host() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
-    let has_ipv6 = host.administer("ip address add fd00::1/64 dev eth0 nodad").await.is_ok();
+    let has_ipv6 = host.run_as_root("ip address add fd00::1/64 dev eth0 nodad").await.is_ok();
     host.start("server", "meshstore server");
     host.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
-    host.write("follower.sh", FOLLOWER);
+    host.write("follower.sh", ADDRESS_WATCHER);
     host.write("index.html", "served");
     host.start("web", "meshstore run --service web --port 8001 -- sh follower.sh");
     let ipv4 = "grep /32 seen";
     host.expect(ipv4, "eth0 10.0.0.1/32").await;
     // keepalived adds it to an interface of the host, or with `use_vmac` to one of its own.
-    host.administer("ip link add vrrp type veth").await.unwrap();
+    host.run_as_root("ip link add vrrp type veth").await.unwrap();
     for device in ["eth0", "vrrp", "vrrp"] {
-        host.administer(&format!("ip address add 10.0.0.99/32 dev {device}")).await.unwrap();
+        host.run_as_root(&format!("ip address add 10.0.0.99/32 dev {device}")).await.unwrap();
         host.expect(ipv4, &format!("eth0 10.0.0.1/32\n{device} 10.0.0.99/32")).await;
         host.expect(CALL, "served").await;
-        host.administer(&format!("ip address del 10.0.0.99/32 dev {device}")).await.unwrap();
+        host.run_as_root(&format!("ip address del 10.0.0.99/32 dev {device}")).await.unwrap();
         host.expect(ipv4, "eth0 10.0.0.1/32").await;
         host.expect(CALL, "served").await;
     }
     if has_ipv6 {
-        host.administer("ip address add fd00::2/64 dev eth0 nodad && ip address del fd00::1/64 dev eth0")
+        host.run_as_root("ip address add fd00::2/64 dev eth0 nodad && ip address del fd00::1/64 dev eth0")
             .await
             .unwrap();
         host.expect("grep fd00 seen", "lo fd00::2/128").await;
@@ -84,13 +84,13 @@ async fn a_program_follows_the_addresses_of_its_host() {
 async fn a_program_gets_connections_on_a_standby_virtual_ip() {
     let Some([mut host, other]) = Host::several(User::Nobody) else { return };
     // In a container, `/proc/sys` may be read-only.
-    if let Err(error) = host.administer("echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind").await {
+    if let Err(error) = host.run_as_root("echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind").await {
         return harness::skip(harness::Requirement::MOUNT, &error);
     }
     host.start("server", "meshstore server --mtls permissive --listen-mesh-addr 0.0.0.0:15012");
     host.write("index.html", "served");
     host.serve("web", "--address 10.0.0.1 --port 8001 -- python3 -m http.server --bind 10.0.0.99 8001").await;
     host.expect(CALL, "served").await;
-    host.administer("ip address add 10.0.0.99/32 dev eth0").await.unwrap();
+    host.run_as_root("ip address add 10.0.0.99/32 dev eth0").await.unwrap();
     other.expect("curl --silent http://10.0.0.99:8001/", "served").await;
 }

@@ -33,7 +33,7 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     let in_mesh = |command: String| format!("meshstore run --service shop -- {command}");
     first.start("alone", "python3 transparency.py serve");
     second
-        .expect("python3 transparency.py call 10.0.0.1 half_close", "half_close: (b'1048576 bytes, end', 'end')")
+        .expect("python3 transparency.py call 10.0.0.1 half_close", "half_close: (b'1048576 bytes, EOF', 'EOF')")
         .await;
     let direct = second.run(&call("10.0.0.1", "datagrams tftp closed_udp_port unreachable")).await.unwrap();
     assert!(direct.contains("ConnectionResetError") && direct.contains("ConnectionRefusedError"), "{direct}");
@@ -216,6 +216,55 @@ async fn a_program_opens_the_ports_of_a_range_at_run_time() {
     host.expect(&format!("{run} curl --silent ftp:7103; echo $?"), "7").await;
 }
 
+/// A server that greets each client, and a client whose second connection has a timeout.
+const GREETING: &str = "import socket, sys
+if sys.argv[1] == 'call':
+    sys.exit(print([socket.create_connection(('smtp', 2525), timeout).recv(9) for timeout in (None, 4)]))
+listener = socket.create_server(('', 2525))
+while True:
+    listener.accept()[0].sendall(b'220')
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_first_protocol_waits_for_detection_only_once() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.write("greeting.py", GREETING);
+    host.serve("smtp", "--port 2525 -- python3 greeting.py serve").await;
+    let run = "meshstore run --service shop --limit captured-protocol-detection-timeout=5s --";
+    host.expect(&format!("{run} python3 greeting.py call"), "[b'220', b'220']").await;
+}
+
+/// As a client of `ZooKeeper`'s quorum port: is refused until the server has opened that port, and not once afterwards.
+const QUORUM_PORT: &str = "import os, socket, sys
+if sys.argv[1] == 'serve':
+    control = socket.create_server(('', 3888))
+    private = socket.create_server(('127.0.0.1', 2889))
+    with control.accept()[0] as client, socket.create_server(('', 2888)) as quorum:
+        client.sendall(b'leader')
+        quorum.accept()[0].sendall(b'synced')
+    control.accept()
+def connect(host, port):
+    return os.strerror(socket.socket().connect_ex((host, port)))
+print({connect(host, port) for host in ('zk', 'zk-0.zk', '10.0.0.1') for port in (2888, 2889)})
+print(socket.create_connection(('zk-0.zk', 3888)).recv(9), socket.create_connection(('zk-0.zk', 2888)).recv(9))
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_closed_port_of_a_ready_instance_refuses_connections() {
+    for protocol in ["auto", "tcp"] {
+        let Some(mut host) = Host::new(User::Nobody) else { return };
+        host.start("server", "meshstore server");
+        // The health check connects to a port of its own, so that the program accepts only its client.
+        let program = "sh -c 'python3 -m http.server 8080 & exec python3 quorum.py serve'";
+        let flags = format!("--name zk-0 --protocol {protocol} --port 3888 --port 2888 --port 2889 --health tcp:8080");
+        host.write("quorum.py", QUORUM_PORT);
+        host.serve("zk", &format!("{flags} -- {program}")).await;
+        let seen = host.run("meshstore run --service shop -- python3 quorum.py call").await.unwrap();
+        assert_eq!(seen, "{'Connection refused'}\nb'leader' b'synced'\n", "with --protocol {protocol}");
+    }
+}
+
 /// Uses one port for TCP and UDP.
 const GOSSIP: &str = "import socket
 tcp = socket.create_server(('', 7003))
@@ -260,7 +309,10 @@ async fn a_path_policy_enables_path_normalization() {
     host.start("stream", &format!("meshstore run --service shop --name stream -- {stream}"));
     harness::eventually("an open stream", || async { host.log("stream").contains("is open").then_some(()) }).await;
     host.apply(DENY_ADMIN).await;
-    harness::eventually("its end", || async { host.log("stream").contains("held_upgrade:").then_some(()) }).await;
+    harness::eventually("the stream is closed", || async {
+        host.log("stream").contains("held_upgrade:").then_some(())
+    })
+    .await;
     host.expect(&call("/admin/../public"), "GET /public").await;
     host.expect(&call("/public/../admin"), "RBAC").await;
     // The caller's sidecar sends CONNECT as TCP, which a DENY with HTTP conditions rejects.

@@ -1,18 +1,9 @@
 //! Both ends of `meshstore proxy reload`: a request for a hot restart, and its outcome.
 //!
-//! - Each proxy listens on an abstract Unix socket. That leaves no file behind, and a program in its own network namespace cannot reach it.
-//! - Peer credentials identify both sides. A proxy serves only root and its own user. The socket's name is random, so no other user can take it.
+//! - Each proxy listens on an [abstract socket](abstract_socket), and serves only root and its own user.
 //! - No signal is sent, so a request cannot harm a process that does not support it.
 
-use std::{
-    collections::BTreeSet,
-    fs, io,
-    os::{
-        linux::net::SocketAddrExt,
-        unix::net::{SocketAddr, UnixListener as StdListener},
-    },
-    time::Duration,
-};
+use std::{io, os::unix::net::UnixListener as StdListener, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
 use rustix::process::geteuid;
@@ -20,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{UnixListener, UnixStream},
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 use super::READY_TIMEOUT;
+use crate::abstract_socket;
 
 const NAME_PREFIX: &str = "meshstore-reload-";
 const REQUEST: [u8; 7] = *b"reload\n";
@@ -31,8 +23,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request may have to wait for an earlier one.
 const RESPONSE_TIMEOUT: Duration = READY_TIMEOUT.saturating_mul(2).saturating_add(REQUEST_TIMEOUT);
 const RESPONSE_BYTES_MAX: u64 = 32 << 10;
-/// Backoff after an accept that failed, for example for lack of file descriptors.
-const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// A hot restart that has succeeded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -53,7 +43,7 @@ enum Response {
 
 /// Binds the socket of a proxy.
 pub(super) fn bind() -> io::Result<StdListener> {
-    StdListener::bind_addr(&SocketAddr::from_abstract_name(format!("{NAME_PREFIX}{:016x}", rand::random::<u64>()))?)
+    abstract_socket::bind(NAME_PREFIX)
 }
 
 /// The socket of a proxy.
@@ -61,17 +51,13 @@ pub(super) struct ReloadListener(UnixListener);
 
 impl ReloadListener {
     pub(super) fn new(socket: StdListener) -> io::Result<Self> {
-        socket.set_nonblocking(true)?;
         UnixListener::from_std(socket).map(Self)
     }
 
     /// The next authorized request.
     pub(super) async fn accept(&self) -> ReloadRequest {
         loop {
-            let Ok((mut stream, _)) = self.0.accept().await else {
-                sleep(ACCEPT_BACK_OFF).await;
-                continue;
-            };
+            let mut stream = abstract_socket::accept(&self.0).await;
             // Before the request is read, so that another user cannot make the proxy wait.
             if !stream.peer_cred().is_ok_and(|client| may_reload(client.uid(), geteuid().as_raw())) {
                 ReloadRequest(stream).respond(&Err(anyhow!("only root and the proxy's own user may reload it"))).await;
@@ -120,13 +106,9 @@ impl RunningProxy {
     /// # Errors
     /// `/proc` cannot be read.
     pub async fn all() -> anyhow::Result<Vec<Self>> {
-        let sockets = fs::read("/proc/net/unix").context("cannot list the proxies by /proc/net/unix")?;
-        let sockets = String::from_utf8_lossy(&sockets);
-        let names = sockets.split_whitespace().filter_map(|word| word.strip_prefix('@'));
-        let names: BTreeSet<_> = names.filter(|name| name.starts_with(NAME_PREFIX)).collect();
         let mut all = Vec::new();
-        for name in names {
-            all.extend(Self::at(format!("\0{name}")).await);
+        for address in abstract_socket::addresses(NAME_PREFIX)? {
+            all.extend(Self::at(address).await);
         }
         all.sort_by_key(|proxy| proxy.pid);
         Ok(all)

@@ -14,6 +14,7 @@
 mod addresses;
 mod datagrams;
 mod echo;
+mod exec;
 mod handshakes;
 mod interfaces;
 pub(crate) mod namespace_holder;
@@ -40,12 +41,13 @@ use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 pub use self::{
+    exec::{InstanceName, RunningInstance, RunningInstances},
     namespace_sockets::NamespaceSockets,
     network::{NetworkNamespace, NetworkSettings, check_support},
     sidecar::run_proxy_only,
     user::ProgramUser,
 };
-use self::{processes::ProgramProcess, sidecar::Sidecar, signals::Signals};
+use self::{processes::ProgramProcess, program::ProgramContext, sidecar::Sidecar, signals::Signals};
 use crate::hot_restart::HotRestarter;
 
 /// Grace period for deregistering the workload, when a signal aborts the drain.
@@ -54,6 +56,8 @@ const ABORT_DELAY: Duration = Duration::from_secs(3);
 /// What to run.
 #[derive(Debug)]
 pub struct ProgramSpec<'a> {
+    /// The names by which `meshstore exec` finds it.
+    pub name: InstanceName,
     /// The program and its arguments.
     pub command: &'a [OsString],
     /// They are added to its environment.
@@ -96,7 +100,10 @@ pub async fn run(
         let notifying = network.as_ref().zip(sockets.as_ref()).filter(|_| std::env::var_os("NOTIFY_SOCKET").is_some());
         let notify_socket =
             notifying.map(|(network, sockets)| notifications::start(network, sockets, &tasks)).transpose()?;
-        program::start(&launch, network.as_ref(), notify_socket)
+        let context = ProgramContext::new(&launch, network.as_ref())?;
+        exec::serve(launch.name.clone(), context.clone(), &tasks)
+            .context("cannot open the socket for 'meshstore exec'")?;
+        program::start(&launch, &context, notify_socket)
     };
     let limit = launch.start_timeout.unwrap_or(Duration::MAX);
     let child = tokio::select! {

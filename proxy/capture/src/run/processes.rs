@@ -13,6 +13,8 @@ use tokio::{process::Child, time::sleep};
 
 use super::signals::is_from_terminal;
 
+/// In the environment of a command of `meshstore exec` and of its descendants, which do not count as the program.
+pub(super) const EXEC_VARIABLE: &str = "MESHSTORE_EXEC";
 /// How long processes may take to exit after SIGTERM. Then they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// How long killed processes may take to exit.
@@ -97,7 +99,7 @@ impl ProgramProcess {
             let is_awaited = |process: &Pid| if is_detached(*process) { awaits_daemons } else { awaits_session };
             self.awaited.retain(|process| is_in(*process, netns) && is_awaited(process));
             if self.awaited.is_empty() {
-                let left: Vec<_> = members(netns).into_iter().filter(|process| Some(*process) != holder).collect();
+                let left = orphans(netns, holder);
                 self.awaited = left.iter().copied().filter(is_awaited).collect();
                 if self.awaited.is_empty() {
                     if status.success() && left.into_iter().any(is_detached) {
@@ -121,9 +123,8 @@ impl ProgramProcess {
     /// Sends a signal to the program, or to its orphans. Skips those that have received it from the terminal.
     pub(super) fn signal(&self, signal: Signal) {
         let child = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        let left = self.netns.iter().filter(|_| child.is_none()).flat_map(|netns| members(netns));
-        let (daemons, session): (Vec<_>, Vec<_>) =
-            left.filter(|process| Some(*process) != self.holder).partition(|process| is_detached(*process));
+        let left = self.netns.iter().filter(|_| child.is_none()).flat_map(|netns| orphans(netns, self.holder));
+        let (daemons, session): (Vec<_>, Vec<_>) = left.partition(|process| is_detached(*process));
         let attached = child.into_iter().chain(without_children(&session)).filter(|_| !is_from_terminal(signal));
         for process in attached.chain(without_children(&daemons)) {
             // An error means that it has just exited.
@@ -139,6 +140,17 @@ impl ProgramProcess {
             self.netns = None;
         }
     }
+}
+
+/// The processes that the program has left in its network namespace.
+fn orphans(netns: &Path, holder: Option<Pid>) -> Vec<Pid> {
+    members(netns).into_iter().filter(|process| Some(*process) != holder && !is_from_exec(*process)).collect()
+}
+
+fn is_from_exec(process: Pid) -> bool {
+    let environment = fs::read(format!("/proc/{}/environ", process.as_raw_nonzero())).unwrap_or_default();
+    let prefix = format!("{EXEC_VARIABLE}=");
+    environment.split(|byte| *byte == 0).any(|variable| variable.starts_with(prefix.as_bytes()))
 }
 
 fn is_in(process: Pid, netns: &Path) -> bool {

@@ -15,9 +15,10 @@ use rustix::{
     stdio::dup2_stdout,
     thread::{CapabilitySet, remove_capability_from_bounding_set},
 };
-use tokio::process::Child;
+use serde::{Deserialize, Serialize};
+use tokio::process::{Child, Command};
 
-use super::{NetworkNamespace, ProgramSpec, ProgramUser, namespaces};
+use super::{NetworkNamespace, ProgramSpec, ProgramUser, namespaces, processes::EXEC_VARIABLE};
 use crate::{huge_pages, open_files, subprocess};
 
 /// The arguments of the helper process that executes the program.
@@ -41,39 +42,82 @@ pub struct Args {
     /// Its user
     #[arg(long)]
     user: Option<String>,
+    /// Its parent process is `meshstore run`
+    #[arg(long)]
+    supervised: bool,
     /// The program and its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 }
 
+/// What the program of an instance shares with the commands of `meshstore exec`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct ProgramContext {
+    /// `None` for that of `meshstore run`.
+    pub(super) user: Option<String>,
+    /// `None` without a network namespace.
+    pub(super) holder: Option<HolderProcess>,
+    /// They are added to the environment.
+    variables: Vec<(String, String)>,
+}
+
+/// The namespace holder of a program.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct HolderProcess {
+    pub(super) pid: i32,
+    /// The identity of its network namespace.
+    pub(super) netns: PathBuf,
+    pub(super) has_user_namespace: bool,
+}
+
+impl ProgramContext {
+    pub(super) fn new(launch: &ProgramSpec<'_>, network: Option<&NetworkNamespace>) -> anyhow::Result<Self> {
+        let holder = network.map(|network| {
+            let pid = network.holder_pid().context("the namespace holder has exited")?.as_raw_pid();
+            anyhow::Ok(HolderProcess { pid, netns: network.identity(), has_user_namespace: network.has_user_namespace })
+        });
+        Ok(Self {
+            user: launch.user.map(|user| user.name().to_owned()),
+            holder: holder.transpose()?,
+            variables: launch.variables.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
+        })
+    }
+
+    /// The helper process that executes a command in this context. The caller appends `--` and the command.
+    pub(super) fn helper(&self, user: Option<&ProgramUser>) -> Command {
+        let mut helper = subprocess::helper("program");
+        if let Some(user) = user {
+            helper.arg("--user").arg(user.name()).envs(user.variables());
+        }
+        if let Some(holder) = &self.holder {
+            helper.arg("--holder").arg(holder.pid.to_string());
+            helper.args(holder.has_user_namespace.then_some("--user-namespace"));
+        }
+        if let Ok(directory) = std::env::current_dir() {
+            helper.arg("--directory").arg(directory);
+        }
+        if let Some(files) = open_files::initial() {
+            helper.arg("--open-files").arg(files.to_string());
+        }
+        helper.args(huge_pages::were_enabled().then_some("--huge-pages"));
+        helper.envs(self.variables.iter().cloned());
+        helper
+    }
+}
+
 /// Starts the program.
 pub(super) fn start(
     launch: &ProgramSpec<'_>,
-    network: Option<&NetworkNamespace>,
+    context: &ProgramContext,
     notify_socket: Option<PathBuf>,
 ) -> anyhow::Result<Child> {
-    let mut helper = subprocess::helper("program");
-    if let Some(user) = launch.user {
-        helper.arg("--user").arg(user.name()).envs(user.variables());
+    let mut helper = context.helper(launch.user);
+    // Otherwise a signal to this process's group would reach the program twice, and before it has deregistered. Under a
+    // terminal it stays in the group, for job control.
+    if context.holder.is_some() && File::open("/dev/tty").is_err() {
+        helper.process_group(0);
     }
-    if let Some(network) = network {
-        let holder = network.holder_pid().context("the namespace holder has exited")?;
-        helper.arg("--holder").arg(holder.as_raw_pid().to_string());
-        helper.args(network.has_user_namespace.then_some("--user-namespace"));
-        // Otherwise a signal to this process's group would reach the program twice, and before it has deregistered. Under a
-        // terminal it stays in the group, for job control.
-        if File::open("/dev/tty").is_err() {
-            helper.process_group(0);
-        }
-    }
-    if let Ok(directory) = std::env::current_dir() {
-        helper.arg("--directory").arg(directory);
-    }
-    if let Some(files) = open_files::initial() {
-        helper.arg("--open-files").arg(files.to_string());
-    }
-    helper.args(huge_pages::were_enabled().then_some("--huge-pages"));
-    helper.arg("--").args(launch.command).envs(launch.variables.iter().map(|(name, value)| (name, value)));
+    helper.args(["--supervised", "--"]).args(launch.command).env_remove(EXEC_VARIABLE);
     if std::env::var_os("LISTEN_FDS").is_some() {
         tracing::warn!(
             "connections to the sockets that systemd has passed bypass the sidecar: they have no mTLS and no policies"
@@ -100,8 +144,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Error {
     }
     // systemd passes sockets and a watchdog to one PID, which is that of `meshstore run`.
     let parent = parent_id().to_string();
-    let names =
-        ["LISTEN_PID", "WATCHDOG_PID"].into_iter().filter(|name| std::env::var(name).is_ok_and(|id| id == parent));
+    let is_for_parent = |name: &&str| args.supervised && std::env::var(name).is_ok_and(|id| id == parent);
+    let names = ["LISTEN_PID", "WATCHDOG_PID"].into_iter().filter(is_for_parent);
     let own = names.map(|name| (name, std::process::id().to_string()));
     let error = StdCommand::new(program).args(arguments).envs(own).exec();
     anyhow::Error::from(error).context(format!("cannot run {}", program.display()))
@@ -116,7 +160,10 @@ fn prepare(args: &Args) -> anyhow::Result<()> {
         let _unprivileged = remove_capability_from_bounding_set(CapabilitySet::SYS_PTRACE);
     }
     if let Some(directory) = &args.directory {
-        std::env::set_current_dir(directory)?;
+        let entered = std::env::set_current_dir(directory);
+        entered.with_context(|| {
+            format!("cannot enter the working directory {}, which may be hidden", directory.display())
+        })?;
     }
     if let Some(files) = args.open_files {
         // This process has raised its own limit, which the program must not inherit.
@@ -129,5 +176,5 @@ fn prepare(args: &Args) -> anyhow::Result<()> {
         user.assume()?;
     }
     // When `meshstore run` is killed, the program is killed as well. This comes last, since a change of credentials resets it.
-    Ok(set_parent_process_death_signal(Some(Signal::TERM))?)
+    Ok(set_parent_process_death_signal(args.supervised.then_some(Signal::TERM))?)
 }

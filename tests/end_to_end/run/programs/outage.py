@@ -31,15 +31,15 @@ def serve(port):
 
 
 def call(host, port, probes):
-    patient, probed_by_server, probing = (socket.create_connection((host, port)) for _ in range(3))
-    for connection, byte in (patient, b"\0"), (probed_by_server, b"\1"), (probing, b"\0"):
+    no_keepalive, probed_by_server, probing = (socket.create_connection((host, port)) for _ in range(3))
+    for connection, byte in (no_keepalive, b"\0"), (probed_by_server, b"\1"), (probing, b"\0"):
         assert connection.send(byte) and connection.recv(1) == byte
     print("all are idle", flush=True)
     await_failure(probing, int(probes))
     while not os.path.exists("restored"):
         time.sleep(0.1)
-    patient.sendall(bytes(2000))
-    print(f"without keepalive: {len(patient.recv(2000, socket.MSG_WAITALL))} bytes", flush=True)
+    no_keepalive.sendall(bytes(2000))
+    print(f"without keepalive: {len(no_keepalive.recv(2000, socket.MSG_WAITALL))} bytes", flush=True)
 
 
 {"serve": serve, "call": call}[sys.argv[1]](*sys.argv[2:])

@@ -15,12 +15,12 @@ seen_by_server = queue.Queue()
 
 
 def read_to_eof(connection):
-    """The bytes that arrive, and how they end."""
+    """The bytes that arrive, and then EOF or the name of the error."""
     data = b""
     try:
         while part := connection.recv(65536):
             data += part
-        return data, "end"
+        return data, "EOF"
     except OSError as error:
         return data, type(error).__name__
 

@@ -1,0 +1,125 @@
+//! Both ends of `meshstore exec`, which runs a command in the namespaces of a running instance.
+//!
+//! - `meshstore run` describes its instance on an [abstract socket](abstract_socket). The command's process then enters the
+//!   namespaces itself. So it keeps its PID, its terminal and its supervisor, and the kernel checks its permission.
+//! - Both sides must be the same user. Root is no exception: another user could describe a mount namespace with other programs in it.
+
+use std::{
+    collections::BTreeSet, convert::Infallible, ffi::OsString, io, os::unix::process::CommandExt, time::Duration,
+};
+
+use anyhow::{Context, ensure};
+use rustix::process::geteuid;
+use serde::{Deserialize, Serialize};
+use tasks::TaskGroup;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{UnixListener, UnixStream},
+    time::timeout,
+};
+
+use super::{
+    ProgramUser,
+    namespace_sockets::spawn,
+    processes::{EXEC_VARIABLE, netns_of},
+    program::ProgramContext,
+};
+use crate::abstract_socket;
+
+const NAME_PREFIX: &str = "meshstore-exec-";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: u64 = 32 << 10;
+
+/// The names of an instance of `meshstore run`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct InstanceName {
+    /// Its namespace in the mesh.
+    pub namespace: String,
+    /// Its service.
+    pub service: String,
+    /// The name of its workload.
+    pub name: String,
+}
+
+/// A `meshstore run` of this user, whose program has started. Other releases read this.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RunningInstance {
+    /// What it is called.
+    pub name: InstanceName,
+    /// The PID of `meshstore run`.
+    pub pid: u32,
+    context: ProgramContext,
+}
+
+/// The instances of this host.
+#[derive(Debug, Default)]
+pub struct RunningInstances {
+    /// Those of this user, ordered by name.
+    pub own: Vec<RunningInstance>,
+    /// The UIDs of the users who run others.
+    pub other_users: BTreeSet<u32>,
+}
+
+/// Starts the task that describes this instance to its user.
+pub(super) fn serve(name: InstanceName, context: ProgramContext, tasks: &TaskGroup) -> io::Result<()> {
+    let listener = UnixListener::from_std(abstract_socket::bind(NAME_PREFIX)?)?;
+    let description = serde_json::to_vec(&RunningInstance { name, pid: std::process::id(), context })?;
+    spawn(tasks, "exec", async move {
+        loop {
+            let mut stream = abstract_socket::accept(&listener).await;
+            if stream.peer_cred().is_ok_and(|client| client.uid() == geteuid().as_raw()) {
+                // It fits into the socket's buffer. The client may have exited.
+                let _exited = stream.write_all(&description).await;
+            }
+        }
+    });
+    Ok(())
+}
+
+impl RunningInstances {
+    /// Lists them. One that exits meanwhile, or does not respond, is skipped.
+    ///
+    /// # Errors
+    /// `/proc` cannot be read.
+    pub async fn list() -> anyhow::Result<Self> {
+        let mut all = Self::default();
+        for address in abstract_socket::addresses(NAME_PREFIX)? {
+            let Ok(stream) = UnixStream::connect(address).await else { continue };
+            match stream.peer_cred()?.uid() {
+                owner if owner == geteuid().as_raw() => all.own.extend(RunningInstance::read(stream).await),
+                owner => all.other_users.extend([owner]),
+            }
+        }
+        all.own.sort_by(|left, right| left.name.cmp(&right.name));
+        Ok(all)
+    }
+}
+
+impl RunningInstance {
+    async fn read(stream: UnixStream) -> Option<Self> {
+        let mut description = Vec::new();
+        timeout(RESPONSE_TIMEOUT, stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut description)).await.ok()?.ok()?;
+        serde_json::from_slice(&description).ok()
+    }
+
+    /// Replaces this process by `command`, in the instance's namespaces. It runs as `user`, or else as the program's user.
+    ///
+    /// # Errors
+    /// It returns only if it has failed: the user is unknown, or the instance has stopped.
+    pub fn exec(&self, user: Option<&str>, command: &[OsString]) -> anyhow::Result<Infallible> {
+        if let Some(holder) = &self.context.holder {
+            // In another PID namespace, that PID is another process.
+            let is_holder = netns_of(&holder.pid.to_string()).is_ok_and(|netns| netns == holder.netns);
+            ensure!(is_holder, "{} has stopped, or runs in another PID namespace", self.name.name);
+            ensure!(
+                user.is_none() || !holder.has_user_namespace,
+                "--user: {} runs in a user namespace, which has only its own user",
+                self.name.name
+            );
+        }
+        let user = user.or(self.context.user.as_deref()).map(ProgramUser::find).transpose()?;
+        let mut helper = self.context.helper(user.as_ref());
+        helper.arg("--").args(command).env(EXEC_VARIABLE, &self.name.name);
+        Err(helper.as_std_mut().exec()).context("cannot start the command")
+    }
+}
