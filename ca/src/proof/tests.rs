@@ -100,7 +100,7 @@ async fn a_tree_head_is_signed_by_a_key_of_the_mesh() {
 fn old_hashes_are_deleted_and_later_entries_can_be_proven() {
     let hashes = |log: &TestLog| log.rows().iter().filter(|(key, _)| key.starts_with(b"n")).count();
     let (log, view, _) = ledger(600);
-    // 600 entries, and the two complete groups.
+    // 600 entries, and the two complete subtrees.
     assert_eq!(hashes(&log), 600 + 2 + 1);
     let month = Duration::from_hours(31 * 24);
     while view.time().unwrap() < time(START).saturating_add(month) {

@@ -29,7 +29,7 @@ pub use compile::{
     AffectedProxies, ApiConfig, CompiledMesh, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources,
     Stage, TLS_MODE_LABEL,
     east_west::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, exports, gateways},
-    hardened_for_envoy, named, roots_secret, with_connection_checks, with_secrets_from,
+    hardened_for_envoy, named, roots_secret, with_network_ext_authz, with_secrets_from,
 };
 pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
 use config::{
-    CompiledMesh, Proxy, ResourceType, Role, hardened_for_envoy, recording, with_connection_checks, with_secrets_from,
+    CompiledMesh, Proxy, ResourceType, Role, hardened_for_envoy, recording, with_network_ext_authz, with_secrets_from,
 };
 use futures_util::{Stream, future::OptionFuture, stream};
 use prost::Message;
@@ -58,7 +58,7 @@ const PUSH_INTERVAL_PER_PROXY: Duration = Duration::from_micros(400);
 /// The longest such pause.
 const PUSH_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
-/// How long the stream of a pod waits until the kubelet has reported its address, and the pod is mirrored.
+/// How long the stream of a pod waits until the kubelet has reported its address, and the pod is synced from the API server.
 const POD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The estimated memory of the listener and the cluster of one port of a proxy.
@@ -180,7 +180,7 @@ impl<F: XdsVariant> Connection<F> {
             for resource in &mut response.resources {
                 *resource = Arc::new(hardened_for_envoy(resource, self.open.spiffe_id().trust_domain()));
                 if let Some(cluster) = &proxy.agent_cluster {
-                    *resource = Arc::new(with_connection_checks(cluster, proxy.role, resource));
+                    *resource = Arc::new(with_network_ext_authz(cluster, proxy.role, resource));
                 }
             }
         }

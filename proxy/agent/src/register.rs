@@ -271,7 +271,7 @@ fn labels(config: &Config) -> HashMap<String, String> {
     config.labels.clone().into_iter().chain(app_ports(config)).chain(tls_mode).chain(proxyless).collect()
 }
 
-/// The labels by which clients know the workload's own ports. A `PeerAuthentication` may name them.
+/// The labels by which clients know the application ports. A `PeerAuthentication` may name them.
 fn app_ports(config: &Config) -> impl Iterator<Item = (String, String)> {
     let ports = config.inbound.iter();
     ports.map(|port| (format!("app-port.meshstore.io/{}", port.name), port.app_port.to_string()))

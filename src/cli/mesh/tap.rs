@@ -145,7 +145,7 @@ fn peer(peer: Option<&TrafficPeer>) -> String {
     let TrafficPeer { app, version, service, workload, service_account, .. } = peer.cloned().unwrap_or_default();
     let service = service.split('.').next().unwrap_or_default().to_owned();
     let name = [app, service, workload, service_account].into_iter().find(|name| !name.is_empty());
-    let name = name.unwrap_or_else(|| "(outside)".to_owned());
+    let name = name.unwrap_or_else(|| "(external)".to_owned());
     if version.is_empty() { name } else { format!("{name} {version}") }
 }
 

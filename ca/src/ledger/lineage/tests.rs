@@ -39,7 +39,7 @@ impl Fixture {
         self.issue(Caller::Certificate(id.clone(), *serial), id.clone(), number)
     }
 
-    fn delegator(&self, (proxy, serial): &TestCertificate, number: u8) -> Result<TestCertificate, Rejection> {
+    fn issue_delegated(&self, (proxy, serial): &TestCertificate, number: u8) -> Result<TestCertificate, Rejection> {
         let workload =
             AttestedWorkload { proxy: proxy.clone(), serial: *serial, entry: String::new(), selectors: Vec::new() };
         self.issue(Caller::AttestedWorkload(workload), id("default", "web"), number)

@@ -32,7 +32,7 @@ use crate::Role;
 const CHECK_TIMEOUT: Duration = Duration { seconds: 10, nanos: 0 };
 
 /// Adds a check by `cluster` to the filter chains with the mesh's mTLS, and to a sidecar's outbound listeners on loopback.
-pub fn with_connection_checks(cluster: &str, role: Role, resource: &EncodedResource) -> EncodedResource {
+pub fn with_network_ext_authz(cluster: &str, role: Role, resource: &EncodedResource) -> EncodedResource {
     let mut body = resource.body.clone();
     edit(&mut body, |listener: &mut Listener| {
         let is_local = role == Role::Sidecar && is_local_outbound(listener);

@@ -1,6 +1,6 @@
 //! Keeps the users of a Kubernetes namespace from hijacking the traffic of another.
 //!
-//! Kubernetes' RBAC admits them, so the checks of editors never see their resources. A resource is *untrusted* if it is mirrored from a
+//! Kubernetes RBAC authorizes them, so their resources bypass the admission checks of the editor role. A resource is *untrusted* if it is mirrored from a
 //! namespace that is not trusted. It cannot route another namespace's Service for other callers, claim the address of its pods, or configure
 //! its Gateways.
 

@@ -33,7 +33,7 @@ export function Incidents({ graph, isStale }: { graph: Graph; isStale: boolean }
           {views.slice(OPEN_MAX)}
         </details>
       )}
-      {views.length === 0 && <NoIncident graph={graph} isSound={isCurrent && !!status && problems.length === 0} />}
+      {views.length === 0 && <NoIncident graph={graph} isMeshHealthy={isCurrent && !!status && problems.length === 0} />}
       {problems.length > 0 && (
         <p class="verdict">
           <HealthMark of={{ health: "degraded" }} />
@@ -46,11 +46,11 @@ export function Incidents({ graph, isStale }: { graph: Graph; isStale: boolean }
   );
 }
 
-/** `isSound`: the mesh itself is known to have no problem. */
-function NoIncident({ graph, isSound }: { graph: Graph; isSound: boolean }) {
+/** `isMeshHealthy`: the mesh itself is known to have no problem. */
+function NoIncident({ graph, isMeshHealthy }: { graph: Graph; isMeshHealthy: boolean }) {
   if (graph.edges.length === 0) return null;
   const unhealthy = [...graph.nodes, ...graph.edges].filter(isUnhealthy);
-  const isHealthy = isSound && unhealthy.length === 0;
+  const isHealthy = isMeshHealthy && unhealthy.length === 0;
   return (
     <p class="verdict">
       {isHealthy && <HealthMark of={{ health: "healthy" }} />}

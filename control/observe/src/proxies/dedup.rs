@@ -37,7 +37,7 @@ fn merge_proxyless(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bo
     true
 }
 
-/// Merges the two streams of an Envoy: its own, and that of the proxy which started it and gets the roots for it. Returns
+/// Merges the two streams of an Envoy: its own, and that of its agent, which fetches the trust bundle. Returns
 /// whether they are such a pair; `earlier` is then the merged proxy.
 fn merge_streams(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bool {
     let is_for_roots = |proxy: &ObservedProxy| {
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envoy_and_the_proxy_that_gets_its_roots_are_one() {
+    fn an_envoy_and_its_agent_are_one_proxy() {
         let proxy = |id: &str, types: &[&str], trust_bundle_version| {
             let types = types.iter().map(|url| TypeStatus { type_url: (*url).to_owned(), ..TypeStatus::default() });
             let state =
