@@ -1,6 +1,11 @@
 //! `exec`: a command in the namespaces of a running instance.
 
-use std::{ffi::OsString, time::Duration};
+use std::{
+    env,
+    ffi::OsString,
+    io::{self, Write},
+    time::Duration,
+};
 
 use capture::{RunningInstance, RunningInstances};
 use tokio::time::{Instant, sleep};
@@ -14,8 +19,8 @@ const LISTED_MAX: usize = 20;
 
 /// Runs a command in an instance of 'meshstore run' on this host
 ///
-/// The command shares the program's loopback, sidecar, identity and hidden files, and runs as its user. It keeps this environment,
-/// working directory and terminal. It is terminated when the instance stops. Run it as the user of 'meshstore run'.
+/// The command shares the program's loopback, sidecar, identity and mount namespace, and runs as its user. It keeps this environment,
+/// working directory and terminal. It is terminated with the instance's network namespace. Run it as the user of 'meshstore run'.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: a tool that calls its server on loopback; a shell in one of several instances
   meshstore exec rabbitmq -- rabbitmqctl status
@@ -42,10 +47,23 @@ pub(crate) struct Args {
 
 impl Args {
     pub(crate) async fn run(self) -> Result<(), Failure> {
+        if env::var_os("LISTEN_FDS").is_some() {
+            writeln!(io::stderr(), "Warning: {}", capture::SOCKET_ACTIVATION_WARNING)?;
+        }
         let started = Instant::now();
         loop {
             let running = RunningInstances::list().await?;
             match self.matching(&running.own)[..] {
+                [instance]
+                    if running.is_incomplete
+                        && instance.name.service == self.instance
+                        && instance.name.name != self.instance =>
+                {
+                    let message =
+                        format!("an instance on this host does not respond, and may also be of {:?}", self.instance);
+                    return Err(Failure::error(message)
+                        .hint(format!("give the name or PID of one: {}", list([instance].into_iter()))));
+                }
                 [instance] => match instance.exec(self.user.as_deref(), &self.command)? {},
                 [] if started.elapsed() < self.wait => sleep(POLL_INTERVAL).await,
                 [] => return Err(self.not_found(&running)),
@@ -79,7 +97,9 @@ impl Args {
         });
         let hints: Vec<_> = own.into_iter().chain(others).collect();
         if hints.is_empty() {
-            return Failure::error(message).hint("start it with 'meshstore run', or give --wait if it is starting");
+            return Failure::error(message).hint(
+                "start it with 'meshstore run', or give --wait if it is starting; one of release 0.2 needs a restart",
+            );
         }
         Failure::error(message).hint(hints.join("; "))
     }

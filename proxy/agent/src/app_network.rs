@@ -19,7 +19,6 @@ use tokio::{
 use types::names::INBOUND_SOURCE;
 
 use crate::{
-    health::checked_ports,
     listening_sockets::ListenerCache,
     outbound_sockets,
     settings::{AppRoute, Config, SocketRequest},
@@ -54,7 +53,7 @@ impl AppNetwork {
             sockets,
             route: config.app_route.clone(),
             listeners: ListenerCache::new(),
-            checked_ports: checked_ports(config),
+            checked_ports: config.checked_ports(),
         })))
     }
 

@@ -26,7 +26,7 @@ use crate::{
     app_network::{AppNetwork, LoopbackOnly},
     listening_sockets, probe,
     problems::{ProblemSource, Problems},
-    settings::{Config, HealthCheck, InboundPort, Limits},
+    settings::{Config, HealthCheck, Limits},
 };
 
 /// Minimum interval between two checks.
@@ -65,23 +65,6 @@ impl Failure {
     }
 }
 
-/// The workload's ports, without those that it opens at run time.
-fn static_ports(config: &Config) -> impl Iterator<Item = u16> {
-    let ports = config.inbound.iter().map(|port: &InboundPort| port.app_port);
-    ports.filter(|port| !config.dynamic_ports.contains(port))
-}
-
-/// The ports that must be open for the workload to pass its health check.
-pub(crate) fn checked_ports(config: &Config) -> Vec<u16> {
-    match &config.health {
-        HealthCheck::None => Vec::new(),
-        HealthCheck::Tcp { port: None } | HealthCheck::Listening { .. } => static_ports(config).collect(),
-        HealthCheck::Tcp { port } | HealthCheck::Http { port, .. } | HealthCheck::Grpc { port, .. } => {
-            port.or_else(|| static_ports(config).next()).into_iter().collect()
-        }
-    }
-}
-
 /// The health check of one workload.
 pub(crate) struct HealthChecker {
     check: HealthCheck,
@@ -100,7 +83,7 @@ impl HealthChecker {
         let app = AppNetwork::new(config);
         Self {
             check: config.health.clone(),
-            app_ports: static_ports(config).collect(),
+            app_ports: config.static_ports().collect(),
             limits: config.limits.clone(),
             healthy,
             problems,
@@ -256,6 +239,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::settings::InboundPort;
 
     /// An application that responds to each request with the status in `status`.
     async fn application(listener: TcpListener, status: watch::Receiver<u16>) {
@@ -288,6 +272,26 @@ mod tests {
         timeout(Duration::from_secs(20), reported).await.expect("reported");
         checking.abort();
         app.abort();
+    }
+
+    #[test]
+    fn a_port_that_stays_closed_beside_an_open_one_gets_a_hint() {
+        let port = |app_port| InboundPort {
+            name: String::new(),
+            protocol: String::new(),
+            bind: (Ipv4Addr::LOCALHOST, 0).into(),
+            app_port,
+        };
+        let mut config =
+            Config { inbound: [2888, 3888, 9000].map(port).into(), dynamic_ports: vec![9000], ..Config::default() };
+        let checker = HealthChecker::new(&config, Problems::default());
+        let failure = checker.check_listening(2888, &[(Ipv4Addr::UNSPECIFIED, 3888).into()]).expect_err("closed");
+        assert!(failure.to_string().ends_with("give --health tcp:3888"), "{failure}");
+        for (check, checked) in [("tcp", &[2888, 3888][..]), ("tcp:3888", &[3888]), ("http:/", &[2888]), ("none", &[])]
+        {
+            config.health = check.parse().expect("a check");
+            assert_eq!(config.checked_ports(), checked, "{check}");
+        }
     }
 
     #[tokio::test]

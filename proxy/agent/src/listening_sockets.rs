@@ -9,12 +9,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{sync::Semaphore, task::spawn_blocking};
+use tokio::{sync::Semaphore, task::spawn_blocking, time::sleep_until};
 
 /// `TCP_LISTEN`, as the tables print it.
 const LISTEN: &str = "0A";
 /// Reading the tables can take milliseconds, which is too long for each connection.
 const CACHE_TTL: Duration = Duration::from_secs(1);
+/// The shortest interval between two reads for a port that is not in the cache. An unauthenticated client can cause those.
+const READ_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The listening sockets of one network namespace, and when they were read.
 #[derive(Debug)]
@@ -22,11 +24,12 @@ pub(crate) struct ListenerCache {
     latest: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
     /// One permit, so that concurrent lookups share a read.
     reader: Semaphore,
+    next_read: Mutex<Instant>,
 }
 
 impl ListenerCache {
     pub(crate) fn new() -> Self {
-        Self { latest: Mutex::default(), reader: Semaphore::new(1) }
+        Self { latest: Mutex::default(), reader: Semaphore::new(1), next_read: Mutex::new(Instant::now()) }
     }
 
     /// Whether a listening socket matches. A match may be cached, but a miss never is: a client may connect as soon as a port opens.
@@ -48,7 +51,10 @@ impl ListenerCache {
         if let Some(found) = cached() {
             return Ok(found);
         }
+        let next_read = *self.next_read.lock();
+        sleep_until(next_read.into()).await;
         let read_at = Instant::now();
+        *self.next_read.lock() = read_at + READ_INTERVAL;
         let proc_net = proc_net.to_owned();
         // Twice, since a read may skip a socket while others close.
         let sockets = spawn_blocking(move || io::Result::Ok([read(&proc_net)?, read(&proc_net)?].concat())).await??;

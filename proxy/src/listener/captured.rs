@@ -105,10 +105,7 @@ async fn client_speaks_first(
     tokio::select! {
         biased;
         // A client that has half-closed without sending anything may still want to read.
-        first = transport_protocol(stream) => {
-            server_first.remove(&destination.authority);
-            first.ok()
-        }
+        first = transport_protocol(stream) => first.ok().inspect(|_| drop(server_first.remove(&destination.authority))),
         () = server_decides => None,
     }
 }

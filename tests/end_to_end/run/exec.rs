@@ -19,7 +19,7 @@ async fn a_command_shares_the_loopback_and_the_hidden_files_of_an_instance() {
         let script = "id -u; ls credentials; test -S ${SPIFFE_ENDPOINT_SOCKET#unix://} && cat; exit 3";
         let output = host.run(&format!("echo input | meshstore exec web -- sh -c '{script}'; echo $?")).await.unwrap();
         assert_eq!(output, format!("{}\ninput\n3\n", user.id()));
-        host.expect("meshstore exec web -- no-such-command; echo $?", "127").await;
+        host.expect("meshstore exec web -- ./no-such-command; echo $?", "127").await;
 
         let unknown = host.run("meshstore exec -n shop web -- true").await.unwrap_err();
         assert!(
@@ -36,6 +36,13 @@ async fn a_command_shares_the_loopback_and_the_hidden_files_of_an_instance() {
     }
 }
 
+/// Prints whether the only instance describes itself to this user.
+const DESCRIBE: &str = "import re, socket
+client = socket.socket(socket.AF_UNIX)
+client.connect('\\0' + re.search('meshstore-exec-.*', open('/proc/net/unix').read())[0])
+print(bool(client.recv(1)))
+";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn users_do_not_enter_each_others_instances() {
     let Some(mut host) = Host::new(User::Root) else { return };
@@ -45,6 +52,9 @@ async fn users_do_not_enter_each_others_instances() {
     let as_nobody = "chmod a+rx . && setpriv --reuid 65534 --regid 65534 --clear-groups meshstore exec web -- true";
     let refusal = host.run(as_nobody).await.unwrap_err();
     assert!(refusal.contains("for an instance of root, use sudo"), "{refusal}");
+    host.write("describe.py", DESCRIBE);
+    host.expect("python3 describe.py", "True").await;
+    host.expect("setpriv --reuid 65534 /usr/bin/python3 describe.py", "False").await;
 
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
@@ -57,10 +67,11 @@ async fn users_do_not_enter_each_others_instances() {
 async fn a_command_does_not_keep_an_instance_running() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
-    host.serve("cache", "--port 6379 -- redis-server --save ''").await;
-    host.start("shell", "meshstore exec cache -- sh -c 'echo entered; exec sleep 1000'");
+    let program = "python3 -c \"import socket; socket.create_server(('', 6379)).accept()\"";
+    host.serve("cache", &format!("--port 6379 -- {program}")).await;
+    host.start("shell", "meshstore exec cache -- sh -c 'env -i sh -c \"echo entered; exec sleep 1000\"; true'");
     host.printed("shell", "entered").await;
-    let _maybe_terminated = host.run("meshstore exec cache -- redis-cli shutdown").await;
+    let _maybe_terminated = host.run("meshstore exec cache -- curl --silent 127.0.0.1:6379").await;
     exited(host.pid("shell")).await;
     assert!(host.process("cache").wait().success());
 }

@@ -240,6 +240,7 @@ const QUORUM_PORT: &str = "import os, socket, sys
 if sys.argv[1] == 'serve':
     control = socket.create_server(('', 3888))
     private = socket.create_server(('127.0.0.1', 2889))
+    print('listening', flush=True)
     with control.accept()[0] as client, socket.create_server(('', 2888)) as quorum:
         client.sendall(b'leader')
         quorum.accept()[0].sendall(b'synced')
@@ -255,11 +256,10 @@ async fn a_closed_port_of_a_ready_instance_refuses_connections() {
     for protocol in ["auto", "tcp"] {
         let Some(mut host) = Host::new(User::Nobody) else { return };
         host.start("server", "meshstore server");
-        // The health check connects to a port of its own, so that the program accepts only its client.
-        let program = "sh -c 'python3 -m http.server 8080 & exec python3 quorum.py serve'";
-        let flags = format!("--name zk-0 --protocol {protocol} --port 3888 --port 2888 --port 2889 --health tcp:8080");
         host.write("quorum.py", QUORUM_PORT);
-        host.serve("zk", &format!("{flags} -- {program}")).await;
+        let flags = format!("--name zk-0 --protocol {protocol} --port 3888 --port 2888 --port 2889 --health none");
+        host.serve("zk", &format!("{flags} -- python3 quorum.py serve")).await;
+        host.printed("zk", "listening").await;
         let seen = host.run("meshstore run --service shop -- python3 quorum.py call").await.unwrap();
         assert_eq!(seen, "{'Connection refused'}\nb'leader' b'synced'\n", "with --protocol {protocol}");
     }

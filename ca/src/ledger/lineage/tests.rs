@@ -86,11 +86,11 @@ fn a_host_is_revoked_with_its_workloads_and_no_others() {
     let ca = Fixture::new();
     let host = ca.issue(Caller::Internal, id("meshstore-hosts", "one"), 1).unwrap();
     let other = ca.issue(Caller::Internal, id("meshstore-hosts", "two"), 2).unwrap();
-    let earlier = ca.delegator(&host, 3).unwrap();
+    let earlier = ca.issue_delegated(&host, 3).unwrap();
     let renewed_host = ca.renew(&host, 4).unwrap();
-    let later = ca.renew(&ca.delegator(&renewed_host, 5).unwrap(), 6).unwrap();
-    let nested = ca.delegator(&later, 7).unwrap();
-    let elsewhere = ca.delegator(&other, 8).unwrap();
+    let later = ca.renew(&ca.issue_delegated(&renewed_host, 5).unwrap(), 6).unwrap();
+    let nested = ca.issue_delegated(&later, 7).unwrap();
+    let elsewhere = ca.issue_delegated(&other, 8).unwrap();
     assert_eq!(ca.view.record(&nested.1).unwrap().unwrap().host(), Some(&host.0));
 
     let revoked = |certificates| Ok(LedgerResponse::Revoked { certificates, tokens: 0 });
@@ -98,7 +98,7 @@ fn a_host_is_revoked_with_its_workloads_and_no_others() {
     assert!(ca.is_revoked(&nested) && ca.is_revoked(&earlier) && !ca.is_revoked(&elsewhere));
     assert_eq!(ca.revoke(RevocationTarget::Identity(other.0)), revoked(2));
     assert!(ca.is_revoked(&elsewhere));
-    assert_eq!(ca.delegator(&host, 9), Err(Rejection::CertificateRevoked));
+    assert_eq!(ca.issue_delegated(&host, 9), Err(Rejection::CertificateRevoked));
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_delegated_certificate_does_not_renew_itself() {
     let admin = || Caller::Administrator(id("meshstore-system", "admin"));
     let issued = ca.issue(admin(), id("default", "web"), 1).unwrap();
     assert_eq!(ca.renew(&issued, 2), Err(Rejection::NotRenewable));
-    assert_eq!(ca.renew(&ca.delegator(&issued, 3).unwrap(), 4), Err(Rejection::NotRenewable));
+    assert_eq!(ca.renew(&ca.issue_delegated(&issued, 3).unwrap(), 4), Err(Rejection::NotRenewable));
     ca.renew(&ca.issue(admin(), id("meshstore-system", "admin-ann"), 5).unwrap(), 6).unwrap();
 }
 
@@ -127,7 +127,7 @@ fn a_delegated_certificate_does_not_renew_itself() {
 fn a_renewal_that_a_restored_backup_lacks_keeps_its_host_until_it_is_revoked() {
     let ca = Fixture::new();
     let host = ca.issue(Caller::Internal, id("meshstore-hosts", "one"), 1).unwrap();
-    let [workload, revoked] = [2, 3].map(|number| ca.delegator(&host, number).unwrap());
+    let [workload, revoked] = [2, 3].map(|number| ca.issue_delegated(&host, number).unwrap());
     ca.revoke(RevocationTarget::Serial(revoked.1)).unwrap();
     let unrecorded = |(id, serial): &TestCertificate| (id.clone(), in_lineage_of(serial, [9; 16]));
     let host_of = |(_, serial): &TestCertificate| ca.view.record(serial).unwrap().and_then(|one| one.host().cloned());

@@ -339,6 +339,22 @@ impl Default for Config {
 }
 
 impl Config {
+    /// The workload's ports, without those that it opens at run time.
+    pub(crate) fn static_ports(&self) -> impl Iterator<Item = u16> {
+        self.inbound.iter().map(|port| port.app_port).filter(|port| !self.dynamic_ports.contains(port))
+    }
+
+    /// The ports that must be open for the workload to pass its health check.
+    pub(crate) fn checked_ports(&self) -> Vec<u16> {
+        match &self.health {
+            HealthCheck::None => Vec::new(),
+            HealthCheck::Tcp { port: None } | HealthCheck::Listening { .. } => self.static_ports().collect(),
+            HealthCheck::Tcp { port } | HealthCheck::Http { port, .. } | HealthCheck::Grpc { port, .. } => {
+                port.or_else(|| self.static_ports().next()).into_iter().collect()
+            }
+        }
+    }
+
     /// Whether the workload requests a Service with the name of its service account.
     pub fn requests_service(&self) -> bool {
         self.labels.contains_key(types::names::CREATE_SERVICE_LABEL)

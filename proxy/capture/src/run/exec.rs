@@ -58,6 +58,8 @@ pub struct RunningInstances {
     pub own: Vec<RunningInstance>,
     /// The UIDs of the users who run others.
     pub other_users: BTreeSet<u32>,
+    /// Whether one that may be this user's does not respond, for example because it is suspended.
+    pub is_incomplete: bool,
 }
 
 /// Starts the task that describes this instance to its user.
@@ -77,31 +79,39 @@ pub(super) fn serve(name: InstanceName, context: ProgramContext, tasks: &TaskGro
 }
 
 impl RunningInstances {
-    /// Lists them. One that exits meanwhile, or does not respond, is skipped.
+    /// Lists them. One that exits meanwhile is skipped.
     ///
     /// # Errors
     /// `/proc` cannot be read.
     pub async fn list() -> anyhow::Result<Self> {
         let mut all = Self::default();
         for address in abstract_socket::addresses(NAME_PREFIX)? {
-            let Ok(stream) = UnixStream::connect(address).await else { continue };
-            match stream.peer_cred()?.uid() {
-                owner if owner == geteuid().as_raw() => all.own.extend(RunningInstance::read(stream).await),
-                owner => all.other_users.extend([owner]),
+            // `WouldBlock` means that its accept queue is full.
+            if let Err(error) =
+                timeout(RESPONSE_TIMEOUT, all.add(&address)).await.unwrap_or_else(|elapsed| Err(elapsed.into()))
+            {
+                all.is_incomplete |= matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock);
             }
         }
         all.own.sort_by(|left, right| left.name.cmp(&right.name));
         Ok(all)
     }
+
+    async fn add(&mut self, address: &str) -> io::Result<()> {
+        let stream = UnixStream::connect(address).await?;
+        let owner = stream.peer_cred()?.uid();
+        if owner == geteuid().as_raw() {
+            let mut description = Vec::new();
+            stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut description).await?;
+            self.own.push(serde_json::from_slice(&description)?);
+        } else {
+            self.other_users.insert(owner);
+        }
+        Ok(())
+    }
 }
 
 impl RunningInstance {
-    async fn read(stream: UnixStream) -> Option<Self> {
-        let mut description = Vec::new();
-        timeout(RESPONSE_TIMEOUT, stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut description)).await.ok()?.ok()?;
-        serde_json::from_slice(&description).ok()
-    }
-
     /// Replaces this process by `command`, in the instance's namespaces. It runs as `user`, or else as the program's user.
     ///
     /// # Errors

@@ -44,6 +44,7 @@ pub use self::{
     exec::{InstanceName, RunningInstance, RunningInstances},
     namespace_sockets::NamespaceSockets,
     network::{NetworkNamespace, NetworkSettings, check_support},
+    program::SOCKET_ACTIVATION_WARNING,
     sidecar::run_proxy_only,
     user::ProgramUser,
 };

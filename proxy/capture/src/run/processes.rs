@@ -2,6 +2,7 @@
 
 use std::{
     fs, io,
+    iter::successors,
     path::{Path, PathBuf},
     process::ExitStatus,
     thread,
@@ -144,13 +145,17 @@ impl ProgramProcess {
 
 /// The processes that the program has left in its network namespace.
 fn orphans(netns: &Path, holder: Option<Pid>) -> Vec<Pid> {
-    members(netns).into_iter().filter(|process| Some(*process) != holder && !is_from_exec(*process)).collect()
+    members(netns).into_iter().filter(|process| Some(*process) != holder && !is_from_exec(*process, netns)).collect()
 }
 
-fn is_from_exec(process: Pid) -> bool {
-    let environment = fs::read(format!("/proc/{}/environ", process.as_raw_nonzero())).unwrap_or_default();
+/// Its ancestors in the namespace count too, since `su` and `sudo` clear the environment.
+fn is_from_exec(process: Pid, netns: &Path) -> bool {
     let prefix = format!("{EXEC_VARIABLE}=");
-    environment.split(|byte| *byte == 0).any(|variable| variable.starts_with(prefix.as_bytes()))
+    let has_variable = |process: Pid| {
+        let environment = fs::read(format!("/proc/{}/environ", process.as_raw_nonzero())).unwrap_or_default();
+        environment.split(|byte| *byte == 0).any(|variable| variable.starts_with(prefix.as_bytes()))
+    };
+    successors(Some(process), |child| parent_of(*child).filter(|parent| is_in(*parent, netns))).any(has_variable)
 }
 
 fn is_in(process: Pid, netns: &Path) -> bool {

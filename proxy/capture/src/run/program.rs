@@ -21,6 +21,10 @@ use tokio::process::{Child, Command};
 use super::{NetworkNamespace, ProgramSpec, ProgramUser, namespaces, processes::EXEC_VARIABLE};
 use crate::{huge_pages, open_files, subprocess};
 
+/// For a program or a command that inherits `LISTEN_FDS`.
+pub const SOCKET_ACTIVATION_WARNING: &str =
+    "connections to the sockets that systemd has passed bypass the sidecar: they have no mTLS and no policies";
+
 /// The arguments of the helper process that executes the program.
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -119,9 +123,7 @@ pub(super) fn start(
     }
     helper.args(["--supervised", "--"]).args(launch.command).env_remove(EXEC_VARIABLE);
     if std::env::var_os("LISTEN_FDS").is_some() {
-        tracing::warn!(
-            "connections to the sockets that systemd has passed bypass the sidecar: they have no mTLS and no policies"
-        );
+        tracing::warn!("{SOCKET_ACTIVATION_WARNING}");
     }
     // This process notifies systemd when the program is registered.
     helper.env_remove("NOTIFY_SOCKET");
