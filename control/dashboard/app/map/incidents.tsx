@@ -33,7 +33,9 @@ export function Incidents({ graph, isStale }: { graph: Graph; isStale: boolean }
           {views.slice(OPEN_MAX)}
         </details>
       )}
-      {views.length === 0 && <NoIncident graph={graph} isMeshHealthy={isCurrent && !!status && problems.length === 0} />}
+      {views.length === 0 && (
+        <NoIncident graph={graph} isMeshHealthy={isCurrent && !!status && problems.length === 0} />
+      )}
       {problems.length > 0 && (
         <p class="verdict">
           <HealthMark of={{ health: "degraded" }} />

@@ -1,6 +1,6 @@
 // Chooses the time range of all pages. Charts choose one too.
 import { span } from "../format";
-import { describe, STATS_SECONDS, now, range, SECONDS_MAX, setRange, type TimeRange } from "../time_range";
+import { describe, now, range, SECONDS_MAX, STATS_SECONDS, setRange, type TimeRange } from "../time_range";
 import { Icon, type IconName } from "./icons";
 
 const PRESETS = [300, 900, 3600, 6 * 3600, 86_400, 7 * 86_400, SECONDS_MAX];
