@@ -53,19 +53,20 @@ impl Args {
         let started = Instant::now();
         loop {
             let running = RunningInstances::list().await?;
+            let may_be_ambiguous = |one: &RunningInstance| {
+                running.is_incomplete && one.name.service == self.instance && one.name.name != self.instance
+            };
             match self.matching(&running.own)[..] {
-                [instance]
-                    if running.is_incomplete
-                        && instance.name.service == self.instance
-                        && instance.name.name != self.instance =>
-                {
-                    let message =
-                        format!("an instance on this host does not respond, and may also be of {:?}", self.instance);
-                    return Err(Failure::error(message)
-                        .hint(format!("give the name or PID of one: {}", list([instance].into_iter()))));
+                [instance] if !may_be_ambiguous(instance) => {
+                    match instance.exec(self.user.as_deref(), &self.command)? {}
                 }
-                [instance] => match instance.exec(self.user.as_deref(), &self.command)? {},
-                [] if started.elapsed() < self.wait => sleep(POLL_INTERVAL).await,
+                [] | [_] if started.elapsed() < self.wait => sleep(POLL_INTERVAL).await,
+                [] | [_] if running.is_incomplete => {
+                    let message =
+                        format!("an instance on this host does not respond, and may match {:?}", self.instance);
+                    return Err(Failure::error(message)
+                        .hint("continue it if it is suspended, or give the name or PID of another"));
+                }
                 [] => return Err(self.not_found(&running)),
                 ref several => {
                     let message = format!("{} instances on this host match {:?}", several.len(), self.instance);
@@ -80,8 +81,12 @@ impl Args {
     fn matching<'a>(&self, all: &'a [RunningInstance]) -> Vec<&'a RunningInstance> {
         let is_in_namespace =
             |one: &&RunningInstance| self.namespace.as_ref().is_none_or(|wanted| wanted.as_str() == one.name.namespace);
-        let keys: [fn(&RunningInstance) -> String; 3] =
-            [|one| one.name.name.clone(), |one| one.name.service.clone(), |one| one.pid.to_string()];
+        let keys: [fn(&RunningInstance) -> String; 4] = [
+            |one| one.name.name.clone(),
+            |one| format!("{}.{}", one.name.name, one.name.service),
+            |one| one.name.service.clone(),
+            |one| one.pid.to_string(),
+        ];
         let by_key =
             keys.map(|key| all.iter().filter(is_in_namespace).filter(|one| key(one) == self.instance).collect());
         by_key.into_iter().find(|found: &Vec<_>| !found.is_empty()).unwrap_or_default()

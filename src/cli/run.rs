@@ -21,7 +21,7 @@ use super::{
 use crate::host_address;
 use capture::{
     HotRestarter, InstanceName, NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramSpec, ProgramUser,
-    port_candidates, reserve_port,
+    StopSignal, port_candidates, reserve_port,
 };
 use futures_util::future::select_ok;
 use proxy::{Config, HealthCheck, HotRestart, InboundPort, JoinToken, Limits, OutboundUser, Program, ServerAddress};
@@ -105,6 +105,9 @@ pub(crate) struct Args {
     /// If the program daemonizes, run until the daemon exits [default: only with a --port or --udp-port]
     #[arg(long)]
     wait_for_daemon: bool,
+    /// Signal that stops the program gracefully; it gets it after its callers are drained, on SIGTERM or on this signal
+    #[arg(long, value_name = "SIGNAL", value_enum, ignore_case = true, default_value_t = StopSignal::Term)]
+    stop_signal: StopSignal,
     /// Protocol of the ports; auto uses that of the Service, or else uses protocol detection
     #[arg(long, default_value = "auto", value_parser = InboundPort::PROTOCOLS)]
     protocol: String,
@@ -242,6 +245,7 @@ impl Args {
             user: user.as_ref(),
             start_timeout,
             waits_for_daemon: self.wait_for_daemon,
+            stop_signal: self.stop_signal,
         };
         let status =
             Box::pin(host::with_certificate_renewal(host, capture::run(config, launch, network, sockets, restarter)))

@@ -15,7 +15,7 @@ mod error;
 mod health;
 mod hot_restart;
 mod identity;
-mod listening_sockets;
+pub mod listening_sockets;
 mod node;
 pub mod outbound_sockets;
 pub mod probe;

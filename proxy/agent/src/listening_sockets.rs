@@ -79,7 +79,10 @@ impl ListenerCache {
 }
 
 /// The local addresses of the listening sockets. `proc_net`: `/proc/PID/net` of a process in the namespace.
-pub(crate) fn read(proc_net: &Path) -> io::Result<Vec<SocketAddr>> {
+///
+/// # Errors
+/// The process has exited, or a sandbox hides the tables.
+pub fn read(proc_net: &Path) -> io::Result<Vec<SocketAddr>> {
     let ipv4 = File::open(proc_net.join("tcp"))?;
     // A kernel without IPv6 has no such table.
     let ipv6 = File::open(proc_net.join("tcp6")).ok();

@@ -27,7 +27,7 @@ use super::{
     layers::{self, Handler, within},
     limits::UsageGuard,
     mirror,
-    reply::{Failure, direct_reply, plain},
+    reply::{Failure, NO_RESPONSE, NoResponse, direct_reply, plain},
     report::RequestReporter,
     response_body::ResponseBody,
     rewrite::{Rewrite, rewrite_response},
@@ -98,6 +98,7 @@ pub(super) async fn handle(
     let grpc_timeout = grpc.then(|| xds::grpc::timeout::parse(request.headers())).flatten();
     let gets_body = ![Method::HEAD, Method::CONNECT].contains(request.method());
     let coding = connection.config.filters.accepted_coding(request.headers()).filter(|_| gets_body);
+    let version = request.version();
     let outcome = match receive(&connection, request, interim, &mut report) {
         // The deadline is the client's choice, so it does not count for outlier detection.
         Ok(received) => {
@@ -108,6 +109,13 @@ pub(super) async fn handle(
     };
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc, &mut report));
     filters::mutate_response(&connection, &mut response, &mut report);
+    if response.status() == StatusCode::SERVICE_UNAVAILABLE && response.extensions().get::<NoResponse>().is_some() {
+        if connection.downstream.destination.is_some() && version != Version::HTTP_2 {
+            // Without a body, the request is reported as complete, although nothing is sent.
+            return finish_response(response.map(|_| ResponseBody::full(bytes::Bytes::new())), report);
+        }
+        response.extensions_mut().remove::<NoResponse>();
+    }
     compression::compress(&connection, coding, &mut response);
     finish_response(response, report)
 }
@@ -307,7 +315,15 @@ async fn serve(
         }
     }
     let is_local_reply = is_local_reply || outcome.is_err();
+    let is_reset_by_workload = matches!(outcome, Err(Failure::Reset)) && !connection.config.is_edge_proxy;
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc || web_call.is_some(), report));
+    // Only an inbound connection has a peer identity. The local reply to a gRPC call has another status.
+    if is_reset_by_workload
+        && connection.downstream.info.peer_identity.is_some()
+        && response.status() == StatusCode::SERVICE_UNAVAILABLE
+    {
+        response.headers_mut().insert(NO_RESPONSE, HeaderValue::from_static("1"));
+    }
     if let Some(last) = &last {
         rewrite_response(&mut response, last, cluster_entry, is_local_reply, report);
     }

@@ -33,6 +33,7 @@ use super::{
     fin_probe::{FinProbe, PROBE},
     handler::{handle, reject_malformed},
     headers::strip_hop_by_hop,
+    reply::NoResponse,
     response_body::ResponseBody,
     tunnel::Tunnel,
 };
@@ -243,6 +244,9 @@ impl Server {
             response.await
         };
         let Some(response) = response else { return Ok(AfterResponse::Close { sending: false }) };
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE && response.extensions().get::<NoResponse>().is_some() {
+            return Ok(AfterResponse::Close { sending: false });
+        }
         self.respond(response, &to, keep_alive, access).await
     }
 

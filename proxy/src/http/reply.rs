@@ -18,6 +18,8 @@ const GRPC_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// In a response from a sidecar: its workload did not get the request, because its port is closed.
 pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static("x-meshstore-workload-closed");
+/// In a 503 from a sidecar to another proxy: its workload has closed the connection without a response.
+pub(super) const NO_RESPONSE: HeaderName = HeaderName::from_static("x-meshstore-no-response");
 /// In the response of an open circuit breaker, as in Envoy.
 const OVERLOADED: HeaderName = HeaderName::from_static("x-envoy-overloaded");
 /// The type of a local reply with a body.
@@ -27,6 +29,11 @@ pub(super) static DEFAULT_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("
 /// as it would without a proxy (RFC 9113, section 8.7), also if its body was too long for the proxy's retries.
 #[derive(Clone, Copy)]
 pub(super) struct Unprocessed;
+
+/// Among the extensions of a 503 that had [`NO_RESPONSE`]. The connection of a captured HTTP/1.1 client is closed instead, since
+/// nginx and others fail over after that, but not after a 503.
+#[derive(Clone, Copy)]
+pub(super) struct NoResponse;
 
 /// Why a request gets no response from an endpoint.
 #[derive(Debug)]

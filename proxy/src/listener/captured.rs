@@ -83,12 +83,13 @@ async fn client_speaks_first(
     preconnected: &mut Option<ConnectAttempt>,
 ) -> Option<TransportProtocol> {
     let server_first = &routes.state.server_first_destinations;
+    let is_server_first = server_first.get(&destination.authority).is_some();
     let server_decides = async {
         let attempt = if let Some(attempt) = preconnected {
             attempt
         } else {
             // The delay spares a server of HTTP an empty connection. Otherwise it would only add to each connection's latency.
-            if server_first.get(&destination.authority).is_none() {
+            if !is_server_first {
                 sleep(routes.shared.limits.captured_protocol_detection_timeout).await;
             }
             preconnected.insert(routes.connect(destination).await)
@@ -98,7 +99,7 @@ async fn client_speaks_first(
             server_first.insert(destination.authority.clone(), ());
         }
         // A service may refuse raw TCP connections and still accept requests, so its client gets more time.
-        if !has_spoken && destination.address.is_none() {
+        if !has_spoken && !is_server_first && destination.address.is_none() {
             sleep(routes.request_grace()).await;
         }
     };

@@ -68,6 +68,7 @@ impl Args {
             user: user.as_ref(),
             start_timeout: Some(self.start_timeout).filter(|limit| !limit.is_zero()),
             waits_for_daemon: false,
+            stop_signal: self.stop_signal,
         };
         exit_as(
             Box::pin(host::with_certificate_renewal(host, capture::run(config, launch, None, None, restarter))).await,

@@ -12,7 +12,7 @@ async fn a_command_shares_the_loopback_and_the_hidden_files_of_an_instance() {
         host.start("server", "meshstore server");
         host.serve("web", &format!("--name web-0 --port 8080 -- {ADMIN_PORT}")).await;
         let curl = "curl --silent --output /dev/null --write-out '%{http_code}'";
-        for instance in ["web", "web-0", "-it -n default web", &host.pid("web").to_string()] {
+        for instance in ["web", "web-0", "web-0.web", "-it -n default web", &host.pid("web").to_string()] {
             host.expect(&format!("meshstore exec {instance} -- {curl} 127.0.0.1:8001"), "200").await;
         }
         host.expect(&format!("meshstore exec web -- {curl} web:8080"), "200").await;

@@ -219,3 +219,51 @@ async fn a_program_gets_no_probe_and_its_connections_outlast_the_drain_timeout()
     assert!(host.process("client").wait().success());
     assert_eq!(host.log("client"), "b'goodbye'\n");
 }
+
+/// As gunicorn does on SIGUSR2, forks a successor and exits. That takes longer to stop than leftover processes may. Its
+/// background job ignores SIGQUIT.
+const SUCCESSOR: &str = "import os, signal, socket, sys, time
+def stop(*_):
+    time.sleep(6)
+    sys.exit('stopped gracefully')
+signal.signal(signal.SIGQUIT, stop)
+listener = socket.create_server(('', 8000))
+os.system('sleep 1000 &')
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR2])
+print('started', flush=True)
+signal.sigwait([signal.SIGUSR2])
+if os.fork():
+    sys.exit()
+time.sleep(4)
+print('replaced', flush=True)
+signal.pause()
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_successor_of_a_program_gets_the_stop_signal_and_its_time() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.write("successor.py", SUCCESSOR);
+    host.start("server", "meshstore server");
+    for received in [Signal::TERM, Signal::QUIT] {
+        host.serve("web", "--port 8000 --stop-signal SIGQUIT -- python3 successor.py").await;
+        host.printed("web", "started").await;
+        signal(host.pid("web"), Signal::USR2);
+        host.printed("web", "replaced").await;
+        signal(host.pid("web"), received);
+        assert!(host.process("web").wait().success());
+        assert!(host.log("web").contains("stopped gracefully"), "{}", host.log("web"));
+        host.expect("meshstore mesh get workloadentries | grep -c web- || true", "0").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_helper_daemon_does_not_count_as_a_server_that_has_exited() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    let serve = "python3 -m http.server 8000 & until test -e stop; do sleep 0.1; done; kill $!; wait";
+    host.serve("broker", &format!("--port 8000 -- sh -c 'setsid --fork sleep 1000; {serve}'")).await;
+    // The control plane may list the workload before its sidecar knows that.
+    host.expect("meshstore run --service shop -- curl --silent --output /dev/null broker:8000 && echo up", "up").await;
+    host.write("stop", "");
+    assert!(host.process("broker").wait().success());
+}

@@ -9,7 +9,7 @@ const CASES: &str = "addresses server_resets client_resets client_closes half_cl
                      half_closed_request upgrade latin1 options paths not_modified expect_continue early_response \
                      half_closed_slow_requests absolute_form bare_lf single_threaded_server post_after_a_pause \
                      half_close_during_response upgrade_required bound_source post_without_length invalid_hosts \
-                     server_closes padded_chunk_size";
+                     server_closes padded_chunk_size no_response";
 
 /// Nothing serves the last port.
 const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, spec: {selector: {app: peer},
@@ -66,6 +66,9 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     for host in ["peer", "one.peer", "10.0.0.1"] {
         assert_eq!(second.run(&in_mesh(call(host, ""))).await.unwrap(), direct, "to {host}");
     }
+    // An HTTP/2 connection has other streams, so it stays open.
+    let by_http2 = second.run(&in_mesh("curl -si --http2-prior-knowledge peer:7002/crash".to_owned())).await.unwrap();
+    assert!(by_http2.starts_with("HTTP/2 503") && !by_http2.contains("x-meshstore"), "{by_http2}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

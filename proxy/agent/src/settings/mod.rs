@@ -345,7 +345,7 @@ impl Config {
     }
 
     /// The ports that must be open for the workload to pass its health check.
-    pub(crate) fn checked_ports(&self) -> Vec<u16> {
+    pub fn checked_ports(&self) -> Vec<u16> {
         match &self.health {
             HealthCheck::None => Vec::new(),
             HealthCheck::Tcp { port: None } | HealthCheck::Listening { .. } => self.static_ports().collect(),

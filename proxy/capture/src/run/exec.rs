@@ -58,7 +58,7 @@ pub struct RunningInstances {
     pub own: Vec<RunningInstance>,
     /// The UIDs of the users who run others.
     pub other_users: BTreeSet<u32>,
-    /// Whether one that may be this user's does not respond, for example because it is suspended.
+    /// Whether one of this user does not respond, for example because it is suspended.
     pub is_incomplete: bool,
 }
 
@@ -86,12 +86,8 @@ impl RunningInstances {
     pub async fn list() -> anyhow::Result<Self> {
         let mut all = Self::default();
         for address in abstract_socket::addresses(NAME_PREFIX)? {
-            // `WouldBlock` means that its accept queue is full.
-            if let Err(error) =
-                timeout(RESPONSE_TIMEOUT, all.add(&address)).await.unwrap_or_else(|elapsed| Err(elapsed.into()))
-            {
-                all.is_incomplete |= matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock);
-            }
+            // Only this user's sockets are read, so another user cannot cause a timeout.
+            all.is_incomplete |= timeout(RESPONSE_TIMEOUT, all.add(&address)).await.is_err();
         }
         all.own.sort_by(|left, right| left.name.cmp(&right.name));
         Ok(all)
@@ -118,9 +114,10 @@ impl RunningInstance {
     /// It returns only if it has failed: the user is unknown, or the instance has stopped.
     pub fn exec(&self, user: Option<&str>, command: &[OsString]) -> anyhow::Result<Infallible> {
         if let Some(holder) = &self.context.holder {
-            // In another PID namespace, that PID is another process.
-            let is_holder = netns_of(&holder.pid.to_string()).is_ok_and(|netns| netns == holder.netns);
-            ensure!(is_holder, "{} has stopped, or runs in another PID namespace", self.name.name);
+            let netns = netns_of(&holder.pid.to_string());
+            let netns = netns
+                .with_context(|| format!("{} has stopped, or this process lacks its capabilities", self.name.name))?;
+            ensure!(netns == holder.netns, "{} runs in another PID namespace: run this command there", self.name.name);
             ensure!(
                 user.is_none() || !holder.has_user_namespace,
                 "--user: {} runs in a user namespace, which has only its own user",

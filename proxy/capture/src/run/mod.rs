@@ -31,11 +31,10 @@ mod sidecar;
 mod signals;
 mod user;
 
-use std::{ffi::OsString, process::ExitStatus, sync::Arc, time::Duration};
+use std::{ffi::OsString, net::SocketAddr, path::Path, process::ExitStatus, sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow};
-use proxy::{Config, Program};
-use rustix::process::Signal;
+use proxy::{Config, Program, listening_sockets};
 use tasks::systemd::{self, NotifyState};
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -46,9 +45,15 @@ pub use self::{
     network::{NetworkNamespace, NetworkSettings, check_support},
     program::SOCKET_ACTIVATION_WARNING,
     sidecar::run_proxy_only,
+    signals::StopSignal,
     user::ProgramUser,
 };
-use self::{processes::ProgramProcess, program::ProgramContext, sidecar::Sidecar, signals::Signals};
+use self::{
+    processes::{DaemonPolicy, ProgramProcess},
+    program::ProgramContext,
+    sidecar::Sidecar,
+    signals::Signals,
+};
 use crate::hot_restart::HotRestarter;
 
 /// Grace period for deregistering the workload, when a signal aborts the drain.
@@ -69,6 +74,8 @@ pub struct ProgramSpec<'a> {
     pub start_timeout: Option<Duration>,
     /// Whether a daemon that it forks counts as the program, although it has no port.
     pub waits_for_daemon: bool,
+    /// What it gets when its callers have been drained.
+    pub stop_signal: StopSignal,
 }
 
 /// Runs the program with its proxy, until the program exits. With a `network`, the program runs in that namespace, and the proxy uses
@@ -86,6 +93,7 @@ pub async fn run(
     let program = config.program.get_or_insert_default().clone();
     let sockets = sockets.map(Arc::new);
     let is_server = !config.inbound.is_empty();
+    let checked_ports = config.checked_ports();
     let ready = config.ready.clone();
     let tasks = config.supervisor.group(CancellationToken::new());
     if let Some(network) = &network {
@@ -115,7 +123,7 @@ pub async fn run(
             program.exited.cancel();
             Err(early_exit((&mut proxy).await))
         }
-        () = signals.terminated() => Ok(None),
+        () = signals.terminated(launch.stop_signal) => Ok(None),
     };
     let status = match child {
         Ok(Some(child)) => {
@@ -128,7 +136,18 @@ pub async fn run(
             let has_ports = is_server || sockets.as_deref().is_some_and(NamespaceSockets::has_udp_ports);
             let netns = network.as_ref().map(NetworkNamespace::identity);
             let holder = network.as_ref().and_then(NetworkNamespace::holder_pid);
-            let process = ProgramProcess::new(child, netns, holder, has_ports || launch.waits_for_daemon);
+            let daemons = match &sockets {
+                _ if launch.waits_for_daemon => DaemonPolicy::Await,
+                Some(sockets) if has_ports => {
+                    let registered = program.registered.clone();
+                    let proc_net = sockets.proc_net();
+                    DaemonPolicy::AwaitUnless(Box::new(move || {
+                        is_server && registered.is_cancelled() && are_closed(&checked_ports, &proc_net)
+                    }))
+                }
+                _ => DaemonPolicy::Ignore,
+            };
+            let process = ProgramProcess::new(child, netns, holder, daemons, launch.stop_signal);
             supervise(process, &mut signals, &mut proxy, network.as_mut(), (&program, &stop)).await.map(Some)
         }
         Ok(None) => Ok(None),
@@ -140,7 +159,7 @@ pub async fn run(
         // The program has exited, so a later failure of its proxy no longer matters.
         tokio::select! {
             _exited = &mut proxy => {}
-            () = signals.terminated() => {
+            () = signals.terminated(launch.stop_signal) => {
                 // It may be the signal that has terminated the program: a terminal sends it to both.
                 let _exited = timeout(ABORT_DELAY, &mut proxy).await;
                 proxy.abort();
@@ -154,6 +173,12 @@ pub async fn run(
     status
 }
 
+/// Whether there are `ports`, and none of them has a listening socket.
+fn are_closed(ports: &[u16], proc_net: &Path) -> bool {
+    let has_none = |sockets: Vec<SocketAddr>| sockets.iter().all(|socket| !ports.contains(&socket.port()));
+    !ports.is_empty() && listening_sockets::read(proc_net).is_ok_and(has_none)
+}
+
 fn not_ready(limit: Duration) -> anyhow::Error {
     anyhow!(
         "the program was not started, because its sidecar has no certificate or no configuration after {limit:?}: check \
@@ -161,7 +186,7 @@ fn not_ready(limit: Duration) -> anyhow::Error {
     )
 }
 
-/// Waits for the program to exit. After the first SIGTERM, the workload is deregistered before the program is stopped.
+/// Waits for the program to exit. After the first SIGTERM or stop signal, the workload is deregistered before the program is stopped.
 async fn supervise(
     mut process: ProgramProcess,
     signals: &mut Signals,
@@ -183,7 +208,7 @@ async fn supervise(
                 systemd::notify(NotifyState::Ready);
             }
             signal = signals.next() => match signal {
-                Signal::TERM if !stop.is_cancelled() => {
+                signal if process.stop_signal.starts_shutdown(signal) && !stop.is_cancelled() => {
                     systemd::notify(NotifyState::Stopping);
                     stop.cancel();
                 }

@@ -108,7 +108,7 @@ impl NamespaceSockets {
         HealthCheck::Listening { proc_net: self.proc_net() }
     }
 
-    fn proc_net(&self) -> PathBuf {
+    pub(super) fn proc_net(&self) -> PathBuf {
         format!("/proc/{}/net", self.layout.holder_pid).into()
     }
 

@@ -12,7 +12,7 @@ use std::{
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::{process::Child, time::sleep};
 
-use super::signals::is_from_terminal;
+use super::signals::{StopSignal, is_from_terminal};
 
 /// In the environment of a command of `meshstore exec` and of its descendants, which do not count as the program.
 pub(super) const EXEC_VARIABLE: &str = "MESHSTORE_EXEC";
@@ -64,6 +64,15 @@ fn members(netns: &Path) -> Vec<Pid> {
         .collect()
 }
 
+/// Whether the daemons that a program leaves count as the program.
+pub(super) enum DaemonPolicy {
+    Ignore,
+    Await,
+    /// Unless the function still holds after the grace period: the program has served in the foreground, and its ports are closed.
+    /// Its daemons are then helpers, such as Erlang's `epmd`.
+    AwaitUnless(Box<dyn Fn() -> bool + Send + Sync>),
+}
+
 /// The program: the process that was started, and after that has exited, the rest of its session and the daemon that it has forked.
 pub(super) struct ProgramProcess {
     child: Child,
@@ -71,9 +80,12 @@ pub(super) struct ProgramProcess {
     netns: Option<PathBuf>,
     /// The namespace holder, which is in the same namespace and session.
     holder: Option<Pid>,
-    /// Whether a daemon counts as the program.
-    waits_for_daemon: bool,
+    daemons: DaemonPolicy,
+    pub(super) stop_signal: StopSignal,
     awaited: Vec<Pid>,
+    /// The orphans that handle the stop signal, and have got it in the program's place.
+    stopping: Vec<Pid>,
+    exited_at: Option<Instant>,
     /// The deadline of the wait for the session.
     deadline: Option<Instant>,
     has_warned: bool,
@@ -81,23 +93,55 @@ pub(super) struct ProgramProcess {
 
 impl ProgramProcess {
     /// `netns`: where to look for the program's orphans.
-    pub(super) fn new(child: Child, netns: Option<PathBuf>, holder: Option<Pid>, waits_for_daemon: bool) -> Self {
-        Self { child, netns, holder, waits_for_daemon, awaited: Vec::new(), deadline: None, has_warned: false }
+    pub(super) fn new(
+        child: Child,
+        netns: Option<PathBuf>,
+        holder: Option<Pid>,
+        daemons: DaemonPolicy,
+        stop_signal: StopSignal,
+    ) -> Self {
+        Self {
+            child,
+            netns,
+            holder,
+            daemons,
+            stop_signal,
+            awaited: Vec::new(),
+            stopping: Vec::new(),
+            exited_at: None,
+            deadline: None,
+            has_warned: false,
+        }
     }
 
     /// Waits until the program has exited. The status is that of the process that was started. Cancel-safe.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
         let Some(netns) = &self.netns else { return Ok(status) };
-        let grace_end = Instant::now() + GRACE_PERIOD;
+        let grace_end = *self.exited_at.get_or_insert_with(Instant::now) + GRACE_PERIOD;
         if !status.success() {
             self.deadline = self.deadline.or(Some(grace_end));
         }
         let holder = self.holder;
-        let awaits_daemons = self.waits_for_daemon && status.success();
+        if let DaemonPolicy::AwaitUnless(has_served) = &self.daemons {
+            // A successor may be about to open the ports again.
+            while status.success() && Instant::now() < grace_end && !orphans(netns, holder).is_empty() && has_served() {
+                sleep(ORPHAN_INTERVAL).await;
+            }
+            self.daemons =
+                if Instant::now() >= grace_end && has_served() { DaemonPolicy::Ignore } else { DaemonPolicy::Await };
+        }
+        let awaits_daemons = matches!(self.daemons, DaemonPolicy::Await) && status.success();
         loop {
             let awaits_session = self.deadline.is_none_or(|deadline| Instant::now() < deadline);
-            let is_awaited = |process: &Pid| if is_detached(*process) { awaits_daemons } else { awaits_session };
+            // A successor in the session, such as gunicorn's new master after SIGUSR2, may take as long as the program to stop.
+            let is_awaited = |process: &Pid| {
+                if is_detached(*process) || (awaits_daemons && self.stopping.contains(process)) {
+                    awaits_daemons
+                } else {
+                    awaits_session
+                }
+            };
             self.awaited.retain(|process| is_in(*process, netns) && is_awaited(process));
             if self.awaited.is_empty() {
                 let left = orphans(netns, holder);
@@ -121,21 +165,31 @@ impl ProgramProcess {
         }
     }
 
-    /// Sends a signal to the program, or to its orphans. Skips those that have received it from the terminal.
+    /// Forwards a signal to the program, or to its orphans. Skips those that have received it from the terminal.
     pub(super) fn signal(&self, signal: Signal) {
-        let child = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        let left = self.netns.iter().filter(|_| child.is_none()).flat_map(|netns| orphans(netns, self.holder));
-        let (daemons, session): (Vec<_>, Vec<_>) = left.partition(|process| is_detached(*process));
-        let attached = child.into_iter().chain(without_children(&session)).filter(|_| !is_from_terminal(signal));
-        for process in attached.chain(without_children(&daemons)) {
+        for process in self.recipients(!is_from_terminal(signal)) {
             // An error means that it has just exited.
             let _exited = kill_process(process, signal);
         }
     }
 
-    /// Sends SIGTERM. The orphans of a foreground program then do not count as the program.
+    fn recipients(&self, includes_session: bool) -> Vec<Pid> {
+        let child = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        let left = self.netns.iter().filter(|_| child.is_none()).flat_map(|netns| orphans(netns, self.holder));
+        let (daemons, session): (Vec<_>, Vec<_>) = left.partition(|process| is_detached(*process));
+        let attached = child.into_iter().chain(without_children(&session)).filter(|_| includes_session);
+        attached.chain(without_children(&daemons)).collect()
+    }
+
+    /// Sends the stop signal, or SIGTERM to a process that does not handle that. The orphans of a foreground program then do not count as the program.
     pub(super) fn terminate(&mut self) {
-        self.signal(Signal::TERM);
+        let signal = self.stop_signal.into();
+        for process in self.recipients(true) {
+            // A blocked signal is read by `sigwait` or `signalfd`.
+            let is_handled = ["SigCgt:", "SigBlk:"].iter().any(|mask| has_signal(process, mask, signal));
+            self.stopping.extend(is_handled.then_some(process));
+            let _exited = kill_process(process, if is_handled { signal } else { Signal::TERM });
+        }
         self.deadline = self.deadline.or(Some(Instant::now() + GRACE_PERIOD));
         if self.child.id().is_some() {
             self.netns = None;
@@ -176,8 +230,14 @@ fn parent_of(process: Pid) -> Option<Pid> {
     Pid::from_raw(status_field(process, "PPid:")?.parse().ok()?)
 }
 
+/// Whether a signal is in one of the masks of `/proc/PID/status`.
+pub(super) fn has_signal(process: Pid, mask: &str, signal: Signal) -> bool {
+    let mask = status_field(process, mask).and_then(|mask| u64::from_str_radix(&mask, 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
+}
+
 /// The first value of a field of `/proc/PID/status`. It also has sessions and groups whose leader is in another PID namespace, whose ID is 0 here.
-pub(super) fn status_field(process: Pid, name: &str) -> Option<String> {
+fn status_field(process: Pid, name: &str) -> Option<String> {
     let status = fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero())).ok()?;
     Some(status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.to_owned())
 }

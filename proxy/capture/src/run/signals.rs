@@ -9,7 +9,7 @@ use rustix::{
 use rustix_libc_wrappers::process::SignalExt;
 use tokio::signal::unix::{Signal as Source, SignalKind, signal};
 
-use super::processes::status_field;
+use super::processes::has_signal;
 
 /// The signals that a supervisor or an operator sends. SIGSEGV, SIGBUS, SIGILL, SIGFPE, SIGCHLD, SIGPIPE and job control
 /// concern only this process.
@@ -36,6 +36,47 @@ const FORWARDED: [Signal; 20] = [
     Signal::STKFLT,
 ];
 
+/// The signal by which a program is stopped gracefully, as Docker's `STOPSIGNAL`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[value(rename_all = "UPPER")]
+#[expect(clippy::doc_markdown, reason = "the comments are help texts")]
+pub enum StopSignal {
+    /// For most programs
+    #[value(alias = "SIGTERM")]
+    Term,
+    /// For nginx and PHP-FPM
+    #[value(alias = "SIGQUIT")]
+    Quit,
+    /// For PostgreSQL
+    #[value(alias = "SIGINT")]
+    Int,
+    /// For HAProxy
+    #[value(alias = "SIGUSR1")]
+    Usr1,
+    /// For Apache httpd
+    #[value(alias = "SIGWINCH")]
+    Winch,
+}
+
+impl StopSignal {
+    /// Whether a received signal starts the graceful shutdown. A terminal sends SIGWINCH whenever it is resized.
+    pub(super) fn starts_shutdown(self, received: Signal) -> bool {
+        received == Signal::TERM || (received == self.into() && !(self == Self::Winch && is_from_terminal(received)))
+    }
+}
+
+impl From<StopSignal> for Signal {
+    fn from(signal: StopSignal) -> Self {
+        match signal {
+            StopSignal::Term => Self::TERM,
+            StopSignal::Quit => Self::QUIT,
+            StopSignal::Int => Self::INT,
+            StopSignal::Usr1 => Self::USR1,
+            StopSignal::Winch => Self::WINCH,
+        }
+    }
+}
+
 /// The real-time signals that the C library leaves to programs. systemd in a container stops on `SIGRTMIN+3`.
 fn real_time() -> impl Iterator<Item = Signal> {
     (0..).map_while(Signal::rt)
@@ -47,8 +88,7 @@ pub(super) struct Signals(Vec<(Signal, Source)>);
 impl Signals {
     /// An ignored SIGHUP, as under `nohup`, stays so until [`Self::handle_remaining`], so that the program inherits that.
     pub(super) fn install() -> io::Result<Self> {
-        let ignored = status_field(getpid(), "SigIgn:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
-        let ignores_hangup = ignored.is_some_and(|mask| mask & (1 << (Signal::HUP.as_raw() - 1)) != 0);
+        let ignores_hangup = has_signal(getpid(), "SigIgn:", Signal::HUP);
         let handled = FORWARDED.into_iter().filter(|signal| *signal != Signal::HUP || !ignores_hangup);
         handled.chain(real_time()).map(install_handler).collect::<io::Result<_>>().map(Self)
     }
@@ -60,8 +100,13 @@ impl Signals {
     }
 
     /// Waits for a termination signal, while there is no child process.
-    pub(super) async fn terminated(&mut self) {
-        while !matches!(self.next().await, Signal::TERM | Signal::INT | Signal::HUP | Signal::ABORT) {}
+    pub(super) async fn terminated(&mut self, stop: StopSignal) {
+        loop {
+            let signal = self.next().await;
+            if stop.starts_shutdown(signal) || matches!(signal, Signal::INT | Signal::HUP | Signal::ABORT) {
+                return;
+            }
+        }
     }
 
     /// The next signal for the program.

@@ -96,6 +96,8 @@ def serve_http(connection):
             return connection.sendall(b"two\n")
         if b"/websocket-only" in request[0]:
             return connection.sendall(b"HTTP/1.1 426 No\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 0\r\n\r\n")
+        if b"/crash" in request[0]:
+            return
         if b"/last" in request[0]:
             return connection.sendall(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 3\r\n\r\nbye")
         if b"/padded" in request[0]:
@@ -223,6 +225,9 @@ class Cases:
     def server_closes(host):
         data, end = read_to_eof(request(host, b"/last"))
         return re.findall(rb"connection: .*", data.lower()), end
+
+    def no_response(host):
+        return read_to_eof(request(host, b"/crash"))
 
     def padded_chunk_size(host):
         client = http.client.HTTPConnection(host, HTTP, timeout=30)
