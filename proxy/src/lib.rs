@@ -46,7 +46,6 @@ mod resolve;
 mod run;
 mod saved_usage;
 mod snapshot;
-mod sock_diag;
 mod tcp;
 mod telemetry;
 mod upstream;

@@ -26,6 +26,7 @@ mod register;
 mod roots;
 mod servers;
 mod settings;
+pub mod sock_diag;
 mod state_dir;
 mod workload_api;
 

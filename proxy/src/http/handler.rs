@@ -98,7 +98,8 @@ pub(super) async fn handle(
     let grpc_timeout = grpc.then(|| xds::grpc::timeout::parse(request.headers())).flatten();
     let gets_body = ![Method::HEAD, Method::CONNECT].contains(request.method());
     let coding = connection.config.filters.accepted_coding(request.headers()).filter(|_| gets_body);
-    let version = request.version();
+    // A client resends a request whose reused connection closes, and an HTTP/2 connection has other streams.
+    let may_close = request.method().is_idempotent() && request.version() != Version::HTTP_2;
     let outcome = match receive(&connection, request, interim, &mut report) {
         // The deadline is the client's choice, so it does not count for outlier detection.
         Ok(received) => {
@@ -110,7 +111,7 @@ pub(super) async fn handle(
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc, &mut report));
     filters::mutate_response(&connection, &mut response, &mut report);
     if response.status() == StatusCode::SERVICE_UNAVAILABLE && response.extensions().get::<NoResponse>().is_some() {
-        if connection.downstream.destination.is_some() && version != Version::HTTP_2 {
+        if may_close && connection.downstream.destination.is_some() {
             // Without a body, the request is reported as complete, although nothing is sent.
             return finish_response(response.map(|_| ResponseBody::full(bytes::Bytes::new())), report);
         }

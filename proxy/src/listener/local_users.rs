@@ -4,9 +4,7 @@
 
 use std::{io, net::SocketAddr};
 
-use agent::{Config, OutboundUser};
-
-use crate::sock_diag;
+use agent::{Config, OutboundUser, sock_diag};
 
 /// Why a local client is not accepted.
 #[derive(Debug, thiserror::Error)]

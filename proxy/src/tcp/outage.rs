@@ -8,6 +8,7 @@
 
 use std::{convert::Infallible, io, time::Duration};
 
+use agent::sock_diag;
 use net::{ByteStream, Io};
 use parking_lot::Mutex;
 use socket2::{SockFilter, Socket};
@@ -15,7 +16,6 @@ use tokio::time::sleep;
 use xds::{Direction, Transport};
 
 use crate::{
-    sock_diag,
     telemetry::ByteCounters,
     upstream::{Endpoint, RELAY_KEEPALIVE, keep_alive},
     worker::ProxyShared,

@@ -72,6 +72,7 @@ pub(crate) async fn send(
         Protocol::Downstream if request.version() == Version::HTTP_2 => HttpVersion::H2,
         Protocol::Downstream | Protocol::Http1 => HttpVersion::H1,
     };
+    let mut is_resend = false;
     loop {
         let checkout = match pinned.and_then(|pinned| pinned.take(endpoint)) {
             Some(connection) => Ok(Checkout::H1(connection)),
@@ -87,6 +88,10 @@ pub(crate) async fn send(
         };
         // Such a request could not be sent again, and a new connection to the workload is cheap.
         if matches!(&held, Checkout::H1(connection) if !request.method().is_idempotent() && connection.is_stale()) {
+            continue;
+        }
+        // The request itself may have crashed the server. On the next pooled connection, it could crash the next worker.
+        if is_resend && matches!(held, Checkout::H1(_)) && held.is_reused() {
             continue;
         }
         if let Checkout::H1(connection) = &mut held
@@ -121,7 +126,10 @@ pub(crate) async fn send(
                 let body = switched.map_or(body, |socket| UpstreamBody::Tunnel(Box::new(socket)));
                 return Ok(UpstreamResponse { response: Response::from_parts(parts, body), pooled, labels, address });
             }
-            Err(SendFailure::Unsent(unsent)) if reused => request = unsent,
+            Err(SendFailure::Unsent(unsent)) if reused => {
+                request = unsent;
+                is_resend = true;
+            }
             Err(failure) => return Err(failure),
         }
     }

@@ -267,3 +267,23 @@ async fn a_helper_daemon_does_not_count_as_a_server_that_has_exited() {
     host.write("stop", "");
     assert!(host.process("broker").wait().success());
 }
+
+/// As nginx during an upgrade of its binary, a daemon with a successor that is its child.
+const TWO_MASTERS: &str = "import os, signal, socket, sys
+if os.fork():
+    sys.exit()
+os.setsid()
+os.fork()
+listener = socket.create_server(('', 8000), reuse_port=True)
+signal.pause()
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_child_of_a_daemon_is_stopped_after_it() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.write("masters.py", TWO_MASTERS);
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8000 -- python3 masters.py").await;
+    host.terminate("web").await;
+    host.assert_alone().await;
+}

@@ -66,6 +66,9 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     for host in ["peer", "one.peer", "10.0.0.1"] {
         assert_eq!(second.run(&in_mesh(call(host, ""))).await.unwrap(), direct, "to {host}");
     }
+    // A client would resend it if its connection were closed.
+    let post = second.run(&in_mesh("curl -si -X POST peer:7002/crash".to_owned())).await.unwrap();
+    assert!(post.starts_with("HTTP/1.1 503"), "{post}");
     // An HTTP/2 connection has other streams, so it stays open.
     let by_http2 = second.run(&in_mesh("curl -si --http2-prior-knowledge peer:7002/crash".to_owned())).await.unwrap();
     assert!(by_http2.starts_with("HTTP/2 503") && !by_http2.contains("x-meshstore"), "{by_http2}");
@@ -217,6 +220,34 @@ async fn a_program_opens_the_ports_of_a_range_at_run_time() {
         host.expect(&format!("{run} python3 passive.py call"), "file").await;
     }
     host.expect(&format!("{run} curl --silent ftp:7103; echo $?"), "7").await;
+}
+
+/// Responds when 16 requests are in flight, so that they fill the sidecars' pools. Closes the connection of `/crash`.
+const CRASHING: &str = "import http.server, threading
+barrier = threading.Barrier(16)
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = 'HTTP/1.1'
+    def do_GET(self):
+        if self.path == '/crash':
+            self.close_connection = True
+            return print('crashed', flush=True)
+        barrier.wait()
+        self.send_response(204)
+        self.end_headers()
+http.server.ThreadingHTTPServer.request_queue_size = 16
+http.server.ThreadingHTTPServer(('', 8080), Handler).serve_forever()
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_that_crashes_its_server_is_resent_at_most_once() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.write("crashing.py", CRASHING);
+    host.serve("web", "--port 8080 -- python3 crashing.py").await;
+    let calls = "for i in $(seq 16); do curl -s web:8080 & done; wait; curl -s web:8080/crash; echo $?";
+    let status = host.run(&format!("meshstore run --service shop -- sh -c '{calls}'")).await.unwrap();
+    assert_eq!(status, "52\n", "an empty reply");
+    assert!(matches!(host.log("web").matches("crashed").count(), 1 | 2), "{}", host.log("web"));
 }
 
 /// A server that greets each client, and a client whose second connection has a timeout.

@@ -1,6 +1,7 @@
 //! The processes in a program's network namespace.
 
 use std::{
+    collections::{HashMap, hash_map::Entry},
     fs, io,
     iter::successors,
     path::{Path, PathBuf},
@@ -83,8 +84,9 @@ pub(super) struct ProgramProcess {
     daemons: DaemonPolicy,
     pub(super) stop_signal: StopSignal,
     awaited: Vec<Pid>,
-    /// The orphans that handle the stop signal, and have got it in the program's place.
-    stopping: Vec<Pid>,
+    is_terminating: bool,
+    /// The processes that were signalled to stop, and whether each handles the stop signal.
+    signalled: HashMap<Pid, bool>,
     exited_at: Option<Instant>,
     /// The deadline of the wait for the session.
     deadline: Option<Instant>,
@@ -107,7 +109,8 @@ impl ProgramProcess {
             daemons,
             stop_signal,
             awaited: Vec::new(),
-            stopping: Vec::new(),
+            is_terminating: false,
+            signalled: HashMap::new(),
             exited_at: None,
             deadline: None,
             has_warned: false,
@@ -117,7 +120,7 @@ impl ProgramProcess {
     /// Waits until the program has exited. The status is that of the process that was started. Cancel-safe.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
-        let Some(netns) = &self.netns else { return Ok(status) };
+        let Some(netns) = &self.netns.clone() else { return Ok(status) };
         let grace_end = *self.exited_at.get_or_insert_with(Instant::now) + GRACE_PERIOD;
         if !status.success() {
             self.deadline = self.deadline.or(Some(grace_end));
@@ -133,10 +136,14 @@ impl ProgramProcess {
         }
         let awaits_daemons = matches!(self.daemons, DaemonPolicy::Await) && status.success();
         loop {
+            if self.is_terminating && awaits_daemons {
+                // A successor that is a child of the old daemon, as nginx's new master is, gets the signal when that has exited.
+                self.stop(self.recipients(false));
+            }
             let awaits_session = self.deadline.is_none_or(|deadline| Instant::now() < deadline);
             // A successor in the session, such as gunicorn's new master after SIGUSR2, may take as long as the program to stop.
             let is_awaited = |process: &Pid| {
-                if is_detached(*process) || (awaits_daemons && self.stopping.contains(process)) {
+                if is_detached(*process) || (awaits_daemons && self.signalled.get(process) == Some(&true)) {
                     awaits_daemons
                 } else {
                     awaits_session
@@ -151,6 +158,9 @@ impl ProgramProcess {
                         tracing::warn!(
                             "the program has exited, so its daemon is terminated: --wait-for-daemon keeps it running"
                         );
+                    }
+                    if members(netns).into_iter().any(|process| is_from_exec(process, netns)) {
+                        tracing::warn!("the program has exited, so the processes of 'meshstore exec' are terminated");
                     }
                     return Ok(status);
                 }
@@ -181,15 +191,21 @@ impl ProgramProcess {
         attached.chain(without_children(&daemons)).collect()
     }
 
-    /// Sends the stop signal, or SIGTERM to a process that does not handle that. The orphans of a foreground program then do not count as the program.
-    pub(super) fn terminate(&mut self) {
+    /// Sends each process the stop signal, once. One that does not handle that gets SIGTERM.
+    fn stop(&mut self, processes: Vec<Pid>) {
         let signal = self.stop_signal.into();
-        for process in self.recipients(true) {
+        for process in processes {
+            let Entry::Vacant(entry) = self.signalled.entry(process) else { continue };
             // A blocked signal is read by `sigwait` or `signalfd`.
-            let is_handled = ["SigCgt:", "SigBlk:"].iter().any(|mask| has_signal(process, mask, signal));
-            self.stopping.extend(is_handled.then_some(process));
+            let is_handled = *entry.insert(["SigCgt:", "SigBlk:"].iter().any(|mask| has_signal(process, mask, signal)));
             let _exited = kill_process(process, if is_handled { signal } else { Signal::TERM });
         }
+    }
+
+    /// Stops the program. The orphans of a foreground program then do not count as the program.
+    pub(super) fn terminate(&mut self) {
+        self.is_terminating = true;
+        self.stop(self.recipients(true));
         self.deadline = self.deadline.or(Some(Instant::now() + GRACE_PERIOD));
         if self.child.id().is_some() {
             self.netns = None;

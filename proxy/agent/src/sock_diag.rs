@@ -26,16 +26,20 @@ const LOOPBACK_INTERFACE: u32 = 1;
 
 /// What the kernel knows of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LocalSocket {
-    pub(crate) uid: u32,
+pub struct LocalSocket {
+    /// Its owner.
+    pub uid: u32,
     /// As `/proc/PID/fd` shows it. 0 once its process has closed it.
-    pub(crate) inode: u32,
+    pub inode: u32,
     /// Consecutive probes or retransmissions that the peer has not acknowledged.
-    pub(crate) unacknowledged: u8,
+    pub unacknowledged: u8,
 }
 
 /// The socket that is connected from `local` to `peer`. `None` if it is closed. The kernel responds immediately.
-pub(crate) fn find(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<LocalSocket>> {
+///
+/// # Errors
+/// The kernel does not find it, or has no `tcp_diag`.
+pub fn find(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<LocalSocket>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let kernel = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(SOCK_DIAG))?;
     send(&kernel, &request(local, peer), SendFlags::empty())?;
