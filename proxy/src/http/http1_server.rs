@@ -396,6 +396,10 @@ impl Server {
                 let frame = if body.is_end_stream() { Poll::Ready(None) } else { Pin::new(&mut *body).poll_frame(cx) };
                 match frame {
                     Poll::Ready(frame) => {
+                        if matches!(frame, Some(Err(_))) {
+                            // Without the head, the client could not distinguish this from a request that was never processed.
+                            let _best_effort = self.outgoing.poll_write(&mut self.shared.0.lock().socket()?.io, cx);
+                        }
                         self.add(frame.transpose().map_err(io::Error::other)?, body.is_end_stream())?;
                         if self.ended {
                             body.finish();

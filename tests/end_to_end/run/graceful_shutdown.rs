@@ -268,13 +268,14 @@ async fn a_helper_daemon_does_not_count_as_a_server_that_has_exited() {
     assert!(host.process("broker").wait().success());
 }
 
-/// As nginx during an upgrade of its binary, a daemon with a successor that is its child.
+/// As nginx during an upgrade of its binary, a daemon with a successor that is its child. It also leaves a job on SIGTERM.
 const TWO_MASTERS: &str = "import os, signal, socket, sys
 if os.fork():
     sys.exit()
 os.setsid()
-os.fork()
-listener = socket.create_server(('', 8000), reuse_port=True)
+if os.fork():
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(os.system('(sleep 1; echo saved) &')))
+    listener = socket.create_server(('', 8000))
 signal.pause()
 ";
 
@@ -284,6 +285,7 @@ async fn the_child_of_a_daemon_is_stopped_after_it() {
     host.write("masters.py", TWO_MASTERS);
     host.start("server", "meshstore server");
     host.serve("web", "--port 8000 -- python3 masters.py").await;
-    host.terminate("web").await;
+    host.process("web").terminate();
     host.assert_alone().await;
+    assert!(host.log("web").contains("saved"), "{}", host.log("web"));
 }

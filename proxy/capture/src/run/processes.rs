@@ -84,7 +84,8 @@ pub(super) struct ProgramProcess {
     daemons: DaemonPolicy,
     pub(super) stop_signal: StopSignal,
     awaited: Vec<Pid>,
-    is_terminating: bool,
+    /// When the daemons that are left get the stop signal. `None` until the program is stopped.
+    next_stop: Option<Instant>,
     /// The processes that were signalled to stop, and whether each handles the stop signal.
     signalled: HashMap<Pid, bool>,
     exited_at: Option<Instant>,
@@ -109,7 +110,7 @@ impl ProgramProcess {
             daemons,
             stop_signal,
             awaited: Vec::new(),
-            is_terminating: false,
+            next_stop: None,
             signalled: HashMap::new(),
             exited_at: None,
             deadline: None,
@@ -136,8 +137,10 @@ impl ProgramProcess {
         }
         let awaits_daemons = matches!(self.daemons, DaemonPolicy::Await) && status.success();
         loop {
-            if self.is_terminating && awaits_daemons {
-                // A successor that is a child of the old daemon, as nginx's new master is, gets the signal when that has exited.
+            // What a stopped daemon leaves may be cleaning up. Or it is a successor, such as nginx's new master, and needs the signal.
+            if self.signalled.keys().any(|process| is_in(*process, netns)) {
+                self.next_stop = Some(Instant::now() + STOP_DEADLINE);
+            } else if awaits_daemons && self.next_stop.is_some_and(|due| Instant::now() >= due) {
                 self.stop(self.recipients(false));
             }
             let awaits_session = self.deadline.is_none_or(|deadline| Instant::now() < deadline);
@@ -204,7 +207,7 @@ impl ProgramProcess {
 
     /// Stops the program. The orphans of a foreground program then do not count as the program.
     pub(super) fn terminate(&mut self) {
-        self.is_terminating = true;
+        self.next_stop = Some(Instant::now() + STOP_DEADLINE);
         self.stop(self.recipients(true));
         self.deadline = self.deadline.or(Some(Instant::now() + GRACE_PERIOD));
         if self.child.id().is_some() {

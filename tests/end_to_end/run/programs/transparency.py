@@ -98,6 +98,8 @@ def serve_http(connection):
             return connection.sendall(b"HTTP/1.1 426 No\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 0\r\n\r\n")
         if b"/crash" in request[0]:
             return
+        if b"/head-only" in request[0]:
+            return connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n")
         if b"/last" in request[0]:
             return connection.sendall(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 3\r\n\r\nbye")
         if b"/padded" in request[0]:
@@ -228,6 +230,9 @@ class Cases:
 
     def no_response(host):
         return read_to_eof(request(host, b"/crash"))
+
+    def missing_body(host):
+        return {head(request(host, b"/head-only"))[0] for _ in range(50)}
 
     def padded_chunk_size(host):
         client = http.client.HTTPConnection(host, HTTP, timeout=30)
