@@ -138,7 +138,9 @@ impl ProgramProcess {
         let awaits_daemons = matches!(self.daemons, DaemonPolicy::Await) && status.success();
         loop {
             // What a stopped daemon leaves may be cleaning up. Or it is a successor, such as nginx's new master, and needs the signal.
-            if self.signalled.keys().any(|process| is_in(*process, netns)) {
+            let is_stopping =
+                |(process, is_handled): (&Pid, &bool)| is_in(*process, netns) && (*is_handled || is_detached(*process));
+            if self.signalled.iter().any(is_stopping) {
                 self.next_stop = Some(Instant::now() + STOP_DEADLINE);
             } else if awaits_daemons && self.next_stop.is_some_and(|due| Instant::now() >= due) {
                 self.stop(self.recipients(false));
@@ -196,6 +198,7 @@ impl ProgramProcess {
 
     /// Sends each process the stop signal, once. One that does not handle that gets SIGTERM.
     fn stop(&mut self, processes: Vec<Pid>) {
+        self.next_stop = Some(Instant::now() + STOP_DEADLINE);
         let signal = self.stop_signal.into();
         for process in processes {
             let Entry::Vacant(entry) = self.signalled.entry(process) else { continue };
@@ -207,7 +210,6 @@ impl ProgramProcess {
 
     /// Stops the program. The orphans of a foreground program then do not count as the program.
     pub(super) fn terminate(&mut self) {
-        self.next_stop = Some(Instant::now() + STOP_DEADLINE);
         self.stop(self.recipients(true));
         self.deadline = self.deadline.or(Some(Instant::now() + GRACE_PERIOD));
         if self.child.id().is_some() {
