@@ -682,6 +682,42 @@ async fn a_burst_of_datagrams_arrives_completely() {
     host.expect(&format!("python3 count.py meshstore run --service shop -- python3 -c \"{burst}\""), "5000").await;
 }
 
+/// A client uses a socket for each exchange, more than the sidecar has flows. Then 50 of its sockets wait for a response together.
+const SHORT_LIVED_SOCKETS: &str = "import socket, subprocess, sys
+server = ('10.0.0.1', 7551)
+def open_socket(port):
+    udp = socket.socket(type=socket.SOCK_DGRAM)
+    udp.bind(('', port))
+    udp.settimeout(60)
+    return udp
+if sys.argv[1] == 'call':
+    for port in range(20000, 21500):
+        with open_socket(port) as udp:
+            for _ in range(3):
+                udp.sendto(b'a', server)
+                udp.recv(1)
+    waiting = [open_socket(0) for _ in range(50)]
+    [udp.sendto(b'b', server) for udp in waiting]
+    sys.exit(print(sum(len(udp.recv(1)) for udp in waiting)))
+udp = open_socket(server[1])
+client = subprocess.Popen(sys.argv[1:])
+for _ in range(4500):
+    udp.sendto(*udp.recvfrom(1))
+for request in [udp.recvfrom(1) for _ in range(50)]:
+    udp.sendto(*request)
+client.wait()
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_udp_flows_of_closed_sockets_do_not_evict_new_ones() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.write("sockets.py", SHORT_LIVED_SOCKETS);
+    host.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
+    let call = "python3 sockets.py meshstore run --service shop -- python3 sockets.py call";
+    assert_eq!(host.run(call).await.unwrap(), "50\n");
+}
+
 /// Sends datagrams, and prints when the first gets a response and when none does any more.
 const DATAGRAMS: &str = "import socket, time
 udp = socket.socket(type=socket.SOCK_DGRAM)

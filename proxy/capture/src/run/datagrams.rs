@@ -8,6 +8,7 @@
 //! - A port that the policy no longer allows is closed within a second.
 
 use std::{
+    collections::HashMap,
     io::{self, IoSliceMut},
     net::{IpAddr, SocketAddr, UdpSocket as StdUdpSocket},
     os::fd::AsRawFd,
@@ -20,7 +21,6 @@ use nix::sys::socket::{
     sockopt::{Ipv4OrigDstAddr, Ipv4RecvErr, Ipv6OrigDstAddr, Ipv6RecvErr, RcvBufForce},
 };
 use proxy::{Egress, Unreachable};
-use quick_cache::unsync::Cache;
 use socket2::{Domain, Socket, Type};
 use tokio::{
     io::Interest,
@@ -33,7 +33,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{packets::PacketWriter, published::PublishedPort, rules::PROXY_PORT};
 
-/// Beyond this, a new flow evicts one that is rarely used.
+/// Beyond this, a new flow evicts the least recently used one. A scan-resistant cache would instead evict new flows, which still
+/// wait for their response, and keep those of closed sockets.
 const FLOWS_MAX: usize = 1_024;
 /// DNS queries that wait for their response. More are dropped.
 const QUERIES_MAX: usize = 1_024;
@@ -83,7 +84,7 @@ pub(super) async fn serve(
 ) -> io::Result<()> {
     let socket = UdpSocket::from_std(socket)?;
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-    let mut queues = Cache::<_, FlowQueue>::new(FLOWS_MAX);
+    let mut queues = HashMap::<_, FlowQueue>::new();
     let total = Arc::new(Semaphore::new(TOTAL_BYTES_MAX));
     let mut flows = JoinSet::new();
     let mut queries = JoinSet::new();
@@ -105,12 +106,19 @@ pub(super) async fn serve(
             }
             continue;
         }
-        if let Some(queue) = queues.get(&(client, server.ip())).filter(|queue| !queue.sender.is_closed()) {
+        if let Some(queue) = queues.get_mut(&(client, server.ip())).filter(|queue| !queue.sender.is_closed()) {
             queue.push(server.port(), datagram, &total);
             continue;
         }
+        if queues.len() >= FLOWS_MAX
+            && let Some((&evicted, _)) =
+                queues.iter().min_by_key(|(_, queue)| (!queue.sender.is_closed(), queue.last_sent))
+        {
+            queues.remove(&evicted);
+        }
         let (sender, datagrams) = mpsc::unbounded_channel();
-        let queue = FlowQueue { sender, budget: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) };
+        let mut queue =
+            FlowQueue { sender, last_sent: Instant::now(), budget: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) };
         queue.push(server.port(), datagram, &total);
         flows.spawn(flow().run(datagrams));
         queues.insert((client, server.ip()), queue);
@@ -121,16 +129,17 @@ pub(super) async fn serve(
 type QueuedDatagram = (u16, Vec<u8>, (OwnedSemaphorePermit, OwnedSemaphorePermit));
 
 /// The datagrams of one flow that wait to be sent.
-#[derive(Clone)]
 struct FlowQueue {
     sender: mpsc::UnboundedSender<QueuedDatagram>,
+    last_sent: Instant,
     /// One permit for each byte.
     budget: Arc<Semaphore>,
 }
 
 impl FlowQueue {
     /// Drops the datagram if the flow's budget or the `total` one is exhausted.
-    fn push(&self, port: u16, datagram: Vec<u8>, total: &Arc<Semaphore>) {
+    fn push(&mut self, port: u16, datagram: Vec<u8>, total: &Arc<Semaphore>) {
+        self.last_sent = Instant::now();
         let bytes = u32::try_from(datagram.len() + OVERHEAD_BYTES).unwrap_or(u32::MAX);
         let charge = |budget: &Arc<Semaphore>| budget.clone().try_acquire_many_owned(bytes).ok();
         if let Some(permits) = charge(&self.budget).zip(charge(total)) {
