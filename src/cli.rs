@@ -457,7 +457,10 @@ mod tests {
             }
         }
         let replace = parse("meshstore cluster replace b --server a:15012".split(' ')).unwrap();
-        assert_eq!(replace.flags.with_server_as_mesh_port().resolve(|_| None).await.unwrap().endpoints, ["a:2379"]);
+        assert_eq!(
+            replace.flags.with_server_as_control_plane_port().resolve(|_| None).await.unwrap().endpoints,
+            ["a:2379"]
+        );
     }
 
     #[test]

@@ -44,7 +44,7 @@ struct Args {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Attack {
-    /// Without a certificate: 80 connections with large requests that never complete, on the mesh port.
+    /// Without a certificate: 80 connections with large requests that never complete, on the control plane port.
     Unauthenticated,
     /// Incomplete requests on the client port: 16 connections with 64 requests each.
     Clients,

@@ -51,7 +51,7 @@ class Meshstore:
         return Deployment(sandbox, [web, client], port)
 
     def start_control_plane(self, sandbox: Sandbox) -> str:
-        """Returns the address of a new server's mesh port."""
+        """Returns the address of a new server's control plane port."""
         address = f"127.0.0.1:{free_port()}"
         store = f"http://127.0.0.1:{free_port()}"
         sandbox.run(self.binary, "cluster", "bootstrap")

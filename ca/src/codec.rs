@@ -1,4 +1,4 @@
-//! The binary encoding of the ledger's rows and commands: fixed fields and length-prefixed ones.
+//! The binary encoding of the CA log's rows and commands: fixed fields and length-prefixed ones.
 //!
 //! - Decoding never panics, and accepts only what encoding can produce.
 
@@ -146,7 +146,7 @@ impl<'a> Reader<'a> {
         String::from_utf8(self.bytes()?.into()).map_err(|_| self.error())
     }
 
-    /// Decodes the identity of a service account. The ledger has no others.
+    /// Decodes the identity of a service account. The CA log has no others.
     pub(crate) fn spiffe_id(&mut self) -> Result<SpiffeId, DecodeError> {
         let id = SpiffeId::parse(&self.text()?).ok();
         id.filter(|id| id.service_account().is_some()).ok_or(self.error())

@@ -12,12 +12,12 @@ use types::{SpiffeId, TrustDomain};
 use x509_parser::{certificate::TbsCertificate, prelude::FromDer};
 
 use crate::{
-    AdmitMember, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken, CreateToken,
-    DeleteToken, Issue, Labels, LeafIndex, Ledger, LedgerCommand, LedgerResponse, LedgerView, PrepareCa, Profile,
-    RevocationTarget, Revoke, RotationStep, Time, TokenId, csr, der,
+    AdmitMember, AdvanceRotation, AttestedWorkload, CaInit, CaLog, CaLogCommand, CaLogResponse, CaLogView, Caller,
+    CreateMemberToken, CreateToken, DeleteToken, Issue, Labels, LeafIndex, PrepareCa, Profile, RevocationTarget,
+    Revoke, RotationStep, Time, TokenId, csr, der,
 };
 
-/// When the ledger is created; its issuing certificate expires 30 days later.
+/// When the CA log is created; its issuing certificate expires 30 days later.
 const START: u64 = 1_800_000_000;
 const KEY: [u8; 20] = [7; 20];
 /// Seconds of a step of a command's clock.
@@ -25,12 +25,12 @@ const STEP: u64 = 1_800;
 /// The bit of a command that belongs to the batch of the one before it.
 const SAME_BATCH: u8 = 0x80;
 
-/// Decodes `bytes` as a ledger command, and checks that it round-trips.
+/// Decodes `bytes` as a CA log command, and checks that it round-trips.
 ///
 /// # Panics
 /// If it is not.
 pub fn command(bytes: &[u8]) {
-    if let Ok(command) = LedgerCommand::decode(bytes) {
+    if let Ok(command) = CaLogCommand::decode(bytes) {
         assert_eq!(command.encode(), bytes);
     }
 }
@@ -44,16 +44,16 @@ pub fn request(bytes: &[u8]) {
     let _key = csr::public_key(&pem);
 }
 
-/// Decodes `bytes` as batches of commands. Applies them to one ledger in batches and to another one by one: both must end in
+/// Decodes `bytes` as batches of commands. Applies them to one CA log in batches and to another one by one: both must end in
 /// the same state. Each certificate has the requested identity and its own log entry, and is well formed. Tokens are
 /// single-use.
 ///
 /// # Panics
 /// If not.
-pub fn ledger(bytes: &[u8]) {
+pub fn ca_log(bytes: &[u8]) {
     let commands = commands(bytes);
-    let mut batched = TestLedger::new();
-    let mut unbatched = TestLedger::new();
+    let mut batched = TestCaLog::new();
+    let mut unbatched = TestCaLog::new();
     let mut group = Vec::new();
     for (index, (same_batch, command)) in commands.iter().enumerate() {
         group.push(command.clone());
@@ -68,12 +68,12 @@ pub fn ledger(bytes: &[u8]) {
     }
     assert_eq!(batched.rows(), unbatched.rows());
     assert_eq!(batched.view.tree_head().expect("memory"), unbatched.view.tree_head().expect("memory"));
-    batched.view.list_issued(&crate::IssuedQuery::newest(100)).expect("the ledger decodes its own rows");
-    batched.view.pending_member_tokens().expect("the ledger decodes its own rows");
+    batched.view.list_issued(&crate::IssuedQuery::newest(100)).expect("the CA log decodes its own rows");
+    batched.view.pending_member_tokens().expect("the CA log decodes its own rows");
 }
 
 /// The commands, each with whether it belongs to the batch of the one before it.
-fn commands(mut bytes: &[u8]) -> Vec<(bool, LedgerCommand)> {
+fn commands(mut bytes: &[u8]) -> Vec<(bool, CaLogCommand)> {
     let mut commands = Vec::new();
     let mut at = START;
     while let Ok(kind) = bytes.try_get_u8() {
@@ -86,23 +86,23 @@ fn commands(mut bytes: &[u8]) -> Vec<(bool, LedgerCommand)> {
     commands
 }
 
-fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand> {
+fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<CaLogCommand> {
     let time = Time::new(at)?;
     let expires = |steps: u8| Time::new(at + u64::from(steps) * STEP).unwrap_or(time);
     Some(match kind % 11 {
-        0 => LedgerCommand::Tick { time },
+        0 => CaLogCommand::Tick { time },
         1 => {
             let token_hash = hash(next());
             let spiffe_id = spiffe_id_of(next());
             let expires = expires(next());
             let labels = labels(next());
-            LedgerCommand::CreateToken(CreateToken { time, token_hash, spiffe_id, expires, labels })
+            CaLogCommand::CreateToken(CreateToken { time, token_hash, spiffe_id, expires, labels })
         }
-        2 => LedgerCommand::Issue(issue_command(time, next)),
+        2 => CaLogCommand::Issue(issue_command(time, next)),
         3 => {
             let token_hash = hash(next());
             let name = "m".repeat(usize::from(next()));
-            LedgerCommand::CreateMemberToken(CreateMemberToken {
+            CaLogCommand::CreateMemberToken(CreateMemberToken {
                 time,
                 token_hash,
                 name,
@@ -113,9 +113,9 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
         4 => {
             let token_hash = hash(next());
             let nonce = [next() % 3; 32];
-            LedgerCommand::AdmitMember(AdmitMember { time, token_hash, nonce, member: next().into() })
+            CaLogCommand::AdmitMember(AdmitMember { time, token_hash, nonce, member: next().into() })
         }
-        5 => LedgerCommand::PrepareCa(PrepareCa {
+        5 => CaLogCommand::PrepareCa(PrepareCa {
             time,
             root: Bytes::from_static(b"root"),
             issuing: Bytes::from_static(b"next"),
@@ -129,20 +129,15 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
         }),
         8 => {
             let step = if next() % 2 == 1 { RotationStep::Remove } else { RotationStep::Activate };
-            LedgerCommand::AdvanceRotation(AdvanceRotation {
+            CaLogCommand::AdvanceRotation(AdvanceRotation {
                 time,
                 issuer_key_id: issuer(next()),
                 step,
                 reason: String::new(),
             })
         }
-        6 => {
-            let spiffe_id = spiffe_id_of(next());
-            let app = "x".repeat((next() % 4).into());
-            LedgerCommand::ClaimApp(ClaimApp { time, spiffe_id, app })
-        }
-        7 if next() % 2 == 1 => LedgerCommand::DeleteToken(DeleteToken { time, token_hash: hash(next()) }),
-        7 => LedgerCommand::RevokeTokens,
+        6 => CaLogCommand::DeleteToken(DeleteToken { time, token_hash: hash(next()) }),
+        7 => CaLogCommand::RevokeTokens,
         9 => {
             let target = match next() % 4 {
                 0 => RevocationTarget::Identity(spiffe_id_of(next())),
@@ -155,9 +150,9 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
             let reason = "stolen".to_owned();
             let administrator = "admin".to_owned();
             let searched = LeafIndex::new(searched.into());
-            LedgerCommand::Revoke(Revoke { time, target, reason, administrator, found, searched })
+            CaLogCommand::Revoke(Revoke { time, target, reason, administrator, found, searched })
         }
-        _ => LedgerCommand::CaInit(ca_init()),
+        _ => CaLogCommand::CaInit(ca_init()),
     })
 }
 
@@ -248,11 +243,11 @@ fn ca_init() -> CaInit {
     }
 }
 
-/// A ledger in memory with an initialized CA.
-struct TestLedger {
+/// A CA log in memory with an initialized CA.
+struct TestCaLog {
     engine: Engine,
-    ledger: Ledger,
-    view: LedgerView,
+    ca_log: CaLog,
+    view: CaLogView,
     index: u64,
     /// The entries that issued a certificate.
     leaf_indexes: BTreeSet<u64>,
@@ -260,25 +255,25 @@ struct TestLedger {
     used: BTreeSet<[u8; 32]>,
 }
 
-impl TestLedger {
+impl TestCaLog {
     fn new() -> Self {
-        let engine = Engine::in_memory(Ledger::KEYSPACES);
-        let (ledger, view) = Ledger::open(engine.clone()).expect("memory does not fail");
-        let mut test_ledger =
-            Self { engine, ledger, view, index: 0, leaf_indexes: BTreeSet::new(), used: BTreeSet::new() };
-        test_ledger.apply(&[LedgerCommand::CaInit(ca_init())]);
-        test_ledger
+        let engine = Engine::in_memory(CaLog::KEYSPACES);
+        let (ca_log, view) = CaLog::open(engine.clone()).expect("memory does not fail");
+        let mut test_ca_log =
+            Self { engine, ca_log, view, index: 0, leaf_indexes: BTreeSet::new(), used: BTreeSet::new() };
+        test_ca_log.apply(&[CaLogCommand::CaInit(ca_init())]);
+        test_ca_log
     }
 
-    fn apply(&mut self, commands: &[LedgerCommand]) {
+    fn apply(&mut self, commands: &[CaLogCommand]) {
         let mut batch = Batch::new();
         let mut issued = Vec::new();
         for command in commands {
             self.index += 1;
-            let read = LedgerCommand::decode(&command.encode()).expect("it round-trips");
+            let read = CaLogCommand::decode(&command.encode()).expect("it round-trips");
             assert_eq!(read, *command);
-            match (self.ledger.apply(&mut batch, self.index, read).expect("the ledger decodes its own rows"), command) {
-                (Ok(LedgerResponse::Issued(leaf_index)), LedgerCommand::Issue(issue)) => {
+            match (self.ca_log.apply(&mut batch, self.index, read).expect("the CA log decodes its own rows"), command) {
+                (Ok(CaLogResponse::Issued(leaf_index)), CaLogCommand::Issue(issue)) => {
                     // The same request may get the same response again.
                     let is_new = self.leaf_indexes.insert(leaf_index.get());
                     if let (true, Caller::Token(hash) | Caller::RecordedToken(hash)) = (is_new, &issue.caller) {
@@ -287,14 +282,14 @@ impl TestLedger {
                     issued.push((leaf_index, issue));
                 }
                 // A pruned token may be created again.
-                (Ok(_), LedgerCommand::CreateToken(token)) => {
+                (Ok(_), CaLogCommand::CreateToken(token)) => {
                     self.used.remove(&token.token_hash);
                 }
                 _ => {}
             }
         }
         self.engine.write(batch, Durability::Buffered).expect("memory does not fail");
-        self.ledger.publish();
+        self.ca_log.publish();
         for (leaf_index, issue) in issued {
             self.check(leaf_index, issue);
         }
@@ -302,18 +297,18 @@ impl TestLedger {
 
     fn check(&self, leaf_index: LeafIndex, issue: &Issue) {
         // Within its batch it may have expired, and been pruned.
-        let Some(record) = self.view.issued(leaf_index).expect("the ledger decodes its own rows") else { return };
+        let Some(record) = self.view.issued(leaf_index).expect("the CA log decodes its own rows") else { return };
         assert_eq!((&record.spiffe_id, record.leaf_index), (&issue.spiffe_id, leaf_index));
         let (rest, _) = TbsCertificate::from_der(&record.tbs).expect("well formed");
         assert!(rest.is_empty() && record.not_before < record.not_after);
     }
 
     fn reopen(&mut self) {
-        (self.ledger, self.view) = Ledger::open(self.engine.clone()).expect("what it wrote");
+        (self.ca_log, self.view) = CaLog::open(self.engine.clone()).expect("what it wrote");
     }
 
     fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        self.engine.rows(Ledger::KEYSPACES[0]).expect("readable")
+        self.engine.rows(CaLog::KEYSPACES[0]).expect("readable")
     }
 }
 
@@ -329,12 +324,12 @@ mod tests {
         let (token, issue_command) = ([1, 0, 1, 0, 4, 2], |key, serial| [2, 0, 6, 0, 3, serial, serial, key, 96]);
         let bytes = [&token[..], &issue_command(9, 1), &issue_command(9, 2), &issue_command(8, 3)].concat();
         let commands: Vec<_> = commands(&bytes).into_iter().map(|(_, command)| command).collect();
-        let mut test_ledger = TestLedger::new();
+        let mut test_ca_log = TestCaLog::new();
         for (command, size) in commands.iter().zip([2, 3, 3, 3]) {
-            test_ledger.apply(std::slice::from_ref(command));
-            assert_eq!(test_ledger.view.tree_head().expect("memory").size, size, "{command:?}");
+            test_ca_log.apply(std::slice::from_ref(command));
+            assert_eq!(test_ca_log.view.tree_head().expect("memory").size, size, "{command:?}");
         }
-        ledger(&bytes);
+        ca_log(&bytes);
     }
 
     #[test]
@@ -352,7 +347,7 @@ mod tests {
     proptest! {
         #[test]
         fn batching_does_not_change_the_result(bytes in vec(any::<u8>(), 0..400)) {
-            ledger(&bytes);
+            ca_log(&bytes);
         }
 
         #[test]

@@ -40,9 +40,9 @@ pub use jwt_svids::jwt_svid_service;
 pub use proofs::proof_service;
 
 use crate::{
+    ca_log::{AttestedPod, IssuedRecord, Rejection},
     csr::CSR_BYTES_MAX,
     issuer::{IssueError, Issuer, LaggingProxies},
-    ledger::{AttestedPod, IssuedRecord, Rejection},
     log::LogError,
     registration_policy::RegistrationPolicy,
     signer::{ExternalCa, PlugInError, SignError},
@@ -149,7 +149,7 @@ impl CertificateService {
 
     /// A proxy that was disconnected while its certificate expired may have missed a revocation.
     fn check_not_revoked(&self, expired: &[u8; 16]) -> Result<(), Status> {
-        match self.issuer.ledger().revocation(expired).map_err(|error| status(error.into()))? {
+        match self.issuer.ca_log().revocation(expired).map_err(|error| status(error.into()))? {
             Some(_) => Err(Status::permission_denied(Rejection::CertificateRevoked.to_string())),
             None => Ok(()),
         }
@@ -321,7 +321,7 @@ fn status(error: IssueError) -> Status {
     match error {
         IssueError::Csr(error) => Status::invalid_argument(error.to_string()),
         IssueError::PlugIn(PlugInError::Keys(error)) => status(error.into()),
-        IssueError::PlugIn(PlugInError::Ledger(error)) => status(error.into()),
+        IssueError::PlugIn(PlugInError::CaLog(error)) => status(error.into()),
         IssueError::PlugIn(error) => Status::invalid_argument(error.to_string()),
         IssueError::Invalid(text) => Status::invalid_argument(text),
         IssueError::NotFound(text) => Status::not_found(text),
@@ -334,7 +334,7 @@ fn status(error: IssueError) -> Status {
         }
         IssueError::SpiffeIdMismatch { .. } => Status::permission_denied(error.to_string()),
         IssueError::Rejected(rejection) => rejection_status(&rejection),
-        IssueError::Sign(_) | IssueError::Ledger(_) | IssueError::CaSigner(_) | IssueError::Interrupted => {
+        IssueError::Sign(_) | IssueError::CaLog(_) | IssueError::CaSigner(_) | IssueError::Interrupted => {
             tracing::error!(%error, "cannot issue certificates");
             Status::internal("the CA failed: see the server's log")
         }
@@ -349,10 +349,9 @@ fn rejection_status(rejection: &Rejection) -> Status {
             Status::unauthenticated(rejection.to_string())
         }
         Rejection::NothingToRevoke => Status::not_found(rejection.to_string()),
-        Rejection::IdentityNotAllowed(_)
-        | Rejection::SansNotAllowed
-        | Rejection::NotRenewable
-        | Rejection::AppTaken(_) => Status::permission_denied(rejection.to_string()),
+        Rejection::IdentityNotAllowed(_) | Rejection::SansNotAllowed | Rejection::NotRenewable => {
+            Status::permission_denied(rejection.to_string())
+        }
         Rejection::Malformed(_) => Status::invalid_argument(rejection.to_string()),
         Rejection::NoCa
         | Rejection::ClockAhead { .. }

@@ -1,8 +1,8 @@
 //! Issues certificates and join tokens: takes requests, records them in the log, and signs.
 //!
-//! Owns: the time and the random numbers in ledger commands, and the limits on concurrent requests.
+//! Owns: the time and the random numbers in CA log commands, and the limits on concurrent requests.
 //!
-//! - A request gets its response only after this member has applied its ledger entry.
+//! - A request gets its response only after this member has applied its CA log entry.
 //! - A request with an unknown token is rejected without a log entry.
 //! - Each identity is rate limited; see [`rate_limits`].
 //! - When too many requests are in flight, further ones are rejected immediately. Signing runs on the blocking thread
@@ -11,9 +11,9 @@
 mod admin;
 mod bundle_clients;
 mod bundle_publisher;
+mod ca_log_clock;
 mod credential;
 mod jwt_svids;
-mod ledger_clock;
 mod member_tokens;
 mod plugged_in;
 mod proofs;
@@ -33,8 +33,8 @@ use tracing::info;
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain, UserRole};
 
 pub use bundle_publisher::publish_trust_bundle;
+pub use ca_log_clock::keep_ca_log_time;
 pub use credential::{Certificate, Credential};
-pub use ledger_clock::keep_ledger_time;
 pub(crate) use proofs::Proof;
 pub use revocation::RevocationCounts;
 pub use rotation::{CaStatus, LaggingProxies, LaggingProxiesError, run_rotation};
@@ -43,11 +43,11 @@ pub use trust_bundle::TrustBundleSnapshot;
 
 use self::rate_limits::IssueRateLimits;
 use crate::{
-    csr::{self, CsrError},
-    ledger::{
-        CaInit, Caller, CreateToken, Issue, IssuedRecord, Labels, LeafIndex, LedgerCommand, LedgerError,
-        LedgerResponse, LedgerView, Profile, Rejection, TrustedCa, WITH_LABELS, in_lineage_of, is_server,
+    ca_log::{
+        CaInit, CaLogCommand, CaLogError, CaLogResponse, CaLogView, Caller, CreateToken, Issue, IssuedRecord, Labels,
+        LeafIndex, Profile, Rejection, TrustedCa, WITH_LABELS, in_lineage_of, is_server,
     },
+    csr::{self, CsrError},
     log::{Log, LogError},
     signer::{CaError, CaSigner, PlugInError, SignError, SigningKey, random_serial},
     time::Time,
@@ -83,7 +83,7 @@ types::limits! {
         pub certificate_requests_max: usize = 256,
         /// Certificates that one service account, one host with its workloads, or one address with join tokens, can request from a server within a minute.
         pub certificates_per_minute: u64 = 1000,
-        /// Unexpired full-lifetime certificates that one service account, or one host with its workloads, can get from a server. The ledger keeps each
+        /// Unexpired full-lifetime certificates that one service account, or one host with its workloads, can get from a server. The CA log keeps each
         /// for an hour after it expires.
         pub account_certificates_max: u64 = 10_000,
     }
@@ -111,13 +111,13 @@ pub enum IssueError {
     /// The files of a plugged-in CA are unusable.
     #[error(transparent)]
     PlugIn(#[from] PlugInError),
-    /// The ledger rejected the request.
+    /// The CA log rejected the request.
     #[error(transparent)]
     Rejected(#[from] Rejection),
     /// A value in the request is out of bounds.
     #[error("{0}")]
     Invalid(String),
-    /// The ledger does not have what the request names.
+    /// The CA log does not have what the request names.
     #[error("{0}")]
     NotFound(String),
     /// The caller has reached a rate limit. Retry later.
@@ -136,12 +136,12 @@ pub enum IssueError {
     /// There is no leader now. Try again; the request is idempotent.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The certificate is recorded in the ledger, but this member could not sign it.
+    /// The certificate is recorded in the CA log, but this member could not sign it.
     #[error(transparent)]
     Sign(#[from] SignError),
-    /// The ledger cannot be read.
+    /// The CA log cannot be read.
     #[error(transparent)]
-    Ledger(#[from] LedgerError),
+    CaLog(#[from] CaLogError),
     /// A key or random bytes could not be generated.
     #[error(transparent)]
     CaSigner(#[from] CaError),
@@ -155,7 +155,7 @@ pub enum IssueError {
 #[debug("Issuer {{ signer: {ca:?}, .. }}")]
 pub struct Issuer {
     log: Arc<dyn Log>,
-    ledger: LedgerView,
+    ca_log: CaLogView,
     ca: Arc<CaSigner>,
     limits: Limits,
     rate_limits: IssueRateLimits,
@@ -176,14 +176,14 @@ struct IssueRequest {
 }
 
 impl Issuer {
-    /// `ledger`: a view of the ledger that `log` writes to.
-    pub fn new(log: Arc<dyn Log>, ledger: LedgerView, ca: Arc<CaSigner>, limits: Limits) -> Self {
+    /// `ca_log`: a view of the CA log that `log` writes to.
+    pub fn new(log: Arc<dyn Log>, ca_log: CaLogView, ca: Arc<CaSigner>, limits: Limits) -> Self {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let requests = Semaphore::new(limits.certificate_requests_max);
         let rate_limits = IssueRateLimits::new(&limits);
         Self {
             log,
-            ledger,
+            ca_log,
             ca,
             limits,
             rate_limits,
@@ -193,40 +193,40 @@ impl Issuer {
         }
     }
 
-    /// The ledger of issued certificates.
-    pub fn ledger(&self) -> &LedgerView {
-        &self.ledger
+    /// The CA log.
+    pub fn ca_log(&self) -> &CaLogView {
+        &self.ca_log
     }
 
-    /// Reads the ledger on the blocking thread pool, as a linearizable read.
+    /// Reads the CA log on the blocking thread pool, as a linearizable read.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&LedgerView) -> Result<T, LedgerError> + Send + 'static,
+        read: impl FnOnce(&CaLogView) -> Result<T, CaLogError> + Send + 'static,
     ) -> Result<T, IssueError> {
         self.log.read_barrier().await?;
-        let ledger = self.ledger.clone();
-        let found = tokio::task::spawn_blocking(move || read(&ledger)).await;
+        let ca_log = self.ca_log.clone();
+        let found = tokio::task::spawn_blocking(move || read(&ca_log)).await;
         Ok(found.map_err(|_| IssueError::Interrupted)??)
     }
 
     /// The record of the certificate with this serial number, even if another member has issued it a moment ago.
     ///
     /// # Errors
-    /// The ledger cannot be read, or this member lacks the record and the cluster has no leader.
+    /// The CA log cannot be read, or this member lacks the record and the cluster has no leader.
     pub async fn record(&self, serial: &[u8; 16]) -> Result<Option<IssuedRecord>, IssueError> {
-        if let Some(record) = self.ledger.record(serial)? {
+        if let Some(record) = self.ca_log.record(serial)? {
             return Ok(Some(record));
         }
         self.log.read_barrier().await?;
-        Ok(self.ledger.record(serial)?)
+        Ok(self.ca_log.record(serial)?)
     }
 
     /// The valid certificates of joined hosts, and those that descend from them.
     ///
     /// # Errors
-    /// The ledger cannot be read, or the cluster has no leader.
+    /// The CA log cannot be read, or the cluster has no leader.
     pub async fn certificates_of_hosts(&self) -> Result<Vec<IssuedRecord>, IssueError> {
-        self.read(LedgerView::host_certificates).await
+        self.read(CaLogView::host_certificates).await
     }
 
     /// The identity whose limits a caller uses: the host that its certificate descends from, else its own. A host can use
@@ -253,12 +253,12 @@ impl Issuer {
         self.rate_limits.admit_token(from)?;
         let _permit = self.acquire_permit()?;
         let hash = token.hash();
-        let spiffe_id = if let Some(id) = self.ledger.token_identity(&hash, Time::now())? {
+        let spiffe_id = if let Some(id) = self.ca_log.token_identity(&hash, Time::now())? {
             id
         } else {
             // The token may be so new that this member has not applied it yet.
             self.log.read_barrier().await?;
-            self.ledger.token_identity(&hash, Time::now())?.ok_or(Rejection::TokenUnknown)?
+            self.ca_log.token_identity(&hash, Time::now())?.ok_or(Rejection::TokenUnknown)?
         };
         if let Some(requested) = csr::spiffe_id(&csr)
             && requested != spiffe_id
@@ -279,7 +279,7 @@ impl Issuer {
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
-        // The ledger records service accounts only.
+        // The CA log records service accounts only.
         if id.service_account().is_none() {
             return Err(Rejection::IdentityNotAllowed(id).into());
         }
@@ -347,7 +347,7 @@ impl Issuer {
         // A new cluster accepts only the basic commands until its members have agreed on a cluster version.
         let labels = Some(labels).filter(|labels| !labels.is_empty() || self.log.cluster_version() >= WITH_LABELS);
         let command = CreateToken { time, token_hash: token.hash(), spiffe_id: spiffe_id.clone(), expires, labels };
-        self.log.propose(LedgerCommand::CreateToken(command)).await??;
+        self.log.propose(CaLogCommand::CreateToken(command)).await??;
         info!(%spiffe_id, %expires, "join token created");
         Ok((token, spiffe_id, expires))
     }
@@ -385,15 +385,15 @@ impl Issuer {
         requested.map_or(longest, |requested| requested.clamp(self.limits.svid_ttl_min.min(longest), longest))
     }
 
-    /// Records the request in the ledger, then signs the entry.
+    /// Records the request in the CA log, then signs the entry.
     async fn record_and_sign(&self, request: IssueRequest) -> Result<Certificate, IssueError> {
         let leaf_index = self.commit(request).await?;
         let ca = self.ca.clone();
         let leaf = self.run_blocking(move || ca.sign(leaf_index)).await??;
-        let record = self.ledger.issued(leaf_index)?.ok_or(SignError::NotIssued(leaf_index))?;
+        let record = self.ca_log.issued(leaf_index)?.ok_or(SignError::NotIssued(leaf_index))?;
         let serial = const_hex::encode(record.serial);
         info!(spiffe_id = %record.spiffe_id, serial, %leaf_index, index = record.log_index, "certificate issued");
-        let mut roots: Vec<_> = self.ledger.trusted_cas()?;
+        let mut roots: Vec<_> = self.ca_log.trusted_cas()?;
         // The signing CA first.
         roots.sort_by_key(|one| one.issuer_key_id != record.issuer_key_id);
         let issuing =
@@ -443,20 +443,20 @@ impl Issuer {
     /// The CA whose root all clients trust. It signs the certificates of the servers.
     ///
     /// # Errors
-    /// [`Rejection::NoCa`] before the CA is initialized, or the ledger's error.
+    /// [`Rejection::NoCa`] before the CA is initialized, or the CA log's error.
     pub fn oldest_ca(&self) -> Result<TrustedCa, IssueError> {
-        self.ledger.trusted_cas()?.into_iter().next().ok_or(IssueError::Rejected(Rejection::NoCa))
+        self.ca_log.trusted_cas()?.into_iter().next().ok_or(IssueError::Rejected(Rejection::NoCa))
     }
 
     async fn propose(&self, issue: Issue) -> Result<LeafIndex, IssueError> {
-        match self.log.propose(LedgerCommand::Issue(issue)).await?? {
-            LedgerResponse::Issued(leaf_index) => Ok(leaf_index),
+        match self.log.propose(CaLogCommand::Issue(issue)).await?? {
+            CaLogResponse::Issued(leaf_index) => Ok(leaf_index),
             _ => Err(IssueError::Interrupted),
         }
     }
 
     fn ca_init(&self) -> Result<CaInit, IssueError> {
-        self.ledger.ca_init()?.ok_or(IssueError::Rejected(Rejection::NoCa))
+        self.ca_log.ca_init()?.ok_or(IssueError::Rejected(Rejection::NoCa))
     }
 
     fn acquire_permit(&self) -> Result<SemaphorePermit<'_>, IssueError> {

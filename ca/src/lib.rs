@@ -1,28 +1,29 @@
 //! The certificate authority (CA): issues short-lived certificates to workloads that have proven their identity.
 //!
-//! Owns: the ledger of issued certificates (a deterministic state machine on the replicated log), the signing keys, and
+//! Owns: the CA log (a deterministic state machine on the replicated log), the signing keys, and
 //! the gRPC services that take requests.
-//! In:   certificate signing requests with the caller's proof of identity; committed ledger commands.
+//! In:   certificate signing requests with the caller's proof of identity; committed CA log commands.
 //! Out:  certificates.
 //!
-//! - A certificate is recorded in the log before it is signed: [`CaSigner::sign`] takes the leaf index of a ledger entry,
+//! - A certificate is recorded in the log before it is signed: [`CaSigner::sign`] takes the leaf index of a CA log entry,
 //!   not bytes. So no certificate exists that the log does not have, except for a [`recovery_credential`] that is valid
 //!   for minutes.
-//! - [`Ledger::apply`] is pure: time, serial number and public key arrive in the command. It reads no clock, no random
+//! - [`CaLog::apply`] is pure: time, serial number and public key arrive in the command. It reads no clock, no random
 //!   numbers and no private key.
 //! - The identity comes from the caller's proof. Of the CSR only the public key is used.
-//! - Private keys and tokens never appear in the ledger, in logs, in errors or in `Debug`.
+//! - Private keys and tokens never appear in the CA log, in logs, in errors or in `Debug`.
 //!
 //! - The CA is rotated automatically, or when an administrator requests it: see `issuer::rotation`.
 //!   The next CA may be an intermediate of an external root: see `signer::plugged_in`.
 //!
-//! - A revocation is a ledger entry, too. Proxies receive it as a CRL that each member signs: see [`Issuer::trust_bundle`].
+//! - A revocation is a CA log entry, too. Proxies receive it as a CRL that each member signs: see [`Issuer::trust_bundle`].
 //!
 //! Signatures are not recorded. Signing an entry twice may give two valid signatures of the same bytes, since ECDSA generates
 //! a new nonce each time. Recording them would cost a second log entry for each certificate.
 
 mod algorithm;
 mod bundle;
+mod ca_log;
 mod codec;
 mod csr;
 mod der;
@@ -30,7 +31,6 @@ mod der;
 pub mod fuzzing;
 mod grpc;
 mod issuer;
-mod ledger;
 mod log;
 mod profile;
 pub mod proof;
@@ -40,19 +40,19 @@ mod signer;
 mod time;
 mod token;
 
+pub use ca_log::{
+    AdmitMember, AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaLog, CaLogCommand, CaLogError,
+    CaLogResponse, CaLogView, CaPhase, Caller, CreateMemberToken, CreateToken, DecodeError, Delegator, DeleteToken,
+    Issue, IssuedPage, IssuedQuery, IssuedRecord, Labels, LeafIndex, Lineage, ListedCertificate, MemberToken, Outcome,
+    PendingCsr, PluggedInCa, PrepareCa, Profile, Rejection, Revocation, RevocationTarget, Revoke, RotationStep,
+    TokenId, TreeHead, TrustedCa, UnusedToken, UnusedTokens,
+};
 pub use csr::CsrError;
 pub use grpc::{PodAttestor, ca_admin_service, certificate_service, jwt_svid_service, proof_service};
 pub use issuer::{
     CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, LaggingProxiesError, Limits,
-    RevocationCounts, ServerIdentity, ServerIdentityError, TrustBundleSnapshot, keep_ledger_time, publish_trust_bundle,
+    RevocationCounts, ServerIdentity, ServerIdentityError, TrustBundleSnapshot, keep_ca_log_time, publish_trust_bundle,
     run_rotation,
-};
-pub use ledger::{
-    AdmitMember, AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateMemberToken,
-    CreateToken, DecodeError, Delegator, DeleteToken, Issue, IssuedPage, IssuedQuery, IssuedRecord, Labels, LeafIndex,
-    Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, ListedCertificate, MemberToken, Outcome,
-    PendingCsr, PluggedInCa, PrepareCa, Profile, Rejection, Revocation, RevocationTarget, Revoke, RotationStep,
-    TokenId, TreeHead, TrustedCa, UnusedToken, UnusedTokens,
 };
 pub use log::{Log, LogError};
 pub use registration_policy::RegistrationPolicy;

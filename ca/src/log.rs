@@ -2,7 +2,7 @@
 
 use types::Release;
 
-use crate::ledger::{LedgerCommand, Outcome};
+use crate::ca_log::{CaLogCommand, Outcome};
 
 /// Appends commands to the replicated log. The server implements it.
 #[tonic::async_trait]
@@ -10,8 +10,8 @@ pub trait Log: Send + Sync + 'static {
     /// Proposes one command. Returns when it is committed, and applied and written on this member.
     ///
     /// # Errors
-    /// See [`LogError`]. A rejection by the ledger is not an error here, but part of the [`Outcome`].
-    async fn propose(&self, command: LedgerCommand) -> Result<Outcome, LogError>;
+    /// See [`LogError`]. A rejection by the CA log is not an error here, but part of the [`Outcome`].
+    async fn propose(&self, command: CaLogCommand) -> Result<Outcome, LogError>;
 
     /// A read barrier (`ReadIndex`): waits until this member has applied all that was committed before the call.
     ///

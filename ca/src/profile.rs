@@ -36,7 +36,7 @@ const DIGITAL_SIGNATURE: (u8, u8) = (7, 0x80);
 /// Bits 5 and 6, keyCertSign and cRLSign.
 const CERTIFICATE_SIGNING: (u8, u8) = (1, 0x06);
 
-/// The first byte in the serial number of a certificate that a member signs without the ledger. No random one has it.
+/// The first byte in the serial number of a certificate that a member signs without the CA log. No random one has it.
 pub(crate) const UNRECORDED_SERIAL_PREFIX: u8 = 0x01;
 
 /// What certificates and CRLs say about the CA that signs them.

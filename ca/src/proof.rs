@@ -1,8 +1,8 @@
-//! Verifies proofs of the ledger. Needs no server and no state, only the mesh's roots.
+//! Verifies proofs of the CA log. Needs no server and no state, only the mesh's roots.
 //!
 //! - The formats are those of Certificate Transparency. Sources: RFC 6962, section 3.5, for the signed tree head; RFC 9162,
 //!   sections 2.1.3.2 and 2.1.4.2, for the proofs.
-//! - A leaf is the hash of a ledger entry. The entry of a certificate is: its time (8 bytes), the length of the command (4
+//! - A leaf is the hash of a CA log entry. The entry of a certificate is: its time (8 bytes), the length of the command (4
 //!   bytes), the command, and SHA-256 of the certificate's `tbsCertificate`.
 
 use bytes::Bytes;
@@ -11,11 +11,11 @@ use x509_parser::{certificate::X509Certificate, prelude::FromDer, time::ASN1Time
 
 use crate::{
     algorithm::Algorithm,
-    codec::Reader,
-    ledger::{
+    ca_log::{
         TreeHead,
         merkle::{leaf, node},
     },
+    codec::Reader,
 };
 
 type Hash = [u8; 32];
@@ -36,14 +36,14 @@ pub enum ProofError {
     #[error("the signature of the tree head is invalid")]
     Signature,
     /// The entry is that of another certificate.
-    #[error("the ledger's entry is not that of this certificate")]
+    #[error("the CA log's entry is not that of this certificate")]
     OtherCertificate,
     /// The audit path does not yield the root hash.
     #[error("the tree does not contain the entry")]
     NotIncluded,
     /// The earlier tree is not a prefix of the later one.
     #[error(
-        "the ledger was changed: its first {first} entries are not those of the earlier tree head. Was a backup restored? If not, the ledger was tampered with"
+        "the CA log was changed: its first {first} entries are not those of the earlier tree head. Was a backup restored? If not, the CA log was tampered with"
     )]
     NotConsistent {
         /// The size of the earlier tree.
@@ -117,7 +117,7 @@ fn is_signed(by: &X509Certificate<'_>, message: &[u8], signature: &[u8]) -> bool
     Algorithm::of(by.public_key()).is_some_and(|algorithm| algorithm.verifies(by.public_key().raw, message, signature))
 }
 
-/// The serial number of a certificate, as the ledger writes it: lower-case hexadecimal. `certificate`: DER.
+/// The serial number of a certificate, as the CA log writes it: lower-case hexadecimal. `certificate`: DER.
 ///
 /// # Errors
 /// [`ProofError::Malformed`] if it is none.
@@ -133,7 +133,7 @@ pub fn verify_entry(entry: &[u8], certificate: &[u8]) -> Result<(), ProofError> 
     let certificate = parse(certificate, "certificate")?;
     let expected: Hash = Sha256::digest(certificate.tbs_certificate.as_ref()).into();
     let read = || {
-        let mut input = Reader::new(entry, "ledger entry");
+        let mut input = Reader::new(entry, "CA log entry");
         let _ = input.time()?;
         let command = input.bytes()?;
         let tbs_hash = input.array()?;

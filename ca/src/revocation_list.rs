@@ -3,8 +3,8 @@
 //! Source: RFC 5280, section 5.
 
 use crate::{
+    ca_log::RevokedCertificate,
     der,
-    ledger::RevokedCertificate,
     profile::{self, IssuerFields, KeyId},
     time::Time,
 };

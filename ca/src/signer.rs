@@ -1,13 +1,13 @@
-//! The issuing key, and the signing of certificates that the ledger has recorded.
+//! The issuing key, and the signing of certificates that the CA log has recorded.
 //!
 //! Owns: the issuing keys in memory, and a cache of recent certificates.
-//! In:   the leaf index of a ledger entry, never bytes.
+//! In:   the leaf index of a CA log entry, never bytes.
 //! Out:  a certificate; the CRL.
 //!
-//! - Only entries that this member has applied are signed: their bytes are read from its own ledger.
+//! - Only entries that this member has applied are signed: their bytes are read from its own CA log.
 //! - Every signature is verified before it is returned: a faulty signature could reveal the key.
 //! - The cluster's members authenticate each other by certificates of a separate [`MemberCa`]. They need these before
-//!   there is a ledger, so that no ledger records them.
+//!   there is a CA log, so that no CA log records them.
 //! - Keys have neither `Debug` nor `Serialize`. On disk they are encrypted (see [`KeyStore`]).
 
 mod jwt;
@@ -34,7 +34,7 @@ pub use plugged_in::PlugInError;
 
 use self::shared_secret::SharedSecret;
 use crate::{
-    ledger::{LeafIndex, LedgerError, LedgerView, RevokedCertificate, TrustedCa},
+    ca_log::{CaLogError, CaLogView, LeafIndex, RevokedCertificate, TrustedCa},
     profile::{self, KeyId},
     revocation_list::RevocationList,
 };
@@ -95,48 +95,48 @@ pub enum CaError {
 #[derive(Debug, thiserror::Error)]
 pub enum SignError {
     /// The entry records no certificate, or one that has expired.
-    #[error("the ledger has no certificate with leaf index {0}")]
+    #[error("the CA log has no certificate with leaf index {0}")]
     NotIssued(LeafIndex),
-    /// The ledger names an issuing key that this member does not hold.
+    /// The CA log names an issuing key that this member does not hold.
     #[error("this member does not hold the issuing key")]
     NotOurKey,
     /// The new signature did not verify, and was discarded. Try again; if it happens again, the hardware is faulty.
     #[error("a new signature did not verify: if this happens again, check this machine's hardware")]
     Fault,
-    /// The ledger cannot be read.
+    /// The CA log cannot be read.
     #[error(transparent)]
-    Ledger(#[from] LedgerError),
+    CaLog(#[from] CaLogError),
 }
 
-/// Signs the certificates that the ledger has recorded.
+/// Signs the certificates that the CA log has recorded.
 #[derive(derive_more::Debug)]
 #[debug("CaSigner {{ .. }}")]
 pub struct CaSigner {
     shared: SharedSecret,
-    /// The issuing keys that were used, by identifier. The others are in the ledger, encrypted.
+    /// The issuing keys that were used, by identifier. The others are in the CA log, encrypted.
     keys: Mutex<BTreeMap<KeyId, Arc<SigningKey>>>,
-    ledger: LedgerView,
+    ca_log: CaLogView,
     signed: Mutex<BTreeMap<LeafIndex, Bytes>>,
 }
 
 impl CaSigner {
     /// Decrypts this member's keys.
-    pub fn open(keys: &KeyStore, ledger: LedgerView) -> Result<Self, CaError> {
+    pub fn open(keys: &KeyStore, ca_log: CaLogView) -> Result<Self, CaError> {
         let key = keys.issuing_key()?;
         let shared = keys.shared_secret()?;
         let keys = Mutex::new(BTreeMap::from([(key.id, Arc::new(key))]));
-        Ok(Self { shared, keys, ledger, signed: Mutex::default() })
+        Ok(Self { shared, keys, ca_log, signed: Mutex::default() })
     }
 
     /// The issuing key with this identifier.
     ///
     /// # Errors
-    /// [`SignError::NotOurKey`] if this member does not have it, nor the ledger.
+    /// [`SignError::NotOurKey`] if this member does not have it, nor the CA log.
     fn key(&self, id: &KeyId) -> Result<Arc<SigningKey>, SignError> {
         if let Some(key) = self.keys.lock().get(id) {
             return Ok(Arc::clone(key));
         }
-        let trusted = self.ledger.trusted_cas()?;
+        let trusted = self.ca_log.trusted_cas()?;
         let named = trusted.iter().find(|one| one.issuer_key_id == *id).ok_or(SignError::NotOurKey)?;
         let key = Arc::new(self.unseal(id, &named.sealed_key).ok_or(SignError::NotOurKey)?);
         let mut keys = self.keys.lock();
@@ -154,7 +154,7 @@ impl CaSigner {
     /// The public keys of all valid JWT-SVIDs.
     pub(crate) fn jwt_keys(&self) -> Result<Vec<Jwk>, CaError> {
         let unreadable = |_| CaError::Crypto("read the issuing keys");
-        let trusted = self.ledger.trusted_cas().map_err(unreadable)?;
+        let trusted = self.ca_log.trusted_cas().map_err(unreadable)?;
         // A key that is missing here signs nothing here. Other members publish it.
         let keys = trusted.iter().filter_map(|one| self.key(&one.issuer_key_id).ok());
         keys.map(|key| JwtKey::derive(&key).map(|key| key.public)).collect()
@@ -162,7 +162,7 @@ impl CaSigner {
 
     /// The key of the active CA.
     fn active_key(&self) -> Result<Arc<SigningKey>, SignError> {
-        self.key(&self.ledger.ca_init()?.ok_or(SignError::NotOurKey)?.issuer_key_id)
+        self.key(&self.ca_log.ca_init()?.ok_or(SignError::NotOurKey)?.issuer_key_id)
     }
 
     /// The certificate, DER, that the entry records. Takes about 0.3 ms of CPU time, more with RSA: do not call it on an async
@@ -171,7 +171,7 @@ impl CaSigner {
         if let Some(certificate) = self.signed.lock().get(&leaf_index) {
             return Ok(certificate.clone());
         }
-        let record = self.ledger.issued(leaf_index)?.ok_or(SignError::NotIssued(leaf_index))?;
+        let record = self.ca_log.issued(leaf_index)?.ok_or(SignError::NotIssued(leaf_index))?;
         let certificate = Bytes::from(self.key(&record.issuer_key_id)?.sign_x509(&record.tbs).ok_or(SignError::Fault)?);
         let mut signed = self.signed.lock();
         signed.insert(leaf_index, certificate.clone());
@@ -181,7 +181,7 @@ impl CaSigner {
         Ok(certificate)
     }
 
-    /// The CA's revocation list, PEM. `number`: the CRL number. Its content is that of this member's ledger.
+    /// The CA's revocation list, PEM. `number`: the CRL number. Its content is that of this member's CA log.
     pub(crate) fn revocation_list(
         &self,
         ca: &TrustedCa,
@@ -190,7 +190,7 @@ impl CaSigner {
     ) -> Result<String, SignError> {
         // A CRL is valid from the creation of the mesh, so that a host whose clock is behind does not reject every
         // peer.
-        let this_update = self.ledger.ca_init()?.map_or(ca.since, |ca_init| ca_init.time).saturating_sub(BACKDATE);
+        let this_update = self.ca_log.ca_init()?.map_or(ca.since, |ca_init| ca_init.time).saturating_sub(BACKDATE);
         let list = RevocationList {
             issuer_key_id: &ca.issuer_key_id,
             issuer: &ca.issuer_fields(),

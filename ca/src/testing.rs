@@ -1,4 +1,4 @@
-//! A complete CA for tests: keys on disk, a ledger in memory, and a log of one member.
+//! A complete CA for tests: keys on disk, a CA log in memory, and a log of one member.
 
 use std::sync::Arc;
 
@@ -13,52 +13,52 @@ use tempfile::TempDir;
 use types::{Release, SpiffeId, TrustDomain};
 
 use crate::{
-    CaSigner, IssuedQuery, IssuedRecord, Issuer, KeyStore, Ledger, LedgerCommand, LedgerView, Limits, Log, LogError,
-    Outcome, Time, ledger::CaInit,
+    CaLog, CaLogCommand, CaLogView, CaSigner, IssuedQuery, IssuedRecord, Issuer, KeyStore, Limits, Log, LogError,
+    Outcome, Time, ca_log::CaInit,
 };
 
 /// A log of one member. It applies commands immediately.
 pub(crate) struct TestLog {
     pub(crate) engine: Engine,
-    applied: Mutex<(Ledger, u64)>,
+    applied: Mutex<(CaLog, u64)>,
 }
 
 impl TestLog {
-    pub(crate) fn new() -> (Self, LedgerView) {
-        let engine = Engine::in_memory(Ledger::KEYSPACES);
-        let (ledger, view) = Ledger::open(engine.clone()).unwrap();
-        (Self { engine, applied: Mutex::new((ledger, 0)) }, view)
+    pub(crate) fn new() -> (Self, CaLogView) {
+        let engine = Engine::in_memory(CaLog::KEYSPACES);
+        let (ca_log, view) = CaLog::open(engine.clone()).unwrap();
+        (Self { engine, applied: Mutex::new((ca_log, 0)) }, view)
     }
 
     /// Applies the commands in one batch, and returns their outcomes.
-    pub(crate) fn apply(&self, commands: Vec<LedgerCommand>) -> Vec<Outcome> {
+    pub(crate) fn apply(&self, commands: Vec<CaLogCommand>) -> Vec<Outcome> {
         let mut applied = self.applied.lock();
-        let (ledger, index) = &mut *applied;
+        let (ca_log, index) = &mut *applied;
         let mut batch = Batch::new();
-        let read_back = |command: LedgerCommand| LedgerCommand::decode(&command.encode()).unwrap();
+        let read_back = |command: CaLogCommand| CaLogCommand::decode(&command.encode()).unwrap();
         let apply = |command| {
             *index += 1;
-            ledger.apply(&mut batch, *index, read_back(command)).unwrap()
+            ca_log.apply(&mut batch, *index, read_back(command)).unwrap()
         };
         let outcomes = commands.into_iter().map(apply).collect();
         self.engine.write(batch, Durability::Buffered).unwrap();
-        ledger.publish();
+        ca_log.publish();
         outcomes
     }
 
-    pub(crate) fn apply_one(&self, command: LedgerCommand) -> Outcome {
+    pub(crate) fn apply_one(&self, command: CaLogCommand) -> Outcome {
         self.apply(vec![command]).pop().unwrap()
     }
 
     /// All rows, in order.
     pub(crate) fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        self.engine.rows(Ledger::KEYSPACES[0]).unwrap()
+        self.engine.rows(CaLog::KEYSPACES[0]).unwrap()
     }
 }
 
 #[tonic::async_trait]
 impl Log for TestLog {
-    async fn propose(&self, command: LedgerCommand) -> Result<Outcome, LogError> {
+    async fn propose(&self, command: CaLogCommand) -> Result<Outcome, LogError> {
         Ok(self.apply_one(command))
     }
 
@@ -72,7 +72,7 @@ impl Log for TestLog {
 }
 
 /// The newest certificates that have not expired.
-pub(crate) fn latest(view: &LedgerView, limit: usize) -> Vec<IssuedRecord> {
+pub(crate) fn latest(view: &CaLogView, limit: usize) -> Vec<IssuedRecord> {
     let page = view.list_issued(&IssuedQuery::newest(limit)).unwrap();
     page.certificates.into_iter().map(|one| one.record).collect()
 }
@@ -82,7 +82,7 @@ pub(crate) struct TestCa {
     pub(crate) dir: TempDir,
     pub(crate) keys: KeyStore,
     pub(crate) log: Arc<TestLog>,
-    pub(crate) ledger: LedgerView,
+    pub(crate) ca_log: CaLogView,
     pub(crate) issuer: Arc<Issuer>,
 }
 
@@ -94,12 +94,12 @@ impl TestCa {
     pub(crate) fn with(config: Limits) -> Self {
         let (dir, keys) = empty_key_store();
         let ca_init = keys.create(&trust_domain(), Time::now()).unwrap();
-        let (log, ledger) = TestLog::new();
-        log.apply_one(LedgerCommand::CaInit(ca_init)).unwrap();
+        let (log, ca_log) = TestLog::new();
+        log.apply_one(CaLogCommand::CaInit(ca_init)).unwrap();
         let log = Arc::new(log);
-        let ca = Arc::new(CaSigner::open(&keys, ledger.clone()).unwrap());
-        let issuer = Arc::new(Issuer::new(log.clone(), ledger.clone(), ca, config));
-        Self { dir, keys, log, ledger, issuer }
+        let ca = Arc::new(CaSigner::open(&keys, ca_log.clone()).unwrap());
+        let issuer = Arc::new(Issuer::new(log.clone(), ca_log.clone(), ca, config));
+        Self { dir, keys, log, ca_log, issuer }
     }
 }
 
@@ -121,7 +121,7 @@ pub(crate) fn time(seconds: u64) -> Time {
     Time::new(seconds).unwrap()
 }
 
-/// The ledger's time at the start of its tests: 2027-01-15T08:00:00Z.
+/// The CA log's time at the start of its tests: 2027-01-15T08:00:00Z.
 pub(crate) const START: u64 = 1_800_000_000;
 
 /// A `CaInit` with placeholders for certificates. The issuing certificate expires 30 days after the start.

@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 use crate::{
-    ledger::TokenId,
+    ca_log::TokenId,
     signer::{CaError, random},
 };
 
@@ -47,7 +47,7 @@ impl JoinToken {
         TokenId::of(&self.hash())
     }
 
-    /// The hash by which the ledger finds it. This avoids a timing side channel on the secret.
+    /// The hash by which the CA log finds it. This avoids a timing side channel on the secret.
     pub fn hash(&self) -> [u8; 32] {
         Sha256::digest(self.0.as_bytes()).into()
     }

@@ -94,7 +94,7 @@ impl Client {
         Ok(rpc!(self, Retry::Always, IstioCertificateServiceClient::create_certificate(request))?.cert_chain)
     }
 
-    /// Revokes certificates. The ledger records `reason`.
+    /// Revokes certificates. The CA log records `reason`.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.

@@ -46,7 +46,7 @@ impl Client {
         rpc!(self, Retry::Always, FederationClient::list_lagging(ListLaggingRequest {}))
     }
 
-    /// Verifies that the ledger of a peer contains a certificate.
+    /// Verifies that the CA log of a peer contains a certificate.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if the certificate is not valid, or the peer does not prove it.

@@ -1,4 +1,4 @@
-//! The certificates and join tokens of the mesh, and proofs of the ledger. It needs an administrator's certificate.
+//! The certificates and join tokens of the mesh, and proofs of the CA log. It needs an administrator's certificate.
 //!
 //! The messages are documented in `meshstore/ca.proto`.
 
@@ -42,7 +42,7 @@ impl Client {
     /// Gets the inclusion proof of a certificate, and the consistency proof from an earlier tree.
     ///
     /// # Errors
-    /// [`ClientError::Rejected`] if the ledger has no such certificate, or no longer the hashes for the proof.
+    /// [`ClientError::Rejected`] if the CA log has no such certificate, or no longer the hashes for the proof.
     pub async fn prove(&self, request: ProveRequest) -> Result<ProveResponse, ClientError> {
         rpc!(self, Retry::Always, CertificateAuthorityClient::prove(request))
     }

@@ -40,7 +40,7 @@ pub struct MemberToken {
 }
 
 impl Client {
-    /// The addresses of all members, from a mesh port.
+    /// The addresses of all members, from a control plane port.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] before release 0.3.

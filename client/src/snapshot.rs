@@ -35,7 +35,7 @@ impl Client {
         Ok(Snapshot { chunks: chunks.boxed(), check: ChecksumVerifier::default(), remaining: 0 })
     }
 
-    /// Downloads the CA's private keys and a snapshot from a mesh port. The snapshot's size is not reported.
+    /// Downloads the CA's private keys and a snapshot from a control plane port. The snapshot's size is not reported.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is an administrator; [`ClientError::Rejected`] before release 0.3.

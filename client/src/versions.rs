@@ -21,7 +21,7 @@ pub struct Versions {
     pub cluster_version: String,
     /// The releases of the other members by ID, `MAJOR.MINOR`, as far as they are known.
     pub members: BTreeMap<u64, String>,
-    /// The advertised `HOST:PORT` of the member's mesh port. `None` without a mesh, and before release 0.3.
+    /// The advertised `HOST:PORT` of the member's control plane port. `None` without a mesh, and before release 0.3.
     pub mesh_address: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Authorization of the gRPC methods of the mesh port, and of a client port with the mesh's certificates.
+//! Authorization of the gRPC methods of the control plane port, and of a client port with the mesh's certificates.
 //!
 //! - The table is checked before a request's body is read. A method without an entry is not served.
 //! - It is about callers of the mesh's own trust domain. Those of other clusters reach only `federation`'s services for peers.
@@ -102,7 +102,8 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
 pub fn authorize(path: &str, peer: &PeerInfo) -> Result<(), Status> {
     let (service, method) = path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();
     let row = METHODS.iter().find(|(name, methods, _)| *name == service && methods.contains(&method));
-    let (.., callers) = row.ok_or_else(|| Status::unimplemented("the mesh port does not serve this method"))?;
+    let (.., callers) =
+        row.ok_or_else(|| Status::unimplemented("the control plane port does not serve this method"))?;
     let id = || peer::identity(Some(peer));
     match callers {
         Unauthenticated => Ok(()),

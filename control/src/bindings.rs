@@ -23,7 +23,7 @@ use tonic::Status;
 use types::pod;
 
 use crate::{
-    certificates::{IssuedCertificate, SharedLedger},
+    certificates::{IssuedCertificate, SharedCertificateLog},
     stream_limiter::OpenStream,
 };
 
@@ -32,15 +32,15 @@ const GATEWAY_LABELS: [&str; 2] = ["istio", GATEWAY_LABEL];
 
 type Labels = BTreeMap<String, String>;
 
-/// The certificate of a stream's proxy. `None` without a ledger, where nothing is checked.
+/// The certificate of a stream's proxy. `None` without a CA log, where nothing is checked.
 pub(crate) async fn certificate_of(
-    ledger: Option<&SharedLedger>,
+    ca_log: Option<&SharedCertificateLog>,
     stream: &OpenStream,
 ) -> Result<Option<IssuedCertificate>, Status> {
-    let Some(ledger) = ledger else { return Ok(None) };
+    let Some(ca_log) = ca_log else { return Ok(None) };
     let serial = stream.serial().ok_or_else(|| Status::unauthenticated("the certificate is not one of this mesh"))?;
     // A certificate without a record binds nothing.
-    Ok(Some(ledger.certificate(&serial).await?.unwrap_or_else(|| IssuedCertificate {
+    Ok(Some(ca_log.certificate(&serial).await?.unwrap_or_else(|| IssuedCertificate {
         spiffe_id: stream.spiffe_id().clone(),
         serial,
         expires_at: 0,
@@ -83,7 +83,7 @@ pub(crate) fn check_claims(
         }
         // Not `PermissionDenied` either: after a restore, gateways have to serve with their last configuration.
         Status::failed_precondition(format!(
-            "the ledger was restored from a backup before this certificate, so {reason}"
+            "the CA log was restored from a backup before this certificate, so {reason}"
         ))
     })
 }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_a_restored_ledger_lacks_gets_no_labels_and_no_denial() {
+    fn a_certificate_that_a_restored_ca_log_lacks_gets_no_labels_and_no_denial() {
         for (is_recorded, expected) in [(true, tonic::Code::PermissionDenied), (false, tonic::Code::FailedPrecondition)]
         {
             let certificate = IssuedCertificate {

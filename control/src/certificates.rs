@@ -1,4 +1,4 @@
-//! What the control plane needs of the CA's ledger. The binary wires the two together.
+//! What the control plane needs of the CA log. The binary wires the two together.
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 
@@ -20,7 +20,7 @@ pub struct IssuedCertificate {
     pub host: Option<SpiffeId>,
     /// Whether the host obtained it by a `HostGrant`.
     pub is_granted: bool,
-    /// Whether the ledger has it. One that was restored from a backup lacks later certificates.
+    /// Whether the CA log has it. One that was restored from a backup lacks later certificates.
     pub is_recorded: bool,
 }
 
@@ -44,13 +44,13 @@ pub enum RevokeTarget {
     Serial([u8; 16]),
 }
 
-/// The CA's ledger.
+/// The CA log.
 #[tonic::async_trait]
-pub trait CertificateLedger: Debug + Send + Sync {
-    /// The host that a certificate descends from, as far as this member has applied the ledger.
+pub trait CertificateLog: Debug + Send + Sync {
+    /// The host that a certificate descends from, as far as this member has applied the CA log.
     fn host_of(&self, serial: &[u8; 16]) -> Option<SpiffeId>;
 
-    /// Whether a certificate is revoked, as far as this member has applied the ledger.
+    /// Whether a certificate is revoked, as far as this member has applied the CA log.
     fn is_revoked(&self, serial: &[u8; 16]) -> bool;
 
     /// Whether a rotation has removed the CA of a certificate.
@@ -59,12 +59,12 @@ pub trait CertificateLedger: Debug + Send + Sync {
     /// A certificate, even if another member has issued it a moment ago.
     async fn certificate(&self, serial: &[u8; 16]) -> Result<Option<IssuedCertificate>, Status>;
 
-    /// The valid certificates of hosts, and those that descend from them. Reads the whole ledger.
+    /// The valid certificates of hosts, and those that descend from them. Reads the whole CA log.
     async fn of_hosts(&self) -> Result<Vec<IssuedCertificate>, Status>;
 
     /// Revokes certificates at the request of `by`. Returns how many were valid; `None` if there was nothing to revoke.
     async fn revoke(&self, target: RevokeTarget, reason: String, by: &SpiffeId) -> Result<Option<u32>, Status>;
 }
 
-/// A shared [`CertificateLedger`].
-pub type SharedLedger = Arc<dyn CertificateLedger>;
+/// A shared [`CertificateLog`].
+pub type SharedCertificateLog = Arc<dyn CertificateLog>;

@@ -1,4 +1,4 @@
-//! How many fields a request to each method of the mesh port may have.
+//! How many fields a request to each method of the control plane port may have.
 
 use net::DecodeLimit;
 use prost::Message;

@@ -37,12 +37,12 @@ const TTL: Duration = Duration::from_mins(1);
 /// Why a member that has no leader closes its streams.
 pub(crate) const NO_LEADER: &str = "this member has no leader, so it delivers no changes: connect to another member";
 
-/// The mesh port of a member.
+/// The control plane port of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerEntry {
     /// The name of the member.
     pub name: String,
-    /// `HOST:PORT`, where proxies and other members reach its mesh port.
+    /// `HOST:PORT`, where proxies and other members reach its control plane port.
     pub address: String,
 }
 
@@ -83,7 +83,7 @@ pub struct OwnServer {
     pub server: ServerEntry,
 }
 
-/// What this member knows of the mesh ports. Clones share it.
+/// What this member knows of the control plane ports. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Directory {
     state: watch::Receiver<DirectoryState>,

@@ -1,6 +1,6 @@
 //! The hosts that have joined the mesh: lists, drains and removes them.
 //!
-//! In:   `HostGrant` resources, and the CA's ledger.
+//! In:   `HostGrant` resources, and the CA log.
 //! Out:  changed grants and revocations. [`eviction`] removes the registrations that they concern.
 
 mod eviction;
@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 use types::{HOSTS_NAMESPACE, SpiffeId, TrustDomain};
 
 use crate::{
-    certificates::{RevokeTarget, SharedLedger},
+    certificates::{RevokeTarget, SharedCertificateLog},
     config_store::{Change, ConfigStore, Mode},
     peer,
     status::status,
@@ -33,7 +33,7 @@ use crate::{
 pub struct Hosts {
     pub(crate) client: Client,
     pub(crate) config_store: ConfigStore,
-    pub(crate) ledger: SharedLedger,
+    pub(crate) ca_log: SharedCertificateLog,
     pub(crate) trust_domain: TrustDomain,
 }
 
@@ -42,7 +42,7 @@ impl hosts_server::Hosts for Hosts {
     async fn list_hosts(&self, request: Request<ListHostsRequest>) -> Result<Response<ListHostsResponse>, Status> {
         peer::require_role(&request, types::UserRole::Administrator)?;
         let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
-        let certificates = self.ledger.of_hosts().await?;
+        let certificates = self.ca_log.of_hosts().await?;
         let mut hosts = BTreeMap::<&str, JoinedHost>::new();
         for (stored, grant) in compiled.snapshot.all::<HostGrant>() {
             let Id { namespace, name, .. } = stored.id();
@@ -53,7 +53,7 @@ impl hosts_server::Hosts for Hosts {
         for certificate in &certificates {
             if let Some(name) = certificate.spiffe_id.host() {
                 let host = hosts.entry(name).or_default();
-                if !self.ledger.is_ca_removed(&certificate.serial) {
+                if !self.ca_log.is_ca_removed(&certificate.serial) {
                     host.expires_at = host.expires_at.max(certificate.expires_at);
                 }
                 host.locked_out = host.expires_at == 0;
@@ -92,7 +92,7 @@ impl hosts_server::Hosts for Hosts {
         let workloads = self.workloads_of(&name).await?;
         let event = format!("removed the host {name}: {reason}");
         // The revocation comes first: it is what removes the host's access, and a retry does the rest.
-        let revoked = self.ledger.revoke(RevokeTarget::Identity(self.identity(&name)?), reason, &administrator).await?;
+        let revoked = self.ca_log.revoke(RevokeTarget::Identity(self.identity(&name)?), reason, &administrator).await?;
         let own = self.grants().await?.into_iter().filter(|record| record.key.name == name);
         let changes: Vec<_> = own.map(|record| Change::delete(record.key).ignore_not_found(true)).collect();
         if changes.is_empty() && revoked.is_none() {

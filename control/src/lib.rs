@@ -3,7 +3,7 @@
 //! Owns: the one write path of the configuration ([`ConfigStore`]), its [`History`], the watch that compiles each revision, and three gRPC services:
 //! xDS for proxies, the mesh API for administrators, and the registration of workloads.
 //! In:   an etcd v3 client for the store, in this process or over the network.
-//! Out:  [`Control`], whose services a server offers on its mesh port.
+//! Out:  [`Control`], whose services a server offers on its control plane port.
 //!
 //! - The configuration of a proxy is a function of a store revision and the proxy's properties: see the crate `config`. Only
 //!   for a second after a change of mutual TLS does it also depend on the revision before.
@@ -55,7 +55,7 @@ use types::TrustDomain;
 pub use access::{authorize, authorize_client_port};
 pub use ads::Ads;
 pub use api::{ConnectedProxies, MeshApi, Preview};
-pub use certificates::{CertificateLedger, IssuedCertificate, RevokeTarget, SharedLedger};
+pub use certificates::{CertificateLog, IssuedCertificate, RevokeTarget, SharedCertificateLog};
 pub use cipher::Cipher;
 pub use config_store::{Change, ConfigStore, Mode, Outcome};
 pub use decode_limits::decode_limit;
@@ -85,7 +85,7 @@ types::limits! {
         pub change_history_retention: Duration = Duration::from_hours(30 * 24),
         /// Maximum bytes of that history in the store: an eighth each for changes and for audit events, the rest for replaced versions. Beyond its share, the oldest are deleted.
         pub change_history_bytes_max: usize = 256 << 20,
-        /// Memory of one decoded request on the mesh port, estimated from its number of fields.
+        /// Memory of one decoded request on the control plane port, estimated from its number of fields.
         pub decoded_bytes_max: usize = 64 << 20,
         /// How long a workload stays registered after its proxy disconnects: the TTL of its lease, in whole seconds.
         pub workload_ttl: Duration = Duration::from_secs(10),
@@ -134,10 +134,10 @@ pub struct Config {
     pub txn_ops_max: usize,
     /// The limits for its callers.
     pub limits: Limits,
-    /// How others reach the mesh port of this member. The default is `None`: the member is not listed.
+    /// How others reach the control plane port of this member. The default is `None`: the member is not listed.
     pub own_server: Option<OwnServer>,
-    /// The CA's ledger. Without it, which is the default, workloads may claim any labels, and there are no hosts.
-    pub ledger: Option<SharedLedger>,
+    /// The CA log. Without it, which is the default, workloads may claim any labels, and there are no hosts.
+    pub ca_log: Option<SharedCertificateLog>,
     /// Encrypts secrets for the store. The default refuses them.
     pub cipher: Cipher,
     /// The mesh's trust bundle and CRLs, for all proxies. By default there are none.
@@ -154,7 +154,7 @@ impl Config {
             txn_ops_max: 128,
             limits: Limits::default(),
             own_server: None,
-            ledger: None,
+            ca_log: None,
             cipher: Cipher::default(),
             trust_bundle: watch::channel(TrustBundleSecret::default()).1,
             metrics: Metrics::default(),
@@ -169,10 +169,10 @@ pub struct Control {
     mesh: MeshApi,
     workloads: Workloads,
     hosts: Option<Hosts>,
-    ledger: Option<SharedLedger>,
+    ca_log: Option<SharedCertificateLog>,
     /// The proxies that get their configuration from this member.
     pub connected: ConnectedProxies,
-    /// The mesh ports of the cluster's members.
+    /// The control plane ports of the cluster's members.
     pub directory: Directory,
     /// Decides which identities proxies may issue to workloads on their hosts.
     pub registrations: RegistrationAuthorizer,
@@ -189,7 +189,7 @@ pub struct Control {
 impl Control {
     /// Starts to watch the store through `client`. The store need not be available yet. Must be called in a tokio runtime.
     pub fn start(client: Client, config: Config, supervisor: &Supervisor) -> Self {
-        let Config { trust_domain, txn_ops_max, limits, own_server, ledger, cipher, trust_bundle, metrics } = config;
+        let Config { trust_domain, txn_ops_max, limits, own_server, ca_log, cipher, trust_bundle, metrics } = config;
         let stop = CancellationToken::new();
         let tasks = supervisor.group(stop.clone());
         let registry = metrics.registry.clone();
@@ -197,10 +197,10 @@ impl Control {
         let source =
             Source { client: client.clone(), cipher: cipher.clone(), trust_domain, metrics: metrics.clone(), publish };
         let config_store = ConfigStore::new(&source, txn_ops_max);
-        let hosts = ledger.clone().map(|ledger| Hosts {
+        let hosts = ca_log.clone().map(|ca_log| Hosts {
             client: client.clone(),
             config_store: config_store.clone(),
-            ledger,
+            ca_log,
             trust_domain: source.trust_domain.clone(),
         });
         if let Some(hosts) = hosts.clone() {
@@ -236,7 +236,7 @@ impl Control {
                 limits: limits.clone(),
                 compiled: compiled.clone(),
                 trust_bundle,
-                ledger: ledger.clone(),
+                ca_log: ca_log.clone(),
                 directory: directory.clone(),
                 metrics: metrics.clone(),
                 log: log.clone(),
@@ -259,12 +259,12 @@ impl Control {
                 compiled,
                 directory: directory.clone(),
                 registry,
-                ledger: ledger.clone(),
+                ca_log: ca_log.clone(),
                 log,
                 stop,
             }),
             hosts,
-            ledger,
+            ca_log,
             directory,
             limits,
             tasks,
@@ -306,14 +306,14 @@ impl Control {
         WorkloadsServer::new(self.workloads.clone()).max_decoding_message_size(message_bytes_max)
     }
 
-    /// The management of joined hosts, if there is a ledger. Callers need the administrator's certificate.
+    /// The management of joined hosts, if there is a CA log. Callers need the administrator's certificate.
     pub fn hosts(&self) -> Option<HostsServer<Hosts>> {
         self.hosts.clone().map(HostsServer::new)
     }
 
     /// Counts the streams of another service for workloads, by the same limits.
     pub fn stream_limiter(&self) -> StreamLimiter {
-        StreamLimiter::new(&self.limits, self.tasks.stop_token()).by_host(self.ledger.clone())
+        StreamLimiter::new(&self.limits, self.tasks.stop_token()).by_host(self.ca_log.clone())
     }
 
     /// As [`stream_limiter`](Self::stream_limiter), for a service to which an Envoy opens several streams from each of its worker threads.
@@ -329,7 +329,7 @@ impl Control {
             },
             self.tasks.stop_token(),
         )
-        .by_host(self.ledger.clone())
+        .by_host(self.ca_log.clone())
     }
 
     /// Closes all streams and stops their tasks. Registered workloads stay until their leases expire.

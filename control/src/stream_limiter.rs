@@ -23,7 +23,7 @@ use tonic::{Request, Status};
 use tracing::warn;
 use types::{RateLimiter, SpiffeId};
 
-use crate::{Limits, certificates::SharedLedger, peer};
+use crate::{Limits, certificates::SharedCertificateLog, peer};
 
 /// Service accounts and certificates that a rate limiter tracks.
 pub(crate) const KEYS_MAX: usize = 10_000;
@@ -54,7 +54,7 @@ enum CertificateId {
 
 /// Counts the open streams of one method. Clones share the counts.
 #[derive(Clone, Debug)]
-pub struct StreamLimiter(Arc<LimiterState>, Option<SharedLedger>);
+pub struct StreamLimiter(Arc<LimiterState>, Option<SharedCertificateLog>);
 
 #[derive(Debug)]
 struct LimiterState {
@@ -87,9 +87,9 @@ impl StreamLimiter {
         Self(Arc::new(LimiterState { limits: limits.clone(), stop: stop.clone(), open: Mutex::new(open) }), None)
     }
 
-    /// Counts a certificate against the host that `ledger` says it descends from.
-    pub(crate) fn by_host(self, ledger: Option<SharedLedger>) -> Self {
-        Self(self.0, ledger)
+    /// Counts a certificate against the host that `ca_log` says it descends from.
+    pub(crate) fn by_host(self, ca_log: Option<SharedCertificateLog>) -> Self {
+        Self(self.0, ca_log)
     }
 
     /// The [quota identity](OpenStream::quota_identity) of a request's caller.
@@ -99,7 +99,7 @@ impl StreamLimiter {
     pub fn quota_identity_of<T>(&self, request: &Request<T>) -> Result<SpiffeId, Status> {
         let spiffe_id = peer::caller(request)?;
         let serial = request.extensions().get::<PeerInfo>().and_then(|info| info.serial);
-        let host = self.1.as_ref().zip(serial).and_then(|(ledger, serial)| ledger.host_of(&serial));
+        let host = self.1.as_ref().zip(serial).and_then(|(ca_log, serial)| ca_log.host_of(&serial));
         // Another trust domain chooses its own serial numbers.
         Ok(host.filter(|host| host.trust_domain() == spiffe_id.trust_domain()).unwrap_or(spiffe_id))
     }

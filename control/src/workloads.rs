@@ -48,7 +48,7 @@ use types::{LeaseId, RateLimiter, Revision, SpiffeId, is_dns_name};
 use crate::{
     Limits,
     bindings::{certificate_of, check_claims},
-    certificates::{IssuedCertificate, SharedLedger},
+    certificates::{IssuedCertificate, SharedCertificateLog},
     config_store::{Change, ConfigStore, Mode, Outcome},
     directory::{Directory, NO_LEADER, ServerEntry},
     rebalancer::Rebalancer,
@@ -92,7 +92,7 @@ pub(crate) struct Config {
     pub(crate) compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     pub(crate) directory: Directory,
     pub(crate) registry: Registry,
-    pub(crate) ledger: Option<SharedLedger>,
+    pub(crate) ca_log: Option<SharedCertificateLog>,
     pub(crate) log: LogLimiter,
     pub(crate) stop: CancellationToken,
 }
@@ -142,7 +142,7 @@ struct WorkloadsState {
 
 impl Workloads {
     pub(crate) fn new(config: Config) -> Self {
-        let streams = || StreamLimiter::new(&config.limits, &config.stop).by_host(config.ledger.clone());
+        let streams = || StreamLimiter::new(&config.limits, &config.stop).by_host(config.ca_log.clone());
         let written = config.limits.account_registration_bytes_max;
         Self(Arc::new(WorkloadsState {
             service_creation: Semaphore::new(1),
@@ -184,7 +184,7 @@ impl workloads_server::Workloads for Workloads {
         request: Request<Streaming<RegisterRequest>>,
     ) -> Result<Response<Self::RegisterStream>, Status> {
         let stream = self.0.registrations.open(&request)?;
-        let certificate = certificate_of(self.0.config.ledger.as_ref(), &stream).await?;
+        let certificate = certificate_of(self.0.config.ca_log.as_ref(), &stream).await?;
         if certificate.as_ref().is_some_and(IssuedCertificate::is_of_pod) {
             return Err(Status::permission_denied("a pod does not register: start its proxy with --pod"));
         }
@@ -239,7 +239,7 @@ impl workloads_server::Workloads for Workloads {
             return Err(Status::invalid_argument(format!("the labels take more than {max} bytes")));
         }
         let labels = BTreeMap::from_iter(request.into_inner().labels);
-        let certificate = certificate_of(self.0.config.ledger.as_ref(), &open).await?;
+        let certificate = certificate_of(self.0.config.ca_log.as_ref(), &open).await?;
         if let Some(certificate) = &certificate {
             self.0.config.check_labels(certificate, &labels).await?;
         }
@@ -271,7 +271,7 @@ impl workloads_server::Workloads for Workloads {
         request: Request<AwaitTerminationRequest>,
     ) -> Result<Response<AwaitProxiesResponse>, Status> {
         let open = self.0.proxy_waits.open(&request)?;
-        let certificate = certificate_of(self.0.config.ledger.as_ref(), &open).await?;
+        let certificate = certificate_of(self.0.config.ca_log.as_ref(), &open).await?;
         self.acknowledged(&open, termination::revision(self.0.config.compiled.clone(), certificate)).await
     }
 }
@@ -312,7 +312,7 @@ struct RegisteredWorkload {
 struct Registration {
     shared: Arc<WorkloadsState>,
     stream: OpenStream,
-    /// `None` without a ledger.
+    /// `None` without a CA log.
     certificate: Option<IssuedCertificate>,
     info: Option<PeerInfo>,
     requests: Streaming<RegisterRequest>,

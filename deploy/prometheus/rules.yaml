@@ -42,11 +42,11 @@ groups:
 # The same alerts as a TelemetryBackend receives. Any member may serve their metrics, so the target's labels are removed.
 - name: meshstore
   rules:
-  - record: slo:meshstore_objective_burn_rate:max
+  - record: slo:meshstore_slo_burn_rate:max
     expr: |
       max by (namespace, service, objective, window) (
         label_replace(
-          label_replace(meshstore_objective_burn_rate, "service", "$1", "destination_service", "(.*)"),
+          label_replace(meshstore_slo_burn_rate, "service", "$1", "destination_service", "(.*)"),
           "service", "$1", "destination_service", "([^.]+)[.][^.]+[.]svc[.].*"
         )
       )
@@ -77,9 +77,9 @@ groups:
   - alert: MeshSLOFastBurn
     expr: |
       max without (window) (
-        (slo:meshstore_objective_burn_rate:max{window="1h"} >= 14.4 and ignoring (window) slo:meshstore_objective_burn_rate:max{window="5m"} >= 14.4)
+        (slo:meshstore_slo_burn_rate:max{window="1h"} >= 14.4 and ignoring (window) slo:meshstore_slo_burn_rate:max{window="5m"} >= 14.4)
         or
-        (slo:meshstore_objective_burn_rate:max{window="6h"} >= 6 and ignoring (window) slo:meshstore_objective_burn_rate:max{window="30m"} >= 6)
+        (slo:meshstore_slo_burn_rate:max{window="6h"} >= 6 and ignoring (window) slo:meshstore_slo_burn_rate:max{window="30m"} >= 6)
       )
     keep_firing_for: 30s
     labels: {severity: critical}
@@ -87,7 +87,7 @@ groups:
       summary: "The error budget of the SLO {{ $labels.namespace }}/{{ $labels.objective }} is in a fast burn."
       description: "'meshstore mesh slo' shows how much is left."
   - alert: MeshSLOSlowBurn
-    expr: max without (window) (slo:meshstore_objective_burn_rate:max{window="3d"} >= 1 and ignoring (window) slo:meshstore_objective_burn_rate:max{window="6h"} >= 1)
+    expr: max without (window) (slo:meshstore_slo_burn_rate:max{window="3d"} >= 1 and ignoring (window) slo:meshstore_slo_burn_rate:max{window="6h"} >= 1)
     keep_firing_for: 30s
     labels: {severity: warning}
     annotations:

@@ -19,9 +19,9 @@ tests:
     values: 1x60
   - series: 'meshstore_telemetry_backend_dropped_total{backend="otel"}'
     values: 7x60
-  - series: 'meshstore_objective_burn_rate{namespace="shop", objective="recovered", destination_service="orders.shop.svc.cluster.local", window="1h"}'
+  - series: 'meshstore_slo_burn_rate{namespace="shop", objective="recovered", destination_service="orders.shop.svc.cluster.local", window="1h"}'
     values: 20x60
-  - series: 'meshstore_objective_burn_rate{namespace="shop", objective="recovered", destination_service="orders.shop.svc.cluster.local", window="5m"}'
+  - series: 'meshstore_slo_burn_rate{namespace="shop", objective="recovered", destination_service="orders.shop.svc.cluster.local", window="5m"}'
     values: 0x60
   promql_expr_test:
   - expr: ALERTS{alertstate="firing"}
@@ -81,17 +81,17 @@ tests:
   input_series:
   - series: 'up{job="meshstore-server", member="a"}'
     values: 1x60
-  - series: 'meshstore_objective_burn_rate{namespace="shop", objective="fast", destination_service="orders.shop.svc.cluster.local", window="1h"}'
+  - series: 'meshstore_slo_burn_rate{namespace="shop", objective="fast", destination_service="orders.shop.svc.cluster.local", window="1h"}'
     values: 20x60
-  - series: 'meshstore_objective_burn_rate{namespace="shop", objective="fast", destination_service="orders.shop.svc.cluster.local", window="5m"}'
+  - series: 'meshstore_slo_burn_rate{namespace="shop", objective="fast", destination_service="orders.shop.svc.cluster.local", window="5m"}'
     values: 20x60
-  - series: 'meshstore_objective_burn_rate{namespace="shop", objective="fast", destination_service="orders.shop.svc.cluster.local", window="6h"}'
+  - series: 'meshstore_slo_burn_rate{namespace="shop", objective="fast", destination_service="orders.shop.svc.cluster.local", window="6h"}'
     values: 7x60
-  - series: 'meshstore_objective_burn_rate{namespace="shop", objective="fast", destination_service="orders.shop.svc.cluster.local", window="30m"}'
+  - series: 'meshstore_slo_burn_rate{namespace="shop", objective="fast", destination_service="orders.shop.svc.cluster.local", window="30m"}'
     values: 7x60
-  - series: 'meshstore_objective_burn_rate{namespace="shop", objective="slow", destination_service="orders.shop.svc.cluster.local", window="3d"}'
+  - series: 'meshstore_slo_burn_rate{namespace="shop", objective="slow", destination_service="orders.shop.svc.cluster.local", window="3d"}'
     values: 2x60
-  - series: 'meshstore_objective_burn_rate{namespace="shop", objective="slow", destination_service="orders.shop.svc.cluster.local", window="6h"}'
+  - series: 'meshstore_slo_burn_rate{namespace="shop", objective="slow", destination_service="orders.shop.svc.cluster.local", window="6h"}'
     values: 2x60
   promql_expr_test:
   - expr: ALERTS{alertstate="firing"}

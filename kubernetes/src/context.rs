@@ -21,7 +21,7 @@ pub(crate) type DeployFailures = BTreeMap<resources::Id, String>;
 pub struct Settings {
     /// The image of sidecars and gateways.
     pub image: String,
-    /// Where pods reach the mesh port, as `HOST:PORT`.
+    /// Where pods reach the control plane port, as `HOST:PORT`.
     pub server: String,
 }
 

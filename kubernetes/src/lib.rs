@@ -1,21 +1,21 @@
 //! Kubernetes as one more author of the store.
 //!
-//! Owns: the resources of the owner `controller/kubernetes`; in the cluster, the status of the mirrored objects, the Deployments of
+//! Owns: the resources of the owner `controller/kubernetes`; in the cluster, the status of the synced objects, the Deployments of
 //!       Gateways, and the copies of the trust bundle.
 //! In:   watches of the API server, admission reviews, and the service account tokens of pods.
 //! Out:  commits of the configuration, patches of pods, and the manifests of an installation.
 //!
 //! - The rest of the control plane reads the store as before, and does not know this crate.
-//! - One member mirrors and writes, under a lock. Its commits are fenced. Every member serves the webhooks and reviews tokens.
+//! - One member syncs and writes, under a lock. Its commits are fenced. Every member serves the webhooks and reviews tokens.
 //! - An idle cluster causes no write, in either direction.
 
 mod context;
 mod gateways;
 pub mod install;
-mod mirror;
 mod names;
 mod proxy_container;
 mod server_pod;
+mod syncer;
 mod token_review;
 mod trust_bundle;
 mod watched;
@@ -29,13 +29,13 @@ pub use kube::Client as ApiClient;
 
 pub use self::{
     context::{AllProxies, Context, Settings},
-    names::{MESH_PORT, WEBHOOK_PORT, server_host, server_name},
+    names::{CONTROL_PLANE_PORT, WEBHOOK_PORT, server_host, server_name},
     server_pod::{KubernetesUser, ServerPod, ServerPodError},
     token_review::TokenReviewer,
     trust_bundle::published_trust_bundle,
 };
 
-/// The leader election lock of the member that mirrors and writes, and its TTL.
+/// The leader election lock of the member that syncs and writes, and its TTL.
 const LOCK: &str = "/mesh/kubernetes/leader";
 const LOCK_TTL: Duration = Duration::from_secs(5);
 
@@ -51,7 +51,7 @@ async fn lead(context: Arc<Context>) {
     let work = |fence| async move {
         let (publish_failures, failures) = tokio::sync::watch::channel(context::DeployFailures::new());
         tokio::select! {
-            failed = mirror::run(context, fence, failures) => failed,
+            failed = syncer::run(context, fence, failures) => failed,
             never = gateways::run(context, &publish_failures) => match never {},
             never = trust_bundle::run(context) => match never {},
         }

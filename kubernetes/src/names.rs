@@ -7,8 +7,8 @@ pub(crate) const PROXYLESS_FLAG: &str = "--proxyless=";
 pub(crate) const FIELD_MANAGER: &str = "meshstore";
 /// The name of the servers' `StatefulSet`, `Service` and `ServiceAccount` in [`types::SYSTEM_NAMESPACE`], and of both webhook configurations.
 pub(crate) const SERVER: &str = types::pod::SERVER_ACCOUNT;
-/// The mesh port of that Service.
-pub const MESH_PORT: u16 = 15_012;
+/// The control plane port of that Service.
+pub const CONTROL_PLANE_PORT: u16 = 15_012;
 /// The port on which a server serves the admission webhooks.
 pub const WEBHOOK_PORT: u16 = 15_017;
 /// The `ConfigMap` with the mesh's trust bundle, which every namespace has, and its key.

@@ -18,7 +18,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use ca::{CaSigner, Issuer, JoinToken, LedgerCommand, Time};
+use ca::{CaLogCommand, CaSigner, Issuer, JoinToken, Time};
 use client::{Client, Get};
 use control::{DefaultPolicy, Directory};
 use server::{Member, workload_ca_keys};
@@ -90,10 +90,10 @@ pub async fn run(settings: &Settings) -> anyhow::Result<BootstrapOutput> {
 async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<BootstrapOutput> {
     let key_store = workload_ca_keys(&settings.member.data_dir);
     let client = Client::in_process(member.control_plane_routes());
-    let log = member.ledger_log();
-    let own = member.ledger().ca_init()?.map(|ca_init| ca_init.trust_domain);
+    let log = member.ca_proposer();
+    let own = member.ca_log().ca_init()?.map(|ca_init| ca_init.trust_domain);
     check_credentials(&settings.credentials_dir, own.or(key_store.trust_domain()?).as_ref())?;
-    let trust_domain = if let Some(ca_init) = member.ledger().ca_init()? {
+    let trust_domain = if let Some(ca_init) = member.ca_log().ca_init()? {
         let existing = ca_init.trust_domain;
         ensure!(
             settings.trust_domain.as_ref().is_none_or(|requested| *requested == existing),
@@ -118,15 +118,15 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
             None | Some(MtlsMode::Strict) => policy.create(client, &trust_domain).await?,
             Some(MtlsMode::Permissive) => policy.delete(client, &trust_domain).await?,
         }
-        log.propose(LedgerCommand::CaInit(ca_init)).await??;
+        log.propose(CaLogCommand::CaInit(ca_init)).await??;
         trust_domain
     };
     member.create_member_ca()?;
-    let signer = Arc::new(CaSigner::open(&key_store, member.ledger())?);
+    let signer = Arc::new(CaSigner::open(&key_store, member.ca_log())?);
     let limits = ca::Limits::default();
     let admin_ttl = limits.admin_ttl;
-    let issuer = Issuer::new(log, member.ledger(), signer, limits);
-    issuer.advance_ledger_time().await?;
+    let issuer = Issuer::new(log, member.ca_log(), signer, limits);
+    issuer.advance_ca_log_time().await?;
     issuer.adopt_newer_ca(&key_store).await?;
     let credentials = write_admin(&issuer, admin_ttl, &settings.credentials_dir).await?;
     let tokens = write_tokens(&issuer, settings).await?;
@@ -137,7 +137,7 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
     }
     // During a rotation, the servers' certificates are not those of the active CA.
     let ca_cert_hash = CaCertHash::of(&issuer.oldest_ca()?.issuing);
-    let is_rotating = member.ledger().trusted_cas()?.len() > 1;
+    let is_rotating = member.ca_log().trusted_cas()?.len() > 1;
     Ok(BootstrapOutput { trust_domain, credentials, tokens, ca_cert_hash, is_rotating, member_tokens })
 }
 

@@ -13,7 +13,7 @@ use tonic::body::Body;
 /// Metrics of the whole mesh, which ports for monitoring serve, too.
 const METRICS: &str = "/v1/prometheus/";
 
-/// The dashboard, once the mesh port is open.
+/// The dashboard, once the control plane port is open.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DashboardSite {
     dashboard: Arc<OnceLock<Dashboard>>,
@@ -23,7 +23,7 @@ pub(super) struct DashboardSite {
 impl DashboardSite {
     /// From now on, it is served.
     pub(super) fn open(&self, dashboard: Dashboard) {
-        // There is one mesh port.
+        // There is one control plane port.
         let _ = self.dashboard.set(dashboard);
     }
 
@@ -50,7 +50,7 @@ impl WebUi for DashboardSite {
     }
 }
 
-const CLOSED: &str = "The dashboard opens together with the mesh port. If this server has no mesh yet, stop it and run \
+const CLOSED: &str = "The dashboard opens together with the control plane port. If this server has no mesh yet, stop it and run \
                       'meshstore cluster bootstrap'.\n";
 
 fn is_browser(request: &Request<Body>) -> bool {

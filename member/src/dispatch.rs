@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ca::LedgerView;
+use ca::CaLogView;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::{body::Incoming, service::Service};
@@ -48,8 +48,8 @@ pub(super) struct Services {
     pub(super) federated: Option<GrpcService>,
     /// Decides whether a peer may call a method of `grpc`, or request a path of `http` outside the dashboard.
     pub(super) authorize: Option<AuthorizeFn>,
-    /// With it, users are rejected whose certificates are missing from the ledger after a restore.
-    pub(super) ledger: Option<LedgerView>,
+    /// With it, users are rejected whose certificates are missing from the CA log after a restore.
+    pub(super) ca_log: Option<CaLogView>,
     /// Memory limit for one decoded gRPC message.
     pub(super) decoded_bytes_max: Option<usize>,
 }
@@ -58,16 +58,16 @@ type AuthorizeFn = fn(&str, &PeerInfo) -> Result<(), Status>;
 
 impl Services {
     pub(super) fn new(grpc: Option<GrpcService>, http: Option<HttpService>) -> Self {
-        Self { grpc, http, federated: None, authorize: None, ledger: None, decoded_bytes_max: None }
+        Self { grpc, http, federated: None, authorize: None, ca_log: None, decoded_bytes_max: None }
     }
 
     /// A user's certificate lasts for a year. One that cannot be revoked must not keep its access.
-    fn is_user_missing_from_ledger(&self, peer: &PeerInfo) -> bool {
+    fn is_user_missing_from_ca_log(&self, peer: &PeerInfo) -> bool {
         let serial = peer.serial.filter(|_| peer.spiffe_id.as_ref().is_some_and(|id| id.user().is_some()));
-        self.ledger
+        self.ca_log
             .as_ref()
             .zip(serial)
-            .is_some_and(|(ledger, serial)| ledger.is_lost_by_restore(&serial).unwrap_or(true))
+            .is_some_and(|(ca_log, serial)| ca_log.is_lost_by_restore(&serial).unwrap_or(true))
     }
 }
 
@@ -91,7 +91,7 @@ impl Router for Services {
         Dispatcher {
             services: if is_federated { for_federated() } else { self.clone() },
             peer: connection.peer().clone(),
-            is_user_missing_from_ledger: self.is_user_missing_from_ledger(connection.peer()),
+            is_user_missing_from_ca_log: self.is_user_missing_from_ca_log(connection.peer()),
             secure: connection.is_tls(),
             activity: connection.activity(),
             budget,
@@ -104,7 +104,7 @@ impl Router for Services {
 pub(super) struct Dispatcher {
     services: Services,
     peer: PeerInfo,
-    is_user_missing_from_ledger: bool,
+    is_user_missing_from_ca_log: bool,
     secure: bool,
     activity: Arc<Activity>,
     budget: Option<Arc<ConnectionBudget>>,
@@ -113,7 +113,7 @@ pub(super) struct Dispatcher {
 impl Dispatcher {
     fn authorize(&self, path: &str) -> Result<(), Status> {
         // A follower may have applied the certificate's entry since the connection was opened.
-        if self.is_user_missing_from_ledger && self.services.is_user_missing_from_ledger(&self.peer) {
+        if self.is_user_missing_from_ca_log && self.services.is_user_missing_from_ca_log(&self.peer) {
             return Err(Status::permission_denied(
                 "this credential is newer than the backup from which the cluster was restored: an administrator has to create a new one",
             ));

@@ -20,7 +20,7 @@ use super::{Settings, admin_credentials, bind};
 /// The flags of `--kubernetes`.
 #[derive(Clone, Debug)]
 pub struct KubernetesSettings {
-    /// The settings of the mirror and the other controllers.
+    /// The settings of the syncer and the other controllers.
     pub controllers: kubernetes::Settings,
     /// The address of the admission webhooks.
     pub listen_webhooks: SocketAddr,

@@ -2,17 +2,17 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ca::{LaggingProxies, LaggingProxiesError, LedgerView};
+use ca::{CaLogView, LaggingProxies, LaggingProxiesError};
 use observe::ObserveService;
 use proto::mesh::ProxiesResponse;
 use types::Release;
 
 /// Queries all members for their proxies.
-pub(super) fn lagging_proxies(observe: ObserveService, ledger: LedgerView) -> LaggingProxies {
+pub(super) fn lagging_proxies(observe: ObserveService, ca_log: CaLogView) -> LaggingProxies {
     Arc::new(move |entries| {
         let observe = observe.clone();
         let is_plugged_in =
-            ledger.trusted_cas().is_ok_and(|all| all.last().is_some_and(|next| next.plugged_in.is_some()));
+            ca_log.trusted_cas().is_ok_and(|all| all.last().is_some_and(|next| next.plugged_in.is_some()));
         Box::pin(async move {
             let all = observe.all_proxies().await;
             if is_plugged_in {
@@ -46,7 +46,7 @@ fn name(spiffe_id: &str, node_id: &str) -> String {
     format!("{} ({spiffe_id})", node_id.split('~').nth(2).unwrap_or("-"))
 }
 
-/// The names of the connected proxies whose trust bundle version is below `entries`, a size of the ledger.
+/// The names of the connected proxies whose trust bundle version is below `entries`, a size of the CA log.
 fn with_stale_trust_bundle(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, LaggingProxiesError> {
     if let Some(member) = all.members.iter().find(|member| !member.problem.is_empty()) {
         return Err(LaggingProxiesError::Member { name: member.name.clone(), problem: member.problem.clone() });

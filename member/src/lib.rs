@@ -4,7 +4,7 @@
 //!
 //! - The client port serves etcd's v3 API and the dashboard, in plaintext on loopback or by TLS. With a certificate of the
 //!   mesh's CA, `control::authorize_client_port` decides what each client may request.
-//! - The mesh port serves xDS, the CA and the mesh API, always by mTLS. It opens once the cluster has
+//! - The control plane port serves xDS, the CA and the mesh API, always by mTLS. It opens once the cluster has
 //!   a trust domain.
 //! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes last,
 //!   because the member needs it to transfer its leadership.
@@ -13,13 +13,13 @@
 
 mod admin_credentials;
 pub mod bootstrap;
-mod certificate_ledger;
+mod certificate_log;
 mod client_certificate;
+mod control_plane_port;
 mod dashboard;
 mod dispatch;
 mod kubernetes_cluster;
 mod lagging_proxies;
-mod mesh_port;
 mod raft_thread;
 
 use std::{
@@ -43,7 +43,7 @@ use tracing::{info, warn};
 
 pub use self::kubernetes_cluster::{KubernetesSettings, OwnPod};
 use self::{
-    client_certificate::MeshCertificate, kubernetes_cluster::KubernetesCluster, mesh_port::MeshPort,
+    client_certificate::MeshCertificate, control_plane_port::ControlPlanePort, kubernetes_cluster::KubernetesCluster,
     raft_thread::RaftThread,
 };
 
@@ -74,13 +74,13 @@ pub struct Settings {
     pub http2: Http2Config,
     /// Allow plaintext on addresses other than loopback.
     pub insecure_plaintext: bool,
-    /// Address of the mesh port, for proxies and administrators.
+    /// Address of the control plane port, for proxies and administrators.
     pub listen_mesh: SocketAddr,
-    /// `HOST:PORT` at which proxies and other members reach the mesh port.
+    /// `HOST:PORT` at which proxies and other members reach the control plane port.
     pub advertise_mesh: String,
     /// Every user of this host may use the dashboard without signing in.
     pub open_dashboard: bool,
-    /// Set if this member mirrors a Kubernetes cluster.
+    /// Set if this member syncs a Kubernetes cluster.
     pub kubernetes: Option<KubernetesSettings>,
     /// Resource limits for clients.
     pub limits: ServerLimits,
@@ -184,9 +184,10 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
     let listeners = member.supervisor().group(stop.clone());
     serve_peers(&member, peer_ports, &raft_thread)?;
     let services = client_services(&member).await;
-    let mesh = MeshPort::open(&member, &settings, kubernetes.as_ref().and_then(KubernetesCluster::member_attestor))?;
-    let issuer = mesh.as_ref().map(MeshPort::issuer);
-    let metrics = mesh.as_ref().map(MeshPort::metrics);
+    let mesh =
+        ControlPlanePort::open(&member, &settings, kubernetes.as_ref().and_then(KubernetesCluster::member_attestor))?;
+    let issuer = mesh.as_ref().map(ControlPlanePort::issuer);
+    let metrics = mesh.as_ref().map(ControlPlanePort::metrics);
     let dashboard = DashboardSite::default();
     let mesh_certificate = matches!(settings.client_tls, Some((ClientCertificate::MeshCa, _)))
         .then(|| MeshCertificate::start(&member, issuer.clone(), &settings, &listeners))
@@ -199,7 +200,7 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
             .http
             .map(|http| http.with_bundle(issuer.clone()).with_web_ui(Arc::new(site)).with_metrics(metrics.clone()));
         let server = HttpServer { http2: settings.http2, ..settings.limits.http_server(security) };
-        let services = Services { http, ledger: Some(member.ledger()), ..services };
+        let services = Services { http, ca_log: Some(member.ca_log()), ..services };
         match mesh_certificate.clone().filter(|_| secure) {
             Some(certificate) => {
                 listeners
@@ -209,11 +210,11 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
         }
     }
     if let Some(mesh) = mesh {
-        listeners.spawn_fallible("mesh-port", mesh.serve(dashboard, kubernetes, stop.clone()));
+        listeners.spawn_fallible("control-plane-port", mesh.serve(dashboard, kubernetes, stop.clone()));
     } else if kubernetes.is_some() {
         bail!("--kubernetes needs a mesh, and this server has none: run 'meshstore cluster bootstrap' first");
     } else {
-        info!("mesh port is closed: to run a mesh, stop this server and run 'meshstore cluster bootstrap'");
+        info!("control plane port is closed: to run a mesh, stop this server and run 'meshstore cluster bootstrap'");
     }
     systemd::notify(NotifyState::Ready);
     let outcome = tokio::select! {

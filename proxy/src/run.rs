@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::{Agent, AppNetwork, Config, Identity, ProxyError, Role, StateDir, cannot};
+use agent::{Agent, Config, Identity, ProxyError, Role, StateDir, WorkloadNetwork, cannot};
 use arc_swap::ArcSwap;
 use futures_util::{FutureExt, future::OptionFuture};
 use limiter::{Limiter, UsageCounters};
@@ -215,7 +215,7 @@ impl DataPlane {
         let telemetry = Arc::new(Telemetry::new(own, config).map_err(cannot("open the access log"))?);
         let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
         let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone())
-            .with_app(AppNetwork::new(config));
+            .with_app(WorkloadNetwork::new(config));
         let dns_clusters = DnsClusters::new(
             resolver.clone(),
             telemetry.clone(),

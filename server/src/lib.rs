@@ -1,9 +1,9 @@
 //! A member of a cluster: a replicated state machine, with etcd's v3 API and the HTTP API on top.
 //!
 //! In:   requests from etcd clients, from other members, and from the CA.
-//! Out:  responses at a revision; a [`ca::LedgerView`] that shows which certificates were issued.
+//! Out:  responses at a revision; a [`ca::CaLogView`] that shows which certificates were issued.
 //!
-//! - The store and the CA's ledger share one log. Each log entry changes both in one atomic write.
+//! - The store and the CA log share one log. Each log entry changes both in one atomic write.
 //! - A write is acknowledged once it is on stable storage and applied here. A linearizable read is served once this
 //!   member has applied everything that was acknowledged before the read.
 //! - A handler converts protobuf messages first. Everything behind it uses the types of `store` and `types`.

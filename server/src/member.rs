@@ -2,7 +2,7 @@
 
 use std::{future::pending, path::PathBuf, sync::Arc};
 
-use ca::{Issuer, Ledger, MemberCa, Time};
+use ca::{CaLog, Issuer, MemberCa, Time};
 use engine::EngineDir;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ use crate::{
     config::Config,
     core::{
         Core,
-        ca_log::{self, LedgerLog},
+        ca_log::{self, RaftProposer},
     },
     error::ServerError,
     grpc::{
@@ -102,7 +102,7 @@ struct BackgroundParts {
 pub struct Member {
     core: Arc<Core>,
     state: EngineDir,
-    ledger: ca::LedgerView,
+    ca_log: ca::CaLogView,
     snapshots: SnapshotSlots,
     methods: Arc<http::gateway::Methods>,
     security: Option<PeerSecurity>,
@@ -207,7 +207,7 @@ impl Member {
         let (cluster, member) = (identity.cluster(), identity.member());
         let clock = Clock::start();
         let (store, view) = Store::open(state.engine(), config.store.clone())?;
-        let (ledger, ledger_view) = Ledger::open(state.engine())?;
+        let (ca_log, ca_log_view) = CaLog::open(state.engine())?;
         let lessor = Arc::new(Mutex::new(Lessor::new(config.store.lease_checkpoint_interval)));
         let compactor = store.compactor();
         let tokens = Arc::new(SimpleTokens::new(config.auth.token_ttl, clock));
@@ -217,7 +217,7 @@ impl Member {
         let calls = Arc::new(Calls::new(config.extensive_metrics, traces));
         let machine = StateMachine::new(
             state.clone(),
-            (store, ledger),
+            (store, ca_log),
             (Arc::clone(&lessor), tokens),
             config.release,
             (clock, Arc::clone(&metrics)),
@@ -244,7 +244,7 @@ impl Member {
         let methods = Arc::new(http::gateway::Methods::new());
         let snapshots = SnapshotSlots::default();
         let background = core.supervisor.group(core.stop.clone());
-        let member = Self { core, state, ledger: ledger_view, methods, snapshots, security, background };
+        let member = Self { core, state, ca_log: ca_log_view, methods, snapshots, security, background };
         Ok((member, BackgroundParts { identity, compactor }))
     }
 
@@ -342,11 +342,11 @@ impl Member {
         Ok(())
     }
 
-    /// Keeps the time in the ledger close to this member's clock while this member is the leader, by a task of `tasks`.
-    pub fn keep_ledger_time(&self, tasks: &TaskGroup) {
+    /// Keeps the time in the CA log close to this member's clock while this member is the leader, by a task of `tasks`.
+    pub fn keep_ca_log_time(&self, tasks: &TaskGroup) {
         let core = Arc::clone(&self.core);
-        let ledger = self.ledger.clone();
-        tasks.spawn_restarting("ledger-time", move || ca_log::keep_time(Arc::clone(&core), ledger.clone()));
+        let ca_log = self.ca_log.clone();
+        tasks.spawn_restarting("ca-log-time", move || ca_log::keep_time(Arc::clone(&core), ca_log.clone()));
     }
 
     /// Supervises the member's tasks, and all others of its process. It decides [`Member::fatal`] and `/health`.
@@ -354,7 +354,7 @@ impl Member {
         &self.core.supervisor
     }
 
-    /// The service by which new members join, for the mesh port. An administrator creates member tokens; a new member
+    /// The service by which new members join, for the control plane port. An administrator creates member tokens; a new member
     /// uses one.
     /// With `pods`, the servers' pods in Kubernetes may join with their service account tokens.
     pub fn membership(
@@ -373,15 +373,15 @@ impl Member {
         })
     }
 
-    /// The CA's ledger as this member has applied it.
-    pub fn ledger(&self) -> ca::LedgerView {
-        self.ledger.clone()
+    /// The CA log as this member has applied it.
+    pub fn ca_log(&self) -> ca::CaLogView {
+        self.ca_log.clone()
     }
 
     /// Revokes all unused join tokens and all member tokens. For a member that continues without the latest writes, among
     /// which may be their last use.
     pub(crate) async fn revoke_tokens(&self) -> Result<ca::UnusedTokens, ServerError> {
-        let revoked = ca_log::revoke_tokens(&self.core, &self.ledger).await?;
+        let revoked = ca_log::revoke_tokens(&self.core, &self.ca_log).await?;
         if !revoked.is_empty() {
             warn!(
                 tokens = revoked.tokens.values().sum::<usize>(),
@@ -394,8 +394,8 @@ impl Member {
     }
 
     /// The log to which the CA proposes its commands.
-    pub fn ledger_log(&self) -> Arc<dyn ca::Log> {
-        Arc::new(LedgerLog(Arc::clone(&self.core)))
+    pub fn ca_proposer(&self) -> Arc<dyn ca::Log> {
+        Arc::new(RaftProposer(Arc::clone(&self.core)))
     }
 
     /// Waits until the member cannot continue, for instance because its disk failed, and returns the reason. Shut the

@@ -56,7 +56,7 @@ pub(crate) struct Args {
     /// https, and with --advertise also member-3]
     #[arg(long = "member-token", alias = "invite", value_name = "NAME", value_parser = super::cluster::member_name)]
     new_members: Vec<String>,
-    /// Address of this member's mesh port, for new members [default: the host of the peer URL, port 15012]
+    /// Address of this member's control plane port, for new members [default: the host of the peer URL, port 15012]
     #[arg(long, value_name = "HOST:PORT")]
     join_endpoint: Option<String>,
     #[command(flatten)]
@@ -239,7 +239,7 @@ fn print_join_commands(done: &BootstrapOutput, endpoint: &str, start: bool) -> R
     Ok(())
 }
 
-/// The member's mesh port, on the host of its https peer URL; `None` without such a URL.
+/// The member's control plane port, on the host of its https peer URL; `None` without such a URL.
 fn mesh_endpoint(member: &server::Config) -> Option<String> {
     let url = member.advertise_peer_urls.iter().find_map(|url| url.strip_prefix("https://"))?;
     let (host, _) = url.trim_end_matches('/').rsplit_once(':')?;

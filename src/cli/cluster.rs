@@ -2,7 +2,7 @@
 //!
 //! - Commands that read the state of the cluster or use etcd's `Cluster` service connect to the client port, with
 //!   etcdctl's flags.
-//! - Commands that add members, or create tokens or credentials, connect to the mesh port, with the administrator's certificate.
+//! - Commands that add members, or create tokens or credentials, connect to the control plane port, with the administrator's certificate.
 
 mod add;
 pub(crate) mod credential;
@@ -64,7 +64,7 @@ impl Cluster {
             Self::Probe => probe(&context.await?).await,
             Self::Promote(one) => promote(&context.await?, &one.member).await,
             Self::Remove(one) => remove(&context.await?, &one.member).await,
-            Self::Replace(command) => command.run(flags.with_server_as_mesh_port()).await,
+            Self::Replace(command) => command.run(flags.with_server_as_control_plane_port()).await,
             Self::Transfer(one) => transfer(&context.await?, &one.member).await,
             Self::Token(token) => token.run().await,
             Self::Credential(credential) => credential.run().await,

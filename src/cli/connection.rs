@@ -74,7 +74,7 @@ pub(crate) struct ConnectionFlags {
     pub(crate) hex: Option<bool>,
     /// Overrides `MESHSTORE_SERVER`.
     #[arg(skip)]
-    pub(crate) mesh_ports: Option<String>,
+    pub(crate) control_plane_ports: Option<String>,
 }
 
 /// The resolved flags.
@@ -124,14 +124,14 @@ impl ConnectionFlags {
         flags.get_arguments().map(|flag| flag.clone().global(true)).collect()
     }
 
-    /// The flags for a command that also connects to a mesh port, which its own `--server` and `--context` name.
+    /// The flags for a command that also connects to a control plane port, which its own `--server` and `--context` name.
     pub(crate) fn without_server() -> Vec<clap::Arg> {
         Self::global().into_iter().filter(|flag| flag.get_id() != "server" && flag.get_id() != "context").collect()
     }
 
     /// The flags of such a command.
-    pub(crate) fn with_server_as_mesh_port(&self) -> Self {
-        Self { server: None, mesh_ports: self.server.as_ref().map(|list| list.join(",")), ..self.clone() }
+    pub(crate) fn with_server_as_control_plane_port(&self) -> Self {
+        Self { server: None, control_plane_ports: self.server.as_ref().map(|list| list.join(",")), ..self.clone() }
     }
 
     /// Adds the endpoints and the certificate of a context, if one applies by the rules in [`context`].
@@ -185,13 +185,13 @@ impl ConnectionFlags {
         if let Some(endpoints) = self.endpoints.clone().or(of_flag).or(listed) {
             return Ok(Some(endpoints));
         }
-        let of_mesh_ports =
+        let of_control_plane_ports =
             |list: String| list.split_terminator(',').map(server_flag::store_endpoint_of_mesh_address).collect();
-        self.named_mesh_ports(env).map(of_mesh_ports).transpose()
+        self.named_control_plane_ports(env).map(of_control_plane_ports).transpose()
     }
 
-    fn named_mesh_ports(&self, env: &Environment<impl Fn(&str) -> Option<String>>) -> Option<String> {
-        self.mesh_ports.clone().or_else(|| (env.0)(server_flag::VARIABLE)).filter(|list| !list.is_empty())
+    fn named_control_plane_ports(&self, env: &Environment<impl Fn(&str) -> Option<String>>) -> Option<String> {
+        self.control_plane_ports.clone().or_else(|| (env.0)(server_flag::VARIABLE)).filter(|list| !list.is_empty())
     }
 
     /// Resolves flags, then environment variables, then defaults. Prompts for a missing password.
@@ -199,7 +199,7 @@ impl ConnectionFlags {
         let env = Environment(env);
         let default = Connection::default();
         let endpoints = self.named_endpoints(&env)?.unwrap_or(default.endpoints);
-        let mesh_ports = self.named_mesh_ports(&env);
+        let control_plane_ports = self.named_control_plane_ports(&env);
         let cert = self.cert.or_else(|| env.path("CERT"));
         let key = self.key.or_else(|| env.path("KEY"));
         let identity = match (cert, key) {
@@ -208,7 +208,7 @@ impl ConnectionFlags {
             _ => return Err(Failure::bad_args("--cert and --key must be given together")),
         };
         if let (None, None, Some(endpoints), Some(servers)) =
-            (&self.endpoints, &self.server, env.get("ENDPOINTS"), &mesh_ports)
+            (&self.endpoints, &self.server, env.get("ENDPOINTS"), &control_plane_ports)
             && !server_flag::share_a_host(&endpoints, servers)
         {
             // A variable that is left over from another cluster would send writes there unnoticed.

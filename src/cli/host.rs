@@ -64,7 +64,7 @@ pub(crate) struct AddArgs {
     /// Namespace of these service accounts
     #[arg(short, long, default_value = "default", value_parser = Namespace::parse)]
     namespace: Namespace,
-    /// Mesh ports of the members, as the host reaches them [default: those of --server, or of the context]
+    /// Control plane ports of the members, as the host reaches them [default: those of --server, or of the context]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     advertise: Vec<ServerAddress>,
     /// Replace a different grant that the host has in this namespace; certificates that the new one does not cover are revoked

@@ -65,7 +65,7 @@ const FORWARD_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CREDENTIALS_HINT: &str = "run 'meshstore context import FILE', or give its directory by --credentials or MESHSTORE_CREDENTIALS; 'meshstore cluster \
      bootstrap' writes it for the user who runs it";
 
-/// Connects to a mesh port as an administrator.
+/// Connects to a control plane port as an administrator.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct AdminFlags {
@@ -95,13 +95,13 @@ pub(crate) struct AdminFlags {
     extra_time: Duration,
 }
 
-/// The default address of the mesh port.
+/// The default address of the control plane port.
 pub(crate) fn default_mesh_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 15012))
 }
 
 impl AdminFlags {
-    /// The mesh ports of the servers: at least one.
+    /// The control plane ports of the servers: at least one.
     pub(crate) fn servers(&self) -> Result<Vec<ServerAddress>, Failure> {
         if self.kubernetes().is_some() {
             let failure = Failure::bad_args("the address at which other hosts reach the mesh in Kubernetes is unknown");
@@ -186,7 +186,7 @@ impl AdminFlags {
         }
     }
 
-    /// The mesh ports in a join command: all of a context, else the first, which release 0.2 can parse too.
+    /// The control plane ports in a join command: all of a context, else the first, which release 0.2 can parse too.
     pub(crate) fn join_endpoints(&self) -> Result<String, Failure> {
         let count = if self.mesh_context()?.is_some() { usize::MAX } else { 1 };
         Ok(self.servers()?.iter().take(count).map(ToString::to_string).collect::<Vec<_>>().join(","))
@@ -205,7 +205,7 @@ impl AdminFlags {
         &self.server
     }
 
-    /// For host and peering tokens: the mesh ports to advertise, by default those of `--server`. If a variable or `--mesh-endpoint` names
+    /// For host and peering tokens: the control plane ports to advertise, by default those of `--server`. If a variable or `--mesh-endpoint` names
     /// servers too, the command connects to those, since a host behind NAT may not reach its own public address.
     pub(crate) fn advertised(&mut self, advertise: Vec<ServerAddress>) -> Result<Vec<ServerAddress>, Failure> {
         if !advertise.is_empty() {
@@ -219,7 +219,7 @@ impl AdminFlags {
         Ok(given)
     }
 
-    /// The mesh ports as other hosts reach them. A server on loopback may also listen on this host's own address.
+    /// The control plane ports as other hosts reach them. A server on loopback may also listen on this host's own address.
     pub(crate) async fn external_servers(&self) -> Result<Vec<ServerAddress>, Failure> {
         let servers = self.servers()?;
         if let [only] = &servers[..]
@@ -302,7 +302,7 @@ impl AdminFlags {
 
     /// A client with these credentials.
     pub(crate) fn client_with(&self, credentials: &Credentials) -> Result<Client, Failure> {
-        let mut config = mesh_port_config(credentials);
+        let mut config = control_plane_port_config(credentials);
         if let Some(mesh) = self.kubernetes() {
             config.endpoints = vec![mesh.address.to_string()];
             config.connect_timeout = FORWARD_CONNECT_TIMEOUT;
@@ -341,7 +341,7 @@ fn no_credentials() -> Failure {
 }
 
 /// The configuration of a client that verifies the servers' SPIFFE ID, with the default endpoints.
-pub(crate) fn mesh_port_config(credentials: &Credentials) -> Config {
+pub(crate) fn control_plane_port_config(credentials: &Credentials) -> Config {
     let server = SpiffeId::server(credentials.trust_domain());
     Config {
         tls: Some(tls::client_config(credentials, ExpectedPeer::OneOf(vec![server]), tls::H2)),
@@ -536,7 +536,7 @@ pub(crate) async fn apply_one(
     Err(Failure::error(format!("cannot create {name}: {}", diagnostic.message)).hint(diagnostic.suggestion))
 }
 
-/// Adds the hints of the mesh port to an error.
+/// Adds the hints of the control plane port to an error.
 pub(crate) fn failed(error: ClientError) -> Failure {
     let hint = match &error {
         ClientError::Unavailable { .. } => "is the server running? use --server for another address",

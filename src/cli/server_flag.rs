@@ -1,17 +1,17 @@
 //! `--server`: the one flag that says where the server is.
 //!
-//! - A host without a port means the port that the command needs: the mesh port, or the client port of the store.
+//! - A host without a port means the port that the command needs: the control plane port, or the client port of the store.
 
 use proxy::ServerAddress;
 
 use super::{failure::Failure, mesh::default_mesh_address};
 
-/// The flag's environment variable. A port in it is a mesh port, except 2379 or that of a URL.
+/// The flag's environment variable. A port in it is a control plane port, except 2379 or that of a URL.
 pub(crate) const VARIABLE: &str = "MESHSTORE_SERVER";
 /// etcd's default port for clients.
 pub(super) const CLIENT_PORT: u16 = 2379;
 
-/// `--server` of a command that connects to a mesh port.
+/// `--server` of a command that connects to a control plane port.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ServerFlag {
     /// Address of one or more servers [env: `MESHSTORE_SERVER`] [default: 127.0.0.1:15012]
@@ -21,18 +21,18 @@ pub(crate) struct ServerFlag {
 }
 
 impl ServerFlag {
-    /// The mesh ports that the flag names, else those of its variable. Empty without either.
+    /// The control plane ports that the flag names, else those of its variable. Empty without either.
     pub(crate) fn addresses(&self) -> Result<Vec<ServerAddress>, Failure> {
         if self.server.is_empty() { of_variable(VARIABLE) } else { self.given() }
     }
 
-    /// The mesh ports that the flag itself names.
+    /// The control plane ports that the flag itself names.
     pub(crate) fn given(&self) -> Result<Vec<ServerAddress>, Failure> {
         parse("--server", self.server.iter().map(String::as_str))
     }
 }
 
-/// The mesh ports in an environment variable. Empty if it is not set.
+/// The control plane ports in an environment variable. Empty if it is not set.
 pub(crate) fn of_variable(name: &str) -> Result<Vec<ServerAddress>, Failure> {
     parse(name, std::env::var(name).unwrap_or_default().split_terminator(','))
 }
@@ -42,7 +42,7 @@ fn parse<'a>(source: &str, list: impl Iterator<Item = &'a str>) -> Result<Vec<Se
     addresses.map_err(|error| Failure::bad_args(format!("{source}: {error}")))
 }
 
-/// The endpoint of the store that `--server` means. A host, or its default mesh port, means its default client port.
+/// The endpoint of the store that `--server` means. A host, or its default control plane port, means its default client port.
 pub(crate) fn store_endpoint(server: &str) -> String {
     default_client_port(server).unwrap_or_else(|| server.to_owned())
 }
@@ -53,7 +53,8 @@ pub(crate) fn store_endpoint_of_mesh_address(server: &str) -> Result<String, Fai
     let is_client_port = server.contains("://") || server.trim().ends_with(&format!(":{CLIENT_PORT}"));
     let unchanged = is_client_port.then(|| server.to_owned());
     default_client_port(server).or(unchanged).ok_or_else(|| {
-        let text = format!("{server} is treated as a mesh port, and the client port of that server is unknown");
+        let text =
+            format!("{server} is treated as a control plane port, and the client port of that server is unknown");
         Failure::bad_args(text).hint("give the client port by --endpoints or ETCDCTL_ENDPOINTS")
     })
 }

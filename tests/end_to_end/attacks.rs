@@ -58,7 +58,7 @@ async fn no_request_body_is_read_before_authentication() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flood_of_control_frames_closes_a_connection_to_the_mesh_port() {
+async fn a_flood_of_control_frames_closes_a_connection_to_the_control_plane_port() {
     const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     const WINDOW_UPDATE: [u8; 13] = [0, 0, 4, 8, 0, 0, 0, 0, 0, 0, 0, 0, 1];
     let mesh = Mesh::start(&[]).await;

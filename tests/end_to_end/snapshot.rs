@@ -136,7 +136,7 @@ async fn a_corrupt_file_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_mesh_has_its_ledger_and_accepts_old_credentials() {
+async fn a_restored_mesh_has_its_ca_log_and_accepts_old_credentials() {
     let dir = dir();
     let (data, saved) = (path(&dir, "data"), path(&dir, "saved.db"));
     let credentials = path(&dir, "credentials");

@@ -1,4 +1,4 @@
-"""Verifies an inclusion proof of the ledger by RFC 6962 and RFC 9162 alone: verify_proof.py CERTIFICATE PROOF."""
+"""Verifies an inclusion proof of the CA log by RFC 6962 and RFC 9162 alone: verify_proof.py CERTIFICATE PROOF."""
 
 import base64, hashlib, json, pathlib, ssl, subprocess, sys, tempfile
 

@@ -126,7 +126,7 @@ def propagation_delays():
 
     threading.Thread(target=read_responses, daemon=True).start()
     try:
-        # The mirror keeps the order of pods, so after this it has all others.
+        # The syncer keeps the order of pods, so after this it has all others.
         change(True, "200")
         delays = []
         for _ in range(CHANGES):

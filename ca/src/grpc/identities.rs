@@ -1,4 +1,4 @@
-//! The RPCs behind `meshstore identity`: listing the ledger, proofs, and certificates that an administrator requests.
+//! The RPCs behind `meshstore identity`: listing the CA log, proofs, and certificates that an administrator requests.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 
 use super::{invalid, requested_ttl, revocation, status};
 use crate::{
+    ca_log::{Caller, IssuedQuery, LeafIndex, ListedCertificate, TokenId, UnusedToken, is_server},
     issuer::{IssueError, Issuer, Proof},
-    ledger::{Caller, IssuedQuery, LeafIndex, ListedCertificate, TokenId, UnusedToken, is_server},
     profile::decode_hex,
     time::Time,
 };
@@ -36,9 +36,9 @@ pub(super) async fn list_issued(
     let before = (page_token > 0).then(|| LeafIndex::new(page_token));
     let query = IssuedQuery { limit, before, namespace, service_account };
     let (certificates, next) = issuer
-        .read(move |ledger| match serial {
-            Some(serial) => ledger.with_serial(&serial).map(|found| (found.into_iter().collect(), None)),
-            None => ledger.list_issued(&query).map(|page| (page.certificates, page.next)),
+        .read(move |ca_log| match serial {
+            Some(serial) => ca_log.with_serial(&serial).map(|found| (found.into_iter().collect(), None)),
+            None => ca_log.list_issued(&query).map(|page| (page.certificates, page.next)),
         })
         .await
         .map_err(status)?;
@@ -87,7 +87,7 @@ pub(super) async fn list_join_tokens(
     request: ListJoinTokensRequest,
 ) -> Result<ListJoinTokensResponse, Status> {
     let after = if request.page_token.is_empty() { None } else { Some(parse_token(&request.page_token)?) };
-    let found = issuer.read(move |ledger| ledger.unused_tokens(after, Time::now())).await;
+    let found = issuer.read(move |ca_log| ca_log.unused_tokens(after, Time::now())).await;
     let (tokens, next) = found.map_err(status)?;
     let listed = |UnusedToken { id, spiffe_id, labels, expires }: UnusedToken| JoinTokenInfo {
         id: id.to_string(),

@@ -1,4 +1,4 @@
-//! Proofs of the ledger for federated clusters.
+//! Proofs of the CA log for federated clusters.
 
 use std::sync::Arc;
 

@@ -6,8 +6,8 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 
 use super::{invalid, status};
 use crate::{
+    ca_log::{Revocation, RevocationTarget},
     issuer::{Issuer, RevocationCounts},
-    ledger::{Revocation, RevocationTarget},
 };
 
 /// Revokes what `administrator` requests.

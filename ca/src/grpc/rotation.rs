@@ -4,8 +4,8 @@ use proto::ca::{ListCasResponse, RotateCaRequest, TrustedCa, rotate_ca_request::
 use types::SpiffeId;
 
 use crate::{
+    ca_log::{CaLogView, CaPhase, RotationStep},
     issuer::{CaStatus, IssueError, Issuer, LaggingProxies},
-    ledger::{CaPhase, LedgerView, RotationStep},
 };
 
 /// Maximum number of names in a response.
@@ -23,7 +23,7 @@ pub(super) async fn rotate(
     let step = request.step();
     let (phase, next) = match step {
         Step::Prepare => {
-            let active = issuer.read(LedgerView::active_ca).await?;
+            let active = issuer.read(CaLogView::active_ca).await?;
             if !request.self_signed && active.is_some_and(|active| active.plugged_in.is_some()) {
                 return Err(IssueError::Invalid(
                     "the mesh has a plugged-in CA: give the next one by --cert-chain or --cacerts, or leave its root by --self-signed".to_owned(),
@@ -34,7 +34,7 @@ pub(super) async fn rotate(
         Step::Activate => (CaPhase::Prepared, RotationStep::Activate),
         Step::Remove => (CaPhase::Old, RotationStep::Remove),
     };
-    let mut waiting = issuer.ledger().trusted_cas()?;
+    let mut waiting = issuer.ca_log().trusted_cas()?;
     waiting.retain(|one| one.phase == phase);
     if waiting.is_empty() {
         return Err(IssueError::Invalid(match step {

@@ -129,7 +129,7 @@ fn svid(chain: &[String], key: &KeyPair) -> Svid {
 }
 
 #[tokio::test]
-async fn a_pod_needs_its_token_for_each_certificate_and_is_named_in_the_ledger() {
+async fn a_pod_needs_its_token_for_each_certificate_and_is_named_in_the_ca_log() {
     let server = TestServer::start().await;
     let key = KeyPair::generate().unwrap();
     let request = |token| certificate_request(csr_of(&key, &CertificateParams::default()), token);
@@ -325,7 +325,7 @@ async fn a_proxy_gets_certificates_for_workloads_as_the_policy_says() {
     }
     let chain = server.create_certificate(for_workload("db", 70), Some(proxies[0].clone())).await.unwrap();
     assert_eq!(chain.len(), 3);
-    assert_eq!(latest(&server.setup.ledger, 1)[0].spiffe_id, id("default", "db"));
+    assert_eq!(latest(&server.setup.ca_log, 1)[0].spiffe_id, id("default", "db"));
     for (request, proxy) in [
         (for_workload("db", 71), &proxies[0]),
         (for_workload("other", 70), &proxies[0]),

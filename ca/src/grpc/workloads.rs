@@ -8,7 +8,7 @@ use tonic::Status;
 use tracing::debug;
 use types::SpiffeId;
 
-use crate::{ledger::AttestedWorkload, registration_policy::RegistrationPolicy};
+use crate::{ca_log::AttestedWorkload, registration_policy::RegistrationPolicy};
 
 const IDENTITY: &str = "ImpersonatedIdentity";
 const SELECTORS: &str = "Selectors";
@@ -46,7 +46,7 @@ impl WorkloadRequest {
         Ok(Self { identity, selectors })
     }
 
-    /// The attestation for the ledger, if a registration entry allows this.
+    /// The attestation for the CA log, if a registration entry allows this.
     pub(super) fn check(
         self,
         policy: &RegistrationPolicy,

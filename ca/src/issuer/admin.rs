@@ -6,8 +6,8 @@ use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId};
 
 use super::{Certificate, IssueError, IssueRequest, Issuer};
 use crate::{
+    ca_log::{CaLogCommand, Caller, DeleteToken, Rejection, TokenId},
     csr,
-    ledger::{Caller, DeleteToken, LedgerCommand, Rejection, TokenId},
     time::Time,
 };
 
@@ -55,8 +55,8 @@ impl Issuer {
         // The token may be so new that this member has not applied it yet.
         self.log.read_barrier().await?;
         let unknown = || IssueError::NotFound(format!("no unused join token has the ID {id}"));
-        let (token_hash, spiffe_id) = self.ledger.token_by_id(id)?.ok_or_else(unknown)?;
-        match self.log.propose(LedgerCommand::DeleteToken(DeleteToken { time: Time::now(), token_hash })).await? {
+        let (token_hash, spiffe_id) = self.ca_log.token_by_id(id)?.ok_or_else(unknown)?;
+        match self.log.propose(CaLogCommand::DeleteToken(DeleteToken { time: Time::now(), token_hash })).await? {
             Err(Rejection::TokenUnknown) => Err(unknown()),
             Err(Rejection::TokenUsed) => {
                 Err(IssueError::Invalid(format!("the join token {id} was already used; its certificate remains valid")))

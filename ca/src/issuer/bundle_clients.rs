@@ -1,6 +1,6 @@
 //! Gives the clients of the SPIFFE bundle endpoint time to fetch a new root. They poll, and acknowledge nothing.
 //!
-//! - The ledger records that there are such clients, since any member may activate a CA.
+//! - The CA log records that there are such clients, since any member may activate a CA.
 //! - They are not authenticated. So they cause at most one entry in a refresh hint, and cannot extend the wait.
 
 use std::time::Duration;
@@ -10,7 +10,7 @@ use types::Release;
 use super::{IssueError, Issuer};
 use crate::{
     bundle::REFRESH_HINT,
-    ledger::{CaPhase, LedgerCommand, TrustedCa},
+    ca_log::{CaLogCommand, CaPhase, TrustedCa},
     time::Time,
 };
 
@@ -25,19 +25,19 @@ impl Issuer {
         *self.bundle_fetched.lock() = Some(Time::now());
     }
 
-    /// Records this member's last fetch, unless the ledger has a recent one.
+    /// Records this member's last fetch, unless the CA log has a recent one.
     pub(super) async fn record_bundle_fetch(&self) -> Result<(), IssueError> {
         let Some(time) = *self.bundle_fetched.lock() else { return Ok(()) };
-        let is_recorded = self.ledger.bundle_fetched()?.is_some_and(|recorded| time.since(recorded) < REFRESH_HINT);
+        let is_recorded = self.ca_log.bundle_fetched()?.is_some_and(|recorded| time.since(recorded) < REFRESH_HINT);
         if !is_recorded && self.log.cluster_version() >= Release::WITH_PLUGGED_IN_CA {
-            self.log.propose(LedgerCommand::BundleFetched { time }).await??;
+            self.log.propose(CaLogCommand::BundleFetched { time }).await??;
         }
         Ok(())
     }
 
     /// Until when the activation of `ca` waits for the endpoint's clients; `None` if it does not.
     pub(super) fn bundle_refresh_until(&self, ca: &TrustedCa) -> Result<Option<Time>, IssueError> {
-        let fetched = self.ledger.bundle_fetched()?.max(*self.bundle_fetched.lock());
+        let fetched = self.ca_log.bundle_fetched()?.max(*self.bundle_fetched.lock());
         let has_clients = fetched.is_some_and(|fetched| ca.since.since(fetched) < IDLE_TIME);
         let until = ca.since.saturating_add(PUBLICATION_TIME);
         Ok((ca.phase == CaPhase::Prepared && has_clients && Time::now() < until).then_some(until))

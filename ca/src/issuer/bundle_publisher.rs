@@ -1,4 +1,4 @@
-//! Publishes the roots and the revocations of the ledger: to a member's own connections, and to its proxies.
+//! Publishes the roots and the revocations of the CA log: to a member's own connections, and to its proxies.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,21 +9,21 @@ use tracing::error;
 
 use super::{IssueError, Issuer, ServerIdentityError, TrustBundleSnapshot};
 
-/// The backoff after the ledger could not be read.
+/// The backoff after the CA log could not be read.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// Applies the current state to `credentials`, so that a listener rejects revoked certificates from its start. A task of `tasks`
 /// applies later states. The receiver has each state as `encode` returns it.
 ///
 /// # Errors
-/// The ledger cannot be read, or its roots and CRLs are unusable.
+/// The CA log cannot be read, or its roots and CRLs are unusable.
 pub async fn publish_trust_bundle<T: Send + Sync + 'static>(
     issuer: Arc<Issuer>,
     credentials: Credentials,
     encode: fn(&TrustBundleSnapshot) -> T,
     tasks: &TaskGroup,
 ) -> Result<watch::Receiver<T>, ServerIdentityError> {
-    let mut changes = issuer.ledger().trust_bundle_changes();
+    let mut changes = issuer.ca_log().trust_bundle_changes();
     changes.mark_unchanged();
     let mut last = read(&issuer).await?;
     apply(&last, &credentials)?;
@@ -38,13 +38,13 @@ pub async fn publish_trust_bundle<T: Send + Sync + 'static>(
                 Ok(trust_bundle) => {
                     match apply(&trust_bundle, &credentials) {
                         Ok(()) => drop(sender.send_replace(encode(&trust_bundle))),
-                        Err(error) => error!(%error, "cannot use the roots and CRLs in the ledger"),
+                        Err(error) => error!(%error, "cannot use the roots and CRLs in the CA log"),
                     }
                     last = trust_bundle;
                     backoff.reset();
                 }
                 Err(error) => {
-                    error!(%error, "cannot read the roots and CRLs from the ledger, will try again");
+                    error!(%error, "cannot read the roots and CRLs from the CA log, will try again");
                     backoff.sleep().await;
                     changes.mark_changed();
                 }

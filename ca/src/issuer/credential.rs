@@ -4,12 +4,12 @@ use bytes::Bytes;
 use tls::{CredentialsError, Svid, TrustBundle};
 use zeroize::Zeroizing;
 
-use crate::ledger::IssuedRecord;
+use crate::ca_log::IssuedRecord;
 
 /// An issued certificate and its chain, DER.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The ledger's record of it.
+    /// The CA log's record of it.
     pub record: IssuedRecord,
     /// The certificate itself.
     pub leaf: Bytes,

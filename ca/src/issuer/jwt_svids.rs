@@ -1,6 +1,6 @@
 //! JWT-SVIDs for workloads, and the trust bundle that verifies them and the X.509-SVIDs.
 //!
-//! - JWT-SVIDs are valid for minutes and are not in the ledger. Each is logged.
+//! - JWT-SVIDs are valid for minutes and are not in the CA log. Each is logged.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -58,7 +58,7 @@ impl Issuer {
     /// The roots and the JWT signing keys, in SPIFFE's format. Blocks: do not call it on an async worker.
     ///
     /// # Errors
-    /// [`IssueError`] before the CA is initialized, or if the ledger cannot be read.
+    /// [`IssueError`] before the CA is initialized, or if the CA log cannot be read.
     pub fn bundle(&self) -> Result<String, IssueError> {
         let trust_bundle = self.trust_bundle()?;
         let roots = TrustBundle::from_pem(trust_bundle.roots.as_bytes());

@@ -6,7 +6,7 @@ use tracing::info;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{AdmitMember, CreateMemberToken, LedgerCommand, LedgerResponse, NO_MEMBER, Rejection},
+    ca_log::{AdmitMember, CaLogCommand, CaLogResponse, CreateMemberToken, NO_MEMBER, Rejection},
     time::Time,
     token::JoinToken,
 };
@@ -25,7 +25,7 @@ impl Issuer {
     ) -> Result<(JoinToken, Time), IssueError> {
         let ttl = self.token_ttl(ttl)?;
         for (token_hash, _) in
-            self.ledger().pending_member_tokens()?.into_iter().filter(|(_, token)| token.name == name)
+            self.ca_log().pending_member_tokens()?.into_iter().filter(|(_, token)| token.name == name)
         {
             self.revoke_member_token(token_hash).await?;
         }
@@ -33,7 +33,7 @@ impl Issuer {
         let time = Time::now();
         let expires = time.saturating_add(ttl);
         let create = CreateMemberToken { time, token_hash: token.hash(), name: name.clone(), learner, expires };
-        self.log.propose(LedgerCommand::CreateMemberToken(create)).await??;
+        self.log.propose(CaLogCommand::CreateMemberToken(create)).await??;
         info!(name, learner, %expires, "member token created");
         Ok((token, expires))
     }
@@ -43,7 +43,7 @@ impl Issuer {
         // A nonce that no member can replay.
         let nonce = JoinToken::random()?.hash();
         let admit = AdmitMember { time: Time::now(), token_hash, nonce, member: NO_MEMBER };
-        match self.log.propose(LedgerCommand::AdmitMember(admit)).await? {
+        match self.log.propose(CaLogCommand::AdmitMember(admit)).await? {
             Ok(_) | Err(Rejection::TokenUsed | Rejection::TokenExpired | Rejection::TokenUnknown) => Ok(()),
             Err(rejection) => Err(rejection.into()),
         }
@@ -64,8 +64,8 @@ impl Issuer {
     /// [`IssueError::Rejected`] if the member token is unknown, used or expired.
     pub async fn admit_member(&self, token: &JoinToken, nonce: [u8; 32], member: u64) -> Result<u64, IssueError> {
         let admit = AdmitMember { time: Time::now(), token_hash: token.hash(), nonce, member };
-        match self.log.propose(LedgerCommand::AdmitMember(admit)).await?? {
-            LedgerResponse::MemberAdmitted(member) => Ok(member),
+        match self.log.propose(CaLogCommand::AdmitMember(admit)).await?? {
+            CaLogResponse::MemberAdmitted(member) => Ok(member),
             _ => Err(IssueError::Interrupted),
         }
     }

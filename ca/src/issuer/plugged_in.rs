@@ -6,7 +6,7 @@ use types::Release;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{LedgerCommand, Rejection},
+    ca_log::{CaLogCommand, Rejection},
     signer::ExternalCa,
     time::Time,
 };
@@ -18,12 +18,12 @@ impl Issuer {
         let trust_domain = self.trust_domain()?;
         let ca = Arc::clone(&self.ca);
         let new = self.run_blocking(move || ca.generate_csr(&trust_domain, Time::now())).await??;
-        self.log.propose(LedgerCommand::CreateCaCsr(new)).await??;
-        let pending = self.ledger.pending_csr()?.ok_or(Rejection::RotationInProgress)?;
+        self.log.propose(CaLogCommand::CreateCaCsr(new)).await??;
+        let pending = self.ca_log.pending_csr()?.ok_or(Rejection::RotationInProgress)?;
         Ok(tls::certificate_request_pem(&pending.csr))
     }
 
-    /// Validates a CA, and prepares it as the next one. `reason`: for the ledger.
+    /// Validates a CA, and prepares it as the next one. `reason`: for the CA log.
     pub(crate) async fn plug_in(&self, external: ExternalCa, reason: String) -> Result<(), IssueError> {
         self.require_plugged_in_release()?;
         // Another member may have created the CSR.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{IssueError, Issuer};
-use crate::{ledger::LeafIndex, proof::SignedTreeHead};
+use crate::{ca_log::LeafIndex, proof::SignedTreeHead};
 
 /// A tree head, and the requested proof for its tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,38 +28,38 @@ pub(crate) struct InclusionProof {
 }
 
 impl Issuer {
-    /// Proves that the ledger contains the certificate `serial`, and that its first `first_size` entries are a prefix of the
+    /// Proves that the CA log contains the certificate `serial`, and that its first `first_size` entries are a prefix of the
     /// current tree; 0 for no such proof.
     ///
     /// # Errors
-    /// [`IssueError::NotFound`] if the ledger does not have the certificate or the hashes for the proof.
+    /// [`IssueError::NotFound`] if the CA log does not have the certificate or the hashes for the proof.
     pub(crate) async fn prove(&self, serial: Option<[u8; 16]>, first_size: u64) -> Result<Proof, IssueError> {
         self.log.read_barrier().await?;
         let ca = self.ca.clone();
-        let ledger = self.ledger.clone();
+        let ca_log = self.ca_log.clone();
         let prove = move || {
             let tree_head = ca.sign_tree_head()?;
             let size = tree_head.head.size;
-            let Some(consistency) = ledger.consistency_proof(first_size, size)?.or((first_size == 0).then(Vec::new))
+            let Some(consistency) = ca_log.consistency_proof(first_size, size)?.or((first_size == 0).then(Vec::new))
             else {
                 return Err(IssueError::NotFound(format!(
-                    "the ledger cannot prove anything about its first {first_size} entries: it has {size}, and keeps the hashes of \
+                    "the CA log cannot prove anything about its first {first_size} entries: it has {size}, and keeps the hashes of \
                      old ones for 30 days"
                 )));
             };
             let inclusion = serial.map(|serial| {
-                let issued = ledger.with_serial(&serial)?.ok_or_else(|| {
+                let issued = ca_log.with_serial(&serial)?.ok_or_else(|| {
                     IssueError::NotFound(format!(
-                        "the ledger has no certificate with the serial number {}: another mesh issued it, or it has expired",
+                        "the CA log has no certificate with the serial number {}: another mesh issued it, or it has expired",
                         const_hex::encode(serial)
                     ))
                 })?;
                 let leaf_index = issued.record.leaf_index;
-let entry = ledger.entry(leaf_index)?;
-let path = ledger.inclusion_proof(leaf_index, size)?;
+let entry = ca_log.entry(leaf_index)?;
+let path = ca_log.inclusion_proof(leaf_index, size)?;
                 let (Some(entry), Some(path)) = (entry, path) else {
                     return Err(IssueError::NotFound(format!(
-                        "the ledger cannot prove entry {leaf_index}: its record or its hashes were pruned"
+                        "the CA log cannot prove entry {leaf_index}: its record or its hashes were pruned"
                     )));
                 };
                 Ok(InclusionProof { leaf_index, entry, path })

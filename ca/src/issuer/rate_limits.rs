@@ -1,4 +1,4 @@
-//! Rate limits per identity, so that one caller cannot exhaust the CA or fill its ledger.
+//! Rate limits per identity, so that one caller cannot exhaust the CA or fill the CA log.
 //!
 //! - A rejected request reaches neither the log nor a signing thread.
 //! - The limits are local to each member, and reset at a restart. So an identity can get this many certificates from
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use types::{RateLimiter, SpiffeId, host_prefix};
 
 use super::{IssueError, Limits};
-use crate::ledger::RECORD_GRACE;
+use crate::ca_log::RECORD_GRACE;
 
 /// Maximum number of callers that are tracked at once.
 const CALLERS_MAX: usize = 10_000;
@@ -30,7 +30,7 @@ enum Requester {
 /// The token buckets of all callers.
 pub(super) struct IssueRateLimits {
     requests: Mutex<RateLimiter<Requester>>,
-    /// Seconds for which the ledger keeps records.
+    /// Seconds for which the CA log keeps records.
     records: Mutex<RateLimiter<SpiffeId>>,
 }
 

@@ -5,7 +5,7 @@ use types::SpiffeId;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{LedgerCommand, LedgerResponse, RevocationTarget, Revoke},
+    ca_log::{CaLogCommand, CaLogResponse, RevocationTarget, Revoke},
     time::Time,
 };
 
@@ -30,7 +30,7 @@ impl Issuer {
         administrator: &SpiffeId,
     ) -> Result<RevocationCounts, IssueError> {
         let wanted = target.clone();
-        let (found, searched) = self.read(move |ledger| ledger.find(&wanted)).await?;
+        let (found, searched) = self.read(move |ca_log| ca_log.find(&wanted)).await?;
         let revoke = Revoke {
             time: Time::now(),
             target,
@@ -39,8 +39,8 @@ impl Issuer {
             found,
             searched,
         };
-        match self.log.propose(LedgerCommand::Revoke(revoke)).await?? {
-            LedgerResponse::Revoked { certificates, tokens } => {
+        match self.log.propose(CaLogCommand::Revoke(revoke)).await?? {
+            CaLogResponse::Revoked { certificates, tokens } => {
                 info!(%administrator, reason, certificates, tokens, "certificates revoked");
                 Ok(RevocationCounts { certificates, tokens })
             }

@@ -1,12 +1,12 @@
 //! CA rotation: replaces the CA that issues certificates, without interrupting traffic.
 //!
-//! - A rotation takes four steps, each an entry in the ledger: the new CA is prepared, then active; the previous one
+//! - A rotation takes four steps, each an entry in the CA log: the new CA is prepared, then active; the previous one
 //!   is old, and stays trusted until its certificates are renewed; then it is removed.
 //! - It begins when an administrator requests it, or automatically when a self-signed CA reaches the limit `ca-ttl`.
 //! - The new CA issues nothing until all connected proxies have acknowledged its root: a proxy without the root would
 //!   reject every peer with a new certificate. An administrator can force the step. A proxy that never acknowledges
 //!   delays it only by the limit `ca-acknowledgement-timeout`.
-//! - Every member runs this loop, so a rotation survives a change of leader. The ledger accepts only the first proposal
+//! - Every member runs this loop, so a rotation survives a change of leader. The CA log accepts only the first proposal
 //!   of each step.
 
 use std::{
@@ -21,7 +21,7 @@ use tracing::{info, warn};
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{AdvanceRotation, CaPhase, IssuedRecord, LedgerCommand, PrepareCa, Rejection, RotationStep, TrustedCa},
+    ca_log::{AdvanceRotation, CaLogCommand, CaPhase, IssuedRecord, PrepareCa, Rejection, RotationStep, TrustedCa},
     signer::KeyStore,
     time::Time,
 };
@@ -34,13 +34,13 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// How long no certificate of a previous CA must have been in use before it is removed. The removal closes the connections that
 /// still depend on it. Proxies reauthenticate or replace theirs within two seconds of a renewal.
 const REMOVAL_DELAY: Duration = Duration::from_secs(6);
-/// Looking for certificates in use reads the whole ledger: after a search, the next one waits this many times its
+/// Looking for certificates in use reads the whole CA log: after a search, the next one waits this many times its
 /// duration.
 const SEARCH_PAUSE_FACTOR: u32 = 50;
 /// How often a rotation that does not advance is reported.
 const REPORT_INTERVAL: Duration = Duration::from_hours(1);
 
-/// Lists the connected proxies, of all members, that have not acknowledged the trust bundle at a given ledger size. On
+/// Lists the connected proxies, of all members, that have not acknowledged the trust bundle at a given CA log size. On
 /// an error the rotation waits, because an unreachable member may have lagging proxies.
 pub type LaggingProxies =
     Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<String>, LaggingProxiesError>> + Send + Sync>;
@@ -89,7 +89,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
     loop {
         ticks.tick().await;
         let step = async {
-            let trusted = issuer.ledger.trusted_cas()?;
+            let trusted = issuer.ca_log.trusted_cas()?;
             // Any member may have activated a CA, and each keeps the active key on its own disk.
             if trusted != stored {
                 issuer.store_keys(&keys, trusted.clone()).await?;
@@ -108,7 +108,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                     acknowledged_since = None;
                     return Ok(None);
                 }
-                // A bundle's version is a ledger size, so the first one with this root is the entry's leaf index plus one.
+                // A bundle's version is a CA log size, so the first one with this root is the entry's leaf index plus one.
                 let lagging = proxies(latest.leaf_index.get() + 1)
                     .await
                     .map_err(|unknown| IssueError::Invalid(unknown.to_string()))?;
@@ -169,7 +169,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
 
 impl Issuer {
     /// Prepares the next CA. `requested`: an administrator requested it, so it is activated as soon as possible; otherwise
-    /// all workloads first get a new certificate, and with it the new root. `reason`: for the ledger.
+    /// all workloads first get a new certificate, and with it the new root. `reason`: for the CA log.
     ///
     /// # Errors
     /// [`Rejection::RotationInProgress`] if there is one already; otherwise see [`IssueError`].
@@ -183,12 +183,12 @@ impl Issuer {
     pub(super) async fn propose_ca(&self, new: PrepareCa) -> Result<(), IssueError> {
         let key = const_hex::encode(new.issuer_key_id);
         let reason = new.reason.clone();
-        self.log.propose(LedgerCommand::PrepareCa(new)).await??;
+        self.log.propose(CaLogCommand::PrepareCa(new)).await??;
         info!(ca = key, reason, "new CA prepared");
         Ok(())
     }
 
-    /// Continues with the CA on this member's disk if the ledger has only earlier ones, since it was restored from an
+    /// Continues with the CA on this member's disk if the CA log has only earlier ones, since it was restored from an
     /// older backup: all workloads trust the later one. The call is idempotent.
     ///
     /// # Errors
@@ -205,19 +205,19 @@ impl Issuer {
             if let Some(new) = find(self.ca_init()?).await?? {
                 let later = new.issuer_key_id;
                 let reason = new.reason.clone();
-                if !self.ledger.trusted_cas()?.iter().any(|one| one.issuer_key_id == later) {
-                    self.log.propose(LedgerCommand::PrepareCa(new)).await??;
+                if !self.ca_log.trusted_cas()?.iter().any(|one| one.issuer_key_id == later) {
+                    self.log.propose(CaLogCommand::PrepareCa(new)).await??;
                 }
                 self.advance_rotation(later, RotationStep::Activate, reason).await?;
             }
         }
-        for lost in self.ledger.trusted_cas()?.into_iter().filter(TrustedCa::is_key_lost) {
+        for lost in self.ca_log.trusted_cas()?.into_iter().filter(TrustedCa::is_key_lost) {
             self.advance_rotation(lost.issuer_key_id, RotationStep::Remove, "its key is lost".to_owned()).await?;
         }
         Ok(())
     }
 
-    /// Takes the next step of a CA. `reason`: for the ledger.
+    /// Takes the next step of a CA. `reason`: for the CA log.
     ///
     /// # Errors
     /// [`Rejection::StepAlreadyDone`] if the CA is in another phase; otherwise see [`IssueError`].
@@ -228,7 +228,7 @@ impl Issuer {
         reason: String,
     ) -> Result<(), IssueError> {
         let command = AdvanceRotation { time: Time::now(), issuer_key_id, step, reason: reason.clone() };
-        self.log.propose(LedgerCommand::AdvanceRotation(command)).await??;
+        self.log.propose(CaLogCommand::AdvanceRotation(command)).await??;
         let ca = const_hex::encode(issuer_key_id);
         match step {
             RotationStep::Activate => info!(ca, reason, "new CA activated"),
@@ -240,10 +240,10 @@ impl Issuer {
     /// All CAs that are trusted, oldest first, and what the next step of each waits for.
     ///
     /// # Errors
-    /// [`IssueError::Ledger`] if the ledger cannot be read.
+    /// [`IssueError::CaLog`] if the CA log cannot be read.
     pub async fn rotation_status(&self, proxies: &LaggingProxies) -> Result<Vec<CaStatus>, IssueError> {
         let mut all = Vec::new();
-        for ca in self.ledger.trusted_cas()? {
+        for ca in self.ca_log.trusted_cas()? {
             let mut locks_out = BTreeSet::new();
             let waits_for = match ca.phase {
                 CaPhase::Active => Vec::new(),
@@ -316,8 +316,8 @@ impl Issuer {
 
     /// The valid certificates that this CA has signed and that were not renewed, except for those of the servers.
     async fn in_use(&self, issuer_key_id: [u8; 20]) -> Result<Vec<IssuedRecord>, IssueError> {
-        let ledger = self.ledger.clone();
-        let search = move || ledger.in_use(issuer_key_id);
+        let ca_log = self.ca_log.clone();
+        let search = move || ca_log.in_use(issuer_key_id);
         Ok(tokio::task::spawn_blocking(search).await.map_err(|_| IssueError::Interrupted)??)
     }
 }

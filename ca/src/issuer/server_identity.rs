@@ -11,7 +11,7 @@ use tracing::{error, info};
 use types::SpiffeId;
 
 use super::{IssueError, Issuer};
-use crate::{ledger::Rejection, signer::KeyStore};
+use crate::{ca_log::Rejection, signer::KeyStore};
 
 /// How often the certificate is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -20,7 +20,7 @@ const RENEWAL_RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 /// The backoff between attempts to get the first certificate, while there is no leader or no log.
 const FIRST_RETRY: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(150));
 
-/// Why a server has no certificate or no roots for its mesh port.
+/// Why a server has no certificate or no roots for its control plane port.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerIdentityError {
     /// The CA failed, or rejected the request.
@@ -52,7 +52,7 @@ impl ServerIdentity {
     pub async fn first_certificate(&self, keys: &KeyStore) -> Result<Credentials, ServerIdentityError> {
         let mut backoff = FIRST_RETRY;
         let mut waiting = false;
-        while self.issuer.ledger().ca_init().map_err(IssueError::from)?.is_none() {
+        while self.issuer.ca_log().ca_init().map_err(IssueError::from)?.is_none() {
             if !std::mem::replace(&mut waiting, true) {
                 info!("the server's certificate waits for the log of the cluster");
             }
@@ -116,7 +116,7 @@ impl ServerIdentity {
     }
 }
 
-/// Whether a certificate can be issued later: once there is a leader, the ledger's time has caught up, and another member has
+/// Whether a certificate can be issued later: once there is a leader, the CA log's time has caught up, and another member has
 /// finished its step of a rotation.
 fn is_transient(error: &IssueError) -> bool {
     use Rejection::{ClockAhead, RotationInProgress, StepAlreadyDone};

@@ -6,7 +6,7 @@ use types::Release;
 use super::*;
 use crate::{
     KeyStore, RevocationTarget,
-    ledger::{AdvanceRotation, Outcome, RotationStep},
+    ca_log::{AdvanceRotation, Outcome, RotationStep},
     testing::{TestCa, TestLog, ca_init, csr, csr_of, id, latest, time, trust_domain},
 };
 
@@ -46,7 +46,7 @@ async fn one_of_concurrent_requests_with_a_token_wins() {
         requests.spawn(async move { issuer.join(&token, LOCALHOST, csr(), None).await.is_ok() });
     }
     let won = requests.join_all().await.into_iter().filter(|&won| won).count();
-    assert_eq!((won, latest(&setup.ledger, 10).len()), (1, 1));
+    assert_eq!((won, latest(&setup.ca_log, 10).len()), (1, 1));
 }
 
 #[tokio::test]
@@ -134,7 +134,7 @@ struct SerialCollisionLog {
 
 #[tonic::async_trait]
 impl Log for SerialCollisionLog {
-    async fn propose(&self, command: LedgerCommand) -> Result<Outcome, LogError> {
+    async fn propose(&self, command: CaLogCommand) -> Result<Outcome, LogError> {
         let mut rejections = self.rejections.lock();
         if *rejections > 0 {
             *rejections -= 1;
@@ -157,26 +157,26 @@ async fn a_serial_number_collision_is_retried() {
     for (rejections, issued) in [(2, true), (3, false)] {
         let setup = TestCa::new();
         let log = Arc::new(SerialCollisionLog { inner: setup.log.clone(), rejections: Mutex::new(rejections) });
-        let ca = Arc::new(CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap());
-        let issuer = Issuer::new(log, setup.ledger.clone(), ca, Limits::default());
+        let ca = Arc::new(CaSigner::open(&setup.keys, setup.ca_log.clone()).unwrap());
+        let issuer = Issuer::new(log, setup.ca_log.clone(), ca, Limits::default());
         assert_eq!(issuer.renew(id("default", "a"), None, csr(), None).await.is_ok(), issued);
     }
 }
 
 #[tokio::test]
-async fn the_ledger_catches_up_with_the_clock() {
-    let (log, ledger) = TestLog::new();
-    ledger_clock::catch_up(&log, &ledger, Time::now()).await.unwrap();
+async fn the_ca_log_catches_up_with_the_clock() {
+    let (log, ca_log) = TestLog::new();
+    ca_log_clock::catch_up(&log, &ca_log, Time::now()).await.unwrap();
     assert_eq!(log.rows(), [], "no rows before the CA is initialized");
-    log.apply_one(LedgerCommand::CaInit(ca_init())).unwrap();
+    log.apply_one(CaLogCommand::CaInit(ca_init())).unwrap();
     let now = ca_init().time.saturating_add(Duration::from_hours(100));
-    ledger_clock::catch_up(&log, &ledger, now).await.unwrap();
-    assert_eq!(ledger.time().unwrap(), now);
+    ca_log_clock::catch_up(&log, &ca_log, now).await.unwrap();
+    assert_eq!(ca_log.time().unwrap(), now);
     let soon = now.saturating_add(Duration::from_mins(9));
-    ledger_clock::catch_up(&log, &ledger, soon).await.unwrap();
-    assert_eq!(ledger.time().unwrap(), now, "near enough");
-    ledger_clock::catch_up(&log, &ledger, time(5)).await.unwrap();
-    assert_eq!(ledger.time().unwrap(), now);
+    ca_log_clock::catch_up(&log, &ca_log, soon).await.unwrap();
+    assert_eq!(ca_log.time().unwrap(), now, "near enough");
+    ca_log_clock::catch_up(&log, &ca_log, time(5)).await.unwrap();
+    assert_eq!(ca_log.time().unwrap(), now);
 }
 
 /// Runs openssl and returns its output.
@@ -274,12 +274,12 @@ async fn the_service_accounts_of_a_host_share_its_limits() {
 #[tokio::test]
 async fn a_rotation_waits_for_a_proxy_only_for_a_bounded_time() {
     let setup = TestCa::with(Limits { ca_acknowledgement_timeout: Duration::from_secs(1), ..Limits::default() });
-    let first = setup.ledger.ca_init().unwrap().unwrap();
+    let first = setup.ca_log.ca_init().unwrap().unwrap();
     setup.issuer.prepare_ca(true, "a test".to_owned()).await.unwrap();
     let proxies: LaggingProxies = Arc::new(|_| Box::pin(async { Ok(vec!["default/silent".to_owned()]) }));
     let rotation = tokio::spawn(run_rotation(Arc::clone(&setup.issuer), setup.keys.clone(), proxies));
     let wait = async {
-        while setup.ledger.ca_init().unwrap().unwrap() == first {
+        while setup.ca_log.ca_init().unwrap().unwrap() == first {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -290,23 +290,23 @@ async fn a_rotation_waits_for_a_proxy_only_for_a_bounded_time() {
 #[tokio::test]
 async fn every_member_waits_for_the_clients_of_any_bundle_endpoint() {
     let setup = TestCa::new();
-    let other = Issuer::new(setup.log.clone(), setup.ledger.clone(), setup.issuer.ca.clone(), Limits::default());
+    let other = Issuer::new(setup.log.clone(), setup.ca_log.clone(), setup.issuer.ca.clone(), Limits::default());
     setup.issuer.prepare_ca(true, "a test".to_owned()).await.unwrap();
-    let prepared = setup.ledger.trusted_cas().unwrap().pop().unwrap();
+    let prepared = setup.ca_log.trusted_cas().unwrap().pop().unwrap();
     assert_eq!(other.bundle_refresh_until(&prepared).unwrap(), None);
-    let entries = setup.ledger.tree_head().unwrap().size;
+    let entries = setup.ca_log.tree_head().unwrap().size;
     for _ in 0..3 {
         setup.issuer.note_bundle_fetch();
         setup.issuer.record_bundle_fetch().await.unwrap();
     }
-    assert_eq!(setup.ledger.tree_head().unwrap().size, entries + 1);
+    assert_eq!(setup.ca_log.tree_head().unwrap().size, entries + 1);
     assert_eq!(other.bundle_refresh_until(&prepared).unwrap().unwrap().since(prepared.since), Duration::from_mins(15));
 }
 
 /// Prepares a CA and activates it.
 async fn rotate(issuer: &Issuer) {
     issuer.prepare_ca(true, "a test".to_owned()).await.unwrap();
-    let prepared = issuer.ledger().trusted_cas().unwrap().pop().unwrap();
+    let prepared = issuer.ca_log().trusted_cas().unwrap().pop().unwrap();
     issuer.advance_rotation(prepared.issuer_key_id, RotationStep::Activate, "a test".to_owned()).await.unwrap();
 }
 
@@ -339,20 +339,20 @@ async fn certificates_are_valid_during_a_ca_rotation() {
         verify(&after, one);
     }
 
-    // A member that joined before has only the first key on disk, and finds the others in the ledger.
-    let late = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
+    // A member that joined before has only the first key on disk, and finds the others in the CA log.
+    let late = CaSigner::open(&setup.keys, setup.ca_log.clone()).unwrap();
     let secret = late.encrypt("shop", b"secret").unwrap();
     late.sign(after.record.leaf_index).unwrap();
-    let trusted = setup.ledger.trusted_cas().unwrap();
+    let trusted = setup.ca_log.trusted_cas().unwrap();
     late.persist_active(&setup.keys, &trusted).unwrap();
     late.persist_active(&setup.keys, &trusted).expect("again");
     assert_eq!(setup.keys.export().unwrap().root, after.roots[0]);
     assert!(!setup.dir.path().join("ca/issuing.key.sealed").exists(), "the earlier key is deleted from disk");
 
-    // A member that joins now gets the second key, and finds the first one in the ledger.
+    // A member that joins now gets the second key, and finds the first one in the CA log.
     let keys = KeyStore::new(setup.dir.path().join("joined"), setup.dir.path().join("joined.kek"));
     keys.import(&setup.keys.export().unwrap()).unwrap();
-    let joined = CaSigner::open(&keys, setup.ledger.clone()).unwrap();
+    let joined = CaSigner::open(&keys, setup.ca_log.clone()).unwrap();
     assert_eq!(joined.decrypt("shop", &secret).unwrap()[..], b"secret"[..]);
     for one in [&before, &after] {
         joined.sign(one.record.leaf_index).unwrap();
@@ -362,26 +362,26 @@ async fn certificates_are_valid_during_a_ca_rotation() {
     assert_eq!(renew(&setup.issuer).await.roots, after.roots[..1]);
     assert_eq!(server(&setup.issuer).await.roots, after.roots[..1]);
     rotate(&setup.issuer).await;
-    joined.persist_active(&keys, &setup.ledger.trusted_cas().unwrap()).unwrap();
+    joined.persist_active(&keys, &setup.ca_log.trusted_cas().unwrap()).unwrap();
     assert_ne!(keys.export().unwrap().root, after.roots[0]);
 }
 
 #[tokio::test]
-async fn a_restored_ledger_continues_with_the_ca_that_all_trust() {
+async fn a_restored_ca_log_continues_with_the_ca_that_all_trust() {
     let setup = TestCa::new();
-    let first = setup.ledger.ca_init().unwrap().unwrap();
+    let first = setup.ca_log.ca_init().unwrap().unwrap();
     rotate(&setup.issuer).await;
-    let trusted = setup.ledger.trusted_cas().unwrap();
+    let trusted = setup.ca_log.trusted_cas().unwrap();
     setup.issuer.ca.persist_active(&setup.keys, &trusted).unwrap();
 
     // The member is killed after so many entries, and starts again.
     for entries in 0..4 {
-        let (log, ledger) = TestLog::new();
-        log.apply_one(LedgerCommand::CaInit(first.clone())).unwrap();
-        let ca = Arc::new(CaSigner::open(&setup.keys, ledger.clone()).unwrap());
+        let (log, ca_log) = TestLog::new();
+        log.apply_one(CaLogCommand::CaInit(first.clone())).unwrap();
+        let ca = Arc::new(CaSigner::open(&setup.keys, ca_log.clone()).unwrap());
         let later = ca.newer_on_disk(&setup.keys, &first, Time::now()).unwrap().expect("the key is there");
         let step = |issuer_key_id, step| {
-            LedgerCommand::AdvanceRotation(AdvanceRotation {
+            CaLogCommand::AdvanceRotation(AdvanceRotation {
                 time: Time::now(),
                 issuer_key_id,
                 step,
@@ -391,10 +391,10 @@ async fn a_restored_ledger_continues_with_the_ca_that_all_trust() {
         let activate = RotationStep::Activate;
         let remove = RotationStep::Remove;
         let all = [step(later.issuer_key_id, activate), step(first.issuer_key_id, remove)];
-        for command in [LedgerCommand::PrepareCa(later)].into_iter().chain(all).take(entries) {
+        for command in [CaLogCommand::PrepareCa(later)].into_iter().chain(all).take(entries) {
             log.apply_one(command).unwrap();
         }
-        let restored = Issuer::new(Arc::new(log), ledger.clone(), ca, Limits::default());
+        let restored = Issuer::new(Arc::new(log), ca_log.clone(), ca, Limits::default());
         if entries == 0 {
             assert!(restored.renew(id("default", "a"), None, csr(), None).await.is_err(), "the earlier key is deleted");
         }
@@ -408,7 +408,7 @@ async fn a_restored_ledger_continues_with_the_ca_that_all_trust() {
 #[tokio::test]
 async fn a_ca_is_rotated_automatically() {
     let setup = TestCa::with(Limits { ca_ttl: Duration::ZERO, svid_ttl: Duration::ZERO, ..Limits::default() });
-    let first = setup.ledger.ca_init().unwrap().unwrap();
+    let first = setup.ca_log.ca_init().unwrap().unwrap();
     let requested = Arc::new(Mutex::new(0));
     let proxies: LaggingProxies = Arc::new({
         let requested = Arc::clone(&requested);
@@ -421,7 +421,7 @@ async fn a_ca_is_rotated_automatically() {
     });
     let rotation = tokio::spawn(run_rotation(Arc::clone(&setup.issuer), setup.keys.clone(), proxies));
     let wait = async {
-        while setup.ledger.ca_init().unwrap().unwrap() == first {
+        while setup.ca_log.ca_init().unwrap().unwrap() == first {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

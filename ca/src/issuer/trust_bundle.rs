@@ -3,12 +3,12 @@
 use tracing::warn;
 
 use super::{IssueError, Issuer};
-use crate::{ledger::CaPhase, signer::SignError};
+use crate::{ca_log::CaPhase, signer::SignError};
 
 /// The roots and the revocation lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustBundleSnapshot {
-    /// The number of ledger entries that this state contains at least. It increases monotonically.
+    /// The number of CA log entries that this state contains at least. It increases monotonically.
     pub version: u64,
     /// The roots, PEM. The first one is that of the active CA.
     pub roots: String,
@@ -27,12 +27,12 @@ impl Issuer {
     /// The current roots and revocation lists. Blocks: do not call it on an async worker.
     pub fn trust_bundle(&self) -> Result<TrustBundleSnapshot, IssueError> {
         // Read first, so that the rest is at least as new.
-        let version = self.ledger.tree_head()?.size;
-        let mut trusted_cas = self.ledger.trusted_cas()?;
+        let version = self.ca_log.tree_head()?.size;
+        let mut trusted_cas = self.ca_log.trusted_cas()?;
         // The first root is that of the active CA, so that workloads renew the certificates of other CAs.
         trusted_cas.sort_by_key(|one| one.phase != CaPhase::Active);
         let roots = trusted_cas.iter().map(|one| tls::certificate_pem(&one.root)).collect();
-        let mut revoked = self.ledger.revoked()?;
+        let mut revoked = self.ca_log.revoked()?;
         // After a restore, the entry for a removed CA's certificate may cover a renewal by a later CA.
         if let Some(active) = trusted_cas.first() {
             for entry in &mut revoked {

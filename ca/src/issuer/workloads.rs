@@ -5,7 +5,7 @@ use std::{net::IpAddr, time::Duration};
 use types::SpiffeId;
 
 use super::{Certificate, IssueError, Issuer};
-use crate::ledger::{AttestedPod, AttestedWorkload, Caller};
+use crate::ca_log::{AttestedPod, AttestedWorkload, Caller};
 
 impl Issuer {
     /// Issues a certificate to a workload on the host of a proxy. The caller has checked that the registration entry in

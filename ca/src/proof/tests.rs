@@ -2,8 +2,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::{
-    Labels, LeafIndex, LedgerCommand, LedgerView,
-    ledger::CreateToken,
+    CaLogCommand, CaLogView, Labels, LeafIndex,
+    ca_log::CreateToken,
     testing::{START, TestCa, TestLog, ca_init, csr, id, time},
 };
 
@@ -14,14 +14,14 @@ fn add(log: &TestLog, number: u32, at: u64) {
     let spiffe_id = id("default", "reviews");
     let expires = time(at + 60);
     let token = CreateToken { time: time(at), token_hash, spiffe_id, expires, labels: Some(Labels::new()) };
-    log.apply_one(LedgerCommand::CreateToken(token)).unwrap();
+    log.apply_one(CaLogCommand::CreateToken(token)).unwrap();
 }
 
-/// A ledger with `size` entries, and its tree head at each size.
-fn ledger(size: u32) -> (TestLog, LedgerView, Vec<TreeHead>) {
+/// A CA log with `size` entries, and its tree head at each size.
+fn ca_log(size: u32) -> (TestLog, CaLogView, Vec<TreeHead>) {
     let (log, view) = TestLog::new();
     let mut heads = vec![view.tree_head().unwrap()];
-    log.apply_one(LedgerCommand::CaInit(ca_init())).unwrap();
+    log.apply_one(CaLogCommand::CaInit(ca_init())).unwrap();
     heads.push(view.tree_head().unwrap());
     for number in 1..size {
         add(&log, number, START);
@@ -32,7 +32,7 @@ fn ledger(size: u32) -> (TestLog, LedgerView, Vec<TreeHead>) {
 
 #[test]
 fn every_tree_is_a_prefix_of_every_later_one() {
-    let (_log, view, heads) = ledger(600);
+    let (_log, view, heads) = ca_log(600);
     let sizes = [1, 2, 3, 4, 5, 7, 8, 9, 255, 256, 257, 300, 511, 512, 513, 599, 600];
     for first in sizes {
         for second in sizes.into_iter().filter(|second| *second >= first) {
@@ -51,7 +51,7 @@ fn every_tree_is_a_prefix_of_every_later_one() {
 }
 
 #[tokio::test]
-async fn a_certificate_is_proven_to_be_in_the_ledger() {
+async fn a_certificate_is_proven_to_be_in_the_ca_log() {
     let setup = TestCa::new();
     let mut issued = Vec::new();
     for _ in 0..20 {
@@ -83,10 +83,10 @@ async fn a_certificate_is_proven_to_be_in_the_ledger() {
 #[tokio::test]
 async fn a_tree_head_is_signed_by_a_key_of_the_mesh() {
     let setup = TestCa::new();
-    let root = [setup.ledger.ca_init().unwrap().unwrap().root];
+    let root = [setup.ca_log.ca_init().unwrap().unwrap().root];
     let signed = setup.issuer.prove(None, 0).await.unwrap().tree_head;
     signed.verify(&root).unwrap();
-    let other_root = [TestCa::new().ledger.ca_init().unwrap().unwrap().root];
+    let other_root = [TestCa::new().ca_log.ca_init().unwrap().unwrap().root];
     assert_eq!(signed.verify(&other_root), Err(ProofError::Signer));
     let later = SignedTreeHead { timestamp: signed.timestamp + 1, ..signed.clone() };
     assert_eq!(later.verify(&root), Err(ProofError::Signature));
@@ -99,12 +99,12 @@ async fn a_tree_head_is_signed_by_a_key_of_the_mesh() {
 #[test]
 fn old_hashes_are_deleted_and_later_entries_can_be_proven() {
     let hashes = |log: &TestLog| log.rows().iter().filter(|(key, _)| key.starts_with(b"n")).count();
-    let (log, view, _) = ledger(600);
+    let (log, view, _) = ca_log(600);
     // 600 entries, and the two complete subtrees.
     assert_eq!(hashes(&log), 600 + 2 + 1);
     let month = Duration::from_hours(31 * 24);
     while view.time().unwrap() < time(START).saturating_add(month) {
-        log.apply_one(LedgerCommand::Tick { time: time(START).saturating_add(month) }).unwrap();
+        log.apply_one(CaLogCommand::Tick { time: time(START).saturating_add(month) }).unwrap();
     }
     let now = view.time().unwrap().get();
     let before = view.tree_head().unwrap();

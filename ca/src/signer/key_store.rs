@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 
 use super::{CaError, SigningKey, random, random_serial, shared_secret::SharedSecret};
 use crate::{
-    ledger::{CaInit, TrustedCa},
+    ca_log::{CaInit, TrustedCa},
     profile::{self, CaCertificate, CaTier, IssuerFields, KeyId},
     time::Time,
 };
@@ -95,7 +95,7 @@ impl KeyStore {
         if self.exists() { self.ca_init().map(|ca_init| Some(ca_init.trust_domain)) } else { Ok(None) }
     }
 
-    /// Generates the keys and certificates of a new trust domain, and returns its `CaInit` for the ledger. If they exist
+    /// Generates the keys and certificates of a new trust domain, and returns its `CaInit` for the CA log. If they exist
     /// already, as after an interrupted bootstrap, returns their `CaInit` again.
     ///
     /// # Errors
@@ -222,7 +222,7 @@ impl KeyStore {
         })
     }
 
-    /// The content of the certificates, as the ledger records it.
+    /// The content of the certificates, as the CA log records it.
     pub(super) fn ca_init(&self) -> Result<CaInit, CaError> {
         let directory = self.current()?;
         let read = |name| read_private(&directory.join(name)).map(|bytes| Bytes::copy_from_slice(&bytes));
@@ -277,7 +277,7 @@ impl KeyStore {
     }
 }
 
-/// The fields of the issuing certificate that the ledger needs.
+/// The fields of the issuing certificate that the CA log needs.
 pub(super) struct IssuerInfo {
     pub(super) key: KeyId,
     pub(super) fields: IssuerFields,
@@ -372,7 +372,7 @@ fn make_dir(path: &Path) -> Result<(), CaError> {
     DirBuilder::new().mode(0o700).create(path).map_err(io_error(path))
 }
 
-/// Removes the leftovers of an interrupted bootstrap. No ledger refers to them.
+/// Removes the leftovers of an interrupted bootstrap. No CA log refers to them.
 fn remove_leftover(path: &Path) -> Result<(), CaError> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(path)(error)),

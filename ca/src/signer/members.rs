@@ -16,7 +16,7 @@ use types::{SpiffeId, TrustDomain};
 
 use super::{CaError, KeyStore, SigningKey, key_store::IssuerInfo, random_serial};
 use crate::{
-    ledger::CaInit,
+    ca_log::CaInit,
     profile::{self, Leaf},
     time::Time,
 };
@@ -94,7 +94,7 @@ impl MemberCa {
 }
 
 /// Issues an administrator's certificate from the keys in a member's data directory. It is valid for some minutes, and only
-/// there to create a new one: for the case that all administrators' certificates have expired. No ledger records it.
+/// there to create a new one: for the case that all administrators' certificates have expired. No CA log records it.
 ///
 /// # Errors
 /// [`CaError`] if the keys cannot be read.

@@ -20,7 +20,7 @@ use super::{
     random_serial,
 };
 use crate::{
-    ledger::{CaInit, LedgerError, PendingCsr, PluggedInCa, PrepareCa},
+    ca_log::{CaInit, CaLogError, PendingCsr, PluggedInCa, PrepareCa},
     profile::{self, IssuerFields, Leaf},
     time::Time,
 };
@@ -66,9 +66,9 @@ pub enum PlugInError {
     /// This member cannot sign or encrypt.
     #[error(transparent)]
     Keys(#[from] CaError),
-    /// This member cannot read its ledger.
+    /// This member cannot read its CA log.
     #[error(transparent)]
-    Ledger(#[from] LedgerError),
+    CaLog(#[from] CaLogError),
 }
 
 /// The files of a CA, PEM.
@@ -100,11 +100,11 @@ impl CaSigner {
         let trust_domain = &active.trust_domain;
         let chain = chain::Chain::build(external, trust_domain, now)?;
         let info = IssuerInfo::of(&chain.issuing).ok_or(PlugInError::UnsupportedKey)?;
-        if self.ledger.trusted_cas()?.iter().any(|trusted| trusted.issuer_key_id == info.key) {
+        if self.ca_log.trusted_cas()?.iter().any(|trusted| trusted.issuer_key_id == info.key) {
             return Err(PlugInError::KeyInUse);
         }
         let key = if external.key.is_empty() {
-            let pending = self.ledger.pending_csr()?;
+            let pending = self.ca_log.pending_csr()?;
             pending.and_then(|pending| self.unseal(&info.key, &pending.sealed_key)).ok_or(PlugInError::NotRequested)?
         } else {
             parse_key(&external.key, &info)?
@@ -142,7 +142,7 @@ fn parse_key(pem: &[u8], certificate: &IssuerInfo) -> Result<SigningKey, PlugInE
     if key.id == certificate.key { Ok(key) } else { Err(PlugInError::KeyMismatch) }
 }
 
-/// A certificate as the CA would issue it. It needs no ledger entry: it never leaves this module, and its key is discarded.
+/// A certificate as the CA would issue it. It needs no CA log entry: it never leaves this module, and its key is discarded.
 fn sample_certificate(
     key: &SigningKey,
     issuer: &IssuerFields,

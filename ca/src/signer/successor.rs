@@ -1,4 +1,4 @@
-//! Generates the next CA of a rotation, and reads the keys of those that the ledger lists.
+//! Generates the next CA of a rotation, and reads the keys of those that the CA log lists.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use super::{
     key_store::{IssuerInfo, KeyStore, ca_certificate},
 };
 use crate::{
-    ledger::{CaInit, CaPhase, PluggedInCa, PrepareCa, TrustedCa},
+    ca_log::{CaInit, CaPhase, PluggedInCa, PrepareCa, TrustedCa},
     profile::{CaTier, KeyId},
     time::Time,
 };
@@ -42,7 +42,7 @@ impl CaSigner {
         })
     }
 
-    /// The CA on this member's disk, if it is newer than `active`: the ledger was restored from an earlier backup.
+    /// The CA on this member's disk, if it is newer than `active`: the CA log was restored from an earlier backup.
     pub(crate) fn newer_on_disk(
         &self,
         keys: &KeyStore,
@@ -74,14 +74,14 @@ impl CaSigner {
             issuer_key_id: own.issuer_key_id,
             issuer_not_after: own.issuer_not_after,
             requested: true,
-            reason: "the ledger was restored from a backup that is older than this CA".to_owned(),
+            reason: "the CA log was restored from a backup that is older than this CA".to_owned(),
         }))
     }
 
     /// Stores the keys of the active CA on this member's disk.
     pub(crate) fn persist_active(&self, keys: &KeyStore, trusted: &[TrustedCa]) -> Result<(), CaError> {
         let active = trusted.iter().find(|one| one.phase == CaPhase::Active);
-        // The first CA is on disk already, and never in the ledger alone.
+        // The first CA is on disk already, and never in the CA log alone.
         let Some(active) = active.filter(|one| !one.sealed_key.is_empty()) else { return Ok(()) };
         let key = self.key(&active.issuer_key_id).map_err(|error| match error {
             SignError::NotOurKey => CaError::Crypto("decrypt the issuing key: another cluster encrypted it"),
@@ -90,7 +90,7 @@ impl CaSigner {
         keys.store_active(active, &key.pkcs8)
     }
 
-    /// Encrypts an issuing key for the ledger.
+    /// Encrypts an issuing key for the CA log.
     pub(super) fn seal(&self, key: &SigningKey) -> Result<Bytes, CaError> {
         self.encrypt(&name(&key.id), &key.pkcs8).map(Into::into)
     }
@@ -99,7 +99,7 @@ impl CaSigner {
         self.seal(&*self.key(&active.issuer_key_id).map_err(|_| CaError::Crypto("read the issuing key"))?)
     }
 
-    /// An issuing key of the ledger; `None` if it cannot be decrypted here.
+    /// An issuing key of the CA log; `None` if it cannot be decrypted here.
     pub(super) fn unseal(&self, id: &KeyId, sealed: &[u8]) -> Option<SigningKey> {
         SigningKey::parse(&self.decrypt(&name(id), sealed).ok()?).filter(|key| key.id == *id)
     }

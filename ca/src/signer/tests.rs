@@ -56,7 +56,7 @@ fn files_that_other_users_can_access_are_rejected() {
     {
         let setup = TestCa::new();
         set_mode(&setup.dir.path().join(name), mode);
-        let error = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap_err();
+        let error = CaSigner::open(&setup.keys, setup.ca_log.clone()).unwrap_err();
         assert!(matches!(&error, CaError::Mode { mode: found, .. } if *found == mode), "{name}: {error}");
     }
 }
@@ -85,7 +85,7 @@ fn symlinks_corruption_and_the_wrong_key_are_rejected() {
     for (case, corrupt) in cases {
         let setup = TestCa::new();
         corrupt(setup.dir.path());
-        let error = CaSigner::open(&setup.keys, setup.ledger.clone());
+        let error = CaSigner::open(&setup.keys, setup.ca_log.clone());
         assert!(error.is_err(), "{case}");
     }
 }
@@ -93,7 +93,7 @@ fn symlinks_corruption_and_the_wrong_key_are_rejected() {
 #[test]
 fn an_entry_without_a_certificate_is_not_signed() {
     let setup = TestCa::new();
-    let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
+    let ca = CaSigner::open(&setup.keys, setup.ca_log.clone()).unwrap();
     for leaf_index in [0, 1, u64::MAX] {
         let leaf_index = LeafIndex::new(leaf_index);
         assert!(matches!(ca.sign(leaf_index), Err(SignError::NotIssued(_))), "{leaf_index}");
@@ -106,7 +106,7 @@ async fn an_entry_for_another_issuing_key_is_not_signed() {
     let other = TestCa::new();
     let admin = types::SpiffeId::admin(trust_domain());
     let issued = setup.issuer.issue_internal(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
-    let other_signer = CaSigner::open(&other.keys, setup.ledger.clone()).unwrap();
+    let other_signer = CaSigner::open(&other.keys, setup.ca_log.clone()).unwrap();
     assert!(matches!(other_signer.sign(issued.certificate().record.leaf_index), Err(SignError::NotOurKey)));
 }
 
@@ -115,7 +115,7 @@ async fn private_keys_do_not_leak() {
     let setup = TestCa::new();
     let admin = types::SpiffeId::admin(trust_domain());
     let issued = setup.issuer.issue_internal(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
-    let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
+    let ca = CaSigner::open(&setup.keys, setup.ca_log.clone()).unwrap();
     let issuing = setup.keys.issuing_key().unwrap().pkcs8;
     let ours = rustls::pki_types::pem::PemObject::from_pem_slice(issued.key_pem().as_bytes());
     let ours: rustls::pki_types::PrivatePkcs8KeyDer<'_> = ours.unwrap();
@@ -134,13 +134,13 @@ async fn private_keys_do_not_leak() {
 fn encrypted_values_decrypt_only_under_their_name_and_by_their_ca() {
     let setup = TestCa::new();
     let other = TestCa::new();
-    let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
+    let ca = CaSigner::open(&setup.keys, setup.ca_log.clone()).unwrap();
     let encrypted = ca.encrypt("shop", b"a private key").unwrap();
     assert!(!encrypted.windows(7).any(|part| part == b"private"));
     assert_ne!(encrypted, ca.encrypt("shop", b"a private key").unwrap());
-    let again = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
+    let again = CaSigner::open(&setup.keys, setup.ca_log.clone()).unwrap();
     assert_eq!(again.decrypt("shop", &encrypted).unwrap()[..], b"a private key"[..]);
-    let other = CaSigner::open(&other.keys, other.ledger.clone()).unwrap();
+    let other = CaSigner::open(&other.keys, other.ca_log.clone()).unwrap();
     let rejected = [
         again.decrypt("mine", &encrypted),
         again.decrypt("shop", &encrypted[..encrypted.len() - 1]),

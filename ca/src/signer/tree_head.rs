@@ -1,6 +1,6 @@
-//! The signed head of the ledger's Merkle tree.
+//! The signed head of the CA log's Merkle tree.
 //!
-//! - As with certificates, the bytes come from this member's own ledger, never from a caller.
+//! - As with certificates, the bytes come from this member's own CA log, never from a caller.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,9 +13,9 @@ impl CaSigner {
     /// # Errors
     /// See [`SignError`].
     pub fn sign_tree_head(&self) -> Result<SignedTreeHead, SignError> {
-        let active = self.ledger.active_ca()?.ok_or(SignError::NotOurKey)?;
+        let active = self.ca_log.active_ca()?.ok_or(SignError::NotOurKey)?;
         let key = self.key(&active.issuer_key_id)?;
-        let head = self.ledger.tree_head()?;
+        let head = self.ca_log.tree_head()?;
         let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
         let timestamp = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
         let signature = key.sign(&SignedTreeHead::signed_bytes(&head, timestamp));

@@ -11,7 +11,7 @@ use std::{fmt, str::FromStr};
 pub const SYSTEM_NAMESPACE: &str = "meshstore-system";
 /// The namespace of the identities of hosts that have joined the mesh.
 pub const HOSTS_NAMESPACE: &str = "meshstore-hosts";
-/// The namespaces whose identities are for the mesh port only. They cannot call workloads.
+/// The namespaces whose identities are for the control plane port only. They cannot call workloads.
 pub const RESERVED_NAMESPACES: [&str; 2] = [HOSTS_NAMESPACE, SYSTEM_NAMESPACE];
 
 /// Longest SPIFFE ID, bytes. Source: SPIFFE-ID, section 2.3.

@@ -18,7 +18,7 @@ impl Release {
     pub const FIRST: Self = Self { major: 0, minor: 1 };
     /// The first release with a cluster version.
     pub const WITH_CLUSTER_VERSION: Self = Self { major: 0, minor: 2 };
-    /// The first release whose ledger can have a plugged-in CA.
+    /// The first release whose CA log can have a plugged-in CA.
     pub const WITH_PLUGGED_IN_CA: Self = Self { major: 0, minor: 3 };
     /// This binary's release. Formats that the previous release cannot read are used once the cluster version is this one.
     pub const CURRENT: Self = Self::WITH_PLUGGED_IN_CA;

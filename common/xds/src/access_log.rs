@@ -19,7 +19,7 @@ use proto::{
 };
 
 use super::{
-    Record, RequestView,
+    RequestView, StreamInfo,
     expression::Expression,
     format::LineFormat,
     matcher::HeaderMatch,
@@ -88,7 +88,7 @@ impl LogConfig {
     }
 
     /// Whether the log gets an entry.
-    pub fn accepts(&self, record: &Record) -> bool {
+    pub fn accepts(&self, record: &StreamInfo) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.matches(record))
     }
 }
@@ -155,7 +155,7 @@ impl Filter {
         })
     }
 
-    fn matches(&self, record: &Record) -> bool {
+    fn matches(&self, record: &StreamInfo) -> bool {
         let http = record.http.as_ref();
         match self {
             Self::Status(comparison) => comparison.matches(http.map_or(0, |http| http.status.into())),

@@ -61,7 +61,7 @@ pub fn evaluate_request(
             continue;
         }
         match filter.request(&mut request) {
-            Decision::LocalReply(reply) if reply.flags != ResponseFlags::FAULT => {
+            Decision::LocalReply(reply) if reply.flags != ResponseFlags::FAULT_INJECTED => {
                 result.reply = Some(reply);
                 break;
             }

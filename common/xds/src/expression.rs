@@ -18,7 +18,7 @@ use cel::{
 };
 use http::HeaderMap;
 
-use super::{Direction, HttpRecord, Record, wire::XdsError};
+use super::{Direction, HttpInfo, StreamInfo, wire::XdsError};
 
 static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
 
@@ -28,7 +28,7 @@ const DEPTH_MAX: u16 = 32;
 const OPERATORS_MAX: usize = 512;
 
 /// A root and its attributes in a record.
-type Root = (&'static str, fn(&Record) -> Attributes);
+type Root = (&'static str, fn(&StreamInfo) -> Attributes);
 /// The roots that expressions may use.
 const ROOTS: [Root; 7] = [
     ("request", request),
@@ -85,12 +85,12 @@ impl Expression {
     }
 
     /// Whether it is true. A failed expression is not.
-    pub(crate) fn matches(&self, record: &Record) -> bool {
+    pub(crate) fn matches(&self, record: &StreamInfo) -> bool {
         matches!(self.value(record), Some(Value::Bool(true)))
     }
 
     /// Its value as a string. `None` if it fails, or has another type than a label can have.
-    pub(crate) fn text(&self, record: &Record) -> Option<String> {
+    pub(crate) fn text(&self, record: &StreamInfo) -> Option<String> {
         match self.value(record)? {
             Value::String(text) => Some(text.to_string()),
             Value::Int(number) => Some(number.to_string()),
@@ -100,7 +100,7 @@ impl Expression {
         }
     }
 
-    fn value(&self, record: &Record) -> Option<Value> {
+    fn value(&self, record: &StreamInfo) -> Option<Value> {
         let mut context = Context::with_env(ENVIRONMENT.clone());
         for (name, attributes) in self.roots.iter().map(|position| ROOTS[*position]) {
             context.add_variable_from_value(name, Value::from(attributes(record)));
@@ -169,7 +169,7 @@ impl AttributeBuilder {
     }
 }
 
-fn request(record: &Record) -> Attributes {
+fn request(record: &StreamInfo) -> Attributes {
     let Some(http) = &record.http else { return Attributes::new() };
     let header = |name| http.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let attributes = AttributeBuilder::default()
@@ -189,7 +189,7 @@ fn request(record: &Record) -> Attributes {
     attributes.and("headers", Some(headers(&http.headers))).0
 }
 
-fn response(record: &Record) -> Attributes {
+fn response(record: &StreamInfo) -> Attributes {
     let attributes = AttributeBuilder::default()
         .and("flags", Some(record.flags.text()))
         .and("size", Some(integer(record.bytes_sent)));
@@ -203,7 +203,7 @@ fn response(record: &Record) -> Attributes {
         .0
 }
 
-fn connection(record: &Record) -> Attributes {
+fn connection(record: &StreamInfo) -> Attributes {
     let connection = &record.connection;
     AttributeBuilder::default()
         .and("mtls", Some(connection.peer_identity.is_some()))
@@ -217,7 +217,7 @@ fn endpoint(address: Option<SocketAddr>) -> Attributes {
     attributes.and("port", address.map(|address| i64::from(address.port()))).0
 }
 
-fn upstream(record: &Record) -> Attributes {
+fn upstream(record: &StreamInfo) -> Attributes {
     let outbound = record.direction == Direction::Outbound;
     AttributeBuilder(endpoint(record.upstream))
         .text("uri_san_peer_certificate", if outbound { &record.destination.principal } else { "" })
@@ -225,13 +225,13 @@ fn upstream(record: &Record) -> Attributes {
         .0
 }
 
-fn xds(record: &Record) -> Attributes {
+fn xds(record: &StreamInfo) -> Attributes {
     // The numbers of Envoy's `TrafficDirection`.
     let direction = match record.direction {
         Direction::Inbound => 1_i64,
         Direction::Outbound => 2,
     };
-    let route = record.http.as_ref().map_or("", |http: &HttpRecord| http.route.as_str());
+    let route = record.http.as_ref().map_or("", |http: &HttpInfo| http.route.as_str());
     let attributes = AttributeBuilder::default().text("cluster_name", &record.cluster).text("route_name", route);
     attributes.and("listener_direction", Some(direction)).0
 }
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
     use crate::{ConnectionInfo, ResponseFlags};
 
-    fn record() -> Record {
+    fn record() -> StreamInfo {
         let address = "10.0.0.1:4000".parse().expect("an address");
         let connection = ConnectionInfo {
             peer_address: address,
@@ -269,9 +269,9 @@ mod tests {
             server_name: None,
         };
         let headers = [("x-user".parse().expect("a name"), "jason".parse().expect("a value"))].into_iter().collect();
-        let http = HttpRecord { path: "/v1/a?b=c".to_owned(), status: 503, headers, ..HttpRecord::default() };
-        let begun = Record::begin(Direction::Inbound, connection, Some(http));
-        Record { duration: Duration::from_millis(1_500), flags: ResponseFlags::NO_HEALTHY, ..begun }
+        let http = HttpInfo { path: "/v1/a?b=c".to_owned(), status: 503, headers, ..HttpInfo::default() };
+        let begun = StreamInfo::begin(Direction::Inbound, connection, Some(http));
+        StreamInfo { duration: Duration::from_millis(1_500), flags: ResponseFlags::NO_HEALTHY_UPSTREAM, ..begun }
     }
 
     #[test]

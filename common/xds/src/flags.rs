@@ -18,24 +18,24 @@ macro_rules! flags {
 }
 
 flags! {
-    NO_ROUTE = 0, "NR";
-    NO_CLUSTER = 1, "NC";
-    NO_HEALTHY = 2, "UH";
-    OVERFLOW = 3, "UO";
-    CONNECT = 4, "UF";
-    TERMINATED = 5, "UC";
-    TIMEOUT = 6, "UT";
-    RETRY_LIMIT = 7, "URX";
-    DELAYED = 8, "DI";
-    FAULT = 9, "FI";
-    DOWNSTREAM = 10, "DC";
-    REFUSED_STREAM = 11, "UR";
-    PROTOCOL = 12, "DPE";
-    UPSTREAM_PROTOCOL = 13, "UPE";
-    DNS = 14, "DF";
-    UNAUTHORIZED = 15, "UAEX";
+    NO_ROUTE_FOUND = 0, "NR";
+    NO_CLUSTER_FOUND = 1, "NC";
+    NO_HEALTHY_UPSTREAM = 2, "UH";
+    UPSTREAM_OVERFLOW = 3, "UO";
+    UPSTREAM_CONNECTION_FAILURE = 4, "UF";
+    UPSTREAM_CONNECTION_TERMINATION = 5, "UC";
+    UPSTREAM_REQUEST_TIMEOUT = 6, "UT";
+    UPSTREAM_RETRY_LIMIT_EXCEEDED = 7, "URX";
+    DELAY_INJECTED = 8, "DI";
+    FAULT_INJECTED = 9, "FI";
+    DOWNSTREAM_CONNECTION_TERMINATION = 10, "DC";
+    UPSTREAM_REMOTE_RESET = 11, "UR";
+    DOWNSTREAM_PROTOCOL_ERROR = 12, "DPE";
+    UPSTREAM_PROTOCOL_ERROR = 13, "UPE";
+    DNS_RESOLUTION_FAILED = 14, "DF";
+    UNAUTHORIZED_EXTERNAL_SERVICE = 15, "UAEX";
     RATE_LIMITED = 16, "RL";
-    RATE_LIMIT_UNAVAILABLE = 17, "RLSE";
+    RATE_LIMIT_SERVICE_ERROR = 17, "RLSE";
 }
 
 impl ResponseFlags {
@@ -59,8 +59,8 @@ mod tests {
     fn flags_print_as_envoys_codes() {
         let mut flags = ResponseFlags::default();
         assert_eq!(flags.text(), "-");
-        flags.add(ResponseFlags::DELAYED);
-        flags.add(ResponseFlags::OVERFLOW);
+        flags.add(ResponseFlags::DELAY_INJECTED);
+        flags.add(ResponseFlags::UPSTREAM_OVERFLOW);
         assert_eq!(flags.text(), "UO,DI");
     }
 }

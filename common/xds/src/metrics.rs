@@ -13,7 +13,7 @@ use proto::{
 use types::istio_labels::UNKNOWN;
 
 use super::{
-    Record,
+    StreamInfo,
     expression::Expression,
     wire::{ErrorContext, XdsError},
 };
@@ -130,7 +130,7 @@ impl MetricOverrides {
     }
 
     /// The values of all expressions.
-    pub fn values(&self, record: &Record) -> Vec<String> {
+    pub fn values(&self, record: &StreamInfo) -> Vec<String> {
         self.expressions.iter().map(|expression| expression.text(record).unwrap_or(UNKNOWN.to_owned())).collect()
     }
 

@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header::HOST};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
 use super::{
-    Record,
+    StreamInfo,
     format::{EXPANDED_BYTES_MAX, Format},
     matcher::StringMatcher,
     wire::{XdsError, header_option},
@@ -131,7 +131,7 @@ impl Mutations {
     }
 
     /// Applies the mutations. Only command operators call `record`, with the headers that they are to see.
-    pub fn apply_with<'a>(&self, headers: &mut HeaderMap, record: impl FnOnce(&HeaderMap) -> Option<&'a Record>) {
+    pub fn apply_with<'a>(&self, headers: &mut HeaderMap, record: impl FnOnce(&HeaderMap) -> Option<&'a StreamInfo>) {
         let mut budget = EXPANDED_BYTES_MAX;
         self.apply_within(headers, &mut budget, record);
     }
@@ -142,7 +142,7 @@ impl Mutations {
         &self,
         headers: &mut HeaderMap,
         budget: &mut usize,
-        record: impl FnOnce(&HeaderMap) -> Option<&'a Record>,
+        record: impl FnOnce(&HeaderMap) -> Option<&'a StreamInfo>,
     ) {
         for name in &self.remove {
             headers.remove(name);

@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, request::Parts};
 
-use crate::{ConnectionInfo, Direction, HttpRecord, Record, RequestView, ResponseFlags};
+use crate::{ConnectionInfo, Direction, HttpInfo, RequestView, ResponseFlags, StreamInfo};
 
 /// A request as filters see it.
 pub struct FilterRequest<'a> {
@@ -24,17 +24,17 @@ impl FilterRequest<'_> {
     }
 
     /// The request as command operators see it. It has no upstream and no response yet.
-    pub(crate) fn record(&self) -> Record {
-        let http = HttpRecord {
+    pub(crate) fn record(&self) -> StreamInfo {
+        let http = HttpInfo {
             method: self.head.method.to_string(),
             path: self.head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
             authority: self.view().authority.to_owned(),
             version: self.head.version,
             client: self.client,
             headers: self.head.headers.clone(),
-            ..HttpRecord::default()
+            ..HttpInfo::default()
         };
-        Record::begin(Direction::Inbound, self.connection.clone(), Some(http))
+        StreamInfo::begin(Direction::Inbound, self.connection.clone(), Some(http))
     }
 
     /// The request as matchers see it.

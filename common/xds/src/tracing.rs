@@ -16,7 +16,7 @@ use proto::envoy::{
 };
 
 use super::{
-    Record,
+    StreamInfo,
     format::Format,
     matcher::Fraction,
     wire::{ErrorContext, XdsError, flag, number, reject_unread_fields, unpack},
@@ -92,13 +92,13 @@ impl Tracing {
     }
 
     /// The configured name of a span. `is_upstream`: whether it is the span of an upstream request.
-    pub fn operation(&self, record: &Record, is_upstream: bool) -> Option<String> {
+    pub fn operation(&self, record: &StreamInfo, is_upstream: bool) -> Option<String> {
         let format = if is_upstream { &self.upstream_operation } else { &self.operation };
         format.as_ref().map(|format| format.text(record, ""))
     }
 
     /// The custom tags that the record has.
-    pub fn tags(&self, record: &Record) -> impl Iterator<Item = (&str, String)> {
+    pub fn tags(&self, record: &StreamInfo) -> impl Iterator<Item = (&str, String)> {
         let tags = self.tags.iter().map(|(name, format)| (name.as_str(), format.text(record, "")));
         tags.filter(|(_, value)| !value.is_empty())
     }

@@ -288,7 +288,7 @@ description: string, targetPercent: number, observedPercent: number | null,
 /**
  * Percent of the error budget; below 0 when it is exceeded.
  */
-budgetLeftPercent: number, burnRates: Array<BurnRate>, state: "ok" | "slow burn" | "fast burn" | "no traffic", };
+budgetRemainingPercent: number, burnRates: Array<BurnRate>, state: "ok" | "slow burn" | "fast burn" | "no traffic", };
 
 export type BurnRate = { windowSeconds: number, rate: number, };
 
@@ -515,9 +515,9 @@ imports: Array<string>,
  */
 exports: Array<string>,
 /**
- * The entries of its ledger at the last check.
+ * The entries of its CA log at the last check.
  */
-ledgerSize: number,
+caLogSize: number,
 /**
  * Its problems, as messages.
  */

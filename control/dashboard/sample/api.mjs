@@ -165,7 +165,7 @@ const objectives = [
     description: "99 % of requests succeed in 7 days",
     targetPercent: 99,
     observedPercent: 97.8,
-    budgetLeftPercent: -120,
+    budgetRemainingPercent: -120,
     burnRates: [
       { windowSeconds: 300, rate: 0.2 },
       { windowSeconds: 3600, rate: 0.6 },
@@ -180,7 +180,7 @@ const objectives = [
     description: "99.5 % of requests complete within 250 ms in 30 days",
     targetPercent: 99.5,
     observedPercent: 99.83,
-    budgetLeftPercent: 66,
+    budgetRemainingPercent: 66,
     burnRates: [
       { windowSeconds: 300, rate: 0.2 },
       { windowSeconds: 3600, rate: 0.4 },

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use types::UserRole;
 
 use crate::{
-    Config, PeerStatusReader, acknowledgement, dial, error::VerifyError, ledger, peering_token, status::PeeringStatus,
+    Config, PeerStatusReader, acknowledgement, ca_log, dial, error::VerifyError, peering_token, status::PeeringStatus,
     unavailable,
 };
 
@@ -62,7 +62,7 @@ impl Federation for AdminService {
     }
 }
 
-/// Verifies that a certificate is valid, and included in a ledger that is consistent with its cluster's last verified
+/// Verifies that a certificate is valid, and included in a CA log that is consistent with its cluster's last verified
 /// tree head.
 async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyResponse, VerifyError> {
     let chain: Vec<_> = request.chain.iter().map(|der| der.to_vec().into()).collect();
@@ -71,12 +71,12 @@ async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyRespon
     let peer = peer.ok_or_else(|| VerifyError::UnknownPeer(Box::new(id.clone())))?;
     let roots = peer.bundle()?;
     roots.verify_chain(&chain, SystemTime::now())?;
-    let known = PeeringStatus::read(&config.store, &peer).await?.ledger;
+    let known = PeeringStatus::read(&config.store, &peer).await?.ca_log;
     let serial = proof::serial(&chain[0])?;
     let mut client = ProofsClient::new(dial::peer(config, &peer, peer.sync_state().servers).await?);
     let proofs = dial::response_of(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;
-    ledger::check_included(&chain[0], &proofs, &roots, &known)?;
+    ca_log::check_included(&chain[0], &proofs, &roots, &known)?;
     let peer = peer.name().to_owned();
     let spiffe_id = id.to_string();
-    Ok(VerifyResponse { peer, spiffe_id, leaf_index: proofs.leaf_index, ledger_size: proofs.tree_size })
+    Ok(VerifyResponse { peer, spiffe_id, leaf_index: proofs.leaf_index, ca_log_size: proofs.tree_size })
 }

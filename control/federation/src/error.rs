@@ -24,7 +24,7 @@ pub(crate) enum PeerCallError {
     /// The peer's stored roots are unusable.
     #[error(transparent)]
     Roots(#[from] CredentialsError),
-    /// The peer's ledger proof does not verify.
+    /// The peer's CA log proof does not verify.
     #[error(transparent)]
     Proof(#[from] ProofError),
 }
@@ -42,7 +42,7 @@ pub(crate) enum AcknowledgementError {
     NotAcknowledged,
 }
 
-/// Why a certificate was not verified against a peer's ledger.
+/// Why a certificate was not verified against a peer's CA log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VerifyError {
     #[error(transparent)]

@@ -1,7 +1,7 @@
 //! Federation: clusters that share services, each with its own log, CA and trust domain.
 //!
 //! Owns: peering tokens, the stream to and from each peer, and the keys below `/mesh/federation/`.
-//! In:   the configuration's peers and exports; this cluster's ledger; what peers send.
+//! In:   the configuration's peers and exports; this cluster's CA log; what peers send.
 //! Out:  the resources `PeerState` and `ServiceImport` in the local store, from which the control plane configures the proxies.
 //!
 //! - Only an update from the peer or an administrator removes state that was synced. A broken peering stream removes
@@ -11,9 +11,9 @@
 
 mod acknowledgement;
 mod admin;
+mod ca_log;
 mod dial;
 mod error;
-mod ledger;
 mod peering;
 mod peering_stream;
 mod peering_token;
@@ -84,7 +84,7 @@ pub struct Config {
     pub config_store: ConfigStore,
     /// The peers and the exports.
     pub configuration: FederationWatch,
-    /// The mesh ports of this cluster.
+    /// The control plane ports of this cluster.
     pub directory: Directory,
     /// This cluster's CA.
     pub issuer: Arc<Issuer>,
@@ -112,18 +112,18 @@ impl Federation {
 
     /// Watches the peers until `tasks` stops. Without peers, it neither writes nor connects.
     pub fn start(&self, tasks: &TaskGroup) {
-        // Without this task, the mesh port would continue accepting a removed or revoked peer.
+        // Without this task, the control plane port would continue accepting a removed or revoked peer.
         tasks.spawn("federated-bundles", supervisor::sync_federated_bundles(self.0.clone()));
         let config = self.0.clone();
         tasks.spawn_restarting("federation-peerings", move || supervisor::run_peerings_as_leader(config.clone()));
     }
 
-    /// The clients that the mesh port accepts: all identities of this cluster, and the servers of peers.
+    /// The clients that the control plane port accepts: all identities of this cluster, and the servers of peers.
     pub fn clients(&self) -> ExpectedPeer {
         ExpectedPeer::OwnTrustDomainOr(Namespace::system(), ServiceAccount::server())
     }
 
-    /// All services for clients of other trust domains. The mesh port must offer them no others.
+    /// All services for clients of other trust domains. The control plane port must offer them no others.
     pub fn routes_for_peers(&self) -> Routes {
         peering::routes(&self.0)
     }
@@ -185,7 +185,7 @@ impl Config {
 
     /// Whether the next CA has waited long enough. An unreachable peer must not make the active CA expire.
     fn has_waited_for_peers(&self) -> bool {
-        let cas = self.issuer.ledger().trusted_cas().unwrap_or_default();
+        let cas = self.issuer.ca_log().trusted_cas().unwrap_or_default();
         let mut prepared = cas.iter().filter(|one| one.phase == CaPhase::Prepared);
         prepared.any(|one| Time::now().since(one.since) >= self.limits.peer_rotation_wait)
     }

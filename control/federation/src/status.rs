@@ -10,7 +10,7 @@ use control::federation::FederationWatch;
 use proto::federation::{ListPeersResponse, PeerStatus};
 use serde::{Deserialize, Serialize};
 
-use crate::{KEY_PREFIX, ledger::VerifiedTreeHead};
+use crate::{KEY_PREFIX, ca_log::VerifiedTreeHead};
 
 /// The status of the peering with a cluster, stored for all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub(crate) struct PeeringStatus {
     /// When the last update before this status arrived, in Unix seconds.
     #[serde(rename = "heard_at")]
     pub(crate) last_update_at: Option<u64>,
-    pub(crate) ledger: VerifiedTreeHead,
+    pub(crate) ca_log: VerifiedTreeHead,
 }
 
 impl PeeringStatus {
@@ -64,7 +64,7 @@ impl PeerStatusReader {
         let view = self.configuration.clone().current().await;
         let mut peers = Vec::new();
         for peer in view.peers() {
-            let PeeringStatus { trust_domain, connected, last_error, last_update_at, ledger } =
+            let PeeringStatus { trust_domain, connected, last_error, last_update_at, ca_log } =
                 PeeringStatus::read(&self.store, &peer).await?;
             peers.push(PeerStatus {
                 name: peer.name().to_owned(),
@@ -75,8 +75,8 @@ impl PeerStatusReader {
                 gateways: peer.sync_state().gateways,
                 imports: view.imports(&peer).into_iter().map(|import| import.host).collect(),
                 exports: view.export_names(&peer),
-                ledger_size: ledger.size,
-                ledger_problem: ledger.last_error,
+                ca_log_size: ca_log.size,
+                ca_log_problem: ca_log.last_error,
             });
         }
         Ok(ListPeersResponse { peers, gateways: view.gateways() })

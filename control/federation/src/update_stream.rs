@@ -59,7 +59,7 @@ enum Trigger {
 impl UpdateStream {
     pub(crate) fn new(config: Arc<Config>, caller: SpiffeId, known: WatchUpdatesRequest) -> Self {
         let configuration = config.configuration.clone();
-        let trust_bundle_changes = config.issuer.ledger().trust_bundle_changes();
+        let trust_bundle_changes = config.issuer.ca_log().trust_bundle_changes();
         Self {
             config,
             caller,
@@ -85,8 +85,8 @@ impl UpdateStream {
             }
             update.services.extend(self.unsent.drain(..fitting(&self.unsent)));
             if update != Update::default() || Instant::now() >= heartbeat {
-                let ledger_size = self.config.issuer.ledger().tree_head().map_err(unavailable)?.size;
-                return Ok(Update { ledger_size, ..update });
+                let ca_log_size = self.config.issuer.ca_log().tree_head().map_err(unavailable)?.size;
+                return Ok(Update { ca_log_size, ..update });
             }
         }
     }

@@ -159,7 +159,7 @@ pub struct Config {
     pub telemetry_directory: PathBuf,
     /// The directory for the history of traffic.
     pub traffic_directory: PathBuf,
-    /// The certificate of this member's mesh port. It also authenticates this member to the others.
+    /// The certificate of this member's control plane port. It also authenticates this member to the others.
     pub credentials: Credentials,
     /// The lifetime of workload certificates.
     pub svid_ttl: Duration,

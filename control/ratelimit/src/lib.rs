@@ -2,7 +2,7 @@
 //!
 //! Owns: the global buckets, on one member at a time; the keys below `/mesh/rate-limits` and `/mesh/api-usage/`.
 //! In:   the configuration; requests for tokens and reports of usage, from proxies; the checks of Envoys.
-//! Out:  four gRPC services of the mesh port.
+//! Out:  four gRPC services of the control plane port.
 //!
 //! - Every member serves its own proxies, and forwards their requests for tokens to the `coordinator`.
 //! - Only a proxy that enforces a limit gets its tokens. Its labels and role are those verified for its xDS stream.
@@ -81,7 +81,7 @@ pub struct Config {
     pub store: Client,
     /// The proxies of this member, and their configuration.
     pub connected: ConnectedProxies,
-    /// Where other members reach this one's mesh port.
+    /// Where other members reach this one's control plane port.
     pub address: String,
     /// Authenticates this member to the coordinator.
     pub credentials: Credentials,

@@ -82,7 +82,7 @@ pub enum Author {
     Workload(String),
     /// The peering with another cluster, by the name of that cluster.
     Peer(String),
-    /// A controller that mirrors another system, by its name.
+    /// A controller that syncs another system, by its name.
     Controller(String),
     /// A kind of author that a later release has added. It counts as a controller.
     #[serde(untagged)]

@@ -27,7 +27,7 @@ use tonic::{Request, Status, Streaming};
 
 use crate::{
     Limits,
-    certificates::SharedLedger,
+    certificates::SharedCertificateLog,
     directory::Directory,
     metrics::Metrics,
     registry::Protocol,
@@ -58,7 +58,7 @@ pub(crate) struct Config {
     pub(crate) limits: Limits,
     pub(crate) compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     pub(crate) trust_bundle: watch::Receiver<TrustBundleSecret>,
-    pub(crate) ledger: Option<SharedLedger>,
+    pub(crate) ca_log: Option<SharedCertificateLog>,
     pub(crate) directory: Directory,
     pub(crate) metrics: Metrics,
     pub(crate) log: LogLimiter,
@@ -73,8 +73,8 @@ impl Ads {
             ..config.limits.clone()
         };
         Self {
-            sotw_streams: StreamLimiter::new(&sotw_limits, &config.stop).by_host(config.ledger.clone()),
-            streams: StreamLimiter::new(&config.limits, &config.stop).by_host(config.ledger.clone()),
+            sotw_streams: StreamLimiter::new(&sotw_limits, &config.stop).by_host(config.ca_log.clone()),
+            streams: StreamLimiter::new(&config.limits, &config.stop).by_host(config.ca_log.clone()),
             admission: SyncAdmission::new(),
             config: Arc::new(config),
         }

@@ -113,7 +113,7 @@ struct Connection<F: XdsVariant> {
     state: Option<(Proxy, Session)>,
     /// Set by the first request, if the node is a gRPC library.
     proxyless: Option<ProxylessStream>,
-    /// Set by the first request, if there is a ledger.
+    /// Set by the first request, if there is a CA log.
     certificate: Option<IssuedCertificate>,
     /// Set while the session waits for new clusters. Further ones do not extend it.
     warming_deadline: Option<Instant>,
@@ -309,7 +309,7 @@ impl<F: XdsVariant> Connection<F> {
         check_name(&proxy)?;
         proxy.uses_vhds &= F::PROTOCOL == Protocol::Delta;
         self.open.set_retained_bytes(port_bytes(&proxy))?;
-        self.certificate = certificate_of(self.config.ledger.as_ref(), &self.open).await?;
+        self.certificate = certificate_of(self.config.ca_log.as_ref(), &self.open).await?;
         let compiled = self.first_configuration().await?;
         let (checked, checks) = recording(|| {
             sync_with_pod(self.certificate.as_ref(), &compiled, &mut proxy);

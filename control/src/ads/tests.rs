@@ -68,7 +68,7 @@ impl Fixture {
         let registry = metrics.registry.clone();
         let shutdown = stop.clone();
         let ads =
-            Ads::new(Config { limits, compiled, trust_bundle, ledger: None, directory, metrics, log, stop: shutdown });
+            Ads::new(Config { limits, compiled, trust_bundle, ca_log: None, directory, metrics, log, stop: shutdown });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let addr = listener.local_addr().expect("bound");
         let spiffe_id = Some(SpiffeId::parse(caller).expect("valid"));

@@ -201,8 +201,8 @@ impl RollbackPlan {
         };
         let other_owner = now.into_iter().chain(&then).map(Record::owner).find(|owner| *owner != Owner::User);
         if let Some(owner) = other_owner {
-            let is_mirrored = owner == Owner::Controller(KUBERNETES_CONTROLLER.to_owned());
-            let suggestion = if is_mirrored { "roll it back with kubectl" } else { "" };
+            let is_from_kubernetes = owner == Owner::Controller(KUBERNETES_CONTROLLER.to_owned());
+            let suggestion = if is_from_kubernetes { "roll it back with kubectl" } else { "" };
             return self.skipped.push(diagnostic(format!("not rolled back: it belongs to {owner}"), suggestion));
         }
         if key.id().is_some_and(|id| ACCESS_KINDS.contains(&id.kind)) {

@@ -124,7 +124,7 @@ impl Change {
             own => is_kubernetes(&own) && self.put.is_some() && matches!(owner, Owner::User | Owner::Registration),
         };
         if is_allowed {
-            return if is_kubernetes(&author.owner()) { Ok(()) } else { self.check_not_mirrored() };
+            return if is_kubernetes(&author.owner()) { Ok(()) } else { self.check_not_synced() };
         }
         let kubectl = current.filter(|_| is_kubernetes(&owner)).map(|record| self.kubectl(record));
         let suggestion = kubectl.as_deref().unwrap_or(match &owner {
@@ -135,17 +135,17 @@ impl Change {
         Err(self.diagnostic("metadata.name", format!("{} belongs to the owner {owner}", self.key), suggestion).into())
     }
 
-    /// Checks that the resource does not impersonate a mirrored one, or a pod.
-    fn check_not_mirrored(&self) -> Result<(), Box<Diagnostic>> {
+    /// Checks that the resource does not impersonate a synced one, or a pod.
+    fn check_not_synced(&self) -> Result<(), Box<Diagnostic>> {
         let Some(resource) = self.resource() else { return Ok(()) };
-        let Some(mark) = pod_label(resource).or(resource.is_mirrored().then_some(UID_ANNOTATION)) else {
+        let Some(mark) = pod_label(resource).or(resource.is_from_kubernetes().then_some(UID_ANNOTATION)) else {
             return Ok(());
         };
-        let message = format!("only what is mirrored from Kubernetes has {mark}");
+        let message = format!("only what is synced from Kubernetes has {mark}");
         Err(self.diagnostic("metadata", message, "remove it").into())
     }
 
-    /// How to make this change to a mirrored resource.
+    /// How to make this change to a synced resource.
     fn kubectl(&self, current: &Record) -> String {
         let Key { group, kind, namespace, name } = &self.key;
         let verb = if self.put.is_some() { "edit" } else { "delete" };
@@ -158,7 +158,7 @@ impl Change {
             _ => format!("{kind}.{group} {name}"),
         };
         let flag = if namespace.is_empty() { "" } else { " -n " };
-        format!("it is mirrored from Kubernetes: use `kubectl {verb} {object}{flag}{namespace}`")
+        format!("it is synced from Kubernetes: use `kubectl {verb} {object}{flag}{namespace}`")
     }
 
     /// Why an editor with this scope may not make the change; empty if it may.

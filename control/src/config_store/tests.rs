@@ -151,7 +151,7 @@ async fn no_other_author_impersonates_kubernetes() {
 }
 
 #[tokio::test]
-async fn an_administrator_cannot_delete_the_substitute_of_a_mirrored_policy() {
+async fn an_administrator_cannot_delete_the_substitute_of_a_synced_policy() {
     let (_, config_store) = start();
     let policy = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: p}}";
     let policy = read(policy).remove(0).resource;

@@ -2,7 +2,7 @@
 //!
 //! - The registration of a revoked certificate or of a drained host is removed immediately, not when its lease expires.
 //! - A certificate that no grant covers any more is revoked, and so is that of a host without a grant.
-//! - Every member does this, so that it needs no leader. Each step is idempotent, and decides by the store and the ledger
+//! - Every member does this, so that it needs no leader. Each step is idempotent, and decides by the store and the CA log
 //!   themselves, because the compiled configuration may be behind.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -39,7 +39,7 @@ impl Hosts {
         let mut known = None::<Arc<CompiledMesh>>;
         // The hosts with a changed grant.
         let mut unchecked = BTreeSet::<String>::new();
-        // The passes that also search the ledger. At the start, any grant may have changed.
+        // The passes that also search the CA log. At the start, any grant may have changed.
         let mut searches = 2_u8;
         let mut passes = 2_u8;
         loop {
@@ -88,7 +88,7 @@ impl Hosts {
             let host = entry.annotations.get(HOST);
             let grant = host.and_then(|host| snapshot.get(&Id::new(Kind::HostGrant, &entry.id.namespace, host)));
             grant.and_then(|grant| grant.spec::<HostGrant>()).is_some_and(|grant| grant.drained)
-                || serial_of(entry).is_some_and(|serial| self.ledger.is_revoked(&serial))
+                || serial_of(entry).is_some_and(|serial| self.ca_log.is_revoked(&serial))
         };
         let entries = snapshot.all::<WorkloadEntry>().filter(|(stored, _)| must_evict(&stored.resource));
         let ids: Vec<_> = entries.map(|(stored, _)| stored.id().clone()).collect();
@@ -109,7 +109,7 @@ impl Hosts {
     /// Revokes what no grant covers. `changed`: hosts that may have only an unused join token.
     async fn revoke_ungranted(&self, changed: &BTreeSet<String>) -> Result<(), Status> {
         // In this order, the grant of each certificate is found if it still exists.
-        let certificates = self.ledger.of_hosts().await?;
+        let certificates = self.ca_log.of_hosts().await?;
         let grants = self.grants().await?;
         let server = SpiffeId::server(self.trust_domain.clone());
         let joined = certificates.iter().filter_map(|certificate| certificate.host_name());
@@ -118,7 +118,7 @@ impl Hosts {
             hosts.remove(grant.key.name.as_str());
         }
         for identity in hosts.iter().flat_map(|host| self.identity(host)).collect::<Vec<_>>() {
-            self.ledger
+            self.ca_log
                 .revoke(RevokeTarget::Identity(identity), "the host has no HostGrant".to_owned(), &server)
                 .await?;
         }
@@ -126,7 +126,7 @@ impl Hosts {
             let Some(host) = certificate.host_name().filter(|host| !hosts.contains(host)) else { continue };
             if !grants.iter().any(|grant| may_cover(grant, host, &certificate.spiffe_id)) {
                 let reason = format!("no HostGrant lets the host {host} run it");
-                self.ledger.revoke(RevokeTarget::Serial(certificate.serial), reason, &server).await?;
+                self.ca_log.revoke(RevokeTarget::Serial(certificate.serial), reason, &server).await?;
             }
         }
         Ok(())

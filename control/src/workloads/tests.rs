@@ -32,7 +32,7 @@ async fn serve_with(store: &Store, caller: &str, stop: &CancellationToken, limit
         compiled,
         directory,
         registry: Registry::default(),
-        ledger: None,
+        ca_log: None,
         stop: stop.clone(),
     });
     workloads.start(StreamLimiter::new(&Limits::default(), stop), &tasks);

@@ -18,7 +18,7 @@ pub(crate) struct AdminClient {
 }
 
 impl AdminClient {
-    /// `credentials`: the directory written by `cluster bootstrap`; `mesh`: the server's mesh port. Connects on first
+    /// `credentials`: the directory written by `cluster bootstrap`; `mesh`: the server's control plane port. Connects on first
     /// use.
     pub(crate) fn new(credentials: &Path, mesh: SocketAddr) -> anyhow::Result<Self> {
         let file = |name| credentials.join(name);

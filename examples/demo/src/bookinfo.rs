@@ -74,7 +74,7 @@ impl Bookinfo {
         self.processes.start(&command_lines::server(&self.dir, &self.topology))?;
         self.server_ready().await?;
         terminal.done(
-            &format!("server started: client port {}, mesh port {}", self.topology.etcd, self.topology.mesh),
+            &format!("server started: client port {}, control plane port {}", self.topology.etcd, self.topology.mesh),
             since,
         );
 
@@ -116,7 +116,8 @@ impl Bookinfo {
         let admin = admin_client(self.admin.as_ref())?;
         let ready = async {
             eventually("the server's etcd API", async || Ok(TcpStream::connect(topology.etcd).await.is_ok())).await?;
-            eventually("the server's mesh port", async || Ok(TcpStream::connect(topology.mesh).await.is_ok())).await?;
+            eventually("the server's control plane port", async || Ok(TcpStream::connect(topology.mesh).await.is_ok()))
+                .await?;
             eventually("the mesh API", async || Ok(admin.is_ready().await)).await
         };
         self.processes.watch(ready).await

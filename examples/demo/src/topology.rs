@@ -82,7 +82,7 @@ pub(crate) struct Topology {
     pub(crate) gateway_admin: SocketAddr,
     /// The server's client port.
     pub(crate) etcd: SocketAddr,
-    /// The server's mesh port.
+    /// The server's control plane port.
     pub(crate) mesh: SocketAddr,
     /// One for each workload, in the order of [`WORKLOADS`].
     pub(crate) pods: Vec<Pod>,

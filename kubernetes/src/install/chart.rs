@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 use serde_json::{Value, json};
 
 use super::manifests::{self, Options};
-use crate::{mirror::custom_kinds, names::SERVER};
+use crate::{names::SERVER, syncer::custom_kinds};
 
 const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p meshstore-kubernetes chart";
 

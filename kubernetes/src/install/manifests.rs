@@ -9,11 +9,11 @@ use types::SYSTEM_NAMESPACE;
 
 use super::stateful_set::{self, PEER_PORT, PEERS, labels};
 use crate::{
-    mirror::custom_kinds,
     names::{
-        INJECT_LABEL, INJECT_PATH, ISTIO_INJECT_LABEL, MESH_PORT, SERVER, TRUST_BUNDLE_CONFIG_MAP, VALIDATE_PATH,
-        WARN_PATH, WEBHOOK_PORT,
+        CONTROL_PLANE_PORT, INJECT_LABEL, INJECT_PATH, ISTIO_INJECT_LABEL, SERVER, TRUST_BUNDLE_CONFIG_MAP,
+        VALIDATE_PATH, WARN_PATH, WEBHOOK_PORT,
     },
+    syncer::custom_kinds,
 };
 
 /// The annotation of the namespace that has the [`Options`]. Like the volume, it outlasts an uninstallation.
@@ -102,7 +102,7 @@ pub(super) fn server(options: &Options) -> [Value; 7] {
     let metadata = json!({"name": SERVER, "namespace": SYSTEM_NAMESPACE});
     let rbac = format!("{RBAC}/v1");
     let ports = json!([
-        {"name": "tls-mesh", "port": MESH_PORT, "targetPort": MESH_PORT, "protocol": "TCP"},
+        {"name": "tls-mesh", "port": CONTROL_PLANE_PORT, "targetPort": CONTROL_PLANE_PORT, "protocol": "TCP"},
         {"name": "tls-webhooks", "port": 443, "targetPort": WEBHOOK_PORT, "protocol": "TCP"},
     ]);
     [
@@ -141,7 +141,7 @@ fn permissions() -> Vec<Value> {
     let manage = ["get", "list", "watch", "create", "patch", "delete"];
     let webhooks = ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"];
     let mut rules = vec![
-        // The mirror.
+        // The syncer.
         rule("", &["configmaps", "namespaces", "nodes", "pods", "secrets", "services"], &read),
         rule("discovery.k8s.io", &["endpointslices"], &read),
         rule("apiextensions.k8s.io", &["customresourcedefinitions"], &read),
@@ -174,7 +174,7 @@ fn plurals_by_group() -> BTreeMap<&'static str, Vec<&'static str>> {
 /// Both configurations of webhooks. The server owns their `caBundle`.
 pub(super) fn webhooks(options: &Options) -> [Value; 2] {
     let resources = plurals_by_group().into_iter().map(|(group, plurals)| rule(group, &plurals, &["CREATE", "UPDATE"]));
-    // It fails open, since the mirror validates again.
+    // It fails open, since the syncer validates again.
     let mut validating = vec![webhook(VALIDATING_WEBHOOK, VALIDATE_PATH, "Ignore", &resources.collect::<Vec<_>>())];
     let mut mutating = Vec::new();
     let workloads = [

@@ -27,7 +27,7 @@ pub use self::{
     cluster::{Cluster, InstallError},
     manifests::Options,
 };
-use crate::{mirror, names::TRUST_BUNDLE_CONFIG_MAP};
+use crate::{names::TRUST_BUNDLE_CONFIG_MAP, syncer};
 
 /// The options that the user has given. Any other keeps its installed value, or gets its default.
 #[derive(Clone, Debug, Default)]
@@ -89,7 +89,7 @@ impl Plan {
         let options = if let Some(installed) = installed { installed } else { first_options(cluster, &flags).await? };
         let mut plan = Self { options: flags.over(options)?, is_new, has_gateway_api: false, missing_crds: Vec::new() };
         let mut refused = Vec::new();
-        for kind in mirror::custom_kinds() {
+        for kind in syncer::custom_kinds() {
             if let Some(refusals) = refusals(cluster, kind).await? {
                 refused.extend(refusals);
                 plan.has_gateway_api |= kind == Kind::GatewayClass;
@@ -143,10 +143,10 @@ fn is_workload(pod: &Value) -> bool {
     !namespace.starts_with("kube-") && namespace != SYSTEM_NAMESPACE
 }
 
-/// Why the mirror would refuse objects of a kind. `None` if the cluster serves no version of it that we read.
+/// Why the syncer would refuse objects of a kind. `None` if the cluster serves no version of it that we read.
 async fn refusals(cluster: &Cluster, kind: Kind) -> Result<Option<Vec<String>>, InstallError> {
     let refusal = |object: &Value| {
-        let errors = mirror::review(object).errors;
+        let errors = syncer::review(object).errors;
         (!errors.is_empty()).then(|| format!("  {}: {}", title(object), errors.join("; ")))
     };
     for resource in versions(kind) {

@@ -5,7 +5,7 @@ use types::SYSTEM_NAMESPACE;
 
 use super::manifests::Options;
 use crate::{
-    names::{MESH_PORT, SERVER, WEBHOOK_PORT},
+    names::{CONTROL_PLANE_PORT, SERVER, WEBHOOK_PORT},
     proxy_container::token_source,
 };
 
@@ -32,8 +32,8 @@ pub(super) fn spec(options: &Options) -> Value {
         "--name=$(POD_NAME)".to_owned(),
         "--data-dir=data".to_owned(),
         format!("--mtls={}", if options.strict_mtls { "strict" } else { "permissive" }),
-        format!("--listen-mesh-addr=0.0.0.0:{MESH_PORT}"),
-        // The mesh port is advertised at this host, too.
+        format!("--listen-mesh-addr=0.0.0.0:{CONTROL_PLANE_PORT}"),
+        // The control plane port is advertised at this host, too.
         format!("--initial-advertise-peer-urls=https://$(POD_NAME).{PEERS}.{SYSTEM_NAMESPACE}.svc:{PEER_PORT}"),
         format!("--listen-metrics-urls=http://0.0.0.0:{METRICS_PORT}"),
         "--kubernetes".to_owned(),
@@ -51,7 +51,7 @@ pub(super) fn spec(options: &Options) -> Value {
         "args": arguments,
         "env": [{"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
         "workingDir": DIRECTORY,
-        "ports": [port("mesh", MESH_PORT), port("peer", PEER_PORT), port("webhooks", WEBHOOK_PORT), port("metrics", METRICS_PORT)],
+        "ports": [port("mesh", CONTROL_PLANE_PORT), port("peer", PEER_PORT), port("webhooks", WEBHOOK_PORT), port("metrics", METRICS_PORT)],
         "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}},
         "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
         "startupProbe": probe("/readyz", 1, 600),

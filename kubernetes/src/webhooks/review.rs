@@ -4,7 +4,7 @@ use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
 use super::inject::Injector;
-use crate::mirror;
+use crate::syncer;
 
 /// The outcome of a review.
 #[derive(Debug, Default, PartialEq)]
@@ -33,7 +33,7 @@ impl AdmissionResponse {
     }
 }
 
-/// Denies a resource that the mirror would refuse. One that exists already can still get a status, lose its finalizers and be deleted.
+/// Denies a resource that the syncer would refuse. One that exists already can still get a status, lose its finalizers and be deleted.
 pub(super) fn validate(request: &Value) -> AdmissionResponse {
     let object = &request["object"];
     let is_new_spec = match request["operation"].as_str() {
@@ -44,7 +44,7 @@ pub(super) fn validate(request: &Value) -> AdmissionResponse {
     if !is_new_spec || request["subResource"].as_str().is_some_and(|name| !name.is_empty()) {
         return AdmissionResponse::default();
     }
-    let review = mirror::review(object);
+    let review = syncer::review(object);
     let denial = (!review.errors.is_empty()).then(|| review.errors.join("\n"));
     AdmissionResponse { denial, warnings: review.warnings, patch: None }
 }

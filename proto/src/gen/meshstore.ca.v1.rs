@@ -243,7 +243,7 @@ pub struct IssuedCertificate {
     pub not_before: i64,
     #[prost(int64, tag = "5")]
     pub not_after: i64,
-    /// Its leaf index in the ledger.
+    /// Its leaf index in the CA log.
     #[prost(uint64, tag = "6")]
     pub leaf_index: u64,
     #[prost(message, optional, tag = "7")]
@@ -453,7 +453,7 @@ pub struct ProveResponse {
     /// The certificate of the key that signed the tree head, DER.
     #[prost(bytes = "bytes", tag = "5")]
     pub issuing_certificate: ::prost::bytes::Bytes,
-    /// The inclusion proof: the certificate's ledger entry, its leaf index, and its audit path.
+    /// The inclusion proof: the certificate's CA log entry, its leaf index, and its audit path.
     #[prost(bytes = "bytes", tag = "6")]
     pub leaf_input: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "7")]
@@ -2044,7 +2044,7 @@ pub mod proofs_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Proofs of the ledger, for the servers of federated clusters.
+    /// Proofs of the CA log, for the servers of federated clusters.
     #[derive(Debug, Clone)]
     pub struct ProofsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2157,7 +2157,7 @@ pub mod proofs_server {
             request: tonic::Request<super::ProveRequest>,
         ) -> std::result::Result<tonic::Response<super::ProveResponse>, tonic::Status>;
     }
-    /// Proofs of the ledger, for the servers of federated clusters.
+    /// Proofs of the CA log, for the servers of federated clusters.
     #[derive(Debug)]
     pub struct ProofsServer<T> {
         inner: Arc<T>,

@@ -2,7 +2,7 @@
 /// A cluster's advertised addresses, each as HOST:PORT.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Addresses {
-    /// Mesh ports. In a request of an administrator, empty means those that the members advertise.
+    /// Control plane ports. In a request of an administrator, empty means those that the members advertise.
     #[prost(string, repeated, tag = "1")]
     pub servers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// East-west gateways. Empty means those that have registered.
@@ -95,9 +95,9 @@ pub struct Update {
     /// NAMESPACE/NAME of the services that are not exported any more.
     #[prost(string, repeated, tag = "4")]
     pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The number of entries in the sender's ledger.
+    /// The number of entries in the sender's CA log.
     #[prost(uint64, tag = "5")]
-    pub ledger_size: u64,
+    pub ca_log_size: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerTrustBundle {
@@ -112,7 +112,7 @@ pub struct PeerTrustBundle {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Topology {
-    /// The mesh ports of the members, HOST:PORT.
+    /// The control plane ports of the members, HOST:PORT.
     #[prost(string, repeated, tag = "1")]
     pub servers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "2")]
@@ -237,12 +237,12 @@ pub struct PeerStatus {
     /// NAMESPACE/NAME of the services that this cluster exports to the peer.
     #[prost(string, repeated, tag = "8")]
     pub exports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The size of the last verified tree of the peer's ledger.
+    /// The size of the last verified tree of the peer's CA log.
     #[prost(uint64, tag = "9")]
-    pub ledger_size: u64,
-    /// Set if a consistency proof of the peer's ledger has failed.
+    pub ca_log_size: u64,
+    /// Set if a consistency proof of the peer's CA log has failed.
     #[prost(string, tag = "10")]
-    pub ledger_problem: ::prost::alloc::string::String,
+    pub ca_log_problem: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListLaggingRequest {}
@@ -273,7 +273,7 @@ pub struct VerifyResponse {
     #[prost(uint64, tag = "3")]
     pub leaf_index: u64,
     #[prost(uint64, tag = "4")]
-    pub ledger_size: u64,
+    pub ca_log_size: u64,
 }
 /// Generated client implementations.
 pub mod federation_client {
@@ -462,7 +462,7 @@ pub mod federation_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Verifies that the ledger of a peer contains a certificate.
+        /// Verifies that the CA log of a peer contains a certificate.
         pub async fn verify(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyRequest>,
@@ -528,7 +528,7 @@ pub mod federation_server {
             tonic::Response<super::ListLaggingResponse>,
             tonic::Status,
         >;
-        /// Verifies that the ledger of a peer contains a certificate.
+        /// Verifies that the CA log of a peer contains a certificate.
         async fn verify(
             &self,
             request: tonic::Request<super::VerifyRequest>,

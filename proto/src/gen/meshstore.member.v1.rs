@@ -8,7 +8,7 @@ pub struct ListAddressesResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberAddresses {
-    /// HOST:PORT of the mesh port; empty if the member has just joined, or has been down for a minute.
+    /// HOST:PORT of the control plane port; empty if the member has just joined, or has been down for a minute.
     #[prost(string, tag = "1")]
     pub mesh_address: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
@@ -183,7 +183,7 @@ pub mod membership_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Adds and lists the members of a cluster, and backs it up. Served on the mesh port of every member.
+    /// Adds and lists the members of a cluster, and backs it up. Served on the control plane port of every member.
     #[derive(Debug, Clone)]
     pub struct MembershipClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -405,7 +405,7 @@ pub mod membership_server {
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
     }
-    /// Adds and lists the members of a cluster, and backs it up. Served on the mesh port of every member.
+    /// Adds and lists the members of a cluster, and backs it up. Served on the control plane port of every member.
     #[derive(Debug)]
     pub struct MembershipServer<T> {
         inner: Arc<T>,

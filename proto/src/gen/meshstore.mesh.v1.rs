@@ -377,7 +377,7 @@ pub struct ProxyState {
     pub protocol: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "5")]
     pub types: ::prost::alloc::vec::Vec<TypeStatus>,
-    /// The version of the mesh's trust bundle and CRLs that the proxy has acknowledged: the number of ledger entries that
+    /// The version of the mesh's trust bundle and CRLs that the proxy has acknowledged: the number of CA log entries that
     /// they contain at least. 0: the proxy does not get them here.
     #[prost(int64, tag = "6")]
     pub trust_bundle_version: i64,
@@ -530,7 +530,7 @@ pub struct Server {
     /// The name of the member.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// HOST:PORT of its mesh port.
+    /// HOST:PORT of its control plane port.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
 }
@@ -589,7 +589,7 @@ pub struct DrainHostResponse {
 pub struct RemoveHostRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The reason. The ledger records it, with the administrator's name.
+    /// The reason. The CA log records it, with the administrator's name.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
@@ -1507,7 +1507,7 @@ pub mod workloads_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Workloads", "Register"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns the mesh ports of all members, and again after each change. Closes when the member can't deliver changes.
+        /// Returns the control plane ports of all members, and again after each change. Closes when the member can't deliver changes.
         pub async fn servers(
             &mut self,
             request: impl tonic::IntoRequest<super::ServersRequest>,
@@ -1669,7 +1669,7 @@ pub mod workloads_server {
             >
             + std::marker::Send
             + 'static;
-        /// Returns the mesh ports of all members, and again after each change. Closes when the member can't deliver changes.
+        /// Returns the control plane ports of all members, and again after each change. Closes when the member can't deliver changes.
         async fn servers(
             &self,
             request: tonic::Request<super::ServersRequest>,
@@ -3586,7 +3586,7 @@ pub struct ObserveRequest {
 pub struct ObservedMember {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// HOST:PORT of its mesh port.
+    /// HOST:PORT of its control plane port.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
     /// Why its response is missing or out of date; empty if it is healthy.
@@ -4022,7 +4022,7 @@ pub struct ObjectiveState {
     pub observed: f64,
     /// The fraction of the error budget that is left; below 0 when it is overspent.
     #[prost(double, tag = "7")]
-    pub budget_left: f64,
+    pub budget_remaining: f64,
     #[prost(uint64, tag = "8")]
     pub requests: u64,
     #[prost(message, repeated, tag = "9")]

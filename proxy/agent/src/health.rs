@@ -23,10 +23,10 @@ use tokio::{
 use xds::{CheckMethod, HttpCheck};
 
 use crate::{
-    app_network::{AppNetwork, LoopbackOnly},
     listening_sockets, probe,
     problems::{ProblemSource, Problems},
     settings::{Config, HealthCheck, Limits},
+    workload_network::{LoopbackOnly, WorkloadNetwork},
 };
 
 /// Minimum interval between two checks.
@@ -72,7 +72,7 @@ pub(crate) struct HealthChecker {
     limits: Limits,
     healthy: watch::Sender<bool>,
     problems: Problems,
-    app: AppNetwork,
+    app: WorkloadNetwork,
     /// `meshstore run` starts the workload.
     is_starting: bool,
 }
@@ -80,7 +80,7 @@ pub(crate) struct HealthChecker {
 impl HealthChecker {
     pub(crate) fn new(config: &Config, problems: Problems) -> Self {
         let healthy = watch::Sender::new(config.health == HealthCheck::None);
-        let app = AppNetwork::new(config);
+        let app = WorkloadNetwork::new(config);
         Self {
             check: config.health.clone(),
             app_ports: config.static_ports().collect(),
@@ -220,7 +220,7 @@ impl HealthChecker {
     }
 }
 
-async fn connect(app: &AppNetwork, port: u16) -> Result<TcpStream, Failure> {
+async fn connect(app: &WorkloadNetwork, port: u16) -> Result<TcpStream, Failure> {
     app.connect_probe((Ipv4Addr::LOCALHOST, port).into()).await.map_err(|error| Failure::of_connect(port, error))
 }
 

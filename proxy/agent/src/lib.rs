@@ -8,7 +8,6 @@
 //! - [`Agent`] starts its tasks, and reports the first failure that makes the proxy exit.
 
 mod agent;
-mod app_network;
 mod authority_rewriter;
 mod counters;
 mod error;
@@ -29,9 +28,9 @@ mod settings;
 pub mod sock_diag;
 mod state_dir;
 mod workload_api;
+mod workload_network;
 
 pub use agent::Agent;
-pub use app_network::AppNetwork;
 pub use authority_rewriter::AuthorityRewriter;
 pub use counters::IssuanceCounters;
 pub use error::{ProxyError, cannot};
@@ -51,3 +50,4 @@ pub use settings::{
     SocketRequest, TcpOutbound, TokenSource,
 };
 pub use state_dir::StateDir;
+pub use workload_network::WorkloadNetwork;

@@ -16,15 +16,15 @@ use tokio::{
 use xds::{CheckMethod, HttpCheck};
 
 use crate::{
-    app_network::AppNetwork,
     health::authority,
     probe::{self, ProbeFailure, ResultStreak},
     problems::{ProblemSource, Problems},
+    workload_network::WorkloadNetwork,
 };
 
 /// The readiness of one workload.
 pub(crate) struct Readiness {
-    pub(crate) app: AppNetwork,
+    pub(crate) app: WorkloadNetwork,
     pub(crate) problems: Problems,
     pub(crate) ready: watch::Sender<bool>,
 }

@@ -30,11 +30,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, Streaming};
 
 use crate::{
-    app_network::AppNetwork,
     problems::{ProblemSource, Problems},
     readiness::Readiness,
     servers::{ServerConnection, ServerConnections},
     settings::{Config, Role},
+    workload_network::WorkloadNetwork,
 };
 
 /// Initial and maximum backoff after a rejected registration.
@@ -77,7 +77,7 @@ impl Registration {
     /// The control plane's rejection, if the workload was never registered and its settings or its token have to change.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<i64, Status> {
         let (ready, is_ready) = watch::channel(false);
-        let app = AppNetwork::new(&self.config);
+        let app = WorkloadNetwork::new(&self.config);
         let readiness = Readiness { app, problems: self.problems.clone(), ready };
         let role = self.config.role;
         let result = tokio::select! {

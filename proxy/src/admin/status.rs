@@ -13,7 +13,7 @@ use std::{
 };
 
 use agent::{
-    AppNetwork, Config, PodProbe, Role, Servers,
+    Config, PodProbe, Role, Servers, WorkloadNetwork,
     probe::{self, ProbeFailure},
 };
 use futures_util::FutureExt;
@@ -52,7 +52,7 @@ pub(crate) struct StatusPort {
     needs_rules: bool,
     /// Set once the pod's rules have redirected a connection. They last as long as its network namespace.
     has_rules: OnceLock<()>,
-    app: AppNetwork,
+    app: WorkloadNetwork,
     probes: Vec<(PodProbe, LastResult)>,
     hook_called: Notify,
     /// Signals that no proxy sends new requests to the pod.
@@ -91,7 +91,7 @@ impl StatusPort {
             ready,
             needs_rules: config.role == Role::Sidecar && config.proxyless.is_none(),
             has_rules: OnceLock::new(),
-            app: AppNetwork::new(config),
+            app: WorkloadNetwork::new(config),
             probes: config.pod_probes.iter().map(|probe| (probe.clone(), Mutex::default())).collect(),
             hook_called: Notify::new(),
             terminated: Notify::new(),

@@ -125,7 +125,7 @@ impl RequestAuthorization {
         let original = self.authorized.as_ref().map(|authorized| &authorized.head);
         if forwarded.as_ref().is_some_and(|forwarded| forwarded.is_revoked(&connection, original)) {
             return Err(Failure::Filter(Box::new(LocalReply {
-                flags: ResponseFlags::NO_ROUTE,
+                flags: ResponseFlags::NO_ROUTE_FOUND,
                 details: Some("route_revoked".into()),
                 ..LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, "no route allows this request any more")
             })));

@@ -42,7 +42,7 @@ pub(super) async fn run(
                 Decision::Continue => break,
                 Decision::LocalReply(local_reply) => return Err(Failure::Filter(Box::new(local_reply))),
                 Decision::Delay(time, next) => {
-                    report.flag(ResponseFlags::DELAYED);
+                    report.flag(ResponseFlags::DELAY_INJECTED);
                     tokio::time::sleep(time).await;
                     *next
                 }

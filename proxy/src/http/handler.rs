@@ -136,7 +136,7 @@ pub(crate) fn reject_malformed(
         line.1.truncate(line.1.find('?').unwrap_or(line.1.len()));
     }
     report.malformed(line);
-    report.flag(ResponseFlags::PROTOCOL);
+    report.flag(ResponseFlags::DOWNSTREAM_PROTOCOL_ERROR);
     let mut response = plain(status, format!("bad request: {why}").into());
     filters::mutate_response(connection, &mut response, &mut report);
     finish_response(response, report)

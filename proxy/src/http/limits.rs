@@ -26,7 +26,7 @@ pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut 
         let is_exceeded = matches!(denial, Denial::Exceeded(_));
         LocalReply {
             grpc_status: (is_grpc && is_exceeded).then_some(tonic::Code::ResourceExhausted as u32),
-            flags: if is_exceeded { ResponseFlags::RATE_LIMITED } else { ResponseFlags::RATE_LIMIT_UNAVAILABLE },
+            flags: if is_exceeded { ResponseFlags::RATE_LIMITED } else { ResponseFlags::RATE_LIMIT_SERVICE_ERROR },
             details: Some(denial.details().into()),
             ..LocalReply::new(StatusCode::from_u16(status).unwrap_or(StatusCode::TOO_MANY_REQUESTS), body)
         }

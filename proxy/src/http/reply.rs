@@ -86,17 +86,17 @@ impl Failure {
     pub(crate) fn flags(&self) -> ResponseFlags {
         match self {
             Self::Body(ClientBodyError::TooLarge) => ResponseFlags::default(),
-            Self::Malformed(_) | Self::UpgradeRejected | Self::Body(_) => ResponseFlags::PROTOCOL,
-            Self::BadResponse => ResponseFlags::UPSTREAM_PROTOCOL,
-            Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE,
-            Self::NoCluster(_) | Self::Host(HostFailure::NotLoaded(_)) => ResponseFlags::NO_CLUSTER,
-            Self::Host(_) => ResponseFlags::DNS,
-            Self::NoHealthyUpstream => ResponseFlags::NO_HEALTHY,
-            Self::Overflow => ResponseFlags::OVERFLOW,
-            Self::Connect(_) => ResponseFlags::CONNECT,
-            Self::Unsent | Self::Reset | Self::BrokenResponse => ResponseFlags::TERMINATED,
-            Self::RefusedStream { .. } => ResponseFlags::REFUSED_STREAM,
-            Self::Timeout | Self::PerTryTimeout | Self::DeadlineExceeded => ResponseFlags::TIMEOUT,
+            Self::Malformed(_) | Self::UpgradeRejected | Self::Body(_) => ResponseFlags::DOWNSTREAM_PROTOCOL_ERROR,
+            Self::BadResponse => ResponseFlags::UPSTREAM_PROTOCOL_ERROR,
+            Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE_FOUND,
+            Self::NoCluster(_) | Self::Host(HostFailure::NotLoaded(_)) => ResponseFlags::NO_CLUSTER_FOUND,
+            Self::Host(_) => ResponseFlags::DNS_RESOLUTION_FAILED,
+            Self::NoHealthyUpstream => ResponseFlags::NO_HEALTHY_UPSTREAM,
+            Self::Overflow => ResponseFlags::UPSTREAM_OVERFLOW,
+            Self::Connect(_) => ResponseFlags::UPSTREAM_CONNECTION_FAILURE,
+            Self::Unsent | Self::Reset | Self::BrokenResponse => ResponseFlags::UPSTREAM_CONNECTION_TERMINATION,
+            Self::RefusedStream { .. } => ResponseFlags::UPSTREAM_REMOTE_RESET,
+            Self::Timeout | Self::PerTryTimeout | Self::DeadlineExceeded => ResponseFlags::UPSTREAM_REQUEST_TIMEOUT,
             Self::Filter(local_reply) => local_reply.flags,
         }
     }

@@ -8,7 +8,7 @@ use std::{
 
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, header, request::Parts};
 use types::rate::ApiCall;
-use xds::{AuditedRules, DryRun, HttpRecord, Record, RequestView, ResponseFlags, Route, is_grpc};
+use xds::{AuditedRules, DryRun, HttpInfo, RequestView, ResponseFlags, Route, StreamInfo, is_grpc};
 
 use super::{
     connection::HttpConnection,
@@ -52,7 +52,7 @@ pub(crate) struct RequestReporter {
     stalled: Option<Instant>,
     _active: net::ActiveRequestGuard,
     /// Only if a log, a trace or a tap needs it.
-    record: Option<Box<Record>>,
+    record: Option<Box<StreamInfo>>,
     trace: Option<Box<Trace>>,
     client_spans: Option<ClientSpans>,
     /// Only for a gRPC call of an API client, whose status comes at the end of the response.
@@ -63,7 +63,7 @@ pub(crate) struct RequestReporter {
     summary: Summary,
 }
 
-/// What the flight recorder needs of a request. Unlike a [`Record`], it allocates nothing.
+/// What the flight recorder needs of a request. Unlike a [`StreamInfo`], it allocates nothing.
 #[derive(Default)]
 struct Summary {
     method: Method,
@@ -126,21 +126,21 @@ impl RequestReporter {
             let value = headers.get(name).map(|value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()));
             value.unwrap_or_default().into_owned()
         };
-        let http = HttpRecord {
+        let http = HttpInfo {
             method: method.to_string(),
             path: uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
             authority: uri.authority().map_or_else(|| text(header::HOST), ToString::to_string),
             version,
             user_agent: text(header::USER_AGENT),
             grpc: self.grpc,
-            ..HttpRecord::default()
+            ..HttpInfo::default()
         };
         let direction = self.connection.config.direction;
         let info = self.connection.downstream.info.clone();
-        self.record = Some(Box::new(Record::begin(direction, info, Some(http))));
+        self.record = Some(Box::new(StreamInfo::begin(direction, info, Some(http))));
     }
 
-    fn http(&mut self) -> Option<&mut HttpRecord> {
+    fn http(&mut self) -> Option<&mut HttpInfo> {
         self.record.as_mut()?.http.as_mut()
     }
 
@@ -171,13 +171,13 @@ impl RequestReporter {
     }
 
     /// The record so far, with the request's headers as they are now.
-    pub(crate) fn with_request(&mut self, headers: &HeaderMap) -> Option<&Record> {
+    pub(crate) fn with_request(&mut self, headers: &HeaderMap) -> Option<&StreamInfo> {
         self.http()?.headers.clone_from(headers);
         self.record.as_deref()
     }
 
     /// The record so far, with the head of the response.
-    pub(crate) fn with_response(&mut self, status: StatusCode, headers: &HeaderMap) -> Option<&Record> {
+    pub(crate) fn with_response(&mut self, status: StatusCode, headers: &HeaderMap) -> Option<&StreamInfo> {
         self.responded(status, headers);
         let record = self.record.take()?;
         self.record = Some(Box::new(self.finish(*record, &self.request_stats())));
@@ -375,12 +375,12 @@ impl RequestReporter {
     }
 
     pub(crate) fn timed_out(&mut self) {
-        self.flags.add(ResponseFlags::TIMEOUT);
+        self.flags.add(ResponseFlags::UPSTREAM_REQUEST_TIMEOUT);
         self.complete = true;
     }
 
     pub(crate) fn terminated(&mut self) {
-        self.flags.add(ResponseFlags::TERMINATED);
+        self.flags.add(ResponseFlags::UPSTREAM_CONNECTION_TERMINATION);
         self.complete = true;
     }
 
@@ -396,10 +396,10 @@ impl Drop for RequestReporter {
             self.connection.shared.usage.count(*call, usage_status(self.grpc_status));
         }
         if !self.complete {
-            self.flags.add(ResponseFlags::DOWNSTREAM);
+            self.flags.add(ResponseFlags::DOWNSTREAM_CONNECTION_TERMINATION);
             let awaits_client = self.body_stats.as_ref().is_some_and(|body| body.awaits_client());
             if !awaits_client && self.stalled.is_some_and(|since| since.elapsed() >= STALL_TIMEOUT_MIN) {
-                self.flags.add(ResponseFlags::TIMEOUT);
+                self.flags.add(ResponseFlags::UPSTREAM_REQUEST_TIMEOUT);
             }
         }
         let request_stats = self.request_stats();
@@ -434,9 +434,9 @@ impl Drop for RequestReporter {
 
 impl RequestReporter {
     /// A record from the summary.
-    fn summarized(&self) -> Record {
+    fn summarized(&self) -> StreamInfo {
         let Summary { method, uri, version, request_id, route, upstream, attempts, details } = &self.summary;
-        let http = HttpRecord {
+        let http = HttpInfo {
             method: method.to_string(),
             path: uri.path().to_owned(),
             version: *version,
@@ -444,12 +444,12 @@ impl RequestReporter {
             request_id: request_id.as_ref().and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned(),
             route: route.as_deref().unwrap_or_default().to_owned(),
             details: details.clone(),
-            ..HttpRecord::default()
+            ..HttpInfo::default()
         };
         let HttpConnection { config, downstream, .. } = &*self.connection;
-        let begun = Record::begin(config.direction, downstream.info.clone(), Some(http));
+        let begun = StreamInfo::begin(config.direction, downstream.info.clone(), Some(http));
         let started = SystemTime::now() - self.started.elapsed();
-        Record { started, upstream: *upstream, attempts: *attempts, ..begun }
+        StreamInfo { started, upstream: *upstream, attempts: *attempts, ..begun }
     }
 
     fn request_stats(&self) -> RequestStats {
@@ -462,25 +462,25 @@ impl RequestReporter {
         }
     }
 
-    fn finish(&self, record: Record, request_stats: &RequestStats) -> Record {
+    fn finish(&self, record: StreamInfo, request_stats: &RequestStats) -> StreamInfo {
         let direction = self.connection.config.direction;
         let (source, destination) = self.telemetry().source_and_destination(direction, self.source, self.destination);
         let status = self.status;
         let grpc_status = self.grpc_status;
-        Record {
+        StreamInfo {
             source,
             destination,
             duration: request_stats.duration,
             flags: self.flags,
             bytes_received: request_stats.received,
             bytes_sent: request_stats.sent,
-            http: record.http.map(|http| HttpRecord { status, grpc_status, ..http }),
+            http: record.http.map(|http| HttpInfo { status, grpc_status, ..http }),
             ..record
         }
     }
 
     /// The labels that the listener adds to metrics.
-    fn tags(&self, record: Option<&Record>) -> TagsId {
+    fn tags(&self, record: Option<&StreamInfo>) -> TagsId {
         match &self.connection.config.metrics {
             Some(overrides) if overrides.has_values() => self.telemetry().tags(overrides, record),
             _ => self.connection.tags,
@@ -488,7 +488,7 @@ impl RequestReporter {
     }
 
     /// Logs the request and sends its spans.
-    fn publish(&self, record: &Record) {
+    fn publish(&self, record: &StreamInfo) {
         let telemetry = self.telemetry();
         let config = &self.connection.config;
         telemetry.log(record, &config.logs);

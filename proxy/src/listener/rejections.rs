@@ -7,7 +7,7 @@ use std::{
 
 use parking_lot::Mutex;
 use types::RateLimiter;
-use xds::{ListenerConfig, Record, ResponseFlags};
+use xds::{ListenerConfig, ResponseFlags, StreamInfo};
 
 use crate::{
     downstream::Downstream,
@@ -43,7 +43,7 @@ impl RejectionReporter {
         let cluster = config.workload_cluster().and_then(|name| snapshot.clusters.get(name));
         let destination = cluster.map(|cluster| cluster.labels).unwrap_or_default();
         // The flag is Envoy's for a connection without a filter chain. A tap counts only flagged connections as failed.
-        let flags = ResponseFlags::NO_ROUTE;
+        let flags = ResponseFlags::NO_ROUTE_FOUND;
         let direction = config.direction;
         let key =
             TcpKey { direction, source: client.labels, destination, flags, tags: TagsId::default(), is_denied: true };
@@ -54,8 +54,8 @@ impl RejectionReporter {
             return;
         }
         let (source, destination) = telemetry.source_and_destination(direction, client.labels, destination);
-        let begun = Record::begin(direction, client.info.clone(), None);
-        let record = Record { source, destination, flags, rejection: Some(reason), ..begun };
+        let begun = StreamInfo::begin(direction, client.info.clone(), None);
+        let record = StreamInfo { source, destination, flags, rejection: Some(reason), ..begun };
         if is_recorded {
             telemetry.record(&record);
         }

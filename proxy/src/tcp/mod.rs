@@ -52,11 +52,11 @@ pub(crate) enum Failure {
 impl Failure {
     fn flags(&self) -> ResponseFlags {
         match self {
-            Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE,
-            Self::NoCluster(_) => ResponseFlags::NO_CLUSTER,
-            Self::Host(_) | Self::NoHealthyUpstream => ResponseFlags::NO_HEALTHY,
-            Self::Overflow => ResponseFlags::OVERFLOW,
-            Self::Connect(_) => ResponseFlags::CONNECT,
+            Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE_FOUND,
+            Self::NoCluster(_) => ResponseFlags::NO_CLUSTER_FOUND,
+            Self::Host(_) | Self::NoHealthyUpstream => ResponseFlags::NO_HEALTHY_UPSTREAM,
+            Self::Overflow => ResponseFlags::UPSTREAM_OVERFLOW,
+            Self::Connect(_) => ResponseFlags::UPSTREAM_CONNECTION_FAILURE,
         }
     }
 }

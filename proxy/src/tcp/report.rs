@@ -6,7 +6,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use xds::{Record, ResponseFlags, TcpConfig};
+use xds::{ResponseFlags, StreamInfo, TcpConfig};
 
 use super::ConnectAttempt;
 use crate::{
@@ -116,11 +116,11 @@ impl<'a> ConnectionReporter<'a> {
         self.shared.telemetry.shard(self.worker).request(None, key, [""; 2], &RequestStats::default());
     }
 
-    fn record(&self) -> Record {
+    fn record(&self) -> StreamInfo {
         let TcpKey { direction, source, destination, flags, .. } = self.key;
         let (source, destination) = self.shared.telemetry.source_and_destination(direction, source, destination);
         let (bytes_received, bytes_sent) = self.counters.bytes();
-        Record {
+        StreamInfo {
             started: self.started.0,
             duration: self.started.1.elapsed(),
             source,
@@ -131,7 +131,7 @@ impl<'a> ConnectionReporter<'a> {
             cluster: self.cluster.to_owned(),
             upstream: self.upstream,
             attempts: u32::from(self.upstream.is_some()),
-            ..Record::begin(direction, self.downstream.info.clone(), None)
+            ..StreamInfo::begin(direction, self.downstream.info.clone(), None)
         }
     }
 }
@@ -141,7 +141,7 @@ impl Drop for ConnectionReporter<'_> {
         let telemetry = &self.shared.telemetry;
         telemetry.calls[self.worker].end(&mut self.call);
         if self.is_reset {
-            self.key.flags.add(ResponseFlags::TERMINATED);
+            self.key.flags.add(ResponseFlags::UPSTREAM_CONNECTION_TERMINATION);
         }
         if self.open.take().is_some_and(|open| telemetry.shard(self.worker).tcp_closed(open, self.is_reset)) {
             telemetry.record(&self.record());

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tasks::Supervisor;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use xds::{HttpRecord, Record};
+use xds::{HttpInfo, StreamInfo};
 
 use super::Counter;
 
@@ -64,7 +64,7 @@ struct AccessLine<'a> {
 }
 
 impl<'a> AccessLine<'a> {
-    fn new(record: &'a Record, http: &'a HttpRecord) -> Self {
+    fn new(record: &'a StreamInfo, http: &'a HttpInfo) -> Self {
         let forwarded = http.headers.get("x-forwarded-for").and_then(|value| value.to_str().ok());
         let peer = record.connection.peer_address;
         Self {
@@ -143,7 +143,7 @@ impl LogFiles {
     }
 
     /// Writes an entry to the default log.
-    pub(super) fn write_default_log(&self, record: &Record) {
+    pub(super) fn write_default_log(&self, record: &StreamInfo) {
         let (Some(writer), Some(http)) = (&self.default_log, &record.http) else { return };
         if let Ok(mut line) = serde_json::to_vec(&AccessLine::new(record, http)) {
             line.push(b'\n');

@@ -43,7 +43,7 @@ use proto::{
 };
 use tasks::Supervisor;
 use tokio::sync::Notify;
-use xds::{LogConfig, LogSink, PeerLabels, Record, SpanTarget, Workload};
+use xds::{LogConfig, LogSink, PeerLabels, SpanTarget, StreamInfo, Workload};
 
 use self::{
     access_log::LogFiles, dns_failures::DnsFailures, export_queue::ExportQueue, label_table::LabelTable,
@@ -147,7 +147,7 @@ impl Telemetry {
     }
 
     /// Logs a request or connection that has completed, in its listener's logs and for open taps.
-    pub(crate) fn log(&self, record: &Record, logs: &[LogConfig]) {
+    pub(crate) fn log(&self, record: &StreamInfo, logs: &[LogConfig]) {
         self.logs.write_default_log(record);
         let mut backends = Vec::new();
         for log in logs.iter().filter(|log| log.accepts(record)) {

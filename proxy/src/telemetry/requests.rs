@@ -9,7 +9,7 @@ use agent::{Config, ServerConnection, ServerConnections, node};
 use futures_util::{Stream, stream};
 use proto::mesh::{LoggedRequest, LoggedRequests, ReportedCall, TapConfig, TrafficPeer, observe_client::ObserveClient};
 use tonic::{Request, Status, metadata::MetadataValue};
-use xds::{Direction, HttpRecord, PeerLabels, Record};
+use xds::{Direction, HttpInfo, PeerLabels, StreamInfo};
 
 use super::{Telemetry, edges::traffic_peer};
 
@@ -53,7 +53,7 @@ impl Telemetry {
     }
 
     /// Keeps a request or connection for the flight recorder.
-    pub(crate) fn record(&self, record: &Record) {
+    pub(crate) fn record(&self, record: &StreamInfo) {
         let mut request = log_entry(record);
         request.redact();
         for text in [&mut request.method, &mut request.authority, &mut request.path, &mut request.request_id] {
@@ -73,7 +73,7 @@ impl Telemetry {
     }
 
     /// Queues an access log entry for those backends, and for open taps.
-    pub(super) fn send(&self, record: &Record, backends: Vec<String>) {
+    pub(super) fn send(&self, record: &StreamInfo, backends: Vec<String>) {
         let mut request = log_entry(record);
         let is_tapped = self.taps.is_active().then(|| self.taps.admits(&request)).flatten();
         if is_tapped == Some(false) {
@@ -95,7 +95,7 @@ fn batches(telemetry: Arc<Telemetry>) -> impl Stream<Item = LoggedRequests> + Se
     })
 }
 
-fn log_entry(record: &Record) -> LoggedRequest {
+fn log_entry(record: &StreamInfo) -> LoggedRequest {
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     let time = record.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let connection = LoggedRequest {
@@ -120,7 +120,7 @@ fn log_entry(record: &Record) -> LoggedRequest {
     }
 }
 
-fn with_http(connection: LoggedRequest, http: &HttpRecord) -> LoggedRequest {
+fn with_http(connection: LoggedRequest, http: &HttpInfo) -> LoggedRequest {
     LoggedRequest {
         method: http.method.clone(),
         authority: http.authority.clone(),

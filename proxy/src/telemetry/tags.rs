@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use xds::{MetricOverrides, Record};
+use xds::{MetricOverrides, StreamInfo};
 
 use super::Telemetry;
 
@@ -19,7 +19,7 @@ pub(crate) struct TagsId(u32);
 
 impl Telemetry {
     /// The labels that a listener adds to metrics. `record`: the request, if they depend on it.
-    pub(crate) fn tags(&self, overrides: &Arc<MetricOverrides>, record: Option<&Record>) -> TagsId {
+    pub(crate) fn tags(&self, overrides: &Arc<MetricOverrides>, record: Option<&StreamInfo>) -> TagsId {
         let values = record.map_or_else(|| overrides.unknown_values(), |record| overrides.values(record));
         let mut tags = self.tags.lock();
         let number = tags.intern(Tags { overrides: overrides.clone(), values });

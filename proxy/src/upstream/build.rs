@@ -8,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use agent::{AppNetwork, Limits};
+use agent::{Limits, WorkloadNetwork};
 use net::http2::WindowBudget;
 use tls::Credentials;
 use tokio::time::timeout;
@@ -155,7 +155,7 @@ pub(crate) struct ClusterBuilder {
     limits: Limits,
     epoch: Instant,
     /// The network namespace of the workload.
-    app: AppNetwork,
+    app: WorkloadNetwork,
 }
 
 impl ClusterBuilder {
@@ -167,12 +167,12 @@ impl ClusterBuilder {
             telemetry,
             limits,
             epoch: Instant::now(),
-            app: AppNetwork::default(),
+            app: WorkloadNetwork::default(),
         }
     }
 
     /// The workload is in this network namespace.
-    pub(crate) fn with_app(self, app: AppNetwork) -> Self {
+    pub(crate) fn with_app(self, app: WorkloadNetwork) -> Self {
         Self { app, ..self }
     }
 
@@ -303,7 +303,7 @@ impl ClusterBuilder {
                 Ok(Some((TlsConnector::from(client), name)))
             }
         };
-        let network = if is_inbound { self.app.clone() } else { AppNetwork::default() };
+        let network = if is_inbound { self.app.clone() } else { WorkloadNetwork::default() };
         Connector {
             settings,
             tls,

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::AppNetwork;
+use agent::WorkloadNetwork;
 use net::http2::{WindowBudget, Windows};
 use tls::{Credentials, SessionCache};
 use tokio_rustls::{
@@ -34,7 +34,7 @@ pub(crate) struct Connector {
     /// Closes connections to endpoints whose certificates are revoked.
     pub(crate) credentials: Credentials,
     /// The network namespace of the endpoints. Only the workload's own ports may be in another one.
-    pub(crate) network: AppNetwork,
+    pub(crate) network: WorkloadNetwork,
     /// Only for the workload's own ports.
     pub(super) accept_queue: Option<Arc<AcceptQueue>>,
     pub(crate) window_budget: WindowBudget,

@@ -82,7 +82,7 @@ pub(crate) struct State {
     pub(crate) deregistered: AtomicUsize,
     /// The readiness probe of all workloads.
     pub(crate) probe: watch::Sender<Option<Probe>>,
-    /// The mesh ports that proxies discover.
+    /// The control plane ports that proxies discover.
     pub(crate) servers: Mutex<Vec<SocketAddr>>,
     pub(crate) issued: watch::Sender<u64>,
     pub(crate) observed: Observed,

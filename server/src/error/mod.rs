@@ -39,9 +39,9 @@ pub enum ServerError {
     /// The keys on disk cannot be read.
     #[error(transparent)]
     Store(#[from] store::StoreError),
-    /// The CA's ledger on disk cannot be read.
+    /// The CA log on disk cannot be read.
     #[error(transparent)]
-    Ledger(#[from] ca::LedgerError),
+    CaLog(#[from] ca::CaLogError),
     /// The replicated log cannot be opened, or has stopped.
     #[error(transparent)]
     Raft(#[from] RaftError),

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs::File, path::Path};
 
 use bbolt::Writer;
 use bytes::{Buf, Bytes};
-use ca::Ledger;
+use ca::CaLog;
 use engine::Engine;
 use store::{Export, Limits, Range, Store};
 use tokio::runtime::Builder;
@@ -38,7 +38,7 @@ pub fn snapshot(bytes: &[u8]) {
         let value = usize::from(rest.get_u8());
         let name = match BUCKETS.get(usize::from(bucket) % (BUCKETS.len() + 1)) {
             Some(&name) => name.to_owned(),
-            None => format::own_bucket(Ledger::KEYSPACES[0]),
+            None => format::own_bucket(CaLog::KEYSPACES[0]),
         };
         let (key, value) = (rest.split_to(key.min(rest.len())), rest.split_to(value.min(rest.len())));
         if !key.is_empty() {
@@ -69,7 +69,7 @@ fn restored(path: &Path) {
     let source = SnapshotFile::open(path, false, |_| {}).expect("it was just written");
     let runtime = Builder::new_current_thread().build().expect("a runtime");
     for bump in [None, Some(1_000)] {
-        let engine = Engine::in_memory(&[Store::KEYSPACES, Ledger::KEYSPACES].concat());
+        let engine = Engine::in_memory(&[Store::KEYSPACES, CaLog::KEYSPACES].concat());
         let Ok(loaded) = load_snapshot(&source, &engine, bump, |_| {}) else { continue };
         let (_store, view) = Store::open(engine.clone(), Limits::default()).expect("what was loaded opens");
         assert_eq!(view.revision(), loaded.revision);

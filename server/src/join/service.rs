@@ -32,7 +32,7 @@ use crate::{
     },
 };
 
-/// Looks up the `HOST:PORT` of a member's mesh port, which only the control plane knows.
+/// Looks up the `HOST:PORT` of a member's control plane port, which only the control plane knows.
 pub type MeshAddresses = Arc<dyn Fn(MemberId) -> Option<String> + Send + Sync>;
 
 /// The service.
@@ -170,8 +170,8 @@ impl Membership for JoinService {
             None => self.token_for_pod(&token, &name).await?,
         };
         self.core.wait_for_read_index().await?;
-        let ledger = self.issuer.ledger();
-        let record = ledger.member_token(&token.hash()).map_err(|error| Status::unknown(error.to_string()))?;
+        let ca_log = self.issuer.ca_log();
+        let record = ca_log.member_token(&token.hash()).map_err(|error| Status::unknown(error.to_string()))?;
         let record = record.ok_or_else(unknown_token)?;
         if record.name != name {
             let text = format!("this join token is for a member named {}, not {name}", record.name);

@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ca::{CaKeys, Ledger, LedgerView, Time, UnusedTokens};
+use ca::{CaKeys, CaLog, CaLogView, Time, UnusedTokens};
 use raft::{ClusterId, MemberId};
 use store::LoadStats;
 use types::{Release, TrustDomain};
@@ -61,7 +61,7 @@ pub struct RestoreSummary {
     pub skipped: u64,
     /// Leases.
     pub leases: usize,
-    /// The trust domain of the CA's ledger, if any. The keys of the CA are not in the snapshot.
+    /// The trust domain of the CA log, if any. The keys of the CA are not in the snapshot.
     pub trust_domain: Option<TrustDomain>,
     /// The join tokens that are revoked.
     pub revoked: UnusedTokens,
@@ -95,7 +95,7 @@ pub async fn restore_snapshot(
         writes: loaded.key_writes,
         skipped: loaded.skipped,
         leases: loaded.leases,
-        trust_domain: trust_domain(&member.ledger())?,
+        trust_domain: trust_domain(&member.ca_log())?,
         revoked,
         member: member.id(),
         cluster: member.cluster_id(),
@@ -114,8 +114,8 @@ fn member_error(error: ServerError) -> SnapshotError {
     SnapshotError::Member(Box::new(error))
 }
 
-fn trust_domain(ledger: &LedgerView) -> Result<Option<TrustDomain>, SnapshotError> {
-    let ca_init = ledger.ca_init().map_err(|error| member_error(error.into()))?;
+fn trust_domain(ca_log: &CaLogView) -> Result<Option<TrustDomain>, SnapshotError> {
+    let ca_init = ca_log.ca_init().map_err(|error| member_error(error.into()))?;
     Ok(ca_init.map(|ca_init| ca_init.trust_domain))
 }
 
@@ -132,7 +132,7 @@ fn load(
     let loaded = load_snapshot(&source, &state, restore.bump_revision, progress)?;
     // Members of earlier releases would ignore these rows, and so apply renewals differently.
     if restore.config.release >= Release::WITH_PLUGGED_IN_CA {
-        Ledger::retain_lineages(&state, Time::now()).map_err(|error| member_error(error.into()))?;
+        CaLog::retain_lineages(&state, Time::now()).map_err(|error| member_error(error.into()))?;
     }
     if let Some(keys) = &restore.ca_keys {
         workload_ca_keys(dir).import(keys).map_err(|error| member_error(error.into()))?;

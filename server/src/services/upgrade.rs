@@ -46,7 +46,7 @@ impl Upgrade for UpgradeService {
             ApplyResult::Cluster { index, version } => {
                 Ok(Response::new(pb::ProbeResponse { index, cluster_version: version.to_string() }))
             }
-            ApplyResult::Store(_) | ApplyResult::Login { .. } | ApplyResult::Ledger(_) | ApplyResult::StaleTerm => {
+            ApplyResult::Store(_) | ApplyResult::Login { .. } | ApplyResult::CaLog(_) | ApplyResult::StaleTerm => {
                 unreachable!("a command of the cluster has its own result")
             }
         }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ca::Ledger;
+use ca::CaLog;
 use engine::{Batch, Durability, Engine};
 use store::{Change, KeyWrite, LoadStats, Loader};
 
@@ -86,7 +86,7 @@ impl UnvalidatedKeys {
 
 /// Rejects a file with buckets that only a newer version knows.
 fn check_buckets(source: &SnapshotFile) -> Result<(), SnapshotError> {
-    let known: Vec<String> = Ledger::KEYSPACES.iter().map(|&keyspace| own_bucket(keyspace)).collect();
+    let known: Vec<String> = CaLog::KEYSPACES.iter().map(|&keyspace| own_bucket(keyspace)).collect();
     let newer = |name: &Vec<u8>| is_own_bucket(name) && !known.iter().any(|known| known.as_bytes() == name);
     match source.buckets()?.into_iter().find(newer) {
         Some(name) => Err(SnapshotError::Newer(String::from_utf8_lossy(&name).into_owned())),
@@ -130,7 +130,7 @@ fn load_keys(
 fn load_own_buckets(source: &SnapshotFile, state: &Engine) -> Result<bool, SnapshotError> {
     const BATCH_BYTES_MAX: usize = 4 << 20;
     let mut has_mesh = false;
-    for &keyspace in Ledger::KEYSPACES {
+    for &keyspace in CaLog::KEYSPACES {
         let mut batch = Batch::new();
         source.visit_values(&own_bucket(keyspace), |key, value| {
             has_mesh = true;

@@ -4,7 +4,7 @@
 //! Out:  a file that `etcdutl snapshot restore` accepts.
 //!
 //! - Keys with their history, leases, users, roles and members are in etcd's buckets.
-//! - The CA's ledger is in buckets of its own, which etcd ignores: see [`format::own_bucket`]. The file contains no
+//! - The CA log is in buckets of its own, which etcd ignores: see [`format::own_bucket`]. The file contains no
 //!   private keys.
 //! - The file is consistent: it has no writes that happened after it was started.
 //! - Memory use does not depend on the size of the store.

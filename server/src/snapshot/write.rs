@@ -9,7 +9,7 @@ use std::{
 };
 
 use bbolt::Writer;
-use ca::Ledger;
+use ca::CaLog;
 use engine::{EngineDir, Read, Snapshot};
 use raft::{Member, Role};
 use serde_json::json;
@@ -177,7 +177,7 @@ pub(super) fn write_bucket(
 
 /// Copies the keyspaces that etcd does not have.
 fn write_own_buckets(pinned: &Snapshot<'_>, writer: &mut Writer<File>) -> Result<(), SnapshotError> {
-    for &keyspace in Ledger::KEYSPACES {
+    for &keyspace in CaLog::KEYSPACES {
         let mut bucket = writer.bucket(format::own_bucket(keyspace).as_bytes())?;
         pinned.walk(keyspace, |key, value| bucket.put(key, value).map_err(SnapshotError::from))?;
         bucket.finish()?;

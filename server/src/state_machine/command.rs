@@ -8,14 +8,14 @@
 //! - Numbers are never reused.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use ca::LedgerCommand;
+use ca::CaLogCommand;
 use store::{Entry, Principal};
 use types::Release;
 
 /// An [`Entry`] for the store.
 const STORE: u8 = b'S';
-/// A [`LedgerCommand`] for the CA's ledger.
-const LEDGER: u8 = b'L';
+/// A [`CaLogCommand`] for the CA log.
+const CA_LOG: u8 = b'L';
 /// An [`Entry`] for the store that is applied only in one term. The term follows in 8 bytes.
 const STORE_IN_TERM: u8 = b'T';
 /// A [`ClusterCommand`].
@@ -44,9 +44,9 @@ impl Proposal {
         Self::with_prefix(STORE_IN_TERM, &term.to_be_bytes(), &command.encode_as(principal), command.since())
     }
 
-    /// A command for the CA's ledger.
-    pub(crate) fn ledger(command: &LedgerCommand) -> Self {
-        Self::with_prefix(LEDGER, &[], &command.encode(), command.since())
+    /// A command for the CA log.
+    pub(crate) fn ca_log(command: &CaLogCommand) -> Self {
+        Self::with_prefix(CA_LOG, &[], &command.encode(), command.since())
     }
 
     /// A command of the cluster itself.
@@ -84,7 +84,7 @@ pub(crate) enum Command {
     Store(Entry),
     /// To be applied in this term only.
     StoreInTerm(u64, Entry),
-    Ledger(LedgerCommand),
+    CaLog(CaLogCommand),
     Cluster(ClusterCommand),
 }
 
@@ -130,7 +130,7 @@ impl Command {
                 let (term, encoded) = rest.split_first_chunk().ok_or("it has no term")?;
                 Ok(Self::StoreInTerm(u64::from_be_bytes(*term), entry(encoded)?))
             }
-            LEDGER => LedgerCommand::decode(rest).map(Self::Ledger).map_err(|error| error.to_string()),
+            CA_LOG => CaLogCommand::decode(rest).map(Self::CaLog).map_err(|error| error.to_string()),
             CLUSTER => ClusterCommand::decode(rest).map(Self::Cluster),
             other => Err(format!("it is for {other:#04x}")),
         }
@@ -140,7 +140,7 @@ impl Command {
     fn since(&self) -> Release {
         match self {
             Self::Store(entry) | Self::StoreInTerm(_, entry) => entry.command.since(),
-            Self::Ledger(command) => command.since(),
+            Self::CaLog(command) => command.since(),
             Self::Cluster(command) => command.since(),
         }
     }

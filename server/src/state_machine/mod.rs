@@ -1,4 +1,4 @@
-//! The replicated state machine: applies log entries to the store and to the CA's ledger.
+//! The replicated state machine: applies log entries to the store and to the CA log.
 //!
 //! - The effects of an entry and the record that it was applied are one atomic write. No crash separates them.
 //! - Readers and watchers see an entry only after that write.
@@ -18,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ca::Ledger;
+use ca::CaLog;
 use engine::{Batch, Durability, Engine, EngineDir, EngineError, Keyspace, Read};
 use parking_lot::Mutex;
 use raft::{CommittedEntry, SnapshotReceiver, StateMachineError, StateSnapshot};
@@ -49,8 +49,8 @@ pub(crate) enum ApplyResult {
         /// The log index of the login.
         index: u64,
     },
-    /// The result of [`Proposal::ledger`].
-    Ledger(ca::Outcome),
+    /// The result of [`Proposal::ca_log`].
+    CaLog(ca::Outcome),
     /// The result of [`Proposal::cluster`].
     Cluster {
         /// The log index of the command.
@@ -81,7 +81,7 @@ pub(crate) struct StateMachine {
     /// The database in `engine_dir`.
     state: Engine,
     store: Store,
-    ledger: Ledger,
+    ca_log: CaLog,
     lessor: Arc<Mutex<Lessor>>,
     tokens: Arc<SimpleTokens>,
     /// Changes of tokens by the entries that are being applied.
@@ -99,20 +99,20 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     pub(crate) fn new(
         engine_dir: EngineDir,
-        (store, ledger): (Store, Ledger),
+        (store, ca_log): (Store, CaLog),
         (lessor, tokens): (Arc<Mutex<Lessor>>, Arc<SimpleTokens>),
         release: Release,
         (clock, metrics): (Clock, Arc<Metrics>),
     ) -> Result<Self, EngineError> {
         let state = engine_dir.engine();
-        let has_trust_domain = Arc::new(AtomicBool::new(ledger.has_ca()));
+        let has_trust_domain = Arc::new(AtomicBool::new(ca_log.has_ca()));
         let token_changes = Vec::new();
         let version = version_of(&state)?;
         Ok(Self {
             engine_dir,
             state,
             store,
-            ledger,
+            ca_log,
             lessor,
             tokens,
             token_changes,
@@ -139,8 +139,8 @@ impl StateMachine {
             Command::Store(entry) => self.run_store(batch, index, entry),
             Command::StoreInTerm(their_term, entry) if their_term == term => self.run_store(batch, index, entry),
             Command::StoreInTerm(..) => Ok(ApplyResult::StaleTerm),
-            Command::Ledger(command) => {
-                self.ledger.apply(batch, index, command).map(ApplyResult::Ledger).map_err(StateMachineError::new)
+            Command::CaLog(command) => {
+                self.ca_log.apply(batch, index, command).map(ApplyResult::CaLog).map_err(StateMachineError::new)
             }
             Command::Cluster(command) => Ok(self.run_cluster(batch, index, command)),
         }
@@ -185,7 +185,7 @@ impl StateMachine {
                 }
                 ApplyResult::Store(_)
                 | ApplyResult::Login { .. }
-                | ApplyResult::Ledger(_)
+                | ApplyResult::CaLog(_)
                 | ApplyResult::Cluster { .. }
                 | ApplyResult::StaleTerm => {}
             }
@@ -237,8 +237,8 @@ impl raft::StateMachine for StateMachine {
         self.update_lessor(&mut lessor, &results);
         self.store.publish();
         drop(lessor);
-        self.ledger.publish();
-        self.has_trust_domain.store(self.ledger.has_ca(), Ordering::Relaxed);
+        self.ca_log.publish();
+        self.has_trust_domain.store(self.ca_log.has_ca(), Ordering::Relaxed);
         Ok(results)
     }
 
@@ -282,8 +282,8 @@ impl raft::StateMachine for StateMachine {
         // Only a follower receives another member's state.
         self.lessor.lock().demote();
         self.store.reopen(self.state.clone()).map_err(StateMachineError::new)?;
-        self.ledger.reopen(self.state.clone()).map_err(StateMachineError::new)?;
-        self.has_trust_domain.store(self.ledger.has_ca(), Ordering::Relaxed);
+        self.ca_log.reopen(self.state.clone()).map_err(StateMachineError::new)?;
+        self.has_trust_domain.store(self.ca_log.has_ca(), Ordering::Relaxed);
         self.metrics.installed.record(started.elapsed());
         info!(elapsed_ms = started.elapsed().as_millis(), "installed a snapshot from another member");
         Ok(())

@@ -1,7 +1,7 @@
 //! Raft's `InstallSnapshot`: sends the state to a member that is too far behind the log, and receives it there. The snapshot is a
 //! RocksDB checkpoint, unlike the snapshot files of `meshstore snapshot`.
 //!
-//! - Store, ledger and raft's applied state are in one database, so the checkpoint is consistent.
+//! - Store, CA log and raft's applied state are in one database, so the checkpoint is consistent.
 
 use std::{any::Any, sync::Arc};
 

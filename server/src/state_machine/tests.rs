@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ca::{LedgerCommand, LedgerView};
+use ca::{CaLogCommand, CaLogView};
 use raft::StateMachine as _;
 use store::{
     Command, LeaseGrant, Limits, Principal, Put, PutLease, PutValue, Range, Renewal, View, WatchId, WatchRequest,
@@ -22,7 +22,7 @@ struct Fixture {
     dir: TempDir,
     machine: StateMachine,
     view: View,
-    ledger: LedgerView,
+    ca_log: CaLogView,
     lessor: Arc<Mutex<Lessor>>,
     tokens: Arc<SimpleTokens>,
     index: u64,
@@ -36,7 +36,7 @@ impl Fixture {
     fn on(dir: TempDir) -> Self {
         let engine_dir = open_state(dir.path().join("state")).expect("it opens");
         let (store, view) = Store::open(engine_dir.engine(), Limits::default()).expect("it opens");
-        let (ledger, ledger_view) = Ledger::open(engine_dir.engine()).expect("it opens");
+        let (ca_log, ca_log_view) = CaLog::open(engine_dir.engine()).expect("it opens");
         let clock = Clock::start();
         let (lessor, tokens) = (
             Arc::new(Mutex::new(Lessor::new(Limits::default().lease_checkpoint_interval))),
@@ -45,18 +45,18 @@ impl Fixture {
         let shared = (Arc::clone(&lessor), Arc::clone(&tokens));
         let machine = StateMachine::new(
             engine_dir,
-            (store, ledger),
+            (store, ca_log),
             shared,
             Release::CURRENT,
             (clock, Arc::new(Metrics::new(Arc::default()))),
         );
         let machine = machine.expect("it opens");
-        Self { dir, machine, view, ledger: ledger_view, lessor, tokens, index: 0 }
+        Self { dir, machine, view, ca_log: ca_log_view, lessor, tokens, index: 0 }
     }
 
     fn reopen(self) -> Self {
-        let Self { dir, machine, view, ledger, .. } = self;
-        drop((machine, view, ledger));
+        let Self { dir, machine, view, ca_log, .. } = self;
+        drop((machine, view, ca_log));
         Self::on(dir)
     }
 
@@ -126,8 +126,8 @@ async fn readers_and_watchers_continue_while_the_state_is_replaced() {
     let key_store = tempfile::tempdir().expect("a temporary directory");
     let key_store = ca::KeyStore::new(key_store.path().join("ca"), key_store.path().join("kek"));
     let ca_init = key_store.create(&TrustDomain::parse("cluster.local").expect("a name"), ca::Time::now());
-    let ca_init = LedgerCommand::CaInit(ca_init.expect("created"));
-    from.apply(vec![Proposal::ledger(&ca_init).into_bytes()]);
+    let ca_init = CaLogCommand::CaInit(ca_init.expect("created"));
+    from.apply(vec![Proposal::ca_log(&ca_init).into_bytes()]);
     let snapshot = from.machine.snapshot().expect("made");
     from.put("a", "later");
 
@@ -135,8 +135,8 @@ async fn readers_and_watchers_continue_while_the_state_is_replaced() {
     to.install(&*snapshot);
     assert_eq!(to.machine.applied_state().expect("readable"), Some(applied_state(4)));
     assert_eq!((to.get("a"), to.get("b")), (Some("2".into()), Some("1".into())));
-    assert_eq!(to.ledger.tree_head().expect("readable"), from.ledger.tree_head().expect("readable"));
-    assert!(to.ledger.ca_init().expect("readable").is_some() && has_trust_domain.load(Ordering::Relaxed));
+    assert_eq!(to.ca_log.tree_head().expect("readable"), from.ca_log.tree_head().expect("readable"));
+    assert!(to.ca_log.ca_init().expect("readable").is_some() && has_trust_domain.load(Ordering::Relaxed));
     to.index = 4;
     to.put("c", "1");
     let mut reported = Vec::new();

@@ -5,7 +5,7 @@
 
 use std::{error::Error, sync::Arc};
 
-use ca::LedgerError;
+use ca::CaLogError;
 use engine::EngineError;
 use raft::RaftError;
 use store::{Failure, StoreError};
@@ -71,7 +71,7 @@ fn is_corruption(error: &(dyn Error + 'static)) -> bool {
     if let Some(error) = error.downcast_ref::<ServerError>() {
         return match error {
             ServerError::Store(error) => is_corruption(error),
-            ServerError::Ledger(error) => is_corruption(error),
+            ServerError::CaLog(error) => is_corruption(error),
             ServerError::Raft(error) => is_corruption(error),
             other => other.source().is_some_and(is_corruption),
         };
@@ -83,8 +83,8 @@ fn is_corruption(error: &(dyn Error + 'static)) -> bool {
             other => other.source().is_some_and(is_corruption),
         };
     }
-    match (error.downcast_ref::<LedgerError>(), error.downcast_ref::<Arc<dyn Error + Send + Sync>>()) {
-        (Some(LedgerError::Engine(error)), _) => error.is_corruption(),
+    match (error.downcast_ref::<CaLogError>(), error.downcast_ref::<Arc<dyn Error + Send + Sync>>()) {
+        (Some(CaLogError::Engine(error)), _) => error.is_corruption(),
         (_, Some(shared)) => is_corruption(&**shared),
         _ => {
             error.downcast_ref().is_some_and(is_engine)
@@ -110,11 +110,11 @@ mod tests {
         let cases = [
             (ServerError::Engine { path: "/data/state".into(), source: corrupt() }, true),
             (ServerError::Store(corrupt().into()), true),
-            (ServerError::Ledger(corrupt().into()), true),
+            (ServerError::CaLog(corrupt().into()), true),
             (ServerError::Raft(corrupt().into()), true),
             (ServerError::Raft(StateMachineError::new(corrupt()).into()), true),
             (ServerError::Raft(StateMachineError::new(StoreError::from(corrupt())).into()), true),
-            (ServerError::Raft(StateMachineError::new(LedgerError::from(corrupt())).into()), true),
+            (ServerError::Raft(StateMachineError::new(CaLogError::from(corrupt())).into()), true),
             (ServerError::Engine { path: "/data/state".into(), source: full() }, false),
             (ServerError::Raft(StateMachineError::new(StoreError::from(full())).into()), false),
             (ServerError::NotInLog, false),

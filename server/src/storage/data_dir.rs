@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ca::Ledger;
+use ca::CaLog;
 use engine::{Engine, EngineDir, Options};
 use store::Store;
 use tracing::warn;
@@ -18,7 +18,7 @@ pub(crate) const STATE: &str = "state";
 
 /// The keyspaces of the member's state.
 pub(crate) fn state_keyspaces() -> Vec<engine::Keyspace> {
-    [Store::KEYSPACES, Ledger::KEYSPACES, &[state_machine::RAFT]].concat()
+    [Store::KEYSPACES, CaLog::KEYSPACES, &[state_machine::RAFT]].concat()
 }
 
 /// Opens the database with the member's state.

@@ -184,7 +184,7 @@ impl CreateArgs {
     }
 }
 
-/// The mesh ports and the client URLs for another user's context.
+/// The control plane ports and the client URLs for another user's context.
 async fn export_addresses(admin: &AdminFlags, client: &Client) -> Result<(Vec<String>, Vec<String>), Failure> {
     if let Some(context) = admin.mesh_context()? {
         return Ok((context.servers, context.endpoints));

@@ -27,7 +27,7 @@ use crate::cli::{
 #[command(after_help = "Example: 'meshstore cluster add' prints the whole command
   meshstore cluster join 10.0.0.1:15012 --name b --token meshstore-join-… --ca-cert-hash 5f…")]
 pub(crate) struct JoinArgs {
-    /// Mesh port of a member, or of several, separated by commas
+    /// Control plane port of a member, or of several, separated by commas
     #[arg(value_name = "HOST:PORT")]
     endpoint: String,
     /// Name of this member, which the token was created for
@@ -146,7 +146,7 @@ fn join_failed(error: ClientError) -> Failure {
             "that server has another CA than --ca-cert-hash: check the address and the hash"
         }
         ClientError::Unavailable { .. } => {
-            "is this the mesh port of a running member? its server sets it by --listen-mesh-addr"
+            "is this the control plane port of a running member? its server sets it by --listen-mesh-addr"
         }
         ClientError::Uncertain { .. } => "run the same command again, with the same --data-dir",
         _ => return Failure { hint: None, ..error.into() },

@@ -24,7 +24,7 @@ use crate::cli::{
 /// Timeout for a linearizable member list. It is long enough for several elections.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Timeout for a connection to a mesh port.
+/// Timeout for a connection to a control plane port.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member and its status.
@@ -55,15 +55,17 @@ pub(super) struct MemberStatus {
     pub(super) latency: Duration,
     /// `None`: it is an etcd.
     pub(super) versions: Option<Versions>,
-    pub(super) mesh_port: Result<(), MeshPortError>,
+    pub(super) control_plane_port: Result<(), ControlPlanePortError>,
 }
 
 /// Why proxies cannot fail over to a member, and how to fix it.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum MeshPortError {
-    #[error("its mesh port {0} is on loopback. Restart it with --listen-mesh-addr 0.0.0.0:15012")]
+pub(super) enum ControlPlanePortError {
+    #[error("its control plane port {0} is on loopback. Restart it with --listen-mesh-addr 0.0.0.0:15012")]
     Loopback(String),
-    #[error("its mesh port {0} does not respond. Check the firewall, --listen-mesh-addr and --advertise-mesh-addr")]
+    #[error(
+        "its control plane port {0} does not respond. Check the firewall, --listen-mesh-addr and --advertise-mesh-addr"
+    )]
     NoResponse(String),
 }
 
@@ -124,8 +126,8 @@ impl ClusterStatus {
 }
 
 impl MemberReport {
-    pub(super) fn mesh_port_error(&self) -> Option<&MeshPortError> {
-        self.response.as_ref().ok()?.mesh_port.as_ref().err()
+    pub(super) fn control_plane_port_error(&self) -> Option<&ControlPlanePortError> {
+        self.response.as_ref().ok()?.control_plane_port.as_ref().err()
     }
 
     pub(super) fn status(&self) -> Option<&StatusResponse> {
@@ -188,20 +190,20 @@ async fn query_member(client: &Client, member: u64, is_one_host: bool) -> Result
         return Err(Unreachable::WrongMember);
     }
     let latency = started.elapsed();
-    let mesh_port = match versions.as_ref().and_then(|versions| versions.mesh_address.clone()) {
-        Some(address) => check_mesh_port(address, is_one_host).await,
+    let control_plane_port = match versions.as_ref().and_then(|versions| versions.mesh_address.clone()) {
+        Some(address) => check_control_plane_port(address, is_one_host).await,
         None => Ok(()),
     };
-    Ok(MemberStatus { status, latency, versions, mesh_port })
+    Ok(MemberStatus { status, latency, versions, control_plane_port })
 }
 
-async fn check_mesh_port(address: String, is_one_host: bool) -> Result<(), MeshPortError> {
+async fn check_control_plane_port(address: String, is_one_host: bool) -> Result<(), ControlPlanePortError> {
     if is_loopback(&address) {
-        return if is_one_host { Ok(()) } else { Err(MeshPortError::Loopback(address)) };
+        return if is_one_host { Ok(()) } else { Err(ControlPlanePortError::Loopback(address)) };
     }
     match timeout(CONNECT_TIMEOUT, TcpStream::connect(&address)).await {
         Ok(Ok(_)) => Ok(()),
-        _ => Err(MeshPortError::NoResponse(address)),
+        _ => Err(ControlPlanePortError::NoResponse(address)),
     }
 }
 

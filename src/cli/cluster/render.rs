@@ -36,7 +36,7 @@ pub(super) fn print(cluster: &ClusterStatus, output: Output, out: &mut dyn Write
 fn advice(report: &MemberReport) -> Option<String> {
     let member = &report.member;
     let name = display_name(member);
-    if let Some(error) = report.mesh_port_error() {
+    if let Some(error) = report.control_plane_port_error() {
         return Some(format!("Proxies cannot use {name}: {error}"));
     }
     let on_loopback = |urls: &[String]| !urls.is_empty() && urls.iter().all(|url| is_loopback(url));
@@ -49,8 +49,10 @@ fn advice(report: &MemberReport) -> Option<String> {
 fn summary(cluster: &ClusterStatus) -> String {
     let (voters, healthy) = cluster.voters();
     let quorum = voters / 2 + 1;
-    let unusable =
-        cluster.members.iter().filter(|report| !report.member.is_learner && report.mesh_port_error().is_some());
+    let unusable = cluster
+        .members
+        .iter()
+        .filter(|report| !report.member.is_learner && report.control_plane_port_error().is_some());
     let unusable: Vec<_> = unusable.map(|report| display_name(&report.member)).collect();
     let tolerance = match healthy.checked_sub(quorum) {
         None if cluster.has_quorum() => "the cluster has a quorum, but this host cannot check the others".to_owned(),
@@ -121,7 +123,7 @@ fn health(cluster: &ClusterStatus, report: &MemberReport) -> String {
         }
         Ok(_) if cluster.is_diverged(report) => "does not follow the leader".to_owned(),
         Ok(_) if lag(cluster, report).is_some_and(|lag| lag > LAG_MAX) => "lagging".to_owned(),
-        Ok(MemberStatus { mesh_port: Err(_), .. }) => "mesh port unreachable".to_owned(),
+        Ok(MemberStatus { control_plane_port: Err(_), .. }) => "control plane port unreachable".to_owned(),
         Ok(_) => "healthy".to_owned(),
     }
 }
@@ -220,7 +222,7 @@ mod tests {
             status: status(applied),
             latency: Duration::from_micros(1_250),
             versions: Some(versions),
-            mesh_port: Ok(()),
+            control_plane_port: Ok(()),
         });
         MemberReport {
             member: MemberInfo {

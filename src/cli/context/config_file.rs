@@ -33,7 +33,7 @@ pub(crate) struct Config {
 #[serde(deny_unknown_fields)]
 pub(crate) struct MeshContext {
     pub(crate) name: String,
-    /// `HOST:PORT` of the mesh ports.
+    /// `HOST:PORT` of the control plane ports.
     pub(crate) servers: Vec<String>,
     /// URLs of the client ports.
     #[serde(default)]
@@ -192,7 +192,7 @@ impl Config {
 }
 
 impl MeshContext {
-    /// The mesh ports: at least one.
+    /// The control plane ports: at least one.
     pub(crate) fn server_addresses(&self) -> Result<Vec<ServerAddress>, Failure> {
         if self.servers.is_empty() {
             return Err(Failure::bad_args(format!("the context {} has no servers", self.name)));

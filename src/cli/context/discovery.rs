@@ -9,10 +9,10 @@ use super::{ConfigFile, MeshContext};
 use crate::cli::{
     addresses::{Host, is_loopback},
     cluster::credential::renew_if_due,
-    mesh::{mesh_port_config, read_credentials},
+    mesh::{control_plane_port_config, read_credentials},
 };
 
-/// How long a command waits for the list. A member that has restarted without a quorum does not serve its mesh port.
+/// How long a command waits for the list. A member that has restarted without a quorum does not serve its control plane port.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl MeshContext {
@@ -21,7 +21,7 @@ impl MeshContext {
     pub(crate) async fn refreshed(self) -> Self {
         let Ok(credentials) = read_credentials(&self.credentials) else { return self };
         let query = |server: String| {
-            let config = client::Config { endpoints: vec![server.clone()], ..mesh_port_config(&credentials) };
+            let config = client::Config { endpoints: vec![server.clone()], ..control_plane_port_config(&credentials) };
             async move {
                 let client = Client::connect(&config)?;
                 let members = client.member_addresses().await;
@@ -52,7 +52,7 @@ impl MeshContext {
     }
 }
 
-/// The mesh ports and the client URLs that a client of the mesh port `server` can use, with those of that member first.
+/// The control plane ports and the client URLs that a client of the control plane port `server` can use, with those of that member first.
 pub(crate) fn reachable_addresses(mut members: Vec<MemberAddresses>, server: &str) -> (Vec<String>, Vec<String>) {
     // A member that has just joined, or is down, most likely has the default port.
     for member in members.iter_mut().filter(|member| member.mesh_address.is_empty()) {

@@ -31,7 +31,7 @@ pub(super) async fn check(admin: &AdminFlags, client: &Client) -> Vec<CheckResul
     let status = client.mesh_proxies().await;
     let known = status.as_ref().map(|status| status.members.as_slice()).unwrap_or_default();
     let mut results =
-        mesh_ports(admin, known).await.unwrap_or_else(|failure| vec![CheckResult::failed("servers", failure)]);
+        control_plane_ports(admin, known).await.unwrap_or_else(|failure| vec![CheckResult::failed("servers", failure)]);
     match status {
         Ok(status) => {
             let (quorum, incidents, certificates) =
@@ -51,7 +51,7 @@ pub(super) async fn check(admin: &AdminFlags, client: &Client) -> Vec<CheckResul
     results
 }
 
-async fn mesh_ports(admin: &AdminFlags, members: &[ObservedMember]) -> Result<Vec<CheckResult>, Failure> {
+async fn control_plane_ports(admin: &AdminFlags, members: &[ObservedMember]) -> Result<Vec<CheckResult>, Failure> {
     if admin.kubernetes().is_some() {
         return Ok(vec![CheckResult::skipped("servers", "this host reaches them through the Kubernetes API server")]);
     }
@@ -88,7 +88,7 @@ fn members(members: &[ObservedMember], total: usize) -> Vec<CheckResult> {
     let mut problems = Vec::new();
     for member @ ObservedMember { name, problem, .. } in members {
         if is_loopback(member) && !is_on_one_host {
-            let message = format!("proxies cannot fail over to {name}: its mesh port is on loopback");
+            let message = format!("proxies cannot fail over to {name}: its control plane port is on loopback");
             problems.push(CheckResult::error("members", message, "restart it with --listen-mesh-addr 0.0.0.0:15012"));
         } else if !problem.is_empty() {
             let fix = format!(
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mesh_port_on_loopback_is_an_error_unless_all_members_share_a_host() {
+    fn a_control_plane_port_on_loopback_is_an_error_unless_all_members_share_a_host() {
         let cluster = |addresses: [&str; 3]| severities(&members(&addresses.map(|address| member("m", address)), 3));
         assert_eq!(cluster(["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"]), [Severity::Ok]);
         assert_eq!(cluster(["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]), [Severity::Ok]);

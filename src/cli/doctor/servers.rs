@@ -24,7 +24,7 @@ const SKEW_WARNING: Duration = Duration::from_secs(10);
 /// The leeway of JWT validation. New certificates tolerate three minutes.
 const SKEW_ERROR: Duration = Duration::from_mins(1);
 
-/// One finding for each mesh port, `HOST:PORT`.
+/// One finding for each control plane port, `HOST:PORT`.
 pub(super) async fn check(addresses: &BTreeSet<String>, credentials: &Credentials) -> Vec<CheckResult> {
     let server = ExpectedPeer::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
     let client = HttpClient::new(Connector::mesh(credentials, server));

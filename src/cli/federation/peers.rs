@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 struct AdvertisedAddresses {
-    /// Where the other cluster reaches this one's mesh ports [default: those of --server, else what the members advertise]
+    /// Where the other cluster reaches this one's control plane ports [default: those of --server, else what the members advertise]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     advertise: Vec<ServerAddress>,
     /// Where it reaches this one's east-west gateways, if they are behind a load balancer or NAT [default: their own addresses]
@@ -96,7 +96,7 @@ impl JoinArgs {
         writeln!(io::stdout(), "Joined {name}, whose trust domain is {trust_domain}.")?;
         // The other side acknowledges our roots only if it reaches our servers, too.
         if let Some(lagging) = await_acknowledgements(&client, Some(&name)).await?.first() {
-            let hint = "Does it reach this cluster's mesh port? 'meshstore federation status' shows it there.";
+            let hint = "Does it reach this cluster's control plane port? 'meshstore federation status' shows it there.";
             writeln!(io::stderr(), "warning: no acknowledgement from {lagging}. {hint}")?;
         }
         writeln!(io::stdout(), "What it exports is SERVICE.NAMESPACE.{name}.mesh here.")?;
@@ -156,7 +156,7 @@ impl RemoveArgs {
     }
 }
 
-/// Verifies that a peer's certificate is valid, and that the ledger which the peer has shown so far contains it
+/// Verifies that a peer's certificate is valid, and that the CA log which the peer has shown so far contains it
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation verify tls.crt")]
 pub(crate) struct VerifyArgs {
@@ -171,8 +171,8 @@ impl VerifyArgs {
         let chain = tls::certificates_in_file(&self.certificate).map_err(|error| Failure::new(Exit::Io, error))?;
         let request = VerifyRequest { chain: chain.iter().map(|der| der.to_vec().into()).collect() };
         let verified = self.admin.client().await?.federation_verify(request).await.map_err(failed)?;
-        let VerifyResponse { peer, spiffe_id, leaf_index, ledger_size } = verified;
+        let VerifyResponse { peer, spiffe_id, leaf_index, ca_log_size } = verified;
         writeln!(io::stdout(), "valid      {spiffe_id}")?;
-        Ok(writeln!(io::stdout(), "recorded   entry {leaf_index} of the ledger of {peer}, which has {ledger_size}")?)
+        Ok(writeln!(io::stdout(), "recorded   entry {leaf_index} of the CA log of {peer}, which has {ca_log_size}")?)
     }
 }

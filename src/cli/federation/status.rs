@@ -69,10 +69,10 @@ pub(super) fn peerings(all: &ListPeersResponse, out: &mut dyn Write) -> io::Resu
             format!("{}/{}", peer.reachable_gateways, peer.gateways.len()),
             peer.imports.len().to_string(),
             peer.exports.len().to_string(),
-            format!("{} entries", peer.ledger_size),
+            format!("{} entries", peer.ca_log_size),
         ]
     };
-    let header = ["PEER", "STATE", "LAG", "GATEWAYS", "IMPORTS", "EXPORTS", "LEDGER VERIFIED"];
+    let header = ["PEER", "STATE", "LAG", "GATEWAYS", "IMPORTS", "EXPORTS", "CA LOG VERIFIED"];
     columns(&header, &peers.iter().map(row).collect::<Vec<_>>(), out)?;
     for peer in &peers {
         peer.problems.iter().try_for_each(|problem| writeln!(out, "{}: {problem}", peer.name))?;

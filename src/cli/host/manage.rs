@@ -68,7 +68,7 @@ pub(crate) struct UncordonArgs {
 pub(crate) struct RemoveArgs {
     /// Name of the host
     host: String,
-    /// The reason. The ledger records it, with your name
+    /// The reason. The CA log records it, with your name
     #[arg(long, value_name = "TEXT", default_value = "host was removed")]
     reason: String,
     /// Output format

@@ -43,7 +43,7 @@ pub(crate) struct ListArgs {
     /// All certificates that have not expired, not only the newest of each identity
     #[arg(short, long)]
     all: bool,
-    /// Print only the signed tree head of the ledger, in JSON, for a later 'meshstore identity verify --tree-head'
+    /// Print only the signed tree head of the CA log, in JSON, for a later 'meshstore identity verify --tree-head'
     #[arg(long, conflicts_with_all = ["all", "filter", "output"])]
     tree_head: bool,
     /// Output format

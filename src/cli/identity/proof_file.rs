@@ -1,4 +1,4 @@
-//! Files with proofs of the ledger: a signed tree head, and the inclusion proof of one certificate.
+//! Files with proofs of the CA log: a signed tree head, and the inclusion proof of one certificate.
 //!
 //! - The names and encodings are those of RFC 6962, sections 4.3 and 4.6: binary values are in base64.
 
@@ -78,7 +78,7 @@ impl ProofFile {
     pub(super) fn summary(&self) -> String {
         let time = Time::new(self.timestamp / 1000).map_or_else(String::new, Time::rfc3339);
         let entry = self.inclusion.as_ref().map(|proof| format!("entry {} of ", proof.leaf_index)).unwrap_or_default();
-        format!("{entry}the ledger, which had {} entries at {time}", self.tree_size)
+        format!("{entry}the CA log, which had {} entries at {time}", self.tree_size)
     }
 
     /// The signed tree head.

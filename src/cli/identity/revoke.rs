@@ -45,7 +45,7 @@ pub(crate) struct RevokeArgs {
     /// 'identity list' prints
     #[arg(long, value_name = "FILE|ID", group = "target", value_parser = token)]
     token: Option<TokenId>,
-    /// The reason. The ledger records it, with your name
+    /// The reason. The CA log records it, with your name
     #[arg(long, value_name = "TEXT")]
     reason: String,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `identity show`: everything that the ledger knows about one certificate, and its inclusion proof.
+//! `identity show`: everything that the CA log knows about one certificate, and its inclusion proof.
 
 use std::io::{self, Write};
 
@@ -28,7 +28,7 @@ const RENEWALS_MAX: usize = 100;
 /// Length of a serial number in hexadecimal.
 const SERIAL_DIGITS: usize = 32;
 
-/// Shows a certificate: its attestation, renewals, and its inclusion proof in the ledger
+/// Shows a certificate: its attestation, renewals, and its inclusion proof in the CA log
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: the newest certificate of an identity; any by its serial number
   meshstore identity show default/reviews
@@ -80,7 +80,7 @@ struct CertificateDetails {
 impl ShowArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let client = self.admin.reader().await?;
-        let missing = || Failure::error("the ledger has no such certificate").hint("run 'meshstore identity list'");
+        let missing = || Failure::error("the CA log has no such certificate").hint("run 'meshstore identity list'");
         let certificate = match self.subject {
             Subject::Serial(serial) => with_serial(&client, serial).await?,
             Subject::Identity(filter) => list::fetch(&client, filter, false).await?.into_iter().next(),
@@ -106,13 +106,13 @@ impl ShowArgs {
     }
 }
 
-/// The certificate with this serial number, if the ledger still has it.
+/// The certificate with this serial number, if the CA log still has it.
 pub(super) async fn with_serial(client: &Client, serial: String) -> Result<Option<IssuedCertificate>, Failure> {
     let request = ListIssuedRequest { serial, ..ListIssuedRequest::default() };
     Ok(client.list_issued(request).await.map_err(failed)?.certificates.pop())
 }
 
-/// The certificates that `newest` renewed, as far as the ledger still has them.
+/// The certificates that `newest` renewed, as far as the CA log still has them.
 async fn earlier(client: &Client, newest: &IssuedCertificate) -> Result<Vec<IssuedCertificate>, Failure> {
     let mut found = Vec::new();
     let mut next = renews(newest);
@@ -190,7 +190,7 @@ fn lines(details: &CertificateDetails, proxies: &ProxiesByCertificate, now: Time
         ("Used by", text::joined(proxies.of(one).iter().cloned())),
         ("Key", format!("SHA-256 {}", one.key_hash)),
         ("Signed by", format!("issuing key {}", one.authority_key_id)),
-        ("Ledger", format!("entry {}, at index {} of the Raft log", one.leaf_index, one.log_index)),
+        ("CA log", format!("entry {}, at index {} of the Raft log", one.leaf_index, one.log_index)),
         ("Proof", proof),
     ];
     let renewed = |one: &IssuedCertificate| {

@@ -1,4 +1,4 @@
-//! `identity verify`: checks that a certificate is valid, and that the ledger contains it.
+//! `identity verify`: checks that a certificate is valid, and that the CA log contains it.
 //!
 //! - Every check is made here, by the roots alone. The server only supplies the proof, which a file can do as well.
 
@@ -27,9 +27,9 @@ use crate::cli::{
     mesh::{AdminFlags, failed},
 };
 
-/// Verifies that a certificate is valid, and that the ledger of issued certificates contains it
+/// Verifies that a certificate is valid, and that the CA log contains it
 ///
-/// With an earlier tree head, it also verifies that nothing in the ledger was changed since. With a proof from a file, no
+/// With an earlier tree head, it also verifies that nothing in the CA log was changed since. With a proof from a file, no
 /// server is needed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: with a server; without one
@@ -65,7 +65,7 @@ struct Proofs {
 impl VerifyArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let chain = tls::certificates_in_file(&self.certificate).map_err(Failure::bad_args)?;
-        // The signature of the earlier tree head need not be checked: a forged one has another hash than the ledger.
+        // The signature of the earlier tree head need not be checked: a forged one has another hash than the CA log.
         let earlier = self.tree_head.as_deref().map(|path| ProofFile::read(path, "--tree-head")?.tree_head());
         let earlier = earlier.transpose()?;
         let Proofs { roots, proof, consistency } = match &self.proof {

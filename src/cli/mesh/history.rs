@@ -105,7 +105,7 @@ pub(crate) struct DiffArgs {
   meshstore mesh rollback --to 140 --only virtualservice/reviews
 
 It undoes every later change of the selected resources, as one change. API clients and keys, grants, peers and
-what is mirrored from Kubernetes stay as they are.")]
+what is synced from Kubernetes stay as they are.")]
 pub(crate) struct RollbackArgs {
     /// The revision to restore: the last good one
     #[arg(long, value_name = "REVISION", value_parser = revision())]

@@ -13,7 +13,7 @@ use std::{
     time::SystemTime,
 };
 
-use kubernetes::{MESH_PORT, ServerPod, ServerPodError};
+use kubernetes::{CONTROL_PLANE_PORT, ServerPod, ServerPodError};
 use rcgen::KeyPair;
 
 use super::read_credentials;
@@ -36,7 +36,7 @@ pub(crate) struct KubernetesMesh {
     announced: Once,
     /// The directory with the credentials.
     pub(super) directory: PathBuf,
-    /// The local address of the mesh port.
+    /// The local address of the control plane port.
     pub(super) address: SocketAddr,
 }
 
@@ -49,9 +49,9 @@ impl From<ServerPodError> for Failure {
 }
 
 impl KubernetesMesh {
-    /// Gets a certificate unless one is cached, and forwards the mesh port.
+    /// Gets a certificate unless one is cached, and forwards the control plane port.
     pub(super) async fn open(pod: ServerPod) -> Result<Self, Failure> {
-        let (user, address) = tokio::try_join!(pod.user(), pod.forward(MESH_PORT, proxy::is_own_user))?;
+        let (user, address) = tokio::try_join!(pod.user(), pod.forward(CONTROL_PLANE_PORT, proxy::is_own_user))?;
         let directory = state_directory()?.join("meshstore/kubernetes").join(user.cache_key);
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory);
         created.map_err(|error| unwritable(&directory, &error))?;

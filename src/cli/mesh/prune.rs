@@ -82,7 +82,7 @@ impl PruneArgs {
         let Resource { kind, namespace, name, json, mod_revision, .. } = resource;
         let stored: Value = serde_json::from_str(json).ok()?;
         let has_labels = self.selector.iter().all(|(label, value)| stored["metadata"]["labels"][label] == **value);
-        // No file has what workloads register, what a controller mirrors, or what a command has created.
+        // No file has what workloads register, what a controller syncs, or what a command has created.
         let is_applied = stored["status"]["owner"] == Owner::User.to_string()
             && stored["metadata"]["annotations"][CREATED_BY].is_null();
         let is_selected = has_labels && is_applied;

@@ -54,7 +54,7 @@ fn row(objective: &ObjectiveState) -> Vec<String> {
         objective.name.clone(),
         format!("{}: {}", short_name(objective), objective.description),
         observed(format!("{:.3} %", objective.observed * 100.0)),
-        observed(format!("{:.1} %", objective.budget_left * 100.0)),
+        observed(format!("{:.1} %", objective.budget_remaining * 100.0)),
         observed(rate.map_or_else(|| "-".to_owned(), |burn| format!("{:.1}", burn.rate))),
         objective.state.clone(),
     ]
@@ -77,7 +77,7 @@ fn document(objective: &ObjectiveState) -> Value {
         "description": objective.description,
         "targetPercent": objective.target * 100.0,
         "observedPercent": (objective.requests > 0).then_some(objective.observed * 100.0),
-        "budgetLeftPercent": objective.budget_left * 100.0,
+        "budgetRemainingPercent": objective.budget_remaining * 100.0,
         "requests": objective.requests,
         "burnRates": rates.collect::<Vec<_>>(),
         "state": objective.state,
@@ -96,7 +96,7 @@ mod tests {
             service: "reviews.default.svc.cluster.local".into(),
             description: "99 % of requests succeed in a day".into(),
             observed: 0.995,
-            budget_left: 0.5,
+            budget_remaining: 0.5,
             requests: 1000,
             state: "ok".into(),
             ..ObjectiveState::default()

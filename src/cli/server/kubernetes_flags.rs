@@ -15,14 +15,14 @@ use crate::cli::{failure::Failure, mesh::CREDENTIALS};
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Kubernetes")]
 pub(super) struct KubernetesFlags {
-    /// Mirror the cluster that this server runs in, or that of KUBECONFIG; 'meshstore install' sets these flags [default: false]
+    /// Sync the cluster that this server runs in, or that of KUBECONFIG; 'meshstore install' sets these flags [default: false]
     #[arg(long, value_name = "BOOL", env = variable("kubernetes"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     kubernetes: Option<bool>,
     /// Image of sidecars and gateways
     #[arg(long, value_name = "IMAGE", env = variable("kubernetes-image"), requires = "kubernetes")]
     kubernetes_image: Option<String>,
-    /// Address at which pods reach the mesh port [default: meshstore.meshstore-system.svc:15012]
+    /// Address at which pods reach the control plane port [default: meshstore.meshstore-system.svc:15012]
     #[arg(long, value_name = "HOST:PORT", env = variable("kubernetes-server"), requires = "kubernetes")]
     kubernetes_server: Option<String>,
     /// Service account token of a pod of 'meshstore install'. With an empty data directory, the server joins the other pods with it
@@ -48,7 +48,7 @@ impl KubernetesFlags {
         })?;
         let server = self
             .kubernetes_server
-            .unwrap_or_else(|| format!("{}:{}", kubernetes::server_host(), kubernetes::MESH_PORT));
+            .unwrap_or_else(|| format!("{}:{}", kubernetes::server_host(), kubernetes::CONTROL_PLANE_PORT));
         Ok(Some(KubernetesSettings {
             controllers: kubernetes::Settings { image, server },
             pod: self

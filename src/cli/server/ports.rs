@@ -1,4 +1,4 @@
-//! The flags of the client port and the mesh port.
+//! The flags of the client port and the control plane port.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -21,7 +21,7 @@ use crate::cli::{
 /// The default client port.
 const CLIENT_PORT: u16 = 2379;
 
-/// Flags of the client port and the mesh port.
+/// Flags of the client port and the control plane port.
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Ports")]
 pub(super) struct PortFlags {
@@ -37,7 +37,7 @@ pub(super) struct PortFlags {
     /// Address for proxies and administrators, always with mTLS [default: 127.0.0.1:15012]
     #[arg(long, value_name = "HOST:PORT", env = variable("listen-mesh-addr"))]
     listen_mesh_addr: Option<SocketAddr>,
-    /// Address at which proxies and other members reach the mesh port [default: the address to listen on; if that is
+    /// Address at which proxies and other members reach the control plane port [default: the address to listen on; if that is
     /// 0.0.0.0, the host of --initial-advertise-peer-urls]
     #[arg(long, value_name = "HOST:PORT", env = variable("advertise-mesh-addr"), value_parser = host_port)]
     advertise_mesh_addr: Option<String>,
@@ -148,7 +148,7 @@ impl PortFlags {
         self.listen_mesh_addr.unwrap_or_else(default_mesh_address)
     }
 
-    /// The advertised address of the mesh port. `peer_urls`: those that this member advertises.
+    /// The advertised address of the control plane port. `peer_urls`: those that this member advertises.
     pub(super) fn advertised_mesh(&self, peer_urls: &[String]) -> String {
         let listen = self.mesh();
         let advertised = self.advertise_mesh_addr.clone();

@@ -9,7 +9,7 @@ use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
 use client::{Client, membership::JoinRequest};
-use kubernetes::{ApiClient, MESH_PORT, published_trust_bundle, server_host, server_name};
+use kubernetes::{ApiClient, CONTROL_PLANE_PORT, published_trust_bundle, server_host, server_name};
 use member::OwnPod;
 use member::bootstrap::{self, MtlsMode};
 use server::{member_ca_keys, workload_ca_keys};
@@ -110,7 +110,7 @@ async fn join(member: &server::Config, pod: &OwnPod, roots: &str) -> anyhow::Res
     let trust_domain = credentials.trust_domain();
     let servers = ExpectedPeer::OneOf(vec![SpiffeId::server(trust_domain.clone())]);
     let client = Client::connect(&client::Config {
-        endpoints: vec![format!("{}:{MESH_PORT}", server_host())],
+        endpoints: vec![format!("{}:{CONTROL_PLANE_PORT}", server_host())],
         tls: Some(tls::client_config(&credentials, servers, tls::H2)),
         request_timeout: REQUEST_TIMEOUT,
         ..client::Config::default()

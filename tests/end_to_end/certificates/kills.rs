@@ -1,4 +1,4 @@
-//! Leaders are killed while thousands of certificates are issued: no client holds one that a member's ledger does not
+//! Leaders are killed while thousands of certificates are issued: no client holds one that a member's CA log does not
 //! have.
 
 use std::{
@@ -26,7 +26,7 @@ const CERTIFICATES: usize = 3000;
 const KILLS: [usize; 2] = [800, 1800];
 const CLIENTS: usize = 32;
 
-/// An administrator of the mesh ports of these members.
+/// An administrator of the control plane ports of these members.
 fn administrator(cluster: &Cluster, members: impl IntoIterator<Item = usize>) -> Client {
     let file = |name: &str| cluster.path(&format!("credentials/{name}"));
     let [certificate, key, roots] = ["admin.crt", "admin.key", "ca.crt"].map(file);
@@ -67,7 +67,7 @@ async fn collect(client: Client, csr: Arc<str>, next: Arc<AtomicUsize>, issued: 
     }
 }
 
-/// The serial numbers in the ledger of one member.
+/// The serial numbers in the CA log of one member.
 async fn recorded(member: &Client) -> BTreeSet<String> {
     let mut request = ListIssuedRequest { limit: 1000, namespace: "default".into(), ..ListIssuedRequest::default() };
     let mut found = BTreeSet::new();
@@ -83,7 +83,7 @@ async fn recorded(member: &Client) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_certificate_that_a_client_holds_is_in_every_ledger() {
+async fn every_certificate_that_a_client_holds_is_in_every_ca_log() {
     let mut cluster = Cluster::of_three().await;
     let csr = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
     let (csr, next, issued): (Arc<str>, _, _) = (csr.into(), Arc::default(), Arc::<AtomicUsize>::default());
@@ -106,7 +106,7 @@ async fn every_certificate_that_a_client_holds_is_in_every_ledger() {
         let recorded = recorded(member).await;
         assert_eq!(held.difference(&recorded).collect::<Vec<_>>(), Vec::<&String>::new());
     }
-    // Restarted members get certificates of their own, and then the ledgers are equal.
+    // Restarted members get certificates of their own, and then the CA logs are equal.
     eventually("equal tree heads", || async {
         let mut heads = BTreeSet::new();
         for member in &members {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ca::Ledger;
+use ca::CaLog;
 use client::{Get, Put};
 use engine::{Batch, Durability, EngineDir, Keyspace, Options, Read};
 use harness::{Cluster, eventually};
@@ -10,7 +10,7 @@ use store::Store;
 
 /// Replaces `from` by `to`, of equal length, in all keys and values of a stopped member. The checksums stay valid.
 pub(super) fn rewrite(data: &Path, from: &[u8], to: &[u8]) {
-    let keyspaces = [Store::KEYSPACES, Ledger::KEYSPACES, &[Keyspace::new("raft")]].concat();
+    let keyspaces = [Store::KEYSPACES, CaLog::KEYSPACES, &[Keyspace::new("raft")]].concat();
     let engine_dir = EngineDir::open(&data.join("state"), &keyspaces, &Options::default()).unwrap();
     let engine = engine_dir.engine();
     let mut batch = Batch::new();

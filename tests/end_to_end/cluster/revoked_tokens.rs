@@ -75,7 +75,7 @@ async fn no_token_works_after_a_restore_or_a_forced_new_cluster() {
     cluster.member_mut(0).data = restored.into();
     cluster.start(0).await;
     cluster.wait_for_voters(1).await;
-    // New ones work. This also waits until the mesh port is open.
+    // New ones work. This also waits until the control plane port is open.
     cluster.join_command(&["add", "d"]).await.unwrap();
     assert_revoked(&cluster, &line, &token).await;
 }

@@ -1,4 +1,4 @@
-//! Peering tokens, new roots, revocations and ledgers, across clusters.
+//! Peering tokens, new roots, revocations and CA logs, across clusters.
 
 use std::cell::Cell;
 
@@ -75,8 +75,8 @@ async fn a_peer_that_is_rolled_back_is_resynced_and_reported() {
     west.write("batch.crt", &east.run("cat batch/tls.crt").await.unwrap());
     let verified = west.admin("federation verify batch.crt").await;
     let size: u64 = verified.split_whitespace().last().unwrap().parse().unwrap();
-    west.expect_peer_status("east", "its ledger", |east| {
-        east["ledgerSize"] == size && east["imports"][0] == EAST_REVIEWS
+    west.expect_peer_status("east", "its CA log", |east| {
+        east["caLogSize"] == size && east["imports"][0] == EAST_REVIEWS
     })
     .await;
 
@@ -92,8 +92,8 @@ async fn a_peer_that_is_rolled_back_is_resynced_and_reported() {
         east["state"] == "connected" && east["imports"][0].is_null()
     })
     .await;
-    west.expect_peer_status("east", "another ledger", |east| {
-        east["problems"].to_string().contains("the ledger was changed")
+    west.expect_peer_status("east", "another CA log", |east| {
+        east["problems"].to_string().contains("the CA log was changed")
     })
     .await;
     assert!(west.try_admin("federation verify batch.crt").await.unwrap_err().contains("has no certificate"));

@@ -251,7 +251,7 @@ async fn a_gateway_reconnects_after_a_restore_in_the_middle_of_a_ca_rotation() {
     testbed.prints(FIRST, &format!("{ETCDCTL} endpoint health 2>&1"), "10.0.0.2:2379 is healthy").await;
     gateway_receives(&testbed, "restored").await;
 
-    // The ledger has only the gateway's certificate from the removed CA.
+    // The CA log has only the gateway's certificate from the removed CA.
     let call = "curl -ks --cert stolen.pem https://10.0.0.1:2379/livez";
     testbed.succeeds(CLIENT, &format!("cp meshstore-proxy/*/identity.pem stolen.pem && {call}")).await;
     testbed.succeeds(FIRST, "meshstore host remove edge").await;

@@ -325,7 +325,7 @@ pub(super) async fn remove_ca_now(mesh: &Mesh) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_ca_closes_its_connections_to_the_mesh_port() {
+async fn a_removed_ca_closes_its_connections_to_the_control_plane_port() {
     let mesh = Mesh::start(&[]).await;
     let stolen = joined(&mesh, "blog", &[]).await;
     let mut client = WorkloadsClient::new(connect(&mesh, &stolen));

@@ -1,4 +1,4 @@
-//! Every method of the mesh port and every path of the dashboard, against every kind of caller.
+//! Every method of the control plane port and every path of the dashboard, against every kind of caller.
 
 use std::{collections::BTreeSet, fs, net::IpAddr};
 

@@ -214,7 +214,7 @@ impl Cluster {
         let endpoints = self.endpoints();
         let replace: &[&str] = if args[0] == "replace" { &["--endpoints", &endpoints] } else { &[] };
         let requested = || async { self.run(&[&["cluster"], args, &flags, replace].concat()).await };
-        // The mesh port opens a little later than the member's other ports.
+        // The control plane port opens a little later than the member's other ports.
         let mut outcome = requested().await;
         for _ in 0..50 {
             match &outcome {

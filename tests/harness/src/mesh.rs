@@ -111,7 +111,7 @@ impl Mesh {
         self.processes[0].id()
     }
 
-    /// The mesh port.
+    /// The control plane port.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -268,7 +268,7 @@ impl Drop for Mesh {
     }
 }
 
-/// A client of the mesh port at `address`, with the credentials that `cluster bootstrap` has written below `dir`.
+/// A client of the control plane port at `address`, with the credentials that `cluster bootstrap` has written below `dir`.
 pub(crate) fn administrator(dir: &Path, address: SocketAddr) -> Client {
     let [chain, key, roots] = ["admin.crt", "admin.key", "ca.crt"].map(|name| dir.join("credentials").join(name));
     let credentials = Credentials::from_files(chain.as_ref(), key.as_ref(), roots.as_ref()).unwrap();

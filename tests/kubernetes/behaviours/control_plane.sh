@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The behaviours of the mirror, the status, Gateways and the webhooks. behaviours.sh sources this file.
+# The behaviours of the syncer, the status, Gateways and the webhooks. behaviours.sh sources this file.
 
 # These print a resource for the Service web.
 route() { echo "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: web}, spec: {hosts: [web], http: [{$1}]}}"; }
@@ -85,22 +85,22 @@ any_order() {
   check status=200 call client http://web/
 }
 
-# `mesh apply` cannot change a mirrored resource. The mirror deletes none of the mesh's own, even after a relist.
+# `mesh apply` cannot change a synced resource. The syncer deletes none of the mesh's own, even after a relist.
 one_owner() {
-  apply < <(responding mirrored)
-  expect mirrored call client http://web/
+  apply < <(responding synced)
+  expect synced call client http://web/
   INPUT=$(responding changed) check "use \`kubectl edit virtualservice" cli mesh apply -n "$NAMESPACE" -f -
   check "use \`kubectl delete virtualservice" cli mesh delete -n "$NAMESPACE" virtualservice web
 
   defer cli mesh delete -n "$NAMESPACE" virtualservice plain
-  INPUT=$(responding unmirrored-route | sed s/web/plain/g) cli mesh apply -n "$NAMESPACE" -f -
-  expect unmirrored-route call client http://plain/
-  check mirrored call client http://web/
+  INPUT=$(responding unsynced-route | sed s/web/plain/g) cli mesh apply -n "$NAMESPACE" -f -
+  expect unsynced-route call client http://plain/
+  check synced call client http://web/
 
   # The new leader detects this deletion only by comparing the store with a list.
   stop_servers
   k delete virtualservice/web
-  check mirrored call client http://web/
+  check synced call client http://web/
   start_servers
   expect Hostname=web call client http://web/
   cli mesh get -n "$NAMESPACE" virtualservice plain

@@ -17,7 +17,7 @@ use x509_parser::{
 
 use super::{ExternalCa, PlugInError};
 use crate::{
-    ledger::{CA_BYTES_MAX, PARENTS_MAX},
+    ca_log::{CA_BYTES_MAX, PARENTS_MAX},
     time::Time,
 };
 

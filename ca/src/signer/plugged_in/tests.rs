@@ -4,7 +4,7 @@ use std::{fs, process::Command, sync::Arc, time::SystemTime};
 
 use super::*;
 use crate::{
-    CaPhase, Certificate, IssueError, Issuer, LedgerCommand, Limits, Rejection, RevocationTarget, RotationStep,
+    CaLogCommand, CaPhase, Certificate, IssueError, Issuer, Limits, Rejection, RevocationTarget, RotationStep,
     testing::{TestCa, TestLog, csr, empty_key_store, id, trust_domain},
 };
 
@@ -62,7 +62,7 @@ impl Company {
 
 async fn activate(issuer: &Issuer, external: ExternalCa) {
     issuer.plug_in(external, String::new()).await.unwrap();
-    let prepared = issuer.ledger().trusted_cas().unwrap().pop().unwrap();
+    let prepared = issuer.ca_log().trusted_cas().unwrap().pop().unwrap();
     issuer.advance_rotation(prepared.issuer_key_id, RotationStep::Activate, String::new()).await.unwrap();
 }
 
@@ -159,8 +159,8 @@ async fn an_unusable_ca_is_rejected_with_the_reason() {
 async fn an_expired_ca_issues_only_what_is_needed_to_replace_it() {
     let setup = TestCa::new();
     activate(&setup.issuer, Company::new().intermediate("mesh", "root", P256, ISTIO)).await;
-    let time = setup.ledger.active_ca().unwrap().unwrap().issuer_not_after;
-    setup.log.apply(vec![LedgerCommand::Tick { time }; 49]);
+    let time = setup.ca_log.active_ca().unwrap().unwrap().issuer_not_after;
+    setup.log.apply(vec![CaLogCommand::Tick { time }; 49]);
     let refused = issue(&setup.issuer, id("default", "a")).await;
     assert!(matches!(refused, Err(IssueError::Rejected(Rejection::IssuerExpires(_)))), "{refused:?}");
     let admin = issue(&setup.issuer, SpiffeId::admin(trust_domain())).await.unwrap();
@@ -168,12 +168,12 @@ async fn an_expired_ca_issues_only_what_is_needed_to_replace_it() {
 }
 
 #[tokio::test]
-async fn a_joined_member_has_the_ca_on_disk_for_the_restore_of_an_older_ledger() {
+async fn a_joined_member_has_the_ca_on_disk_for_the_restore_of_an_older_ca_log() {
     let setup = TestCa::new();
-    let first = setup.ledger.ca_init().unwrap().unwrap();
+    let first = setup.ca_log.ca_init().unwrap().unwrap();
     activate(&setup.issuer, Company::new().intermediate("mesh", "root", "genrsa 2048", ISTIO)).await;
-    let trusted = setup.ledger.trusted_cas().unwrap();
-    let persist = |keys| CaSigner::open(keys, setup.ledger.clone()).unwrap().persist_active(keys, &trusted).unwrap();
+    let trusted = setup.ca_log.trusted_cas().unwrap();
+    let persist = |keys| CaSigner::open(keys, setup.ca_log.clone()).unwrap().persist_active(keys, &trusted).unwrap();
     persist(&setup.keys);
     let (_dir, joined) = empty_key_store();
     joined.import(&setup.keys.export().unwrap()).unwrap();
@@ -181,11 +181,11 @@ async fn a_joined_member_has_the_ca_on_disk_for_the_restore_of_an_older_ledger()
     let (bundle, admin) = crate::recovery_credential(&joined, Time::now()).unwrap();
     bundle.verify_chain(admin.chain(), SystemTime::now()).unwrap();
 
-    let (log, ledger) = TestLog::new();
-    log.apply_one(LedgerCommand::CaInit(first)).unwrap();
-    let signer = Arc::new(CaSigner::open(&joined, ledger.clone()).unwrap());
-    Issuer::new(Arc::new(log), ledger.clone(), signer, Limits::default()).adopt_newer_ca(&joined).await.unwrap();
-    let adopted = ledger.trusted_cas().unwrap().remove(0);
+    let (log, ca_log) = TestLog::new();
+    log.apply_one(CaLogCommand::CaInit(first)).unwrap();
+    let signer = Arc::new(CaSigner::open(&joined, ca_log.clone()).unwrap());
+    Issuer::new(Arc::new(log), ca_log.clone(), signer, Limits::default()).adopt_newer_ca(&joined).await.unwrap();
+    let adopted = ca_log.trusted_cas().unwrap().remove(0);
     assert_eq!((adopted.phase, adopted.issuer_not_after), (CaPhase::Active, trusted[1].issuer_not_after));
     assert_eq!(adopted.plugged_in, trusted[1].plugged_in);
 }
@@ -193,7 +193,7 @@ async fn a_joined_member_has_the_ca_on_disk_for_the_restore_of_an_older_ledger()
 #[tokio::test]
 async fn only_a_self_signed_ca_is_rotated_automatically() {
     let setup = TestCa::with(Limits { ca_ttl: Duration::ZERO, ..Limits::default() });
-    let is_due = || setup.issuer.is_due(&setup.ledger.active_ca().unwrap().unwrap()).is_some();
+    let is_due = || setup.issuer.is_due(&setup.ca_log.active_ca().unwrap().unwrap()).is_some();
     assert!(is_due());
     activate(&setup.issuer, Company::new().intermediate("mesh", "root", P256, ISTIO)).await;
     assert!(!is_due());

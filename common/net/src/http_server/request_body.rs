@@ -35,12 +35,12 @@ types::limits! {
         pub pending_request_bytes_max: usize = 128 << 20,
         /// Timeout for receiving a complete request; in a stream, for each message.
         pub request_timeout: Duration = Duration::from_mins(1),
-        /// Maximum size of a request on the mesh port from an unauthenticated client, such as a proxy with a join
+        /// Maximum size of a request on the control plane port from an unauthenticated client, such as a proxy with a join
         /// token.
         pub unauthenticated_request_bytes_max: usize = 64 << 10,
-        /// Concurrent requests on an unauthenticated connection to the mesh port.
+        /// Concurrent requests on an unauthenticated connection to the control plane port.
         pub unauthenticated_streams_max: u32 = 8,
-        /// Maximum age of an unauthenticated connection to the mesh port.
+        /// Maximum age of an unauthenticated connection to the control plane port.
         pub unauthenticated_connection_age_max: Duration = Duration::from_mins(1),
     }
 }

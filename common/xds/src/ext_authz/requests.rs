@@ -229,7 +229,7 @@ fn status_on_error(wire: Option<HttpStatus>) -> Result<StatusCode, XdsError> {
 
 fn denial(status: StatusCode, body: Bytes, details: String) -> LocalReply {
     let details = Some(details.into());
-    LocalReply { body, flags: ResponseFlags::UNAUTHORIZED, details, ..LocalReply::new(status, "") }
+    LocalReply { body, flags: ResponseFlags::UNAUTHORIZED_EXTERNAL_SERVICE, details, ..LocalReply::new(status, "") }
 }
 
 /// Applies the response header mutations from authorization services.

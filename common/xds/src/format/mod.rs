@@ -14,7 +14,7 @@ use serde_json::Value as Json;
 use self::operators::Operator;
 pub(crate) use self::operators::{Argument, operators};
 use super::{
-    Record,
+    StreamInfo,
     wire::{XdsError, inline, reject_unread_fields},
 };
 
@@ -87,13 +87,13 @@ impl Format {
     }
 
     /// The text for a record. `missing` is the placeholder for values that it does not have.
-    pub(crate) fn text(&self, record: &Record, missing: &str) -> String {
+    pub(crate) fn text(&self, record: &StreamInfo, missing: &str) -> String {
         let mut budget = EXPANDED_BYTES_MAX;
         self.text_within(record, missing, &mut budget)
     }
 
     /// Subtracts what the operators copy from `budget`. Once that is exhausted, the other values are missing.
-    pub(crate) fn text_within(&self, record: &Record, missing: &str, budget: &mut usize) -> String {
+    pub(crate) fn text_within(&self, record: &StreamInfo, missing: &str, budget: &mut usize) -> String {
         let mut text = String::new();
         for part in &self.0 {
             match part {
@@ -113,7 +113,7 @@ impl Format {
     }
 
     /// A single operator keeps its type.
-    fn json(&self, record: &Record) -> Json {
+    fn json(&self, record: &StreamInfo) -> Json {
         let [Part::Operator(operator, length)] = &self.0[..] else { return self.text(record, "-").into() };
         match operator.find(record) {
             OperatorValue::Missing => Json::Null,
@@ -210,7 +210,7 @@ impl LineFormat {
     }
 
     /// The line for a record, with its trailing newline.
-    pub fn line(&self, record: &Record) -> Vec<u8> {
+    pub fn line(&self, record: &StreamInfo) -> Vec<u8> {
         match &self.form {
             Form::Text(format) => format.text(record, if self.omit_empty { "" } else { "-" }).into_bytes(),
             Form::Json(template) => {
@@ -244,7 +244,7 @@ impl Template {
     }
 
     /// `None`: it is empty and omitted.
-    fn json(&self, record: &Record, omit_empty: bool) -> Option<Json> {
+    fn json(&self, record: &StreamInfo, omit_empty: bool) -> Option<Json> {
         let value = match self {
             Self::String(format) => format.json(record),
             Self::Fixed(value) => value.clone(),

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use types::names::GRPC_CODES;
 
 use super::{OperatorValue, time::TimeFormat};
-use crate::{ClientCertificate, Direction, HttpRecord, Record, wire::XdsError};
+use crate::{ClientCertificate, Direction, HttpInfo, StreamInfo, wire::XdsError};
 
 /// The hostname.
 static HOSTNAME: LazyLock<String> =
@@ -15,11 +15,11 @@ static HOSTNAME: LazyLock<String> =
 /// One operator with its arguments.
 #[derive(Clone, Debug)]
 pub(super) enum Operator {
-    Field(fn(&Record) -> OperatorValue),
+    Field(fn(&StreamInfo) -> OperatorValue),
     /// The start of the request, or its end.
-    Time(TimeFormat, fn(&Record) -> Duration),
+    Time(TimeFormat, fn(&StreamInfo) -> Duration),
     /// The first header that is present, or else the default value.
-    Header(fn(&HttpRecord) -> &HeaderMap, Vec<Name>, String),
+    Header(fn(&HttpInfo) -> &HeaderMap, Vec<Name>, String),
     QueryParameter(String),
     Fixed(OperatorValue),
 }
@@ -35,7 +35,7 @@ pub(super) enum Name {
 }
 
 /// The name of an operator, and the function that gets its value.
-type Field = (&'static str, fn(&Record) -> OperatorValue);
+type Field = (&'static str, fn(&StreamInfo) -> OperatorValue);
 /// The operators without arguments.
 const FIELDS: &[Field] = &[
     ("PROTOCOL", |record| record.protocol().map_or(OperatorValue::Missing, OperatorValue::from)),
@@ -163,7 +163,7 @@ impl Operator {
         Ok(Self::Header(|http| &http.headers, names(name)?, default))
     }
 
-    pub(super) fn find(&self, record: &Record) -> OperatorValue {
+    pub(super) fn find(&self, record: &StreamInfo) -> OperatorValue {
         match self {
             Self::Field(find) => find(record),
             Self::Time(format, after) => OperatorValue::String(format.text(record.started + after(record))),
@@ -172,7 +172,7 @@ impl Operator {
                 record.http.as_ref().and_then(found).map_or_else(|| default.as_str().into(), OperatorValue::String)
             }
             Self::QueryParameter(name) => {
-                let query = record.http.as_ref().and_then(HttpRecord::query).unwrap_or_default();
+                let query = record.http.as_ref().and_then(HttpInfo::query).unwrap_or_default();
                 crate::query::parameter(query, name).map_or(OperatorValue::Missing, Into::into)
             }
             Self::Fixed(found) => found.clone(),
@@ -203,7 +203,7 @@ fn names(given: &str) -> Result<Vec<Name>, XdsError> {
 }
 
 impl Name {
-    fn find(&self, http: &HttpRecord, headers: &HeaderMap) -> Option<String> {
+    fn find(&self, http: &HttpInfo, headers: &HeaderMap) -> Option<String> {
         let text = match self {
             Self::Header(name) => {
                 return headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
@@ -217,11 +217,11 @@ impl Name {
     }
 }
 
-fn http_text(record: &Record, text: fn(&HttpRecord) -> &str) -> OperatorValue {
+fn http_text(record: &StreamInfo, text: fn(&HttpInfo) -> &str) -> OperatorValue {
     record.http.as_ref().map_or(OperatorValue::Missing, |http| text(http).into())
 }
 
-fn certificate(record: &Record, part: fn(&ClientCertificate) -> String) -> OperatorValue {
+fn certificate(record: &StreamInfo, part: fn(&ClientCertificate) -> String) -> OperatorValue {
     record.connection.certificate.as_ref().map_or(OperatorValue::Missing, |presented| part(presented).as_str().into())
 }
 
@@ -232,7 +232,7 @@ fn millis(time: Option<Duration>) -> OperatorValue {
 }
 
 /// The client's address, if another proxy has forwarded it.
-fn client(record: &Record) -> OperatorValue {
+fn client(record: &StreamInfo) -> OperatorValue {
     let client = record.http.as_ref().and_then(|http| http.client);
     client.map_or(OperatorValue::Missing, |client| OperatorValue::String(client.to_string()))
 }
@@ -249,13 +249,13 @@ fn port(address: Option<SocketAddr>) -> OperatorValue {
     address.map_or(OperatorValue::Missing, |address| OperatorValue::Number(address.port().into()))
 }
 
-fn header_bytes(record: &Record, headers: fn(&HttpRecord) -> &HeaderMap) -> OperatorValue {
+fn header_bytes(record: &StreamInfo, headers: fn(&HttpInfo) -> &HeaderMap) -> OperatorValue {
     let Some(http) = &record.http else { return OperatorValue::Missing };
     let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
     OperatorValue::Number(headers(http).iter().map(bytes).sum::<usize>() as u64)
 }
 
-fn grpc_status(record: &Record) -> Option<u32> {
+fn grpc_status(record: &StreamInfo) -> Option<u32> {
     record.http.as_ref()?.grpc_status
 }
 

@@ -4,22 +4,22 @@ use http::HeaderMap;
 use proto::google::protobuf::{Struct, Value, value::Kind};
 
 use super::*;
-use crate::{ConnectionInfo, Direction, HttpRecord, ResponseFlags};
+use crate::{ConnectionInfo, Direction, HttpInfo, ResponseFlags};
 
-fn record() -> Record {
+fn record() -> StreamInfo {
     let mut headers = HeaderMap::new();
     headers.insert("x-request-id", "r-1".parse().expect("a value"));
     let connection = ConnectionInfo::plaintext(([10, 0, 0, 1], 4000).into(), ([10, 0, 0, 2], 80).into());
-    let http = HttpRecord {
+    let http = HttpInfo {
         method: "GET".to_owned(),
         path: "/a?user=jason&x".to_owned(),
         status: 503,
         headers,
-        ..HttpRecord::default()
+        ..HttpInfo::default()
     };
     let started = SystemTime::UNIX_EPOCH + Duration::from_millis(1_700_000_000_123);
-    let begun = Record::begin(Direction::Inbound, connection, Some(http));
-    Record { started, duration: Duration::from_micros(12_900), flags: ResponseFlags::NO_HEALTHY, ..begun }
+    let begun = StreamInfo::begin(Direction::Inbound, connection, Some(http));
+    StreamInfo { started, duration: Duration::from_micros(12_900), flags: ResponseFlags::NO_HEALTHY_UPSTREAM, ..begun }
 }
 
 #[test]

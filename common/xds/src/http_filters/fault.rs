@@ -56,7 +56,11 @@ fn abort(mut wire: FaultAbort) -> Result<(Fraction, LocalReply), XdsError> {
     reject_unread_fields(&wire)?;
     Ok((
         fraction,
-        LocalReply { grpc_status, flags: ResponseFlags::FAULT, ..LocalReply::new(status, "fault filter abort") },
+        LocalReply {
+            grpc_status,
+            flags: ResponseFlags::FAULT_INJECTED,
+            ..LocalReply::new(status, "fault filter abort")
+        },
     ))
 }
 

@@ -1,7 +1,7 @@
 //! Header operations for all requests and responses of a listener. Source: Envoy's `envoy.filters.http.header_mutation`.
 //!
 //! - Unlike the mutations of a route, each operation sees the result of the one before it.
-//! - The proxy applies them, since command operators read its `Record`, the equivalent of Envoy's `StreamInfo`.
+//! - The proxy applies them, since command operators read its `StreamInfo`, the equivalent of Envoy's `StreamInfo`.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub struct HeaderMutation {
     pub request: Vec<Mutations>,
     /// The response header mutations.
     pub response: Vec<Mutations>,
-    /// Whether a value has command operators, which need the request's `Record`.
+    /// Whether a value has command operators, which need the request's `StreamInfo`.
     pub has_operators: bool,
 }
 

@@ -136,8 +136,9 @@ fn set_dns_records(cluster: &mut Cluster, destination: &Destination<'_>) {
     };
     let headless = service.is_headless().then(|| ("headless", text("true")));
     // The cluster's DNS cannot follow an alias to a host that only the mesh has.
-    let is_mirrored = destination.host.stored.resource.annotations.contains_key(UID_ANNOTATION);
-    let cluster_dns = (is_mirrored && service.external_name().is_none()).then(|| (CLUSTER_DNS_KEY, text("true")));
+    let is_from_kubernetes = destination.host.stored.resource.annotations.contains_key(UID_ANNOTATION);
+    let cluster_dns =
+        (is_from_kubernetes && service.external_name().is_none()).then(|| (CLUSTER_DNS_KEY, text("true")));
     let records = fields([("port_name", text(&destination.port.name))].into_iter().chain(headless).chain(cluster_dns));
     cluster.metadata.get_or_insert_default().filter_metadata.insert(DISCOVERY_METADATA.to_owned(), records);
 }

@@ -146,7 +146,7 @@ impl<'a> Router<'a> {
     /// Whether a virtual service or a service entry may decide where the sidecar's calls of `name` go, which is a host name in any form or an address.
     fn may_claim(&self, stored: &StoredResource, name: &str) -> bool {
         let caller = &self.proxy.namespace;
-        if !stored.resource.is_mirrored() || stored.id().namespace == *caller {
+        if !stored.resource.is_from_kubernetes() || stored.id().namespace == *caller {
             return true;
         }
         let Mesh { snapshot, registry, host_names, pod_addresses, .. } = self.mesh;

@@ -98,7 +98,7 @@ impl Host {
             _ => resolves_host(own) == resolves_host(theirs),
         };
         self.namespace() == other.namespace()
-            && self.stored.resource.is_mirrored() == other.stored.resource.is_mirrored()
+            && self.stored.resource.is_from_kubernetes() == other.stored.resource.is_from_kubernetes()
             && self.exported_namespaces() == other.exported_namespaces()
             && self.resolution == other.resolution
             && self.subject_alt_names == other.subject_alt_names

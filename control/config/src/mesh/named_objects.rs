@@ -1,6 +1,6 @@
 //! The Secrets and `ConfigMap` resources that the mesh needs from Kubernetes.
 //!
-//! - Only mirrored resources count. An author without access to Kubernetes cannot get its Secrets by naming them.
+//! - Only synced resources count. An author without access to Kubernetes cannot get its Secrets by naming them.
 //! - A reference that lacks its `ReferenceGrant`, or is in another controller's Gateway, names nothing.
 
 use std::collections::BTreeSet;
@@ -31,7 +31,7 @@ const KINDS: [Kind; 9] = [
     Kind::TelemetryBackend,
 ];
 
-/// The objects that mirrored resources name, and the one with the `MeshConfig`. They need not exist. `None` if they are
+/// The objects that synced resources name, and the one with the `MeshConfig`. They need not exist. `None` if they are
 /// those of `earlier`.
 pub fn named_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSet<Id>> {
     let is_same = |earlier: &Mesh| {
@@ -42,7 +42,8 @@ pub fn named_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSet<Id>
         return None;
     }
     let mut named = BTreeSet::from([Id::new(Kind::ConfigMap, ROOT_NAMESPACE, config_map::NAME)]);
-    for stored in mesh.snapshot.iter().filter(|one| KINDS.contains(&one.id().kind) && one.resource.is_mirrored()) {
+    for stored in mesh.snapshot.iter().filter(|one| KINDS.contains(&one.id().kind) && one.resource.is_from_kubernetes())
+    {
         let id = stored.id();
         let targets = references(mesh, stored).into_iter().filter_map(|one| one.target(&id.namespace).id());
         named.extend(targets.filter(|target| {

@@ -1,6 +1,6 @@
 //! Keeps the users of a Kubernetes namespace from hijacking the traffic of another.
 //!
-//! Kubernetes RBAC authorizes them, so their resources bypass the admission checks of the editor role. A resource is *untrusted* if it is mirrored from a
+//! Kubernetes RBAC authorizes them, so their resources bypass the admission checks of the editor role. A resource is *untrusted* if it is synced from a
 //! namespace that is not trusted. It cannot route another namespace's Service for other callers, claim the address of its pods, or configure
 //! its Gateways.
 
@@ -21,7 +21,7 @@ pub fn is_trusted(namespace: &Resource) -> bool {
 
 /// Whether the users of a Kubernetes namespace can run gateways there that other namespaces must not trust.
 pub fn has_untrusted_gateways(snapshot: &Snapshot, namespace: &str) -> bool {
-    find(snapshot, namespace).is_some_and(|namespace| namespace.is_mirrored() && !is_trusted(namespace))
+    find(snapshot, namespace).is_some_and(|namespace| namespace.is_from_kubernetes() && !is_trusted(namespace))
 }
 
 /// Whether the resource must not affect what belongs to the namespace `owner`.
@@ -29,7 +29,7 @@ pub(crate) fn is_from_untrusted_namespace(snapshot: &Snapshot, stored: &StoredRe
     let own = &stored.id().namespace;
     own != owner
         && own != ROOT_NAMESPACE
-        && stored.resource.is_mirrored()
+        && stored.resource.is_from_kubernetes()
         && !find(snapshot, own).is_some_and(is_trusted)
 }
 
@@ -50,7 +50,10 @@ pub(super) fn namespace_local_export_to(
     export_to: &[String],
 ) -> Option<Vec<String>> {
     let own = entry.id().namespace.as_str();
-    if !entry.resource.is_mirrored() || own == ROOT_NAMESPACE || namespace_of_host(host, &entry.domain) == Some(own) {
+    if !entry.resource.is_from_kubernetes()
+        || own == ROOT_NAMESPACE
+        || namespace_of_host(host, &entry.domain) == Some(own)
+    {
         return None;
     }
     let cluster = format!("*.{}", entry.domain);

@@ -31,7 +31,7 @@ pub struct PeerSyncState {
     pub trust_bundle: PeerTrustBundle,
     /// Whether a newer `trust_bundle` was rejected.
     pub suspended: bool,
-    /// Its mesh ports.
+    /// Its control plane ports.
     pub servers: Vec<String>,
     /// Its gateways, by IP address.
     pub gateways: Vec<Gateway>,

@@ -27,10 +27,10 @@ export function Slos({ objectives, withService = false }: { objectives: Objectiv
 }
 
 function SloView({ objective, withService }: { objective: Objective; withService: boolean }) {
-  const isBudgetExhausted = objective.budgetLeftPercent < 0;
+  const isBudgetExhausted = objective.budgetRemainingPercent < 0;
   // The state is of the current burn rate, which is low again after an incident.
   const { tone, text } = isBudgetExhausted && objective.state !== "fast burn" ? EXHAUSTED : states[objective.state];
-  const left = isBudgetExhausted ? 100 : Math.min(100, objective.budgetLeftPercent);
+  const left = isBudgetExhausted ? 100 : Math.min(100, objective.budgetRemainingPercent);
   return (
     <li class={tone}>
       <h3>{objective.description}</h3>
@@ -41,7 +41,7 @@ function SloView({ objective, withService }: { objective: Objective; withService
         <i style={{ width: `${left}%` }} />
       </div>
       <p>
-        <b>{text}.</b> {budget(objective.budgetLeftPercent)}
+        <b>{text}.</b> {budget(objective.budgetRemainingPercent)}
         {objective.observedPercent !== null && ` Measured: ${percent(objective.observedPercent)}.`}
       </p>
       <p class="soft" title="At a burn rate of 1, the error budget lasts exactly for the SLO's window">

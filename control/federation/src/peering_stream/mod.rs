@@ -1,4 +1,4 @@
-//! The peering with one cluster: watches its updates, probes its gateways, checks its ledger, and stores the results.
+//! The peering with one cluster: watches its updates, probes its gateways, checks its CA log, and stores the results.
 //!
 //! - These parts run concurrently and share state by watch channels. So gateways are probed while the peer's servers
 //!   are down.
@@ -26,7 +26,7 @@ use tonic::transport::Channel;
 use tracing::{debug, error, warn};
 use types::RateLimiter;
 
-use crate::{Config, dial, error::PeerCallError, ledger::VerifiedTreeHead, status::PeeringStatus};
+use crate::{Config, ca_log::VerifiedTreeHead, dial, error::PeerCallError, status::PeeringStatus};
 
 /// The backoff after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
@@ -34,9 +34,9 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_s
 const CHANGES_MAX: usize = 100;
 /// The shortest wait for the write budget.
 const BUDGET_WAIT_MIN: Duration = Duration::from_millis(500);
-/// The shortest time between two checks of a growing ledger.
+/// The shortest time between two checks of a growing CA log.
 const AUDIT_INTERVAL_MIN: Duration = Duration::from_secs(5);
-/// A ledger of unchanged size is checked after this time, since its content may have changed.
+/// A CA log of unchanged size is checked after this time, since its content may have changed.
 const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Why a peering has to restart.
@@ -61,7 +61,7 @@ struct Peering<'a> {
     /// The gateways that the peer advertised last.
     advertised: watch::Sender<Vec<Gateway>>,
     /// The size that the peer advertised last.
-    ledger_size: watch::Sender<u64>,
+    ca_log_size: watch::Sender<u64>,
 }
 
 /// Runs the peering until it is dropped. `fencing_condition`: fences all its writes.
@@ -94,7 +94,7 @@ async fn run_once(
         advertised: watch::Sender::new(sync_state.gateways.clone()),
         sync_state: watch::Sender::new(sync_state.clone()),
         status: watch::Sender::new(PeeringStatus::read(&config.store, peer).await?),
-        ledger_size: watch::Sender::new(0),
+        ca_log_size: watch::Sender::new(0),
     };
     if sync_state.trust_bundle.digest.is_empty() {
         // The `PeerState` is written before all other keys, since the cleanup of a removed peer looks for it.
@@ -165,26 +165,26 @@ impl Peering<'_> {
     }
 
     async fn audit_loop(&self) -> Infallible {
-        let mut sizes = self.ledger_size.subscribe();
+        let mut sizes = self.ca_log_size.subscribe();
         loop {
-            let known = self.status.borrow().ledger.clone();
+            let known = self.status.borrow().ca_log.clone();
             let differs = async { sizes.wait_for(|size| ![0, known.size].contains(size)).await.is_ok() };
             let _either = tokio::time::timeout(AUDIT_INTERVAL, differs).await;
             match self.audit(&known).await {
-                Ok(ledger) => {
-                    if ledger.last_error != known.last_error {
+                Ok(ca_log) => {
+                    if ca_log.last_error != known.last_error {
                         error!(
                             peer = self.peer.name(),
-                            error = ledger.last_error,
-                            "a peer's ledger failed its consistency proof"
+                            error = ca_log.last_error,
+                            "a peer's CA log failed its consistency proof"
                         );
                     }
-                    change(&self.status, |status| status.ledger = ledger);
+                    change(&self.status, |status| status.ca_log = ca_log);
                 }
                 Err(error) if self.status.borrow().connected => {
-                    warn!(peer = self.peer.name(), %error, "cannot check a peer's ledger");
+                    warn!(peer = self.peer.name(), %error, "cannot check a peer's CA log");
                 }
-                Err(error) => debug!(peer = self.peer.name(), %error, "cannot check a peer's ledger"),
+                Err(error) => debug!(peer = self.peer.name(), %error, "cannot check a peer's CA log"),
             }
             sleep(AUDIT_INTERVAL_MIN).await;
         }

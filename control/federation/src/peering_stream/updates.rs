@@ -119,7 +119,7 @@ impl UpdateReceiver<'_> {
 
     async fn apply(
         &mut self,
-        Update { trust_bundle, topology, services, removed, ledger_size }: Update,
+        Update { trust_bundle, topology, services, removed, ca_log_size }: Update,
     ) -> Result<(), PeeringError> {
         let peering = self.peering;
         if !peering.status.borrow().connected {
@@ -144,7 +144,7 @@ impl UpdateReceiver<'_> {
         }
         peering.commit(self.remove_services(&removed)).await?;
         peering.commit(self.apply_services(services)).await?;
-        change(&peering.ledger_size, |size| *size = ledger_size);
+        change(&peering.ca_log_size, |size| *size = ca_log_size);
         // The time is stored with the next change only.
         peering.status.send_if_modified(|status| {
             status.last_update_at = Some(now());

@@ -193,7 +193,8 @@ impl Conditions {
         // A slow burn that becomes a fast one is not over.
         self.held.insert(self.labels(rules::SLO_SLOW_BURN, &subject));
         let summary = format!("The error budget of the SLO {namespace}/{name} is in a {state}.");
-        let description = format!("{service}: {description}. {:.1} % of the budget is left.", slo.budget_left * 100.0);
+        let description =
+            format!("{service}: {description}. {:.1} % of the budget is left.", slo.budget_remaining * 100.0);
         self.add(rule, &subject, &summary, &description);
     }
 }

@@ -25,17 +25,17 @@ pub struct PeerDescription {
     pub imports: Vec<String>,
     /// The services that it may call.
     pub exports: Vec<String>,
-    /// The entries of its ledger at the last check.
-    pub ledger_size: u64,
+    /// The entries of its CA log at the last check.
+    pub ca_log_size: u64,
     /// Its problems, as messages.
     pub problems: Vec<String>,
 }
 
 impl From<PeerStatus> for PeerDescription {
     fn from(peer: PeerStatus) -> Self {
-        let PeerStatus { name, trust_domain, lag_seconds, gateways, imports, exports, ledger_size, .. } = peer;
+        let PeerStatus { name, trust_domain, lag_seconds, gateways, imports, exports, ca_log_size, .. } = peer;
         let mut problems: Vec<_> =
-            [peer.problem, peer.ledger_problem].into_iter().filter(|one| !one.is_empty()).collect();
+            [peer.problem, peer.ca_log_problem].into_iter().filter(|one| !one.is_empty()).collect();
         let unreachable = gateways.iter().filter(|gateway| gateway.unreachable);
         problems.extend(unreachable.map(|gateway| format!("its gateway {} is unreachable", gateway.address)));
         if gateways.is_empty() && !imports.is_empty() {
@@ -57,7 +57,7 @@ impl From<PeerStatus> for PeerDescription {
             reachable_gateways,
             imports,
             exports,
-            ledger_size,
+            ca_log_size,
             problems,
         }
     }

@@ -23,7 +23,7 @@ fn objective(state: ObjectiveState) -> Objective {
     Objective {
         target_percent: state.target * 100.0,
         observed_percent: (state.requests > 0).then_some(state.observed * 100.0),
-        budget_left_percent: state.budget_left * 100.0,
+        budget_remaining_percent: state.budget_remaining * 100.0,
         burn_rates: rates.collect(),
         namespace: state.namespace,
         name: state.name,

@@ -356,7 +356,7 @@ pub(crate) struct Objective {
     pub(crate) target_percent: f64,
     pub(crate) observed_percent: Option<f64>,
     /// Percent of the error budget; below 0 when it is exceeded.
-    pub(crate) budget_left_percent: f64,
+    pub(crate) budget_remaining_percent: f64,
     pub(crate) burn_rates: Vec<BurnRate>,
     #[cfg_attr(test, ts(type = r#""ok" | "slow burn" | "fast burn" | "no traffic""#))]
     pub(crate) state: String,

@@ -67,7 +67,7 @@ pub(super) fn state(
         // Removes the floating-point error of the division by 100.
         target: (settings.target * 1e9).round() / 1e9,
         observed: number(total.good) / number(total.all.max(1)),
-        budget_left: 1.0 - rate(total),
+        budget_remaining: 1.0 - rate(total),
         requests: total.all,
         burn_rates: burn_rates.collect(),
         state: if total.all == 0 { "no traffic" } else { burns.map_or("ok", |pair| pair.state) }.to_owned(),
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn the_budget_is_what_may_still_fail() {
         let state = with_bad([1, 1, 1]);
-        assert!(state.budget_left.abs() < 1e-9, "{}", state.budget_left);
+        assert!(state.budget_remaining.abs() < 1e-9, "{}", state.budget_remaining);
         assert!((state.observed - 0.99).abs() < 1e-9 && state.requests == 36_000);
         let rates: Vec<_> = state.burn_rates.iter().map(|burn| window_label(burn.window_seconds.into())).collect();
         assert_eq!(rates, ["5m", "30m", "1h", "6h", "3d"]);

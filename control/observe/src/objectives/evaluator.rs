@@ -172,11 +172,11 @@ fn record_state((namespace, name): &Id, state: &ObjectiveState, record: &mut Rec
     let is_new = record.state.is_empty();
     let before = std::mem::replace(&mut record.state, state.state.clone());
     let after = &state.state;
-    let budget_left = format!("{:.1} %", state.budget_left * 100.0);
+    let budget_remaining = format!("{:.1} %", state.budget_remaining * 100.0);
     if after.ends_with("burn") {
-        warn!(%namespace, %name, service = %state.service, %before, %after, %budget_left, "SLO state changed");
+        warn!(%namespace, %name, service = %state.service, %before, %after, %budget_remaining, "SLO state changed");
     } else if !is_new {
-        info!(%namespace, %name, service = %state.service, %before, %after, %budget_left, "SLO state changed");
+        info!(%namespace, %name, service = %state.service, %before, %after, %budget_remaining, "SLO state changed");
     }
     true
 }

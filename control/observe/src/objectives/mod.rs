@@ -96,11 +96,11 @@ fn state_series(state: &ObjectiveState) -> Vec<Series> {
     let target = "The SLO's target: the required fraction of good requests.";
     let rate = "Burn rate of the error budget; at 1 the budget lasts exactly for the SLO's window.";
     let rates = state.burn_rates.iter().map(|burn| {
-        gauge("meshstore_objective_burn_rate", rate, Some(burn::window_label(burn.window_seconds.into())), burn.rate)
+        gauge("meshstore_slo_burn_rate", rate, Some(burn::window_label(burn.window_seconds.into())), burn.rate)
     });
     [
-        gauge("meshstore_objective_budget_left", left, None, state.budget_left),
-        gauge("meshstore_objective_target", target, None, state.target),
+        gauge("meshstore_slo_error_budget_remaining", left, None, state.budget_remaining),
+        gauge("meshstore_slo_target", target, None, state.target),
     ]
     .into_iter()
     .chain(rates)

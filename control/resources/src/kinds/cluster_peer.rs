@@ -51,7 +51,7 @@ impl ConfigKind for ClusterPeer {
         }
         self.check_trust_bundle(check);
         if self.servers.is_empty() {
-            check.error("spec.servers", "the peer has no server", "name one of its mesh ports");
+            check.error("spec.servers", "the peer has no server", "name one of its control plane ports");
         }
         for (field, addresses) in [("spec.servers", &self.servers), ("spec.gateways", &self.gateways)] {
             if addresses.len() > ADDRESSES_MAX {

@@ -12,13 +12,13 @@ use crate::document::{DocumentIssue, Entry, Ignored, Node, Schema, Unsupported, 
 /// The prefix of all configuration in the store. Keys are `/mesh/config/GROUP/KIND/NAMESPACE/NAME`.
 pub const KEY_PREFIX: &str = "/mesh/config/";
 
-/// The controller that owns the resources which are mirrored from Kubernetes.
+/// The controller that owns the resources which are synced from Kubernetes.
 pub const KUBERNETES_CONTROLLER: &str = "kubernetes";
-/// The annotation of a mirrored resource that has its `metadata.uid`.
+/// The annotation of a synced resource that has its `metadata.uid`.
 pub const UID_ANNOTATION: &str = "meshstore.io/uid";
 /// The annotation of a resource that a command has created, so that `--prune` keeps it. Applying a file over it removes the annotation.
 pub const CREATED_BY: &str = "meshstore.io/created-by";
-/// The annotation of a mirrored resource that has its `metadata.creationTimestamp`: RFC 3339, in UTC and whole seconds.
+/// The annotation of a synced resource that has its `metadata.creationTimestamp`: RFC 3339, in UTC and whole seconds.
 pub const CREATED_ANNOTATION: &str = "meshstore.io/creation-timestamp";
 
 /// The name of a resource. Its order is the order of lists.
@@ -238,8 +238,8 @@ impl Resource {
         Self { id, labels: BTreeMap::new(), annotations: BTreeMap::new(), spec }
     }
 
-    /// Whether it is mirrored from Kubernetes. No other author can store the annotation that says so.
-    pub fn is_mirrored(&self) -> bool {
+    /// Whether it is synced from Kubernetes. No other author can store the annotation that says so.
+    pub fn is_from_kubernetes(&self) -> bool {
         self.annotations.contains_key(UID_ANNOTATION)
     }
 
@@ -374,17 +374,18 @@ impl StoredResource {
 
     /// When it was created.
     pub fn creation(&self) -> Creation<'_> {
-        let timestamp = self.resource.annotations.get(CREATED_ANNOTATION).filter(|_| self.resource.is_mirrored());
+        let timestamp =
+            self.resource.annotations.get(CREATED_ANNOTATION).filter(|_| self.resource.is_from_kubernetes());
         timestamp.map_or(Creation::Revision(self.created), |timestamp| Creation::Timestamp(timestamp))
     }
 }
 
-/// When a resource was created. A revision has no time, so the mesh's own resources count as older than mirrored ones.
+/// When a resource was created. A revision has no time, so the mesh's own resources count as older than synced ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Creation<'a> {
     /// The revision of the store.
     Revision(Revision),
-    /// Kubernetes' `creationTimestamp`. The order in which objects are mirrored means nothing.
+    /// Kubernetes' `creationTimestamp`. The order in which objects are synced means nothing.
     Timestamp(&'a str),
 }
 

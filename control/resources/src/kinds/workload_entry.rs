@@ -63,7 +63,7 @@ pub fn is_self_assignable_label(key: &str) -> bool {
         || key.starts_with(APP_PORT_PREFIX)
 }
 
-/// Whether a label is only how a proxy passes its own settings to the control plane, or the mirror those of a pod.
+/// Whether a label is only how a proxy passes its own settings to the control plane, or the syncer those of a pod.
 pub fn is_internal_label(key: &str) -> bool {
     [TLS_MODE_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL, PROXYLESS_LABEL].contains(&key)
         || POD_LABELS.contains(&key)

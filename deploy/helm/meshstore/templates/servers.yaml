@@ -239,7 +239,7 @@ spec:
     app.kubernetes.io/name: meshstore
     app.kubernetes.io/component: server
   ports:
-  - name: tls-mesh
+  - name: tls-control plane
     port: 15012
     targetPort: 15012
     protocol: TCP

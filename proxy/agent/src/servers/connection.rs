@@ -34,7 +34,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 pub struct ServerConnection {
     /// For gRPC calls to the member.
     pub channel: Channel,
-    /// The member's mesh port.
+    /// The member's control plane port.
     pub address: SocketAddr,
     /// Cancels all streams of the connection. A stream that fails cancels it, too.
     pub lost: CancellationToken,

@@ -210,7 +210,7 @@ pub enum OutboundUser {
 pub struct Config {
     /// Sidecar or gateway. Default sidecar.
     pub role: Role,
-    /// Mesh ports of some members: ADS, CA and workload registry. One is enough, since the others are discovered from it. Default
+    /// Control plane ports of some members: ADS, CA and workload registry. One is enough, since the others are discovered from it. Default
     /// 127.0.0.1:15012.
     pub servers: Vec<ServerAddress>,
     /// Root certificates in PEM, which verify the control plane and peers and name the trust domain. Required.

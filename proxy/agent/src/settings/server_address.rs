@@ -1,11 +1,11 @@
-//! The address of a mesh port.
+//! The address of a control plane port.
 
 use std::{fmt, net::IpAddr, net::SocketAddr, str::FromStr};
 
-/// The default mesh port.
+/// The default control plane port.
 const PORT: u16 = 15012;
 
-/// The address of a mesh port: a host name or an IP address, and a port.
+/// The address of a control plane port: a host name or an IP address, and a port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ServerAddress {
     /// Without brackets.

@@ -42,7 +42,7 @@ impl<S: Handler> Handler for WithRetry<S> {
                 return outcome;
             }
             if retry > policy.retries {
-                exchange.stats.flags.add(ResponseFlags::RETRY_LIMIT);
+                exchange.stats.flags.add(ResponseFlags::UPSTREAM_RETRY_LIMIT_EXCEEDED);
                 return outcome;
             }
             if !exchange.restore(saved_head) {
@@ -52,7 +52,7 @@ impl<S: Handler> Handler for WithRetry<S> {
             drop(retrying.take());
             retrying = cluster.breakers.acquire_retry(&cluster.config.thresholds);
             if retrying.is_none() {
-                exchange.stats.flags.add(ResponseFlags::OVERFLOW);
+                exchange.stats.flags.add(ResponseFlags::UPSTREAM_OVERFLOW);
                 return outcome;
             }
             tokio::time::sleep(jittered(policy.back_off(retry))).await;

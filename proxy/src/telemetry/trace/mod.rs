@@ -11,7 +11,7 @@ mod span;
 use std::{net::SocketAddr, time::SystemTime};
 
 use http::HeaderMap;
-use xds::{Direction, HttpConfig, Record, Tracing};
+use xds::{Direction, HttpConfig, StreamInfo, Tracing};
 
 use self::{
     context::{Incoming, SpanContext},
@@ -90,7 +90,13 @@ fn span_kinds(tracing: &Tracing, config: &HttpConfig) -> (bool, bool) {
 
 impl Telemetry {
     /// Queues the spans of a request that has completed.
-    pub(crate) fn trace(&self, tracing: &Tracing, record: &Record, trace: &Trace, client_spans: Option<&ClientSpans>) {
+    pub(crate) fn trace(
+        &self,
+        tracing: &Tracing,
+        record: &StreamInfo,
+        trace: &Trace,
+        client_spans: Option<&ClientSpans>,
+    ) {
         let Some(http) = &record.http else { return };
         for span in (SpanBuilder { record, http, tracing, trace }).spans(client_spans) {
             self.spans.push((tracing.target.clone(), span));

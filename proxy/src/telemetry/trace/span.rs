@@ -6,14 +6,14 @@ use proto::opentelemetry::{
     common::v1::{AnyValue, KeyValue, any_value::Value},
     trace::v1::{Span, Status, span::SpanKind, status::StatusCode},
 };
-use xds::{Direction, HttpRecord, Record, Tracing};
+use xds::{Direction, HttpInfo, StreamInfo, Tracing};
 
 use super::{ClientSpan, ClientSpans, Trace};
 
 /// What all spans of a request are made from.
 pub(super) struct SpanBuilder<'a> {
-    pub(super) record: &'a Record,
-    pub(super) http: &'a HttpRecord,
+    pub(super) record: &'a StreamInfo,
+    pub(super) http: &'a HttpInfo,
     pub(super) tracing: &'a Tracing,
     pub(super) trace: &'a Trace,
 }
@@ -172,7 +172,7 @@ impl SpanBuilder<'_> {
     }
 }
 
-fn direction(record: &Record) -> &'static str {
+fn direction(record: &StreamInfo) -> &'static str {
     match record.direction {
         Direction::Inbound => "inbound",
         Direction::Outbound => "outbound",

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use ca::{KeyStore, LedgerCommand, Time};
+use ca::{CaLogCommand, KeyStore, Time};
 use proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     PutRequest, RequestOp, TxnRequest, kv_client::KvClient, lease_client::LeaseClient, request_op::Request as Op,
@@ -26,7 +26,7 @@ async fn clients_cannot_use_the_lease_of_a_workload() {
         Member::start(Config { data_dir: dir.path().join("data"), ..Config::default() }).await.expect("starts");
     let keys = KeyStore::new(dir.path().join("ca"), dir.path().join("kek"));
     let ca_init = keys.create(&TrustDomain::parse("cluster.local").expect("a name"), Time::now()).expect("new");
-    member.ledger_log().propose(LedgerCommand::CaInit(ca_init)).await.expect("a leader").expect("the first");
+    member.ca_proposer().propose(CaLogCommand::CaInit(ca_init)).await.expect("a leader").expect("the first");
 
     let mut mesh_keys = KvClient::new(member.control_plane_routes());
     let mut mesh = LeaseClient::new(member.control_plane_routes());
@@ -95,7 +95,7 @@ async fn small_member(dir: &std::path::Path, auto_compaction: Option<store::Auto
         Member::start(Config { data_dir: dir.join("data"), store, ..Config::default() }).await.expect("starts");
     let keys = KeyStore::new(dir.join("ca"), dir.join("kek"));
     let ca_init = keys.create(&TrustDomain::parse("cluster.local").expect("a name"), Time::now()).expect("new");
-    member.ledger_log().propose(LedgerCommand::CaInit(ca_init)).await.expect("a leader").expect("the first");
+    member.ca_proposer().propose(CaLogCommand::CaInit(ca_init)).await.expect("a leader").expect("the first");
     member
 }
 

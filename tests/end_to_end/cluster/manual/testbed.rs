@@ -13,9 +13,9 @@ use tokio::process::Command;
 
 pub(super) const CLIENT_PORT: u16 = 2379;
 pub(super) const PEER_PORT: u16 = 2380;
-const MESH_PORT: u16 = 15012;
+const CONTROL_PLANE_PORT: u16 = 15012;
 /// The ports in the page.
-const PORTS: [u16; 3] = [CLIENT_PORT, PEER_PORT, MESH_PORT];
+const PORTS: [u16; 3] = [CLIENT_PORT, PEER_PORT, CONTROL_PLANE_PORT];
 /// The page uses at most this many hosts.
 const HOSTS: usize = 4;
 /// Timeout for a command to succeed.
@@ -51,7 +51,7 @@ impl Testbed {
     /// Like [`new`](Self::new), for a server and clients that use their default addresses.
     pub(super) fn with_defaults() -> Self {
         let testbed = Self::new();
-        let (clients, mesh) = (testbed.address(1, CLIENT_PORT), testbed.address(1, MESH_PORT));
+        let (clients, mesh) = (testbed.address(1, CLIENT_PORT), testbed.address(1, CONTROL_PLANE_PORT));
         testbed.set("ETCD_LISTEN_CLIENT_URLS", format!("http://{clients}"));
         testbed.set("ETCD_ADVERTISE_CLIENT_URLS", format!("http://{clients}"));
         testbed.set("ETCD_LISTEN_MESH_ADDR", &mesh);

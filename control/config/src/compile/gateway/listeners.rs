@@ -38,7 +38,7 @@ pub(super) fn of(gateways: Gateways<'_>) -> Vec<(&str, Listener<'_>)> {
     };
     let at = |bind| gateways.resolver().listeners(stored).into_iter().map(move |listener| (bind, listener));
     // In Kubernetes the addresses are those of the load balancer, which no pod has.
-    let binds = if stored.resource.is_mirrored() { [""].into() } else { gateway.binds() };
+    let binds = if stored.resource.is_from_kubernetes() { [""].into() } else { gateway.binds() };
     binds.into_iter().flat_map(at).collect()
 }
 

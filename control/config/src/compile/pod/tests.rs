@@ -85,7 +85,7 @@ fn an_address_has_the_identity_of_its_newest_pod() {
 }
 
 /// A resource of the Kubernetes namespace `evil`.
-fn mirrored(kind: &str, spec: &str) -> String {
+fn synced(kind: &str, spec: &str) -> String {
     let metadata = "{name: a, namespace: evil, annotations: {meshstore.io/uid: u}}";
     format!("---\n{{apiVersion: networking.istio.io/v1, kind: {kind}, metadata: {metadata}, spec: {{{spec}}}}}\n")
 }
@@ -98,10 +98,10 @@ fn only_a_trusted_namespace_takes_the_traffic_of_another() {
     let entry = |host, address| {
         let rest =
             "ports: [{name: http, number: 80, protocol: HTTP}], resolution: STATIC, endpoints: [{address: 10.0.0.1}]";
-        mirrored("ServiceEntry", &format!("hosts: [{host}], addresses: ['{address}'], {rest}"))
+        synced("ServiceEntry", &format!("hosts: [{host}], addresses: ['{address}'], {rest}"))
     };
     let route = |host| {
-        mirrored(
+        synced(
             "VirtualService",
             &format!("hosts: ['{host}'], http: [{{route: [{{destination: {{host: a.evil.example}}}}]}}]"),
         )
@@ -136,7 +136,7 @@ fn only_a_trusted_namespace_takes_the_traffic_of_another() {
 
 #[test]
 fn a_gateway_of_another_namespace_does_not_configure_a_deployed_proxy() {
-    let gateway = mirrored(
+    let gateway = synced(
         "Gateway",
         "selector: {app: db}, servers: [{port: {number: 81, name: a, protocol: HTTP}, hosts: ['*']}]",
     );
@@ -160,7 +160,7 @@ fn a_service_entry_in_the_cluster_domain_stays_in_its_namespace() {
         ("db.example.local", true),
     ] {
         let spec = format!("hosts: ['{host}'], ports: [{{name: http, number: 80, protocol: HTTP}}]");
-        let compiled = CompiledMesh::new(mesh(&mirrored("ServiceEntry", &spec)), &trust_domain(), None);
+        let compiled = CompiledMesh::new(mesh(&synced("ServiceEntry", &spec)), &trust_domain(), None);
         let is_visible = |namespace| compiled.registry.find(host, namespace).is_some();
         assert_eq!(["evil", "shop"].map(is_visible), [true, is_shared], "{host}");
     }

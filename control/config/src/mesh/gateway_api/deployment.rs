@@ -13,7 +13,7 @@ use crate::mesh::Mesh;
 /// A Gateway in Kubernetes that needs proxies.
 #[derive(Clone, Debug)]
 pub struct DeployedGateway {
-    /// The mirrored Gateway.
+    /// The synced Gateway.
     pub gateway: Arc<StoredResource>,
     /// The ports of its listeners, and of those of its listener sets. There is at least one.
     pub ports: BTreeSet<u16>,
@@ -21,13 +21,13 @@ pub struct DeployedGateway {
     pub parameters: Option<Arc<StoredResource>>,
 }
 
-/// The mirrored, accepted Gateways of this mesh's classes.
+/// The synced, accepted Gateways of this mesh's classes.
 ///
 /// A listener keeps its port while a certificate is missing. Otherwise the Gateway could lose its load balancer's address.
 pub fn deployed_gateways(mesh: &Mesh) -> Vec<DeployedGateway> {
     let resolver = Resolver::of(mesh);
-    let mirrored = mesh.snapshot.all::<KubernetesGateway>().filter(|(stored, _)| stored.resource.is_mirrored());
-    let deployed = mirrored.filter_map(|(stored, gateway)| {
+    let synced = mesh.snapshot.all::<KubernetesGateway>().filter(|(stored, _)| stored.resource.is_from_kubernetes());
+    let deployed = synced.filter_map(|(stored, gateway)| {
         let listeners = resolver.declared(resolver.parent(stored).ok()?);
         let valid = listeners.iter().filter(|one| one.conflict.is_none() && one.spec.protocol().is_some());
         let ports = valid.filter_map(|one| u16::try_from(one.spec.port).ok()).collect();
@@ -46,7 +46,7 @@ pub fn is_served(mesh: &Mesh, id: &Id) -> bool {
         Kind::GatewayClass => resolver.check_class(&id.name, true).is_ok(),
         Kind::KubernetesGateway => stored.is_some_and(|stored| {
             let class = stored.spec::<KubernetesGateway>().map(|gateway| &gateway.gateway_class_name);
-            class.is_some_and(|class| resolver.check_class(class, stored.resource.is_mirrored()).is_ok())
+            class.is_some_and(|class| resolver.check_class(class, stored.resource.is_from_kubernetes()).is_ok())
         }),
         Kind::ListenerSet => {
             let set = stored.and_then(|stored| stored.spec::<ListenerSet>());

@@ -56,7 +56,7 @@ impl<'a> Resolver<'a> {
         }
         let gateway = stored.spec::<KubernetesGateway>();
         let gateway = gateway.ok_or_else(|| ConditionError::new("Invalid", format!("{id} has no listeners")))?;
-        self.check_class(&gateway.gateway_class_name, stored.resource.is_mirrored())?;
+        self.check_class(&gateway.gateway_class_name, stored.resource.is_from_kubernetes())?;
         self.parameters(id, gateway)?;
         let mut kinds = gateway.addresses.iter().map(GatewayAddress::kind);
         if let Some(kind) = kinds.find(|kind| ![GatewayAddress::IP, GatewayAddress::HOSTNAME].contains(kind)) {
@@ -169,16 +169,18 @@ fn conflict(listener: &ListenerSpec, owner: &Id, other: &ListenerSpec) -> Option
 }
 
 impl Resolver<'_> {
-    /// Checks that this mesh serves the Gateways of the class `name`. `is_mirrored`: those in Kubernetes, where Istio may
+    /// Checks that this mesh serves the Gateways of the class `name`. `is_from_kubernetes`: those in Kubernetes, where Istio may
     /// run, too.
-    pub(super) fn check_class(self, name: &str, is_mirrored: bool) -> Result<(), ConditionError> {
+    pub(super) fn check_class(self, name: &str, is_from_kubernetes: bool) -> Result<(), ConditionError> {
         let id = Id::new(Kind::GatewayClass, "", name);
         let stored = self.snapshot.get(&id);
         let class = stored.and_then(|stored| stored.spec::<GatewayClass>());
         let message = match class.map(|class| class.controller_name.as_str()) {
             Some(CONTROLLER) => return Ok(()),
-            Some(ISTIO_CONTROLLER) if stored.is_some_and(|stored| !stored.resource.is_mirrored()) => return Ok(()),
-            None if name == OWN_CLASS || (BUILT_IN.contains(&name) && !is_mirrored) => return Ok(()),
+            Some(ISTIO_CONTROLLER) if stored.is_some_and(|stored| !stored.resource.is_from_kubernetes()) => {
+                return Ok(());
+            }
+            None if name == OWN_CLASS || (BUILT_IN.contains(&name) && !is_from_kubernetes) => return Ok(()),
             Some(other) => {
                 format!("{id} belongs to the controller {other}, and this mesh is {CONTROLLER}")
             }

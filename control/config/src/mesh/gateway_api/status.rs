@@ -42,7 +42,8 @@ impl<'a> StatusBuilder<'a> {
     pub(crate) fn status(&mut self) -> Option<Value> {
         match &self.stored.resource.spec {
             Spec::GatewayClass(_) => {
-                let error = self.resolver.check_class(&self.stored.id().name, self.stored.resource.is_mirrored()).err();
+                let error =
+                    self.resolver.check_class(&self.stored.id().name, self.stored.resource.is_from_kubernetes()).err();
                 Some(json!({ "conditions": [self.check(ACCEPTED, "spec.controllerName", error)] }))
             }
             Spec::KubernetesGateway(_) => Some(self.parent("spec.gatewayClassName")),

@@ -246,8 +246,8 @@ fn only_a_backend_without_its_grant_or_service_entry_is_revoked() {
     }
 }
 
-/// The same document as the mirror stores it, created in this second.
-fn mirrored(text: &str, second: u8) -> String {
+/// The same document as the syncer stores it, created in this second.
+fn synced(text: &str, second: u8) -> String {
     let annotations = format!("{UID_ANNOTATION}: u, {CREATED_ANNOTATION}: '2026-01-01T00:00:{second:02}Z'");
     text.replacen("metadata: {", &format!("metadata: {{annotations: {{{annotations}}}, "), 1)
 }
@@ -262,10 +262,10 @@ fn a_listener_that_loses_does_not_affect_the_others_of_its_set() {
 }
 
 #[test]
-fn of_mirrored_resources_the_one_that_kubernetes_created_first_wins() {
+fn of_synced_resources_the_one_that_kubernetes_created_first_wins() {
     let spec = "parentRef: {name: edge}, listeners: [{name: a, port: 81, protocol: TCP}]";
-    let snapshot = with(&base(), &mirrored(&resource("ListenerSet", "a", spec), 2));
-    assert_eq!(abnormal(&status(&snapshot, &mirrored(&resource("ListenerSet", "b", spec), 1))), "");
+    let snapshot = with(&base(), &synced(&resource("ListenerSet", "a", spec), 2));
+    assert_eq!(abnormal(&status(&snapshot, &synced(&resource("ListenerSet", "b", spec), 1))), "");
 }
 
 #[test]
@@ -299,12 +299,12 @@ fn a_malformed_certificate_and_unknown_parameters_show_in_the_status() {
 }
 
 #[test]
-fn only_mirrored_gateways_of_our_class_are_deployed_and_name_secrets() {
+fn only_synced_gateways_of_our_class_are_deployed_and_name_secrets() {
     let long = "g".repeat(70);
     let gateway = |name: &str, class: &str| {
         let references = format!("[{{name: {class}}}, {{name: ungranted, namespace: blue}}]");
         let listeners = format!("[{{name: a, port: 443, protocol: HTTPS, tls: {{certificateRefs: {references}}}}}]");
-        mirrored(&resource("Gateway", name, &format!("gatewayClassName: {class}, listeners: {listeners}")), 0)
+        synced(&resource("Gateway", name, &format!("gatewayClassName: {class}, listeners: {listeners}")), 0)
     };
     let snapshot = with(&base(), &[gateway(&long, "meshstore"), gateway("other", "istio")].join("---\n"));
     assert_eq!(errors(&base(), &gateway(&long, "meshstore")), []);

@@ -1,0 +1,543 @@
+//! The CA log's commands, and their encoding in the log.
+//!
+//! - The encoding is canonical: `decode(encode(x)) == x`, and `encode(decode(b)) == b`.
+//! - Decoding never panics. An unknown version or kind is an error.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use bytes::Bytes;
+use types::{Release, SpiffeId, TrustDomain, pod};
+
+use super::{PendingCsr, PluggedInCa, Revoke};
+use crate::{
+    codec::{DecodeError, Reader, Writer},
+    profile::{KeyId, Serial},
+    time::Time,
+};
+
+const VERSION: u8 = 1;
+/// The first release that decodes [`CreateToken::labels`], [`Caller::Certificate`], [`Caller::Administrator`],
+/// [`Caller::AttestedWorkload`], [`Caller::Pod`], [`Caller::RecordedToken`], [`DeleteToken`],
+/// [`PrepareCa`], [`AdvanceRotation`], [`Revoke`], [`Profile::SvidV2`] and [`CaLogCommand::RevokeTokens`].
+pub(crate) const WITH_LABELS: Release = Release::WITH_CLUSTER_VERSION;
+
+/// Labels of a workload.
+pub type Labels = BTreeMap<String, String>;
+
+/// A command of the CA log, for the replicated log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CaLogCommand {
+    /// Creates the CA. Accepted once.
+    CaInit(CaInit),
+    /// Creates a join token.
+    CreateToken(CreateToken),
+    /// Deletes an unused join token.
+    DeleteToken(DeleteToken),
+    /// Issues a certificate.
+    Issue(Issue),
+    /// Creates a member token.
+    CreateMemberToken(CreateMemberToken),
+    /// Uses a member token.
+    AdmitMember(AdmitMember),
+    /// Prepares the next CA.
+    PrepareCa(PrepareCa),
+    /// Activates a CA, or removes it.
+    AdvanceRotation(AdvanceRotation),
+    /// Stores the key for a plugged-in CA, unless there is one.
+    CreateCaCsr(PendingCsr),
+    /// Records that the SPIFFE bundle endpoint has clients, for which a rotation waits.
+    BundleFetched {
+        /// The proposer's clock.
+        time: Time,
+    },
+    /// Revokes certificates.
+    Revoke(Revoke),
+    /// Revokes all unused join tokens and all member tokens: the CA log may have lost their last use.
+    RevokeTokens,
+    /// Advances the CA log's time towards the leader's clock, while no certificates are issued.
+    Tick {
+        /// The leader's clock.
+        time: Time,
+    },
+}
+
+/// Creates a member token. The CA log stores only the hash of its secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CreateMemberToken {
+    /// The proposer's clock.
+    pub time: Time,
+    /// SHA-256 of the token.
+    pub token_hash: [u8; 32],
+    /// The name that the new member must have.
+    pub name: String,
+    /// Whether the member joins as a learner.
+    pub learner: bool,
+    /// When the member token expires.
+    pub expires: Time,
+}
+
+/// Uses a member token: its bearer becomes a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AdmitMember {
+    /// The proposer's clock.
+    pub time: Time,
+    /// SHA-256 of the token.
+    pub token_hash: [u8; 32],
+    /// The bearer's idempotency key, by which a retry is recognized.
+    pub nonce: [u8; 32],
+    /// The ID of the new member.
+    pub member: u64,
+}
+
+/// The public part of the CA.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CaInit {
+    /// When the CA was created. The CA log's time starts here.
+    pub time: Time,
+    /// The trust domain that it issues certificates for.
+    pub trust_domain: TrustDomain,
+    /// The self-signed root, or the trust anchor of a plugged-in CA, DER.
+    pub root: Bytes,
+    /// The issuing certificate, DER.
+    pub issuing: Bytes,
+    /// The identifier of the issuing key.
+    pub issuer_key_id: [u8; 20],
+    /// When the issuing certificate expires. No certificate outlives it.
+    pub issuer_not_after: Time,
+}
+
+/// Prepares the next CA, which is trusted from now on. Both keys are encrypted with the members' shared secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PrepareCa {
+    /// The proposer's clock.
+    pub time: Time,
+    /// The self-signed root, whose private key is discarded, or the trust anchor of a plugged-in CA, DER.
+    pub root: Bytes,
+    /// The issuing certificate, DER.
+    pub issuing: Bytes,
+    /// The identifier of the issuing key.
+    pub issuer_key_id: [u8; 20],
+    /// When the issuing certificate expires.
+    pub issuer_not_after: Time,
+    /// `None` for a self-signed CA.
+    pub plugged_in: Option<PluggedInCa>,
+    /// The issuing key.
+    pub sealed_key: Bytes,
+    /// The issuing key of the CA that is active now. Empty if it is lost: see `CaSigner::newer_on_disk`.
+    pub sealed_active_key: Bytes,
+    /// Whether an administrator requested it.
+    pub requested: bool,
+    /// The administrator who requested it, or why it was due.
+    pub reason: String,
+}
+
+/// The next step of a CA.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AdvanceRotation {
+    /// The proposer's clock.
+    pub time: Time,
+    /// The identifier of its issuing key.
+    pub issuer_key_id: [u8; 20],
+    /// The step.
+    pub step: RotationStep,
+    /// The administrator who requested it, or why it was due.
+    pub reason: String,
+}
+
+/// A step of a CA rotation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RotationStep {
+    /// It issues the certificates. The one that did so until now becomes old.
+    Activate,
+    /// It is no longer trusted.
+    Remove,
+}
+
+/// Creates a join token. The CA log stores only its hash.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CreateToken {
+    /// The proposer's clock.
+    pub time: Time,
+    /// SHA-256 of the token.
+    pub token_hash: [u8; 32],
+    /// The identity that the token is for.
+    pub spiffe_id: SpiffeId,
+    /// When the token expires.
+    pub expires: Time,
+    /// Labels that a workload with this token must have. `None`: the member that created it cannot bind labels yet.
+    pub labels: Option<Labels>,
+}
+
+/// Deletes an unused join token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeleteToken {
+    /// The proposer's clock.
+    pub time: Time,
+    /// SHA-256 of the token.
+    pub token_hash: [u8; 32],
+}
+
+/// Issues a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Issue {
+    /// The proposer's clock.
+    pub time: Time,
+    /// The certificate profile.
+    pub profile: Profile,
+    /// The identifier of the issuing key that will sign it.
+    pub issuer_key_id: [u8; 20],
+    /// How the caller is authenticated.
+    pub caller: Caller,
+    /// The identity.
+    pub spiffe_id: SpiffeId,
+    /// DNS names, for administrators and the cluster's members only.
+    pub dns: Vec<String>,
+    /// IP addresses, for administrators and the cluster's members only.
+    pub ips: Vec<IpAddr>,
+    /// The public key, a `SubjectPublicKeyInfo` in DER. The caller has proven possession of the private key.
+    pub spki: Bytes,
+    /// The random serial number; its first octet is 0x01 to 0x7f.
+    pub serial: [u8; 16],
+    /// The lifetime. It is shortened if the issuing certificate expires earlier.
+    pub ttl_seconds: u32,
+}
+
+/// The certificate profile. The encoder of an existing profile never changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Profile {
+    /// An X509-SVID for servers and clients alike, first version.
+    SvidV1,
+    /// An X509-SVID with more tolerance for clock skew. The CA log records its lineage.
+    SvidV2,
+}
+
+/// The authenticated caller. Apply checks that it may have the requested identity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// The bearer of the join token with this hash.
+    Token([u8; 32]),
+    /// The bearer of a join token whose ID the CA log records, so that all descendants of the token can be revoked.
+    RecordedToken([u8; 32]),
+    /// A workload that renews its certificate, authenticated by mTLS.
+    Svid(SpiffeId),
+    /// A renewing workload, with the serial number of its certificate. The new certificate allows the same labels.
+    Certificate(SpiffeId, [u8; 16]),
+    /// The member itself, for its own certificate or the first administrator's. In older clusters, also an administrator.
+    Internal,
+    /// An administrator, authenticated by mTLS, who requests a certificate for a workload or for another administrator.
+    Administrator(SpiffeId),
+    /// A workload on the host of a proxy, which may obtain this identity for it.
+    AttestedWorkload(AttestedWorkload),
+    /// A Kubernetes pod, whose service account token the proposing member has had reviewed by the API server.
+    Pod(AttestedPod),
+}
+
+/// The pod that a service account token is bound to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AttestedPod {
+    /// Its name, in the namespace of the identity.
+    pub name: String,
+    /// Its `metadata.uid`.
+    pub uid: String,
+    /// Its node; empty if the token names none.
+    pub node: String,
+}
+
+impl AttestedPod {
+    /// The labels of its certificates.
+    pub(super) fn labels(&self) -> Labels {
+        let labels = [(pod::NAME_LABEL, &self.name), (pod::UID_LABEL, &self.uid), (pod::NODE_LABEL, &self.node)];
+        labels.map(|(key, value)| (key.to_owned(), value.clone())).into()
+    }
+}
+
+/// The attestation for the identity of a workload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AttestedWorkload {
+    /// The identity of the proxy, which has attested the workload.
+    pub proxy: SpiffeId,
+    /// The serial number of the proxy's certificate.
+    pub serial: [u8; 16],
+    /// The registration entry that allows it, `NAMESPACE/NAME`. The proposing member has checked it.
+    pub entry: String,
+    /// The selectors from the proxy's workload attestation.
+    pub selectors: Vec<String>,
+}
+
+impl CaLogCommand {
+    /// The first release with this command. All members must run it before the command is proposed.
+    pub fn since(&self) -> Release {
+        match self {
+            Self::PrepareCa(PrepareCa { plugged_in: Some(_), .. })
+            | Self::CreateCaCsr(_)
+            | Self::BundleFetched { .. } => Release::WITH_PLUGGED_IN_CA,
+            Self::CreateToken(CreateToken { labels: Some(_), .. })
+            | Self::Issue(
+                Issue { profile: Profile::SvidV2, .. }
+                | Issue {
+                    caller:
+                        Caller::Certificate(..)
+                        | Caller::Administrator(_)
+                        | Caller::AttestedWorkload(_)
+                        | Caller::Pod(_)
+                        | Caller::RecordedToken(_),
+                    ..
+                },
+            )
+            | Self::DeleteToken(_)
+            | Self::Revoke(_)
+            | Self::PrepareCa(_)
+            | Self::AdvanceRotation(_)
+            | Self::RevokeTokens => WITH_LABELS,
+            Self::CaInit(_)
+            | Self::CreateToken(_)
+            | Self::Issue(_)
+            | Self::CreateMemberToken(_)
+            | Self::AdmitMember(_)
+            | Self::Tick { .. } => Release::FIRST,
+        }
+    }
+
+    /// Whether it changes which certificates are trusted: CAs or revocations.
+    pub(super) fn changes_trust_bundle(&self) -> bool {
+        matches!(self, Self::CaInit(_) | Self::PrepareCa(_) | Self::AdvanceRotation(_) | Self::Revoke(_))
+    }
+
+    /// Encodes the command for the log.
+    pub fn encode(&self) -> Bytes {
+        let mut out = Writer::default();
+        out.byte(VERSION);
+        match self {
+            Self::CaInit(ca_init) => ca_init.write(out.byte(0)),
+            Self::CreateToken(CreateToken { time, token_hash, spiffe_id, expires, labels }) => {
+                out.byte(if labels.is_some() { 6 } else { 1 });
+                out.time(*time).array(token_hash).text(spiffe_id).time(*expires);
+                if let Some(labels) = labels {
+                    out.labels(labels);
+                }
+            }
+            Self::Issue(issue) => issue.write(out.byte(2)),
+            Self::Tick { time } => {
+                out.byte(3).time(*time);
+            }
+            Self::CreateMemberToken(CreateMemberToken { time, token_hash, name, learner, expires }) => {
+                out.byte(4).time(*time).array(token_hash).text(name).byte((*learner).into()).time(*expires);
+            }
+            Self::AdmitMember(AdmitMember { time, token_hash, nonce, member }) => {
+                out.byte(5).time(*time).array(token_hash).array(nonce).u64(*member);
+            }
+            Self::PrepareCa(new) => new.write(out.byte(if new.plugged_in.is_some() { 14 } else { 10 })),
+            Self::CreateCaCsr(pending) => {
+                out.byte(15).bytes(&pending.encode());
+            }
+            Self::BundleFetched { time } => {
+                out.byte(16).time(*time);
+            }
+            Self::AdvanceRotation(AdvanceRotation { time, issuer_key_id, step, reason }) => {
+                out.byte(11).time(*time).array(issuer_key_id).byte((*step == RotationStep::Remove).into()).text(reason);
+            }
+            Self::RevokeTokens => {
+                out.byte(9);
+            }
+            Self::DeleteToken(DeleteToken { time, token_hash }) => {
+                out.byte(13).time(*time).array(token_hash);
+            }
+            Self::Revoke(revoke) => revoke.write(out.byte(12)),
+        }
+        out.finish()
+    }
+
+    /// Decodes the bytes of [`CaLogCommand::encode`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut input = Reader::new(bytes, "CA log command");
+        if input.byte()? != VERSION {
+            return Err(DecodeError("CA log command: unknown version"));
+        }
+        let command = match input.byte()? {
+            0 => Self::CaInit(CaInit::read(&mut input)?),
+            kind @ (1 | 6) => Self::CreateToken(CreateToken {
+                time: input.time()?,
+                token_hash: input.array()?,
+                spiffe_id: input.spiffe_id()?,
+                expires: input.time()?,
+                labels: if kind == 6 { Some(input.labels()?) } else { None },
+            }),
+            2 => Self::Issue(Issue::read(&mut input)?),
+            3 => Self::Tick { time: input.time()? },
+            4 => Self::CreateMemberToken(CreateMemberToken {
+                time: input.time()?,
+                token_hash: input.array()?,
+                name: input.text()?,
+                learner: input.flag()?,
+                expires: input.time()?,
+            }),
+            5 => Self::AdmitMember(AdmitMember {
+                time: input.time()?,
+                token_hash: input.array()?,
+                nonce: input.array()?,
+                member: input.u64()?,
+            }),
+            9 => Self::RevokeTokens,
+            kind @ (10 | 14) => Self::PrepareCa(PrepareCa::read(&mut input, kind == 14)?),
+            11 => Self::AdvanceRotation(AdvanceRotation {
+                time: input.time()?,
+                issuer_key_id: input.array()?,
+                step: if input.flag()? { RotationStep::Remove } else { RotationStep::Activate },
+                reason: input.text()?,
+            }),
+            13 => Self::DeleteToken(DeleteToken { time: input.time()?, token_hash: input.array()? }),
+            12 => Self::Revoke(Revoke::read(&mut input)?),
+            15 => Self::CreateCaCsr(PendingCsr::decode(&input.bytes()?)?),
+            16 => Self::BundleFetched { time: input.time()? },
+            _ => return Err(input.error()),
+        };
+        input.finish()?;
+        Ok(command)
+    }
+}
+
+impl CaInit {
+    fn write(&self, out: &mut Writer) {
+        let Self { time, trust_domain, root, issuing, issuer_key_id, issuer_not_after } = self;
+        out.time(*time).text(trust_domain).bytes(root).bytes(issuing).array(issuer_key_id).time(*issuer_not_after);
+    }
+
+    fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            time: input.time()?,
+            trust_domain: input.trust_domain()?,
+            root: input.bytes()?,
+            issuing: input.bytes()?,
+            issuer_key_id: input.array()?,
+            issuer_not_after: input.time()?,
+        })
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = Writer::default();
+        self.write(&mut out);
+        out.finish()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut input = Reader::new(bytes, "CA row");
+        let ca_init = Self::read(&mut input)?;
+        input.finish().map(|()| ca_init)
+    }
+}
+
+impl PrepareCa {
+    fn write(&self, out: &mut Writer) {
+        let Self {
+            time,
+            root,
+            issuing,
+            issuer_key_id,
+            issuer_not_after,
+            plugged_in,
+            sealed_key,
+            sealed_active_key,
+            requested,
+            reason,
+        } = self;
+        out.time(*time).bytes(root).bytes(issuing).array(issuer_key_id).time(*issuer_not_after);
+        out.bytes(sealed_key).bytes(sealed_active_key).byte((*requested).into()).text(reason);
+        if let Some(plugged_in) = plugged_in {
+            plugged_in.write(out);
+        }
+    }
+
+    fn read(input: &mut Reader<'_>, is_plugged_in: bool) -> Result<Self, DecodeError> {
+        Ok(Self {
+            time: input.time()?,
+            root: input.bytes()?,
+            issuing: input.bytes()?,
+            issuer_key_id: input.array()?,
+            issuer_not_after: input.time()?,
+            sealed_key: input.bytes()?,
+            sealed_active_key: input.bytes()?,
+            requested: input.flag()?,
+            reason: input.text()?,
+            plugged_in: is_plugged_in.then(|| PluggedInCa::read(input)).transpose()?,
+        })
+    }
+}
+
+impl Issue {
+    fn write(&self, out: &mut Writer) {
+        let Self { time, profile, issuer_key_id, caller, spiffe_id, dns, ips, spki, serial, ttl_seconds } = self;
+        let (issuer_key_id, serial): (&KeyId, &Serial) = (issuer_key_id, serial);
+        out.time(*time).byte(profile.encode()).array(issuer_key_id);
+        caller.encode(out);
+        out.text(spiffe_id).list(dns, Writer::text).list(ips, Writer::ip);
+        out.bytes(spki).array(serial).u32(*ttl_seconds);
+    }
+
+    fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            time: input.time()?,
+            profile: Profile::decode(input)?,
+            issuer_key_id: input.array()?,
+            caller: Caller::decode(input)?,
+            spiffe_id: input.spiffe_id()?,
+            dns: input.list(Reader::text)?,
+            ips: input.list(Reader::ip)?,
+            spki: input.bytes()?,
+            serial: input.array()?,
+            ttl_seconds: input.u32()?,
+        })
+    }
+}
+
+impl Profile {
+    pub(super) fn encode(self) -> u8 {
+        match self {
+            Self::SvidV1 => 1,
+            Self::SvidV2 => 2,
+        }
+    }
+
+    fn decode(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match input.byte()? {
+            1 => Ok(Self::SvidV1),
+            2 => Ok(Self::SvidV2),
+            _ => Err(input.error()),
+        }
+    }
+}
+
+impl Caller {
+    pub(super) fn encode(&self, out: &mut Writer) {
+        match self {
+            Self::Token(hash) => out.byte(0).array(hash),
+            Self::Svid(id) => out.byte(1).text(id),
+            Self::Internal => out.byte(2),
+            Self::Certificate(id, serial) => out.byte(3).text(id).array(serial),
+            Self::Administrator(id) => out.byte(4).text(id),
+            Self::AttestedWorkload(AttestedWorkload { proxy, serial, entry, selectors }) => {
+                out.byte(5).text(proxy).array(serial).text(entry).list(selectors, Writer::text)
+            }
+            Self::RecordedToken(hash) => out.byte(6).array(hash),
+            Self::Pod(AttestedPod { name, uid, node }) => out.byte(7).text(name).text(uid).text(node),
+        };
+    }
+
+    fn decode(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match input.byte()? {
+            0 => Ok(Self::Token(input.array()?)),
+            1 => Ok(Self::Svid(input.spiffe_id()?)),
+            2 => Ok(Self::Internal),
+            3 => Ok(Self::Certificate(input.spiffe_id()?, input.array()?)),
+            4 => Ok(Self::Administrator(input.spiffe_id()?)),
+            5 => Ok(Self::AttestedWorkload(AttestedWorkload {
+                proxy: input.spiffe_id()?,
+                serial: input.array()?,
+                entry: input.text()?,
+                selectors: input.list(Reader::text)?,
+            })),
+            6 => Ok(Self::RecordedToken(input.array()?)),
+            7 => Ok(Self::Pod(AttestedPod { name: input.text()?, uid: input.text()?, node: input.text()? })),
+            _ => Err(input.error()),
+        }
+    }
+}

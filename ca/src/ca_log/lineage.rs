@@ -1,0 +1,251 @@
+//! What each certificate descends from, so that a revocation covers the descendants.
+//!
+//! - A renewal has the first half of the serial number of the certificate that it renews. So a serial number names its
+//!   lineage permanently, without a row for each expired ancestor, and no number of renewals leaves the lineage.
+//! - A certificate that a host or a proxy obtains for a workload starts a new lineage. Its record names the *delegator*, and the
+//!   delegator's delegators. Renewals inherit them, and the join token.
+//! - A revocation covers the whole lineage, and all that it has delegated. A lineage has branches only if two clients hold one
+//!   key. Either may be the attacker, so both are revoked.
+//! - The key of a certificate with descendants is retained for [`KEY_LIFETIMES`] times its lifetime. So the rate limit that
+//!   bounds the records bounds these rows, too.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use engine::Batch;
+use tls::LINEAGE_ID_BYTES;
+use types::SpiffeId;
+
+use super::{
+    CaLog, CaLogError, CaLogView, Caller, CheckError, Issue, IssuedRecord, LeafIndex, RECORD_GRACE, Rejection,
+    RevocationTarget, is_system, record::key, restored, rows::Rows,
+};
+use crate::{
+    codec::{DecodeError, Reader, Writer},
+    profile::Serial,
+};
+
+/// Maximum number of delegators of a certificate. A host, a proxy on it and that proxy's workload need two.
+const DELEGATORS_MAX: usize = 4;
+/// See the module.
+const KEY_LIFETIMES: u32 = 30;
+
+/// What the serial numbers of a lineage have in common.
+pub(super) type LineageId = [u8; LINEAGE_ID_BYTES];
+
+/// The ancestry of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lineage {
+    /// The certificate that authenticated the request.
+    pub parent: Option<[u8; 16]>,
+    /// The host or proxy that obtained the lineage's first certificate, after its own delegators.
+    pub delegators: Vec<Delegator>,
+    /// Whether the certificate can renew itself.
+    pub is_renewable: bool,
+}
+
+/// The certificate of a host or proxy that has obtained another one for a workload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delegator {
+    /// Its identity.
+    pub spiffe_id: SpiffeId,
+    serial: Serial,
+    leaf_index: LeafIndex,
+}
+
+impl Lineage {
+    pub(super) fn write(&self, out: &mut Writer) {
+        // No serial number is zero.
+        out.array(&self.parent.unwrap_or_default()).byte(self.is_renewable.into());
+        out.list(&self.delegators, |out, delegator| {
+            out.text(&delegator.spiffe_id).array(&delegator.serial).u64(delegator.leaf_index.get())
+        });
+    }
+
+    pub(super) fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let parent = Some(input.array()?).filter(|parent| *parent != Serial::default());
+        let is_renewable = input.flag()?;
+        let delegators = input.list(|input| {
+            Ok(Delegator {
+                spiffe_id: input.spiffe_id()?,
+                serial: input.array()?,
+                leaf_index: LeafIndex::new(input.u64()?),
+            })
+        })?;
+        Ok(Self { parent, delegators, is_renewable })
+    }
+}
+
+impl IssuedRecord {
+    /// See [`Lineage::delegators`].
+    pub fn delegators(&self) -> &[Delegator] {
+        self.lineage.as_ref().map_or(&[], |lineage| &lineage.delegators)
+    }
+
+    /// The joined host that it belongs to or descends from.
+    pub fn host(&self) -> Option<&SpiffeId> {
+        let first = self.delegators().first().map_or(&self.spiffe_id, |delegator| &delegator.spiffe_id);
+        first.host().map(|_| first)
+    }
+
+    /// The host that obtained it by a `HostGrant`, without a proxy in between.
+    pub fn granted_to(&self) -> Option<&SpiffeId> {
+        self.host().filter(|_| self.delegators().len() == 1)
+    }
+
+    /// Its lineage, if `target` names its key. [`named_by`] finds only the keys of certificates with descendants.
+    pub(super) fn lineage_with_key(&self, target: &RevocationTarget) -> Option<LineageId> {
+        (*target == RevocationTarget::Key(self.spki_hash)).then(|| lineage_id(&self.serial))
+    }
+
+    /// Whether it belongs to one of `lineages`, or was delegated by one.
+    pub(super) fn descends_from(&self, lineages: &BTreeSet<LineageId>) -> bool {
+        let mut serials = self.delegators().iter().map(|delegator| &delegator.serial).chain([&self.serial]);
+        // Earlier profiles have no lineage, and their entries must apply as they always did.
+        self.lineage.is_some() && serials.any(|serial| lineages.contains(&lineage_id(serial)))
+    }
+}
+
+/// The lineages that `target` names by serial number or key. Descendants carry identities and tokens themselves.
+pub(super) fn named_by(rows: &Rows, target: &RevocationTarget) -> Result<BTreeSet<LineageId>, CaLogError> {
+    match target {
+        RevocationTarget::Serial(serial) => Ok([lineage_id(serial)].into()),
+        RevocationTarget::Key(hash) => {
+            // With a limit, an attacker could hide the first use of the key among many later ones.
+            let uses = rows.keys(&key::parent_key(hash, &[0; 16]), &key::parent_key(hash, &[0xff; 16]), usize::MAX)?;
+            let of_row = |row: &Bytes| Ok(lineage_id(row.last_chunk().ok_or(DecodeError("key of a parent"))?));
+            uses.iter().map(of_row).collect()
+        }
+        RevocationTarget::Identity(_) | RevocationTarget::Token(_) => Ok(BTreeSet::new()),
+    }
+}
+
+/// The serial number for a renewal of `parent`, from a random one.
+pub(crate) fn in_lineage_of(parent: &Serial, mut random: Serial) -> Serial {
+    random[..LINEAGE_ID_BYTES].copy_from_slice(&parent[..LINEAGE_ID_BYTES]);
+    random
+}
+
+fn lineage_id(serial: &Serial) -> LineageId {
+    std::array::from_fn(|index| serial[index])
+}
+
+fn same_lineage(one: &Serial, other: &Serial) -> bool {
+    lineage_id(one) == lineage_id(other)
+}
+
+impl Caller {
+    /// The serial number of the certificate that the new one descends from.
+    fn parent(&self) -> Option<&Serial> {
+        match self {
+            Self::Certificate(_, serial) => Some(serial),
+            Self::AttestedWorkload(workload) => Some(&workload.serial),
+            Self::Token(_)
+            | Self::RecordedToken(_)
+            | Self::Svid(_)
+            | Self::Internal
+            | Self::Administrator(_)
+            | Self::Pod(_) => None,
+        }
+    }
+}
+
+impl CaLog {
+    /// Checks that the caller's certificate may have this descendant.
+    pub(super) fn check_lineage(&self, issue: &Issue) -> Result<(), CheckError> {
+        let Some(serial) = issue.caller.parent() else { return Ok(()) };
+        if self.is_revoked(serial)? || restored::is_revoked(&self.rows, serial)? {
+            return Err(Rejection::CertificateRevoked.into());
+        }
+        let lineage = self.with_serial(serial)?.and_then(|parent| parent.lineage);
+        let rejection = match (&issue.caller, lineage) {
+            (Caller::Certificate(..), _) if !same_lineage(serial, &issue.serial) => Rejection::Malformed("serial"),
+            (Caller::Certificate(..), Some(lineage)) if !lineage.is_renewable => Rejection::NotRenewable,
+            (Caller::AttestedWorkload(_), Some(lineage)) if lineage.delegators.len() >= DELEGATORS_MAX => {
+                Rejection::IdentityNotAllowed(issue.spiffe_id.clone())
+            }
+            _ => return Ok(()),
+        };
+        Err(rejection.into())
+    }
+
+    /// Gives the new record its lineage, and records the key of its parent.
+    pub(super) fn put_lineage(
+        &mut self,
+        batch: &mut Batch,
+        caller: &Caller,
+        record: &mut IssuedRecord,
+    ) -> Result<(), CaLogError> {
+        // A restored CA log may lack the parent.
+        let parent = caller.parent().map(|serial| self.with_serial(serial)).transpose()?.flatten();
+        let mut delegators = Vec::new();
+        if let Some(parent) = &parent {
+            delegators.extend_from_slice(parent.delegators());
+            record.token = parent.token;
+            let retention = parent.not_after.since(parent.not_before) * KEY_LIFETIMES + RECORD_GRACE;
+            let row = key::parent_key(&parent.spki_hash, &parent.serial);
+            self.rows.put(
+                batch,
+                key::parent_key_expiry(parent.not_after.saturating_add(retention), &row),
+                Bytes::new(),
+            );
+            self.rows.put(batch, row, parent.leaf_index.encode());
+        }
+        let is_renewable = match caller {
+            Caller::AttestedWorkload(workload) => {
+                let leaf_index = parent.map_or(record.leaf_index, |parent| parent.leaf_index);
+                delegators.push(Delegator { spiffe_id: workload.proxy.clone(), serial: workload.serial, leaf_index });
+                // A proxy attests its workload again for each certificate.
+                workload.proxy.host().is_some()
+            }
+            // Each certificate needs a fresh token, so a deleted pod gets no more.
+            Caller::Pod(_) => false,
+            Caller::Administrator(_) => is_system(&record.spiffe_id),
+            Caller::Token(_)
+            | Caller::RecordedToken(_)
+            | Caller::Svid(_)
+            | Caller::Certificate(..)
+            | Caller::Internal => true,
+        };
+        record.lineage = Some(Lineage { parent: caller.parent().copied(), delegators, is_renewable });
+        Ok(())
+    }
+
+    pub(super) fn with_serial(&self, serial: &Serial) -> Result<Option<IssuedRecord>, CaLogError> {
+        restored::record_or_ancestor(&self.rows, serial)
+    }
+}
+
+impl CaLogView {
+    /// The record of the certificate with this serial number, unless it was deleted after the certificate expired.
+    /// For a renewal that a restored backup lacks, it is that of its ancestor, with this serial number.
+    ///
+    /// # Errors
+    /// [`CaLogError`] if the CA log cannot be read.
+    pub fn record(&self, serial: &[u8; 16]) -> Result<Option<IssuedRecord>, CaLogError> {
+        restored::record_or_ancestor(&Rows::new(self.engine()), serial)
+    }
+
+    /// The valid certificates of joined hosts, and those that descend from them. Reads the whole CA log.
+    pub(crate) fn host_certificates(&self) -> Result<Vec<IssuedRecord>, CaLogError> {
+        let now = self.time()?;
+        let mut found = Vec::new();
+        self.scan(key::ISSUED, |_, row| {
+            let record = IssuedRecord::decode(row)?;
+            if record.host().is_some() && record.not_after > now && self.revocation(&record.serial)?.is_none() {
+                found.push(record);
+            }
+            Ok(())
+        })?;
+        Ok(found)
+    }
+}
+
+pub(super) fn record_of(rows: &Rows, serial: &Serial) -> Result<Option<IssuedRecord>, CaLogError> {
+    let Some(leaf_index) = rows.get(&key::serial(serial))? else { return Ok(None) };
+    let row = rows.get(&key::issued(LeafIndex::decode(&leaf_index)?))?;
+    Ok(row.as_deref().map(IssuedRecord::decode).transpose()?)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,128 @@
+//! Lists the issued certificates that have not expired, newest first, in pages.
+//!
+//! - One page reads a bounded number of rows, so that a filter with few matches does not block the server.
+
+use engine::Engine;
+
+use super::{
+    CaLogCommand, CaLogError, CaLogView, Caller, KEYSPACE, Revocation,
+    lineage::record_of,
+    record::{IssuedRecord, LeafIndex, key},
+    rows::Rows,
+    view::head,
+};
+use crate::codec::{DecodeError, Reader};
+
+/// Maximum number of rows that one page reads.
+const ROWS_MAX: usize = 10_000;
+
+/// Which certificates to list.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct IssuedQuery {
+    /// Maximum number of certificates to return.
+    pub limit: usize,
+    /// Only certificates of earlier entries: [`IssuedPage::next`] of the previous page.
+    pub before: Option<LeafIndex>,
+    /// Only this namespace, unless it is empty.
+    pub namespace: String,
+    /// Only this service account, unless it is empty.
+    pub service_account: String,
+}
+
+/// A certificate that the CA log has recorded, and how its caller proved the identity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedCertificate {
+    /// The record.
+    pub record: IssuedRecord,
+    /// The caller; `None` if the entry is no longer stored.
+    pub caller: Option<Caller>,
+    /// Why it is not valid any more, if it was revoked.
+    pub revocation: Option<Revocation>,
+}
+
+/// One page of the issued certificates.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct IssuedPage {
+    /// The certificates, newest first.
+    pub certificates: Vec<ListedCertificate>,
+    /// The cursor of the next page; `None` after the last one.
+    pub next: Option<LeafIndex>,
+}
+
+impl IssuedQuery {
+    /// The newest certificates of all identities.
+    pub fn newest(limit: usize) -> Self {
+        Self { limit, ..Self::default() }
+    }
+
+    fn matches(&self, record: &IssuedRecord) -> bool {
+        let is = |requested: &str, found: &str| requested.is_empty() || requested == found;
+        let account = record.spiffe_id.service_account();
+        account.is_some_and(|(namespace, account)| {
+            is(&self.namespace, namespace.as_str()) && is(&self.service_account, account.as_str())
+        })
+    }
+}
+
+impl CaLogView {
+    /// The certificate with this serial number; `None` if there is none, or if the record was deleted after it expired.
+    ///
+    /// # Errors
+    /// [`CaLogError`] if the CA log cannot be read.
+    pub fn with_serial(&self, serial: &[u8; 16]) -> Result<Option<ListedCertificate>, CaLogError> {
+        let engine = self.engine();
+        let record = record_of(&Rows::new(engine.clone()), serial)?;
+        record.map(|record| with_caller(&engine, record)).transpose()
+    }
+
+    /// The certificates that have not expired by the CA log's time.
+    ///
+    /// # Errors
+    /// [`CaLogError`] if the CA log cannot be read.
+    pub fn list_issued(&self, query: &IssuedQuery) -> Result<IssuedPage, CaLogError> {
+        let engine = self.engine();
+        let now = head(&engine)?.time;
+        let end = query.before.map_or_else(|| vec![key::ISSUED + 1], key::issued);
+        let mut page = IssuedPage::default();
+        let mut rows = 0;
+        let mut cursor = engine.cursor(KEYSPACE)?;
+        cursor.seek_for_prev(&end);
+        while let Some((found, row)) = cursor.entry().filter(|(found, _)| found[0] == key::ISSUED) {
+            // The first row found may be the end itself, which belongs to the previous page.
+            if found < &end[..] {
+                let record = IssuedRecord::decode(row)?;
+                let leaf_index = record.leaf_index;
+                if record.not_after >= now && query.matches(&record) {
+                    page.certificates.push(with_caller(&engine, record)?);
+                }
+                rows += 1;
+                if page.certificates.len() >= query.limit || rows == ROWS_MAX {
+                    page.next = Some(leaf_index);
+                    break;
+                }
+            }
+            cursor.previous();
+        }
+        cursor.status()?;
+        Ok(page)
+    }
+}
+
+fn with_caller(engine: &Engine, record: IssuedRecord) -> Result<ListedCertificate, CaLogError> {
+    let entry = engine.get(KEYSPACE, &key::entry(record.leaf_index))?;
+    let command = entry.as_deref().map(command_of).transpose()?;
+    let caller = command.and_then(|command| match command {
+        CaLogCommand::Issue(issue) => Some(issue.caller),
+        _ => None,
+    });
+    let revocation = super::revocation::of(engine, &record.serial)?;
+    Ok(ListedCertificate { record, caller, revocation })
+}
+
+/// The command in the bytes of a certificate's entry.
+fn command_of(entry: &[u8]) -> Result<CaLogCommand, DecodeError> {
+    let mut input = Reader::new(entry, "entry row");
+    let (_time, command, _tbs_hash): (_, _, [u8; 32]) = (input.time()?, input.bytes()?, input.array()?);
+    input.finish()?;
+    CaLogCommand::decode(&command)
+}

@@ -1,0 +1,140 @@
+//! Which kinds are synced, from where, and in which order.
+
+use kube::api::ApiResource;
+use resources::Kind;
+
+/// A resource of the API server that the syncer watches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    Pod,
+    Node,
+    /// One that is a kind of the mesh, too.
+    Kind(Kind),
+}
+
+impl Source {
+    /// The `kind` of its objects.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Pod => "Pod",
+            Self::Node => "Node",
+            Self::Kind(kind) => kind.name(),
+        }
+    }
+
+    pub(super) fn api_resource(self, version: &str) -> ApiResource {
+        let (group, plural) = match self {
+            Self::Pod => ("", "pods"),
+            Self::Node => ("", "nodes"),
+            Self::Kind(kind) => (kind.group(), kind.names().plural),
+        };
+        api_resource(group, version, self.name(), plural)
+    }
+}
+
+pub(super) fn api_resource(group: &str, version: &str, kind: &str, plural: &str) -> ApiResource {
+    ApiResource {
+        group: group.to_owned(),
+        version: version.to_owned(),
+        api_version: if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") },
+        kind: kind.to_owned(),
+        plural: plural.to_owned(),
+    }
+}
+
+/// From where Kubernetes may write a kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// A built-in kind of Kubernetes.
+    Builtin,
+    /// A custom resource in any namespace, as in Istio.
+    Custom,
+    /// A custom resource that takes effect in the root namespace only, since it affects all others.
+    RootNamespace,
+    /// Only the mesh API writes it.
+    Never,
+}
+
+/// A new kind does not compile until this classifies it.
+pub(super) fn access(kind: Kind) -> Access {
+    match kind {
+        Kind::Service | Kind::EndpointSlice | Kind::Namespace | Kind::Secret | Kind::ConfigMap => Access::Builtin,
+        Kind::ServiceEntry
+        | Kind::WorkloadEntry
+        | Kind::WorkloadGroup
+        | Kind::VirtualService
+        | Kind::DestinationRule
+        | Kind::Gateway
+        | Kind::GatewayClass
+        | Kind::KubernetesGateway
+        | Kind::ListenerSet
+        | Kind::HttpRoute
+        | Kind::GrpcRoute
+        | Kind::TlsRoute
+        | Kind::TcpRoute
+        | Kind::ReferenceGrant
+        | Kind::BackendTlsPolicy
+        | Kind::PeerAuthentication
+        | Kind::RequestAuthentication
+        | Kind::AuthorizationPolicy
+        | Kind::Sidecar
+        | Kind::ProxySettings
+        | Kind::RateLimit
+        | Kind::ApiProduct
+        | Kind::ApiClient
+        | Kind::ApiKey
+        | Kind::Telemetry
+        | Kind::Rollout
+        | Kind::Objective => Access::Custom,
+        // They make the control plane, or the proxies of all namespaces, connect to an address of their choice.
+        Kind::AcmeIssuer | Kind::HealthCheck | Kind::TelemetryBackend => Access::RootNamespace,
+        // They grant identities, roles or access from other clusters, or have another author. Kubernetes copies
+        // `Endpoints` into slices.
+        Kind::RegistrationEntry
+        | Kind::HostGrant
+        | Kind::EditorGrant
+        | Kind::ClusterPeer
+        | Kind::ServiceExport
+        | Kind::ServiceImport
+        | Kind::PeerState
+        | Kind::AcmeCertificate
+        | Kind::RolloutState
+        | Kind::Endpoints => Access::Never,
+    }
+}
+
+pub(super) fn is_custom(kind: Kind) -> bool {
+    matches!(access(kind), Access::Custom | Access::RootNamespace)
+}
+
+/// The synced kinds that are custom resources: Istio's, the Gateway API's and ours.
+pub(crate) fn custom_kinds() -> impl Iterator<Item = Kind> {
+    Kind::ALL.iter().copied().filter(|kind| is_custom(*kind))
+}
+
+/// What must be listed before the first commit. Without these a Service would lack its policies or its endpoints.
+pub(super) const LISTED_FIRST: [Source; 12] = [
+    Source::Pod,
+    Source::Node,
+    Source::Kind(Kind::Namespace),
+    Source::Kind(Kind::PeerAuthentication),
+    Source::Kind(Kind::RequestAuthentication),
+    Source::Kind(Kind::AuthorizationPolicy),
+    Source::Kind(Kind::Sidecar),
+    Source::Kind(Kind::ProxySettings),
+    Source::Kind(Kind::RateLimit),
+    Source::Kind(Kind::ApiProduct),
+    Source::Kind(Kind::DestinationRule),
+    Source::Kind(Kind::BackendTlsPolicy),
+];
+
+/// Orders commits: policies, workloads, services, then the routes that use them. Deletions follow in the reverse order.
+pub(super) fn stage(kind: Kind, is_deletion: bool) -> u8 {
+    let stage = match kind {
+        Kind::WorkloadEntry | Kind::EndpointSlice => 1,
+        Kind::Service | Kind::ServiceEntry => 2,
+        Kind::VirtualService | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => 3,
+        _ => 0,
+    };
+    if is_deletion { u8::MAX - stage } else { stage }
+}

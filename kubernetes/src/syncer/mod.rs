@@ -1,0 +1,152 @@
+//! Syncs the objects of the API server into the store, and writes their status and Events back.
+//!
+//! Owns: the resources of the owner `controller/kubernetes`, and our entries in the status of custom resources.
+//! In:   a watch of each kind; the compiled configuration; the acknowledgements of proxies.
+//! Out:  fenced per-object commits; patches of `/status`; Events.
+//!
+//! - A change is committed immediately. What arrives during a commit goes into the next one.
+//! - Nothing is committed before the policies, pods and nodes are listed. Policies are committed before Services.
+//! - A resource is deleted only if a watch reports that, or a complete list lacks it.
+//! - No commit waits for a write to the API server.
+
+mod builtin;
+mod events;
+mod kinds;
+mod named;
+mod object;
+mod state;
+mod status;
+mod watch;
+
+use std::{convert::Infallible, time::Duration};
+
+use client::{ClientError, Comparison};
+use config::namespace_trust::{TRUSTED_LABEL, namespace_of_host};
+use control::Mode;
+use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
+use resources::{
+    Author, Diagnostic, KUBERNETES_CONTROLLER, Kind, ROOT_NAMESPACE, Resource, Spec,
+    kinds::{config_map::is_mesh_config, gateway_api},
+};
+use serde_json::Value;
+use tokio::{
+    sync::{Notify, mpsc, watch::Receiver},
+    time::interval,
+};
+
+pub(crate) use self::kinds::custom_kinds;
+use self::{
+    object::{ParsedObject, describe},
+    state::{State, Update},
+};
+use crate::context::{Context, DeployFailures};
+
+/// Updates that wait for the next commit. When it is full, the watches wait.
+const UPDATES_MAX: usize = 1024;
+/// The changes of one commit. They fit one transaction, and their reads do not delay other clients.
+const COMMIT_CHANGES_MAX: usize = 100;
+/// How often a valid object that the store has refused is tried again. The other owner or the older member may have
+/// been removed.
+const REFUSAL_RETRY: Duration = Duration::from_secs(30);
+
+/// What is wrong with one object by itself.
+#[derive(Debug, Default)]
+pub(crate) struct ValidationResult {
+    /// Why the syncer would refuse it.
+    pub(crate) errors: Vec<String>,
+    /// What has no effect, or an unexpected one.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Validates a custom resource, or the `ConfigMap` with the `MeshConfig`. Other objects have no errors.
+pub(crate) fn review(object: &Value) -> ValidationResult {
+    let api_version = object["apiVersion"].as_str().unwrap_or_default();
+    let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
+    let kind = Kind::of_name(group, object["kind"].as_str().unwrap_or_default());
+    let kind = kind.filter(|kind| kinds::is_custom(*kind) || is_mesh_config(&object::id(*kind, object)));
+    let Some(kind) = kind else { return ValidationResult::default() };
+    let ParsedObject { resource, errors, warnings } = object::parse(kind, object);
+    // In Kubernetes a Gateway's infrastructure has an effect.
+    let is_true = |warning: &&Diagnostic| warning.field != "spec.infrastructure";
+    let warnings = warnings.iter().filter(is_true).map(describe).chain(resource.as_ref().and_then(foreign_route));
+    let errors = errors.iter().map(describe);
+    // The object may be another controller's, and the CRDs of the Gateway API validate it. Ours get a condition.
+    if kind.group() == gateway_api::GROUP {
+        let errors = errors.map(|error| format!("meshstore will not accept this: {error}"));
+        return ValidationResult { errors: Vec::new(), warnings: errors.chain(warnings).collect() };
+    }
+    ValidationResult { errors: errors.collect(), warnings: warnings.collect() }
+}
+
+/// The warning for a virtual service that would route the calls of other namespaces to a Service that is not its own.
+fn foreign_route(resource: &Resource) -> Option<String> {
+    let Spec::VirtualService(service) = &resource.spec else { return None };
+    let own = &resource.id.namespace;
+    let domain = types::ClusterDomain::default();
+    let host = service.hosts.iter().find(|host| namespace_of_host(host, &domain).is_some_and(|owner| owner != own))?;
+    (service.is_for_sidecars() && service.export_to != ["."] && own != ROOT_NAMESPACE).then(|| {
+        format!("spec.hosts: the routes of {host} apply only to callers in {own}, unless {own} has the label {TRUSTED_LABEL}=true")
+    })
+}
+
+/// Syncs while `fence` holds.
+///
+/// # Errors
+/// The store has failed, or another member has taken over.
+pub(crate) async fn run(
+    context: &Context,
+    fence: Comparison,
+    failures: Receiver<DeployFailures>,
+) -> Result<(), ClientError> {
+    let state = Mutex::new(State::new(context.config_store.owned_by(&author().owner()).await?));
+    let changed = Notify::new();
+    let (sender, updates) = mpsc::channel(UPDATES_MAX);
+    let named = [Kind::Secret, Kind::ConfigMap].map(|kind| named::run(context, kind, &sender));
+    tokio::select! {
+        failed = Box::pin(commit(context, fence, &state, updates, &changed)) => failed.map(|never| match never {}),
+        _ = join(Box::pin(watch::run(&context.api, &sender)), join_all(named)) => Ok(()),
+        never = Box::pin(status::run(context, &state, &changed, failures)) => match never {},
+    }
+}
+
+/// Applies updates, and commits what they change. Notifies `changed` if a status may differ now.
+async fn commit(
+    context: &Context,
+    fence: Comparison,
+    state: &Mutex<State>,
+    mut updates: mpsc::Receiver<Update>,
+    changed: &Notify,
+) -> Result<Infallible, ClientError> {
+    let mode = Mode::PerObject { fence: vec![fence] };
+    let mut retry = interval(REFUSAL_RETRY);
+    let mut received = Vec::new();
+    loop {
+        tokio::select! {
+            _ = updates.recv_many(&mut received, UPDATES_MAX) => {}
+            _ = retry.tick() => state.lock().retry_refused(),
+        }
+        for update in received.drain(..) {
+            state.lock().apply(update);
+        }
+        let ids = state.lock().take_dirty();
+        // A diagnostic does not name the API group, and two kinds are called Gateway.
+        let of_kinds = ids.chunk_by(|left, right| left.kind == right.kind);
+        let batches: Vec<_> = of_kinds.flat_map(|ids| ids.chunks(COMMIT_CHANGES_MAX)).collect();
+        for batch in batches {
+            let writes = state.lock().changes(batch);
+            let outcome = context.config_store.commit(writes, author(), mode.clone()).await?;
+            state.lock().record(batch, &outcome);
+        }
+        if state.lock().take_status_change() {
+            changed.notify_one();
+        }
+    }
+}
+
+fn author() -> Author {
+    Author::Controller(KUBERNETES_CONTROLLER.to_owned())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,119 @@
+//! Syncs the Secrets and `ConfigMap` resources that the configuration names. Of all others, only the versions are watched.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use config::{Mesh, named_objects};
+use futures_util::future::{OptionFuture, join};
+use kube::{Api, api::DynamicObject};
+use resources::{Id, Kind};
+use serde_json::json;
+use tokio::{
+    sync::{mpsc, watch},
+    time::{Instant, sleep_until, timeout},
+};
+use tracing::warn;
+
+use super::{
+    kinds::Source,
+    object::{Object, ObjectKey},
+    state::Update,
+    watch::{REQUEST_TIMEOUT, RETRY, Versions, send, versions},
+};
+use crate::context::Context;
+
+/// Syncs the named objects of one kind. It never returns.
+pub(super) async fn run(context: &Context, kind: Kind, updates: &mpsc::Sender<Update>) {
+    let (sender, all) = watch::channel::<Versions>(None);
+    let resource = Source::Kind(kind).api_resource("v1");
+    join(versions(&context.api, &resource, &sender), follow(context, kind, all, updates)).await;
+}
+
+async fn follow(context: &Context, kind: Kind, mut all: watch::Receiver<Versions>, updates: &mpsc::Sender<Update>) {
+    let mut configuration = context.configuration.clone();
+    configuration.mark_changed();
+    let mut mesh: Option<Mesh> = None;
+    let mut named = BTreeSet::<Id>::new();
+    let mut synced = BTreeMap::new();
+    let mut is_listed = false;
+    let mut backoff = RETRY;
+    let mut retry_at: Option<Instant> = None;
+    loop {
+        tokio::select! {
+            Ok(()) = configuration.changed() => {
+                let Some(now) = configuration.borrow_and_update().as_deref().map(|now| Mesh::clone(now)) else { continue };
+                let changed = named_objects(&now, mesh.as_ref());
+                mesh = Some(now);
+                let Some(changed) = changed else { continue };
+                named = changed.into_iter().filter(|id| id.kind == kind).collect();
+            }
+            Ok(()) = all.changed() => {}
+            Some(()) = OptionFuture::from(retry_at.map(sleep_until)) => retry_at = None,
+            else => return,
+        }
+        let wanted = existing(&named, &all.borrow_and_update());
+        let Some(wanted) = wanted.filter(|_| mesh.is_some()) else { continue };
+        if reconcile(context, wanted, &mut synced, updates).await {
+            backoff.reset();
+            if !std::mem::replace(&mut is_listed, true) {
+                send(updates, Update::Listed(Source::Kind(kind))).await;
+            }
+        } else {
+            retry_at = Some(Instant::now() + backoff.next_delay());
+        }
+    }
+}
+
+/// The versions of those of `named` that exist. `None` before the first list.
+fn existing(named: &BTreeSet<Id>, all: &Versions) -> Option<BTreeMap<ObjectKey, String>> {
+    let all = all.as_ref()?;
+    let found = named.iter().filter_map(|Id { kind, namespace, name }| {
+        let version = all.get(&(namespace.clone(), name.clone()))?;
+        Some((
+            ObjectKey { source: Source::Kind(*kind), namespace: namespace.clone(), name: name.clone() },
+            version.clone(),
+        ))
+    });
+    Some(found.collect())
+}
+
+/// Gets the objects whose version differs from the `synced` one. Returns whether it has got all.
+async fn reconcile(
+    context: &Context,
+    wanted: BTreeMap<ObjectKey, String>,
+    synced: &mut BTreeMap<ObjectKey, String>,
+    updates: &mpsc::Sender<Update>,
+) -> bool {
+    let removed: Vec<_> = synced.keys().filter(|name| !wanted.contains_key(*name)).cloned().collect();
+    for name in removed {
+        synced.remove(&name);
+        send(updates, Update::Object(name, None)).await;
+    }
+    let mut is_complete = true;
+    for (name, version) in wanted {
+        if synced.get(&name) == Some(&version) {
+            continue;
+        }
+        match get(context, &name).await {
+            Ok(object) => {
+                synced.insert(name.clone(), version);
+                send(updates, Update::Object(name, object)).await;
+            }
+            Err(error) => {
+                warn!(kind = name.source.name(), namespace = %name.namespace, name = %name.name, %error, "cannot get an object from Kubernetes, will try again");
+                is_complete = false;
+            }
+        }
+    }
+    is_complete
+}
+
+async fn get(context: &Context, name: &ObjectKey) -> Result<Option<Arc<Object>>, String> {
+    let resource = name.source.api_resource("v1");
+    let api = Api::<DynamicObject>::namespaced_with(context.api.clone(), &name.namespace, &resource);
+    let response = timeout(REQUEST_TIMEOUT, api.get_opt(&name.name)).await.map_err(|elapsed| elapsed.to_string())?;
+    let object = response.map_err(|error| error.to_string())?;
+    Ok(object.and_then(|object| Object::new(name.source, "v1", &json!(object))).map(Arc::new))
+}

@@ -1,0 +1,218 @@
+//! An object of the API server, reduced to what the syncer needs. The rest is never kept.
+
+use resources::{
+    CREATED_ANNOTATION, Diagnostic, Documents, Id, Kind, ROOT_NAMESPACE, Resource, SourceText, UID_ANNOTATION,
+    kinds::workload_entry::pod_label,
+};
+use serde_json::{Value, json};
+
+use super::{
+    builtin,
+    kinds::{Access, Source, access, is_custom},
+};
+
+/// The annotation of a synced custom resource that has its `metadata.generation`.
+pub(super) const GENERATION_ANNOTATION: &str = "meshstore.io/generation";
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// The fields of `spec` that say whose status an object has, also if it is invalid.
+const STATUS_FIELDS: [&str; 6] =
+    ["addresses", "controllerName", "gatewayClassName", "parentRef", "parentRefs", "targetRefs"];
+
+/// The name of an object.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ObjectKey {
+    pub(super) source: Source,
+    /// Empty for a cluster-scoped object.
+    pub(super) namespace: String,
+    pub(super) name: String,
+}
+
+impl ObjectKey {
+    pub(super) fn of(source: Source, object: &Value) -> Self {
+        let metadata = &object["metadata"];
+        Self { source, namespace: text(&metadata["namespace"]).to_owned(), name: text(&metadata["name"]).to_owned() }
+    }
+}
+
+/// One version of an object.
+#[derive(Debug)]
+pub(super) struct Object {
+    /// The version at which the API server serves it, without the group.
+    pub(super) version: &'static str,
+    pub(super) uid: String,
+    /// What the store is to have. With `errors` it may be incomplete.
+    pub(super) resource: Option<Resource>,
+    pub(super) errors: Vec<Diagnostic>,
+    pub(super) details: ObjectDetails,
+}
+
+/// What is needed of an object besides its resource.
+#[derive(Debug, PartialEq)]
+pub(super) enum ObjectDetails {
+    None,
+    Custom(Box<Custom>),
+    Pod {
+        node: String,
+        has_ready_proxy: bool,
+        /// The gateway label of a gateway's pod, while it is ready.
+        ready_gateway: Option<String>,
+    },
+    Node {
+        locality: String,
+    },
+    /// The Service of a Gateway.
+    LoadBalancer {
+        gateway_uid: String,
+        /// As the status of a Gateway lists them.
+        addresses: Vec<Value>,
+    },
+}
+
+/// What the status of a custom resource depends on.
+#[derive(Debug, PartialEq)]
+pub(super) struct Custom {
+    pub(super) generation: i64,
+    pub(super) resource_version: String,
+    /// Only the [`STATUS_FIELDS`].
+    pub(super) spec: Value,
+    pub(super) status: Value,
+}
+
+impl Object {
+    /// `None` if the object means nothing to the mesh, such as a finished pod.
+    pub(super) fn new(source: Source, version: &'static str, object: &Value) -> Option<Self> {
+        let uid = text(&object["metadata"]["uid"]).to_owned();
+        let (resource, errors, details) = match source {
+            Source::Node => (None, Vec::new(), ObjectDetails::Node { locality: builtin::locality(object) }),
+            Source::Pod => {
+                let (resource, details) = builtin::pod(object)?;
+                (Some(resource), Vec::new(), details)
+            }
+            Source::Kind(kind) if is_custom(kind) => {
+                let ParsedObject { resource, errors, .. } = parse(kind, object);
+                (resource, errors, ObjectDetails::Custom(Box::new(Custom::of(object))))
+            }
+            Source::Kind(kind) => {
+                let details = if kind == Kind::Service { builtin::load_balancer(object) } else { None };
+                (Some(builtin::resource(kind, object)?), Vec::new(), details.unwrap_or(ObjectDetails::None))
+            }
+        };
+        let resource = resource.map(|mut resource| {
+            let created = text(&object["metadata"]["creationTimestamp"]);
+            resource.annotations.insert(UID_ANNOTATION.to_owned(), uid.clone());
+            resource.annotations.insert(CREATED_ANNOTATION.to_owned(), created.to_owned());
+            if let ObjectDetails::Custom(custom) = &details {
+                resource.annotations.insert(GENERATION_ANNOTATION.to_owned(), custom.generation.to_string());
+            }
+            resource
+        });
+        Some(Self { version, uid, resource, errors, details })
+    }
+}
+
+impl Custom {
+    fn of(object: &Value) -> Self {
+        let metadata = &object["metadata"];
+        Self {
+            generation: metadata["generation"].as_i64().unwrap_or_default(),
+            resource_version: text(&metadata["resourceVersion"]).to_owned(),
+            spec: pick(&object["spec"], &STATUS_FIELDS),
+            status: object["status"].clone(),
+        }
+    }
+}
+
+/// The result of parsing and validating an object that a user has written.
+#[derive(Debug, Default)]
+pub(super) struct ParsedObject {
+    /// `None` if the object must not touch the store at all.
+    pub(super) resource: Option<Resource>,
+    pub(super) errors: Vec<Diagnostic>,
+    pub(super) warnings: Vec<Diagnostic>,
+}
+
+pub(super) fn parse(kind: Kind, object: &Value) -> ParsedObject {
+    let id = id(kind, object);
+    if access(kind) == Access::RootNamespace && id.namespace != ROOT_NAMESPACE {
+        let message = format!("a {} affects the whole mesh, so it is valid only in {ROOT_NAMESPACE}", kind.name());
+        return refusal("metadata.namespace", message, "move it there, or use `meshstore mesh apply`");
+    }
+    let source = SourceText { name: String::new(), text: document(kind, object).to_string() };
+    let Documents { mut parsed, errors, .. } = Documents::parse(&[source], &id.namespace);
+    let parsed = parsed.pop();
+    if let Some(label) = parsed.as_ref().and_then(|parsed| pod_label(&parsed.resource)) {
+        return refusal("spec.labels", format!("only a pod has the label {label}"), "remove it");
+    }
+    match parsed {
+        Some(parsed) if errors.is_empty() => {
+            let [errors, warnings] = parsed.validate();
+            ParsedObject { resource: Some(parsed.resource), errors, warnings }
+        }
+        parsed => {
+            // The substitute of a policy applies to what is left of its scope. Without a scope, that is its namespace.
+            let is_scope =
+                |error: &Diagnostic| error.field.starts_with("spec.selector") || error.field.starts_with("spec.target");
+            let partial = parsed.filter(|_| !errors.iter().any(is_scope)).map(|parsed| parsed.resource);
+            let empty = || {
+                let document = json!({"metadata": {"name": id.name, "namespace": id.namespace}});
+                Resource::from_json(&id, document.to_string().as_bytes()).ok()
+            };
+            // An empty resource must never count as valid.
+            let unknown = || vec![Diagnostic { message: "it is not a resource".to_owned(), ..Diagnostic::default() }];
+            let errors = if errors.is_empty() { unknown() } else { errors };
+            ParsedObject { resource: partial.or_else(empty), errors, warnings: Vec::new() }
+        }
+    }
+}
+
+fn refusal(field: &str, message: String, suggestion: &str) -> ParsedObject {
+    let error =
+        Diagnostic { field: field.to_owned(), message, suggestion: suggestion.to_owned(), ..Diagnostic::default() };
+    ParsedObject { errors: vec![error], ..ParsedObject::default() }
+}
+
+/// The object without what Kubernetes has added to it.
+fn document(kind: Kind, object: &Value) -> Value {
+    let fields =
+        object.as_object().into_iter().flatten().filter(|(field, _)| !["metadata", "status"].contains(&field.as_str()));
+    let mut document: Value = fields.map(|(field, value)| (field.clone(), value.clone())).collect();
+    let mut metadata = pick(&object["metadata"], &["name", "namespace", "labels", "annotations"]);
+    if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
+        annotations.remove(LAST_APPLIED);
+    }
+    // The API server chooses the name after admission.
+    if text(&metadata["name"]).is_empty() {
+        metadata["name"] = format!("{}x", text(&object["metadata"]["generateName"])).into();
+    }
+    document["apiVersion"] = kind.api_version().into();
+    document["kind"] = kind.name().into();
+    document["metadata"] = metadata;
+    document
+}
+
+/// The name of an object as a resource of `kind`.
+pub(super) fn id(kind: Kind, object: &Value) -> Id {
+    Id::new(kind, text(&object["metadata"]["namespace"]), text(&object["metadata"]["name"]))
+}
+
+/// A diagnostic in one line.
+pub(super) fn describe(Diagnostic { field, message, suggestion, .. }: &Diagnostic) -> String {
+    let parts = [field, message, suggestion].map(String::as_str);
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
+}
+
+/// An object with those of `fields` that `object` has.
+pub(super) fn pick(object: &Value, fields: &[&str]) -> Value {
+    let set = fields.iter().filter(|field| !object[**field].is_null());
+    set.map(|field| (*field, object[*field].clone())).collect()
+}
+
+/// Empty unless it is a string.
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Empty unless it is an array.
+pub(super) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}

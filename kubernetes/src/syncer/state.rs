@@ -1,0 +1,307 @@
+//! The objects of the cluster, and which resources of the store may differ from them. It does no I/O.
+//!
+//! - Several objects may claim one resource: the name of a pod's entry is also a valid name of a `WorkloadEntry`. A pod wins, then the
+//!   older object.
+//! - The newest Services and service entries beyond a namespace's quota are not stored. No earlier version of them is
+//!   retained either, since it would count, too.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::take,
+    sync::Arc,
+};
+
+use config::namespace_trust::{TRUSTED_LABEL, is_trusted};
+use control::{Change, Outcome};
+use resources::{CREATED_ANNOTATION, Id, Key, Kind, Record, Resource, Spec, kinds::workload_entry::pod_label};
+use serde_json::Value;
+
+use super::{
+    kinds::{LISTED_FIRST, Source, stage},
+    object::{Object, ObjectDetails, ObjectKey, describe},
+};
+use crate::context::DeployFailures;
+
+/// The ports that all hosts of an untrusted namespace may have together. Each is an xDS cluster, which delays the changes of all namespaces.
+const PORTS_MAX: usize = 4_000;
+
+/// What a watch has seen.
+#[derive(Debug)]
+pub(super) enum Update {
+    /// A list begins.
+    Listing(Source),
+    /// The new version of an object. `None` if it was deleted.
+    Object(ObjectKey, Option<Arc<Object>>),
+    /// The list is complete.
+    Listed(Source),
+    /// The CRD exists, but serves no version that we read. Nothing is known of its objects.
+    Unserved(Source),
+}
+
+/// An object, and the outcome of its last commit.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) object: Arc<Object>,
+    refusal: Option<String>,
+    /// Whether it has replaced a resource of another owner.
+    pub(super) has_taken_over: bool,
+}
+
+impl Entry {
+    /// Why this version of the object is not in effect.
+    pub(super) fn refusal(&self) -> Option<String> {
+        let errors: Vec<_> = self.object.errors.iter().map(describe).collect();
+        if errors.is_empty() { self.refusal.clone() } else { Some(errors.join("; ")) }
+    }
+}
+
+/// What status and Events are made from.
+#[derive(Debug, Default)]
+pub(super) struct StatusView {
+    /// The custom resources, and all objects that need an Event.
+    pub(super) entries: Vec<(ObjectKey, Entry)>,
+    /// The addresses of Gateways, by namespace and UID.
+    pub(super) addresses: BTreeMap<(String, String), Vec<Value>>,
+    /// The Gateways with a ready pod, by namespace and gateway label.
+    pub(super) ready_gateways: BTreeSet<(String, String)>,
+    /// The ready pods with a proxy, as `POD.NAMESPACE`.
+    pub(super) proxies: BTreeSet<String>,
+    pub(super) deploy_failures: DeployFailures,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    entries: BTreeMap<ObjectKey, Entry>,
+    claims: BTreeMap<Id, Vec<ObjectKey>>,
+    /// What earlier leaders have stored, until its source is listed.
+    inherited: BTreeMap<Source, Vec<Id>>,
+    /// The known objects that a running list has not had yet.
+    unseen: BTreeMap<Source, BTreeSet<ObjectKey>>,
+    listed: BTreeSet<Source>,
+    dirty: BTreeSet<Id>,
+    /// The resources beyond [`PORTS_MAX`].
+    over_quota: BTreeSet<Id>,
+    has_status_change: bool,
+}
+
+impl State {
+    /// `stored`: the synced resources in the store.
+    pub(super) fn new(stored: Vec<Record>) -> Self {
+        let mut state = Self::default();
+        for record in stored {
+            let Some(id) = record.key.id() else { continue };
+            let is_pod = record.content.is_ok_and(|resource| pod_label(&resource).is_some());
+            state.inherited.entry(if is_pod { Source::Pod } else { Source::Kind(id.kind) }).or_default().push(id);
+        }
+        state
+    }
+
+    pub(super) fn apply(&mut self, update: Update) {
+        match update {
+            Update::Listing(source) => {
+                self.unseen.insert(source, self.entries.keys().filter(|name| name.source == source).cloned().collect());
+            }
+            Update::Object(name, object) => self.replace(name, object),
+            Update::Listed(source) => {
+                for name in self.unseen.remove(&source).unwrap_or_default() {
+                    self.replace(name, None);
+                }
+                self.dirty.extend(self.inherited.remove(&source).unwrap_or_default());
+                self.listed.insert(source);
+                self.has_status_change = true;
+            }
+            Update::Unserved(source) => {
+                self.listed.insert(source);
+            }
+        }
+    }
+
+    fn replace(&mut self, name: ObjectKey, object: Option<Arc<Object>>) {
+        if let Some(unseen) = self.unseen.get_mut(&name.source) {
+            unseen.remove(&name);
+        }
+        let earlier = self.entries.remove(&name);
+        let before = earlier.as_ref().map(|entry| &*entry.object);
+        let after = object.as_deref();
+        if before.map(|one| &one.details) != after.map(|one| &one.details) {
+            for details in before.into_iter().chain(after).map(|one| &one.details) {
+                match details {
+                    ObjectDetails::Node { locality } if !locality.is_empty() => self.move_pods_of(&name.name),
+                    ObjectDetails::None
+                    | ObjectDetails::Node { .. }
+                    | ObjectDetails::Pod { ready_gateway: None, .. } => {}
+                    _ => self.has_status_change = true,
+                }
+            }
+        }
+        let is_same = before.map(|one| (&one.resource, &one.errors)) == after.map(|one| (&one.resource, &one.errors));
+        if !is_same {
+            if let Some(id) = before.and_then(|one| one.resource.as_ref()).map(|resource| &resource.id) {
+                let mut names = self.claims.remove(id).unwrap_or_default();
+                names.retain(|other| *other != name);
+                if !names.is_empty() {
+                    self.claims.insert(id.clone(), names);
+                }
+                self.dirty.insert(id.clone());
+            }
+            if let Some(id) = after.and_then(|one| one.resource.as_ref()).map(|resource| &resource.id) {
+                self.claims.entry(id.clone()).or_insert_with(|| Vec::with_capacity(1)).push(name.clone());
+                self.dirty.insert(id.clone());
+            }
+        }
+        if let Some(object) = object {
+            let has_taken_over = earlier.as_ref().is_some_and(|one| one.has_taken_over && one.object.uid == object.uid);
+            let refusal = earlier.filter(|_| is_same).and_then(|entry| entry.refusal);
+            self.entries.insert(name, Entry { object, refusal, has_taken_over });
+        }
+    }
+
+    /// The locality of a node has changed.
+    fn move_pods_of(&mut self, changed: &str) {
+        let objects = self.entries.values().map(|entry| &entry.object);
+        let pods = objects.filter(|one| matches!(&one.details, ObjectDetails::Pod { node, .. } if node == changed));
+        self.dirty.extend(pods.filter_map(|pod| Some(pod.resource.as_ref()?.id.clone())));
+    }
+
+    /// Lets the next commit have the valid objects that the last one has refused.
+    pub(super) fn retry_refused(&mut self) {
+        let refused = self.entries.values().filter(|entry| entry.refusal.is_some() && entry.object.errors.is_empty());
+        self.dirty.extend(refused.filter_map(|entry| Some(entry.object.resource.as_ref()?.id.clone())));
+    }
+
+    /// The resources to commit, in order.
+    pub(super) fn take_dirty(&mut self) -> Vec<Id> {
+        if !LISTED_FIRST.iter().all(|source| self.listed.contains(source)) {
+            return Vec::new();
+        }
+        let namespaces = self.dirty.iter().filter_map(|id| match id.kind {
+            Kind::Service | Kind::ServiceEntry => Some(id.namespace.clone()),
+            Kind::Namespace => Some(id.name.clone()),
+            _ => None,
+        });
+        for namespace in namespaces.collect::<BTreeSet<_>>() {
+            self.apply_quota(&namespace);
+        }
+        let mut ids: Vec<_> = take(&mut self.dirty).into_iter().collect();
+        ids.sort_by_key(|id| stage(id.kind, !self.claims.contains_key(id)));
+        ids
+    }
+
+    fn apply_quota(&mut self, namespace: &str) {
+        let own = self.winner(&Id::new(Kind::Namespace, "", namespace));
+        let is_exempt = own.and_then(|(_, object)| object.resource.as_ref()).is_some_and(is_trusted);
+        let of_kind = |kind| {
+            let first = ObjectKey { source: Source::Kind(kind), namespace: namespace.to_owned(), name: String::new() };
+            let entries = self.entries.range(first..);
+            entries.take_while(move |(name, _)| name.source == Source::Kind(kind) && name.namespace == namespace)
+        };
+        let objects = of_kind(Kind::Service).chain(of_kind(Kind::ServiceEntry)).filter(|_| !is_exempt);
+        let mut resources: Vec<_> = objects.filter_map(|(_, entry)| entry.object.resource.as_ref()).collect();
+        resources.sort_by_key(|resource| resource.annotations.get(CREATED_ANNOTATION));
+        let mut left = PORTS_MAX;
+        let mut over = BTreeSet::new();
+        for resource in resources {
+            match left.checked_sub(ports(resource)) {
+                Some(rest) => left = rest,
+                None => drop(over.insert(resource.id.clone())),
+            }
+        }
+        let before: BTreeSet<_> = self.over_quota.extract_if(.., |id| id.namespace == namespace).collect();
+        self.dirty.extend(before.symmetric_difference(&over).cloned());
+        self.over_quota.append(&mut over);
+    }
+
+    pub(super) fn changes(&self, ids: &[Id]) -> Vec<Change> {
+        let put = |id: &Id| {
+            let (_, object) = self.winner(id).filter(|_| !self.over_quota.contains(id))?;
+            let mut resource = object.resource.clone()?;
+            if let (ObjectDetails::Pod { node, .. }, Spec::WorkloadEntry(entry)) = (&object.details, &mut resource.spec)
+            {
+                let node =
+                    self.entries.get(&ObjectKey { source: Source::Node, namespace: String::new(), name: node.clone() });
+                if let Some(ObjectDetails::Node { locality }) = node.map(|node| &node.object.details) {
+                    entry.locality.clone_from(locality);
+                }
+            }
+            Some(Change::put(resource).with_errors(object.errors.clone()))
+        };
+        ids.iter().map(|id| put(id).unwrap_or_else(|| Change::delete(id))).collect()
+    }
+
+    fn winner(&self, id: &Id) -> Option<(&ObjectKey, &Object)> {
+        let objects = self.claims.get(id)?.iter().filter_map(|name| Some((name, &*self.entries.get(name)?.object)));
+        objects.min_by_key(|&(name, object)| {
+            let created = object.resource.as_ref().and_then(|resource| resource.annotations.get(CREATED_ANNOTATION));
+            (name.source != Source::Pod, created, name)
+        })
+    }
+
+    /// Records the outcome of the commit of `ids`, which are of one kind.
+    pub(super) fn record(&mut self, ids: &[Id], outcome: &Outcome) {
+        for id in ids {
+            let Some(winner) = self.winner(id).map(|(name, _)| name.clone()) else { continue };
+            let label = id.to_string();
+            let errors: Vec<_> = outcome.errors.iter().filter(|error| error.resource == label).map(describe).collect();
+            for name in self.claims.get(id).into_iter().flatten() {
+                let Some(entry) = self.entries.get_mut(name) else { continue };
+                let refusal = if self.over_quota.contains(id) {
+                    Some(format!(
+                        "the Services and ServiceEntries of this namespace would have more than {PORTS_MAX} ports: use fewer, or give \
+                         the namespace the label {TRUSTED_LABEL}=true"
+                    ))
+                } else if *name == winner {
+                    (!errors.is_empty()).then(|| errors.join("; "))
+                } else {
+                    Some(format!("{id} belongs to the {} {}: use another name", winner.source.name(), winner.name))
+                };
+                let has_taken_over = *name == winner && outcome.taken_over.contains(&Key::from(id));
+                self.has_status_change |= has_taken_over || refusal != entry.refusal;
+                entry.has_taken_over |= has_taken_over;
+                entry.refusal = refusal;
+            }
+        }
+    }
+
+    /// Whether the [`StatusView`] has changed since the last call.
+    pub(super) fn take_status_change(&mut self) -> bool {
+        take(&mut self.has_status_change)
+    }
+
+    /// `None` while it would lack the Services or pods of Gateways.
+    pub(super) fn view(&self) -> Option<StatusView> {
+        if ![Source::Pod, Source::Kind(Kind::Service)].iter().all(|source| self.listed.contains(source)) {
+            return None;
+        }
+        let mut view = StatusView::default();
+        for (name, entry) in &self.entries {
+            match &entry.object.details {
+                ObjectDetails::LoadBalancer { gateway_uid, addresses } => {
+                    view.addresses.insert((name.namespace.clone(), gateway_uid.clone()), addresses.clone());
+                }
+                ObjectDetails::Pod { ready_gateway: Some(label), .. } => {
+                    view.ready_gateways.insert((name.namespace.clone(), label.clone()));
+                }
+                _ => {}
+            }
+            if matches!(entry.object.details, ObjectDetails::Pod { has_ready_proxy: true, .. }) {
+                view.proxies.insert(format!("{}.{}", name.name, name.namespace));
+            }
+            if matches!(entry.object.details, ObjectDetails::Custom(_))
+                || entry.refusal.is_some()
+                || entry.has_taken_over
+            {
+                view.entries.push((name.clone(), entry.clone()));
+            }
+        }
+        Some(view)
+    }
+}
+
+/// The ports of all hosts that a resource declares.
+fn ports(resource: &Resource) -> usize {
+    match &resource.spec {
+        Spec::Service(service) => service.ports.len(),
+        Spec::ServiceEntry(entry) => entry.hosts.len() * entry.ports.len().max(1),
+        _ => 0,
+    }
+}

@@ -1,0 +1,73 @@
+//! The CA log, as the control plane uses it.
+
+use std::sync::Arc;
+
+use ca::{IssueError, IssuedRecord, Issuer, Rejection, RevocationTarget};
+use control::{CertificateLog, IssuedCertificate, RevokeTarget, SharedCertificateLog};
+use tonic::Status;
+use types::SpiffeId;
+
+/// The CA log of `issuer`.
+pub(super) fn of(issuer: Arc<Issuer>) -> SharedCertificateLog {
+    Arc::new(IssuerCertificateLog(issuer))
+}
+
+#[derive(Debug)]
+struct IssuerCertificateLog(Arc<Issuer>);
+
+#[tonic::async_trait]
+impl CertificateLog for IssuerCertificateLog {
+    fn host_of(&self, serial: &[u8; 16]) -> Option<SpiffeId> {
+        self.0.ca_log().record(serial).ok()??.host().cloned()
+    }
+
+    fn is_revoked(&self, serial: &[u8; 16]) -> bool {
+        // A member whose CA log cannot be read stops.
+        self.0.ca_log().revocation(serial).is_ok_and(|revocation| revocation.is_some())
+    }
+
+    fn is_ca_removed(&self, serial: &[u8; 16]) -> bool {
+        let ca_log = self.0.ca_log();
+        let Ok(Some(record)) = ca_log.record(serial) else { return false };
+        ca_log.trusted_cas().is_ok_and(|trusted| trusted.iter().all(|ca| ca.issuer_key_id != record.issuer_key_id))
+    }
+
+    async fn certificate(&self, serial: &[u8; 16]) -> Result<Option<IssuedCertificate>, Status> {
+        Ok(self.0.record(serial).await.map_err(|error| status(&error))?.map(certificate))
+    }
+
+    async fn of_hosts(&self) -> Result<Vec<IssuedCertificate>, Status> {
+        Ok(self.0.certificates_of_hosts().await.map_err(|error| status(&error))?.into_iter().map(certificate).collect())
+    }
+
+    async fn revoke(&self, target: RevokeTarget, reason: String, by: &SpiffeId) -> Result<Option<u32>, Status> {
+        let target = match target {
+            RevokeTarget::Identity(id) => RevocationTarget::Identity(id),
+            RevokeTarget::Serial(serial) => RevocationTarget::Serial(serial),
+        };
+        match self.0.revoke(target, reason, by).await {
+            Ok(revoked) => Ok(Some(revoked.certificates)),
+            Err(IssueError::Rejected(Rejection::NothingToRevoke)) => Ok(None),
+            Err(error) => Err(status(&error)),
+        }
+    }
+}
+
+fn certificate(record: IssuedRecord) -> IssuedCertificate {
+    IssuedCertificate {
+        host: record.host().cloned(),
+        is_granted: record.granted_to().is_some(),
+        is_recorded: true,
+        expires_at: record.not_after.to_wire(),
+        serial: record.serial,
+        spiffe_id: record.spiffe_id,
+        labels: record.labels,
+    }
+}
+
+fn status(error: &IssueError) -> Status {
+    match error {
+        IssueError::Rejected(Rejection::Malformed(_)) => Status::invalid_argument(error.to_string()),
+        _ => Status::unavailable(error.to_string()),
+    }
+}

@@ -1,0 +1,336 @@
+//! The control plane port: xDS, the CA and the mesh API.
+//!
+//! Owns: the listener, the control plane, and the tasks of the mesh.
+//!
+//! - The port serves once the member knows the trust domain and has a certificate. On a member that has just joined, that
+//!   takes until it has received the log.
+
+use std::{
+    net::TcpListener,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use ca::{CaSigner, Issuer, KeyStore, RegistrationPolicy, ServerIdentity};
+use client::Client;
+use control::{Cipher, CipherError, Control, Directory, History, OwnServer, ServerEntry};
+use federation::Federation;
+use net::{HttpServer, Security};
+use observe::DashboardAccess;
+use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MeshAddresses, MetricsCollector, workload_ca_keys};
+use tasks::{Supervisor, TaskGroup};
+use tls::ClientAuth;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use tracing::{info, warn};
+use types::Revision;
+
+use super::{
+    ServerLimits, Settings, bind, certificate_log,
+    dashboard::DashboardSite,
+    dispatch::Services,
+    kubernetes_cluster::KubernetesCluster,
+    lagging_proxies::{all_proxies, lagging_proxies},
+};
+
+/// Lifetime of the port's certificate.
+const CERTIFICATE_TTL: Duration = Duration::from_hours(24);
+/// How long a stopping member waits until backends have received the last telemetry.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long it tries to release its locks. Without a quorum it cannot.
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a stopping coordinator of rate limits stores its buckets. Requests wait for tokens meanwhile.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The directory of the data directory for files with telemetry.
+const TELEMETRY: &str = "telemetry";
+/// The directory of the data directory for the history of traffic.
+const TRAFFIC: &str = "traffic";
+
+/// An open control plane port.
+pub(super) struct ControlPlanePort {
+    identity: ServerIdentity,
+    /// The advertised address of this port.
+    own_server: OwnServer,
+    listener: TcpListener,
+    client: Client,
+    /// Encrypts secrets with a key that every member has.
+    cipher: Cipher,
+    /// The service that lets members join.
+    membership: Routes,
+    /// Set when the port opens, for that service.
+    directory: Arc<OnceLock<Directory>>,
+    supervisor: Supervisor,
+    /// The tasks of the mesh. They stop after the xDS streams, so that the last telemetry is exported.
+    tasks: TaskGroup,
+    /// The keys of the CA on disk.
+    key_store: KeyStore,
+    /// The sessions of the dashboard.
+    dashboard: DashboardAccess,
+    /// The control plane's metrics.
+    metrics: control::Metrics,
+    /// The responses of external authorization providers that proxies share.
+    authz_cache: ratelimit::AuthzCacheService,
+    data_dir: PathBuf,
+    /// Set when the port opens, for its metrics.
+    observed: Arc<OnceLock<observe::ObserveService>>,
+    limits: ServerLimits,
+}
+
+impl ControlPlanePort {
+    /// `None` if the cluster has no trust domain. `pods` authenticates the pods that join as members.
+    pub(super) fn open(
+        member: &Member,
+        settings: &Settings,
+        pods: Option<Arc<dyn ca::PodAttestor>>,
+    ) -> anyhow::Result<Option<Self>> {
+        let key_store = workload_ca_keys(&settings.member.data_dir);
+        if member.ca_log().ca_init()?.is_none() && !key_store.exists() {
+            return Ok(None);
+        }
+        let signer = CaSigner::open(&key_store, member.ca_log())?;
+        let signer = Arc::new(signer);
+        let issuer =
+            Issuer::new(member.ca_proposer(), member.ca_log(), Arc::clone(&signer), settings.limits.issuing.clone());
+        let server = ServerEntry { name: settings.member.name.clone(), address: settings.advertise_mesh.clone() };
+        let name = settings.kubernetes.is_some().then(kubernetes::server_host);
+        let identity = ServerIdentity {
+            issuer: Arc::new(issuer),
+            addresses: Some(settings.listen_mesh.ip()).into_iter().filter(|ip| !ip.is_unspecified()).collect(),
+            names: ["localhost".to_owned()].into_iter().chain(name).collect(),
+            ttl: CERTIFICATE_TTL,
+        };
+        let tasks = member.supervisor().group(CancellationToken::new());
+        // After a long stop of the cluster, nothing is issued until the CA log's time has caught up.
+        member.keep_ca_log_time(&tasks);
+        let ratelimit::Limits { ext_authz_cache_bytes_max, account_ext_authz_cache_bytes_max, .. } =
+            settings.limits.rate_limits;
+        let authz_cache =
+            ratelimit::AuthzCacheService::start(ext_authz_cache_bytes_max, account_ext_authz_cache_bytes_max, &tasks);
+        let client = Client::in_process(member.control_plane_routes());
+        let directory = Arc::default();
+        let membership = member.membership(Arc::clone(&identity.issuer), pods, mesh_addresses(Arc::clone(&directory)));
+        let membership = History::new(client.clone()).audited(membership);
+        Ok(Some(Self {
+            own_server: OwnServer { member: member.id().to_string(), server },
+            listener: bind(settings.listen_mesh, "--listen-mesh-addr")?,
+            client,
+            cipher: cipher(signer),
+            membership: Routes::new(membership),
+            directory,
+            supervisor: member.supervisor().clone(),
+            tasks,
+            key_store,
+            identity,
+            dashboard: DashboardAccess {
+                urls: settings.member.advertise_client_urls.clone(),
+                open_on_loopback: settings.open_dashboard,
+            },
+            metrics: control::Metrics::default(),
+            authz_cache,
+            data_dir: settings.member.data_dir.clone(),
+            observed: Arc::default(),
+            limits: settings.limits.clone(),
+        }))
+    }
+
+    /// Issues the certificates of the mesh.
+    pub(super) fn issuer(&self) -> Arc<Issuer> {
+        Arc::clone(&self.identity.issuer)
+    }
+
+    /// The metrics of the control plane.
+    pub(super) fn metrics(&self) -> MetricsCollector {
+        let metrics = self.metrics.clone();
+        let authz_cache = self.authz_cache.clone();
+        let observed = Arc::clone(&self.observed);
+        MetricsCollector::new(move |exposition| {
+            metrics.write(exposition);
+            authz_cache.write_metrics(exposition);
+            if let Some(observe) = observed.get() {
+                observe.write_metrics(exposition);
+            }
+        })
+    }
+
+    /// Serves until `stop`, then drains the open connections. `site` opens with the port.
+    #[expect(clippy::too_many_lines, reason = "it wires each part of the control plane, in the order of their start")]
+    pub(super) async fn serve(
+        self,
+        site: DashboardSite,
+        kubernetes: Option<KubernetesCluster>,
+        stop: CancellationToken,
+    ) -> anyhow::Result<()> {
+        let Self { identity, own_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
+        let Self { key_store, dashboard, metrics, authz_cache, observed, data_dir, limits, .. } = self;
+        let _stop_on_return = tasks.stop_token().clone().drop_guard();
+        let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&key_store)).await else {
+            return Ok(());
+        };
+        let credentials = credentials?;
+        let trust_bundle =
+            ca::publish_trust_bundle(Arc::clone(&identity.issuer), credentials.clone(), encode_trust_bundle, &tasks)
+                .await?;
+        let config = control::Config {
+            txn_ops_max: CONTROL_PLANE_TXN_OPS_MAX,
+            limits: limits.control.clone(),
+            own_server: Some(own_server.clone()),
+            ca_log: Some(certificate_log::of(Arc::clone(&identity.issuer))),
+            cipher: cipher.clone(),
+            trust_bundle,
+            metrics,
+            ..control::Config::new(identity.issuer.trust_domain()?)
+        };
+        let control = Control::start(client.clone(), config, &supervisor);
+        self.directory.get_or_init(|| control.directory.clone());
+        let rate_limits = ratelimit::Config {
+            store: client.clone(),
+            connected: control.connected.clone(),
+            address: own_server.server.address.clone(),
+            credentials: credentials.clone(),
+            limits: limits.rate_limits,
+        };
+        let rate_limits = ratelimit::RateLimitService::start(rate_limits, &tasks);
+        let observe = observe::service(observe::Config {
+            own_server,
+            connected: control.connected.clone(),
+            directory: control.directory.clone(),
+            description: control.description.clone(),
+            peers: federation::PeerStatusReader::new(client.clone(), control.federation.clone()),
+            settings: control.telemetry.clone(),
+            streams: control.stream_limiter(),
+            log_streams: control.stream_limiter(),
+            envoy_streams: control.thread_stream_limiter(),
+            clients: observe::StoreClients {
+                store: client.clone(),
+                config_store: control.config_store(),
+                mesh_api: control.mesh_api(),
+            },
+            telemetry_directory: data_dir.join(TELEMETRY),
+            traffic_directory: data_dir.join(TRAFFIC),
+            credentials: credentials.clone(),
+            svid_ttl: limits.issuing.svid_ttl,
+            cipher: cipher.clone(),
+            dashboard,
+            limits: limits.observe,
+            stop: stop.clone(),
+        });
+        observed.get_or_init(|| observe.clone());
+        site.open(observe.dashboard());
+        let proxies = all_proxies(observe.clone());
+        let acme = acme::Config { store: client.clone(), config_store: control.config_store(), cipher, proxies };
+        acme::start(acme, &tasks);
+        let pods = kubernetes.as_ref().map(KubernetesCluster::pod_attestor);
+        if let Some(cluster) = kubernetes {
+            cluster.keep_admin_credentials_renewed(&identity.issuer, limits.issuing.admin_ttl, &credentials, &tasks);
+            cluster.start(client.clone(), &control, all_proxies(observe.clone()), credentials.clone(), &tasks);
+        }
+        let federation = Federation::new(federation::Config {
+            store: client.clone(),
+            config_store: control.config_store(),
+            configuration: control.federation.clone(),
+            directory: control.directory.clone(),
+            issuer: Arc::clone(&identity.issuer),
+            credentials: credentials.clone(),
+            proxies: all_proxies(observe.clone()),
+            streams: control.stream_limiter(),
+            limits: limits.federation.clone(),
+            stop: stop.clone(),
+        });
+        let lagging_proxies =
+            federation.with_lagging_peers(lagging_proxies(observe.clone(), identity.issuer.ca_log().clone()));
+        let history = History::new(client.clone());
+        // `control::authorize` decides which clients may call which method.
+        let routes = with_control_plane(membership, &control, &history, &identity.issuer, pods, &lagging_proxies)
+            .add_service(federation.handshake())
+            .add_service(history.audited(federation.admin_service()))
+            .add_service(rate_limits.server())
+            .add_service(rate_limits.envoy_rate_limits())
+            .add_service(rate_limits.envoy_checks())
+            .add_service(authz_cache.server())
+            .add_service(observe.server())
+            .add_service(observe.explain_server(control.mesh_api(), control.apply_bytes_max()))
+            .add_service(observe.access_logs())
+            .add_service(observe.spans());
+        let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);
+        info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "control plane port is open");
+        observe.start(&tasks);
+        let issuer = Arc::clone(&identity.issuer);
+        tasks.spawn_restarting("ca-rotation", move || {
+            ca::run_rotation(Arc::clone(&issuer), key_store.clone(), Arc::clone(&lagging_proxies))
+        });
+        let known = Some(credentials.clone());
+        let ca_log = Some(identity.issuer.ca_log().clone());
+        tasks.spawn("server-certificate", identity.renew(credentials));
+        let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
+        let decoded_bytes_max = Some(limits.control.decoded_bytes_max);
+        let services =
+            Services { grpc, http: None, federated, authorize: Some(control::authorize), ca_log, decoded_bytes_max };
+        federation.start(&tasks);
+        let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };
+        let listening = supervisor.group(stop.clone());
+        listening.spawn_fallible("mesh-listener", server.serve(services, listener, stop.clone()));
+        stop.cancelled().await;
+        rate_limits.hand_over(HANDOVER_TIMEOUT).await;
+        resign(&client).await;
+        // This closes all xDS streams, so that the connections can drain.
+        control.shutdown().await;
+        tokio::join!(observe.flush(FLUSH_TIMEOUT), rate_limits.flush(FLUSH_TIMEOUT));
+        tasks.shutdown().await;
+        listening.shutdown().await;
+        Ok(())
+    }
+}
+
+/// Resigns from leader-only work, such as the coordination of rate limits. The store has to be running.
+async fn resign(client: &Client) {
+    if timeout(RESIGN_TIMEOUT, client.resign_all()).await.is_err() {
+        warn!("cannot release the locks of leader-only work: other members take over when they expire");
+    }
+}
+
+/// Adds the services of the CA and the control plane.
+fn with_control_plane(
+    routes: Routes,
+    control: &Control,
+    history: &History,
+    issuer: &Arc<Issuer>,
+    pods: Option<Arc<dyn ca::PodAttestor>>,
+    lagging: &ca::LaggingProxies,
+) -> Routes {
+    let policy = registration_policy(control.registrations.clone());
+    routes
+        .add_service(ca::certificate_service(Arc::clone(issuer), policy.clone(), pods))
+        .add_service(ca::jwt_svid_service(Arc::clone(issuer), policy))
+        .add_service(history.audited(ca::ca_admin_service(Arc::clone(issuer), Arc::clone(lagging))))
+        .add_service(control.ads())
+        .add_service(control.mesh())
+        .add_service(history.audited(control.hosts().expect("the control plane has a CA log")))
+        .add_service(control.workloads())
+}
+
+fn mesh_addresses(directory: Arc<OnceLock<Directory>>) -> MeshAddresses {
+    Arc::new(move |member| Some(directory.get()?.servers().remove(&member.to_string())?.address))
+}
+
+fn registration_policy(registrations: control::RegistrationAuthorizer) -> RegistrationPolicy {
+    let again = registrations.clone();
+    RegistrationPolicy::new(move |proxy, identity, selectors| registrations.allowing(proxy, identity, selectors))
+        .with_readiness(move || again.is_ready())
+}
+
+fn cipher(signer: Arc<CaSigner>) -> Cipher {
+    let again = Arc::clone(&signer);
+    let failed = |error: ca::CaError| CipherError(error.to_string());
+    Cipher::new(
+        move |key, value| signer.encrypt(key, value).map_err(failed),
+        move |key, value| again.decrypt(key, value).map(|plain| plain.to_vec()).map_err(failed),
+    )
+}
+
+/// The roots and CRLs as proxies get them.
+fn encode_trust_bundle(trust_bundle: &ca::TrustBundleSnapshot) -> control::TrustBundleSecret {
+    let version = Revision::new(trust_bundle.version.cast_signed()).unwrap_or(Revision::FIRST);
+    control::TrustBundleSecret::new(version, &trust_bundle.roots, &trust_bundle.crls)
+}
