@@ -1,8 +1,15 @@
-//! The process's limit of open files (`RLIMIT_NOFILE`).
+//! The process's open files: their limit (`RLIMIT_NOFILE`), and those that it has inherited.
 
-use std::sync::OnceLock;
+use std::{
+    fs,
+    os::{fd::RawFd, unix::fs::FileTypeExt},
+    sync::OnceLock,
+};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::{
+    fs::OFlags,
+    process::{Resource, Rlimit, getrlimit, setrlimit},
+};
 
 /// The limit that the process started with.
 static INITIAL: OnceLock<Option<u64>> = OnceLock::new();
@@ -19,4 +26,24 @@ pub fn raise_limit() {
 /// The limit to restore for child processes.
 pub(crate) fn initial() -> Option<u64> {
     INITIAL.get().copied().flatten()
+}
+
+/// Closes the pipes and sockets that this process has inherited for a program, other than the standard streams. Their other end then gets EOF
+/// when the program closes them, on which readiness protocols such as that of s6 depend.
+pub(crate) fn close_inherited_streams() {
+    let entries = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let descriptors = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
+    for descriptor in descriptors.filter(|descriptor| *descriptor > 2 && is_inherited_stream(*descriptor)) {
+        // Linux releases the descriptor even if this fails.
+        let _released = nix::unistd::close(descriptor);
+    }
+}
+
+/// All that this process opens itself has `O_CLOEXEC`, so no object of ours owns a descriptor without it.
+fn is_inherited_stream(descriptor: RawFd) -> bool {
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{descriptor}")).unwrap_or_default();
+    let flags = info.lines().find_map(|line| u32::from_str_radix(line.strip_prefix("flags:")?.trim(), 8).ok());
+    flags.is_some_and(|flags| flags & OFlags::CLOEXEC.bits() == 0)
+        && fs::metadata(format!("/proc/self/fd/{descriptor}"))
+            .is_ok_and(|file| file.file_type().is_fifo() || file.file_type().is_socket())
 }

@@ -248,6 +248,8 @@ async fn send_body(
             // gRPC clients read a reset as INTERNAL, and reconnect only after UNAVAILABLE.
             let failure = Failure::of_response_body(&error).filter(|_| grpc);
             if failure.is_none_or(|failure| outgoing.stream.send_trailers(failure.grpc_trailers()).is_err()) {
+                // A reset discards the stream's queued frames, so the connection's task has to write them first.
+                tokio::task::yield_now().await;
                 outgoing.stream.send_reset(error.reset_reason());
             }
         }

@@ -59,16 +59,16 @@ async fn a_program_follows_the_addresses_of_its_host() {
     host.write("follower.sh", ADDRESS_WATCHER);
     host.write("index.html", "served");
     host.start("web", "meshstore run --service web --port 8001 -- sh follower.sh");
-    let ipv4 = "grep /32 seen";
-    host.expect(ipv4, "eth0 10.0.0.1/32").await;
+    let ipv4 = "grep -v : seen";
+    host.expect(ipv4, "eth0 10.0.0.1/24").await;
     // keepalived adds it to an interface of the host, or with `use_vmac` to one of its own.
     host.run_as_root("ip link add vrrp type veth").await.unwrap();
     for device in ["eth0", "vrrp", "vrrp"] {
         host.run_as_root(&format!("ip address add 10.0.0.99/32 dev {device}")).await.unwrap();
-        host.expect(ipv4, &format!("eth0 10.0.0.1/32\n{device} 10.0.0.99/32")).await;
+        host.expect(ipv4, &format!("eth0 10.0.0.1/24\n{device} 10.0.0.99/32")).await;
         host.expect(CALL, "served").await;
         host.run_as_root(&format!("ip address del 10.0.0.99/32 dev {device}")).await.unwrap();
-        host.expect(ipv4, "eth0 10.0.0.1/32").await;
+        host.expect(ipv4, "eth0 10.0.0.1/24").await;
         host.expect(CALL, "served").await;
     }
     if has_ipv6 {
@@ -78,6 +78,21 @@ async fn a_program_follows_the_addresses_of_its_host() {
         host.expect("grep fd00 seen", "lo fd00::2/128").await;
     }
     assert!(!host.log("web").contains("new addresses"), "{}", host.log("web"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_sees_the_netmask_mac_address_and_gateway_of_its_host() {
+    let Some([mut host, mut other]) = Host::several(User::Nobody) else { return };
+    host.run_as_root("ip route replace default via 10.0.0.254").await.unwrap();
+    host.start("server", "meshstore server");
+    other.start("outside", "python3 -m http.server 8001");
+    host.write(
+        "network.sh",
+        "ip -o link | grep -om1 'ether [^ ]*'; ip -br -4 address show eth0 | grep -o '10[^ ]*'; ip route | grep -o '^default.*eth0'
+         curl -so /dev/null -w '%{http_code}' 10.0.0.2:8001",
+    );
+    host.expect("sh network.sh | tail -n 3", "10.0.0.1/24\ndefault via 10.0.0.254 dev eth0\n200").await;
+    host.expect("meshstore run --service shop -- sh network.sh", host.run("sh network.sh").await.unwrap().trim()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

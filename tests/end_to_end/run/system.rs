@@ -28,6 +28,30 @@ async fn run_needs_no_other_program_than_nft() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn without_root_a_program_keeps_its_ambient_capabilities_and_its_ssh_config() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.start("server", "meshstore server");
+    host.expect("meshstore mesh get services >/dev/null && chown -R daemon . && echo up", "up").await;
+    // Not `nobody`, to whom root's files appear to belong.
+    let as_daemon = "setpriv --reuid daemon --regid daemon --clear-groups";
+    let bind = "meshstore run --service shop -- python3 -c 'import socket; socket.create_server((\"\", 80))'";
+    let ambient = "--inh-caps +net_bind_service --ambient-caps +net_bind_service";
+    host.expect(&format!("{as_daemon} {ambient} {bind} && echo bound"), "bound").await;
+    let error = host.run(&format!("{as_daemon} {bind}")).await.unwrap_err();
+    assert!(error.contains("PermissionError"), "{error}");
+
+    host.write(
+        "ssh.sh",
+        &format!(
+            "mount -t tmpfs tmpfs /etc/ssh && mkdir /etc/ssh/ssh_config.d
+             echo 'Include ssh_config.d/*.conf' > /etc/ssh/ssh_config && echo 'Port 2222' > /etc/ssh/ssh_config.d/port.conf
+             {as_daemon} meshstore run --service shop -- ssh -G example | grep '^port '"
+        ),
+    );
+    host.expect("unshare --mount sh ssh.sh", "port 2222").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_program_runs_as_another_user_without_the_hosts_key() {
     let Some([mut first, mut second]) = Host::several(User::Root) else { return };
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");

@@ -72,6 +72,9 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     // An HTTP/2 connection has other streams, so it stays open.
     let by_http2 = second.run(&in_mesh("curl -si --http2-prior-knowledge peer:7002/crash".to_owned())).await.unwrap();
     assert!(by_http2.starts_with("HTTP/2 503") && !by_http2.contains("x-meshstore"), "{by_http2}");
+    let statuses =
+        "for _ in $(seq 20); do curl -sw \"%{http_code}\\n\" --http2-prior-knowledge peer:7002/head-only; done | uniq";
+    assert_eq!(second.run(&in_mesh(format!("sh -c '{statuses}'"))).await.unwrap().trim(), "200");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -563,7 +566,11 @@ async fn a_program_reaches_only_the_allowed_ports_of_its_hosts_loopback() {
     host.apply(REGISTRY_ONLY).await;
     let run = "meshstore run --service shop --allow-host-loopback 7001,7003,7004 --";
     host.expect(&format!("{run} {call}"), host.run(call).await.unwrap().trim()).await;
-    assert_eq!(host.run(&format!("{run} curl -s 127.0.0.1:7002; echo $?")).await.unwrap().trim(), "7");
+    // Nothing listens on 7999.
+    let refused =
+        host.run(&format!("{run} curl -s localhost:7999 localhost:7002 localhost:7002 2>&1; echo $?")).await.unwrap();
+    let hints: Vec<_> = refused.lines().filter(|line| line.contains("--allow-host-loopback")).collect();
+    assert!(refused.ends_with("\n7\n") && matches!(hints[..], [hint] if hint.contains("loopback 7002")), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -597,11 +604,14 @@ async fn a_supervisor_sees_the_signal_and_the_daemon_of_a_program() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_reader_of_stdout_gets_eof_when_the_program_closes_it() {
+async fn the_reader_of_a_pipe_gets_eof_when_the_program_closes_it() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     let program = "sh -c 'echo ready; exec >&-; until test -e eof; do sleep 0.1; done'";
     host.expect(&format!("rm -f eof; meshstore run --service shop -- {program} | (cat; touch eof)"), "ready").await;
+    let program = "sh -c 'echo ready >&3; exec 3>&-; until test -e eof; do sleep 0.1; done'";
+    let run = format!("meshstore run --service shop -- {program} 3>&1 >/dev/null");
+    host.expect(&format!("rm -f eof; {run} | (cat; touch eof)"), "ready").await;
 }
 
 const REGISTRY_ONLY: &str = "{apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {name: default},

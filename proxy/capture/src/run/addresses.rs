@@ -3,11 +3,14 @@
 
 use std::{
     collections::BTreeSet,
-    io,
+    fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use nix::{ifaddrs::getifaddrs, sys::socket::SockaddrIn6};
+use nix::{
+    ifaddrs::getifaddrs,
+    sys::socket::{SockaddrIn6, SockaddrStorage},
+};
 use serde::{Deserialize, Serialize};
 
 /// The address of an application whose host has none.
@@ -24,43 +27,92 @@ const ADDRESSES_MAX: usize = 16;
 /// The addresses of the host at one time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct HostAddresses {
-    /// Other than loopback, each with the name of its interface. There is at least one. The first is the application's own.
-    pub(super) ipv4: Vec<(Ipv4Addr, String)>,
+    /// Other than loopback. There is at least one. The first is the application's own.
+    pub(super) ipv4: Vec<InterfaceAddress>,
     /// The addresses of global scope. With one, the host reaches at least its own networks, also without a default
     /// route.
     pub(super) ipv6: Vec<Ipv6Addr>,
+    pub(super) default_route: Option<DefaultRoute>,
+}
+
+/// An IPv4 address of the host, with what applications read about its interface.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct InterfaceAddress {
+    pub(super) ip: Ipv4Addr,
+    pub(super) prefix_length: u8,
+    pub(super) interface: String,
+    /// `None` for loopback and tunnels.
+    pub(super) mac: Option<[u8; 6]>,
+}
+
+/// The host's IPv4 default route.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct DefaultRoute {
+    pub(super) interface: String,
+    /// `None` on a point-to-point link.
+    pub(super) gateway: Option<Ipv4Addr>,
+}
+
+impl DefaultRoute {
+    /// The first one in `/proc/net/route`, which has the lowest metric.
+    fn parse(table: &str) -> Option<Self> {
+        table.lines().find_map(|line| {
+            let fields: Vec<_> = line.split_whitespace().collect();
+            let [interface, "00000000", gateway, _, _, _, _, "00000000", ..] = fields[..] else { return None };
+            let gateway = Ipv4Addr::from(u32::from_str_radix(gateway, 16).ok()?.to_ne_bytes());
+            Some(Self { interface: interface.to_owned(), gateway: Some(gateway).filter(|ip| !ip.is_unspecified()) })
+        })
+    }
 }
 
 impl HostAddresses {
     /// The application's own address is the first of `preferred` that the host has.
     pub(super) fn read(preferred: &[IpAddr]) -> io::Result<Self> {
+        let entries: Vec<_> = getifaddrs()?.collect();
+        let mac_of = |name: &str| {
+            let of_interface = entries.iter().filter(|entry| entry.interface_name == name);
+            of_interface.filter_map(|entry| entry.address?.as_link_addr()?.addr()).find(|mac| *mac != [0; 6])
+        };
+        let as_ipv4 = |address: Option<SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip());
         let mut ipv4 = Vec::new();
         let mut ipv6 = BTreeSet::new();
-        for interface in getifaddrs()? {
-            let Some(address) = interface.address else { continue };
+        for entry in &entries {
+            ipv6.extend(entry.address.and_then(|address| address.as_sockaddr_in6().map(SockaddrIn6::ip)));
+            let Some(ip) = as_ipv4(entry.address).filter(|ip| !ip.is_loopback()) else { continue };
             // An alias has a label such as `eth0:1`.
-            let name = interface.interface_name.split(':').next().unwrap_or(FALLBACK_INTERFACE);
-            ipv4.extend(address.as_sockaddr_in().map(|address| (address.ip(), name.to_owned())));
-            ipv6.extend(address.as_sockaddr_in6().map(SockaddrIn6::ip));
+            let name = entry.interface_name.split(':').next().unwrap_or(FALLBACK_INTERFACE);
+            let prefix_length = as_ipv4(entry.netmask).and_then(|mask| mask.to_bits().count_ones().try_into().ok());
+            ipv4.push(InterfaceAddress {
+                ip,
+                prefix_length: prefix_length.unwrap_or(32),
+                interface: name.to_owned(),
+                mac: mac_of(name),
+            });
         }
-        ipv4.retain(|(address, _)| !address.is_loopback());
-        ipv4.sort_by_key(|(address, _)| {
-            (preferred.iter().position(|one| one == address).unwrap_or(usize::MAX), *address)
+        ipv4.sort_by_key(|address| {
+            (preferred.iter().position(|one| *one == address.ip).unwrap_or(usize::MAX), address.ip)
         });
-        ipv4.dedup_by_key(|(address, _)| *address);
+        ipv4.dedup_by_key(|address| address.ip);
         ipv4.truncate(ADDRESSES_MAX);
         if ipv4.is_empty() {
-            ipv4.push((FALLBACK, FALLBACK_INTERFACE.to_owned()));
+            ipv4.push(InterfaceAddress {
+                ip: FALLBACK,
+                prefix_length: 32,
+                interface: FALLBACK_INTERFACE.to_owned(),
+                mac: None,
+            });
         }
         ipv6.retain(|address| !address.is_loopback() && !address.is_unicast_link_local() && *address != OWN_V6);
-        Ok(Self { ipv4, ipv6: ipv6.into_iter().take(ADDRESSES_MAX).collect() })
+        // A sandbox may hide the table.
+        let default_route = DefaultRoute::parse(&fs::read_to_string("/proc/self/net/route").unwrap_or_default());
+        Ok(Self { ipv4, ipv6: ipv6.into_iter().take(ADDRESSES_MAX).collect(), default_route })
     }
 
     /// The current addresses. The application keeps its own, and keeps or lacks IPv6: the proxy's sockets depend on both.
     pub(super) fn read_again(&self) -> io::Result<Self> {
         let known: Vec<_> = self.ipv4_addresses().into_iter().map(IpAddr::V4).collect();
         let mut current = Self::read(&known)?;
-        current.ipv4.retain(|(address, _)| ![self.own(), FALLBACK].contains(address));
+        current.ipv4.retain(|address| ![self.own(), FALLBACK].contains(&address.ip));
         current.ipv4.insert(0, self.ipv4[0].clone());
         if self.ipv6.is_empty() || current.ipv6.is_empty() {
             current.ipv6.clone_from(&self.ipv6);
@@ -70,11 +122,11 @@ impl HostAddresses {
 
     /// The source address of the application's connections.
     pub(super) fn own(&self) -> Ipv4Addr {
-        self.ipv4[0].0
+        self.ipv4[0].ip
     }
 
     pub(super) fn ipv4_addresses(&self) -> Vec<Ipv4Addr> {
-        self.ipv4.iter().map(|(address, _)| *address).collect()
+        self.ipv4.iter().map(|address| address.ip).collect()
     }
 }
 
@@ -95,6 +147,20 @@ pub(super) fn hosts_file(hosts: &str, hostname: &str, own: Ipv4Addr) -> Option<S
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_route_is_the_first_without_a_mask() {
+        let gateway = u32::from_ne_bytes([10, 0, 0, 254]);
+        let table = format!(
+            "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT
+             tun0 00000000 00000000 0001 0 0 0 00000080 0 0 0
+             eth0 00000000 {gateway:08X} 0003 0 0 100 00000000 0 0 0
+             eth1 00000000 00000000 0001 0 0 200 00000000 0 0 0"
+        );
+        let expected = DefaultRoute { interface: "eth0".to_owned(), gateway: Some(Ipv4Addr::new(10, 0, 0, 254)) };
+        assert_eq!(DefaultRoute::parse(&table), Some(expected));
+        assert_eq!(DefaultRoute::parse(""), None);
+    }
 
     #[test]
     fn only_an_alias_of_loopback_is_replaced() {

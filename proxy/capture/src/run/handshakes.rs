@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     echo::EchoRequest,
+    host_loopback::LoopbackRefusals,
     packets::{PacketWriter, addresses},
     rules::LOG_GROUP,
 };
@@ -73,6 +74,7 @@ pub(super) async fn serve(
     log: OwnedFd,
     packets: Arc<PacketWriter>,
     egress: Egress,
+    refusals: LoopbackRefusals,
     replaced: CancellationToken,
 ) -> io::Result<()> {
     // Tokio has no type for netlink, whose datagrams are read in the same way.
@@ -99,7 +101,8 @@ pub(super) async fn serve(
                 for request in requests.take(ECHOES_MAX - echoes.len()) {
                     echoes.spawn(request.relay(packets.clone(), egress.clone()));
                 }
-                for syn in logged_packets(&buffer[..length]).filter_map(Syn::parse) {
+                let syns = logged_packets(&buffer[..length]).filter_map(Syn::parse);
+                for syn in syns.filter(|syn| !refusals.take(syn.server)) {
                     if pending.len() >= PENDING_MAX {
                         syn.finish(ConnectDecision::Accept, &packets);
                     } else if pending.insert((syn.client, syn.server)) {

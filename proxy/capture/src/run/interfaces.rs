@@ -1,8 +1,10 @@
 //! The interfaces, addresses and routes of an application's network namespace, configured by netlink.
+//!
+//! All routes that carry packets point to loopback. They are in the local table, which takes precedence and which `ip route` does not list.
 
 use std::{
     fs,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{Ipv4Addr, Ipv6Addr},
 };
 
 use anyhow::{Context, bail};
@@ -10,12 +12,12 @@ use nix::{libc::RT_TABLE_LOCAL, net::if_::if_nametoindex};
 use rtnetlink::{
     AddressAddRequest, Handle, LinkUnspec, LinkVeth, RouteMessageBuilder,
     packet_route::{
-        address::AddressHeaderFlags,
+        address::{AddressAttribute, AddressFlags, AddressHeaderFlags},
         route::{RouteScope, RouteType},
     },
 };
 
-use super::addresses::{CALLER_V6, HostAddresses, OWN_V6};
+use super::addresses::{CALLER_V6, DefaultRoute, HostAddresses, InterfaceAddress, OWN_V6};
 
 /// The index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
@@ -35,26 +37,27 @@ pub(super) async fn configure(addresses: &HostAddresses) -> anyhow::Result<bool>
 /// Changes its addresses from `old` to `new`.
 pub(super) async fn update(old: &HostAddresses, new: &HostAddresses) -> anyhow::Result<()> {
     with_netlink(async |netlink| {
-        for (address, interface) in old.ipv4.iter().filter(|one| !new.ipv4.contains(one)) {
+        for address in old.ipv4.iter().filter(|one| !new.ipv4.contains(one)) {
             // The proxy may still connect there. Without a local route, it would get not even a reset.
-            let route = local_route(LOOPBACK, new.own()).destination_prefix(*address, 32).priority(1);
-            netlink.route().add(route.table_id(RT_TABLE_LOCAL.into()).build()).replace().execute().await?;
-            remove_address(netlink, device_of(interface), (*address).into()).await?;
+            let route = local_route(LOOPBACK, new.own()).destination_prefix(address.ip, 32).priority(1);
+            netlink.route().add(route.build()).replace().execute().await?;
+            remove_address(netlink, ipv4_request(netlink, address)).await?;
         }
-        for (_, interface) in &old.ipv4 {
-            if device_of(interface) != LOOPBACK && new.ipv4.iter().all(|(_, used)| used != interface) {
+        for InterfaceAddress { interface, .. } in &old.ipv4 {
+            if device_of(interface) != LOOPBACK && new.ipv4.iter().all(|used| used.interface != *interface) {
                 netlink.link().del(device_of(interface)).execute().await?;
             }
         }
-        for (address, interface) in new.ipv4.iter().filter(|one| !old.ipv4.contains(one)) {
-            add_to_interface(netlink, *address, interface).await?;
+        for address in new.ipv4.iter().filter(|one| !old.ipv4.contains(one)) {
+            add_to_interface(netlink, address).await?;
         }
+        show_default_route(netlink, new).await;
         add_device_routes(netlink, new).await?;
         for &address in old.ipv6.iter().filter(|one| !new.ipv6.contains(one)) {
-            remove_address(netlink, LOOPBACK, address.into()).await?;
+            remove_address(netlink, ipv6_request(netlink, address)).await?;
         }
         for &address in new.ipv6.iter().filter(|one| !old.ipv6.contains(one)) {
-            address_request(netlink, LOOPBACK, address.into()).execute().await?;
+            ipv6_request(netlink, address).execute().await?;
         }
         Ok(())
     })
@@ -70,37 +73,57 @@ async fn with_netlink<T>(work: impl AsyncFnOnce(&Handle) -> anyhow::Result<T>) -
 }
 
 async fn add_ipv4(netlink: &Handle, addresses: &HostAddresses) -> Result<(), rtnetlink::Error> {
-    set_up(netlink, "lo").await?;
-    for (address, interface) in &addresses.ipv4 {
-        add_to_interface(netlink, *address, interface).await?;
+    // Otherwise removing an address also removes the later ones of its subnet. In a container, `/proc/sys` may be read-only.
+    let _default = fs::write("/proc/sys/net/ipv4/conf/all/promote_secondaries", "1");
+    set_up(netlink, "lo", None).await?;
+    for address in &addresses.ipv4 {
+        add_to_interface(netlink, address).await?;
     }
+    // First, since the kernel rejects a gateway that has a local route.
+    show_default_route(netlink, addresses).await;
     add_device_routes(netlink, addresses).await?;
-    if fs::read_to_string("/proc/sys/net/ipv4/ip_nonlocal_bind").is_ok_and(|value| value.trim() == "1") {
-        // The application may listen on any address, such as a standby virtual IP, but can respond only from a local one.
-        let any = local_route(LOOPBACK, addresses.own()).table_id(RT_TABLE_LOCAL.into());
-        netlink.route().add(any.build()).execute().await?;
+    let mut default = local_route(LOOPBACK, addresses.own());
+    // With this sysctl, the application may listen on any address, such as a standby virtual IP, but can respond only from a local one.
+    if !fs::read_to_string("/proc/sys/net/ipv4/ip_nonlocal_bind").is_ok_and(|value| value.trim() == "1") {
+        default = default.kind(RouteType::Unicast).scope(RouteScope::Link);
     }
-    let default = RouteMessageBuilder::<Ipv4Addr>::new().output_interface(LOOPBACK).pref_source(addresses.own());
-    netlink.route().add(default.scope(RouteScope::Link).build()).execute().await
+    netlink.route().add(default.build()).execute().await
 }
 
-/// Adds an address to an interface with the name of the host's. Applications look for their address there. It carries no packets.
-async fn add_to_interface(netlink: &Handle, address: Ipv4Addr, name: &str) -> Result<(), rtnetlink::Error> {
+/// Adds an address to an interface with the name and the MAC address of the host's. Applications look for their address there. It carries no packets.
+async fn add_to_interface(netlink: &Handle, address: &InterfaceAddress) -> Result<(), rtnetlink::Error> {
+    let name = address.interface.as_str();
     let mut peers = (0..u8::MAX).map(|at| format!("mesh-peer{at}"));
+    // The kernel gives the second name the lower index, so applications that take the first interface find the host's.
     if if_nametoindex(name).is_err()
         && let Some(peer) = peers.find(|peer| if_nametoindex(peer.as_str()).is_err())
-        && netlink.link().add(LinkVeth::new(name, &peer).build()).execute().await.is_ok()
+        && netlink.link().add(LinkVeth::new(&peer, name).build()).execute().await.is_ok()
     {
-        set_up(netlink, name).await?;
-        set_up(netlink, &peer).await?;
+        // The hardware address of another link type may be invalid for Ethernet.
+        if set_up(netlink, name, address.mac).await.is_err() {
+            set_up(netlink, name, None).await?;
+        }
+        set_up(netlink, &peer, None).await?;
     }
-    address_request(netlink, device_of(name), address.into()).execute().await
+    ipv4_request(netlink, address).execute().await
+}
+
+/// Puts the host's default route into the main table, where applications look for their gateway and their primary interface.
+async fn show_default_route(netlink: &Handle, addresses: &HostAddresses) {
+    let Some(DefaultRoute { interface, gateway }) = &addresses.default_route else { return };
+    let route = RouteMessageBuilder::<Ipv4Addr>::new().output_interface(device_of(interface));
+    let route = match gateway {
+        Some(gateway) => route.gateway(*gateway).onlink(),
+        None => route.scope(RouteScope::Link),
+    };
+    // No packet depends on it.
+    let _cosmetic = netlink.route().add(route.build()).replace().execute().await;
 }
 
 /// For a socket with `SO_BINDTODEVICE`, which cannot take the default route. A local route points to loopback, too.
 async fn add_device_routes(netlink: &Handle, addresses: &HostAddresses) -> Result<(), rtnetlink::Error> {
-    for (metric, (address, interface)) in (1..).zip(&addresses.ipv4) {
-        let route = local_route(device_of(interface), *address).priority(metric);
+    for (metric, address) in (1..).zip(&addresses.ipv4) {
+        let route = local_route(device_of(&address.interface), address.ip).priority(metric);
         netlink.route().add(route.build()).replace().execute().await?;
     }
     Ok(())
@@ -111,24 +134,38 @@ fn device_of(interface: &str) -> u32 {
     if_nametoindex(interface).unwrap_or(LOOPBACK)
 }
 
-async fn set_up(netlink: &Handle, name: &str) -> Result<(), rtnetlink::Error> {
-    netlink.link().set(LinkUnspec::new_with_name(name).up().build()).execute().await
+async fn set_up(netlink: &Handle, name: &str, mac: Option<[u8; 6]>) -> Result<(), rtnetlink::Error> {
+    let mut link = LinkUnspec::new_with_name(name).up();
+    if let Some(mac) = mac {
+        link = link.address(mac.to_vec());
+    }
+    netlink.link().set(link.build()).execute().await
 }
 
 fn local_route(device: u32, source: Ipv4Addr) -> RouteMessageBuilder<Ipv4Addr> {
     let route = RouteMessageBuilder::<Ipv4Addr>::new().output_interface(device).pref_source(source);
-    route.kind(RouteType::Local).scope(RouteScope::Host)
+    route.kind(RouteType::Local).scope(RouteScope::Host).table_id(RT_TABLE_LOCAL.into())
 }
 
-fn address_request(netlink: &Handle, device: u32, address: IpAddr) -> AddressAddRequest {
-    let mut request = netlink.address().add(device, address, if address.is_ipv4() { 32 } else { 128 });
-    request.message_mut().header.flags.set(AddressHeaderFlags::Nodad, address.is_ipv6());
+fn ipv4_request(netlink: &Handle, address: &InterfaceAddress) -> AddressAddRequest {
+    let device = device_of(&address.interface);
+    // On loopback, the whole subnet would be local.
+    let prefix_length = if device == LOOPBACK { 32 } else { address.prefix_length };
+    let mut request = netlink.address().add(device, address.ip.into(), prefix_length);
+    // A route to the subnet would take precedence over the default route.
+    request.message_mut().attributes.push(AddressAttribute::Flags(AddressFlags::Noprefixroute));
     request
 }
 
-async fn remove_address(netlink: &Handle, device: u32, address: IpAddr) -> Result<(), rtnetlink::Error> {
-    let message = address_request(netlink, device, address).message_mut().clone();
-    netlink.address().del(message).execute().await
+fn ipv6_request(netlink: &Handle, address: Ipv6Addr) -> AddressAddRequest {
+    let mut request = netlink.address().add(LOOPBACK, address.into(), 128);
+    request.message_mut().header.flags.insert(AddressHeaderFlags::Nodad);
+    request
+}
+
+/// Removes the address that a request has added.
+async fn remove_address(netlink: &Handle, mut added: AddressAddRequest) -> Result<(), rtnetlink::Error> {
+    netlink.address().del(added.message_mut().clone()).execute().await
 }
 
 /// Without `addresses`, connections to other hosts fail immediately.
@@ -145,7 +182,7 @@ async fn add_ipv6(netlink: &Handle, addresses: &[Ipv6Addr]) -> Result<(), rtnetl
     }
     // On loopback, an application can bind them, but does not advertise them: its sidecar may listen only on IPv4.
     for &address in addresses.iter().chain([&OWN_V6]) {
-        address_request(netlink, LOOPBACK, address.into()).execute().await?;
+        ipv6_request(netlink, address).execute().await?;
     }
     add_local_route(Ipv6Addr::UNSPECIFIED, 0).await
 }

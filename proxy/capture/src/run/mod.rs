@@ -16,7 +16,9 @@ mod datagrams;
 mod echo;
 mod exec;
 mod handshakes;
+mod host_loopback;
 mod interfaces;
+mod mounts;
 pub(crate) mod namespace_holder;
 mod namespace_sockets;
 mod namespaces;
@@ -181,8 +183,8 @@ fn are_closed(ports: &[u16], proc_net: &Path) -> bool {
 
 fn not_ready(limit: Duration) -> anyhow::Error {
     anyhow!(
-        "the program was not started, because its sidecar has no certificate or no configuration after {limit:?}: check \
-         'meshstore mesh status' and --server, or raise --start-timeout"
+        "the program was not started, because its sidecar lacks its certificate, its configuration or a port after {limit:?}: \
+         check its log, 'meshstore mesh status' and --server, or raise --start-timeout"
     )
 }
 

@@ -3,6 +3,7 @@
 //! The first process and those after a hot restart take all of it from [`HotRestart`], in the same way.
 
 use std::{
+    collections::HashSet,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::fd::{AsFd, AsRawFd, OwnedFd},
@@ -19,6 +20,7 @@ use tokio::sync::mpsc;
 use super::{
     addresses::{CALLER, CALLER_V6, OWN_V6},
     datagrams, handshakes,
+    host_loopback::LoopbackRefusals,
     namespace_holder::{IPV6_SOCKETS, fd},
     packets::PacketWriter,
     published::PublishedPort,
@@ -131,14 +133,20 @@ impl NamespaceSockets {
     }
 
     /// Starts the tasks that handle the application's TCP SYNs and datagrams. Once the proxy is replaced, they
-    /// read no new ones.
-    pub(super) fn serve_packets(&self, egress: &Egress, tasks: &TaskGroup) -> io::Result<()> {
+    /// read no new ones. `own_ports`: those that the application serves.
+    pub(super) fn serve_packets(&self, egress: &Egress, own_ports: HashSet<u16>, tasks: &TaskGroup) -> io::Result<()> {
         let Self { hot_restart, udp_ports, .. } = self;
         let replaced = &hot_restart.replaced;
         let ipv6 = hot_restart.get(fd::RAW)?.into_iter().nth(1);
         let packets = Arc::new(PacketWriter { ipv4: hot_restart.require(fd::RAW)?, ipv6 });
         let log = hot_restart.require(fd::NFLOG)?;
-        spawn(tasks, "TCP handshakes", handshakes::serve(log, packets.clone(), egress.clone(), replaced.clone()));
+        let (refusals, explained) = LoopbackRefusals::new(self.layout.host_loopback_ports.clone(), own_ports);
+        spawn(tasks, "host-loopback", explained);
+        spawn(
+            tasks,
+            "TCP handshakes",
+            handshakes::serve(log, packets.clone(), egress.clone(), refusals, replaced.clone()),
+        );
         for socket in hot_restart.get(fd::DATAGRAMS)? {
             let relay = datagrams::serve(socket, packets.clone(), egress.clone(), udp_ports.clone(), replaced.clone());
             spawn(tasks, "datagrams", relay);

@@ -10,7 +10,10 @@ use nix::sched::{CloneFlags, setns, unshare};
 use rustix::{
     mount::{MountPropagationFlags, mount_change},
     process::{getegid, geteuid},
-    thread::{CapabilitySet, CapabilitySets, capabilities, configure_capability_in_ambient_set, set_capabilities},
+    thread::{
+        CapabilitySet, CapabilitySets, capabilities, capability_is_in_ambient_set, configure_capability_in_ambient_set,
+        set_capabilities,
+    },
 };
 
 /// The sysctls that forbid namespaces, each with the value that does so, and the remedy.
@@ -65,9 +68,14 @@ fn create_user_namespace() -> io::Result<()> {
     fs::write("/proc/self/uid_map", format!("{uid} {uid} 1"))?;
     fs::write("/proc/self/setgroups", "deny")?;
     fs::write("/proc/self/gid_map", format!("{gid} {gid} 1"))?;
-    // For `nft`: only an ambient capability survives `exec`.
-    set_capabilities(None, CapabilitySets { inheritable: CapabilitySet::NET_ADMIN, ..capabilities(None)? })?;
-    Ok(configure_capability_in_ambient_set(CapabilitySet::NET_ADMIN, true)?)
+    // For `nft`.
+    raise_ambient(CapabilitySet::NET_ADMIN)
+}
+
+/// Only an ambient capability survives `exec`.
+fn raise_ambient(ambient: CapabilitySet) -> io::Result<()> {
+    set_capabilities(None, CapabilitySets { inheritable: ambient, ..capabilities(None)? })?;
+    Ok(ambient.iter().try_for_each(|capability| configure_capability_in_ambient_set(capability, true))?)
 }
 
 /// Moves this process to the namespaces that the process `holder` has created. That changes its working directory to `/`.
@@ -75,5 +83,9 @@ pub(super) fn enter(holder: u32, with_user_namespace: bool) -> io::Result<()> {
     let kinds = with_user_namespace.then_some("user").into_iter().chain(["net", "mnt"]);
     let namespaces =
         kinds.map(|kind| File::open(format!("/proc/{holder}/ns/{kind}"))).collect::<io::Result<Vec<_>>>()?;
-    Ok(namespaces.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?)
+    // Entering a user namespace clears those that systemd's `AmbientCapabilities=` has given, such as the one for port 80.
+    let is_ambient = |capability: &CapabilitySet| capability_is_in_ambient_set(*capability).unwrap_or(false);
+    let ambient = CapabilitySet::all().iter().filter(is_ambient).collect();
+    namespaces.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?;
+    if with_user_namespace { raise_ambient(ambient) } else { Ok(()) }
 }

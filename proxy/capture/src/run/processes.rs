@@ -126,49 +126,15 @@ impl ProgramProcess {
         if !status.success() {
             self.deadline = self.deadline.or(Some(grace_end));
         }
-        let holder = self.holder;
-        if let DaemonPolicy::AwaitUnless(has_served) = &self.daemons {
-            // A successor may be about to open the ports again.
-            while status.success() && Instant::now() < grace_end && !orphans(netns, holder).is_empty() && has_served() {
-                sleep(ORPHAN_INTERVAL).await;
-            }
-            self.daemons =
-                if Instant::now() >= grace_end && has_served() { DaemonPolicy::Ignore } else { DaemonPolicy::Await };
-        }
-        let awaits_daemons = matches!(self.daemons, DaemonPolicy::Await) && status.success();
+        let awaits_daemons = status.success() && self.awaits_daemons(netns, grace_end).await;
         loop {
-            // What a stopped daemon leaves may be cleaning up. Or it is a successor, such as nginx's new master, and needs the signal.
-            let is_stopping =
-                |(process, is_handled): (&Pid, &bool)| is_in(*process, netns) && (*is_handled || is_detached(*process));
-            if self.signalled.iter().any(is_stopping) {
-                self.next_stop = Some(Instant::now() + STOP_DEADLINE);
-            } else if awaits_daemons && self.next_stop.is_some_and(|due| Instant::now() >= due) {
-                self.stop(self.recipients(false));
+            if awaits_daemons {
+                self.stop_remaining_daemons(netns);
             }
-            let awaits_session = self.deadline.is_none_or(|deadline| Instant::now() < deadline);
-            // A successor in the session, such as gunicorn's new master after SIGUSR2, may take as long as the program to stop.
-            let is_awaited = |process: &Pid| {
-                if is_detached(*process) || (awaits_daemons && self.signalled.get(process) == Some(&true)) {
-                    awaits_daemons
-                } else {
-                    awaits_session
-                }
-            };
-            self.awaited.retain(|process| is_in(*process, netns) && is_awaited(process));
+            self.update_awaited(netns, awaits_daemons);
             if self.awaited.is_empty() {
-                let left = orphans(netns, holder);
-                self.awaited = left.iter().copied().filter(is_awaited).collect();
-                if self.awaited.is_empty() {
-                    if status.success() && left.into_iter().any(is_detached) {
-                        tracing::warn!(
-                            "the program has exited, so its daemon is terminated: --wait-for-daemon keeps it running"
-                        );
-                    }
-                    if members(netns).into_iter().any(|process| is_from_exec(process, netns)) {
-                        tracing::warn!("the program has exited, so the processes of 'meshstore exec' are terminated");
-                    }
-                    return Ok(status);
-                }
+                self.warn_of_remaining(netns, status);
+                return Ok(status);
             }
             if !self.has_warned && self.deadline.is_none() && Instant::now() > grace_end {
                 self.has_warned = true;
@@ -177,6 +143,55 @@ impl ProgramProcess {
                 }
             }
             sleep(ORPHAN_INTERVAL).await;
+        }
+    }
+
+    /// Whether the daemons of a program that has succeeded count as the program. Decides [`DaemonPolicy::AwaitUnless`], by `grace_end` at the latest.
+    async fn awaits_daemons(&mut self, netns: &Path, grace_end: Instant) -> bool {
+        if let DaemonPolicy::AwaitUnless(has_served) = &self.daemons {
+            // A successor may be about to open the ports again.
+            while Instant::now() < grace_end && !orphans(netns, self.holder).is_empty() && has_served() {
+                sleep(ORPHAN_INTERVAL).await;
+            }
+            self.daemons =
+                if Instant::now() >= grace_end && has_served() { DaemonPolicy::Ignore } else { DaemonPolicy::Await };
+        }
+        matches!(self.daemons, DaemonPolicy::Await)
+    }
+
+    /// Signals the daemons that a stopped one has left, [`STOP_DEADLINE`] after that has exited. Until then they may be cleaning up.
+    /// One that remains is a successor, such as nginx's new master.
+    fn stop_remaining_daemons(&mut self, netns: &Path) {
+        let is_stopping =
+            |(process, is_handled): (&Pid, &bool)| is_in(*process, netns) && (*is_handled || is_detached(*process));
+        if self.signalled.iter().any(is_stopping) {
+            self.next_stop = Some(Instant::now() + STOP_DEADLINE);
+        } else if self.next_stop.is_some_and(|due| Instant::now() >= due) {
+            self.stop(self.recipients(false));
+        }
+    }
+
+    /// Finds the orphans that still count as the program. It scans all processes only when the known ones have exited.
+    fn update_awaited(&mut self, netns: &Path, awaits_daemons: bool) {
+        let awaits_session = self.deadline.is_none_or(|deadline| Instant::now() < deadline);
+        // A successor in the session, such as gunicorn's new master after SIGUSR2, may take as long as the program to stop.
+        let is_successor = |process: &Pid| awaits_daemons && self.signalled.get(process) == Some(&true);
+        let is_awaited = |process: &Pid| {
+            if is_detached(*process) { awaits_daemons } else { awaits_session || is_successor(process) }
+        };
+        self.awaited.retain(|process| is_in(*process, netns) && is_awaited(process));
+        if self.awaited.is_empty() {
+            self.awaited = orphans(netns, self.holder).into_iter().filter(is_awaited).collect();
+        }
+    }
+
+    /// Warns of the processes that are terminated with the namespace, and that the user may have expected to continue.
+    fn warn_of_remaining(&self, netns: &Path, status: ExitStatus) {
+        if status.success() && orphans(netns, self.holder).into_iter().any(is_detached) {
+            tracing::warn!("the program has exited, so its daemon is terminated: --wait-for-daemon keeps it running");
+        }
+        if members(netns).into_iter().any(|process| is_from_exec(process, netns)) {
+            tracing::warn!("the program has exited, so the processes of 'meshstore exec' are terminated");
         }
     }
 

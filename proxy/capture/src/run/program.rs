@@ -135,6 +135,7 @@ pub(super) fn start(
     if let Err(error) = dup2_stdout(io::stderr()) {
         tracing::warn!(%error, "cannot leave stdout to the program");
     }
+    open_files::close_inherited_streams();
     Ok(child)
 }
 

@@ -34,7 +34,8 @@ impl Table<'_> {
     /// The input of `nft`. It replaces earlier rules atomically.
     ///
     /// The SYN of a connection goes to the proxy by NFLOG, which re-injects it once it has reached the server. In a burst,
-    /// connections are accepted without that, since the NFLOG buffer would overflow.
+    /// connections are accepted without that, since the NFLOG buffer would overflow. Of a SYN to a closed port of 127.0.0.1, the proxy
+    /// only gets a copy: see [`host_loopback`](super::host_loopback).
     pub(super) fn rules(&self) -> String {
         let own = list(self.addresses);
         let own_v6 = list(&[self.ipv6_addresses, &[OWN_V6]].concat());
@@ -77,6 +78,7 @@ impl Table<'_> {
                  ip daddr {{ {name_servers} }} tcp dport 53 tproxy ip to 127.0.0.1:{DNS_LISTENER_PORT} accept
                  udp dport 53 tproxy ip to 127.0.0.1:{PROXY_PORT} accept
                  {host_loopback}
+                 ip daddr 127.0.0.1 meta l4proto tcp limit rate 50/second burst 32 packets log group {LOG_GROUP} queue-threshold 1
                  ip daddr {{ 127.0.0.0/8, 224.0.0.0/4, 255.255.255.255 }} accept
                  ip6 daddr {{ ::1, {OWN_V6}, fe80::/10, ff00::/8 }} accept
                  goto outbound

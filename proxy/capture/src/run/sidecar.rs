@@ -89,6 +89,7 @@ impl Sidecar {
         config.capture.clone_from(&capture);
         let ready = config.ready.clone();
         let (decisions, egress) = oneshot::channel();
+        let own_ports = config.inbound.iter().map(|port| port.app_port).collect();
         let is_proxyless = config.proxyless.is_some();
         let when_ready = async {
             if is_proxyless {
@@ -98,7 +99,7 @@ impl Sidecar {
             ready.cancelled().await;
             let egress = egress.await.ok();
             if let Some((sockets, egress)) = sockets.as_ref().zip(egress.as_ref()) {
-                sockets.serve_packets(egress, &tasks).context("cannot read the program's packets")?;
+                sockets.serve_packets(egress, own_ports, &tasks).context("cannot read the program's packets")?;
             }
             started.cancelled().await;
             stop.run_until_cancelled(restarter.run(egress.as_ref())).await;

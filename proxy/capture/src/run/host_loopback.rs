@@ -1,0 +1,75 @@
+//! Explains why a program's connection to a server on the host's loopback was refused.
+//!
+//! That loopback is closed to a program, since the store and many databases trust it. The program itself only gets `ECONNREFUSED`.
+
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use proxy::listening_sockets;
+use tokio::{sync::mpsc, task::spawn_blocking};
+
+/// Refused connections that wait for their check. More are not explained.
+const QUEUE_MAX: usize = 32;
+/// A program may poll a closed port, and reading the host's sockets can take milliseconds.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Takes the SYNs that the kernel has refused on the program's loopback, and has only copied to the proxy.
+pub(super) struct LoopbackRefusals {
+    allowed_ports: Vec<u16>,
+    refused_ports: mpsc::Sender<u16>,
+}
+
+impl LoopbackRefusals {
+    /// Also returns the task that logs a warning, once for each port. It skips `own_ports`, on which the program's own sidecar listens.
+    pub(super) fn new(
+        allowed_ports: Vec<u16>,
+        own_ports: HashSet<u16>,
+    ) -> (Self, impl Future<Output = io::Result<()>>) {
+        let (refused_ports, queue) = mpsc::channel(QUEUE_MAX);
+        (Self { allowed_ports, refused_ports }, explain(queue, own_ports))
+    }
+
+    /// Returns whether a SYN to `server` is one of them.
+    pub(super) fn take(&self, server: SocketAddr) -> bool {
+        let is_refused = server.ip() == Ipv4Addr::LOCALHOST && !self.allowed_ports.contains(&server.port());
+        if is_refused {
+            let _full = self.refused_ports.try_send(server.port());
+        }
+        is_refused
+    }
+}
+
+async fn explain(mut queue: mpsc::Receiver<u16>, mut skipped: HashSet<u16>) -> io::Result<()> {
+    let mut checked_at = HashMap::<u16, Instant>::new();
+    while let Some(port) = queue.recv().await {
+        checked_at.retain(|_, time| time.elapsed() < RECHECK_INTERVAL);
+        if skipped.contains(&port) || checked_at.contains_key(&port) {
+            continue;
+        }
+        checked_at.insert(port, Instant::now());
+        // The blocking task also logs, so the warning appears even if the program exits on the refusal and this task is stopped.
+        if spawn_blocking(move || warn_if_open_on_host(port)).await? {
+            skipped.insert(port);
+        }
+    }
+    Ok(())
+}
+
+fn warn_if_open_on_host(port: u16) -> bool {
+    let serves_loopback = |socket: &SocketAddr| {
+        socket.port() == port && (socket.ip() == Ipv4Addr::LOCALHOST || socket.ip().is_unspecified())
+    };
+    let is_open = listening_sockets::read(Path::new("/proc/self/net")).is_ok_and(|all| all.iter().any(serves_loopback));
+    if is_open {
+        tracing::warn!(
+            "the program's connection to 127.0.0.1:{port} was refused, since that server is on the host's loopback: \
+             give --allow-host-loopback {port}, or if the server is in the mesh, call it by the name of its service"
+        );
+    }
+    is_open
+}
