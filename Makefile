@@ -82,7 +82,7 @@ test: setup $(dashboard) ## Installs what is missing, builds, runs all tests, en
 
 test-long: export MESHSTORE_TEST_LONG := 1
 test-long: export MESHSTORE_SIM_SEEDS ?= 1000
-test-long: setup $(dashboard) ## The long forms of tests: 1,000 simulated clusters, all injected bugs, long runs under faults
+test-long: setup $(dashboard) ## The tests in long mode: 1,000 simulated clusters, all injected bugs, long runs under faults
 	$(call within,$(TEST_LONG_TIME_LIMIT)) cargo test $(CARGO_FLAGS) --test chaos --test end_to_end --test seeds --test injected_bugs
 
 test-kubernetes: build ## Tests on a real cluster that it starts, or that of KUBECONFIG; SUITE=NAME, see tests/kubernetes/README.md

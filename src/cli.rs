@@ -2,7 +2,7 @@
 //!
 //! - `etcd/` has etcdctl's commands, which print by `output`. All others are meshstore's own, and print by `document`.
 //! - A command parses flags, calls crates and prints results. The crate `member` does the wiring for `server` and
-//!   `cluster bootstrap`. Commands also own their files: credentials, join tokens and proofs.
+//!   `cluster bootstrap`. Commands also own their files: credentials, join tokens and CA log proofs.
 //! - Results go to standard output. Errors go to standard error, with a hint where one helps. Exit codes are etcdctl's.
 
 mod addresses;

@@ -67,10 +67,10 @@ async fn main() -> anyhow::Result<()> {
     for attack in attacks {
         let mesh = Mesh::start(&["attacker"]).await;
         let baseline = measure(&mesh, time).await?;
-        let before = memory(mesh.server_id());
+        let before = memory(mesh.server_pid());
         let attackers = begin(attack, &mesh).await?;
         let attacked = measure(&mesh, time).await?;
-        let rise = memory(mesh.server_id()).saturating_sub(before) >> 20;
+        let rise = memory(mesh.server_pid()).saturating_sub(before) >> 20;
         drop(attackers);
         let name = attack.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         println!("{:14} {:>20} {:>24}", "baseline", baseline.put, baseline.caller);

@@ -1,4 +1,4 @@
-//! What first syncs and changes cost one member. Each part starts a server, and prints a table.
+//! What first syncs and changes cost one member. Each scenario starts a server, and prints a table.
 
 use std::time::{Duration, Instant};
 
@@ -90,7 +90,7 @@ impl<'a> Bench<'a> {
             args.services
         );
         println!("{}|", "|---".repeat(6));
-        let cpu = CpuClock::new(mesh.server_id());
+        let cpu = CpuClock::new(mesh.server_pid());
         Ok(Self { args, subscribers: Subscribers::default(), mesh, admin, cpu, idle: Duration::ZERO, generation: 0 })
     }
 
@@ -171,8 +171,8 @@ impl<'a> Bench<'a> {
             milliseconds(cpu.saturating_sub(idle) / u32::from(times)),
             (after.bytes - before.bytes) / usize::from(times),
             if delays.is_empty() { String::new() } else { percentiles(delays, &[50, 99, 100]) },
-            memory_mib(self.mesh.server_id(), "VmRSS:")?,
-            memory_mib(self.mesh.server_id(), "RssAnon:")?,
+            memory_mib(self.mesh.server_pid(), "VmRSS:")?,
+            memory_mib(self.mesh.server_pid(), "RssAnon:")?,
         );
         Ok(())
     }

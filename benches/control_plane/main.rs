@@ -22,8 +22,8 @@ use clap::{Parser, ValueEnum};
 /// Measures what the control plane spends on its proxies.
 #[derive(Debug, Parser)]
 struct Args {
-    /// The parts to run. By default, all.
-    parts: Vec<Part>,
+    /// The scenarios to run. By default, all.
+    scenarios: Vec<Scenario>,
     /// The meshstore binary to measure.
     #[arg(long, default_value = harness::meshstore())]
     binary: PathBuf,
@@ -33,16 +33,16 @@ struct Args {
     /// Changes of each kind.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..))]
     changes: u8,
-    /// Proxies of the parts `scoped` and `unscoped`.
+    /// Proxies of the scenarios `scoped` and `unscoped`.
     #[arg(long, default_value_t = 200)]
     sidecars: usize,
-    /// The numbers of other proxies in the part `unreached`, ascending.
+    /// The numbers of other proxies in the scenario `unreached`, ascending.
     #[arg(long, value_delimiter = ',', default_value = "100,5000")]
     others: Vec<usize>,
-    /// Proxies of the part `on-demand`.
+    /// Proxies of the scenario `on-demand`.
     #[arg(long, default_value_t = 1000)]
     subscribers: usize,
-    /// Proxies of the part `storm`. Two cores, which all members and proxies share, are too few for 10,000.
+    /// Proxies of the scenario `storm`. Two cores, which all members and proxies share, are too few for 10,000.
     #[arg(long, default_value_t = 5000)]
     proxies: usize,
     /// In `unreached` and `storm`, the proxies are Envoys with a Sidecar resource, instead of ours.
@@ -54,7 +54,7 @@ struct Args {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Part {
+enum Scenario {
     /// Envoys that a Sidecar resource limits to ten services.
     Scoped,
     /// Envoys that get the whole mesh.
@@ -72,13 +72,13 @@ async fn main() -> anyhow::Result<()> {
     let mut args = Args::parse();
     args.binary = args.binary.canonicalize().context("--binary")?;
     ensure!(args.services > 0 && args.services % 100 == 0, "--services must be a multiple of 100");
-    for part in if args.parts.is_empty() { Part::value_variants() } else { &args.parts } {
-        match part {
-            Part::Scoped => changes::envoys(&args, true).await?,
-            Part::Unscoped => changes::envoys(&args, false).await?,
-            Part::Unreached => changes::unreached(&args).await?,
-            Part::OnDemand => changes::on_demand(&args).await?,
-            Part::Storm => storm::run(&args).await?,
+    for scenario in if args.scenarios.is_empty() { Scenario::value_variants() } else { &args.scenarios } {
+        match scenario {
+            Scenario::Scoped => changes::envoys(&args, true).await?,
+            Scenario::Unscoped => changes::envoys(&args, false).await?,
+            Scenario::Unreached => changes::unreached(&args).await?,
+            Scenario::OnDemand => changes::on_demand(&args).await?,
+            Scenario::Storm => storm::run(&args).await?,
         }
     }
     Ok(())

@@ -52,7 +52,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     println!("{}|", "|---".repeat(8));
 
     let started = Instant::now();
-    storm.subscribers.start(issued, |subscriber| follow(subscriber, members.clone(), dir.clone())).await?;
+    storm.subscribers.start(issued, |subscriber| run_proxy(subscriber, members.clone(), dir.clone())).await?;
     let elapsed = started.elapsed();
     storm.last_move().await;
     storm.print("first sync, a few at a time", elapsed).await?;
@@ -127,7 +127,7 @@ impl Storm {
 }
 
 /// Subscribes and registers at each member that the agent connects to.
-async fn follow(mut subscriber: Subscriber, members: Vec<SocketAddr>, dir: StateDir) -> anyhow::Result<()> {
+async fn run_proxy(mut subscriber: Subscriber, members: Vec<SocketAddr>, dir: StateDir) -> anyhow::Result<()> {
     let members: Vec<ServerAddress> =
         members.iter().map(|member| member.to_string().parse()).collect::<Result<_, _>>()?;
     let tasks = Supervisor::default().group(CancellationToken::new());

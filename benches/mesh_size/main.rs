@@ -93,7 +93,7 @@ async fn with_sidecar(mesh: &Mesh, admin: &Client, changes: u32) -> anyhow::Resu
         first_calls.push(sent.elapsed());
         ensure!(response == "200 v1", "s{number} returns {response}");
     }
-    let mut server_cpu = CpuClock::new(mesh.server_id());
+    let mut server_cpu = CpuClock::new(mesh.server_pid());
     let proxy = sidecar.process.id();
     let mut proxy_cpu = CpuClock::new(proxy);
     let server_before = server_cpu.read()?;
@@ -111,7 +111,8 @@ async fn with_sidecar(mesh: &Mesh, admin: &Client, changes: u32) -> anyhow::Resu
         format!("{} / {} MiB", memory_mib(proxy, "RssAnon:")?, memory_mib(proxy, "VmRSS:")?),
     ];
     apply(admin, setup::route(0, 0)).await?;
-    harness::eventually("the sidecar follows", || async { (sidecar.call("s0").await == "200 v2").then_some(()) }).await;
+    harness::eventually("the route propagates", || async { (sidecar.call("s0").await == "200 v2").then_some(()) })
+        .await;
     Ok(cells)
 }
 
@@ -129,7 +130,7 @@ async fn with_subscribers(mesh: &Mesh, admin: &Client, args: &Args, services: us
     });
     let mut subscribers = Subscribers::default();
     subscribers.connect(Subscriber::issue_all(admin, profiles).await?, mesh.address()).await?;
-    let mut cpu = CpuClock::new(mesh.server_id());
+    let mut cpu = CpuClock::new(mesh.server_pid());
     let before = cpu.read()?;
     let mut delays = Vec::new();
     for percent in (1..100).cycle().take(args.changes as usize) {

@@ -61,9 +61,9 @@ impl Client {
 
     /// Puts keys `PREFIX000000000…`, many in each transaction. Attaches them to `lease` unless that is 0.
     pub(crate) async fn load(&self, prefix: &str, keys: usize, value_bytes: usize, lease: i64) -> anyhow::Result<()> {
-        let at_once = (TXN_BYTES_MAX / value_bytes.max(1)).clamp(1, TXN_OPS_MAX);
-        let txns = (0..keys.div_ceil(at_once)).map(|txn| {
-            let numbers = txn * at_once..keys.min((txn + 1) * at_once);
+        let batch_size = (TXN_BYTES_MAX / value_bytes.max(1)).clamp(1, TXN_OPS_MAX);
+        let txns = (0..keys.div_ceil(batch_size)).map(|txn| {
+            let numbers = txn * batch_size..keys.min((txn + 1) * batch_size);
             let puts = numbers.map(|number| put(format!("{prefix}{number:09}"), value_bytes, lease));
             let op = |put| RequestOp { request: Some(request_op::Request::RequestPut(put)) };
             let txn = TxnRequest { success: puts.map(op).collect(), ..Default::default() };

@@ -179,14 +179,14 @@ async fn watch(server: &Server) -> anyhow::Result<mpsc::Receiver<Vec<(usize, Ins
     requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await?;
     let mut responses = server.client().await?.watch().watch(ReceiverStream::new(queue)).await?.into_inner();
     ensure!(responses.message().await?.is_some_and(|response| response.created), "no watch");
-    let (gone, reported) = mpsc::channel(1_000);
+    let (deletions, reported) = mpsc::channel(1_000);
     tokio::spawn(async move {
         while let Ok(Some(response)) = responses.message().await {
             let at = Instant::now();
             let deleted = response.events.iter().filter(|event| event.r#type == i32::from(EventType::Delete));
             let key = |event: &proto::mvccpb::Event| event.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default();
             let id = |event| String::from_utf8_lossy(&key(event)).split('/').nth(1)?.parse().ok();
-            if gone.send(deleted.filter_map(id).map(|id| (id, at)).collect()).await.is_err() {
+            if deletions.send(deleted.filter_map(id).map(|id| (id, at)).collect()).await.is_err() {
                 break;
             }
         }

@@ -31,7 +31,7 @@ impl SmallRequests {
 
     pub(crate) async fn stop(self) -> anyhow::Result<Latencies> {
         // Fails if the client has exited with an error, which the next line returns.
-        let _ended = self.stop.send(()).is_err();
+        let _exited = self.stop.send(()).is_err();
         self.running.await?
     }
 

@@ -19,10 +19,10 @@ use super::{
 /// A running server or cluster. It starts without data and is killed on drop.
 pub(crate) struct Server {
     pub(crate) name: &'static str,
-    running: Running,
+    deployment: Deployment,
 }
 
-enum Running {
+enum Deployment {
     One { endpoint: String, process: Child, _dir: TempDir },
     Three(Cluster),
 }
@@ -30,18 +30,18 @@ enum Running {
 impl Server {
     /// Wraps a cluster.
     pub(crate) fn of(cluster: Cluster) -> Self {
-        Self { name: cluster.name, running: Running::Three(cluster) }
+        Self { name: cluster.name, deployment: Deployment::Three(cluster) }
     }
 
     /// The addresses for clients. Writes go to all members of a cluster, reads to its followers. A member with a slowed
     /// disk is not used.
     pub(crate) async fn endpoints(&self, is_reading: bool) -> anyhow::Result<Vec<String>> {
-        match &self.running {
-            Running::One { endpoint, .. } => Ok(vec![endpoint.clone()]),
-            Running::Three(cluster) => {
+        match &self.deployment {
+            Deployment::One { endpoint, .. } => Ok(vec![endpoint.clone()]),
+            Deployment::Three(cluster) => {
                 let leader = cluster.ready().await?;
-                let requested = cluster.fast_members().filter(|at| !is_reading || *at != leader);
-                Ok(requested.map(|at| cluster.endpoint(at)).collect())
+                let targets = cluster.fast_members().filter(|at| !is_reading || *at != leader);
+                Ok(targets.map(|at| cluster.endpoint(at)).collect())
             }
         }
     }
@@ -82,21 +82,21 @@ impl Server {
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let process = command.spawn().with_context(|| format!("cannot start {name}"))?;
         ready(name, &endpoint).await?;
-        Ok(Self { name, running: Running::One { endpoint, process, _dir: dir } })
+        Ok(Self { name, deployment: Deployment::One { endpoint, process, _dir: dir } })
     }
 
     /// The CPU time that all members have used so far.
     pub(crate) fn cpu(&self) -> anyhow::Result<Duration> {
-        match &self.running {
-            Running::One { process, .. } => cluster::cpu(process.id()),
-            Running::Three(cluster) => cluster.cpu(),
+        match &self.deployment {
+            Deployment::One { process, .. } => cluster::cpu(process.id()),
+            Deployment::Three(cluster) => cluster.cpu(),
         }
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Running::One { process, .. } = &mut self.running
+        if let Deployment::One { process, .. } = &mut self.deployment
             && process.kill().is_ok()
         {
             drop(process.wait());

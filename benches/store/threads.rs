@@ -31,9 +31,9 @@ impl Threads {
 impl Thread {
     fn start() -> anyhow::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (running, ended) = oneshot::channel();
+        let (running, stopped) = oneshot::channel();
         let handle = runtime.handle().clone();
-        thread::spawn(move || runtime.block_on(ended).ok());
+        thread::spawn(move || runtime.block_on(stopped).ok());
         Ok(Self { runtime: handle, _running: running })
     }
 }

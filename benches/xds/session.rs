@@ -58,7 +58,7 @@ struct RoutesSummary {
 }
 
 impl Session {
-    /// `hosts`: those that the client loads by on-demand xDS.
+    /// `hosts`: those that the client subscribes to by on-demand xDS.
     pub(super) fn new(hosts: &[String]) -> Self {
         Self { routes: hosts.iter().map(|host| (format!("http_proxy/{host}"), None)).collect(), ..Self::default() }
     }

@@ -43,7 +43,7 @@ pub(crate) struct Profile {
     pub(crate) namespace: String,
     /// Also its label `app`.
     pub(crate) service_account: String,
-    /// The hosts that it loads on demand, as our proxy. Without any, it subscribes to everything, as Envoy 1.40.
+    /// The hosts that it subscribes to by on-demand xDS, as our proxy. Without any, it subscribes to everything, as Envoy 1.40.
     pub(crate) hosts: Vec<String>,
 }
 
@@ -122,7 +122,7 @@ impl Subscriber {
         Ok(Self { session: Session::new(&profile.hosts), profile, credentials, progress: Arc::default() })
     }
 
-    /// Follows the configuration until the stream closes.
+    /// Runs the delta ADS stream until it closes.
     pub(crate) async fn subscribe(&mut self, channel: Channel, member: SocketAddr) -> anyhow::Result<()> {
         self.progress.lock().streams += 1;
         let _probes = WorkloadsClient::new(channel.clone()).probes(ProbesRequest::default()).await?;

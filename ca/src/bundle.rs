@@ -12,9 +12,9 @@ use x509_parser::{certificate::X509Certificate, prelude::FromDer, public_key::Pu
 pub(crate) const REFRESH_HINT: Duration = Duration::from_mins(5);
 
 /// `sequence`: the bundle's monotonically increasing sequence number.
-pub(crate) fn write(roots: &[impl AsRef<[u8]>], tokens: &[Jwk], sequence: u64) -> String {
+pub(crate) fn write(roots: &[impl AsRef<[u8]>], jwt_keys: &[Jwk], sequence: u64) -> String {
     let roots = roots.iter().filter_map(|root| certificate_key(root.as_ref()));
-    let keys: Vec<_> = roots.chain(tokens.iter().map(|key| json!(key))).collect();
+    let keys: Vec<_> = roots.chain(jwt_keys.iter().map(|key| json!(key))).collect();
     json!({ "keys": keys, "spiffe_sequence": sequence, "spiffe_refresh_hint": REFRESH_HINT.as_secs() }).to_string()
 }
 

@@ -153,7 +153,7 @@ pub(crate) fn anchor_tbs(
     tbs(serial, IssuerAndSubject { issuer: ca, subject: &ca.name }, validity, spki, &extensions)
 }
 
-/// The to-be-signed bytes of the request for a plugged-in CA's certificate. Source: RFC 2986, section 4.1.
+/// The to-be-signed bytes of a plugged-in CA's CSR. Source: RFC 2986, section 4.1.
 pub(crate) fn ca_request_tbs(spki: &[u8], key: &KeyId, trust_domain: &TrustDomain) -> Vec<u8> {
     let mut extensions = ca_extensions(CaTier::Issuing);
     extensions.extend([subject_key_id(key), trust_domain_san(trust_domain)]);

@@ -184,7 +184,7 @@ pub fn verify_consistency(first: &TreeHead, second: &TreeHead, path: &[Hash]) ->
         return Err(inconsistent);
     }
     let mut path = path.iter();
-    // A perfect tree is a part of the later one, so that its hash is not repeated in the path.
+    // A perfect tree is a subtree of the later one, so that its hash is not repeated in the path.
     let start = if first.size.is_power_of_two() { Some(&first.root) } else { path.next() };
     let Some(&start) = start else { return Err(inconsistent) };
     let mut one = first.size - 1;

@@ -11,16 +11,16 @@ use crate::{
 
 const CRL_NUMBER: &[u8] = &[0x55, 0x1d, 0x14];
 
-/// The content of a CA's list.
+/// The content of a CA's CRL.
 pub(crate) struct RevocationList<'a> {
-    /// The issuing key that signs the list.
+    /// The issuing key that signs the CRL.
     pub(crate) issuer_key_id: &'a KeyId,
     pub(crate) issuer: &'a IssuerFields,
     /// The CRL number, which increases monotonically.
     pub(crate) number: u64,
     pub(crate) this_update: Time,
     pub(crate) next_update: Time,
-    /// The revoked certificates of all CAs. The list has those of its own.
+    /// The revoked certificates of all CAs. The CRL lists only those of its issuer.
     pub(crate) revoked: &'a [RevokedCertificate],
 }
 

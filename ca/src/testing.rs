@@ -1,4 +1,4 @@
-//! A complete CA for tests: keys on disk, a CA log in memory, and a log of one member.
+//! A complete CA for tests: keys on disk, a CA log in memory, and a single-member Raft log.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::{
     Outcome, Time, ca_log::CaInit,
 };
 
-/// A log of one member. It applies commands immediately.
+/// A fake single-member Raft log. It applies commands immediately.
 pub(crate) struct TestLog {
     pub(crate) engine: Engine,
     applied: Mutex<(CaLog, u64)>,
@@ -35,10 +35,10 @@ impl TestLog {
         let mut applied = self.applied.lock();
         let (ca_log, index) = &mut *applied;
         let mut batch = Batch::new();
-        let read_back = |command: CaLogCommand| CaLogCommand::decode(&command.encode()).unwrap();
+        let round_trip = |command: CaLogCommand| CaLogCommand::decode(&command.encode()).unwrap();
         let apply = |command| {
             *index += 1;
-            ca_log.apply(&mut batch, *index, read_back(command)).unwrap()
+            ca_log.apply(&mut batch, *index, round_trip(command)).unwrap()
         };
         let outcomes = commands.into_iter().map(apply).collect();
         self.engine.write(batch, Durability::Buffered).unwrap();

@@ -157,8 +157,8 @@ mod tests {
 
     #[test]
     fn statuses_are_classified() {
-        type Is = fn(&ClientError) -> bool;
-        let cases: [(Code, &str, bool, Is); 6] = [
+        type ErrorPredicate = fn(&ClientError) -> bool;
+        let cases: [(Code, &str, bool, ErrorPredicate); 6] = [
             (Code::OutOfRange, COMPACTED, false, |e| matches!(e, ClientError::Compacted { .. })),
             (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision", false, |e| {
                 matches!(e, ClientError::Rejected { .. })

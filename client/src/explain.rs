@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Client {
-    /// The steps of a call, from its name to the callee's policies.
+    /// The steps of a call, from name resolution to the callee's policies.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if the call is malformed.

@@ -22,7 +22,7 @@ impl Client {
         Ok(rpc!(self, Retry::IfUnsent, FederationClient::generate_peering_token(request))?.token)
     }
 
-    /// Lets this cluster use the peering token of another.
+    /// Establishes a peering with another cluster, using its peering token.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if the other cluster cannot be reached, or either side rejects the other.

@@ -119,7 +119,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::recorded_requests(request)).map(|response| response.requests)
     }
 
-    /// The spans of a trace, each after its parent. Empty if the members have none.
+    /// The spans of a trace, each after its parent. Empty if the control plane has none.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] unless `trace_id` has 32 hexadecimal digits.

@@ -130,8 +130,8 @@ async fn a_watch_resumes_from_a_progress_notification() {
 
 #[tokio::test]
 async fn an_error_that_any_endpoint_would_return_cancels_a_watch() {
-    type Is = fn(&ClientError) -> bool;
-    let cases: [(&str, Is); 3] = [
+    type ErrorPredicate = fn(&ClientError) -> bool;
+    let cases: [(&str, ErrorPredicate); 3] = [
         ("etcdserver: permission denied", |error| matches!(error, ClientError::Denied { .. })),
         ("mvcc: watcher range is empty", |error| matches!(error, ClientError::Rejected { .. })),
         ("etcdserver: mvcc: required revision has been compacted", |error| {

@@ -33,7 +33,7 @@ if (process.argv[1] === new URL(import.meta.url).pathname) {
   for (const name of readdirSync(dist)) if (name !== ".gitignore") rmSync(dist + name);
   await build(options);
   checkSize("the first paint", ["index.html", "icon.svg", "app.js", "app.css"], 100_000);
-  checkSize("the layout of the map", ["layout.js"], 25_000);
+  checkSize("the layout of the service graph", ["layout.js"], 25_000);
 }
 
 /** The budgets of README.md. */

@@ -1,8 +1,8 @@
-//! Server discovery: the mesh addresses of the cluster's members.
+//! Server discovery: the control plane addresses of the cluster's members.
 //!
 //! Owns: the entry of this member below `/mesh/servers/`, and its lease.
 //! In:   the store, which is read each second.
-//! Out:  [`Directory`]: the mesh addresses and the load of all members, and the signal to close streams.
+//! Out:  [`Directory`]: the control plane addresses and the load of all members, and the signal to close streams.
 //!
 //! - A member that has been down for a minute is not listed any more.
 //! - A member that cannot read the directory has lost its leader. It delivers no changes, so it closes its streams, and
@@ -191,11 +191,11 @@ impl DirectoryTask {
                     self.loads.lock().others = self.other_loads(&entries);
                     self.set(|state| *state = DirectoryState { servers, has_leader: true });
                     if let Err(error) = self.register_self(&entries).await {
-                        warn!(%error, "cannot write this member's mesh address to the store, will try again");
+                        warn!(%error, "cannot write this member's control plane address to the store, will try again");
                     }
                 }
                 failed => {
-                    debug!(?failed, "cannot read the mesh addresses of the members");
+                    debug!(?failed, "cannot read the control plane addresses of the members");
                     if last_read.elapsed() >= LEADER_TIMEOUT {
                         self.set(|state| state.has_leader = false);
                     }

@@ -125,7 +125,7 @@ impl Hosts {
     /// Changes grants, and returns when the registrations that they no longer allow are removed.
     async fn commit(&self, changes: Vec<Change>, administrator: &SpiffeId) -> Result<(), Status> {
         let author = Author::Administrator(administrator.to_string());
-        let mode = Mode::Strict { dry_run: false, require_references: false };
+        let mode = Mode::AllOrNothing { dry_run: false, require_references: false };
         let outcome = self.config_store.commit(changes, author, mode).await.map_err(|error| status(&error))?;
         if let Some(error) = outcome.errors.first() {
             return Err(Status::aborted(error.message.clone()));

@@ -32,11 +32,11 @@ pub struct Metrics {
 
 #[derive(Debug)]
 struct Counts {
-    pushes: ByType,
-    rejections: ByType,
+    pushes: CountersByType,
+    rejections: CountersByType,
     /// The time to compile a proxy's configuration.
     compiled: DurationHistogram,
-    sizes: Mutex<Sizes>,
+    sizes: Mutex<SizeHistogram>,
     events: Mutex<BTreeMap<(&'static str, Change), u64>>,
     valid: AtomicU64,
     invalid: AtomicU64,
@@ -47,8 +47,8 @@ struct Counts {
 impl Default for Counts {
     fn default() -> Self {
         Self {
-            pushes: ByType::default(),
-            rejections: ByType::default(),
+            pushes: CountersByType::default(),
+            rejections: CountersByType::default(),
             compiled: DurationHistogram::new(DurationHistogram::MESH),
             sizes: Mutex::default(),
             events: Mutex::default(),
@@ -62,9 +62,9 @@ impl Default for Counts {
 
 /// A count for each type of resources.
 #[derive(Debug, Default)]
-struct ByType([AtomicU64; ResourceType::COUNT]);
+struct CountersByType([AtomicU64; ResourceType::COUNT]);
 
-impl ByType {
+impl CountersByType {
     fn add(&self, resource_type: ResourceType) {
         self.0[resource_type as usize].fetch_add(1, Relaxed);
     }
@@ -80,7 +80,7 @@ impl ByType {
 
 /// A cumulative histogram of response sizes.
 #[derive(Clone, Copy, Debug, Default)]
-struct Sizes {
+struct SizeHistogram {
     buckets: [u64; SIZES.len()],
     count: u64,
     sum: u64,

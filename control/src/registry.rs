@@ -52,10 +52,10 @@ pub(crate) struct ProxyStatus {
 
 /// All connected proxies. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Registry(Arc<Mutex<Connected>>);
+pub(crate) struct Registry(Arc<Mutex<RegistryState>>);
 
 #[derive(Debug, Default)]
-struct Connected {
+struct RegistryState {
     last_key: u64,
     proxies: BTreeMap<u64, StreamState>,
     /// The proxies whose labels and role are verified, by their identity and their key.
@@ -67,7 +67,7 @@ struct Connected {
     lagging: BTreeSet<u64>,
 }
 
-impl Connected {
+impl RegistryState {
     /// Records that a proxy's configuration is outdated after `revision`. Returns how to wake its stream, unless that is done.
     fn invalidate(&mut self, key: u64, revision: Revision, fan_out: usize) -> Option<Arc<Notify>> {
         let stream = self.proxies.get_mut(&key)?;
@@ -187,7 +187,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     fn with(&self, change: impl FnOnce(&mut ProxyStatus)) {
-        let Connected { proxies, lagging, .. } = &mut *self.registry.0.lock();
+        let RegistryState { proxies, lagging, .. } = &mut *self.registry.0.lock();
         let Some(stream) = proxies.get_mut(&self.key) else { return };
         change(&mut stream.status);
         let endpoints = stream.status.types.get(&ResourceType::Endpoints);
@@ -255,7 +255,7 @@ impl Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        let Connected { proxies, verified, affected, lagging, .. } = &mut *self.registry.0.lock();
+        let RegistryState { proxies, verified, affected, lagging, .. } = &mut *self.registry.0.lock();
         affected.remove(self.key);
         lagging.remove(&self.key);
         if let Some(StreamState { status: ProxyStatus { spiffe_id, .. }, .. }) = proxies.remove(&self.key)

@@ -304,7 +304,7 @@ impl Workloads {
 struct RegisteredWorkload {
     /// As the proxy describes it.
     described: Resource,
-    /// As it is stored, with what its group adds.
+    /// As it is stored, merged with its `WorkloadGroup`.
     resource: Resource,
     lease: LeaseId,
 }
@@ -405,7 +405,7 @@ impl Registration {
         Ok(())
     }
 
-    /// The workload with what its group adds now.
+    /// The workload merged with its current `WorkloadGroup`.
     fn with_group(&self, described: Resource) -> Resource {
         let compiled = self.shared.config.compiled.borrow().clone();
         match compiled {
@@ -568,7 +568,7 @@ impl Registration {
     }
 
     /// Renews the lease. If the workload's entry is missing, because its lease expired or an administrator deleted it,
-    /// the workload is registered again. The same happens after a change of its group.
+    /// the workload is registered again. The same happens after a change of its `WorkloadGroup`.
     async fn renew(&mut self) -> Result<Duration, Status> {
         if let Some(registered) = &self.registered
             && self.with_group(registered.described.clone()) != registered.resource

@@ -1,4 +1,4 @@
-//! Kubernetes as one more author of the store.
+//! Kubernetes as one more configuration source of the store.
 //!
 //! Owns: the resources of the owner `controller/kubernetes`; in the cluster, the status of the synced objects, the Deployments of
 //!       Gateways, and the copies of the trust bundle.

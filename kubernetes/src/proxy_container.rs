@@ -9,7 +9,7 @@ use crate::{
 };
 
 const DIR: &str = "/var/run/meshstore";
-/// The kubelet replaces the token after four fifths of this.
+/// The kubelet rotates the token at 80% of this TTL.
 const TOKEN_SECONDS: u32 = 3_600;
 
 /// The container that runs `meshstore proxy ROLE`, with more `arguments`. It meets the Pod Security Standard `restricted`.

@@ -89,8 +89,8 @@ impl ServerPod {
         let url = config.cluster_url.to_string();
         let client = kube::Client::try_from(config).map_err(|error| failed(describe(&error)))?;
         let pods = Api::<Pod>::namespaced(client, SYSTEM_NAMESPACE);
-        let selection = ListParams::default().labels(SELECTOR).fields("status.phase=Running");
-        let listed = timeout(limit, pods.list(&selection)).await;
+        let selector = ListParams::default().labels(SELECTOR).fields("status.phase=Running");
+        let listed = timeout(limit, pods.list(&selector)).await;
         let listed = listed.map_err(|_| failed(format!("{url} does not respond within {limit:?}")))?;
         let pod = choose(listed.map_err(|error| failed(describe(&error)))?.items);
         let pod = pod.ok_or_else(|| failed(format!("no server runs in the namespace {SYSTEM_NAMESPACE}")))?;
@@ -188,7 +188,7 @@ async fn read(stream: Option<impl AsyncRead + Unpin>) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// A DNS label for a user of Kubernetes. If that changes the name, a hash keeps two users apart.
+/// A DNS label for a user of Kubernetes. If that changes the name, a hash suffix avoids collisions.
 fn mesh_user(name: &str) -> String {
     let allowed = |one: char| if one.is_ascii_alphanumeric() { one.to_ascii_lowercase() } else { '-' };
     let label: String = name.chars().take(44).map(allowed).collect();

@@ -32,17 +32,17 @@ pub(crate) fn describe(error: &kube::Error) -> String {
     if let kube::Error::Api(status) = error { status.message.clone() } else { types::error_chain(error) }
 }
 
-/// A cache of the selected objects of all namespaces, and the future that keeps it fresh. That notifies `changed`.
+/// A cache of the selected objects of all namespaces, and the future that keeps it in sync. That notifies `changed`.
 pub(crate) fn watch<K>(
     api: &kube::Client,
-    selection: watcher::Config,
+    selector: watcher::Config,
     changed: &Notify,
 ) -> (Store<K>, impl Future<Output = Infallible>)
 where
     K: Resource<DynamicType: Default + Eq + Hash + Clone> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
     let (cache, writer) = reflector::store();
-    let events = watcher(Api::<K>::all(api.clone()), selection).default_backoff();
+    let events = watcher(Api::<K>::all(api.clone()), selector).default_backoff();
     let events = events.modify(|object| object.meta_mut().managed_fields = None).reflect(writer);
     let run = async move {
         let mut events = std::pin::pin!(events);

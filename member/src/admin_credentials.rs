@@ -1,6 +1,6 @@
 //! The administrator's credentials in a server's pod, for commands that `kubectl exec` runs.
 //!
-//! - They are replaced if they are missing, after half of their lifetime, and whenever a CA rotation changes the roots.
+//! - They are reissued if they are missing, after half of their lifetime, and whenever a CA rotation changes the roots.
 
 use std::{
     path::{Path, PathBuf},

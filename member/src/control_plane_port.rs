@@ -102,7 +102,7 @@ impl ControlPlanePort {
             ttl: CERTIFICATE_TTL,
         };
         let tasks = member.supervisor().group(CancellationToken::new());
-        // After a long stop of the cluster, nothing is issued until the CA log's time has caught up.
+        // After a long downtime of the cluster, nothing is issued until the CA log's time has caught up.
         member.keep_ca_log_time(&tasks);
         let ratelimit::Limits { ext_authz_cache_bytes_max, account_ext_authz_cache_bytes_max, .. } =
             settings.limits.rate_limits;

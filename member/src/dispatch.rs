@@ -61,7 +61,7 @@ impl Services {
         Self { grpc, http, federated: None, authorize: None, ca_log: None, decoded_bytes_max: None }
     }
 
-    /// A user's certificate lasts for a year. One that cannot be revoked must not keep its access.
+    /// A user's certificate is valid for a year. One that cannot be revoked must not keep its access.
     fn is_user_missing_from_ca_log(&self, peer: &PeerInfo) -> bool {
         let serial = peer.serial.filter(|_| peer.spiffe_id.as_ref().is_some_and(|id| id.user().is_some()));
         self.ca_log

@@ -1,4 +1,4 @@
-//! The words for a change of a resource, which the command line, the dashboard and the audit log share.
+//! The display format of a resource change, which the command line, the dashboard and the audit log share.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! How requests are selected and classified. Proxies and members must agree on it.
+//! How requests are selected and classified. Proxies and the control plane must agree on it.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -148,7 +148,7 @@ impl LoggedRequest {
         self.inbound && is_denial(&self.details)
     }
 
-    /// Removes what may be confidential: the query, path parameters such as `;jsessionid=`, the user in the authority, and the user agent.
+    /// Removes what may be confidential: the query, path parameters such as `;jsessionid=`, the userinfo in the authority, and the user agent.
     pub fn redact(&mut self) {
         self.path.truncate(self.path.find(['?', '#']).unwrap_or(self.path.len()));
         // A request to an HTTP proxy has a URL in place of the path.
@@ -189,7 +189,7 @@ mod tests {
             let counted = *latencies.keys().next().expect("a bucket");
             assert!(counted.abs_diff(micros) * 25 <= micros, "{micros} is counted as {counted}");
             add_latency(&mut latencies, counted, 1);
-            assert_eq!(latencies.len(), 1, "a member puts {counted} into the same bucket again");
+            assert_eq!(latencies.len(), 1, "the control plane puts {counted} into the same bucket again");
         }
     }
 

@@ -1,11 +1,11 @@
-//! The cache of external authorization: its first level, and the calls to the second level in the member.
+//! The cache of external authorization: its first level, and the calls to the second level in the control plane.
 //!
-//! Owns: this proxy's entries, and the changes that wait to be sent to the member.
+//! Owns: this proxy's entries, and the changes that wait to be sent to the control plane.
 //! In:   lookups and the responses of authorization services, from all workers.
-//! Out:  cached responses; calls to the member that the proxy is connected to.
+//! Out:  cached responses; calls to the control plane member that the proxy is connected to.
 //!
-//! - A request waits for the member only briefly, and not at all while the proxy is disconnected.
-//! - Requests cause a bounded number of concurrent calls to the member.
+//! - A request waits for the control plane only briefly, and not at all while the proxy is disconnected.
+//! - Requests cause a bounded number of concurrent calls to the control plane.
 //! - Concurrent misses of one key wait for the first, once. They share its response only through the cache.
 
 use std::{
@@ -26,13 +26,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use xds::{AuthzResponse, CacheEntry, CacheKey, ResponseCache};
 
-/// How long a request waits for the member before the proxy calls the authorization service.
+/// How long a request waits for the control plane before the proxy calls the authorization service.
 const LOOKUP_WAIT: Duration = Duration::from_millis(50);
 /// How long a request waits for an equal check in flight. It bounds the delay that a slow or failing service adds.
 const COALESCE_WAIT: Duration = Duration::from_secs(1);
-/// A call to the member is cancelled after this time.
+/// A call to the control plane is cancelled after this time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Concurrent lookups. Further requests skip the member.
+/// Concurrent lookups. Further requests skip the second level.
 const LOOKUPS_MAX: usize = 16;
 /// Changes that wait to be sent. When full, the oldest is dropped, so that no allow is sent without its later removal.
 const CHANGES_MAX: usize = 512;
@@ -45,7 +45,7 @@ pub(crate) struct AuthzCache {
     /// Set once the agent has started.
     connections: OnceLock<ServerConnections>,
     lookups: Arc<Semaphore>,
-    /// `None` removes the member's entry.
+    /// `None` removes the second level's entry.
     changes: Mutex<VecDeque<(CacheKey, Option<CacheEntry>)>>,
     changed: Notify,
 }
@@ -107,7 +107,7 @@ impl AuthzCache {
     }
 
     /// A fresh response from the second level. A stale one is kept for [`Self::get_stale`].
-    pub(crate) async fn get_from_member(&self, key: CacheKey) -> Option<AuthzResponse> {
+    pub(crate) async fn get_from_control_plane(&self, key: CacheKey) -> Option<AuthzResponse> {
         if self.local.lock().is_denied(key) {
             return None;
         }
@@ -133,13 +133,13 @@ impl AuthzCache {
 
     /// Stores a response of the authorization service in both levels.
     pub(crate) fn insert(&self, key: CacheKey, entry: CacheEntry) {
-        // Locked first, so that the member gets the changes in the order in which they apply here.
+        // Locked first, so that the control plane gets the changes in the order in which they apply here.
         let mut changes = self.changes.lock();
-        let for_member = self.local.lock().insert(key, entry);
+        let for_control_plane = self.local.lock().insert(key, entry);
         if changes.len() == CHANGES_MAX {
             changes.pop_front();
         }
-        changes.push_back((key, for_member));
+        changes.push_back((key, for_control_plane));
         self.changed.notify_one();
     }
 
@@ -152,7 +152,7 @@ impl AuthzCache {
             let mut client = AuthzCacheClient::new(connections.next().await.channel);
             let request = UpdateRequest { changes: self.next_changes() };
             if let Ok(Err(status)) = timeout(CALL_TIMEOUT, client.update(request)).await {
-                tracing::debug!(error = net::call_error(&status), "cannot update the member's ext_authz cache");
+                tracing::debug!(error = net::call_error(&status), "cannot update the control plane's ext_authz cache");
             }
         }
     }

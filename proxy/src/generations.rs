@@ -1,7 +1,7 @@
-//! The messages between the current process of a proxy and those that hot restarts have replaced, which still have connections.
+//! The messages between the current process of a proxy and its parent processes, which hot restarts have replaced and which still have connections.
 //!
-//! - The current process accepts all new connections, also those that reauthenticate a connection of a replaced one. It forwards these.
-//! - When the workload stops, the replaced processes drain, too. When the current process has exited, they exit
+//! - The current process accepts all new connections, also those that reauthenticate a connection of a parent. It forwards these.
+//! - When the workload stops, the parent processes drain, too. When the current process has exited, they exit
 //!   immediately.
 //! - The processes may be several releases apart. A message is JSON, and an unknown one is ignored.
 
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Enough for a certificate chain.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
-/// How long a replaced process may take to respond.
+/// How long a parent process may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One half of a connection's channel binding.
@@ -27,7 +27,7 @@ enum Message {
     Drain,
     /// A client has presented this verified certificate chain, in DER, for the connection with the binding `key`.
     Reauthenticate { key: Secret, chain: Vec<Vec<u8>> },
-    /// The other half of the binding, if the replaced process has the connection.
+    /// The other half of the binding, if the parent process has the connection.
     Reauthenticated { key: Secret, response: Option<Secret> },
 }
 
@@ -78,13 +78,13 @@ impl ParentProcesses {
     fn sockets(&self) -> Vec<UnixDatagram> {
         let sockets = self.hot_restart.get(HotRestart::PARENTS);
         sockets.and_then(|sockets| sockets.into_iter().map(UnixDatagram::from_std).collect()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot reach the replaced processes of this proxy");
+            tracing::warn!(%error, "cannot reach the parent processes of this proxy");
             Vec::new()
         })
     }
 }
 
-/// In a replaced process: serves the current one until that closes the socket. Cancels `drain` when the workload stops.
+/// In a parent process: serves the current one until that closes the socket. Cancels `drain` when the workload stops.
 pub(crate) async fn serve_successor(
     socket: &UnixDatagram,
     drain: &CancellationToken,

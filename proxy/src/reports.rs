@@ -19,9 +19,9 @@ use crate::worker::ProxyShared;
 
 /// Time between two reports.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Fields of the edges in one message, by which members limit it. More are sent in further messages.
+/// Fields of the edges in one message, by which the control plane limits it. More are sent in further messages.
 const EDGE_FIELDS_MAX: usize = 15_000;
-/// Calls in one message. With the longest texts, they and the edges stay below the size that members accept.
+/// Calls in one message. With the longest strings, they and the edges stay below the control plane's message size limit.
 const CALLS_MAX: usize = 300;
 /// Maximum number of unhealthy endpoints in a report.
 const UNHEALTHY_MAX: usize = 100;

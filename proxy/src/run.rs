@@ -91,7 +91,8 @@ pub async fn run_captured(
     }
     let telemetry = &shared.telemetry;
     let mut agent =
-        Agent::start(&config, &dir, identity, telemetry.gauges.issuance.clone(), &tasks, &exclusive, &stop).await?;
+        Agent::start(&config, &dir, identity, telemetry.proxy_stats.issuance.clone(), &tasks, &exclusive, &stop)
+            .await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
     let status = StatusPort::start(&config, &ready, Some(&shared), &agent.servers, &tasks)
         .await
@@ -122,7 +123,7 @@ pub async fn run_captured(
     // It stays open until this function returns, which the current process waits for when it stops.
     let successor = config.hot_restart.take_successor();
     let aborted = if config.hot_restart.replaced.is_cancelled() {
-        // The child process keeps the workload's entry.
+        // The child process keeps the WorkloadEntry.
         agent.stop_without_deregistering();
         stopping.cancel();
         let should_drain = stop.child_token();
@@ -146,9 +147,9 @@ pub async fn run_captured(
         workers.drain(Duration::ZERO).await + workers.program_connections.len()
     } else {
         ready.set(false);
-        // Without members, stopping takes longer than a container's grace period. The last save replaces this one.
+        // Without the control plane, stopping takes longer than a container's grace period. The last save replaces this one.
         saved_usage::save(&usage_dir, shared.usage.unreported()).await;
-        // A sidecar stops after its application, which has run the hook.
+        // A sidecar stops after its application, which has run the preStop hook.
         if let Some(status) = status.filter(|_| config.role == Role::Gateway && failure.is_none()) {
             status.pre_stop().await;
         }

@@ -3,7 +3,7 @@
 //! Owns: the files `usage-REPORTER.pb` of the state directory.
 //!
 //! - A file has totals under the ID of the process that counted them. So any process may report it, any number of times.
-//! - A file is deleted only after the members have stored all of it.
+//! - A file is deleted only after the control plane has stored all of it.
 //! - In a hot restart the old process exits after the new one has started. So a gateway keeps looking for files.
 
 use std::{cmp::Reverse, fs, io, time::Duration};
@@ -91,7 +91,7 @@ where
     outcome
 }
 
-/// Tries until the members have stored the file. [`io::ErrorKind::InvalidData`] if they never will.
+/// Tries until the control plane has stored the file. [`io::ErrorKind::InvalidData`] if it never will.
 async fn report_file<Call>(dir: &StateDir, name: String, call: &impl Fn(ReportUsageRequest) -> Call) -> io::Result<()>
 where
     Call: Future<Output = Result<(), Status>>,
@@ -171,12 +171,12 @@ mod tests {
         dir.write(&file_name(1), b"\xff").expect("written");
 
         let reports = Mutex::new(Vec::new());
-        let members = |report: ReportUsageRequest| {
+        let control_plane = |report: ReportUsageRequest| {
             assert_eq!(report.reporter, totals.reporter);
             reports.lock().push(report.usage);
             ready(Ok(()))
         };
-        report_all(&dir, &members).await.expect("reported");
+        report_all(&dir, &control_plane).await.expect("reported");
         assert_eq!(*reports.lock(), [totals.usage[..100].to_vec(), totals.usage[100..].to_vec()]);
         assert!(file_names(&dir).expect("listed").is_empty());
         assert!(root.path().join(file_name(1) + ".corrupt").exists());

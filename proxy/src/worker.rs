@@ -57,7 +57,7 @@ pub(crate) struct ProxyShared {
 }
 
 impl ProxyShared {
-    /// A snapshot that has all that the mesh knows about the host of `authority`, which is in lower case and may have a port.
+    /// On-demand xDS: a snapshot that has the configuration for the host of `authority`, which is in lower case and may have a port.
     /// The first request to a host waits for the control plane.
     ///
     /// # Errors

@@ -78,14 +78,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-async fn measure(dir: &Path, clients: usize, span: Duration) -> Result<(), Box<dyn std::error::Error>> {
+async fn measure(dir: &Path, clients: usize, duration: Duration) -> Result<(), Box<dyn std::error::Error>> {
     let raft = start(dir).await?;
     let entries_before = raft.status().log_index;
     let started = Instant::now();
     let noise = noise();
     let mut tasks = JoinSet::new();
     for client in 0..clients {
-        tasks.spawn(propose_until(raft.clone(), noise.clone(), client, started + span));
+        tasks.spawn(propose_until(raft.clone(), noise.clone(), client, started + duration));
     }
     let mut latencies: Vec<Duration> = tasks.join_all().await.into_iter().flatten().collect();
     let elapsed = started.elapsed();

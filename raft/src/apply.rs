@@ -2,7 +2,7 @@
 //!
 //! Owns: the state machine, on a thread of its own, and its applied index.
 //! In:   committed entries from openraft, in log order.
-//! Out:  results to [`PendingProposals`]; the applied index, the members and the cluster's version to their
+//! Out:  results to [`PendingProposals`]; the applied index, the membership and the cluster version to their
 //!       watchers.
 //!
 //! - All committed entries that are queued are applied in one batch.
@@ -37,7 +37,9 @@ use crate::{
     pending_proposals::PendingProposals,
     release::check_not_too_old,
     threads::WorkLoop,
-    types::{Entry, LogId, ReceivedSnapshot, Snapshot, SnapshotContent, SnapshotMeta, StoredMembership, Tag, Types},
+    types::{
+        Entry, LogId, ProposalId, ReceivedSnapshot, Snapshot, SnapshotContent, SnapshotMeta, StoredMembership, Types,
+    },
 };
 
 /// Capacity of the queue. openraft waits when it is full.
@@ -64,7 +66,7 @@ enum Query {
     LastSnapshot(oneshot::Sender<Option<SnapshotMeta>>),
     /// Requests a snapshot of the applied state, to send to another member.
     OutgoingSnapshot(oneshot::Sender<Arc<SharedSnapshot>>),
-    /// Starts to receive another member's snapshot of this name.
+    /// Starts to receive another member's snapshot with this ID.
     ReceiveSnapshot(String, oneshot::Sender<Result<Box<dyn SnapshotReceiver>, StateMachineError>>),
     /// Replaces the state by a received snapshot.
     Install(Box<SnapshotMeta>, ReceivedSnapshot, oneshot::Sender<()>),
@@ -99,7 +101,7 @@ pub(crate) struct ApplyHandle(mpsc::Sender<Request>);
 pub(crate) struct WeakApplyHandle(mpsc::WeakSender<Request>);
 
 impl WeakApplyHandle {
-    /// Starts to receive a snapshot of this name.
+    /// Starts to receive the snapshot with this ID.
     pub(crate) async fn receive_snapshot(&self, id: String) -> io::Result<Box<dyn SnapshotReceiver>> {
         let apply_handle = ApplyHandle(self.0.upgrade().ok_or_else(apply_thread_stopped)?);
         apply_handle.query(|reply_to| Query::ReceiveSnapshot(id, reply_to)).await?.map_err(io::Error::other)
@@ -113,7 +115,7 @@ pub(crate) struct ApplyThread<M: StateMachine> {
     last_snapshot: Option<SnapshotMeta>,
     /// The snapshot that is being sent, if any.
     outgoing_snapshot: Weak<SharedSnapshot>,
-    /// After this many further entries the log no longer waits for the transfer of a snapshot.
+    /// After this many further entries log purging no longer waits for a snapshot transfer.
     transfer_lag_entries_max: u64,
     requests: mpsc::Receiver<Request>,
     pending: Arc<PendingProposals<M::Response>>,
@@ -128,7 +130,7 @@ pub(crate) struct ApplyThread<M: StateMachine> {
 pub(crate) struct Progress {
     /// The last applied entry.
     pub(crate) applied: watch::Receiver<Option<LogId>>,
-    /// The members as of that entry.
+    /// The membership as of that entry.
     pub(crate) member_set: watch::Receiver<Arc<MemberSet>>,
     /// The cluster's version as of that entry.
     pub(crate) version: watch::Receiver<Option<Release>>,
@@ -211,11 +213,11 @@ impl<M: StateMachine> ApplyThread<M> {
     }
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), RaftError> {
-        let (mut committed, mut tags) = (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
+        let (mut committed, mut proposal_ids) = (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
         for entry in entries {
-            let (entry, tag) = self.advance(entry)?;
+            let (entry, id) = self.advance(entry)?;
             committed.push(entry);
-            tags.push(tag);
+            proposal_ids.push(id);
         }
         let expected: Vec<usize> = committed.iter().map(|entry| entry.commands.len()).collect();
         let responses = self.machine.apply(committed, codec::encode_applied_state(&self.applied_state))?;
@@ -224,9 +226,9 @@ impl<M: StateMachine> ApplyThread<M> {
             return Err(StateMachineError::new("it did not return one result for each command").into());
         }
         let before = self.publish();
-        for (tag, responses) in tags.into_iter().zip(responses) {
-            if let Some(tag) = tag {
-                self.pending.complete(tag, responses);
+        for (id, responses) in proposal_ids.into_iter().zip(responses) {
+            if let Some(id) = id {
+                self.pending.complete(id, responses);
             }
         }
         let term = |applied: Option<LogId>| applied.map(|applied| applied.leader_id.term);
@@ -257,22 +259,22 @@ impl<M: StateMachine> ApplyThread<M> {
     }
 
     /// Moves the applied state past `entry`, and returns what the state machine gets.
-    fn advance(&mut self, entry: Entry) -> Result<(CommittedEntry, Option<Tag>), RaftError> {
+    fn advance(&mut self, entry: Entry) -> Result<(CommittedEntry, Option<ProposalId>), RaftError> {
         let Entry { log_id, payload } = entry;
         if self.applied_state.applied.is_some_and(|applied| applied.index >= log_id.index) {
             let reason = format!("entry {} was already applied", log_id.index);
             return Err(RaftError::Stopped { reason });
         }
         self.applied_state.applied = Some(log_id);
-        let (tag, commands) = match payload {
+        let (id, commands) = match payload {
             EntryPayload::Blank => (None, Vec::new()),
-            EntryPayload::Normal(proposal) => (Some(proposal.tag), proposal.commands.to_vec()),
+            EntryPayload::Normal(proposal) => (Some(proposal.id), proposal.commands.to_vec()),
             EntryPayload::Membership(membership) => {
                 self.applied_state.member_set = self.applied_state.member_set.next(log_id, membership);
                 (None, Vec::new())
             }
         };
-        Ok((CommittedEntry { index: log_id.index, term: log_id.leader_id.term, commands }, tag))
+        Ok((CommittedEntry { index: log_id.index, term: log_id.leader_id.term, commands }, id))
     }
 
     /// Handles a query. If the caller has cancelled it, the response is dropped.
@@ -409,7 +411,7 @@ impl RaftStateMachine<Types> for ApplyHandle {
     {
         let (entries, responders): (Vec<_>, Vec<_>) = entries.try_collect::<Vec<_>>().await?.into_iter().unzip();
         self.send(Request::Apply(entries)).await?;
-        // openraft's own responders only report failures. Callers get their responses by the entry's tag.
+        // openraft's own responders only report failures. Callers get their responses by the entry's proposal ID.
         responders.into_iter().flatten().for_each(|responder| responder.send(()));
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! Detects a member that runs on a copied or older disk.
 //!
-//! Owns: what a member reports about its boots, what other members remember of it, and the comparison of both.
+//! Owns: what a member reports about its boots, what other members have recorded of it, and the comparison of both.
 //!
 //! - Each boot of a member gets a random number, the boot ID, which is stored before the member sends anything. If a
-//!   copy of its disk is started, that boot has another boot ID, and members that remember the first one notice.
+//!   copy of its disk is started, that boot has another boot ID, and members that recorded the first one detect it.
 //! - A member sends its last boot IDs. So a copy is noticed even if it was started several times without
 //!   reaching a peer.
 //! - A member never loses committed entries. If a copy was made while the member ran, its log ends before an entry that
@@ -33,11 +33,11 @@ pub(crate) struct BootHistory {
     pub(crate) disk: Disk,
     /// The last boot IDs, the current one first. 0 for an unknown one.
     pub(crate) boot_ids: Vec<u64>,
-    /// The end of its log at the last boot.
+    /// Its last log ID at the last boot.
     pub(crate) log_end: Option<LogId>,
 }
 
-/// What is remembered of a member.
+/// What peers have recorded of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LastSeen {
     pub(crate) disk: Disk,
@@ -54,7 +54,7 @@ pub(crate) struct AcknowledgedEntry {
     pub(crate) log_id: LogId,
 }
 
-/// How a member's boot history contradicts what is remembered of it.
+/// How a member's boot history contradicts what peers have recorded of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mismatch {
     /// It was on another disk before.
@@ -103,7 +103,7 @@ impl BootHistory {
         ago.and_then(|ago| self.boot_ids.get(ago)).copied().unwrap_or(0)
     }
 
-    /// Compares this with what is remembered of the member.
+    /// Compares this with what was recorded of the member.
     pub(crate) fn mismatch(&self, known: &LastSeen) -> Option<Mismatch> {
         let now = self.disk.boot_count;
         let before = known.disk.boot_count;
@@ -131,7 +131,7 @@ impl BootHistory {
         self.disk == known.disk && (boot_id == 0 || boot_id == known.boot_id)
     }
 
-    /// What other members should remember.
+    /// What other members should record.
     pub(crate) fn last_seen(&self) -> LastSeen {
         LastSeen { disk: self.disk, boot_id: self.boot_id(), acknowledged: None }
     }

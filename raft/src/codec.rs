@@ -21,7 +21,7 @@ use crate::{
     Node, RaftError,
     boot_history::{AcknowledgedEntry, BOOT_IDS_MAX, Disk, LastSeen},
     membership::MemberSet,
-    types::{COUNT_MAX, Entry, LogId, Membership, Proposal, StoredMembership, Tag, Vote, log_id},
+    types::{COUNT_MAX, Entry, LogId, Membership, Proposal, ProposalId, StoredMembership, Vote, log_id},
 };
 
 /// The format that is written, since release 0.1. A new format must be readable by one release before the next release
@@ -141,7 +141,7 @@ pub(crate) fn encode_proposal(proposal: &Proposal) -> Bytes {
 }
 
 pub(crate) fn decode_proposal(bytes: Bytes) -> Result<Proposal, DecodeError> {
-    decode_record(bytes, Fields::proposal)
+    decode_record(bytes, FieldReader::proposal)
 }
 
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
@@ -164,7 +164,7 @@ pub(crate) fn encode_log_id(log_id: &LogId) -> Bytes {
 }
 
 pub(crate) fn decode_log_id(bytes: Bytes) -> Result<LogId, DecodeError> {
-    decode_record(bytes, Fields::log_id)
+    decode_record(bytes, FieldReader::log_id)
 }
 
 pub(crate) fn encode_identity(identity: &Identity) -> Bytes {
@@ -272,7 +272,7 @@ fn with_checksum(bytes: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
 /// Decodes a record. `read` must consume all fields.
 fn decode_record<T>(
     mut bytes: Bytes,
-    read: impl FnOnce(&mut Fields) -> Result<T, DecodeError>,
+    read: impl FnOnce(&mut FieldReader) -> Result<T, DecodeError>,
 ) -> Result<T, DecodeError> {
     if bytes.len() <= CRC_BYTES {
         return Err(DecodeError::Truncated);
@@ -285,7 +285,7 @@ fn decode_record<T>(
     if !(1..=FORMAT).contains(&format) {
         return Err(DecodeError::Format(format));
     }
-    let mut fields = Fields { format, rest: bytes };
+    let mut fields = FieldReader { format, rest: bytes };
     let value = read(&mut fields)?;
     if fields.rest.is_empty() { Ok(value) } else { Err(DecodeError::TrailingBytes) }
 }
@@ -303,9 +303,9 @@ fn put_optional_log_id(out: &mut BytesMut, log_id: Option<&LogId>) {
 }
 
 fn put_proposal(out: &mut BytesMut, proposal: &Proposal) {
-    out.put_u64(proposal.tag.member);
-    out.put_u64(proposal.tag.boot_id);
-    out.put_u64(proposal.tag.sequence);
+    out.put_u64(proposal.id.member);
+    out.put_u64(proposal.id.boot_id);
+    out.put_u64(proposal.id.sequence);
     put_count(out, proposal.commands.len());
     for command in proposal.commands.iter() {
         put_count(out, command.len());
@@ -352,13 +352,13 @@ fn put_count(out: &mut BytesMut, count: usize) {
     out.put_u32(u32::try_from(count).expect("Config bounds commands and their number far below 2^32"));
 }
 
-/// The remaining fields of a record.
-struct Fields {
+/// Reads the remaining fields of a record.
+struct FieldReader {
     format: u8,
     rest: Bytes,
 }
 
-impl Fields {
+impl FieldReader {
     fn u8(&mut self) -> Result<u8, DecodeError> {
         self.rest.try_get_u8().map_err(|_| DecodeError::Truncated)
     }
@@ -395,9 +395,9 @@ impl Fields {
     }
 
     fn proposal(&mut self) -> Result<Proposal, DecodeError> {
-        let tag = Tag { member: self.u64()?, boot_id: self.u64()?, sequence: self.u64()? };
+        let id = ProposalId { member: self.u64()?, boot_id: self.u64()?, sequence: self.u64()? };
         let commands = (0..self.count(size_of::<u32>())?).map(|_| self.command()).collect::<Result<_, _>>()?;
-        Ok(Proposal { tag, commands })
+        Ok(Proposal { id, commands })
     }
 
     fn command(&mut self) -> Result<Bytes, DecodeError> {

@@ -31,7 +31,7 @@ pub trait Dialer: Send + Sync + 'static {
     fn dial(&self, member: MemberId, node: &Node, class: ConnectionClass) -> Result<Channel, DialError>;
 }
 
-/// The dialer of a member that is alone in its cluster.
+/// The dialer of a single-member cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct NoPeers;
 

@@ -38,7 +38,7 @@ pub enum RaftError {
         /// What is wrong with it.
         reason: String,
     },
-    /// Other members remember a later state of this member, or another disk: it has lost votes or entries, and its vote
+    /// Other members recorded a later state of this member, or another disk: it has lost votes or entries, and its vote
     /// could undo acknowledged writes. It refuses to start on this disk from now on. Start it on its original disk. If
     /// that is lost, replace the member.
     #[error(
@@ -58,7 +58,7 @@ pub enum RaftError {
     /// The member was removed from the cluster. Its id is never used again: add a new member on an empty disk.
     #[error("this member was removed from the cluster")]
     Removed,
-    /// The cluster has agreed to write data that this release cannot decode.
+    /// The cluster version enables data formats that this release cannot decode.
     #[error(
         "this is release {release}, and the cluster is at {version}, which it does not understand: \
          start this member with release {version} or the next one"
@@ -173,7 +173,7 @@ pub enum ReadError {
 
 /// Why the membership was not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeError {
+pub enum MembershipChangeError {
     /// Nothing was changed: no leader was found within [`crate::Config::request_timeout`]. Try again.
     #[error("no leader")]
     NoLeader,

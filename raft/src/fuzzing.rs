@@ -30,18 +30,22 @@ fn checksummed(bytes: &[u8]) -> Bytes {
 /// If it is not.
 pub fn records(bytes: &[u8]) {
     let record = checksummed(bytes);
-    same(&record, codec::decode_entry, codec::encode_entry);
-    same(&record, codec::decode_proposal, codec::encode_proposal);
-    same(&record, codec::decode_vote, codec::encode_vote);
-    same(&record, codec::decode_log_id, codec::encode_log_id);
-    same(&record, codec::decode_identity, codec::encode_identity);
-    same(&record, codec::decode_boot_ids, codec::encode_boot_ids);
-    same(&record, codec::decode_disk, codec::encode_disk);
-    same(&record, codec::decode_last_seen, codec::encode_last_seen);
-    same(&record, codec::decode_applied_state, codec::encode_applied_state);
+    assert_round_trips(&record, codec::decode_entry, codec::encode_entry);
+    assert_round_trips(&record, codec::decode_proposal, codec::encode_proposal);
+    assert_round_trips(&record, codec::decode_vote, codec::encode_vote);
+    assert_round_trips(&record, codec::decode_log_id, codec::encode_log_id);
+    assert_round_trips(&record, codec::decode_identity, codec::encode_identity);
+    assert_round_trips(&record, codec::decode_boot_ids, codec::encode_boot_ids);
+    assert_round_trips(&record, codec::decode_disk, codec::encode_disk);
+    assert_round_trips(&record, codec::decode_last_seen, codec::encode_last_seen);
+    assert_round_trips(&record, codec::decode_applied_state, codec::encode_applied_state);
 }
 
-fn same<T: Debug + PartialEq>(record: &Bytes, decode: fn(Bytes) -> Result<T, DecodeError>, encode: fn(&T) -> Bytes) {
+fn assert_round_trips<T: Debug + PartialEq>(
+    record: &Bytes,
+    decode: fn(Bytes) -> Result<T, DecodeError>,
+    encode: fn(&T) -> Bytes,
+) {
     let Ok(value) = decode(record.clone()) else { return };
     let again = encode(&value);
     if record[0] == codec::FORMAT {
@@ -50,7 +54,7 @@ fn same<T: Debug + PartialEq>(record: &Bytes, decode: fn(Bytes) -> Result<T, Dec
     assert_eq!(decode(again), Ok(value));
 }
 
-/// Decodes `bytes` as every message of another member, with valid checksums added to the records in it. Entries of an
+/// Decodes `bytes` as every kind of peer message, with valid checksums added to the records in it. Entries of an
 /// `AppendEntries` request must be consecutive, and must round-trip.
 ///
 /// # Panics

@@ -48,7 +48,7 @@ use engine::Keyspace;
 
 pub use config::{Config, InitialClusterState};
 pub use dialer::{ConnectionClass, DialError, Dialer, NoPeers, tune_endpoint};
-pub use error::{ChangeError, ProposeError, RaftError, ReadError, StateMachineError};
+pub use error::{MembershipChangeError, ProposeError, RaftError, ReadError, StateMachineError};
 pub use identity::{ClusterId, MemberId, Node};
 pub use member::Raft;
 pub use membership::{Member, Role};

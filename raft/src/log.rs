@@ -314,13 +314,13 @@ pub(crate) struct LogReader {
 }
 
 impl LogReader {
-    /// The entries of `range` that the log holds, consistent with one moment. Beyond `bytes_max` only the first part.
+    /// The entries of `range` that the log holds, as a consistent point-in-time read. Beyond `bytes_max` only the first part.
     async fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
-        let span = IndexRange::of(&range);
+        let range = IndexRange::of(&range);
         loop {
             let (cached, missing, removals) = {
                 let state = self.shared.state.lock();
-                let (cached, missing) = state.cache.read(span);
+                let (cached, missing) = state.cache.read(range);
                 (cached, missing, state.removals)
             };
             if missing.is_empty() {
@@ -344,9 +344,10 @@ impl LogReader {
         })
     }
 
-    async fn read_disk(&self, span: IndexRange, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
+    async fn read_disk(&self, range: IndexRange, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
         let engine = self.shared.engine.clone();
-        let read = self.shared.engine.execution_mode().run_blocking(move || disk::read(&engine, span, bytes_max)).await;
+        let read =
+            self.shared.engine.execution_mode().run_blocking(move || disk::read(&engine, range, bytes_max)).await;
         read.map_err(|error| RaftError::Stopped { reason: format!("a read of the log: {error}") })?
     }
 }

@@ -1,6 +1,6 @@
 //! One member of the cluster: starts its threads and tasks, and shuts them down.
 
-mod parts;
+mod startup;
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -24,12 +24,12 @@ use tracing::{info, warn};
 use types::{Bug, DurationHistogram, Release};
 
 use crate::{
-    ChangeError, Config, Dialer, Leadership, Member, MemberId, Node, Progress, ProposeError, RaftError, ReadError,
-    StateMachine, Status,
+    Config, Dialer, Leadership, Member, MemberId, MembershipChangeError, Node, Progress, ProposeError, RaftError,
+    ReadError, StateMachine, Status,
     apply::{self, Openraft},
     fatal::Fatal,
     log::LogClosed,
-    member::parts::{Parts, openraft_config, prepare, stop_on_fatal, stopped},
+    member::startup::{MemberComponents, openraft_config, prepare, stop_on_fatal, stopped},
     member_state::{MemberState, watch_leadership},
     membership::MemberSet,
     membership_change::{Change, MembershipChanges},
@@ -116,13 +116,13 @@ impl<M: StateMachine> Raft<M> {
         config.validate()?;
         let openraft_config = openraft_config(&config)?;
         let fatal = Fatal::new();
-        let (parts, store) = prepare(config, log, machine, dialer, fatal.clone()).await?;
-        let network = Network::new(Arc::clone(&parts.peers), parts.apply_handle.clone(), store.purged());
-        let member = parts.config.member;
-        let openraft = Openraft::new(member.0, openraft_config, network, store, parts.apply_handle.clone()).await;
+        let (components, store) = prepare(config, log, machine, dialer, fatal.clone()).await?;
+        let network = Network::new(Arc::clone(&components.peers), components.apply_handle.clone(), store.purged());
+        let member = components.config.member;
+        let openraft = Openraft::new(member.0, openraft_config, network, store, components.apply_handle.clone()).await;
         let openraft = openraft.map_err(|error| fatal.get().unwrap_or_else(|| stopped(&error)))?;
-        let initial_voters = parts.config.initial_voters()?;
-        let raft = Self::run(parts, openraft);
+        let initial_voters = components.config.initial_voters()?;
+        let raft = Self::run(components, openraft);
         if let Err(error) = raft.bootstrap_or_join(initial_voters).await {
             // Its error, if there is one, is `error`.
             drop(raft.shutdown().await);
@@ -132,8 +132,8 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Starts the tasks around openraft.
-    fn run(parts: Parts<M::Response>, openraft: Openraft) -> Self {
-        let Parts {
+    fn run(components: MemberComponents<M::Response>, openraft: Openraft) -> Self {
+        let MemberComponents {
             config,
             fatal,
             pending,
@@ -145,7 +145,7 @@ impl<M: StateMachine> Raft<M> {
             log_fsync_durations,
             threads,
             log,
-        } = parts;
+        } = components;
         let apply::Progress { applied, member_set, version: _ } = progress;
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
@@ -371,16 +371,16 @@ impl<M: StateMachine> Raft<M> {
     /// membership changes this works on any member, and returns when the change is applied here.
     ///
     /// # Errors
-    /// See [`ChangeError`]. After [`ChangeError::Unknown`] the change may have been made.
-    pub async fn add_learner(&self, member: MemberId, node: Node) -> Result<(), ChangeError> {
+    /// See [`MembershipChangeError`]. After [`MembershipChangeError::Unknown`] the change may have been made.
+    pub async fn add_learner(&self, member: MemberId, node: Node) -> Result<(), MembershipChangeError> {
         self.0.changes.change(Change::AddLearner(member, node)).await
     }
 
     /// Promotes a learner to voter, if it has at least nine tenths of the leader's log.
     ///
     /// # Errors
-    /// See [`ChangeError`]. After [`ChangeError::Unknown`] the change may have been made.
-    pub async fn promote(&self, member: MemberId) -> Result<(), ChangeError> {
+    /// See [`MembershipChangeError`]. After [`MembershipChangeError::Unknown`] the change may have been made.
+    pub async fn promote(&self, member: MemberId) -> Result<(), MembershipChangeError> {
         self.0.changes.change(Change::Promote(member)).await
     }
 
@@ -388,24 +388,24 @@ impl<M: StateMachine> Raft<M> {
     /// it is notified.
     ///
     /// # Errors
-    /// See [`ChangeError`]. After [`ChangeError::Unknown`] the change may have been made.
-    pub async fn remove(&self, member: MemberId) -> Result<(), ChangeError> {
+    /// See [`MembershipChangeError`]. After [`MembershipChangeError::Unknown`] the change may have been made.
+    pub async fn remove(&self, member: MemberId) -> Result<(), MembershipChangeError> {
         self.0.changes.change(Change::Remove(member)).await
     }
 
     /// Changes a member's name and URLs.
     ///
     /// # Errors
-    /// See [`ChangeError`]. After [`ChangeError::Unknown`] the change may have been made.
-    pub async fn update(&self, member: MemberId, node: Node) -> Result<(), ChangeError> {
+    /// See [`MembershipChangeError`]. After [`MembershipChangeError::Unknown`] the change may have been made.
+    pub async fn update(&self, member: MemberId, node: Node) -> Result<(), MembershipChangeError> {
         self.0.changes.change(Change::Update(member, node)).await
     }
 
     /// Makes `member` the leader, and returns when the old leader has stepped down.
     ///
     /// # Errors
-    /// See [`ChangeError`]. After [`ChangeError::Unknown`] there will be a new leader soon.
-    pub async fn transfer_leadership(&self, member: MemberId) -> Result<(), ChangeError> {
+    /// See [`MembershipChangeError`]. After [`MembershipChangeError::Unknown`] there will be a new leader soon.
+    pub async fn transfer_leadership(&self, member: MemberId) -> Result<(), MembershipChangeError> {
         self.0.changes.change(Change::Transfer(member)).await
     }
 

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    ChangeError, Config, Leadership, MemberId, Node,
+    Config, Leadership, MemberId, MembershipChangeError, Node,
     apply::Openraft,
     member_state::MemberState,
     membership::MemberSet,
@@ -87,7 +87,7 @@ impl Change {
 
 impl MembershipChanges {
     /// Has the leader make the change, and returns when it is applied here.
-    pub(crate) async fn change(&self, change: Change) -> Result<(), ChangeError> {
+    pub(crate) async fn change(&self, change: Change) -> Result<(), MembershipChangeError> {
         let deadline = Instant::now() + self.config.request_timeout;
         let mut leadership = self.leadership.clone();
         loop {
@@ -96,39 +96,39 @@ impl MembershipChanges {
                 Some(leader) if leader == self.member_state.member() => {
                     // After a timeout the change may still be made.
                     let result = timeout_at(deadline, self.change_as_leader(change.clone())).await;
-                    result.unwrap_or(Err(ChangeError::Unknown))
+                    result.unwrap_or(Err(MembershipChangeError::Unknown))
                 }
                 Some(leader) => {
                     let left = deadline.saturating_duration_since(Instant::now());
                     self.peers.change(leader, change.clone().into_wire(), left).await
                 }
-                None => Err(ChangeError::NoLeader),
+                None => Err(MembershipChangeError::NoLeader),
             };
             match result {
                 // A removed member may never see the entry that removed it.
                 Ok(_) if change == Change::Remove(self.member_state.member()) => return Ok(()),
                 Ok(index) => return self.wait_for_member_set(index, deadline).await,
-                Err(ChangeError::NoLeader) if Instant::now() < deadline => {}
+                Err(MembershipChangeError::NoLeader) if Instant::now() < deadline => {}
                 Err(error) => return Err(error),
             }
             let again = timeout_at(deadline, timeout(self.config.heartbeat, leadership.changed())).await;
             if let Ok(Ok(Err(_))) = again {
-                return Err(ChangeError::Stopped);
+                return Err(MembershipChangeError::Stopped);
             }
         }
     }
 
     /// Makes the change as the leader, and returns the index of its entry, or 0 if it needed none.
-    pub(crate) async fn change_as_leader(&self, change: Change) -> Result<u64, ChangeError> {
+    pub(crate) async fn change_as_leader(&self, change: Change) -> Result<u64, MembershipChangeError> {
         let Ok(_guard) = timeout(self.config.request_timeout, self.change_lock.lock()).await else {
-            return Err(ChangeError::InProgress);
+            return Err(MembershipChangeError::InProgress);
         };
         self.wait_until_applied().await?;
         self.leave_joint_config().await?;
         // A new leader has not had contact with all members yet.
         let contact_deadline = Instant::now() + self.config.election_timeout * 2;
         while let Err(error) = self.check(&change) {
-            if error != ChangeError::WouldLoseQuorum || Instant::now() >= contact_deadline {
+            if error != MembershipChangeError::WouldLoseQuorum || Instant::now() >= contact_deadline {
                 return Err(error);
             }
             tokio::time::sleep(self.config.heartbeat).await;
@@ -147,27 +147,29 @@ impl MembershipChanges {
             }
             Change::Transfer(member) => match self.transfer(member).await? {
                 leader if leader == member => Ok(0),
-                leader => Err(ChangeError::Invalid(format!("member {leader} became the leader instead of {member}"))),
+                leader => Err(MembershipChangeError::Invalid(format!(
+                    "member {leader} became the leader instead of {member}"
+                ))),
             },
         }
     }
 
     /// Returns when the last membership change is applied here: only then are all removed members known.
-    async fn wait_until_applied(&self) -> Result<(), ChangeError> {
+    async fn wait_until_applied(&self) -> Result<(), MembershipChangeError> {
         let last = *self.metrics().membership_config.log_id();
         let mut member_set = self.member_set.clone();
         let applied = member_set.wait_for(|member_set| *member_set.membership.log_id() >= last);
         match timeout(self.config.request_timeout, applied).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ChangeError::Stopped),
-            Err(_) => Err(ChangeError::InProgress),
+            Ok(Err(_)) => Err(MembershipChangeError::Stopped),
+            Err(_) => Err(MembershipChangeError::InProgress),
         }
     }
 
     /// Rejects changes that are invalid or unsafe.
-    fn check(&self, change: &Change) -> Result<(), ChangeError> {
+    fn check(&self, change: &Change) -> Result<(), MembershipChangeError> {
         if !self.leadership.borrow().is_ready_leader {
-            return Err(ChangeError::NoLeader);
+            return Err(MembershipChangeError::NoLeader);
         }
         let metrics = self.metrics();
         let member_set = self.member_set.borrow().clone();
@@ -182,10 +184,10 @@ impl MembershipChanges {
     }
 
     /// The leader does not remove itself. It transfers leadership, and the next leader removes it.
-    async fn remove(&self, member: MemberId) -> Result<u64, ChangeError> {
+    async fn remove(&self, member: MemberId) -> Result<u64, MembershipChangeError> {
         if member == self.member_state.member() {
             let transferred = self.transfer_to_any_voter().await?;
-            return Err(transferred.map_or(ChangeError::WouldLoseQuorum, |_| ChangeError::NoLeader));
+            return Err(transferred.map_or(MembershipChangeError::WouldLoseQuorum, |_| MembershipChangeError::NoLeader));
         }
         if self.metrics().membership_config.voter_ids().any(|voter| voter == member.0) {
             let _changing = self.member_state.begin_voter_change();
@@ -194,11 +196,11 @@ impl MembershipChanges {
         self.submit(ChangeMembers::RemoveNodes(BTreeSet::from([member.0])), false).await
     }
 
-    async fn submit(&self, change: ChangeMembers<u64, Node>, retain: bool) -> Result<u64, ChangeError> {
+    async fn submit(&self, change: ChangeMembers<u64, Node>, retain: bool) -> Result<u64, MembershipChangeError> {
         match self.raft.change_membership(change, retain).await {
             Ok(response) => Ok(response.log_id.index),
             Err(RaftError::APIError(error)) => Err(change_error(&error)),
-            Err(RaftError::Fatal(_)) => Err(ChangeError::Stopped),
+            Err(RaftError::Fatal(_)) => Err(MembershipChangeError::Stopped),
         }
     }
 
@@ -210,7 +212,7 @@ impl MembershipChanges {
 
     /// Leaves a joint configuration. `change_lock` is held. It must precede other changes, which would complete the
     /// joint configuration, but keep the members that were to be removed.
-    async fn leave_joint_config(&self) -> Result<bool, ChangeError> {
+    async fn leave_joint_config(&self) -> Result<bool, MembershipChangeError> {
         let is_joint = self.metrics().membership_config.get_joint_config().len() > 1;
         if !is_joint || !self.leadership.borrow().is_ready_leader {
             return Ok(false);
@@ -220,24 +222,24 @@ impl MembershipChanges {
     }
 
     /// Transfers leadership to `member`, and returns the new leader.
-    pub(crate) async fn transfer(&self, member: MemberId) -> Result<MemberId, ChangeError> {
+    pub(crate) async fn transfer(&self, member: MemberId) -> Result<MemberId, MembershipChangeError> {
         if member == self.member_state.member() {
             return Ok(member);
         }
         let mut leadership = self.leadership.clone();
-        self.raft.trigger().transfer_leader(member.0).await.map_err(|_| ChangeError::Stopped)?;
+        self.raft.trigger().transfer_leader(member.0).await.map_err(|_| MembershipChangeError::Stopped)?;
         let me = self.member_state.member();
-        let last_vote = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != me));
-        match timeout(self.config.election_timeout * 2, last_vote).await {
+        let new_leader = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != me));
+        match timeout(self.config.election_timeout * 2, new_leader).await {
             Ok(Ok(now)) => Ok(now.leader.unwrap_or(member)),
-            Ok(Err(_)) => Err(ChangeError::Stopped),
-            Err(_) => Err(ChangeError::Unknown),
+            Ok(Err(_)) => Err(MembershipChangeError::Stopped),
+            Err(_) => Err(MembershipChangeError::Unknown),
         }
     }
 
     /// Transfers leadership to the reachable voter with the longest log, if there is one. Used before a shutdown, and
     /// when the disk is too slow.
-    pub(crate) async fn transfer_to_any_voter(&self) -> Result<Option<MemberId>, ChangeError> {
+    pub(crate) async fn transfer_to_any_voter(&self) -> Result<Option<MemberId>, MembershipChangeError> {
         let next = {
             let metrics = self.metrics();
             ClusterView { metrics: &metrics, member_set: &self.member_set.borrow().clone(), config: &self.config }
@@ -253,14 +255,14 @@ impl MembershipChanges {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    async fn wait_for_member_set(&self, index: u64, deadline: Instant) -> Result<(), ChangeError> {
+    async fn wait_for_member_set(&self, index: u64, deadline: Instant) -> Result<(), MembershipChangeError> {
         let mut member_set = self.member_set.clone();
         let applied = member_set
             .wait_for(|member_set| member_set.membership.log_id().map_or(0, |changed| changed.index) >= index);
         match timeout_at(deadline, applied).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ChangeError::Stopped),
-            Err(_) => Err(ChangeError::Unknown),
+            Ok(Err(_)) => Err(MembershipChangeError::Stopped),
+            Err(_) => Err(MembershipChangeError::Unknown),
         }
     }
 }
@@ -293,76 +295,77 @@ impl ClusterView<'_> {
         matched.map_or(0, |matched| matched.index)
     }
 
-    fn check_add(&self, member: MemberId, node: &Node) -> Result<(), ChangeError> {
+    fn check_add(&self, member: MemberId, node: &Node) -> Result<(), MembershipChangeError> {
         if member.0 == 0 {
-            return Err(ChangeError::Invalid("member id 0 is reserved".to_owned()));
+            return Err(MembershipChangeError::Invalid("member id 0 is reserved".to_owned()));
         }
         if self.member_set.removed.contains(&member.0) {
-            return Err(ChangeError::Removed(member));
+            return Err(MembershipChangeError::Removed(member));
         }
         if self.node(member).is_some() {
-            return Err(ChangeError::Exists(member));
+            return Err(MembershipChangeError::Exists(member));
         }
         self.check_name_is_free(member, &node.name)?;
-        node.invalid_reason().map_or(Ok(()), |reason| Err(ChangeError::Invalid(reason)))
+        node.invalid_reason().map_or(Ok(()), |reason| Err(MembershipChangeError::Invalid(reason)))
     }
 
     /// Checks that no other member has this name, since people and tools identify members by name.
-    fn check_name_is_free(&self, member: MemberId, name: &str) -> Result<(), ChangeError> {
+    fn check_name_is_free(&self, member: MemberId, name: &str) -> Result<(), MembershipChangeError> {
         let mut nodes = self.metrics.membership_config.nodes();
         let other = nodes.find(|(id, node)| **id != member.0 && !name.is_empty() && node.name == name);
-        let taken = |(by, _): (&u64, &Node)| ChangeError::NameTaken { name: name.to_owned(), by: MemberId(*by) };
+        let taken =
+            |(by, _): (&u64, &Node)| MembershipChangeError::NameTaken { name: name.to_owned(), by: MemberId(*by) };
         other.map(taken).map_or(Ok(()), Err)
     }
 
-    fn check_update(&self, member: MemberId, node: &Node) -> Result<(), ChangeError> {
-        let before = self.node(member).ok_or(ChangeError::NotFound(member))?;
+    fn check_update(&self, member: MemberId, node: &Node) -> Result<(), MembershipChangeError> {
+        let before = self.node(member).ok_or(MembershipChangeError::NotFound(member))?;
         // An earlier release allowed duplicate names. Such members may still change their URLs.
         if node.name != before.name {
             self.check_name_is_free(member, &node.name)?;
         }
-        node.invalid_reason().map_or(Ok(()), |reason| Err(ChangeError::Invalid(reason)))
+        node.invalid_reason().map_or(Ok(()), |reason| Err(MembershipChangeError::Invalid(reason)))
     }
 
     /// A learner is promoted if it has nine tenths of the leader's log, and a quorum of the resulting voters is
     /// reachable. Source: etcd's `isLearnerReady` and `IsReadyToPromoteMember`.
-    fn check_promote(&self, member: MemberId) -> Result<(), ChangeError> {
-        self.node(member).ok_or(ChangeError::NotFound(member))?;
+    fn check_promote(&self, member: MemberId) -> Result<(), MembershipChangeError> {
+        self.node(member).ok_or(MembershipChangeError::NotFound(member))?;
         if self.is_voter(member) {
-            return Err(ChangeError::NotLearner(member));
+            return Err(MembershipChangeError::NotLearner(member));
         }
         let matched = self.match_index(member.0);
         let last = self.metrics.last_log_index.unwrap_or(0);
         if u128::from(matched) * 10 < u128::from(last) * 9 || !self.is_active(member.0) {
-            return Err(ChangeError::NotReady { member, matched, last });
+            return Err(MembershipChangeError::NotReady { member, matched, last });
         }
         self.check_quorum(&self.voters().chain([member.0]).collect())
     }
 
     /// An unreachable voter can always be removed if the others are reachable.
-    fn check_remove(&self, member: MemberId) -> Result<(), ChangeError> {
-        self.node(member).ok_or(ChangeError::NotFound(member))?;
+    fn check_remove(&self, member: MemberId) -> Result<(), MembershipChangeError> {
+        self.node(member).ok_or(MembershipChangeError::NotFound(member))?;
         if !self.is_voter(member) {
             return Ok(());
         }
         self.check_quorum(&self.voters().filter(|voter| *voter != member.0).collect())
     }
 
-    fn check_transfer(&self, member: MemberId) -> Result<(), ChangeError> {
-        self.node(member).ok_or(ChangeError::NotFound(member))?;
+    fn check_transfer(&self, member: MemberId) -> Result<(), MembershipChangeError> {
+        self.node(member).ok_or(MembershipChangeError::NotFound(member))?;
         if !self.is_voter(member) {
-            return Err(ChangeError::NotVoter(member));
+            return Err(MembershipChangeError::NotVoter(member));
         }
-        if self.is_active(member.0) { Ok(()) } else { Err(ChangeError::WouldLoseQuorum) }
+        if self.is_active(member.0) { Ok(()) } else { Err(MembershipChangeError::WouldLoseQuorum) }
     }
 
     fn voters(&self) -> impl Iterator<Item = u64> {
         self.metrics.membership_config.voter_ids()
     }
 
-    fn check_quorum(&self, voters: &BTreeSet<u64>) -> Result<(), ChangeError> {
+    fn check_quorum(&self, voters: &BTreeSet<u64>) -> Result<(), MembershipChangeError> {
         let active = voters.iter().filter(|voter| self.is_active(**voter)).count();
-        if active > voters.len() / 2 { Ok(()) } else { Err(ChangeError::WouldLoseQuorum) }
+        if active > voters.len() / 2 { Ok(()) } else { Err(MembershipChangeError::WouldLoseQuorum) }
     }
 
     /// The other reachable voter with the highest match index.
@@ -372,18 +375,22 @@ impl ClusterView<'_> {
     }
 }
 
-fn change_error(error: &ClientWriteError<Types>) -> ChangeError {
+fn change_error(error: &ClientWriteError<Types>) -> MembershipChangeError {
     match error {
-        ClientWriteError::ForwardToLeader(_) => ChangeError::NoLeader,
-        ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::PreconditionFailed(_) => ChangeError::Unknown,
+        ClientWriteError::ForwardToLeader(_) => MembershipChangeError::NoLeader,
+        ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::PreconditionFailed(_) => {
+            MembershipChangeError::Unknown
+        }
         ClientWriteError::ChangeMembershipError(error) => match error {
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
-                ChangeError::InProgress
+                MembershipChangeError::InProgress
             }
-            ChangeMembershipError::EmptyMembership(_) => ChangeError::WouldLoseQuorum,
-            ChangeMembershipError::LearnerNotFound(missing) => ChangeError::NotFound(MemberId(missing.node_id)),
+            ChangeMembershipError::EmptyMembership(_) => MembershipChangeError::WouldLoseQuorum,
+            ChangeMembershipError::LearnerNotFound(missing) => {
+                MembershipChangeError::NotFound(MemberId(missing.node_id))
+            }
             ChangeMembershipError::UnsupportedMembershipTransition(_)
-            | ChangeMembershipError::NodeMetadataChanged(_) => ChangeError::Invalid(error.to_string()),
+            | ChangeMembershipError::NodeMetadataChanged(_) => MembershipChangeError::Invalid(error.to_string()),
         },
     }
 }

@@ -1,7 +1,7 @@
 //! Callers that wait for the responses to their proposals.
 //!
 //! Owns: the callers of every entry that was proposed here and is not applied yet.
-//! In:   callers from the batcher, before their entry is sent; results from the apply thread, by the entry's tag.
+//! In:   callers from the batcher, before their entry is sent; results from the apply thread, by the entry's proposal ID.
 //! Out:  one response or error to each caller; to the batcher, the entries that may be retried.
 //!
 //! - Each caller gets exactly one response, or an error if there can be no response.
@@ -21,7 +21,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::{ProposeError, types::Tag};
+use crate::{ProposeError, types::ProposalId};
 
 /// One caller, and its deadline.
 pub(crate) struct Caller<A> {
@@ -97,9 +97,9 @@ impl<A> PendingProposals<A> {
         Self { member, boot_id, entries, is_closed, term: AtomicU64::new(0), lost: Notify::new() }
     }
 
-    /// The tag of entry number `sequence`.
-    pub(crate) fn tag(&self, sequence: u64) -> Tag {
-        Tag { member: self.member, boot_id: self.boot_id, sequence }
+    /// The proposal ID of entry number `sequence`.
+    pub(crate) fn id(&self, sequence: u64) -> ProposalId {
+        ProposalId { member: self.member, boot_id: self.boot_id, sequence }
     }
 
     /// Adds the callers of an entry, before the entry can be applied. If the apply thread has exited, they fail
@@ -195,11 +195,11 @@ impl<A> PendingProposals<A> {
     }
 
     /// Sends the responses of an applied entry to its callers.
-    pub(crate) fn complete(&self, tag: Tag, responses: Vec<A>) {
-        if (tag.member, tag.boot_id) != (self.member, self.boot_id) {
+    pub(crate) fn complete(&self, id: ProposalId, responses: Vec<A>) {
+        if (id.member, id.boot_id) != (self.member, self.boot_id) {
             return;
         }
-        let Some(PendingEntry { callers, slot, .. }) = self.entries.lock().remove(&tag.sequence) else { return };
+        let Some(PendingEntry { callers, slot, .. }) = self.entries.lock().remove(&id.sequence) else { return };
         for (caller, response) in callers.into_iter().zip(responses) {
             caller.reply(Ok(response));
         }
@@ -263,12 +263,13 @@ mod tests {
         let pending = PendingProposals::new(7, 2);
         let (entry, mut responses) = entry(&slots);
         pending.add(1, entry);
-        let earlier = [Tag { member: 8, ..pending.tag(1) }, Tag { boot_id: 1, ..pending.tag(1) }, pending.tag(2)];
-        for tag in earlier {
-            pending.complete(tag, vec![0, 0]);
+        let earlier =
+            [ProposalId { member: 8, ..pending.id(1) }, ProposalId { boot_id: 1, ..pending.id(1) }, pending.id(2)];
+        for id in earlier {
+            pending.complete(id, vec![0, 0]);
         }
         assert_eq!(slots.available_permits(), 2);
-        pending.complete(pending.tag(1), vec![10, 11]);
+        pending.complete(pending.id(1), vec![10, 11]);
         pending.fail(1, &ProposeError::Unknown);
         assert_eq!(responses[0].try_recv().unwrap(), Ok(10));
         assert_eq!(responses[1].try_recv().unwrap(), Ok(11));
@@ -282,7 +283,7 @@ mod tests {
         let (entry, responses) = entry(&slots);
         pending.add(1, entry);
         drop(responses);
-        pending.complete(pending.tag(1), vec![10, 11]);
+        pending.complete(pending.id(1), vec![10, 11]);
         assert_eq!(slots.available_permits(), 1);
         assert!(pending.entries.lock().is_empty());
     }
@@ -337,7 +338,7 @@ mod tests {
         assert_eq!(pending.drop_expired(1, soon), Some(vec![1]));
         assert_eq!(responses[0].try_recv().unwrap(), Err(ProposeError::Expired));
         assert_eq!((pending.deadline(1), pending.drop_expired(1, soon)), (Some(later), None));
-        pending.complete(pending.tag(1), vec![11]);
+        pending.complete(pending.id(1), vec![11]);
         assert_eq!(responses[1].try_recv().unwrap(), Ok(11));
     }
 

@@ -229,7 +229,7 @@ impl<A: Send + 'static> Batcher<A> {
         self.sequence += 1;
         let sequence = self.sequence;
         self.pending.add(sequence, pending_entry);
-        let proposal = Proposal { tag: self.pending.tag(sequence), commands: commands.into() };
+        let proposal = Proposal { id: self.pending.id(sequence), commands: commands.into() };
         self.in_flight.insert(sequence, (proposal, Instant::now()));
         self.send(sequence).await;
     }

@@ -19,7 +19,7 @@ use types::Release;
 
 pub(crate) use self::snapshot_receiver::{SnapshotOffer, SnapshotSlot};
 use crate::{
-    ChangeError, Config, Leadership, MemberId, ReadError,
+    Config, Leadership, MemberId, MembershipChangeError, ReadError,
     apply::{Openraft, WeakApplyHandle},
     codec,
     log::LastVote,
@@ -152,7 +152,7 @@ impl Inner {
         let proposal = codec::decode_proposal(request.proposal);
         let proposal = proposal.map_err(|error| invalid(InvalidMessage::Corrupt("proposal", error)))?;
         self.check_proposal(sender, &proposal)?;
-        let sequence = proposal.tag.sequence;
+        let sequence = proposal.id.sequence;
         let outcome = pb::ForwardOutcome::Refused.into();
         let rejection = pb::ForwardResponse { sequence, outcome };
         if wire::deadline_from_wire(opened, request.deadline_us).is_some_and(|deadline| deadline <= Instant::now()) {
@@ -165,7 +165,7 @@ impl Inner {
     }
 
     fn check_proposal(&self, sender: u64, proposal: &Proposal) -> Result<(), Status> {
-        let is_from_sender = proposal.tag.member == sender;
+        let is_from_sender = proposal.id.member == sender;
         let fits = proposal.commands.len() <= self.config.entry_commands_max
             && proposal.commands.iter().all(|command| command.len() <= self.config.command_bytes_max)
             && proposal.bytes() <= self.config.entry_bytes_max + self.config.command_bytes_max;
@@ -448,7 +448,7 @@ impl Peer for Service {
         self.0.check_caller(authenticated, request.header.as_ref()).await?;
         let change = Change::from_wire(request.change.ok_or_else(|| invalid(InvalidMessage::Missing("change")))?);
         let made = tokio::time::timeout(self.0.config.request_timeout, self.0.changes.change_as_leader(change)).await;
-        let outcome = match made.unwrap_or(Err(ChangeError::Unknown)) {
+        let outcome = match made.unwrap_or(Err(MembershipChangeError::Unknown)) {
             Ok(index) => Outcome::Index(index),
             Err(error) => Outcome::Rejection(wire::rejection_to_wire(&error)),
         };

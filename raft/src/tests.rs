@@ -1,10 +1,9 @@
-//! Tests of the whole crate, with a small state machine that keeps a journal of the commands it applied.
+//! Tests of the whole crate, with a small state machine that records the commands it applied.
 
 mod cluster;
 mod corrupt_disks;
 mod elections;
 mod force_new_cluster;
-pub(crate) mod journal;
 mod membership;
 mod net;
 mod proposals;
@@ -12,13 +11,14 @@ mod releases;
 mod restarts;
 mod snapshots;
 mod stale_disks;
+pub(crate) mod state_machine;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use engine::{Batch, Durability, Engine, Keyspace, Options, Read};
 
-use self::journal::{Journal, PartialSnapshots};
+use self::state_machine::{PartialSnapshots, TestStateMachine};
 use crate::{ClusterId, Config, KEYSPACES, MemberId, NoPeers, Raft, RaftError};
 
 /// A member's disk.
@@ -33,7 +33,7 @@ impl Disk {
     pub(crate) fn in_memory() -> Self {
         Self {
             log: Engine::in_memory(KEYSPACES),
-            state: Engine::in_memory(journal::KEYSPACES),
+            state: Engine::in_memory(state_machine::KEYSPACES),
             partial_snapshots: PartialSnapshots::default(),
         }
     }
@@ -42,7 +42,7 @@ impl Disk {
         let options = Options::default();
         Self {
             log: Engine::open(&dir.join("log"), KEYSPACES, &options).unwrap(),
-            state: Engine::open(&dir.join("state"), journal::KEYSPACES, &options).unwrap(),
+            state: Engine::open(&dir.join("state"), state_machine::KEYSPACES, &options).unwrap(),
             partial_snapshots: PartialSnapshots::default(),
         }
     }
@@ -51,14 +51,14 @@ impl Disk {
     fn copy(&self) -> Self {
         Self {
             // Copied in this order, the log has everything that is applied, even if the member writes meanwhile.
-            state: copy(&self.state, journal::KEYSPACES),
+            state: copy(&self.state, state_machine::KEYSPACES),
             log: copy(&self.log, KEYSPACES),
             partial_snapshots: PartialSnapshots::default(),
         }
     }
 
-    pub(crate) async fn start(&self, config: Config) -> Result<Raft<Journal>, RaftError> {
-        Raft::start(config, self.log.clone(), Journal::new(self.state.clone()), Arc::new(NoPeers)).await
+    pub(crate) async fn start(&self, config: Config) -> Result<Raft<TestStateMachine>, RaftError> {
+        Raft::start(config, self.log.clone(), TestStateMachine::new(self.state.clone()), Arc::new(NoPeers)).await
     }
 }
 

@@ -64,9 +64,9 @@ impl fmt::Debug for SnapshotContent {
     }
 }
 
-/// Identifies an entry by the member that proposed it. No two entries of a log have the same tag.
+/// Identifies an entry by the member that proposed it. No two entries of a log have the same proposal ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Tag {
+pub(crate) struct ProposalId {
     pub(crate) member: u64,
     /// The member's boot ID. After a restart, or on a copy of its disk, old entries therefore match no caller.
     pub(crate) boot_id: u64,
@@ -76,7 +76,7 @@ pub(crate) struct Tag {
 /// The commands of one entry. Clones share them.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Proposal {
-    pub(crate) tag: Tag,
+    pub(crate) id: ProposalId,
     pub(crate) commands: Arc<[Bytes]>,
 }
 
@@ -90,7 +90,7 @@ impl Proposal {
 /// Commands may hold secrets: only their number is shown.
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Tag { member, boot_id, sequence } = self.tag;
+        let ProposalId { member, boot_id, sequence } = self.id;
         write!(f, "{} commands of {member:x}.{boot_id:x}.{sequence}", self.commands.len())
     }
 }

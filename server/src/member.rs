@@ -92,7 +92,7 @@ pub struct PeerPort {
 }
 
 /// What the background tasks need.
-struct BackgroundParts {
+struct BackgroundTaskDeps {
     identity: Identity,
     compactor: PhysicalCompactor,
 }
@@ -148,7 +148,7 @@ impl Member {
     }
 
     async fn run(resources: Resources, config: Config) -> Result<Self, ServerError> {
-        let (member, BackgroundParts { identity, compactor }) = Self::open(resources, config, false).await?;
+        let (member, BackgroundTaskDeps { identity, compactor }) = Self::open(resources, config, false).await?;
         let core = &member.core;
         if core.raft.leadership().borrow().is_ready_leader {
             publish_member::publish(core, &identity)
@@ -202,7 +202,7 @@ impl Member {
         resources: Resources,
         config: Config,
         ignore_lost_data: bool,
-    ) -> Result<(Self, BackgroundParts), ServerError> {
+    ) -> Result<(Self, BackgroundTaskDeps), ServerError> {
         let Resources { identity, initial_state, state, log, dirs, security, dialer, traffic } = resources;
         let (cluster, member) = (identity.cluster(), identity.member());
         let clock = Clock::start();
@@ -245,7 +245,7 @@ impl Member {
         let snapshots = SnapshotSlots::default();
         let background = core.supervisor.group(core.stop.clone());
         let member = Self { core, state, ca_log: ca_log_view, methods, snapshots, security, background };
-        Ok((member, BackgroundParts { identity, compactor }))
+        Ok((member, BackgroundTaskDeps { identity, compactor }))
     }
 
     /// The gRPC services of the client port.
@@ -332,7 +332,7 @@ impl Member {
     }
 
     /// Creates the CA that issues the members' certificates, unless it exists. The member uses it from its next
-    /// boot.
+    /// start.
     ///
     /// # Errors
     /// [`ServerError::Ca`] if its keys cannot be written, or belong to another cluster.

@@ -88,7 +88,7 @@ async fn promote(context: &Context, name: &str) -> Result<(), Failure> {
 
 async fn probe(context: &Context) -> Result<(), Failure> {
     let client = context.client()?;
-    // Connects first, so that the time is that of the entry alone.
+    // Connects first, so that only the commit latency is measured.
     client.versions().await?;
     let started = Instant::now();
     let ProbeResponse { index, cluster_version } = client.probe().await?;

@@ -194,8 +194,8 @@ mod tests {
         let failure = Failure::bad_args("no key").hint("name one");
         assert_eq!(failure.to_string(), "Error: no key\n  name one\n");
         assert_eq!(Failure::from(io::Error::from(io::ErrorKind::BrokenPipe)).to_string(), "");
-        let lost = Failure::from(ClientError::Uncertain { text: "cut".into() });
-        let expected = "Error: cut (the outcome of the write is unknown)\n  read the keys before you write again\n";
+        let lost = Failure::from(ClientError::Uncertain { text: "reset".into() });
+        let expected = "Error: reset (the outcome of the write is unknown)\n  read the keys before you write again\n";
         assert_eq!(lost.to_string(), expected);
     }
 }

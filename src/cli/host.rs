@@ -109,7 +109,7 @@ pub(super) struct HostDir {
     host_dir: Option<PathBuf>,
 }
 
-/// A host, and how it finds and recognizes its mesh.
+/// A host's name, and the control plane addresses and trust bundle of its mesh.
 #[derive(Deserialize, Serialize)]
 struct HostBootstrap {
     host: String,
@@ -312,7 +312,7 @@ impl HostBootstrap {
 }
 
 impl JoinedHost {
-    /// The members that a proxy of this host has seen last. Empty before its first workload.
+    /// The control plane addresses that a proxy of this host last discovered. Empty before its first workload.
     pub(super) fn discovered_servers(&self) -> Vec<ServerAddress> {
         proxy::saved_servers(&self.config.state_dir)
     }

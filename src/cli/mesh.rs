@@ -90,7 +90,7 @@ pub(crate) struct AdminFlags {
     /// Set by the first client, if that uses the kubeconfig.
     #[arg(skip)]
     kubernetes: Arc<OnceCell<KubernetesMesh>>,
-    /// How much longer than usual a call may take.
+    /// Added to the default request timeout.
     #[arg(skip)]
     extra_time: Duration,
 }
@@ -697,7 +697,7 @@ pub(super) async fn delete_named(
     .await
 }
 
-/// Adds `metadata.resourceVersion`, by which an edited copy cannot overwrite a later change.
+/// Adds `metadata.resourceVersion` for optimistic concurrency: an edited copy cannot overwrite a later change.
 fn add_version(resource: &mut Resource) {
     let mut document: serde_json::Value = serde_json::from_str(&resource.json).unwrap_or_default();
     if let Some(serde_json::Value::Object(metadata)) = document.get_mut("metadata") {

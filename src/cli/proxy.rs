@@ -259,7 +259,7 @@ async fn serve(
     let ready = config.ready.clone();
     let refusal = match (&config.envoy, config.is_in_pod()) {
         (Some(_), _) => Some("an Envoy cannot hand over its sockets"),
-        (None, true) => Some("a container exits with its first process"),
+        (None, true) => Some("a container exits with its PID 1"),
         (None, false) => None,
     };
     let (decisions, egress) = oneshot::channel();

@@ -26,7 +26,7 @@ use std::{
 };
 
 use ::member::bootstrap::{MtlsMode, warn_of_unused_mtls_flag};
-use ::member::{self as running, ClientCertificate, ListenerKind, ServerLimits, Settings};
+use ::member::{self as running, ClientPortCertificate, ListenerKind, ServerLimits, Settings};
 use auth::AuthFlags;
 use feature_gates::FeatureGateFlags;
 use initial_cluster::InitialClusterFlags;
@@ -195,7 +195,7 @@ impl Args {
         if let Some(saved) = SavedAddresses::load(&member.data_dir)? {
             ports.default_to(saved, &mut flags.advertise_client_urls);
             if ports.has_https() {
-                client_tls.get_or_insert((ClientCertificate::MeshCa, tls::Policy::default()));
+                client_tls.get_or_insert((ClientPortCertificate::MeshCa, tls::Policy::default()));
             }
         }
         let listeners = ports.listeners(client_tls.is_some())?;
@@ -242,8 +242,8 @@ impl Args {
 /// The flags that give files of certificates and keys.
 fn file_flags(settings: &Settings) -> FileFlags {
     let clients = settings.client_tls.as_ref().and_then(|(certificate, _)| match certificate {
-        ClientCertificate::Files(files) => Some(files),
-        ClientCertificate::SelfSigned { .. } | ClientCertificate::MeshCa => None,
+        ClientPortCertificate::Files(files) => Some(files),
+        ClientPortCertificate::SelfSigned { .. } | ClientPortCertificate::MeshCa => None,
     });
     let certificate = clients.and_then(|files| files.certificates.first());
     let peers = settings.member.peer_files.as_ref();

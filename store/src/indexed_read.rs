@@ -219,7 +219,7 @@ impl IndexedRange {
             let kv = newest.key_value(key, row)?;
             bytes += kv.bytes();
             if bytes > bytes_max {
-                return Ok(Some(RangeOutcome::TooLong));
+                return Ok(Some(RangeOutcome::TooLarge));
             }
             kvs.push(kv);
         }

@@ -39,7 +39,7 @@ pub enum Renewal {
 /// The deadlines of all leases while this member is the leader.
 ///
 /// The caller must confirm its leadership with the other members before it calls [`Lessor::expired`] or [`Lessor::renew`].
-/// A member that was suspended may have been replaced without knowing.
+/// A member that was suspended may have lost leadership without knowing.
 #[derive(Debug)]
 pub struct Lessor {
     /// Interval at which the remaining TTL of longer leases is checkpointed.

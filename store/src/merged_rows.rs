@@ -20,10 +20,10 @@ pub(crate) type Entry<'a> = (&'a [u8], &'a [u8]);
 /// An iterator over the rows of one keyspace.
 pub(crate) struct MergedRows<'a> {
     cursor: Cursor<'a>,
-    overlay: Option<Overlaid<'a>>,
+    overlay: Option<OverlayCursor<'a>>,
 }
 
-struct Overlaid<'a> {
+struct OverlayCursor<'a> {
     rows: &'a BTreeMap<Bytes, Bytes>,
     current: Option<(&'a Bytes, &'a Bytes)>,
     rest: btree_map::Range<'a, Bytes, Bytes>,
@@ -35,7 +35,7 @@ impl<'a> MergedRows<'a> {
     }
 
     pub(crate) fn overlaid(cursor: Cursor<'a>, rows: &'a BTreeMap<Bytes, Bytes>) -> Self {
-        let overlay = Overlaid { rows, current: None, rest: rows.range::<Bytes, _>(..) };
+        let overlay = OverlayCursor { rows, current: None, rest: rows.range::<Bytes, _>(..) };
         Self { cursor, overlay: (!rows.is_empty()).then_some(overlay) }
     }
 

@@ -10,7 +10,7 @@
 //! - Rows that a paged read needs are kept until the read completes or its pin expires.
 //! - Commands and reads behave the same whatever its progress.
 //! - An interrupted physical compaction resumes. Deleting a row twice is harmless.
-//! - If another state replaces the store's state, the physical compaction continues with that state's own progress.
+//! - If a snapshot is installed, the physical compaction continues with the snapshot's own progress.
 
 use std::sync::{Arc, atomic::Ordering};
 

@@ -20,12 +20,12 @@ const INITIAL_CAPACITY: usize = 1024;
 
 /// Rows by their position in history.
 #[derive(Debug)]
-pub(crate) struct RowCache(Cache<HistoryPosition, Bytes, Size>);
+pub(crate) struct RowCache(Cache<HistoryPosition, Bytes, RowWeighter>);
 
 #[derive(Clone, Debug)]
-struct Size;
+struct RowWeighter;
 
-impl Weighter<HistoryPosition, Bytes> for Size {
+impl Weighter<HistoryPosition, Bytes> for RowWeighter {
     fn weight(&self, _: &HistoryPosition, row: &Bytes) -> u64 {
         row.len() as u64 + OVERHEAD_BYTES
     }
@@ -33,7 +33,7 @@ impl Weighter<HistoryPosition, Bytes> for Size {
 
 impl RowCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self(Cache::with_weighter(INITIAL_CAPACITY, bytes_max as u64, Size))
+        Self(Cache::with_weighter(INITIAL_CAPACITY, bytes_max as u64, RowWeighter))
     }
 
     pub(crate) fn get(&self, position: HistoryPosition) -> Option<Bytes> {

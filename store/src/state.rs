@@ -3,7 +3,7 @@
 //! Owns: what readers can see: the published revision and compaction, leases, alarms, and permissions.
 //!
 //! - Readers see a batch after `publish`, completely or not at all.
-//! - The whole state can be replaced by that of another member. A read uses either the old or the new state, never
+//! - A snapshot from another member can replace the whole state. A read uses either the old or the new state, never
 //!   both.
 //! - Whether a revision is compacted is checked after the rows are pinned. So a read never misses deleted rows.
 

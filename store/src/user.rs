@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use types::KeyRange;
 
-/// The name of the administrator and of the administrator's role.
+/// The name of the root user and of the root role.
 pub const ROOT: &str = "root";
 
 /// A user. Source: etcd `authpb.User`.

@@ -26,9 +26,9 @@ fn fill(dir: &Path, left: u64) {
     }
 }
 
-/// When only the reserve is left, the whole cluster rejects writes that may grow, but serves reads and changes of
-/// members. When nothing is left, the member continues or stops, and the others serve reads. No data is lost in either
-/// case.
+/// When only the reserve is left, the whole cluster rejects writes that may grow the database, but serves reads and
+/// membership changes. When nothing is left, the member continues or stops, and the others serve reads. No data is lost
+/// in either case.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_rejects_writes_and_loses_nothing() {
     let Some(volume) = Volume::tmpfs(DISK_BYTES) else { return };

@@ -8,7 +8,7 @@
 //!   repeats the same faults, but their timing depends on the machine.
 //!
 //! `cargo test --test chaos NAME` runs one test. Variables:
-//! - `MESHSTORE_TEST_LONG=1` runs the long form of each test, with more rounds of faults.
+//! - `MESHSTORE_TEST_LONG=1` runs each test in long mode, with more rounds of faults.
 //! - `MESHSTORE_CHAOS_SEED=7` chooses other faults.
 //! - `MESHSTORE_CHAOS_HISTORY=FILE cargo test --test chaos -- --ignored saved_history` checks a saved history again.
 //!

@@ -16,7 +16,7 @@ use crate::{
 /// An initial member that is never removed: some clients know only the initial members.
 const PERMANENT_MEMBER: usize = 2;
 /// Longest time between a fault and the membership change. The others may have detected the fault by then or not.
-const HEAD_START_MAX: Duration = Duration::from_millis(400);
+const CHANGE_DELAY_MAX: Duration = Duration::from_millis(400);
 /// Longer than an election takes.
 const STALL: Duration = Duration::from_secs(2);
 
@@ -139,7 +139,7 @@ async fn inject(run: &mut Run, volumes: &[Volume], except: usize) -> (usize, Fau
         }
         Fault::SyncsFail(_) | Fault::SyncsHang(_) => {}
     }
-    random_pause(&mut run.rng, HEAD_START_MAX).await;
+    random_pause(&mut run.rng, CHANGE_DELAY_MAX).await;
     (victim, fault)
 }
 

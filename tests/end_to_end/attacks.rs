@@ -34,7 +34,7 @@ const APPLY_BYTES: usize = 32 << 20;
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_body_is_read_before_authentication() {
     let mesh = Mesh::start(&[]).await;
-    let before = memory(mesh.server_id());
+    let before = memory(mesh.server_pid());
     let mut callers = Vec::new();
     for path in [
         "/meshstore.mesh.v1.Mesh/Apply",
@@ -52,7 +52,7 @@ async fn no_request_body_is_read_before_authentication() {
     }
     let sent: usize = callers.iter().map(|caller| caller.sent).sum();
     assert!(sent < 200 << 20, "{} MiB were accepted", sent >> 20);
-    let rise = memory(mesh.server_id()).saturating_sub(before);
+    let rise = memory(mesh.server_pid()).saturating_sub(before);
     assert!(rise < GROWTH_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
     mesh.mesh(&["status"]).await.expect("the administrator is served");
 }

@@ -12,7 +12,7 @@ async fn identity(mesh: &Mesh, args: &[&str]) -> String {
     mesh.command("identity", args).await.unwrap()
 }
 
-/// Lets a script in another language verify a proof.
+/// Lets a script in another language verify an inclusion proof.
 async fn verified_by_python(certificate: &str, proof: &str) -> bool {
     let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/verify_proof.py");
     let output = Command::new("python3").arg(program).args([certificate, proof]).output().await.unwrap();

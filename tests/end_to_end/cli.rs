@@ -41,13 +41,13 @@ enum Comparison {
 }
 
 /// Both CLIs, each with its own server.
-struct Pair {
+struct CliPair {
     etcd: Server,
     ours: Server,
     etcdctl: String,
 }
 
-impl Pair {
+impl CliPair {
     async fn start() -> Self {
         let etcdctl = env::var(ETCDCTL).unwrap_or_else(|_| "etcdctl".to_owned());
         Self { etcd: Server::start().await, ours: Server::start().await, etcdctl }
@@ -71,11 +71,11 @@ impl Pair {
     }
 
     #[track_caller]
-    fn compare(&self, alike: Comparison, arguments: &[impl AsRef<OsStr> + Debug], input: &str) {
+    fn compare(&self, comparison: Comparison, arguments: &[impl AsRef<OsStr> + Debug], input: &str) {
         let (mut theirs, mut ours) =
             (run(self.theirs().args(arguments), input), run(self.own().args(arguments), input));
         theirs.out = theirs.out.replace(&self.etcd.endpoint(), &self.ours.endpoint());
-        if alike == Comparison::Code {
+        if comparison == Comparison::Code {
             (theirs.error, ours.error) = (None, None);
             (theirs.out, ours.out) = (String::new(), String::new());
         }
@@ -123,7 +123,7 @@ fn run(command: &mut Command, input: &str) -> CommandOutput {
 
 #[tokio::test]
 async fn keys_and_values_may_be_binary() {
-    let pair = Pair::start().await;
+    let pair = CliPair::start().await;
     let lines: [&[&[u8]]; 6] = [
         &[b"put", b"a\xff", b"\x01\xff\xfe"],
         &[b"get", b"a\xff", b"-w", b"json"],
@@ -140,7 +140,7 @@ async fn keys_and_values_may_be_binary() {
 
 #[tokio::test]
 async fn keys_are_put_read_and_deleted() {
-    let pair = Pair::start().await;
+    let pair = CliPair::start().await;
     pair.same(&[
         "put a 1",
         "put b 2 --prev-kv",
@@ -200,7 +200,7 @@ async fn keys_are_put_read_and_deleted() {
 
 #[tokio::test]
 async fn transactions_are_parsed_and_printed() {
-    let pair = Pair::start().await;
+    let pair = CliPair::start().await;
     let writes = "\nput a b\nput c d\nget a\ndel q\n\n\n";
     pair.same_with_input(&[
         ("txn", ""),
@@ -226,7 +226,7 @@ async fn transactions_are_parsed_and_printed() {
 
 #[tokio::test]
 async fn leases_print_the_same() {
-    let pair = Pair::start().await;
+    let pair = CliPair::start().await;
     pair.same(&[
         "lease list",
         "lease list -w json",
@@ -242,7 +242,7 @@ async fn leases_print_the_same() {
 
 #[tokio::test]
 async fn members_and_endpoints_print_the_same() {
-    let pair = Pair::start().await;
+    let pair = CliPair::start().await;
     pair.same(&[
         "put a 1",
         "member remove 12",
@@ -266,7 +266,7 @@ async fn members_and_endpoints_print_the_same() {
 
 #[tokio::test]
 async fn users_and_roles_print_the_same() {
-    let pair = Pair::start().await;
+    let pair = CliPair::start().await;
     pair.same(&[
         "user add root:secret",
         "user add ann:first",
@@ -328,7 +328,7 @@ async fn users_and_roles_print_the_same() {
 
 #[tokio::test]
 async fn errors_have_the_same_exit_code() {
-    let pair = Pair::start().await;
+    let pair = CliPair::start().await;
     pair.same_code(&[
         "unknown",
         "get",
@@ -361,13 +361,13 @@ async fn errors_have_the_same_exit_code() {
 }
 
 /// A command that keeps running. It is killed on drop.
-struct Running {
+struct RunningCommand {
     child: Child,
     lines: mpsc::Receiver<String>,
     _errors: Log,
 }
 
-impl Running {
+impl RunningCommand {
     fn start(command: &mut Command) -> Self {
         let errors = Log::temporary();
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors.stdio()).spawn().unwrap();
@@ -401,7 +401,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningCommand {
     fn drop(&mut self) {
         // Both fail only if the process has exited already.
         let _ = self.child.kill();
@@ -411,7 +411,7 @@ impl Drop for Running {
 
 #[tokio::test]
 async fn watches_print_events_and_run_commands() {
-    let pair = Pair::start().await;
+    let pair = CliPair::start().await;
     pair.same(&["put k1 v1", "put k2 v2", "del k1", "put k3 quo\"te"]);
     // Formats that show batches get one event: a server may split past events into any number of batches.
     let cases: [(&str, usize); 6] = [
@@ -423,13 +423,13 @@ async fn watches_print_events_and_run_commands() {
         ("watch --rev 2 --prefix k --hex", 12),
     ];
     for (line, count) in cases {
-        let mut theirs = Running::start(pair.theirs().args(args(line)));
-        let mut ours = Running::start(pair.own().args(args(line)));
+        let mut theirs = RunningCommand::start(pair.theirs().args(args(line)));
+        let mut ours = RunningCommand::start(pair.own().args(args(line)));
         assert_eq!(theirs.lines(count), ours.lines(count), "{line}");
     }
     let variables = |command: &mut Command| {
         let line = ["watch", "--rev", "5", "k3", "--", "sh", "-c", "env | grep ETCD_WATCH | sort"];
-        let mut running = Running::start(command.args(line));
+        let mut running = RunningCommand::start(command.args(line));
         running.lines(3 + 4)
     };
     assert_eq!(variables(&mut pair.theirs()), variables(&mut pair.own()));
@@ -439,8 +439,8 @@ async fn watches_print_events_and_run_commands() {
 
 #[tokio::test]
 async fn watches_are_started_by_lines_of_input() {
-    let pair = Pair::start().await;
-    let mut watcher = Running::start(pair.own().args(["watch", "-i"]));
+    let pair = CliPair::start().await;
+    let mut watcher = RunningCommand::start(pair.own().args(["watch", "-i"]));
     watcher.write_line("nonsense");
     watcher.write_line("watch --rev 1 a");
     pair.same(&["put a 1"]);
@@ -468,11 +468,11 @@ async fn both_clis_respect_the_same_lock() {
         command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", server.endpoint());
         command
     };
-    let mut first = Running::start(own().args(["lock", "l"]));
+    let mut first = RunningCommand::start(own().args(["lock", "l"]));
     let key = first.lines(2)[0].clone();
     assert!(key.starts_with("l/"), "{key}");
-    let mut second = Running::start(etcdctl().args(["lock", "l"]));
-    let mut third = Running::start(own().args(["lock", "l", "--", "sh", "-c", "echo $ETCD_LOCK_KEY; exit 7"]));
+    let mut second = RunningCommand::start(etcdctl().args(["lock", "l"]));
+    let mut third = RunningCommand::start(own().args(["lock", "l", "--", "sh", "-c", "echo $ETCD_LOCK_KEY; exit 7"]));
     assert_eq!(run(own().args(["get", &key, "--keys-only"]), "").out, format!("{key}\n\n"));
     assert_eq!(first.interrupt(), Some(0));
     let key = second.lines(2)[0].clone();
@@ -491,12 +491,12 @@ async fn election_observers_see_the_leader() {
         command.env("ETCDCTL_ENDPOINTS", server.endpoint());
         command
     };
-    let mut observer = Running::start(own().args(["elect", "-l", "e"]));
-    let mut first = Running::start(own().args(["elect", "e", "one"]));
+    let mut observer = RunningCommand::start(own().args(["elect", "-l", "e"]));
+    let mut first = RunningCommand::start(own().args(["elect", "e", "one"]));
     let won = first.lines(2);
     assert_eq!((won[0].starts_with("e/"), won[1].as_str()), (true, "one"));
     assert_eq!(observer.lines(2), won);
-    let mut second = Running::start(own().args(["elect", "e", "two"]));
+    let mut second = RunningCommand::start(own().args(["elect", "e", "two"]));
     assert_eq!(first.interrupt(), Some(0));
     let next = second.lines(2);
     assert_eq!(next[1], "two");
@@ -506,7 +506,7 @@ async fn election_observers_see_the_leader() {
 
 #[tokio::test]
 async fn a_mirror_copies_follows_and_resumes() {
-    let pair = Pair::start().await;
+    let pair = CliPair::start().await;
     let source = |args: &[&str]| run(pair.own().args(args), "").out;
     let copy = || run(pair.theirs().args(["get", "--prefix", ""]), "").out;
     for key in ["m/1", "m/2", "other"] {
@@ -515,7 +515,7 @@ async fn a_mirror_copies_follows_and_resumes() {
     let destination = pair.etcd.endpoint();
     let follow = |rev: &str, last: &str| {
         let args = ["make-mirror", "--prefix", "m/", "--dest-prefix", "c/", "--rev", rev, &destination];
-        let mut mirror = Running::start(pair.own().args(args));
+        let mut mirror = RunningCommand::start(pair.own().args(args));
         while !copy().contains(last) {
             thread::yield_now();
         }

@@ -2,14 +2,14 @@
 //!
 //! - A seed always gives the same sequence of requests. A failure prints the seed, the operation, both responses, the
 //!   shortest failing sequence that was found, and the command that repeats it.
-//! - Responses are compared field by field, except for IDs, terms and remaining seconds; errors by code and message.
+//! - Responses are compared field by field, except for IDs, terms and remaining TTLs; errors by code and message.
 //! - Deliberate differences are in `docs/migration/etcd-differences.md`. This test knows them by name and counts them.
 //!
 //! Variables:
 //! - `MESHSTORE_TEST_LONG=1` sends twenty times as many requests.
 //! - `MESHSTORE_DIFFERENTIAL_SEED=7` starts with another seed; `MESHSTORE_DIFFERENTIAL_OPERATIONS` sets the length.
 //! - `MESHSTORE_ETCD=/usr/bin/etcd` compares with another etcd.
-//! - `MESHSTORE_DIFFERENTIAL_USERS=1` uses users and roles with any etcd. Otherwise one in three sequences has them,
+//! - `MESHSTORE_DIFFERENTIAL_USERS=1` enables auth with any etcd. Otherwise one in three sequences enables it,
 //!   and only if etcd is at least 3.5.30: earlier releases do not check all permissions.
 
 mod difference;
@@ -33,14 +33,14 @@ use self::{
     users::{AuthOp, Caller},
 };
 
-/// Operations in a quick run: three sequences, one of them with users and roles.
+/// Operations in a quick run: three sequences, one of them with auth enabled.
 const OPERATIONS_QUICK: usize = 9_000;
 const OPERATIONS_LONG: usize = 180_000;
 /// Operations in a sequence. Each sequence has its own pair of servers.
 const SEQUENCE: usize = 3_000;
 /// Number of concurrent sequences: while one pair of servers waits, another one works.
 const CONCURRENCY: usize = 2;
-/// One in this many sequences has users and roles.
+/// One in this many sequences has auth enabled.
 const USERS_EVERY: u64 = 3;
 
 /// The first patch release of etcd 3.5 whose permission checks equal ours.
@@ -127,7 +127,7 @@ async fn sequence(seed: u64, length: usize) -> KnownDifferences {
 
 /// Sends a sequence to a new pair of servers.
 async fn run(numbers: &[u64], users: bool, known_differences: &mut KnownDifferences) -> Result<(), Mismatch> {
-    let mut pair = Pair::start().await;
+    let mut pair = ServerPair::start().await;
     let mut operations = Vec::new();
     if users {
         pair.users = true;
@@ -147,7 +147,7 @@ async fn run(numbers: &[u64], users: bool, known_differences: &mut KnownDifferen
 }
 
 /// Both servers, after the same requests.
-struct Pair {
+struct ServerPair {
     etcd: TestServer,
     ours: TestServer,
     revision: i64,
@@ -156,7 +156,7 @@ struct Pair {
     users: bool,
 }
 
-impl Pair {
+impl ServerPair {
     async fn start() -> Self {
         let program = etcd();
         let (etcd, ours) = tokio::join!(TestServer::etcd(program.to_str().unwrap()), TestServer::meshstore());
@@ -215,7 +215,7 @@ impl Pair {
             let difference = difference.ok_or_else(|| different(&theirs, &ours))?;
             *known_differences.entry(difference).or_default() += 1;
         }
-        self.follow(operation, &theirs);
+        self.update_state(operation, &theirs);
         match operation {
             Operation::WatchCreate(_) => {
                 let canceled = self.ours.watches.received.last().is_some_and(|received| received.canceled.is_some());
@@ -228,7 +228,7 @@ impl Pair {
         Ok(())
     }
 
-    fn follow(&mut self, operation: &Operation, reply: &Reply) {
+    fn update_state(&mut self, operation: &Operation, reply: &Reply) {
         self.revision = reply.revision().unwrap_or(self.revision).max(self.revision);
         match (operation, reply) {
             (Operation::Compact(compact), Reply::Compact(_)) => self.compacted = compact.revision,
@@ -273,8 +273,8 @@ impl Pair {
         let theirs = &mut self.etcd.watches.received;
         let ours = &mut self.ours.watches.received;
         for (theirs, ours) in theirs.iter_mut().zip(ours) {
-            let begun = theirs.created == ours.created && theirs.canceled == ours.canceled;
-            if !begun || (synced && theirs.events != ours.events) {
+            let same_lifecycle = theirs.created == ours.created && theirs.canceled == ours.canceled;
+            if !same_lifecycle || (synced && theirs.events != ours.events) {
                 return Err(different(theirs, ours));
             }
             if synced {

@@ -96,7 +96,7 @@ async fn envoy_accepts_our_configuration(protocol: Protocol) {
     envoy.assert_no_update_rejected().await;
 }
 
-/// An external service that selects a workload with a sidecar.
+/// A `ServiceEntry` that selects a workload with a sidecar.
 const SELECTED: &str = "
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry

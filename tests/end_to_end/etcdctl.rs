@@ -11,7 +11,7 @@ use std::{
 
 use harness::{Server, eventually};
 
-/// The output of a call.
+/// The output of a command.
 #[derive(Debug, PartialEq, Eq)]
 struct CommandOutput {
     out: String,
@@ -44,7 +44,7 @@ impl Etcdctl {
         CommandOutput { out: text(&output.stdout), error: text(&output.stderr), code: output.status.code().unwrap() }
     }
 
-    /// The output of a call that must succeed.
+    /// The output of a command that must succeed.
     #[track_caller]
     fn ok(&self, arguments: &[&str]) -> String {
         let printed = self.run_with_input(arguments, "");
@@ -52,15 +52,15 @@ impl Etcdctl {
         printed.out
     }
 
-    /// Makes calls one after another and checks their output.
+    /// Runs commands one after another and checks their output.
     #[track_caller]
-    fn transcript(&self, calls: &[(&[&str], &str)]) {
-        for (arguments, expected) in calls {
+    fn transcript(&self, commands: &[(&[&str], &str)]) {
+        for (arguments, expected) in commands {
             assert_eq!(self.ok(arguments), *expected, "etcdctl {arguments:?}");
         }
     }
 
-    /// Checks the last line of a call that must fail.
+    /// Checks the last line of a command that must fail.
     #[track_caller]
     fn fails(&self, arguments: &[&str], expected: &str) {
         let printed = self.run_with_input(arguments, "");

@@ -57,8 +57,8 @@ async fn every_revision_can_be_restored_after_compaction_and_a_restart() {
     mesh.restart_server().await;
 
     let deletion = &json_of(&mesh, &["history", "--only", "vs/ratings"]).await["entries"][1];
-    let facts = ["author", "source", "message"].map(|field| deletion[field].as_str().unwrap());
-    assert_eq!(facts, ["admin", "api", "not needed"]);
+    let metadata = ["author", "source", "message"].map(|field| deletion[field].as_str().unwrap());
+    assert_eq!(metadata, ["admin", "api", "not needed"]);
     let diff = json_of(&mesh, &["diff", &states[4].0, &states[1].0]).await;
     assert_eq!(diff["diffs"][0]["fields"], json!([{"field": "spec.http[0].timeout", "before": "3s", "after": "1s"}]));
     for (revision, expected) in states.iter().chain(states.iter().rev()) {

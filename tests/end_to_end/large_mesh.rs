@@ -1,4 +1,4 @@
-//! In a large mesh, a sidecar has only the hosts that its workload calls.
+//! On-demand xDS: in a large mesh, a sidecar has only the hosts that its workload calls.
 
 mod setup;
 

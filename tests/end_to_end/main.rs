@@ -1,7 +1,7 @@
 //! End-to-end tests: real processes of the binary, and other projects' clients such as etcdctl and Envoy.
 //!
 //! `cargo test --test end_to_end NAME` runs one test. A failing test prints the end of each process's log.
-//! `scripts/setup.sh test` installs the other programs. `MESHSTORE_TEST_LONG=1` runs the long form of some tests.
+//! `scripts/setup.sh test` installs the other programs. `MESHSTORE_TEST_LONG=1` runs some tests in long mode.
 
 #![expect(
     clippy::unwrap_used,

@@ -113,11 +113,11 @@ async fn each_member_reports_for_the_whole_cluster() {
     }
 
     cluster.kill(1);
-    eventually("the dead member is named, and its proxies have moved", || async {
+    eventually("the dead member is reported, and its proxies have failed over", || async {
         let status = status(&cluster, 2).await?;
-        let moved = status["proxies"].as_array()?.iter().all(|proxy| proxy["member"] != "b2");
-        let is_named = names(&status, "members", true) == ["b2"];
-        (moved && is_named && names(&status, "proxies", false) == ["one", "two"]).then_some(())
+        let failed_over = status["proxies"].as_array()?.iter().all(|proxy| proxy["member"] != "b2");
+        let is_reported = names(&status, "members", true) == ["b2"];
+        (failed_over && is_reported && names(&status, "proxies", false) == ["one", "two"]).then_some(())
     })
     .await;
 }

@@ -29,20 +29,20 @@ struct Gateways {
 }
 
 #[derive(Debug)]
-struct Reply {
+struct HttpResponse {
     status: u16,
     headers: HeaderMap,
     body: String,
 }
 
-impl Reply {
+impl HttpResponse {
     fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }
 }
 
 /// Sends a request on a new connection. `line` is `METHOD HOST/PATH`.
-async fn try_send(to: SocketAddr, line: &str, headers: &[(&str, &str)]) -> Option<Reply> {
+async fn try_send(to: SocketAddr, line: &str, headers: &[(&str, &str)]) -> Option<HttpResponse> {
     let (method, url) = line.split_once(' ').unwrap();
     let (host, path) = url.split_at(url.find('/').unwrap());
     let request =
@@ -59,10 +59,10 @@ async fn try_send(to: SocketAddr, line: &str, headers: &[(&str, &str)]) -> Optio
     };
     let (head, body) = response.ok()?.into_parts();
     let body = String::from_utf8(body.collect().await.ok()?.to_bytes().into()).unwrap();
-    Some(Reply { status: head.status.as_u16(), headers: head.headers, body })
+    Some(HttpResponse { status: head.status.as_u16(), headers: head.headers, body })
 }
 
-async fn send(to: SocketAddr, line: &str, headers: &[(&str, &str)]) -> Reply {
+async fn send(to: SocketAddr, line: &str, headers: &[(&str, &str)]) -> HttpResponse {
     try_send(to, line, headers).await.unwrap_or_else(|| panic!("no response to {line}"))
 }
 
@@ -121,7 +121,7 @@ impl Gateways {
         [self.ours, self.envoy]
     }
 
-    /// Waits until new connections to both gateways get this configuration. A policy that comes with it shows that.
+    /// Waits until new connections to both gateways get this configuration. A marker policy applied with it shows that.
     async fn apply(&mut self, yaml: &str) {
         self.changes += 1;
         let host = format!("change-{}", self.changes);
@@ -232,17 +232,21 @@ async fn only_a_proxy_that_enforces_a_limit_gets_its_tokens() {
         &limit("edge", "selector: {matchLabels: {istio: edge}}, requests: 6, per: hour, scope: Global"),
     )
     .await;
-    let mut members = RateLimitsClient::new(crate::attacks::workload::connect(&mesh, "shop").await);
+    let mut rate_limit_service = RateLimitsClient::new(crate::attacks::workload::connect(&mesh, "shop").await);
     let buckets = ["ratelimit/default/edge", "quota/default/free"].map(|id| TokenRequest {
         limit: id.to_owned(),
         needed: 6,
         ..TokenRequest::default()
     });
-    let leases =
-        members.lease_tokens(LeaseTokensRequest { buckets: buckets.into() }).await.unwrap().into_inner().leases;
+    let leases = rate_limit_service
+        .lease_tokens(LeaseTokensRequest { buckets: buckets.into() })
+        .await
+        .unwrap()
+        .into_inner()
+        .leases;
     assert!(leases.len() == 2 && leases.iter().all(|lease| lease.error.contains("does not enforce")), "{leases:?}");
     assert_eq!(
-        members.report_usage(ReportUsageRequest::default()).await.unwrap_err().code(),
+        rate_limit_service.report_usage(ReportUsageRequest::default()).await.unwrap_err().code(),
         tonic::Code::FailedPrecondition
     );
 }
@@ -338,11 +342,11 @@ async fn a_sidecar_trusts_the_client_address_and_the_api_client_only_from_a_gate
         gateways.apply(&routed).await;
         let line = format!("GET {name}.web.test/");
         for to in gateways.both() {
-            let is_named = || async {
+            let is_trusted = || async {
                 let seen = try_send(to, &line, &[("x-api-key", "secret"), forged[0]]).await?.body;
                 (seen.contains("x-api-client: web\n") && seen.contains("x-forwarded-client-cert")).then_some(())
             };
-            eventually(&format!("{name} trusts {to}"), is_named).await;
+            eventually(&format!("{name} trusts {to}"), is_trusted).await;
         }
         let seen = send(inbound, "GET app/", &forged).await.body;
         assert!(seen.contains("x-forwarded-for: 203.0.113.7\n"), "{name}: {seen}");

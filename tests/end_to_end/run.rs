@@ -49,6 +49,6 @@ async fn two_unmodified_applications_communicate_over_mutual_tls() {
         let whoami = host.run("meshstore run --service shop -- id -u").await.unwrap();
         assert_eq!(whoami.trim(), user.id(), "the program keeps its user");
         host.terminate("reviews").await;
-        host.assert_alone().await;
+        host.assert_no_leftover_processes().await;
     }
 }

@@ -79,8 +79,8 @@ async fn envoy_fetches_and_rotates_its_certificate_by_sds() {
         let roots = TrustBundle::from_pem(client.roots.as_bytes()).unwrap();
         let web = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/web").unwrap();
         let expect = || ExpectedPeer::OneOf(vec![web.clone()]);
-        let known = tls::client_config(&Credentials::new(roots.clone(), Some(svid)).unwrap(), expect(), &[]);
-        let unknown = tls::client_config(&Credentials::new(roots, None).unwrap(), expect(), &[]);
+        let mtls = tls::client_config(&Credentials::new(roots.clone(), Some(svid)).unwrap(), expect(), &[]);
+        let anonymous = tls::client_config(&Credentials::new(roots, None).unwrap(), expect(), &[]);
 
         let listen = free_port();
         let file = mesh.path(&format!("{api}.json"));
@@ -88,10 +88,10 @@ async fn envoy_fetches_and_rotates_its_certificate_by_sds() {
         let arguments = ["-c", &file, "--concurrency", "1", "--disable-hot-restart", "--log-level", "warning"];
         mesh.adopt(Process::start(api, envoy_binary(), arguments, &PathBuf::from(mesh.path(""))));
 
-        let (first, response) = eventually("a response of Envoy", || get(listen, &known)).await;
+        let (first, response) = eventually("a response of Envoy", || get(listen, &mtls)).await;
         assert!(response.ends_with("spiffe://cluster.local/ns/default/sa/client"), "{response}");
-        eventually("the next certificate", || async { (get(listen, &known).await?.0 != first).then_some(()) }).await;
-        assert!(get(listen, &unknown).await.is_none(), "a client without a certificate was accepted");
+        eventually("the next certificate", || async { (get(listen, &mtls).await?.0 != first).then_some(()) }).await;
+        assert!(get(listen, &anonymous).await.is_none(), "a client without a certificate was accepted");
     }
 }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # What the mesh promises on Kubernetes beyond smoke.sh, on the cluster of KUBECONFIG. run.sh starts it, as `behaviours.sh BINARY`.
-# ONLY="5 7" selects behaviours, and LONG=1 runs their long forms. They share the pods of behaviours/shared.yaml.
+# ONLY="5 7" selects behaviours, and LONG=1 runs them in long mode. They share the pods of behaviours/shared.yaml.
 # shellcheck source-path=SCRIPTDIR
 set -euo pipefail
 shopt -s inherit_errexit
@@ -24,7 +24,7 @@ BEHAVIOURS=(
   "13 no_needless_write"
   "14 gateway_lifecycle"
   "15 virtual_machine"
-  "18 named_secrets"
+  "18 referenced_secrets"
   "19 progressive_rollout"
   "11 one_owner"
   "12 outages"

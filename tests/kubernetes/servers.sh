@@ -68,7 +68,7 @@ apply_invalid() { kubectl apply --dry-run=server -f - <<<'{apiVersion: meshstore
 expect validate.meshstore.io apply_invalid
 refused 'helm upgrade' "$MESHSTORE" install
 
-step "the only server makes no second mesh on an empty volume"
+step "the only server does not bootstrap a second mesh on an empty volume"
 first_roots=$(roots)
 lose_volume 0
 expect 'restore a backup' system logs meshstore-0
@@ -88,7 +88,7 @@ kubectl create namespace meshstore-servers
 kubectl label namespace meshstore-servers meshstore.io/inject=enabled
 start_pod early
 
-step "one server becomes three, but three never one"
+step "one server scales up to three, but three never scale down to one"
 "$MESHSTORE" install --servers 3
 expect_same_mesh
 refused quorum "$MESHSTORE" install --servers 1

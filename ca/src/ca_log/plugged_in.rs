@@ -1,4 +1,4 @@
-//! What the CA log records of a plugged-in CA, and of the request for its certificate.
+//! What the CA log records of a plugged-in CA, and of its certificate signing request (CSR).
 
 use bytes::Bytes;
 
@@ -25,7 +25,7 @@ pub struct PluggedInCa {
     pub(crate) parents: Vec<Bytes>,
 }
 
-/// The key of a CA that is yet to be plugged in, and the request for its certificate. There is at most one.
+/// The key of a CA that is yet to be plugged in, and its CSR. There is at most one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingCsr {
     /// The proposer's clock.
@@ -74,7 +74,7 @@ impl PendingCsr {
 }
 
 impl CaLogView {
-    /// The request whose certificate has not been plugged in yet.
+    /// The CSR whose certificate has not been plugged in yet.
     pub(crate) fn pending_csr(&self) -> Result<Option<PendingCsr>, CaLogError> {
         Ok(self.engine().get(KEYSPACE, key::PENDING_CSR)?.as_deref().map(PendingCsr::decode).transpose()?)
     }

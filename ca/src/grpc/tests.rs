@@ -51,7 +51,7 @@ impl TestServer {
         let incoming = Incoming::bind("127.0.0.1:0".parse().unwrap(), security, Limits::default()).await.unwrap();
         let addr = incoming.local_addr().unwrap();
         let services = Server::builder()
-            .add_service(certificate_service(setup.issuer.clone(), policy(), Some(Arc::new(Pods))))
+            .add_service(certificate_service(setup.issuer.clone(), policy(), Some(Arc::new(FakePodAttestor))))
             .add_service(jwt_svid_service(setup.issuer.clone(), policy()))
             .add_service(ca_admin_service(setup.issuer.clone(), Arc::new(|_| Box::pin(async { Ok(Vec::new()) }))));
         let task = tokio::spawn(services.serve_with_incoming(incoming));
@@ -96,10 +96,10 @@ fn policy() -> RegistrationPolicy {
 }
 
 /// Takes a token for `NAMESPACE.SERVICE_ACCOUNT.POD`.
-struct Pods;
+struct FakePodAttestor;
 
 #[tonic::async_trait]
-impl PodAttestor for Pods {
+impl PodAttestor for FakePodAttestor {
     async fn attest(&self, token: &str) -> Result<(Namespace, ServiceAccount, AttestedPod), Status> {
         let [namespace, service_account, name] = token.split('.').collect::<Vec<_>>()[..] else {
             return Err(Status::unauthenticated("no pod"));

@@ -49,7 +49,7 @@ impl Issuer {
         }
     }
 
-    /// Counts a request with a member token, as for other join tokens. `from`: its sender.
+    /// Applies the rate limit to a request with a member token, as for other join tokens. `from`: its sender.
     ///
     /// # Errors
     /// [`IssueError::RateLimited`] if the sender has exceeded its rate limit.

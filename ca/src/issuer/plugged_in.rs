@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Issuer {
-    /// The request for a plugged-in CA's certificate, PEM. It stays the same until that certificate is plugged in.
+    /// The CSR for a plugged-in CA's certificate, PEM. It stays the same until that certificate is plugged in.
     pub(crate) async fn ca_csr(&self) -> Result<String, IssueError> {
         self.require_plugged_in_release()?;
         let trust_domain = self.trust_domain()?;

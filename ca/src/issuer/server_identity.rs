@@ -54,7 +54,7 @@ impl ServerIdentity {
         let mut waiting = false;
         while self.issuer.ca_log().ca_init().map_err(IssueError::from)?.is_none() {
             if !std::mem::replace(&mut waiting, true) {
-                info!("the server's certificate waits for the log of the cluster");
+                info!("the server's certificate waits for the Raft log to be replicated");
             }
             backoff.sleep().await;
         }

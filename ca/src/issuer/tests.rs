@@ -445,14 +445,14 @@ async fn openssl_reads_our_crls() {
     assert_eq!(revoked, RevocationCounts { certificates: 1, tokens: 0 });
 
     let path = |name: &str| setup.dir.path().join(name).display().to_string();
-    let lists = setup.issuer.trust_bundle().unwrap().crls;
-    assert!(tls::Revocations::from_pem(lists.as_bytes()).unwrap().contains(&issued[0].certificate().record.serial));
-    fs::write(path("lists"), lists).unwrap();
+    let crls = setup.issuer.trust_bundle().unwrap().crls;
+    assert!(tls::Revocations::from_pem(crls.as_bytes()).unwrap().contains(&issued[0].certificate().record.serial));
+    fs::write(path("crls"), crls).unwrap();
     let verified = issued.iter().map(|credential| {
         for (name, text) in ["leaf", "issuing", "root"].into_iter().zip(credential.certificate().chain_pem()) {
             fs::write(path(name), text).unwrap();
         }
-        let chain = ["-CAfile", &path("root"), "-untrusted", &path("issuing"), "-CRLfile", &path("lists")];
+        let chain = ["-CAfile", &path("root"), "-untrusted", &path("issuing"), "-CRLfile", &path("crls")];
         let mut command = Command::new("openssl");
         command.args(["verify", "-x509_strict", "-crl_check"]).args(chain).arg(path("leaf"));
         let output = command.output().expect("openssl is installed");

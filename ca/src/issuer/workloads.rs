@@ -24,12 +24,12 @@ impl Issuer {
         self.sign_csr(Caller::AttestedWorkload(attestation), identity, csr, ttl).await
     }
 
-    /// Admits a token from this address, before it costs the API server a review.
+    /// Applies the rate limit of this address to a service account token, before its `TokenReview`.
     pub(crate) fn admit_pod_token(&self, from: IpAddr) -> Result<(), IssueError> {
         self.rate_limits.admit_token(from)
     }
 
-    /// Issues a certificate to a pod whose token the caller has had reviewed. `csr`: PEM; `ttl`: the longest allowed if `None`.
+    /// Issues a certificate to a pod whose token has passed a `TokenReview`. `csr`: PEM; `ttl`: the longest allowed if `None`.
     pub(crate) async fn issue_to_pod(
         &self,
         identity: SpiffeId,

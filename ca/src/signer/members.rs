@@ -1,4 +1,4 @@
-//! The CA for the certificates with which the cluster's members authenticate each other.
+//! The CA for the peer certificates with which the cluster's members authenticate each other.
 //!
 //! Owns: its issuing key in memory.
 //!

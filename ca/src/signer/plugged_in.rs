@@ -81,7 +81,7 @@ pub(crate) struct ExternalCa {
 }
 
 impl CaSigner {
-    /// Generates the key of a CA that is yet to be plugged in, and the request for its certificate.
+    /// Generates the key of a CA that is yet to be plugged in, and its CSR.
     pub(crate) fn generate_csr(&self, trust_domain: &TrustDomain, now: Time) -> Result<PendingCsr, CaError> {
         let key = SigningKey::generate()?;
         let csr = key.sign_x509(&profile::ca_request_tbs(&key.spki, &key.id, trust_domain));

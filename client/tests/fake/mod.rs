@@ -262,9 +262,9 @@ impl Kv for Fake {
 type WatchSender = mpsc::Sender<Result<pb::WatchResponse, Status>>;
 
 /// Counts a live watch until dropped.
-struct Live(Arc<AtomicUsize>);
+struct LiveWatchGuard(Arc<AtomicUsize>);
 
-impl Drop for Live {
+impl Drop for LiveWatchGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
@@ -292,7 +292,7 @@ impl Watch for Fake {
         let fake = self.clone();
         self.live_watches.fetch_add(1, Ordering::SeqCst);
         tokio::spawn(async move {
-            let _live = Live(fake.live_watches.clone());
+            let _live = LiveWatchGuard(fake.live_watches.clone());
             tokio::select! {
                 () = sender.closed() => {}
                 _ = serve_watch(&fake, create, fault, &sender) => {}

@@ -74,7 +74,7 @@ impl Failures {
         self.0 = has_failed.then_some((first, now));
     }
 
-    /// Whether waiting is pointless. A short failure may only mean that a member does not have a new limit yet.
+    /// Whether waiting is pointless. A short failure may only mean that a control plane member does not have a new limit yet.
     fn are_persistent(&self, now: Instant) -> bool {
         self.0.is_some_and(|(first, last)| now > first + WAIT_MAX && now < last + 2 * WAIT_MAX)
     }
@@ -192,8 +192,8 @@ impl Lease {
         let all_or_nothing = self.waiters.iter().any(|(cost, _)| *cost > 1);
         // After a denial, only the waiters for which the bucket has enough tokens.
         let recent = self.remaining.filter(|(_, at)| all_or_nothing && self.was_refused && now < *at + DENIAL_TTL);
-        let payable = recent.map_or(u64::MAX, |(remaining, _)| remaining.saturating_add(held));
-        let add = |sum: u64, cost: u64| sum.checked_add(cost).filter(|sum| *sum <= payable).unwrap_or(sum);
+        let available = recent.map_or(u64::MAX, |(remaining, _)| remaining.saturating_add(held));
+        let add = |sum: u64, cost: u64| sum.checked_add(cost).filter(|sum| *sum <= available).unwrap_or(sum);
         let waiting = self.waiters.iter().map(|(cost, _)| *cost).fold(0, add);
         TokenRequest {
             needed: waiting.saturating_sub(held),
@@ -203,7 +203,7 @@ impl Lease {
         }
     }
 
-    /// Adds what a call has got, and serves the waiters in order. `sent`: when the call began, which is before the members' clock was read.
+    /// Adds what a call has got, and serves the waiters in order. `sent`: when the call began, which is before the control plane's clock was read.
     fn add(&mut self, request: &TokenRequest, granted: &TokenLease, sent: Instant, now: Instant) {
         let expires = sent.checked_add(Duration::from_micros(granted.ttl_micros)).unwrap_or(sent);
         // Tokens that expire while the call is in flight may be from before a refill.
@@ -247,11 +247,11 @@ impl Leases {
         }
         let now = Instant::now();
         let leases = &self.state.lock().leases;
-        let payable = |charge: &Charge| {
+        let requests_left = |charge: &Charge| {
             let lease = leases.get(&(charge.limit.clone(), charge.key)).filter(|lease| now < lease.expires);
             lease.map_or(charge.rate.burst(), |lease| lease.bucket_status(now).remaining) / charge.cost.max(1)
         };
-        charges.sort_by_key(|charge| charge.enforcement.is_global.then(|| payable(charge)));
+        charges.sort_by_key(|charge| charge.enforcement.is_global.then(|| requests_left(charge)));
     }
 
     pub(crate) async fn take(&self, charge: &Charge) -> Outcome {

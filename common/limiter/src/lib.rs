@@ -1,8 +1,8 @@
-//! Enforces rate limits and quotas for one proxy, or on a member for its Envoys.
+//! Enforces rate limits and quotas for one proxy, or for the rate limit service that Envoy calls.
 //!
 //! Owns: the local buckets, the tokens leased from global ones, and the counts of API requests that are not stored yet.
 //! In:   the [`Charge`]s of each request.
-//! Out:  a [`RateLimitDecision`]; calls to the members, by a function that the owner passes.
+//! Out:  a [`RateLimitDecision`]; calls to the control plane, by a function that the owner passes.
 //!
 //! - A token of a global bucket is used only while it is leased. So all proxies together never exceed a limit.
 //! - A request that one limit denies costs the others nothing. Its tightest global bucket is charged first, so a flood of denied
@@ -57,7 +57,7 @@ enum Outcome {
 pub enum Denial {
     /// The bucket has too few tokens.
     Exceeded(Arc<str>),
-    /// The bucket is global, and the members do not respond.
+    /// The bucket is global, and the control plane does not respond.
     Unavailable(Arc<str>),
 }
 
@@ -122,7 +122,7 @@ impl Limiter {
         Self { local: Mutex::default(), leases: Leases::new(buckets_max), buckets_max }
     }
 
-    /// Takes the tokens of all charges, or of none. It waits for the members only if a global bucket has no lease left.
+    /// Takes the tokens of all charges, or of none. It waits for the control plane only if a global bucket has no lease left.
     pub async fn charge(&self, charges: &[Charge]) -> RateLimitDecision {
         let mut charges: Vec<_> = charges.iter().collect();
         self.leases.sort(&mut charges);

@@ -20,13 +20,13 @@ fn charge(limit: &str, requests: u64, is_global: bool) -> Charge {
 }
 
 /// Runs `test` concurrently with the limiter's task.
-async fn with_members(
+async fn with_control_plane(
     limiter: &Limiter,
-    members: impl Fn(LeaseTokensRequest) -> Result<LeaseTokensResponse, Status>,
+    control_plane: impl Fn(LeaseTokensRequest) -> Result<LeaseTokensResponse, Status>,
     test: impl Future<Output = ()>,
 ) {
     tokio::select! {
-        () = limiter.run(|request| ready(members(request))) => unreachable!("it never returns"),
+        () = limiter.run(|request| ready(control_plane(request))) => unreachable!("it never returns"),
         () = test => {}
     }
 }
@@ -52,19 +52,19 @@ async fn a_denied_request_costs_the_other_limits_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_client_beyond_its_own_limit_leases_nothing_of_a_shared_one() {
     let limiter = Limiter::new(10);
-    let members = |request: LeaseTokensRequest| {
+    let control_plane = |request: LeaseTokensRequest| {
         assert!(request.buckets.iter().all(|one| one.limit == "own"), "{request:?}");
         Ok(LeaseTokensResponse { leases: vec![TokenLease { ttl_micros: 1 << 40, ..TokenLease::default() }] })
     };
     let charges = [charge("shared", 90, true), charge("own", 9, true)];
     let denied = async { assert_eq!(limiter.charge(&charges).await.denial, Some(Denial::Exceeded("own".into()))) };
-    with_members(&limiter, members, denied).await;
+    with_control_plane(&limiter, control_plane, denied).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_costly_request_prefetches_nothing() {
     let limiter = Limiter::new(10);
-    let members = |request: LeaseTokensRequest| {
+    let control_plane = |request: LeaseTokensRequest| {
         assert_eq!(request.buckets[0].prefetch, 0);
         Ok(grant_all(&request))
     };
@@ -73,7 +73,7 @@ async fn a_costly_request_prefetches_nothing() {
             assert_eq!(limiter.charge(&[Charge { cost: 50, ..charge("a", 100, true) }]).await.denial, None);
         }
     };
-    with_members(&limiter, members, traffic).await;
+    with_control_plane(&limiter, control_plane, traffic).await;
 }
 
 #[tokio::test]
@@ -91,7 +91,7 @@ async fn a_dry_run_only_reports() {
 async fn steady_traffic_hardly_waits_and_leases_a_fraction_of_a_second() {
     let limiter = Limiter::new(10);
     let (waited, leased) = (AtomicU64::new(0), AtomicU64::new(0));
-    let members = |request: LeaseTokensRequest| {
+    let control_plane = |request: LeaseTokensRequest| {
         waited.fetch_add(request.buckets[0].needed, Relaxed);
         leased.fetch_add(request.buckets[0].needed + request.buckets[0].prefetch, Relaxed);
         Ok(grant_all(&request))
@@ -102,7 +102,7 @@ async fn steady_traffic_hardly_waits_and_leases_a_fraction_of_a_second() {
             sleep(Duration::from_millis(1)).await;
         }
     };
-    with_members(&limiter, members, traffic).await;
+    with_control_plane(&limiter, control_plane, traffic).await;
     assert!(waited.load(Relaxed) <= 2, "{waited:?}");
     assert!(leased.load(Relaxed) < 11_000, "{leased:?}");
 }
@@ -111,26 +111,26 @@ async fn steady_traffic_hardly_waits_and_leases_a_fraction_of_a_second() {
 async fn the_lease_of_a_quota_outlasts_a_failover() {
     let limiter = Limiter::new(10);
     let is_up = AtomicBool::new(true);
-    let members =
+    let control_plane =
         |request| if is_up.load(Relaxed) { Ok(grant_all(&request)) } else { Err(Status::unavailable("down")) };
     let rate = Rate::new(1 << 30, Period::Month, 0).expect("not zero");
     let quota = [Charge { rate, ..charge("quota", 1, true) }];
     let traffic = async {
-        // Twenty requests a second. After half a minute, the members are unavailable for five seconds.
+        // Twenty requests a second. After half a minute, the control plane is unavailable for five seconds.
         for request in 0..700 {
             is_up.store(request < 600, Relaxed);
             assert_eq!(limiter.charge(&quota).await.denial, None, "{request}");
             sleep(Duration::from_millis(50)).await;
         }
     };
-    with_members(&limiter, members, traffic).await;
+    with_control_plane(&limiter, control_plane, traffic).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_changed_rate_and_an_idle_lease_return_their_tokens() {
     let limiter = Limiter::new(10);
     let leased = AtomicU64::new(0);
-    let members = |request: LeaseTokensRequest| {
+    let control_plane = |request: LeaseTokensRequest| {
         leased.fetch_add(request.buckets[0].needed + request.buckets[0].prefetch, Relaxed);
         leased.fetch_sub(request.buckets[0].returned, Relaxed);
         Ok(grant_all(&request))
@@ -150,14 +150,14 @@ async fn a_changed_rate_and_an_idle_lease_return_their_tokens() {
         burst(1, 1).await;
         assert_eq!(leased.load(Relaxed), 202, "with a prefetch of one");
     };
-    with_members(&limiter, members, traffic).await;
+    with_control_plane(&limiter, control_plane, traffic).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_members_a_limit_fails_closed_or_open_and_recovers() {
+async fn without_the_control_plane_a_limit_fails_closed_or_open_and_recovers() {
     let limiter = Limiter::new(10);
     let is_up = AtomicBool::new(false);
-    let members =
+    let control_plane =
         |request| if is_up.load(Relaxed) { Ok(grant_all(&request)) } else { Err(Status::unavailable("down")) };
     let closed = [charge("global", 5, true)];
     let mut open = closed.clone();
@@ -172,7 +172,7 @@ async fn without_members_a_limit_fails_closed_or_open_and_recovers() {
         sleep(Duration::from_millis(100)).await;
         assert_eq!(limiter.charge(&closed).await.denial, None);
     };
-    with_members(&limiter, members, outage).await;
+    with_control_plane(&limiter, control_plane, outage).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -181,7 +181,7 @@ async fn usage_is_reported_as_totals_until_it_is_stored() {
     let call =
         ApiCall { namespace: "shop".into(), client: "acme".into(), product: "free".into(), operation: "list".into() };
     let reports = Mutex::new(Vec::new());
-    let members = |report: ReportUsageRequest| {
+    let control_plane = |report: ReportUsageRequest| {
         let mut reports = reports.lock();
         reports.push(report.usage[0].requests);
         if reports.len() == 2 {
@@ -191,6 +191,6 @@ async fn usage_is_reported_as_totals_until_it_is_stored() {
     };
     counters.count(call.clone(), 200);
     counters.count(call.clone(), 200);
-    counters.flush(members, Duration::from_mins(1)).await;
+    counters.flush(control_plane, Duration::from_mins(1)).await;
     assert_eq!(*reports.lock(), [2, 2, 3]);
 }

@@ -1,4 +1,4 @@
-//! Counts the requests of API clients, until the members have stored the counts.
+//! Counts the requests of API clients, until the control plane has stored the counts.
 //!
 //! A report has the totals of this process, not increments. So it can be repeated, through any member, and nothing is counted twice.
 

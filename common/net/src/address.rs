@@ -37,7 +37,7 @@ impl AddressFilter {
             Self::Any => true,
             Self::RoutableOrLoopback => is_routable || ip.is_loopback(),
             Self::Routable => is_routable,
-            // The route to one of this host's own addresses begins there.
+            // The route to one of this host's own addresses has it as its source address.
             Self::RoutableRemote => {
                 is_routable && !source_address(SocketAddr::new(ip, address.port())).is_ok_and(|own| own == ip)
             }

@@ -201,15 +201,18 @@ impl Worker {
             Some((thread, connections)) => incoming.balanced(thread, connections),
             None => incoming,
         };
-        let for_clients = protocols(http2);
+        let for_authenticated = protocols(http2);
         let for_unauthenticated = self.budget.as_ref().map(unauthenticated_protocols);
         let connections = TaskTracker::new();
         while let Some(Some(accepted)) = self.stop.run_until_cancelled(incoming.next()).await {
             let connection = accepted?;
             let is_authenticated = connection.is_authenticated();
             let budget = self.budget.as_ref().map(|budget| budget.connection(is_authenticated));
-            let protocols =
-                if is_authenticated { &for_clients } else { for_unauthenticated.as_ref().unwrap_or(&for_clients) };
+            let protocols = if is_authenticated {
+                &for_authenticated
+            } else {
+                for_unauthenticated.as_ref().unwrap_or(&for_authenticated)
+            };
             let age_max =
                 self.budget.as_ref().filter(|_| !is_authenticated).map(Budget::unauthenticated_connection_age_max);
             let peer = connection.peer();

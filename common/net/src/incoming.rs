@@ -69,7 +69,7 @@ types::limits! {
 #[derive(Clone, Debug)]
 pub(crate) struct PortConnections {
     unauthenticated: Arc<ConnectionTable>,
-    clients: Arc<ConnectionTable>,
+    authenticated: Arc<ConnectionTable>,
 }
 
 impl PortConnections {
@@ -79,7 +79,7 @@ impl PortConnections {
                 "unauthenticated-connections-max",
                 limits.unauthenticated_connections_max,
             ),
-            clients: ConnectionTable::new("connections-max", limits.connections_max),
+            authenticated: ConnectionTable::new("connections-max", limits.connections_max),
         }
     }
 }
@@ -180,13 +180,13 @@ impl AsyncStream for Incoming {
             };
             // The slot is taken here, so that a flood cannot queue more handshakes than the limit.
             if let Some(slot) = this.connections.unauthenticated.admit(accepted.addr.ip()) {
-                let clients = this.connections.clients.clone();
+                let authenticated = this.connections.authenticated.clone();
                 this.handshakes.spawn(accepted.handshake(
                     config.clone(),
                     this.handshake_timeout,
                     in_mesh,
                     slot,
-                    clients,
+                    authenticated,
                 ));
             }
         }
@@ -208,7 +208,7 @@ struct Accepted {
 impl Accepted {
     /// `None` if the connection limit is reached.
     fn plain(self, connections: &PortConnections) -> Option<Connection> {
-        let slot = connections.clients.admit(self.addr.ip())?;
+        let slot = connections.authenticated.admit(self.addr.ip())?;
         let peer = PeerInfo::without_certificate(self.addr);
         Some(Connection::new(Stream::Left(self.socket), peer, true, slot, self.counted))
     }
@@ -220,7 +220,7 @@ impl Accepted {
         deadline: Duration,
         in_mesh: bool,
         mut slot: (Slot, Evicted),
-        clients: Arc<ConnectionTable>,
+        authenticated: Arc<ConnectionTable>,
     ) -> Option<Connection> {
         let Self { socket, addr, counted } = self;
         let handshake = tokio::select! {
@@ -234,7 +234,7 @@ impl Accepted {
         let identity = peer.spiffe_id.as_ref().map(|id| id.to_string().into()).or_else(|| peer.common_name.clone());
         let is_authenticated = identity.is_some() || !in_mesh;
         if is_authenticated {
-            slot = clients.admit(identity.map_or_else(|| addr.ip().into(), ClientKey::Identity))?;
+            slot = authenticated.admit(identity.map_or_else(|| addr.ip().into(), ClientKey::Identity))?;
         }
         Some(Connection::new(Stream::Right(Box::new(tls)), peer, is_authenticated, slot, counted))
     }

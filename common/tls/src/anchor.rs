@@ -131,7 +131,7 @@ mod tests {
     fn an_external_ca_authenticates_only_its_own_workloads_where_they_are_expected() {
         let unconstrained = || params(1, BasicConstraints::Unconstrained);
         let external = Ca::self_signed(unconstrained(), KeyPair::generate().unwrap()).unwrap();
-        let below = Ca::signed_by(unconstrained(), KeyPair::generate().unwrap(), &external).unwrap();
+        let subordinate = Ca::signed_by(unconstrained(), KeyPair::generate().unwrap(), &external).unwrap();
         let ours = TestCa::new("east").credentials("client");
         ours.replace_external(&[TrustBundle::external(ours.trust_domain(), external.pem().as_bytes()).unwrap()]);
         let accepts = |expected: &ExpectedPeer, svid: Svid| {
@@ -142,7 +142,7 @@ mod tests {
         let expected = ExpectedPeer::OrExternal(ExpectedPeer::OwnTrustDomain.into());
         assert!(accepts(&expected, issue(&external, WORKLOAD)));
         assert!(!accepts(&ExpectedPeer::AnyTrustDomain, issue(&external, WORKLOAD)));
-        assert!(!accepts(&expected, issue(&below, WORKLOAD)));
+        assert!(!accepts(&expected, issue(&subordinate, WORKLOAD)));
         assert!(!accepts(&expected, issue(&external, "spiffe://west/ns/default/sa/a")));
         assert!(!accepts(&expected, issue(&external, &types::SpiffeId::server(ours.trust_domain()).to_string())));
 

@@ -25,7 +25,7 @@ pub(crate) struct TestCa {
 }
 
 /// A chain and its key, as PEM.
-pub(crate) struct Issued {
+pub(crate) struct IssuedCertificate {
     pub(crate) chain: String,
     pub(crate) key: String,
 }
@@ -59,7 +59,7 @@ impl TestCa {
     }
 
     /// A leaf of the right profile, changed by `change`.
-    pub(crate) fn issue(&self, account: &str, change: impl FnOnce(&mut CertificateParams)) -> Issued {
+    pub(crate) fn issue(&self, account: &str, change: impl FnOnce(&mut CertificateParams)) -> IssuedCertificate {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.subject_alt_names = vec![uri(&self.id(account).to_string())];
@@ -70,7 +70,7 @@ impl TestCa {
         params.not_after = (SystemTime::now() + Duration::from_hours(1)).into();
         change(&mut params);
         let key = KeyPair::generate().unwrap();
-        Issued { chain: params.signed_by(&key, &self.issuer).unwrap().pem(), key: key.serialize_pem() }
+        IssuedCertificate { chain: params.signed_by(&key, &self.issuer).unwrap().pem(), key: key.serialize_pem() }
     }
 
     pub(crate) fn svid(&self, account: &str) -> Svid {
@@ -82,7 +82,7 @@ impl TestCa {
     }
 }
 
-impl Issued {
+impl IssuedCertificate {
     pub(crate) fn svid(&self) -> Svid {
         Svid::from_pem(self.chain.as_bytes(), self.key.as_bytes()).unwrap()
     }

@@ -22,7 +22,7 @@ pub enum Bug {
     AppliedIndexNotAtomic,
     /// The log is purged before the state is on stable storage.
     StateNotSynced,
-    /// A snapshot is installed without one of its parts.
+    /// A snapshot is installed without one of its keyspaces.
     SnapshotTruncated,
     /// A watch stream that is too slow loses events.
     EventLost,

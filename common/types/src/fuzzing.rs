@@ -8,14 +8,14 @@ use crate::KeyRange;
 
 /// A range's `key` and `range_end`, with a naive model of their meaning.
 #[derive(Clone, Copy, Debug)]
-pub struct Naive<'a> {
+pub struct NaiveRange<'a> {
     /// The first key.
     pub key: &'a [u8],
     /// The end, as on the wire.
     pub range_end: &'a [u8],
 }
 
-impl Naive<'_> {
+impl NaiveRange<'_> {
     fn contains(&self, key: &[u8]) -> bool {
         match self.range_end {
             [] => key == self.key,
@@ -33,7 +33,7 @@ impl Naive<'_> {
 ///
 /// # Panics
 /// If they differ.
-pub fn key_ranges(one: Naive<'_>, other: Naive<'_>, key: &[u8]) {
+pub fn key_ranges(one: NaiveRange<'_>, other: NaiveRange<'_>, key: &[u8]) {
     let first = one.range();
     let second = other.range();
     assert_eq!(first.contains(key), one.contains(key));
@@ -66,7 +66,7 @@ mod tests {
         #[test]
         fn ranges_match_the_naive_model(parts in [bytes(), bytes(), bytes(), bytes(), bytes()]) {
             let [key, range_end, other, other_end, probe] = &parts;
-            key_ranges(Naive { key, range_end }, Naive { key: other, range_end: other_end }, probe);
+            key_ranges(NaiveRange { key, range_end }, NaiveRange { key: other, range_end: other_end }, probe);
         }
     }
 }

@@ -14,8 +14,8 @@ pub const INBOUND_PORT: u16 = 15_006;
 pub const DNS_PORT: u16 = 15_053;
 /// The port on which the proxy serves the kubelet, in plaintext. It is not redirected.
 pub const STATUS_PORT: u16 = 15_021;
-/// No socket listens here. The pod's rules redirect it to the [`STATUS_PORT`], so a connection shows that they exist.
-pub const CANARY: SocketAddrV4 = SocketAddrV4::new(INBOUND_SOURCE, OUTBOUND_PORT);
+/// No socket listens here. The pod's nftables rules redirect it to the [`STATUS_PORT`], so a connection shows that they exist.
+pub const REDIRECT_PROBE_ADDRESS: SocketAddrV4 = SocketAddrV4::new(INBOUND_SOURCE, OUTBOUND_PORT);
 /// On the [`STATUS_PORT`]: 200 once the proxy has its configuration, and a sidecar has seen the pod's redirection work.
 pub const READY_PATH: &str = "/ready";
 /// On the [`STATUS_PORT`], followed by a name: runs that probe of the application.

@@ -24,7 +24,7 @@ use regex_syntax::ast::{
 const TEXT_BYTES_MAX: usize = 2_048;
 /// Largest compiled expression, bytes.
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of repetitions of one part, with those of the groups around it. Source: RE2's `kMaxRepeat`.
+/// Maximum number of repetitions of one subexpression, with those of the groups around it. Source: RE2's `kMaxRepeat`.
 const REPEATS_MAX: u32 = 1_000;
 /// A replacement can reference the capture groups up to this one. Later ones do not capture, since each takes memory in every NFA state.
 const GROUPS_MAX: u32 = 9;
@@ -193,7 +193,7 @@ struct Translation {
     size: usize,
     /// The number of capture groups.
     groups: usize,
-    /// Whether any part has the flag `i`.
+    /// Whether any subexpression has the flag `i`.
     ignores_case: bool,
     /// Whether a class has more than 256 characters before it is negated.
     has_large_class: bool,
@@ -256,7 +256,7 @@ impl Translation {
                 };
                 let repeats = repeats.saturating_mul(times.max(1));
                 if repeats > REPEATS_MAX {
-                    return Err(error(format!("it repeats a part more than {REPEATS_MAX} times")));
+                    return Err(error(format!("it repeats a subexpression more than {REPEATS_MAX} times")));
                 }
                 self.node(&repetition.ast, repeats)
             }

@@ -23,7 +23,7 @@ use super::{
     expression::Expression,
     format::LineFormat,
     matcher::HeaderMatch,
-    tracing::member_service,
+    tracing::control_plane_service,
     wire::{ErrorContext, XdsError, unpack},
 };
 
@@ -39,7 +39,7 @@ const OWN_LOG: &str = "meshstore";
 pub struct LogConfig {
     filter: Option<Filter>,
     /// Its sink.
-    pub target: LogSink,
+    pub sink: LogSink,
 }
 
 /// The sink of an access log.
@@ -47,7 +47,7 @@ pub struct LogConfig {
 pub enum LogSink {
     /// A file by its path, and the format of its lines.
     File(Arc<str>, LineFormat),
-    /// The member that the proxy is connected to forwards the entries to this backend.
+    /// The control plane forwards the entries to this backend.
     Backend(Arc<str>),
 }
 
@@ -83,8 +83,8 @@ impl LogConfig {
         let Some(ConfigType::TypedConfig(config)) = wire.config_type.take() else {
             return Err(XdsError::Missing("typed_config"));
         };
-        let Some(target) = target(&config)? else { return Ok(None) };
-        Ok(Some(Self { filter: wire.filter.take().map(Filter::compile).transpose()?, target }))
+        let Some(sink) = sink(&config)? else { return Ok(None) };
+        Ok(Some(Self { filter: wire.filter.take().map(Filter::compile).transpose()?, sink }))
     }
 
     /// Whether the log gets an entry.
@@ -94,7 +94,7 @@ impl LogConfig {
 }
 
 /// `None` if the log only duplicates the proxy's own telemetry reports.
-fn target(config: &Any) -> Result<Option<LogSink>, XdsError> {
+fn sink(config: &Any) -> Result<Option<LogSink>, XdsError> {
     let common = if config.type_url == FileAccessLog::type_url() {
         return file(unpack(config)?).map(Some);
     } else if config.type_url == HttpGrpcAccessLogConfig::type_url() {
@@ -106,7 +106,7 @@ fn target(config: &Any) -> Result<Option<LogSink>, XdsError> {
         return Err(XdsError::Unsupported(format!("type {:?}", config.type_url)));
     };
     let CommonGrpcAccessLogConfig { log_name, grpc_service, .. } = common.ok_or(XdsError::Missing("common_config"))?;
-    member_service(grpc_service.ok_or(XdsError::Missing("grpc_service"))?)?;
+    control_plane_service(grpc_service.ok_or(XdsError::Missing("grpc_service"))?)?;
     Ok((log_name != OWN_LOG).then(|| LogSink::Backend(log_name.into())))
 }
 

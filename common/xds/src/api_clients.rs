@@ -33,7 +33,7 @@ impl Credential {
     }
 }
 
-/// A part of the clients and credentials of one namespace.
+/// A shard of the clients and credentials of one namespace.
 #[derive(Debug)]
 pub struct ApiClientShard {
     /// By the key of their buckets.

@@ -239,7 +239,7 @@ impl ListenerConfig {
             chains: take_all(&mut wire.filter_chains, chain)?,
             default_chain: wire.default_filter_chain.take().map(chain).transpose()?,
         };
-        // The proxy itself decides how workers share the port; names have no effect.
+        // The proxy itself decides how workers share the port; `stat_prefix` has no effect.
         wire.enable_reuse_port = None;
         wire.stat_prefix.clear();
         wire.per_connection_buffer_limit_bytes = None;

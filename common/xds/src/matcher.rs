@@ -484,7 +484,7 @@ mod tests {
         };
         assert_eq!(fraction(50, 0), fraction(5_000, 1));
         assert!((0..1_000).all(|_| fraction(100, 0).sample() && !fraction(0, 0).sample()));
-        let random_value = (0..10_000).filter(|_| fraction(10, 0).sample()).count();
-        assert!((800..1_200).contains(&random_value), "{random_value}");
+        let sampled = (0..10_000).filter(|_| fraction(10, 0).sample()).count();
+        assert!((800..1_200).contains(&sampled), "{sampled}");
     }
 }

@@ -39,7 +39,7 @@ pub trait NetworkFilter: Debug + Send + Sync {
     /// Admits or denies a connection.
     fn admits(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission;
 
-    /// Whether it may deny a connection by a property that was not recorded.
+    /// Whether it may deny a connection by an attribute that was not recorded.
     fn is_indeterminate(&self, _connection: &ConnectionInfo, _recorded: RecordedAttributes) -> bool {
         false
     }

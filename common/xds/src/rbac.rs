@@ -1,6 +1,6 @@
 //! Envoy's role-based access control (RBAC): which requests and connections policies admit.
 //!
-//! - The same rules serve HTTP requests and connections. On a connection, tests of a request fail.
+//! - The same rules serve HTTP requests and connections. On a connection, HTTP matchers never match.
 //! - Shadow rules have two uses, as in Istio. Those of a dry-run policy only report what they would deny. The others
 //!   set [`DynamicMetadata`], which enables a later `ext_authz` filter.
 

@@ -24,7 +24,7 @@ impl FilterRequest<'_> {
     }
 
     /// The request as command operators see it. It has no upstream and no response yet.
-    pub(crate) fn record(&self) -> StreamInfo {
+    pub(crate) fn stream_info(&self) -> StreamInfo {
         let http = HttpInfo {
             method: self.head.method.to_string(),
             path: self.head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),

@@ -57,7 +57,7 @@ pub struct RouteTable {
     /// The virtual hosts by a hash of their xDS form. The next version of the table compiles only those that differ.
     by_content: HashMap<u64, Arc<VirtualHost>>,
     ignore_port: bool,
-    /// The names whose routes are in tables of their own. `None` if this table is complete.
+    /// The domains whose routes are loaded by on-demand xDS. `None` if this table is complete.
     pub on_demand: Option<MeshDomains>,
     /// Every xDS cluster that a route names.
     pub clusters: BTreeSet<Arc<str>>,
@@ -328,7 +328,7 @@ struct InheritedSettings {
 }
 
 impl Route {
-    /// Whether a header that it sets has a command operator, which needs the request's record.
+    /// Whether a header that it sets has a command operator, which needs the request's `StreamInfo`.
     pub fn has_operators(&self) -> bool {
         let of_clusters = self.action.cluster_entries().flat_map(|entry| [&entry.request, &entry.response]);
         of_clusters.chain([&self.request, &self.response]).any(Mutations::has_operators)

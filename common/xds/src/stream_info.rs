@@ -91,7 +91,7 @@ pub struct HttpInfo {
 }
 
 impl StreamInfo {
-    /// The record of a request or connection that has just begun.
+    /// The stream info of a request or connection that has just begun.
     pub fn begin(direction: Direction, connection: ConnectionInfo, http: Option<HttpInfo>) -> Self {
         Self {
             started: SystemTime::now(),

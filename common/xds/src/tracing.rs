@@ -23,8 +23,8 @@ use super::{
 };
 use crate::wire::take_all;
 
-/// The xDS cluster of the member to which the proxy is connected.
-const MEMBERS: &str = "mesh";
+/// The xDS cluster of the control plane.
+const CONTROL_PLANE_CLUSTER: &str = "mesh";
 /// Envoy's longest path in a span, bytes.
 const PATH_BYTES_MAX: u32 = 256;
 
@@ -97,7 +97,7 @@ impl Tracing {
         format.as_ref().map(|format| format.text(record, ""))
     }
 
-    /// The custom tags that the record has.
+    /// The custom tags that have a value for this request.
     pub fn tags(&self, record: &StreamInfo) -> impl Iterator<Item = (&str, String)> {
         let tags = self.tags.iter().map(|(name, format)| (name.as_str(), format.text(record, "")));
         tags.filter(|(_, value)| !value.is_empty())
@@ -110,20 +110,25 @@ fn fraction(percent: Option<Percent>) -> Fraction {
 
 fn target(mut wire: OpenTelemetryConfig) -> Result<SpanTarget, XdsError> {
     let service = wire.grpc_service.take().ok_or(XdsError::Missing("grpc_service"))?;
-    let target = SpanTarget { service_name: mem::take(&mut wire.service_name), metadata: member_service(service)? };
+    let target =
+        SpanTarget { service_name: mem::take(&mut wire.service_name), metadata: control_plane_service(service)? };
     // The proxy has a queue of its own.
     wire.max_cache_size = None;
     reject_unread_fields(&wire)?;
     Ok(target)
 }
 
-/// Accepts a service that the members of the cluster offer. Returns the metadata of its calls.
-pub(super) fn member_service(mut wire: GrpcService) -> Result<Vec<(String, String)>, XdsError> {
+/// Accepts only a gRPC service of the control plane. Returns the metadata of its calls.
+pub(super) fn control_plane_service(mut wire: GrpcService) -> Result<Vec<(String, String)>, XdsError> {
     match wire.target_specifier.take() {
-        Some(TargetSpecifier::EnvoyGrpc(service)) if service.cluster_name == MEMBERS => {}
-        _ => return Err(XdsError::Unsupported(format!("a grpc_service other than that of the cluster {MEMBERS:?}"))),
+        Some(TargetSpecifier::EnvoyGrpc(service)) if service.cluster_name == CONTROL_PLANE_CLUSTER => {}
+        _ => {
+            return Err(XdsError::Unsupported(format!(
+                "a grpc_service other than that of the cluster {CONTROL_PLANE_CLUSTER:?}"
+            )));
+        }
     }
-    // The proxy's own connection to the member has its own timeouts.
+    // The proxy's connection to the control plane has its own timeouts.
     wire.timeout = None;
     let pair = |header: WireHeader| {
         let valid = header.key.parse::<HeaderName>().is_ok() && HeaderValue::from_str(&header.value).is_ok();

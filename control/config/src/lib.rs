@@ -41,7 +41,7 @@ pub use mesh::agents::affected_agents;
 pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};
 pub use mesh::{
     Mesh, Peer, PeerSyncState, ReadSet, ResolvedEntry, Snapshot, complete_entry, grant_of, host_grant_name,
-    named_objects, namespace_trust, policies::jwks_urls, probe_of, recording, registration_entries_for,
+    namespace_trust, policies::jwks_urls, probe_of, recording, referenced_objects, registration_entries_for,
     telemetry::TelemetrySettings,
 };
 pub use proxy::{Pod, Proxy, Role};

@@ -10,7 +10,7 @@ use resources::{
 
 use crate::{
     compile::{Authorization, CompiledMesh, registered_name},
-    mesh::{Host, Source, complete_proxy, sidecars::sidecar_of},
+    mesh::{EndpointSource, Host, complete_proxy, sidecars::sidecar_of},
     proxy::{Inbound, Pod, Proxy, Role, TcpOutbound},
 };
 
@@ -19,7 +19,7 @@ use crate::{
 pub struct ServiceHost<'a>(&'a Host);
 
 impl<'a> ServiceHost<'a> {
-    /// Its full name, or a wildcard.
+    /// Its FQDN, or a wildcard.
     pub fn name(self) -> &'a str {
         &self.0.name
     }
@@ -36,7 +36,11 @@ impl<'a> ServiceHost<'a> {
 
     /// The labels of its workloads. `None` if it lists its endpoints.
     pub fn selector(self) -> Option<&'a BTreeMap<String, String>> {
-        if let Source::Selector(labels) = &self.0.source { Some(labels).filter(|all| !all.is_empty()) } else { None }
+        if let EndpointSource::Selector(labels) = &self.0.source {
+            Some(labels).filter(|all| !all.is_empty())
+        } else {
+            None
+        }
     }
 
     /// Its workloads, each with the name under which it has registered. That is empty for an inline endpoint.

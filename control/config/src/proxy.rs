@@ -67,7 +67,7 @@ pub struct Proxy {
     /// The directory from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap
     /// file.
     pub secrets_dir: Option<String>,
-    /// The cluster of an Envoy's bootstrap file that checks its connections: see [`crate::with_network_ext_authz`].
+    /// The network `ext_authz` cluster in an Envoy's bootstrap file: see [`crate::with_network_ext_authz`].
     pub agent_cluster: Option<String>,
     /// Whether it is a gRPC library, which gets a translation of a sidecar's configuration.
     pub is_proxyless: bool,

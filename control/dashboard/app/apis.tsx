@@ -2,10 +2,10 @@
 import { useEffect, useState } from "preact/hooks";
 import type { ApiUsage, ApiUsageRow } from "./api.generated";
 import { usePolled } from "./client";
+import { Chart } from "./components/chart";
+import { Command } from "./components/command";
+import { type Column, Table } from "./components/table";
 import { percent, short } from "./format";
-import { Chart } from "./parts/chart";
-import { Command } from "./parts/command";
-import { type Column, Table } from "./parts/table";
 import { now, range, type TimeRange } from "./time_range";
 import { DAY_SECONDS, dayOf, days, type Field, type Total, totals } from "./usage";
 
@@ -25,7 +25,7 @@ interface Period {
   to: string;
 }
 
-/** The member adds the namespace to a client or product. The status is needed for the share of 429s. */
+/** The control plane adds the namespace to a client or product. The status is needed for the share of 429s. */
 function usagePath({ from, to }: Period, fields: readonly Field[]): string {
   const by = new Set([...fields.filter((field) => field !== "namespace"), "status"]);
   return `/v1/mesh/api-usage?${new URLSearchParams({ from, to, by: [...by].join(",") })}`;

@@ -2,10 +2,10 @@
 import { useMemo, useState } from "preact/hooks";
 import type { Backend, Member, MeshStatus, ProxyStatus } from "./api.generated";
 import { usePolled } from "./client";
+import { Command } from "./components/command";
+import { LoadingState } from "./components/loading_state";
+import { type Column, Table } from "./components/table";
 import { duration, plural, short, size } from "./format";
-import { Command } from "./parts/command";
-import { LoadingState } from "./parts/loading_state";
-import { type Column, Table } from "./parts/table";
 import { Peers } from "./peers";
 import { Slos } from "./service/objectives";
 

@@ -1,7 +1,7 @@
 // The peer clusters of a federation, and the peering with each.
 import type { Peer } from "./api.generated";
+import { type Column, Table } from "./components/table";
 import { duration } from "./format";
-import { type Column, Table } from "./parts/table";
 
 const tones = { connected: "healthy", connecting: "idle", unreachable: "failing" };
 

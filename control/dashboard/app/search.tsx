@@ -2,7 +2,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { SearchResult, SearchResults, TappedRequest } from "./api.generated";
 import { ApiError, fetchJson } from "./client";
-import { Icon } from "./parts/icons";
+import { Icon } from "./components/icons";
 import { isTraceId } from "./requests/page";
 import { link, requestLink, route, withQuery } from "./route";
 

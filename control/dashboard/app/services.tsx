@@ -2,11 +2,11 @@
 import { useMemo, useState } from "preact/hooks";
 import type { Health, ServiceSummary, Services } from "./api.generated";
 import { usePolled } from "./client";
+import { HealthMark } from "./components/health";
+import { LoadingState } from "./components/loading_state";
+import { statsColumns } from "./components/stats_columns";
+import { type Column, Table } from "./components/table";
 import { plural } from "./format";
-import { HealthMark } from "./parts/health";
-import { LoadingState } from "./parts/loading_state";
-import { statsColumns } from "./parts/stats_columns";
-import { type Column, Table } from "./parts/table";
 import { serviceLink, withQuery } from "./route";
 import { describe, describeHealth, pollMs, range } from "./time_range";
 

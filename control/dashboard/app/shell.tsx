@@ -3,11 +3,11 @@ import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "
 import { ApisPage } from "./apis";
 import { ChangesPage } from "./changes/page";
 import { fetchJson, memberFailure, session, unreachableSince } from "./client";
+import { Icon, type IconName } from "./components/icons";
+import { RangePicker } from "./components/range_picker";
 import { time } from "./format";
 import { MapPage } from "./map/page";
 import { MeshPage } from "./mesh";
-import { Icon, type IconName } from "./parts/icons";
-import { RangePicker } from "./parts/range_picker";
 import { RequestPage } from "./requests/page";
 import { link, parameters, type Route, route } from "./route";
 import { Search } from "./search";
@@ -97,7 +97,7 @@ function Page({ route }: { route: Route }) {
         <div class="page">
           <h1>There is no such page</h1>
           <p>
-            The <a href="#/">map</a> shows all services.
+            The <a href="#/">service graph</a> shows all services.
           </p>
         </div>
       );
@@ -117,7 +117,7 @@ function Header() {
       <a class="skip" href="#content" onClick={skipToContent}>
         Skip to the content
       </a>
-      <a class="logo" href={link("#/")} aria-label="meshstore: map">
+      <a class="logo" href={link("#/")} aria-label="meshstore: service graph">
         <img src="icon.svg" alt="" width="24" height="24" />
         <span>meshstore</span>
       </a>
@@ -180,14 +180,14 @@ function ConnectionBanner() {
   if (since === null && memberFailure.value !== null) {
     return (
       <div class="connection-banner" role="alert">
-        <b>The member reports an error: {memberFailure.value}.</b> The metrics may be stale. This page keeps trying.
+        <b>The member reports an error: {memberFailure.value}.</b> The metrics may be stale. This page is retrying.
       </div>
     );
   }
   if (since === null || !isLong) return null;
   return (
     <div class="connection-banner" role="alert">
-      <b>The member has not responded since {time(since / 1000)}.</b> The metrics are from then. This page keeps trying.
+      <b>The member has not responded since {time(since / 1000)}.</b> The metrics are from then. This page is retrying.
     </div>
   );
 }

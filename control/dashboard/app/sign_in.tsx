@@ -2,7 +2,7 @@
 import { signal } from "@preact/signals";
 import type { Session } from "./api.generated";
 import { ApiError, fetchJson, session } from "./client";
-import { Command } from "./parts/command";
+import { Command } from "./components/command";
 
 const RETRY_MS = 2000;
 const problem = signal("");

@@ -44,7 +44,7 @@ export function describe({ until, seconds = STATS_SECONDS }: TimeRange = range.v
   return `${from} – ${to.replace(day, "")}`;
 }
 
-/** The time that health covers. Members evaluate the last minute if the range ends now. */
+/** The time that health covers. The control plane evaluates the last minute if the range ends now. */
 export const describeHealth = () => describe(range.value.until === undefined ? {} : range.value);
 
 /** A long range is expensive, and changes slowly. */

@@ -1,7 +1,7 @@
 // A mesh with mock traffic, for work on the dashboard without a running mesh.
 //
 // A mesh is { services, calls, incidents }. A call's source and destination are `NAMESPACE/NAME@VERSION`. Its metrics are
-// those of a quiet moment; from `ONSET` on, those of its `fault` replace them.
+// the baseline; from `ONSET` on, those of its `fault` replace them.
 
 /** When the incidents began, in seconds of Unix time. */
 export const ONSET = Math.floor(Date.now() / 5000) * 5 - 240;
@@ -76,7 +76,7 @@ const TIERS = [
   ["store", "cache", "index"],
 ];
 
-/** A shop of this many nodes, with three incidents: a slow service, a policy that forgets a caller, and an empty subset. */
+/** A shop of this many nodes, with three incidents: a slow service, a policy that omits a caller, and an empty subset. */
 export function shop(size) {
   const random = generator(26);
   const any = (list) => list[Math.floor(random() * list.length)];

@@ -56,7 +56,7 @@ pub fn explain(
     }
     let mut callers = find(&proxies, &request.from);
     if callers.is_empty() {
-        let caller = of_account(&request.from);
+        let caller = default_sidecar(&request.from);
         identity(&caller, compiled.trust_domain()).ok_or_else(|| malformed(&request.from, "NAME or NAMESPACE/NAME"))?;
         let text =
             format!("no running workload is called {}: assuming the service account with that name", request.from);
@@ -186,26 +186,26 @@ fn all_proxies(proxies: &Proxies<'_>) -> Vec<Proxy> {
 }
 
 /// The proxies that `NAME` or `NAMESPACE/NAME` means, one of each set of replicas. It names a workload, a Service, a Gateway, the
-/// label `app`, or a service account; the first meaning that matches wins.
+/// label `app`, or a service account; the first match wins.
 fn find(proxies: &Proxies<'_>, text: &str) -> Vec<Proxy> {
     let (namespace, name) = text.split_once('/').unwrap_or(("default", text));
     let mut all = all_proxies(proxies);
     all.retain(|proxy| proxy.namespace == namespace);
     let has_label = |proxy: &Proxy, label: &str| proxy.labels.get(label).is_some_and(|value| value == name);
-    let meanings: [&dyn Fn(&Proxy) -> bool; 4] = [
+    let matchers: [&dyn Fn(&Proxy) -> bool; 4] = [
         &|proxy| workload_name(proxy) == name,
         &|proxy| proxies.compiled.hosts_of(proxy).iter().any(|host| host.id().name == name),
         &|proxy| [GATEWAY_LABEL, "app", "istio"].iter().any(|label| has_label(proxy, label)),
         &|proxy| proxy.service_account == name,
     ];
-    let Some(is_meant) = meanings.iter().find(|is_meant| all.iter().any(is_meant)) else { return Vec::new() };
+    let Some(is_match) = matchers.iter().find(|is_match| all.iter().any(is_match)) else { return Vec::new() };
     let mut seen = BTreeSet::new();
-    all.retain(|proxy| is_meant(proxy) && seen.insert(replica_key(proxy)));
+    all.retain(|proxy| is_match(proxy) && seen.insert(replica_key(proxy)));
     all
 }
 
 /// The sidecar that a workload of a service account gets by default.
-fn of_account(text: &str) -> Proxy {
+fn default_sidecar(text: &str) -> Proxy {
     let (namespace, name) = text.split_once('/').unwrap_or(("default", text));
     Proxy::from(ProxyProperties {
         id: format!("sidecar~~{name}.{namespace}~"),

@@ -128,7 +128,7 @@ impl Walk<'_> {
         let resource = to.host.id().to_string();
         if endpoints.is_empty() {
             self.no_endpoints(to);
-            return self.future_workloads(xds, to, request);
+            return self.hypothetical_workload(xds, to, request);
         } else if healthy == 0 {
             let fix = "check the workloads, and the network to them".to_owned();
             self.fail(Stage::Endpoints, &to.cluster.name, text, resource, fix);
@@ -179,7 +179,7 @@ impl Walk<'_> {
             proxy.namespace == host.id().namespace
                 && host.selector().is_some_and(|selector| selects(selector, &self.proxies.compiled.labels_of(proxy)))
         };
-        let waiting: Vec<_> = self.proxies.connected.iter().filter(is_selected).take(NAMED_MAX).collect();
+        let not_ready: Vec<_> = self.proxies.connected.iter().filter(is_selected).take(NAMED_MAX).collect();
         let mut resource = host.id().to_string();
         let (text, fix) =
             if !workloads.is_empty() && workloads.iter().all(|(_, one)| host.target_port(port, one).is_none()) {
@@ -200,10 +200,10 @@ impl Walk<'_> {
                     "none can be used".to_owned(),
                     "check the Secret that the DestinationRule or BackendTLSPolicy names".to_owned(),
                 )
-            } else if let Some(first) = waiting.first() {
+            } else if let Some(first) = not_ready.first() {
                 let ports: Vec<_> =
                     ProxyProperties::from(*first).inbound.iter().map(|one| one.target_port.to_string()).collect();
-                let names: Vec<_> = waiting.iter().map(|proxy| workload_name(proxy)).collect();
+                let names: Vec<_> = not_ready.iter().map(|proxy| workload_name(proxy)).collect();
                 let problems = self.proxies.state(first).into_iter().flat_map(|state| &state.problems);
                 let problems: Vec<_> = problems.map(|problem| format!("; {problem}")).collect();
                 let fix = if ports.is_empty() {
@@ -241,7 +241,7 @@ impl Walk<'_> {
     }
 
     /// Continues with a workload that the cluster would have, so that a service that is down hides no denial.
-    fn future_workloads(&mut self, xds: &ProxyXds, to: &Destination<'_>, request: Option<&Parts>) {
+    fn hypothetical_workload(&mut self, xds: &ProxyXds, to: &Destination<'_>, request: Option<&Parts>) {
         let Some(selector) = to.host.selector() else { return };
         let mut entry = WorkloadEntry { labels: selector.clone(), ..WorkloadEntry::default() };
         entry.labels.extend(self.subset(to).map(|(_, labels)| labels.clone()).unwrap_or_default());

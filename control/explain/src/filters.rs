@@ -17,7 +17,7 @@ use crate::{
     walk::Walk,
 };
 
-/// What the access log has if no `ALLOW` rule matches.
+/// The response code details if no `ALLOW` rule matches.
 const UNMATCHED: &str = "rbac_access_denied_matched_policy[none]";
 
 impl Walk<'_> {
@@ -66,7 +66,12 @@ impl Walk<'_> {
         for charge in &result.charges {
             let dry_run = if charge.enforcement.is_dry_run { " (dry run)" } else { "" };
             let resource = charge.limit.replacen("ratelimit/", "RateLimit ", 1);
-            self.step(Stage::Limits, Outcome::Ok, format!("{name} admits {}{dry_run}", charge.rate.text()), resource);
+            self.step(
+                Stage::Limits,
+                Outcome::Ok,
+                format!("{name} rate limits it to {}{dry_run}", charge.rate.text()),
+                resource,
+            );
         }
         true
     }

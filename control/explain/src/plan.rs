@@ -22,7 +22,7 @@ pub struct Impact {
     pub calls: Vec<AffectedCall>,
     /// The distinct calls that were replayed.
     pub replayed: usize,
-    /// The connected proxies that were not compared in time.
+    /// The connected proxies that were not compared before the deadline.
     pub skipped_proxies: usize,
 }
 
@@ -102,7 +102,7 @@ fn compare(sides: &[Proxies<'_>; 2], proxy: &Proxy, call: &ReportedCall) -> Opti
     let mut failures = after.failures.iter().map(|(index, at)| (&after.steps[*index], at));
     if let Some((step, _)) = failures.find(|(step, at)| !failed_before(step.stage, at)) {
         let is_denied = matches!(step.stage(), Stage::Authentication | Stage::Authorization);
-        // A call that its first proxy refuses already is not broken by failing in another way.
+        // A call that its first proxy already rejects is not broken by failing in another way.
         if before.is_routed || before.failures.is_empty() {
             return Some((
                 if is_denied { Effect::Denied } else { Effect::Fails },

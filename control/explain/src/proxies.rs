@@ -14,7 +14,7 @@ use xds::{ClusterConfig, Direction, Discovery, EndpointConfig, ListenerConfig, R
 /// Compiled proxies that are kept. Beyond that, they are compiled again.
 const CACHED_MAX: usize = 1000;
 
-/// One configuration, and the proxies that are connected to the cluster.
+/// One configuration, and the proxies that are connected to the control plane.
 pub(crate) struct Proxies<'a> {
     pub(crate) compiled: &'a CompiledMesh,
     pub(crate) connected: Vec<Proxy>,
@@ -22,7 +22,7 @@ pub(crate) struct Proxies<'a> {
     states: &'a [ObservedProxy],
     by_id: RefCell<HashMap<String, Vec<Rc<ProxyXds>>>>,
     /// Many proxies share a table. Each entry keeps its resource, whose address is the key.
-    tables: RefCell<HashMap<*const EncodedResource, Rc<Table>>>,
+    tables: RefCell<HashMap<*const EncodedResource, Rc<RdsTable>>>,
 }
 
 /// A proxy and its xDS.
@@ -34,7 +34,7 @@ pub(crate) struct ProxyXds {
 }
 
 /// A route table of RDS.
-pub(crate) struct Table {
+pub(crate) struct RdsTable {
     pub(crate) routes: RouteTable,
     pub(crate) virtual_hosts: HashMap<String, Rc<VirtualHost>>,
     _resource: Arc<EncodedResource>,
@@ -65,7 +65,7 @@ impl<'a> Proxies<'a> {
         xds
     }
 
-    pub(crate) fn table(&self, xds: &ProxyXds, name: &str) -> Result<Rc<Table>, XdsError> {
+    pub(crate) fn table(&self, xds: &ProxyXds, name: &str) -> Result<Rc<RdsTable>, XdsError> {
         let resource = xds.config.resources(ResourceType::Route).get(name).ok_or(XdsError::Missing("route_config"))?;
         let mut tables = self.tables.borrow_mut();
         if let Some(table) = tables.get(&Arc::as_ptr(resource)) {
@@ -73,7 +73,7 @@ impl<'a> Proxies<'a> {
         }
         let wire: RouteConfiguration = unpack(&resource.body)?;
         let virtual_hosts = wire.virtual_hosts.iter().map(|host| (host.name.clone(), Rc::new(host.clone()))).collect();
-        let table = Table { routes: RouteTable::compile(wire, None)?, virtual_hosts, _resource: resource.clone() };
+        let table = RdsTable { routes: RouteTable::compile(wire, None)?, virtual_hosts, _resource: resource.clone() };
         Ok(tables.entry(Arc::as_ptr(resource)).or_insert(Rc::new(table)).clone())
     }
 

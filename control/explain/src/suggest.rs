@@ -34,7 +34,7 @@ struct Callee {
     notes: BTreeSet<String>,
 }
 
-/// YAML with one ALLOW policy for each callee, and the default deny. `notes`: comments for its head.
+/// YAML with one ALLOW policy for each callee, and the default deny. `notes`: comments for its header.
 pub fn suggest(compiled: &CompiledMesh, request: &SuggestRequest, reported: &[ProxyCalls], notes: &[String]) -> String {
     let mut lines: Vec<_> = notes.iter().map(|note| comment(note)).collect();
     let mut callees = BTreeMap::<(String, String, Labels), Callee>::new();

@@ -103,7 +103,7 @@ fn reported() -> Vec<ProxyCalls> {
         inbound(http("shop.example"), "ingress", 18080, 8080),
         inbound(tcp.clone(), "shop", 15432, 5432),
     ];
-    // The shop sends a false report: it claims to be called as `orders`.
+    // The shop sends a forged report: it claims to be called as `orders`.
     let claim = ReportedCall { principal: SHOP.replace("shop", "thief"), ..http("orders") };
     vec![
         proxy("shop", "app", &[], vec![claim, database]),

@@ -27,7 +27,7 @@ use xds::{
     XdsError, without_port,
 };
 
-use crate::proxies::{Proxies, ProxyXds, Table, display_name};
+use crate::proxies::{Proxies, ProxyXds, RdsTable, display_name};
 
 /// The most proxies in a row on the path of a call, and on all of its branches. It bounds a routing loop.
 const DEPTH_MAX: usize = 6;
@@ -79,7 +79,7 @@ pub(crate) struct Explanation {
     pub(crate) indeterminate: Vec<Indeterminate>,
 }
 
-/// One call on its way.
+/// The state of one simulated call.
 pub(crate) struct Walk<'a> {
     pub(crate) proxies: &'a Proxies<'a>,
     pub(crate) recorded: RecordedAttributes,
@@ -154,7 +154,7 @@ impl<'a> Walk<'a> {
     }
 
     /// The step for the name that a workload calls. False if it fails.
-    fn name(&mut self, xds: &ProxyXds, table: &Table, authority: &str, route: Option<&Route>) -> bool {
+    fn name(&mut self, xds: &ProxyXds, table: &RdsTable, authority: &str, route: Option<&Route>) -> bool {
         let compiled = self.proxies.compiled;
         let name = without_port(authority);
         let host = compiled.find_host(name, &xds.proxy.namespace);
@@ -162,9 +162,9 @@ impl<'a> Walk<'a> {
         let virtual_host = table.routes.virtual_host_name(authority).unwrap_or_default();
         let is_blocked = route.is_some_and(|route| &*route.name == BLOCK_ALL_ROUTE);
         let is_unknown = table.virtual_hosts.get(virtual_host).is_none_or(|host| host.domains == ["*"]);
-        // No DNS server outside the mesh knows a single label.
+        // No DNS server outside the mesh resolves a single-label name.
         let is_short = !name.contains(['.', ':']) && name != "localhost" && self.recorded == RecordedAttributes::All;
-        // Nor does it know a Service that the sidecar does not import, unless it is the DNS server of Kubernetes.
+        // Nor does it resolve a Service that the sidecar does not import, unless it is the DNS server of Kubernetes.
         let is_hidden = xds.proxy.pod.is_none() && host.is_some_and(|host| host.id().kind == Kind::Service);
         if !(is_blocked || is_unknown && (is_short || is_hidden)) {
             let text = match host {
@@ -225,11 +225,11 @@ impl<'a> Walk<'a> {
     }
 
     /// If the route of a replayed request is indeterminate, records that. True if the request was sent
-    /// where it was seen to go.
+    /// to the observed cluster.
     fn follow_observed(
         &mut self,
         xds: &ProxyXds,
-        table: &Table,
+        table: &RdsTable,
         authority: &str,
         head: &Parts,
         connection: &ConnectionInfo,
@@ -424,7 +424,7 @@ impl<'a> Walk<'a> {
         {
             return;
         }
-        // What one proxy has verified, the next one does not know.
+        // Request extensions, such as verified JWT claims, do not propagate to the next hop.
         head.extensions.clear();
         self.route(xds, result.route.as_deref(), Some(head), None);
     }

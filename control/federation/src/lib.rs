@@ -1,4 +1,4 @@
-//! Federation: clusters that share services, each with its own log, CA and trust domain.
+//! Federation: clusters that share services, each with its own Raft log, CA and trust domain.
 //!
 //! Owns: peering tokens, the stream to and from each peer, and the keys below `/mesh/federation/`.
 //! In:   the configuration's peers and exports; this cluster's CA log; what peers send.

@@ -93,7 +93,8 @@ impl PeeringTokens for HandshakeService {
         let stored = found.kvs.first().and_then(|kv| unexpired(&kv.value)).ok_or_else(unknown)?;
         // A rejected request does not consume the peering token.
         check_available(config, &stored.name, &remote.trust_domain).await?;
-        commit_peer(config, &stored.name, &remote, Mode::Strict { dry_run: true, require_references: false }).await?;
+        commit_peer(config, &stored.name, &remote, Mode::AllOrNothing { dry_run: true, require_references: false })
+            .await?;
         let own = cluster_info(config, stored.own).await?;
         if config.store.delete(Delete::key(key)).await.map_err(unavailable)?.deleted == 0 {
             return Err(unknown());
@@ -162,7 +163,7 @@ async fn check_available(config: &Config, name: &str, trust_domain: &str) -> Res
 }
 
 async fn add_peer(config: &Config, name: &str, remote: &PeerClusterInfo) -> Result<(), Status> {
-    if let Some(revision) = commit_peer(config, name, remote, Mode::STRICT).await? {
+    if let Some(revision) = commit_peer(config, name, remote, Mode::ALL_OR_NOTHING).await? {
         config.configuration.clone().at_least(revision).await;
     }
     info!(peer = name, trust_domain = remote.trust_domain, "federated with another cluster");

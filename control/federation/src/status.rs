@@ -1,6 +1,6 @@
 //! The status of the peerings, as administrators see it.
 //!
-//! - A peering writes its status when something changes, never for a heartbeat. So an idle federation adds nothing to the log.
+//! - A peering writes its status when something changes, never for a heartbeat. So an idle federation adds nothing to the Raft log.
 
 use std::time::SystemTime;
 

@@ -17,7 +17,7 @@ use types::{Revision, names::workload_name};
 
 use crate::{
     ObserveState, edges,
-    history::{Archive, SHORT, TrafficQuery},
+    history::{Archive, RAW_RESOLUTION, TrafficQuery},
     proxies::dedup_proxies,
     report::unix_time,
 };
@@ -131,7 +131,7 @@ impl ObserveState {
         query: TrafficQuery,
         work: impl FnOnce(&Archive, &TrafficQuery) -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let is_long = query.resolution > SHORT;
+        let is_long = query.resolution > RAW_RESOLUTION;
         let permit = if is_long { Arc::clone(&self.long_queries).acquire_owned().await.ok() } else { None };
         let result = self.on_disk(move |archive| {
             // The work continues if the query is cancelled.
@@ -156,7 +156,8 @@ impl ObserveState {
         let send = |mut client: ObserveClient<Channel>, request| async move { client.traffic(request).await };
         let query = self.traffic_query(request.clone(), unix_time());
         let limits = &self.limits;
-        let limit = if query.resolution > SHORT { limits.history_query_timeout } else { limits.member_query_timeout };
+        let limit =
+            if query.resolution > RAW_RESOLUTION { limits.history_query_timeout } else { limits.member_query_timeout };
         let (own, others) = tokio::join!(
             self.own_traffic(request.clone()),
             Box::pin(self.others.fan_out_within(limit, self.other_members(), &request, send))

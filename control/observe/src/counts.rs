@@ -6,7 +6,7 @@ use proto::mesh::Traffic;
 
 use crate::series::number;
 
-/// The standard deviations from which a difference is significant. It is high because each comparison is repeated many times.
+/// The z-score from which a difference is significant. It is high because each comparison is repeated many times.
 pub(crate) const Z: f64 = 3.0;
 
 /// The latency at a quantile from 0 to 1, within 3.2 %. `None` without requests.
@@ -61,7 +61,7 @@ pub fn refused_connections(traffic: &Traffic) -> u64 {
 }
 
 /// The established connections, if clients have sent data and the server none at all.
-pub(crate) fn unanswered_connections(traffic: &Traffic) -> u64 {
+pub(crate) fn connections_without_response(traffic: &Traffic) -> u64 {
     let is_silent = traffic.tcp_received_bytes > 0 && traffic.tcp_sent_bytes == 0;
     if is_silent { traffic.connections - refused_connections(traffic) } else { 0 }
 }

@@ -8,7 +8,7 @@
 //!
 //! - A member counts only what its own proxies report. The member that receives a query fans it out to all others.
 //! - A member that does not respond in time is named in the response. Its past traffic is taken from replicas.
-//! - Memory is bounded: by the number of proxies, of edges, and the length of each text. No service account can take all of
+//! - Memory is bounded: by the number of proxies, of edges, and the length of each string. No service account can take all of
 //!   it.
 
 mod aggregate;

@@ -105,7 +105,7 @@ fn services() -> Arc<Vec<ServiceDescription>> {
 }
 
 #[test]
-#[ignore = "a measurement, which takes a minute"]
+#[ignore = "a benchmark, which takes a minute"]
 fn two_hundred_proxies_with_ten_thousand_edges() {
     let mut history = History::new(CAPACITY);
     let mut receiving = Duration::ZERO;
@@ -169,7 +169,7 @@ fn receive_aggregated(history: &mut History, seconds: u64, now: u64) {
 }
 
 #[test]
-#[ignore = "a measurement, which takes minutes"]
+#[ignore = "a benchmark, which takes minutes"]
 fn ten_thousand_edges_on_disk() {
     let directory = tempfile::tempdir().expect("a directory");
     let archive = Archive::open(directory.path().to_owned(), "a", CAPACITY, u64::MAX, START.as_secs());

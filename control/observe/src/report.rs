@@ -21,7 +21,7 @@ use types::{
 
 use crate::{
     ObserveState,
-    history::{EdgeKey, History, SHORT, sum_of_counts},
+    history::{EdgeKey, History, RAW_RESOLUTION, sum_of_counts},
     proxies::ProxyKey,
 };
 
@@ -75,7 +75,7 @@ impl ReportingProxy {
         drop(calls);
         // A bucket is the sum of all proxies, so each may add its gauges only once.
         if !report.continued {
-            self.sampled = (now / SHORT, self.sampled.0 != now / SHORT);
+            self.sampled = (now / RAW_RESOLUTION, self.sampled.0 != now / RAW_RESOLUTION);
         }
         if !self.sampled.1 {
             for traffic in report.edges.iter_mut().filter_map(|edge| edge.traffic.as_mut()) {
@@ -124,7 +124,7 @@ pub(crate) fn count_edges(
     let now = unix_time();
     for edge in plausible(own, edges) {
         let Some(traffic) = edge.traffic.filter(|traffic| *traffic != Traffic::default()) else { continue };
-        let peer = localized(truncated(edge.peer.unwrap_or_default()), quota_identity.trust_domain());
+        let peer = without_local_cluster(truncated(edge.peer.unwrap_or_default()), quota_identity.trust_domain());
         let (mut source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
         // Each run of a job would be a new edge.
         source.workload.truncate(workload_name(&source.workload).len());
@@ -163,7 +163,7 @@ fn bounded(mut traffic: Traffic, responses: &[Responses]) -> Traffic {
 }
 
 /// Clears the cluster name if it is that of the local cluster.
-pub(crate) fn localized(mut peer: TrafficPeer, own: &TrustDomain) -> TrafficPeer {
+pub(crate) fn without_local_cluster(mut peer: TrafficPeer, own: &TrustDomain) -> TrafficPeer {
     if peer.cluster == own.as_str() {
         peer.cluster.clear();
     }

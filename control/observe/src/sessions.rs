@@ -4,7 +4,7 @@
 //!   the certificate is revoked or expires, or its CA is removed.
 //! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also after
 //!   a restart, and signing in needs no quorum.
-//! - A link has a random token instead, which the member that issued it exchanges for a session once.
+//! - A sign-in link has a random token instead, which the member that issued it exchanges for a session once.
 //! - A session alone is read-only: a browser sends its cookie to every port of the host, and a script's token is stored in files. A change also
 //!   needs the session's write token, which only the response to a link has.
 //! - The store has one key for each user who has signed out. Its size is bounded: beyond that, the oldest sessions are invalidated, too.

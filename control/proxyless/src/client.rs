@@ -33,8 +33,8 @@ use proto::{
 use types::names::{BLACK_HOLE_CLUSTER, HTTP_PROXY_ROUTES};
 
 use crate::{
-    part::{Part, PartBuilder},
     route_match,
+    translation::{Translation, TranslationBuilder},
 };
 
 const FAULT: &str = "envoy.filters.http.fault";
@@ -53,25 +53,25 @@ pub(crate) fn host(target: &str) -> Option<String> {
 }
 
 /// `None` if the name is no target.
-pub(crate) fn translate(target: &str, is_c_core: bool, mut part: PartBuilder<'_>) -> Option<Part> {
+pub(crate) fn translate(target: &str, is_c_core: bool, mut builder: TranslationBuilder<'_>) -> Option<Translation> {
     let tables = [format!("{HTTP_PROXY_ROUTES}/{}", host(target)?), HTTP_PROXY_ROUTES.to_owned()];
-    let found = tables.iter().find_map(|table| virtual_host(part.read(table)?, &target.to_ascii_lowercase()));
+    let found = tables.iter().find_map(|table| virtual_host(builder.read(table)?, &target.to_ascii_lowercase()));
     let mut sidecar = found.unwrap_or_default().routes;
     make_fractions_independent(&mut sidecar);
     if is_c_core {
         sidecar.iter_mut().for_each(extend_timeout);
     }
-    let mut routes: Vec<_> = sidecar.into_iter().flat_map(|one| route(one, target, &mut part)).collect();
+    let mut routes: Vec<_> = sidecar.into_iter().flat_map(|one| route(one, target, &mut builder)).collect();
     if routes.is_empty() {
-        routes = route(Route { r#match: Some(route_match::every_call()), ..Default::default() }, target, &mut part);
+        routes = route(Route { r#match: Some(route_match::every_call()), ..Default::default() }, target, &mut builder);
     }
     let host = VirtualHost { name: target.to_owned(), domains: vec!["*".to_owned()], routes, ..Default::default() };
-    part.write(
+    builder.write(
         target,
         &RouteConfiguration { name: target.to_owned(), virtual_hosts: vec![host], ..Default::default() },
     );
-    part.write(target, &listener(target));
-    Some(part.finish())
+    builder.write(target, &listener(target));
+    Some(builder.finish())
 }
 
 fn listener(target: &str) -> Listener {
@@ -124,7 +124,7 @@ fn make_fractions_independent(routes: &mut [Route]) {
     }
 }
 
-fn route(mut sidecar: Route, target: &str, part: &mut PartBuilder<'_>) -> Vec<Route> {
+fn route(mut sidecar: Route, target: &str, builder: &mut TranslationBuilder<'_>) -> Vec<Route> {
     let matches = sidecar.r#match.map(|matched| route_match::translate(&matched, target)).unwrap_or_default();
     if matches.is_empty() {
         return Vec::new();
@@ -136,18 +136,18 @@ fn route(mut sidecar: Route, target: &str, part: &mut PartBuilder<'_>) -> Vec<Ro
     };
     let route = Route {
         name: sidecar.name,
-        action: Some(Action::Route(action(forward, part))),
+        action: Some(Action::Route(action(forward, builder))),
         typed_per_filter_config: sidecar.typed_per_filter_config.remove_entry(FAULT).into_iter().collect(),
         ..Default::default()
     };
     matches.into_iter().map(|matched| Route { r#match: Some(matched), ..route.clone() }).collect()
 }
 
-fn action(sidecar: RouteAction, part: &mut PartBuilder<'_>) -> RouteAction {
+fn action(sidecar: RouteAction, builder: &mut TranslationBuilder<'_>) -> RouteAction {
     let mut hash_policy = Vec::new();
     let mut refer_to = |name: String| {
         let name = if name.is_empty() { BLACK_HOLE_CLUSTER.to_owned() } else { name };
-        let policy = part.read(&name).and_then(|cluster| hash_policy_of(&cluster));
+        let policy = builder.read(&name).and_then(|cluster| hash_policy_of(&cluster));
         hash_policy.extend(policy.filter(|policy| !hash_policy.contains(policy)));
         name
     };

@@ -17,34 +17,34 @@ use proto::envoy::config::{
 use types::names::{PEER_KEY, TLS_MODE_KEY};
 
 use crate::{
-    part::{Part, PartBuilder},
     tls,
+    translation::{Translation, TranslationBuilder},
 };
 
 /// Envoy's default of `consecutive_5xx`.
 const CONSECUTIVE_ERRORS: u32 = 5;
 
-pub(crate) fn translate(name: &str, mut part: PartBuilder<'_>) -> Part {
-    let (mut cluster, endpoints) = supported(name, &mut part).unwrap_or_default();
+pub(crate) fn translate(name: &str, mut builder: TranslationBuilder<'_>) -> Translation {
+    let (mut cluster, endpoints) = supported(name, &mut builder).unwrap_or_default();
     name.clone_into(&mut cluster.name);
     if cluster.cluster_discovery_type.is_none() {
         // With another name, a client never combines a new transport with the endpoints of the old one.
         let service_name =
             if cluster.transport_socket.is_some() { name.to_owned() } else { format!("{name}|plaintext") };
-        part.write(&service_name, &assignment(&service_name, endpoints));
+        builder.write(&service_name, &assignment(&service_name, endpoints));
         cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(DiscoveryType::Eds.into()));
         cluster.eds_cluster_config = Some(EdsClusterConfig { eds_config: Some(from_ads()), service_name });
     }
-    part.write(name, &cluster);
-    part.finish()
+    builder.write(name, &cluster);
+    builder.finish()
 }
 
 /// The cluster's settings, and the endpoints to send by EDS. `None` if it is missing, or gRPC cannot use it.
-fn supported(name: &str, part: &mut PartBuilder<'_>) -> Option<(Cluster, Vec<LocalityLbEndpoints>)> {
-    let mut sidecar: Cluster = part.read(name)?;
+fn supported(name: &str, builder: &mut TranslationBuilder<'_>) -> Option<(Cluster, Vec<LocalityLbEndpoints>)> {
+    let mut sidecar: Cluster = builder.read(name)?;
     let Some(ClusterDiscoveryType::Type(discovery)) = sidecar.cluster_discovery_type else { return None };
     let (mut localities, uses_dns) = match DiscoveryType::try_from(discovery).ok()? {
-        DiscoveryType::Eds => (part.read::<ClusterLoadAssignment>(name)?.endpoints, false),
+        DiscoveryType::Eds => (builder.read::<ClusterLoadAssignment>(name)?.endpoints, false),
         DiscoveryType::StrictDns | DiscoveryType::LogicalDns => (sidecar.load_assignment.take()?.endpoints, true),
         DiscoveryType::Static | DiscoveryType::OriginalDst => return None,
     };

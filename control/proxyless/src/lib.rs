@@ -11,11 +11,11 @@
 
 mod client;
 mod cluster;
-mod part;
 mod rbac;
 mod route_match;
 mod server;
 mod tls;
+mod translation;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ use std::{
 use config::{Proxy, ProxyConfig, ResourceMap, ResourceType, named};
 use xds::proxyless::server_address;
 
-use part::{Part, PartBuilder};
+use translation::{Translation, TranslationBuilder};
 
 /// Maximum number of clusters that are kept for a client after its routes have left them.
 const UNROUTED_CLUSTERS_MAX: usize = 256;
@@ -37,8 +37,8 @@ pub struct Translator {
     is_c_core: bool,
     listener_names: BTreeSet<String>,
     cluster_names: BTreeSet<String>,
-    listeners: BTreeMap<String, Part>,
-    clusters: BTreeMap<String, Part>,
+    listeners: BTreeMap<String, Translation>,
+    clusters: BTreeMap<String, Translation>,
     resources: BTreeMap<ResourceType, Arc<ResourceMap>>,
 }
 
@@ -72,7 +72,7 @@ impl Translator {
 
     /// The estimated memory of the listeners and their routes, in bytes. The client chooses their names.
     pub fn listener_bytes(&self) -> usize {
-        self.listeners.values().map(Part::bytes).sum()
+        self.listeners.values().map(Translation::bytes).sum()
     }
 
     /// Translates the configuration of a proxy that [`configure`](Self::configure) has prepared.
@@ -80,8 +80,11 @@ impl Translator {
         self.translate_listeners(sidecar);
         self.translate_clusters(sidecar);
         for resource_type in ResourceType::all() {
-            let parts = self.listeners.values().chain(self.clusters.values());
-            let all = named(parts.filter_map(|part| part.output(resource_type)), self.resources.get(&resource_type));
+            let translations = self.listeners.values().chain(self.clusters.values());
+            let all = named(
+                translations.filter_map(|translation| translation.output(resource_type)),
+                self.resources.get(&resource_type),
+            );
             self.resources.insert(resource_type, all);
         }
         sidecar.with_resources(&self.resources)
@@ -90,12 +93,12 @@ impl Translator {
     fn translate_listeners(&mut self, sidecar: &ProxyConfig) {
         let mut earlier = std::mem::take(&mut self.listeners);
         for name in &self.listener_names {
-            let current = earlier.remove(name).filter(|part| part.is_current(sidecar));
-            let part = current.or_else(|| match server_address(name) {
-                Some(address) => server::translate(name, address, PartBuilder::new(sidecar)),
-                None => client::translate(name, self.is_c_core, PartBuilder::new(sidecar)),
+            let current = earlier.remove(name).filter(|translation| translation.is_current(sidecar));
+            let translation = current.or_else(|| match server_address(name) {
+                Some(address) => server::translate(name, address, TranslationBuilder::new(sidecar)),
+                None => client::translate(name, self.is_c_core, TranslationBuilder::new(sidecar)),
             });
-            self.listeners.extend(part.map(|part| (name.clone(), part)));
+            self.listeners.extend(translation.map(|translation| (name.clone(), translation)));
         }
     }
 
@@ -106,13 +109,13 @@ impl Translator {
         if self.listeners.is_empty() {
             return;
         }
-        let routed = self.listeners.values().flat_map(Part::clusters_read);
+        let routed = self.listeners.values().flat_map(Translation::clusters_read);
         let subscribed = self.cluster_names.iter().map(String::as_str);
         let existing = subscribed.filter(|name| sidecar.resources(ResourceType::Cluster).get(name).is_some());
         for name in routed.chain(existing).collect::<BTreeSet<_>>() {
-            let current = earlier.remove(name).filter(|part| part.is_current(sidecar));
-            let part = current.unwrap_or_else(|| cluster::translate(name, PartBuilder::new(sidecar)));
-            self.clusters.insert(name.to_owned(), part);
+            let current = earlier.remove(name).filter(|translation| translation.is_current(sidecar));
+            let translation = current.unwrap_or_else(|| cluster::translate(name, TranslationBuilder::new(sidecar)));
+            self.clusters.insert(name.to_owned(), translation);
         }
         // gRPC acknowledges a route before it has that route's clusters, and uses the old ones until it unsubscribes from them.
         let in_use = earlier.into_iter().filter(|(name, _)| self.cluster_names.contains(name));

@@ -33,8 +33,8 @@ use types::names::EXT_AUTHZ_PREFIX;
 use xds::{proxyless::UNSUPPORTED_METADATA, unpack};
 
 use crate::{
-    part::{Part, PartBuilder},
     rbac, route_match, tls,
+    translation::{Translation, TranslationBuilder},
 };
 
 /// Filters that change only responses, or that skip gRPC calls.
@@ -50,8 +50,8 @@ const POLICY_FILTERS: usize = 4;
 const EXT_AUTHZ: &str = "envoy.filters.http.ext_authz";
 
 /// `None` if the sidecar has no such listener. The server then accepts no connection.
-pub(crate) fn translate(name: &str, address: SocketAddr, mut part: PartBuilder<'_>) -> Option<Part> {
-    let sidecar: Listener = part.read(&format!("0.0.0.0_{}", address.port()))?;
+pub(crate) fn translate(name: &str, address: SocketAddr, mut builder: TranslationBuilder<'_>) -> Option<Translation> {
+    let sidecar: Listener = builder.read(&format!("0.0.0.0_{}", address.port()))?;
     // The other chains are for callers from other clusters, whose roots gRPC does not have.
     let chain = sidecar.filter_chains.into_iter().find(|chain| chain.filter_chain_match.is_none())?;
     let mut authorization = Authorization::default();
@@ -79,9 +79,9 @@ pub(crate) fn translate(name: &str, address: SocketAddr, mut part: PartBuilder<'
         metadata: Some(metadata([(UNSUPPORTED_METADATA, unsupported)])),
         ..Default::default()
     };
-    part.write(name, &listener);
-    part.write(&routes_name, &routes(&routes_name, rules));
-    Some(part.finish())
+    builder.write(name, &listener);
+    builder.write(&routes_name, &routes(&routes_name, rules));
+    Some(builder.finish())
 }
 
 /// The RBAC rules that replace a sidecar's filters. A call has to pass all of them.

@@ -1,7 +1,7 @@
 //! Measures what an API key and a global rate limit cost one request at a gateway, with 100,000 keys.
 //!
 //! It calls the functions that the proxy calls, on one thread. The coordinator is a function that grants all requested tokens, so the
-//! figures include the proxy's work for leases, but not the network or a member. Run `make bench BENCH=api_key`.
+//! figures include the proxy's work for leases, but not the network or the control plane. Run `make bench BENCH=api_key`.
 
 use std::{
     error::Error,

@@ -1,4 +1,4 @@
-//! Global rate limits, quotas and API products, on the members.
+//! Global rate limits, quotas and API products, in the control plane.
 //!
 //! Owns: the global buckets, on one member at a time; the keys below `/mesh/rate-limits` and `/mesh/api-usage/`.
 //! In:   the configuration; requests for tokens and reports of usage, from proxies; the checks of Envoys.

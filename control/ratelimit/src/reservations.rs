@@ -394,7 +394,7 @@ mod tests {
         for requests in [1_000, 10_000, 100_000] {
             let quota = bucket(0, requests, Period::Month, false);
             let cluster = Mutex::new(Cluster::new());
-            let members = |request: LeaseTokensRequest| {
+            let control_plane = |request: LeaseTokensRequest| {
                 let coordinator = &mut cluster.lock().coordinator;
                 let grant = |one: &TokenRequest| coordinator.grant(quota, one, 1);
                 ready(Ok(LeaseTokensResponse { leases: request.buckets.iter().map(grant).collect() }))
@@ -416,7 +416,7 @@ mod tests {
                 }
             };
             tokio::select! {
-                () = limiter.run(members) => unreachable!("it never returns"),
+                () = limiter.run(control_plane) => unreachable!("it never returns"),
                 () = burst => {}
             }
             let stranded = requests - 500 - cluster.lock().grant(quota, u64::MAX, 0, 1);
@@ -429,7 +429,7 @@ mod tests {
         for (costs, admitted) in [(&[600, 600, 1][..], 601), (&[2_000], 0), (&[300, 600, 600, 300], 900)] {
             let quota = bucket(0, 1_000, Period::Month, false);
             let cluster = Mutex::new(Cluster::new());
-            let members = |request: LeaseTokensRequest| {
+            let control_plane = |request: LeaseTokensRequest| {
                 let coordinator = &mut cluster.lock().coordinator;
                 let grant = |one: &TokenRequest| coordinator.grant(quota, one, 1);
                 ready(Ok(LeaseTokensResponse { leases: request.buckets.iter().map(grant).collect() }))
@@ -444,7 +444,7 @@ mod tests {
                 if denial.is_none() { *cost } else { 0 }
             };
             let paid = tokio::select! {
-                () = limiter.run(members) => unreachable!("it never returns"),
+                () = limiter.run(control_plane) => unreachable!("it never returns"),
                 paid = futures_util::future::join_all(costs.iter().map(pay)) => paid,
             };
             assert_eq!(paid.iter().sum::<u64>(), admitted, "{costs:?}");
@@ -457,7 +457,7 @@ mod tests {
     async fn denied_requests_and_an_exit_strand_no_tokens() {
         let [shared, own] = [(1, 100), (2, 1_000)].map(|(key, requests)| bucket(key, requests, Period::Month, false));
         let cluster = Mutex::new(Cluster::new());
-        let members = |request: LeaseTokensRequest| {
+        let control_plane = |request: LeaseTokensRequest| {
             let grant =
                 |one: &TokenRequest| cluster.lock().lease(if one.key[..] == shared.key { shared } else { own }, one, 1);
             ready(Ok(LeaseTokensResponse { leases: request.buckets.iter().map(grant).collect() }))
@@ -487,10 +487,10 @@ mod tests {
                 sleep(Duration::from_millis(1)).await;
             }
             assert!(used(shared) > Some(3), "there is a prefetch");
-            limiter.return_leases(members).await;
+            limiter.return_leases(control_plane).await;
         };
         tokio::select! {
-            () = limiter.run(members) => unreachable!("it never returns"),
+            () = limiter.run(control_plane) => unreachable!("it never returns"),
             () = traffic => {}
         }
         cluster.lock().fail_over(2);

@@ -30,7 +30,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_hours(1);
 
 fn parse_day(field: &str, text: &str) -> Result<NaiveDate, Status> {
     let day = text.parse().ok().filter(|day: &NaiveDate| text.len() == "YYYY-MM-DD".len() && day.to_string() == text);
-    day.ok_or_else(|| Status::invalid_argument(format!("{field} is not a day: write it as YYYY-MM-DD")))
+    day.ok_or_else(|| Status::invalid_argument(format!("{field} is not a date: write it as YYYY-MM-DD")))
 }
 
 /// Checks that a gateway's report is small. Drops the rows of future days, which would not expire. Returns about how many bytes the rest takes.

@@ -210,15 +210,15 @@ impl Parser<'_> {
         let text = |field| document.get(field).and_then(|entry| entry.node.text()).unwrap_or_default();
         let other = other_kind(text("apiVersion"), text("kind")).or_else(|| secret::unsupported_type(&document));
         if let Some(other) = other {
-            let label = label(text("kind"), &document, self.default_namespace);
+            let display_name = display_name(text("kind"), &document, self.default_namespace);
             let line = document.line_of("kind");
-            let message = other.message(&label);
+            let message = other.message(&display_name);
             let suggestion = replacements(text("kind"), &document);
             let issue =
                 DocumentIssue { line, field: "kind".to_owned(), message, suggestion, is_warning: other.is_ignored };
             let list = if other.is_ignored { &mut self.found.skipped } else { &mut self.found.errors };
             let issues = std::iter::once(issue).chain(duplicates);
-            return list.extend(issues.map(|issue| diagnostic(source, &label, issue)));
+            return list.extend(issues.map(|issue| diagnostic(source, &display_name, issue)));
         }
         match kind_of(&document) {
             Ok(kind) => self.resource(source, kind, document, duplicates),
@@ -244,18 +244,18 @@ impl Parser<'_> {
         }
         let mut issues = Vec::new();
         let resource = Resource::decode(kind, &document, self.default_namespace, &mut issues);
-        let label = label(kind.name(), &document, self.default_namespace);
+        let display_name = display_name(kind.name(), &document, self.default_namespace);
         let (mut warnings, mut errors): (Vec<_>, Vec<_>) = issues.into_iter().partition(|issue| issue.is_warning);
         // Without the value that is dropped, a policy may allow more than its author meant. Our own kinds have no files
         // that were written for a more lenient parser.
         let verdict = if [SECURITY, OWN_GROUP].contains(&kind.group()) { &mut errors } else { &mut warnings };
         verdict.extend(duplicates);
         for issue in errors {
-            self.reject(source, &label, issue);
+            self.reject(source, &display_name, issue);
         }
         if let Some(resource) = resource {
             let origin = Origin { source: source.clone(), document: Some(Arc::new(document)) };
-            let warnings = warnings.into_iter().map(|issue| diagnostic(source, &label, issue)).collect();
+            let warnings = warnings.into_iter().map(|issue| diagnostic(source, &display_name, issue)).collect();
             let list = if is_deleted { &mut self.found.deleted } else { &mut self.found.parsed };
             list.push(ParsedResource { resource, origin, warnings });
         }
@@ -303,7 +303,7 @@ fn diagnostic(source: &SourceText, resource: &str, issue: DocumentIssue) -> Diag
 }
 
 /// The kind and name of a document for error messages. The name may be missing.
-fn label(kind: &str, document: &Node, default_namespace: &str) -> String {
+fn display_name(kind: &str, document: &Node, default_namespace: &str) -> String {
     let metadata = document.get("metadata");
     let field = |name| metadata.and_then(|metadata| metadata.node.get(name)).and_then(|entry| entry.node.text());
     match field("name") {

@@ -61,7 +61,7 @@ async fn read(
 }
 
 /// The values at a revision that the store has compacted.
-/// They lack what has changed since without a record, such as endpoints.
+/// They lack what has changed since without a history entry, such as endpoints.
 async fn read_from_history(
     api: &MeshApi,
     ranges: &[KeyRange],
@@ -71,7 +71,7 @@ async fn read_from_history(
     let is_wanted = |key: &Key| ranges.iter().any(|range| range.contains(key.path().as_bytes()));
     let undone = api.history.undo(&index, [revision, index.revision], &api.cipher, is_wanted).await?;
     let (_, mut values) = read(api, ranges, Some(index.revision)).await?;
-    // Without a record, other kinds have changed only in their status.
+    // Without a history entry, other kinds have changed only in their status.
     let has_same_content = |kv: &KeyValue| {
         kv.create_revision <= revision
             && Key::parse(&kv.key).is_some_and(|key| !is_discovery_data(&key) && !undone.contains_key(&key))

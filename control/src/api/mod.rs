@@ -1,6 +1,6 @@
 //! The mesh API: users read and change the configuration.
 //!
-//! - Each change is one strict commit of the [`ConfigStore`].
+//! - Each change is one all-or-nothing commit of the [`ConfigStore`].
 
 mod admission;
 mod connected;
@@ -164,7 +164,7 @@ impl MeshApi {
         dry_run: bool,
         strict: bool,
     ) -> Result<Outcome, Status> {
-        let mode = Mode::Strict { dry_run, require_references: strict };
+        let mode = Mode::AllOrNothing { dry_run, require_references: strict };
         let bytes_max = if dry_run { 0 } else { scope::chargeable_bytes(&author, &changes) };
         let commit = async {
             // The commits of editors are serialized, so each sees what the one before has added to the quota.

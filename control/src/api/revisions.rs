@@ -1,6 +1,6 @@
 //! Serves `mesh history`, `mesh diff` and `mesh rollback`.
 //!
-//! - A rollback is an ordinary strict commit of its user: validated, restricted to an editor's namespaces, and itself in the history.
+//! - A rollback is an ordinary all-or-nothing commit of its user: validated, restricted to an editor's namespaces, and itself in the history.
 //! - It never restores or removes credentials and grants. Otherwise undoing a route could revive a revoked API key or a removed host.
 
 use std::collections::BTreeMap;

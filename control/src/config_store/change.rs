@@ -39,7 +39,7 @@ impl Change {
         Self { errors, ..self }
     }
 
-    /// Deletes a resource. In a strict commit it has to exist.
+    /// Deletes a resource. In an all-or-nothing commit it has to exist.
     pub fn delete(key: impl Into<Key>) -> Self {
         Self {
             key: key.into(),

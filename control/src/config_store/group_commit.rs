@@ -1,6 +1,6 @@
-//! Group commit: the strict commits that have queued up are validated in order, and stored together.
+//! Group commit: the all-or-nothing commits that have queued up are validated in order, and stored together.
 //!
-//! Owns: the queue of this member's strict commits.
+//! Owns: the queue of this member's all-or-nothing commits.
 //!
 //! - A group is what has arrived while the previous group ran. A single commit waits for no timer.
 //! - Each commit is validated against the configuration with its predecessors.
@@ -49,7 +49,7 @@ const LOCK_TTL: Duration = Duration::from_secs(3);
 /// The longest wait for the lock. Its holder may validate a very large commit.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The strict commits of a member. Clones share them.
+/// The all-or-nothing commits of a member. Clones share them.
 #[derive(Clone, Default, derive_more::Debug)]
 #[debug("CommitQueue")]
 pub(super) struct CommitQueue {
@@ -109,7 +109,7 @@ impl CommitQueue {
 }
 
 impl ConfigStore {
-    pub(super) async fn commit_strict(
+    pub(super) async fn commit_all_or_nothing(
         &self,
         planner: Arc<Planner>,
         dry_run: bool,
@@ -160,7 +160,7 @@ impl ConfigStore {
         Some(session)
     }
 
-    /// The configuration with all strict commits so far, and what the store has for the changes of each commit.
+    /// The configuration with all all-or-nothing commits so far, and what the store has for the changes of each commit.
     async fn read_group(
         &self,
         group: &VecDeque<Commit>,
@@ -197,7 +197,7 @@ impl ConfigStore {
             let mut guard = None;
             if let Some(result) = plan.result.take().filter(|_| !commit.dry_run && !plan.writes.is_empty()) {
                 let id = CommitId::random();
-                guard = Some(Guard::Strict { predecessor, id });
+                guard = Some(Guard::AllOrNothing { predecessor, id });
                 predecessor = Predecessor::Commit(id);
                 mesh = result;
             }
@@ -286,5 +286,8 @@ async fn validate(
 ) -> Result<Plan, ClientError> {
     let planner = commit.planner.clone();
     let require_references = commit.require_references;
-    blocking(move || planner.plan(values, |current| planner.strict(current, &base, &before, require_references))).await
+    blocking(move || {
+        planner.plan(values, |current| planner.all_or_nothing(current, &base, &before, require_references))
+    })
+    .await
 }

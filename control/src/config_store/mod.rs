@@ -5,10 +5,10 @@
 //! Out:  transactions of the store; an [`Outcome`].
 //!
 //! - Each write is a compare-and-swap on the key's `mod_revision`, so no concurrent change is lost.
-//! - A strict commit is validated against the configuration that this member has compiled, once that has the last strict
+//! - An all-or-nothing commit is validated against the configuration that this member has compiled, once that has the last such
 //!   commit. So its cost does not depend on the size of the mesh. If the compiled configuration lags, all resources
 //!   are read from the store: a configuration that cannot be compiled can still be repaired.
-//! - Strict commits that queue up are stored together: see [`group_commit`].
+//! - All-or-nothing commits that queue up are stored together: see [`group_commit`].
 //! - A per-object commit looks at no other resource. So it waits for no compilation, and many run at the same time.
 //! - Unchanged resources are not written.
 //! - Each transaction also writes its entry of the [`History`](crate::History).
@@ -43,7 +43,7 @@ pub use change::Change;
 const ATTEMPTS: usize = 16;
 /// How long a call waits until this member has compiled the last change.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Reads of one commit that run at the same time. The store confirms them with one round trip to the leader.
+/// Reads of one commit that run at the same time. The store confirms them with one `ReadIndex` request to the leader.
 pub(crate) const CONCURRENT_READS: usize = 64;
 
 /// What a commit does with invalid changes.
@@ -51,7 +51,7 @@ pub(crate) const CONCURRENT_READS: usize = 64;
 pub enum Mode {
     /// For administrators: the changes are validated together with the stored configuration, and all or none are
     /// stored.
-    Strict {
+    AllOrNothing {
         /// Only validates.
         dry_run: bool,
         /// Rejects a change after which a reference cannot be resolved. Otherwise that is a warning and a condition.
@@ -67,8 +67,8 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// A strict commit that stores its changes, unless they leave a reference unresolved.
-    pub const STRICT: Self = Self::Strict { dry_run: false, require_references: true };
+    /// An all-or-nothing commit that stores its changes, unless they leave a reference unresolved.
+    pub const ALL_OR_NOTHING: Self = Self::AllOrNothing { dry_run: false, require_references: true };
     /// A per-object commit without a fence.
     pub const PER_OBJECT: Self = Self::PerObject { fence: Vec::new() };
 }
@@ -82,7 +82,7 @@ pub struct Outcome {
     pub written_bytes: usize,
     /// What has happened to each resource without an error.
     pub changes: Vec<proto::mesh::Change>,
-    /// Why changes are rejected. A strict commit with any has stored nothing.
+    /// Why changes are rejected. An all-or-nothing commit with any has stored nothing.
     pub errors: Vec<Diagnostic>,
     /// What is stored, but has no effect, or an unexpected one.
     pub warnings: Vec<Diagnostic>,
@@ -90,7 +90,7 @@ pub struct Outcome {
     pub taken_over: Vec<Key>,
 }
 
-/// Validates and stores changes of the configuration. Clones share one queue of strict commits.
+/// Validates and stores changes of the configuration. Clones share one queue of all-or-nothing commits.
 #[derive(Clone, Debug)]
 pub struct ConfigStore {
     client: Client,
@@ -129,8 +129,8 @@ impl ConfigStore {
         let older_members = OlderMembers::find(&self.client, self.compiled()).await;
         let planner = Arc::new(Planner { changes, attribution, older_members, cipher: self.cipher.clone() });
         match mode {
-            Mode::Strict { dry_run, require_references } => {
-                self.commit_strict(planner, dry_run, require_references).await
+            Mode::AllOrNothing { dry_run, require_references } => {
+                self.commit_all_or_nothing(planner, dry_run, require_references).await
             }
             Mode::PerObject { fence } => self.commit_per_object(&planner, &fence).await,
         }
@@ -169,7 +169,7 @@ impl ConfigStore {
         self.compiled_at(last_change(&self.client).await.ok()?).await
     }
 
-    /// The configuration with all strict commits so far.
+    /// The configuration with all all-or-nothing commits so far.
     pub(crate) async fn newest(&self) -> Result<Arc<CompiledMesh>, ClientError> {
         if let Some(compiled) = self.compiled_at(last_change(&self.client).await?).await {
             return Ok(compiled);

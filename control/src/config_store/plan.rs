@@ -33,7 +33,7 @@ pub(super) struct Planner {
 pub(super) struct Plan {
     /// In the order in which several transactions would store them.
     pub(super) writes: Vec<Write>,
-    /// The configuration after a valid strict commit.
+    /// The configuration after a valid all-or-nothing commit.
     pub(super) result: Option<Mesh>,
     actions: Vec<(Key, Action, Option<Version>)>,
     errors: Vec<Diagnostic>,
@@ -51,7 +51,7 @@ impl Planner {
     }
 
     /// All changes or none. `current`: what the store has for each change. `before`: `base` with the commit's predecessors.
-    pub(super) fn strict(
+    pub(super) fn all_or_nothing(
         &self,
         current: &[Option<Record>],
         base: &Dependents,

@@ -1,4 +1,4 @@
-//! Per-object commits, group commits and owners, against an in-memory store. The tests of the mesh API make single strict commits.
+//! Per-object commits, group commits and owners, against an in-memory store. The tests of the mesh API make single all-or-nothing commits.
 
 use client::{Compare, Put};
 use config::testing::{istio, read};
@@ -90,14 +90,16 @@ async fn no_author_overwrites_what_another_owns() {
     ] {
         put(&config_store, &route(name, 200), first.clone(), Mode::PER_OBJECT).await;
         assert_eq!(
-            put(&config_store, &route(name, 201), second.clone(), Mode::STRICT).await.errors.is_empty(),
+            put(&config_store, &route(name, 201), second.clone(), Mode::ALL_OR_NOTHING).await.errors.is_empty(),
             is_allowed,
             "{name}"
         );
         let owner: Owner = if is_allowed { second.owner() } else { first.owner() };
         assert_eq!(stored(&config_store, &route(name, 200)).await.owner(), owner, "{name}");
-        let deleted =
-            config_store.commit(vec![Change::delete(&route(name, 200).id)], second, Mode::STRICT).await.unwrap();
+        let deleted = config_store
+            .commit(vec![Change::delete(&route(name, 200).id)], second, Mode::ALL_OR_NOTHING)
+            .await
+            .unwrap();
         assert_eq!(deleted.errors.is_empty(), is_allowed, "{name}");
     }
 }
@@ -105,11 +107,11 @@ async fn no_author_overwrites_what_another_owns() {
 #[tokio::test]
 async fn a_change_of_a_stale_revision_is_rejected() {
     let (_, config_store) = start();
-    let seen = put(&config_store, &route("a", 200), administrator(), Mode::STRICT).await.revision;
-    put(&config_store, &route("a", 201), administrator(), Mode::STRICT).await;
+    let seen = put(&config_store, &route("a", 200), administrator(), Mode::ALL_OR_NOTHING).await.revision;
+    put(&config_store, &route("a", 201), administrator(), Mode::ALL_OR_NOTHING).await;
     for expected in [seen, None] {
         let change = Change::put(route("a", 202)).if_revision(expected);
-        let outcome = config_store.commit(vec![change], administrator(), Mode::STRICT).await.unwrap();
+        let outcome = config_store.commit(vec![change], administrator(), Mode::ALL_OR_NOTHING).await.unwrap();
         assert_eq!((outcome.revision, &*outcome.errors[0].field), (None, "metadata.resourceVersion"));
     }
 }
@@ -130,12 +132,12 @@ async fn a_deposed_leader_changes_nothing() {
 async fn kubernetes_takes_over_but_deletes_only_its_own() {
     let (_, config_store) = start();
     let route = route("a", 200);
-    put(&config_store, &route, administrator(), Mode::STRICT).await;
+    put(&config_store, &route, administrator(), Mode::ALL_OR_NOTHING).await;
     let deletion = || vec![Change::delete(&route.id)];
     assert_eq!(config_store.commit(deletion(), controller(), Mode::PER_OBJECT).await.unwrap().revision, None);
     assert_eq!(put(&config_store, &route, controller(), Mode::PER_OBJECT).await.taken_over, [Key::from(&route.id)]);
     assert_eq!(config_store.owned_by(&controller().owner()).await.unwrap().len(), 1);
-    let refused = config_store.commit(deletion(), administrator(), Mode::STRICT).await.unwrap();
+    let refused = config_store.commit(deletion(), administrator(), Mode::ALL_OR_NOTHING).await.unwrap();
     assert!(refused.errors[0].suggestion.contains("`kubectl delete virtualservice.networking.istio.io a -n "));
 }
 
@@ -146,7 +148,10 @@ async fn no_other_author_impersonates_kubernetes() {
     route.annotations.insert(resources::UID_ANNOTATION.to_owned(), "u".to_owned());
     let pod = read(&istio("WorkloadEntry", "a", "address: 10.0.0.1, labels: {meshstore.io/pod-uid: u}")).remove(0);
     for resource in [route, pod.resource] {
-        assert_eq!(put(&config_store, &resource, administrator(), Mode::STRICT).await.errors[0].field, "metadata");
+        assert_eq!(
+            put(&config_store, &resource, administrator(), Mode::ALL_OR_NOTHING).await.errors[0].field,
+            "metadata"
+        );
     }
 }
 
@@ -157,7 +162,7 @@ async fn an_administrator_cannot_delete_the_substitute_of_a_synced_policy() {
     let policy = read(policy).remove(0).resource;
     let change = Change::put(policy.clone()).with_errors(vec![Diagnostic::default()]);
     config_store.commit(vec![change], controller(), Mode::PER_OBJECT).await.unwrap();
-    config_store.commit(vec![Change::delete(&policy.id)], administrator(), Mode::STRICT).await.unwrap();
+    config_store.commit(vec![Change::delete(&policy.id)], administrator(), Mode::ALL_OR_NOTHING).await.unwrap();
     assert!(stored(&config_store, &policy).await.status.never_valid);
 }
 
@@ -177,17 +182,17 @@ fn route_to(name: &str) -> Resource {
 #[tokio::test(start_paused = true)]
 async fn each_commit_of_a_group_sees_its_predecessors_and_has_its_own_outcome() {
     let (store, config_store) = start();
-    let dry_run = Mode::Strict { dry_run: true, require_references: true };
+    let dry_run = Mode::AllOrNothing { dry_run: true, require_references: true };
     let commits = [
-        (vec![service("a")], Mode::STRICT, Some(2)),
-        (vec![service("b"), route("invalid", 7)], Mode::STRICT, None),
+        (vec![service("a")], Mode::ALL_OR_NOTHING, Some(2)),
+        (vec![service("b"), route("invalid", 7)], Mode::ALL_OR_NOTHING, None),
         (vec![service("c")], dry_run, None),
-        (vec![route_to("a")], Mode::STRICT, Some(3)),
-        (vec![route_to("b")], Mode::STRICT, None),
-        (vec![route_to("c")], Mode::STRICT, None),
-        (vec![route("a", 200)], Mode::STRICT, Some(4)),
-        ((0..130).map(|number| service(&format!("s{number}"))).collect(), Mode::STRICT, Some(6)),
-        (vec![route_to("s129")], Mode::STRICT, Some(7)),
+        (vec![route_to("a")], Mode::ALL_OR_NOTHING, Some(3)),
+        (vec![route_to("b")], Mode::ALL_OR_NOTHING, None),
+        (vec![route_to("c")], Mode::ALL_OR_NOTHING, None),
+        (vec![route("a", 200)], Mode::ALL_OR_NOTHING, Some(4)),
+        ((0..130).map(|number| service(&format!("s{number}"))).collect(), Mode::ALL_OR_NOTHING, Some(6)),
+        (vec![route_to("s129")], Mode::ALL_OR_NOTHING, Some(7)),
     ];
     join_all(commits.map(async |(resources, mode, expected)| {
         let changes = resources.into_iter().map(Change::put).collect();
@@ -203,7 +208,8 @@ async fn a_group_is_pipelined_and_outlives_the_caller_that_started_it() {
     let (store, config_store) = start();
     let paused = store.pause.write().await;
     let services = ["a", "b", "c"].map(service);
-    let mut commits = services.each_ref().map(|one| Box::pin(put(&config_store, one, administrator(), Mode::STRICT)));
+    let mut commits =
+        services.each_ref().map(|one| Box::pin(put(&config_store, one, administrator(), Mode::ALL_OR_NOTHING)));
     for commit in &mut commits {
         assert!(poll!(commit).is_pending());
     }
@@ -223,8 +229,8 @@ async fn a_commit_is_validated_again_if_its_predecessor_is_not_stored() {
     let changes = vec![Change::put(service("a")), Change::put(service("b")).if_revision(None)];
     let route = route_to("a");
     let (first, second, ()) = tokio::join!(
-        config_store.commit(changes, administrator(), Mode::STRICT),
-        put(&config_store, &route, administrator(), Mode::STRICT),
+        config_store.commit(changes, administrator(), Mode::ALL_OR_NOTHING),
+        put(&config_store, &route, administrator(), Mode::ALL_OR_NOTHING),
         async {
             store.transactions.subscribe().wait_for(|count| *count == 2).await.unwrap();
             store.client().put(Put::new(service("b").id.key(), "")).await.unwrap();

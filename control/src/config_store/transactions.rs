@@ -1,6 +1,6 @@
 //! Writes a validated change to the store.
 //!
-//! - Every transaction of a strict commit also writes the key [`LAST_CHANGE_KEY`], and fails if another commit has written it
+//! - Every transaction of an all-or-nothing commit also writes the key [`LAST_CHANGE_KEY`], and fails if another commit has written it
 //!   since the validation. So one comparison covers all resources that the change was validated against.
 //! - A change is one transaction, unless it exceeds the store's limits for one.
 
@@ -16,7 +16,7 @@ use crate::{
 /// Maximum number of bytes of keys and values in one transaction. A member accepts 7 MiB from its control plane.
 pub(super) const TXN_BYTES_MAX: usize = 6 << 20;
 
-/// The revision of the last change by a strict commit; `None` if there was none.
+/// The revision of the last change by an all-or-nothing commit; `None` if there was none.
 pub(super) async fn last_change(client: &Client) -> Result<Option<Revision>, ClientError> {
     Ok(client.get(Get::key(LAST_CHANGE_KEY)).await?.kvs.first().map(|kv| kv.mod_revision))
 }
@@ -70,15 +70,15 @@ pub(super) fn batches(mut writes: &[Write], writes_max: usize) -> Vec<&[Write]> 
 /// What must hold for a transaction, besides the revisions of the values that it replaces.
 #[derive(Clone, Copy)]
 pub(super) enum Guard<'a> {
-    /// The last strict commit is the `predecessor`. Then this one is, by its `id`.
-    Strict {
+    /// The last all-or-nothing commit is the `predecessor`. Then this one is, by its `id`.
+    AllOrNothing {
         predecessor: Predecessor,
         id: CommitId,
     },
     Fence(&'a [Comparison]),
 }
 
-/// The last strict commit in the configuration that a commit was validated against.
+/// The last all-or-nothing commit in the configuration that a commit was validated against.
 #[derive(Clone, Copy)]
 pub(super) enum Predecessor {
     AtOrBefore(Revision),
@@ -86,7 +86,7 @@ pub(super) enum Predecessor {
     Commit(CommitId),
 }
 
-/// Identifies an attempt of a strict commit. Once all of it is stored, this is the value of [`LAST_CHANGE_KEY`].
+/// Identifies an attempt of an all-or-nothing commit. Once all of it is stored, this is the value of [`LAST_CHANGE_KEY`].
 #[derive(Clone, Copy, derive_more::Display)]
 pub(super) struct CommitId(u64);
 
@@ -141,7 +141,7 @@ fn transaction(writes: &[Write], guard: Guard<'_>, previous: Option<Revision>, i
     });
     match guard {
         Guard::Fence(fence) => fence.iter().cloned().fold(txn, Txn::when),
-        Guard::Strict { predecessor, id } => {
+        Guard::AllOrNothing { predecessor, id } => {
             let is_latest = match previous.map_or(predecessor, Predecessor::AtOrBefore) {
                 Predecessor::AtOrBefore(revision) => {
                     Compare::mod_revision(LAST_CHANGE_KEY).is(CompareResult::Less, revision.next().get())

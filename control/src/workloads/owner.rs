@@ -2,13 +2,13 @@
 //!
 //! - The service account is a part of the name, so only workloads of one service account can have the same name.
 //! - A name belongs to the workload that registered it, until it deregisters or its lease expires. The workload is
-//!   recognized by its instance, a random ID that its proxy keeps on disk. So it keeps its name when it restarts or
+//!   recognized by its random instance ID, which its proxy keeps on disk. So it keeps its name when it restarts or
 //!   fails over to another member.
 
 use resources::{Owner, Record, Resource, Typed, kinds::workload_entry::WorkloadEntry};
 use tonic::Status;
 
-/// The annotation with the workload's instance.
+/// The annotation with the workload's instance ID.
 pub(super) const INSTANCE: &str = "meshstore.io/instance";
 
 /// Checks that the stored entry `found` may be replaced by `new`.

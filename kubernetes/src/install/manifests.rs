@@ -36,7 +36,7 @@ pub struct Options {
     pub strict_mtls: bool,
     /// Whether Istio's labels turn injection on, too.
     pub istio_injection: bool,
-    /// The class of the server's volume. `None` for the cluster's default.
+    /// The `StorageClass` of the server's volume. `None` for the cluster's default.
     pub storage_class: Option<String>,
 }
 
@@ -181,7 +181,7 @@ pub(super) fn webhooks(options: &Options) -> [Value; 2] {
         rule("apps", &["daemonsets", "deployments", "statefulsets"], &["CREATE", "UPDATE"]),
         rule("batch", &["cronjobs", "jobs"], &["CREATE"]),
     ];
-    for (name, mut namespaces, mut pods) in selections(options) {
+    for (name, mut namespaces, mut pods) in injection_selectors(options) {
         namespaces.extend([is_not("kubernetes.io/metadata.name", SYSTEM_NAMESPACE), is_not(INJECT_LABEL, "disabled")]);
         let namespaces = json!({"matchExpressions": namespaces});
         if name.ends_with("namespace") {
@@ -205,24 +205,24 @@ pub(super) fn webhooks(options: &Options) -> [Value; 2] {
 
 /// Each way to turn injection on, with its requirements for the labels of the namespace and of the pod. A selector has no OR,
 /// so each is a webhook. A pod may match several, since injection is idempotent.
-fn selections(options: &Options) -> Vec<(&'static str, Vec<Value>, Vec<Value>)> {
+fn injection_selectors(options: &Options) -> Vec<(&'static str, Vec<Value>, Vec<Value>)> {
     let is = |key: &str, value: &str| json!({"key": key, "operator": "In", "values": [value]});
     let no_opt_out = || is_not(ISTIO_INJECT_LABEL, "false");
-    let mut selections = vec![
+    let mut injection_selectors = vec![
         ("namespace", vec![is(INJECT_LABEL, "enabled")], vec![no_opt_out()]),
         ("pod", vec![], vec![is(INJECT_LABEL, "enabled")]),
     ];
     if options.istio_injection {
         let revision = || json!({"key": "istio.io/rev", "operator": "Exists"});
         let not_disabled = || is_not("istio-injection", "disabled");
-        selections.extend([
+        injection_selectors.extend([
             ("istio-namespace", vec![is("istio-injection", "enabled")], vec![no_opt_out()]),
             ("istio-pod", vec![not_disabled()], vec![is(ISTIO_INJECT_LABEL, "true")]),
             ("revision-namespace", vec![revision(), not_disabled()], vec![no_opt_out()]),
             ("revision-pod", vec![not_disabled()], vec![revision(), no_opt_out()]),
         ]);
     }
-    selections
+    injection_selectors
 }
 
 fn is_not(key: &str, value: &str) -> Value {

@@ -77,7 +77,7 @@ fn server_unready_reason(pod: &Value, claim: &Value) -> Option<String> {
     }
     let messages =
         [&container["lastState"]["terminated"], &container["state"]["waiting"], &pod["status"]["conditions"][0]];
-    // The message of a crash is the end of the log.
+    // The termination message of a crash is the tail of the log.
     Some(match messages.into_iter().find_map(|state| text(&state["message"]).lines().next_back()) {
         Some(message) => format!("the server is not ready: {message}"),
         None => "the server is starting".to_owned(),

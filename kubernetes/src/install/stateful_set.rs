@@ -71,7 +71,7 @@ pub(super) fn spec(options: &Options) -> Value {
             "runAsGroup": SERVER_UID,
             "runAsNonRoot": true,
             "fsGroup": SERVER_UID,
-            // Otherwise each start would open the private keys to the group.
+            // Otherwise each start would make the private keys group-readable.
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": {"type": "RuntimeDefault"},
         },

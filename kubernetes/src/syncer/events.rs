@@ -57,7 +57,7 @@ impl Event {
             "type": "Warning",
             "action": "Sync",
             "reason": reason,
-            "note": shortened(note),
+            "note": truncated(note),
             "regarding": regarding,
             "reportingController": "meshstore.io/syncer",
             "reportingInstance": FIELD_MANAGER,
@@ -81,6 +81,6 @@ impl Event {
 }
 
 /// As much of a message as an Event holds.
-pub(super) fn shortened(message: &str) -> &str {
+pub(super) fn truncated(message: &str) -> &str {
     &message[..message.floor_char_boundary(NOTE_BYTES_MAX)]
 }

@@ -88,7 +88,7 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::Objective => Access::Custom,
         // They make the control plane, or the proxies of all namespaces, connect to an address of their choice.
         Kind::AcmeIssuer | Kind::HealthCheck | Kind::TelemetryBackend => Access::RootNamespace,
-        // They grant identities, roles or access from other clusters, or have another author. Kubernetes copies
+        // They grant identities, roles or access from other clusters, or have another writer. Kubernetes copies
         // `Endpoints` into slices.
         Kind::RegistrationEntry
         | Kind::HostGrant

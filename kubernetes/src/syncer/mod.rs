@@ -12,8 +12,8 @@
 mod builtin;
 mod events;
 mod kinds;
-mod named;
 mod object;
+mod referenced;
 mod state;
 mod status;
 mod watch;
@@ -69,7 +69,8 @@ pub(crate) fn review(object: &Value) -> ValidationResult {
     let ParsedObject { resource, errors, warnings } = object::parse(kind, object);
     // In Kubernetes a Gateway's infrastructure has an effect.
     let is_true = |warning: &&Diagnostic| warning.field != "spec.infrastructure";
-    let warnings = warnings.iter().filter(is_true).map(describe).chain(resource.as_ref().and_then(foreign_route));
+    let warnings =
+        warnings.iter().filter(is_true).map(describe).chain(resource.as_ref().and_then(cross_namespace_route));
     let errors = errors.iter().map(describe);
     // The object may be another controller's, and the CRDs of the Gateway API validate it. Ours get a condition.
     if kind.group() == gateway_api::GROUP {
@@ -80,7 +81,7 @@ pub(crate) fn review(object: &Value) -> ValidationResult {
 }
 
 /// The warning for a virtual service that would route the calls of other namespaces to a Service that is not its own.
-fn foreign_route(resource: &Resource) -> Option<String> {
+fn cross_namespace_route(resource: &Resource) -> Option<String> {
     let Spec::VirtualService(service) = &resource.spec else { return None };
     let own = &resource.id.namespace;
     let domain = types::ClusterDomain::default();
@@ -102,7 +103,7 @@ pub(crate) async fn run(
     let state = Mutex::new(State::new(context.config_store.owned_by(&author().owner()).await?));
     let changed = Notify::new();
     let (sender, updates) = mpsc::channel(UPDATES_MAX);
-    let named = [Kind::Secret, Kind::ConfigMap].map(|kind| named::run(context, kind, &sender));
+    let named = [Kind::Secret, Kind::ConfigMap].map(|kind| referenced::run(context, kind, &sender));
     tokio::select! {
         failed = Box::pin(commit(context, fence, &state, updates, &changed)) => failed.map(|never| match never {}),
         _ = join(Box::pin(watch::run(&context.api, &sender)), join_all(named)) => Ok(()),

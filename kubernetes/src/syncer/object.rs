@@ -50,7 +50,7 @@ pub(super) struct Object {
 #[derive(Debug, PartialEq)]
 pub(super) enum ObjectDetails {
     None,
-    Custom(Box<Custom>),
+    Custom(Box<CustomResourceDetails>),
     Pod {
         node: String,
         has_ready_proxy: bool,
@@ -70,7 +70,7 @@ pub(super) enum ObjectDetails {
 
 /// What the status of a custom resource depends on.
 #[derive(Debug, PartialEq)]
-pub(super) struct Custom {
+pub(super) struct CustomResourceDetails {
     pub(super) generation: i64,
     pub(super) resource_version: String,
     /// Only the [`STATUS_FIELDS`].
@@ -90,7 +90,7 @@ impl Object {
             }
             Source::Kind(kind) if is_custom(kind) => {
                 let ParsedObject { resource, errors, .. } = parse(kind, object);
-                (resource, errors, ObjectDetails::Custom(Box::new(Custom::of(object))))
+                (resource, errors, ObjectDetails::Custom(Box::new(CustomResourceDetails::of(object))))
             }
             Source::Kind(kind) => {
                 let details = if kind == Kind::Service { builtin::load_balancer(object) } else { None };
@@ -110,7 +110,7 @@ impl Object {
     }
 }
 
-impl Custom {
+impl CustomResourceDetails {
     fn of(object: &Value) -> Self {
         let metadata = &object["metadata"];
         Self {

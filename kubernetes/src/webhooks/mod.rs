@@ -47,8 +47,8 @@ const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// Serves until `stop`, with the member's current certificate.
 pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: CancellationToken) -> io::Result<()> {
     let changed = Notify::new();
-    let selection = watcher::Config::default().labels(&format!("{ENFORCE_LABEL} in (baseline,restricted)"));
-    let (enforcing, watch_enforcing) = watch::<Namespace>(&context.api, selection, &changed);
+    let selector = watcher::Config::default().labels(&format!("{ENFORCE_LABEL} in (baseline,restricted)"));
+    let (enforcing, watch_enforcing) = watch::<Namespace>(&context.api, selector, &changed);
     let tls =
         tls::server_config(&context.credentials, ClientAuth::None, ExpectedPeer::OwnTrustDomain, tls::H2_AND_HTTP1);
     let limits = RequestLimits { request_timeout: REQUEST_TIMEOUT, ..RequestLimits::default() };

@@ -34,13 +34,13 @@ pub struct Entry {
     /// An encoded CachedResponse of at most 16 KiB. The member does not decode it.
     #[prost(bytes = "bytes", tag = "1")]
     pub response: ::prost::bytes::Bytes,
-    /// How long it replaces a call of the provider.
+    /// Its freshness lifetime: how long it is served without a call to the provider.
     #[prost(uint32, tag = "2")]
     pub fresh_millis: u32,
-    /// How long it masks a failure of the provider.
+    /// How long it may be served if the provider fails (stale-if-error).
     #[prost(uint32, tag = "3")]
     pub stale_millis: u32,
-    /// How many more calls it replaces. Not set for no limit.
+    /// How many more cache hits it may serve. Not set for no limit.
     #[prost(uint32, optional, tag = "4")]
     pub uses: ::core::option::Option<u32>,
 }

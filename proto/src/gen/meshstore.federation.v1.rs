@@ -226,7 +226,7 @@ pub struct PeerStatus {
     /// Why the peering is down, or which of the peer's updates were rejected.
     #[prost(string, tag = "4")]
     pub problem: ::prost::alloc::string::String,
-    /// The age of what this cluster knows of the peer: 0 while its heartbeats arrive. Missing if it has never responded.
+    /// The replication lag behind the peer: 0 while its heartbeats arrive. Missing if it has never responded.
     #[prost(uint64, optional, tag = "5")]
     pub lag_seconds: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "6")]

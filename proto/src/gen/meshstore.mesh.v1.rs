@@ -3434,7 +3434,7 @@ pub struct TrafficPeer {
     /// The name of the instance, for example "reviews-v1-x7k2p". The source of an `Edge` has that of its workload: "reviews-v1".
     #[prost(string, tag = "6")]
     pub workload: ::prost::alloc::string::String,
-    /// The trust domain of its certificate. In responses it is empty for the own cluster.
+    /// The trust domain of its certificate. In responses it is empty for the local cluster.
     #[prost(string, tag = "7")]
     pub cluster: ::prost::alloc::string::String,
 }
@@ -3764,7 +3764,7 @@ pub struct ServicesResponse {
     #[prost(message, repeated, tag = "4")]
     pub incidents: ::prost::alloc::vec::Vec<Incident>,
 }
-/// A service that is unhealthy by itself, and those that it affects.
+/// An unhealthy service that is the root cause, and those that it affects.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Incident {
     /// For example "fraud is slow (700 ms of its own); it delays payments and web."

@@ -60,7 +60,7 @@ pub struct KnownMember {
     pub incarnation: u64,
     #[prost(uint64, tag = "3")]
     pub boot_count: u64,
-    /// The boot ID of that start; 0 if unknown.
+    /// The boot ID of that boot; 0 if unknown.
     #[prost(fixed64, tag = "4")]
     pub boot_id: u64,
     /// The last committed entry that the member is known to have stored, and its boot count at that time.
@@ -111,7 +111,7 @@ pub struct IdentifyResponse {
     pub cluster: u64,
     #[prost(uint64, tag = "2")]
     pub member: u64,
-    /// The boot ID of the current start, as in Header.
+    /// The current boot ID, as in Header.
     #[prost(fixed64, tag = "3")]
     pub boot_id: u64,
 }

@@ -102,7 +102,7 @@ pub struct Usage {
     pub product: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub operation: ::prost::alloc::string::String,
-    /// The HTTP status. 499 if the client has not waited for it. 0 for a request that an Envoy has forwarded.
+    /// The HTTP status. 499 if the client closed the request. 0 for a request that an Envoy has forwarded.
     #[prost(uint32, tag = "6")]
     pub status: u32,
     #[prost(uint64, tag = "7")]
@@ -202,7 +202,7 @@ pub struct Operation {
     #[prost(uint64, tag = "5")]
     pub cost: u64,
 }
-/// A part of the clients and credentials of one namespace. It is the content of an SDS secret.
+/// A shard of the clients and credentials of one namespace. It is the content of an SDS secret.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApiClientShard {
     #[prost(message, repeated, tag = "1")]

@@ -98,7 +98,7 @@ impl HotRestart {
         }
     }
 
-    /// Keeps a value for a child process, as JSON in a memory file that both share.
+    /// Keeps a value for a child process, as JSON in a memfd that both share.
     ///
     /// # Errors
     /// The process is out of file descriptors or of memory.

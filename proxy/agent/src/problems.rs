@@ -25,8 +25,8 @@ pub struct Problems(Arc<Mutex<BTreeMap<ProblemSource, Vec<String>>>>);
 
 impl Problems {
     /// Replaces the problems of one component.
-    pub fn set(&self, part: ProblemSource, problems: impl IntoIterator<Item = String>) {
-        self.0.lock().insert(part, problems.into_iter().collect());
+    pub fn set(&self, source: ProblemSource, problems: impl IntoIterator<Item = String>) {
+        self.0.lock().insert(source, problems.into_iter().collect());
     }
 
     /// The problems of all components, in order.

@@ -4,7 +4,7 @@
 //! accept connections until the new one reports that it is ready.
 //!
 //! - If the new process fails or times out, the old one continues as before.
-//! - The old process keeps its connections until they close. At most [`PARENTS_MAX`] such processes run.
+//! - The old process drains: it keeps its connections until they close. At most [`PARENTS_MAX`] such processes run.
 
 pub(crate) mod launcher;
 pub(crate) mod reload;
@@ -39,7 +39,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const READY: &str = "ready";
 /// How long a new process may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Replaced processes that keep their connections. One more hot restart terminates the oldest, as `mworker-max-reloads`
+/// Maximum number of draining parent processes. One more hot restart terminates the oldest, as `mworker-max-reloads`
 /// does in `HAProxy`.
 const PARENTS_MAX: usize = 8;
 

@@ -16,7 +16,7 @@ use ipnet::IpNet;
 use proxy::{AppRoute, Config};
 use types::{
     names::INBOUND_SOURCE,
-    pod::{CANARY, DNS_PORT, INBOUND_PORT, OUTBOUND_PORT, PROXY_UID, STATUS_PORT},
+    pod::{DNS_PORT, INBOUND_PORT, OUTBOUND_PORT, PROXY_UID, REDIRECT_PROBE_ADDRESS, STATUS_PORT},
 };
 
 use crate::{host_capture::open_sockets, host_network::host_route, subprocess::nft};
@@ -137,8 +137,8 @@ impl Redirect {
                }}
              }}
             ",
-            CANARY.ip(),
-            CANARY.port(),
+            REDIRECT_PROBE_ADDRESS.ip(),
+            REDIRECT_PROBE_ADDRESS.port(),
         )
     }
 }

@@ -77,7 +77,7 @@ pub fn default_port(
         tracing::info!(purpose, preferred = last, %address, "the default port is in use, listening on another");
         let saved = StateDir::open(state_dir, &HotRestart::default())
             .and_then(|directory| directory.write(&file, address.port().to_string().as_bytes()));
-        // A busy directory belongs to a proxy that is running. This one then reports that when it starts.
+        // A locked directory belongs to a proxy that is running. This one then reports that when it starts.
         if let Some(error) = saved.err().filter(|error| error.kind() != io::ErrorKind::ResourceBusy) {
             let directory = state_dir.display();
             tracing::warn!(purpose, %directory, %error, "cannot save the port, so it may change at the next start");

@@ -13,8 +13,8 @@ const CHUNK_LINE_MAX: usize = 4 << 10;
 /// Bytes of all trailers.
 const TRAILERS_MAX: usize = 16 << 10;
 
-/// What follows the last chunk of a body without trailers.
-const LAST: &[u8] = b"\r\n0\r\n\r\n";
+/// What follows the data of a body without trailers: CR LF, the zero-size last chunk, and the empty line.
+const CHUNKED_BODY_END: &[u8] = b"\r\n0\r\n\r\n";
 
 /// The rest of a body.
 #[derive(Debug)]
@@ -93,9 +93,9 @@ impl Decoder {
                 Self::Chunk(0) => *self = Self::ChunkEnd,
                 Self::Chunk(left) => {
                     let data = take(input, left);
-                    // The last chunk often arrives together with the end.
-                    if *left == 0 && input.starts_with(LAST) {
-                        input.advance(LAST.len());
+                    // The final data chunk often arrives together with the zero-size last chunk.
+                    if *left == 0 && input.starts_with(CHUNKED_BODY_END) {
+                        input.advance(CHUNKED_BODY_END.len());
                         *self = Self::Exact(0);
                     }
                     return Ok(data);
@@ -168,10 +168,10 @@ mod tests {
     use super::*;
 
     /// A body, its trailers, and what follows it.
-    type Whole = (Vec<u8>, HeaderMap, Vec<u8>);
+    type DecodedBody = (Vec<u8>, HeaderMap, Vec<u8>);
 
     /// The body of `bytes`, which arrive in parts of `size`; `None` if it is not complete.
-    fn decode(bytes: &[u8], size: usize) -> Result<Option<Whole>, Malformed> {
+    fn decode(bytes: &[u8], size: usize) -> Result<Option<DecodedBody>, Malformed> {
         let mut decoder = Decoder::ChunkLine;
         let mut input = BytesMut::new();
         let mut body = Vec::new();

@@ -26,5 +26,5 @@ pub use head::{
     HeadLimits, MalformedHead, OriginCloses, RequestHead, ResponseHead, expects_continue, request_line, take_request,
     take_response,
 };
-pub use outgoing::{AbsoluteForm, Outgoing, ResponseContext, date};
+pub use outgoing::{AbsoluteForm, OutgoingMessage, ResponseContext, date};
 pub use preserved_case::OriginalHead;

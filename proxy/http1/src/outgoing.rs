@@ -34,7 +34,7 @@ pub struct AbsoluteForm(pub Scheme);
 /// One outgoing message: its head and the part of the body that is written now.
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub struct Outgoing {
+pub struct OutgoingMessage {
     /// The head, and the chunk-size line.
     head: BytesMut,
     data: Bytes,
@@ -51,7 +51,7 @@ pub struct Outgoing {
     is_writing: bool,
 }
 
-impl Outgoing {
+impl OutgoingMessage {
     /// Begins a request.
     pub fn request(&mut self, head: &request::Parts, length: BodyLength) {
         self.begin(length);
@@ -321,7 +321,7 @@ mod tests {
     fn forwarded(request: &str, change: impl FnOnce(&mut request::Parts)) -> BytesMut {
         let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
         change(&mut head.parts);
-        let mut outgoing = Outgoing::default();
+        let mut outgoing = OutgoingMessage::default();
         outgoing.request(&head.parts, head.length);
         outgoing.head
     }
@@ -351,8 +351,8 @@ mod tests {
         let response = "HTTP/1.1 103 Hints for you\r\nLink: </a>\r\n\r\n";
         let head = take_response(&mut response.into(), &mut 0, &Method::GET, LIMITS);
         let mut head = head.expect("well formed").expect("complete").parts;
-        assert_eq!(Outgoing::interim(&head), response);
+        assert_eq!(OutgoingMessage::interim(&head), response);
         head.status = StatusCode::PROCESSING;
-        assert!(Outgoing::interim(&head).starts_with(b"HTTP/1.1 102 Processing\r\n"));
+        assert!(OutgoingMessage::interim(&head).starts_with(b"HTTP/1.1 102 Processing\r\n"));
     }
 }

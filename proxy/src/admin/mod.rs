@@ -139,7 +139,7 @@ impl AdminState {
             return text(
                 StatusCode::FORBIDDEN,
                 "text/plain",
-                format!("not for web pages: use http://{local_address}\n"),
+                format!("cross-origin request rejected: use http://{local_address}\n"),
             );
         }
         if request.method() != Method::GET {
@@ -178,7 +178,7 @@ impl AdminState {
             .map(|failure| json!({"cluster": &*failure.cluster, "name": &*failure.name, "reason": failure.reason}))
             .collect();
         json!({
-            "connected": self.shared.telemetry.gauges.xds_connected.get(),
+            "connected": self.shared.telemetry.proxy_stats.xds_connected.get(),
             "accepted": self.resources.summary(),
             "unresolved": unresolved,
             "serving": {"clusters": clusters, "routes": snapshot.routes.keys().map(|name| &**name).collect::<Vec<_>>()},

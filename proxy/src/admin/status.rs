@@ -25,7 +25,7 @@ use tokio::{
     sync::{Mutex, Notify},
     time::{sleep, timeout},
 };
-use types::pod::{CANARY, PRE_STOP_PATH, PROBE_PATH, READY_PATH, STATUS_PORT};
+use types::pod::{PRE_STOP_PATH, PROBE_PATH, READY_PATH, REDIRECT_PROBE_ADDRESS, STATUS_PORT};
 
 use super::{METRICS_PATH, Reply, metrics, serve, text};
 use crate::{http::DRAIN_GRACE, telemetry::SharedFlag, worker::ProxyShared};
@@ -39,7 +39,7 @@ const PRE_STOP_MAX: Duration = Duration::from_secs(10);
 const CALL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the result of a probe is reused. The kubelet's shortest period is a second.
 const RESULT_TTL: Duration = Duration::from_millis(250);
-const CANARY_TIMEOUT: Duration = Duration::from_millis(500);
+const REDIRECT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// When a probe has last finished, and whether it has passed.
 type LastResult = Mutex<Option<(Instant, bool)>>;
@@ -49,9 +49,9 @@ pub(crate) struct StatusPort {
     /// The pod's.
     address: IpAddr,
     ready: Arc<SharedFlag>,
-    needs_rules: bool,
-    /// Set once the pod's rules have redirected a connection. They last as long as its network namespace.
-    has_rules: OnceLock<()>,
+    needs_redirect_rules: bool,
+    /// Set once the pod's redirect rules have captured a connection. They last as long as its network namespace.
+    has_redirect_rules: OnceLock<()>,
     app: WorkloadNetwork,
     probes: Vec<(PodProbe, LastResult)>,
     hook_called: Notify,
@@ -89,8 +89,8 @@ impl StatusPort {
         Self {
             address,
             ready,
-            needs_rules: config.role == Role::Sidecar && config.proxyless.is_none(),
-            has_rules: OnceLock::new(),
+            needs_redirect_rules: config.role == Role::Sidecar && config.proxyless.is_none(),
+            has_redirect_rules: OnceLock::new(),
             app: WorkloadNetwork::new(config),
             probes: config.pod_probes.iter().map(|probe| (probe.clone(), Mutex::default())).collect(),
             hook_called: Notify::new(),
@@ -119,11 +119,11 @@ impl StatusPort {
 
     /// Why the proxy is not ready.
     async fn unready(&self) -> Option<&'static str> {
-        if self.needs_rules && self.has_rules.get().is_none() {
-            if !matches!(timeout(CANARY_TIMEOUT, TcpStream::connect(CANARY)).await, Ok(Ok(_))) {
+        if self.needs_redirect_rules && self.has_redirect_rules.get().is_none() {
+            if !matches!(timeout(REDIRECT_PROBE_TIMEOUT, TcpStream::connect(REDIRECT_PROBE_ADDRESS)).await, Ok(Ok(_))) {
                 return Some("the pod's connections are not redirected: 'meshstore proxy redirect' has not run\n");
             }
-            self.has_rules.get_or_init(|| ());
+            self.has_redirect_rules.get_or_init(|| ());
         }
         (!self.ready.get()).then_some("the proxy has no configuration yet, or is stopping\n")
     }
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_given_probes_run_and_a_sidecar_needs_its_rules() {
+    async fn only_the_given_probes_run_and_a_sidecar_needs_its_redirect_rules() {
         let app = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let probe = |name: &str, port: u16| -> PodProbe {
             format!(r#"{name}={{"tcpSocket":{{"port":{port}}},"timeoutSeconds":60}}"#).parse().expect("valid")

@@ -112,10 +112,10 @@ impl Client {
     pub(crate) async fn run(mut self, mut connections: ServerConnections, stop: CancellationToken) {
         while let Some(connection) = self.apply_while(connections.next(), &stop).await {
             let result = session::run(&mut self, &connection, &stop).await;
-            self.shared.telemetry.gauges.xds_connected.set(false);
+            self.shared.telemetry.proxy_stats.xds_connected.set(false);
             match result {
                 Ok(()) => break,
-                // The agent logs why it has disconnected from the member.
+                // The agent logs why it has disconnected from the control plane.
                 Err(session::SessionError::Lost) => {}
                 Err(_) if connection.has_expired() => {}
                 Err(error) => tracing::warn!(%error, "xDS stream closed, serving the last configuration"),
@@ -159,7 +159,7 @@ impl Client {
             }
         }
         if rejected.is_some() {
-            // Without a version, the next session gets the resource again, and rejects its parts again.
+            // Without a version, the next session gets the resource again, and NACKs it again.
             resource.version.clear();
         }
         self.resources.insert(resource);
@@ -202,7 +202,7 @@ impl Client {
         // A Gateway without a valid listener must not block the rollout of its pods.
         let needs_none = self.config.is_in_pod()
             && self.config.role == Role::Gateway
-            && self.shared.telemetry.gauges.xds_connected.get()
+            && self.shared.telemetry.proxy_stats.xds_connected.get()
             && self.builder.awaited_types.is_empty();
         let has_listeners = !built.listeners.is_empty() || !self.config.has_ports() || needs_none;
         let complete = self.reapply_at.is_none() && has_listeners && !self.draining.is_cancelled();

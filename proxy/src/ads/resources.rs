@@ -42,7 +42,7 @@ impl NamedResource {
 }
 
 impl Resources {
-    /// Whether exactly this content was accepted under the name, with all its parts.
+    /// Whether exactly this content was accepted under the name, with no part of it rejected.
     pub(crate) fn contains(&self, resource_type: &ResourceType, name: &str, any: &Any) -> bool {
         let accepted = self.accepted.lock();
         accepted

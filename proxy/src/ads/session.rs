@@ -61,7 +61,7 @@ pub(super) async fn run(
     let opened = unless_lost(connection, api.delta_aggregated_resources(outgoing));
     let Some(opened) = client.apply_while(opened, stop).await else { return Ok(()) };
     let mut responses = opened?.into_inner();
-    client.shared.telemetry.gauges.xds_connected.set(true);
+    client.shared.telemetry.proxy_stats.xds_connected.set(true);
     tracing::info!("xDS stream open");
     let shared = client.shared.clone();
     loop {
@@ -95,14 +95,14 @@ struct Session {
     node: Option<Node>,
     /// The subscribed names by type URL, for types that are subscribed to by name.
     subscribed: HashMap<&'static str, HashSet<Arc<str>>>,
-    /// Whether a request for hosts is pending. Further hosts wait for the response, and then share one request.
+    /// Whether an on-demand xDS request is pending. Further hosts wait for the response, and then share one request.
     awaits_hosts: bool,
 }
 
 impl Session {
     /// Sends the first requests, which say what the proxy has already.
     fn open(&mut self, client: &mut Client) -> Result<(), SessionError> {
-        // The control plane has to know the loaded hosts first, or it would remove their clusters. New hosts come last, or their routes
+        // The control plane has to know the on-demand subscriptions first, or it would remove their clusters. New hosts come last, or their routes
         // would arrive before their clusters: the downstream requests that wait for them subscribe again.
         client.builder.unsubscribe_unresolved_hosts();
         client.shared.awaited_hosts.snapshot_replaced.notify_waiters();
@@ -127,7 +127,7 @@ impl Session {
         Ok(())
     }
 
-    /// Subscribes to the hosts that downstream requests wait for.
+    /// On-demand xDS: subscribes to the hosts that downstream requests wait for.
     fn subscribe_to_hosts(&mut self, client: &mut Client) -> Result<(), SessionError> {
         for host in client.shared.awaited_hosts.take() {
             self.awaits_hosts |= client.builder.hosts.add(&host);
@@ -211,7 +211,7 @@ impl Session {
 /// Accepts the resources of a response one by one. Returns the rejected ones with the reason.
 fn accept(client: &mut Client, resource_type: &'static ResourceType, response: DeltaDiscoveryResponse) -> Vec<String> {
     let mut rejected = Vec::new();
-    let gauges = &client.shared.telemetry.clone().gauges;
+    let proxy_stats = &client.shared.telemetry.clone().proxy_stats;
     for wire in response.resources {
         // A resource without content is a heartbeat.
         let Some(any) = wire.resource else { continue };
@@ -221,9 +221,9 @@ fn accept(client: &mut Client, resource_type: &'static ResourceType, response: D
         }
         let name = wire.name.clone();
         match client.accept(NamedResource { resource_type, name: wire.name, version: wire.version, any }) {
-            Ok(()) => gauges.xds_accepted.add(),
+            Ok(()) => proxy_stats.xds_accepted.add(),
             Err(error) => {
-                gauges.xds_rejected.add();
+                proxy_stats.xds_rejected.add();
                 rejected.push(format!("{name}: {error}"));
             }
         }

@@ -301,7 +301,7 @@ impl StreamingBody {
         if self.body_stats.responded.load(Relaxed) { Poll::Pending } else { Poll::Ready(()) }
     }
 
-    /// The next part that the client sends.
+    /// The next frame that the client sends.
     fn poll_client(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let polled = match Pin::new(&mut self.body).poll_frame(cx) {
             Poll::Ready(polled) => polled,

@@ -37,13 +37,13 @@ enum MirroredFrame {
 /// Copies the frames of a body to one mirrored request. Dropping it before [`Tee::finish`] aborts that request.
 pub(crate) struct Tee {
     /// Bounded by the permits of `bytes`.
-    parts: mpsc::UnboundedSender<MirroredFrame>,
+    frames: mpsc::UnboundedSender<MirroredFrame>,
     bytes: Arc<Semaphore>,
 }
 
 /// The body of a mirrored request.
 pub(crate) struct MirroredBody {
-    parts: mpsc::UnboundedReceiver<MirroredFrame>,
+    frames: mpsc::UnboundedReceiver<MirroredFrame>,
     /// `None` while the length is unknown.
     bytes_left: Option<u64>,
     ended: bool,
@@ -52,7 +52,7 @@ pub(crate) struct MirroredBody {
 /// Both ends of a mirrored body. Its queued frames take permits of `bytes`.
 pub(crate) fn tee(bytes: Arc<Semaphore>, length: Option<u64>) -> (Tee, MirroredBody) {
     let (sender, receiver) = mpsc::unbounded_channel();
-    (Tee { parts: sender, bytes }, MirroredBody { parts: receiver, bytes_left: length, ended: false })
+    (Tee { frames: sender, bytes }, MirroredBody { frames: receiver, bytes_left: length, ended: false })
 }
 
 impl Tee {
@@ -64,13 +64,13 @@ impl Tee {
         };
         let bytes = u32::try_from(bytes.max(FRAME_BYTES_MIN)).unwrap_or(u32::MAX);
         let permit = self.bytes.clone().try_acquire_many_owned(bytes);
-        permit.is_ok_and(|permit| self.parts.send(MirroredFrame::Frame(mirrored, permit)).is_ok())
+        permit.is_ok_and(|permit| self.frames.send(MirroredFrame::Frame(mirrored, permit)).is_ok())
     }
 
     /// Signals the end of the body.
     pub(crate) fn finish(self) {
         // The mirrored request may have failed already.
-        let _ = self.parts.send(MirroredFrame::End);
+        let _ = self.frames.send(MirroredFrame::End);
     }
 }
 
@@ -79,7 +79,7 @@ impl Body for MirroredBody {
     type Error = BodyError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        Poll::Ready(match ready!(self.parts.poll_recv(cx)) {
+        Poll::Ready(match ready!(self.frames.poll_recv(cx)) {
             Some(MirroredFrame::Frame(frame, _permit)) => {
                 let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
                 self.bytes_left = self.bytes_left.map(|left| left.saturating_sub(bytes));

@@ -143,7 +143,7 @@ impl CapturedRoutes<'_> {
 
     /// Waits until the [backends](Self::backends) of an HTTP connection lose the called instance, or their last endpoint. A
     /// client fails over, or waits for the server, only when its connection closes.
-    pub(crate) async fn server_down(self, destination: &Destination) {
+    pub(crate) async fn upstream_down(self, destination: &Destination) {
         let can_refuse = self.state.has_network_namespace();
         // The next connection of an HTTP/1.1 client would get the same 503.
         if !can_refuse && self.state.has_sent_http(destination) {

@@ -180,7 +180,7 @@ async fn records_beyond_cluster(egress: &Egress, query: &Query) -> Option<Vec<Re
     let Egress { shared, state } = egress;
     let name = name_of(query);
     let hosts = possible_hosts(&name);
-    if shared.telemetry.gauges.xds_connected.get() {
+    if shared.telemetry.proxy_stats.xds_connected.get() {
         let loaded = join_all(hosts.iter().map(|host| shared.load_host(host)));
         let _loaded = timeout(CLUSTER_DOMAIN_TIMEOUT, loaded).await;
     }

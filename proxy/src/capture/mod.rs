@@ -223,7 +223,7 @@ impl CaptureState {
         Some(attempt.adopt())
     }
 
-    /// Closes the connections that the application has not taken. Loads the workload's own services, whose instances it may call by
+    /// Closes the connections that the application has not taken. Requests the workload's own services by on-demand xDS: it may call their instances by
     /// address without ever looking up their name.
     pub(crate) fn sweep(&self, shared: &ProxyShared, now: Instant) {
         self.preconnected.lock().retain(|_, (opened, _)| now.duration_since(*opened) < PRECONNECTED_TIMEOUT);

@@ -31,7 +31,7 @@ impl CaptureState {
 }
 
 impl CapturedRoutes<'_> {
-    /// In a pod, loads what the mesh knows about a real address. One that has routes needs no name, and is treated as a virtual IP.
+    /// In a pod, requests the routes of a real address by on-demand xDS. One that has routes needs no name, and is treated as a virtual IP.
     pub(crate) async fn loaded(self, destination: &Destination) -> Destination {
         let Some(address) = destination.address.filter(|_| self.state.is_in_pod) else { return destination.clone() };
         if self.shared.load_host(&destination.authority).await.is_ok() && !self.is_known(&destination.authority).await {

@@ -1,7 +1,7 @@
 //! Envoy's bootstrap file, and the SDS files that name its certificate and roots.
 //!
 //! - Envoy watches the state directory, so it reloads a renewed certificate immediately.
-//! - The address of the control plane is in a file of its own, which names the member that this process is connected to.
+//! - The address of the control plane is in an EDS file, which names the member that this process is connected to.
 
 use std::{net::SocketAddr, path::Path};
 
@@ -13,7 +13,7 @@ use types::{SpiffeId, names::ROOTS_SECRET};
 use super::connections::SOCKET_FILE;
 
 /// The endpoints of the cluster `mesh`.
-pub(super) const MEMBER_FILE: &str = "mesh.json";
+pub(super) const EDS_FILE: &str = "mesh.json";
 
 /// The cluster whose endpoint is this process.
 const AGENT_CLUSTER: &str = "agent";
@@ -110,7 +110,7 @@ impl Bootstrap<'_> {
             "upstream_connection_options": {
                 "tcp_keepalive": { "keepalive_time": 1, "keepalive_interval": 1, "keepalive_probes": 3 },
             },
-            "eds_cluster_config": { "eds_config": self.source(MEMBER_FILE) },
+            "eds_cluster_config": { "eds_config": self.source(EDS_FILE) },
             "typed_extension_protocol_options": http2(&json!({ "connection_keepalive": { "interval": "15s", "timeout": "20s" } })),
             "transport_socket": {
                 "name": "envoy.transport_sockets.tls",
@@ -153,8 +153,8 @@ impl Bootstrap<'_> {
     }
 }
 
-/// The content of [`MEMBER_FILE`].
-pub(super) fn member(address: SocketAddr) -> Value {
+/// The content of [`EDS_FILE`].
+pub(super) fn load_assignment(address: SocketAddr) -> Value {
     let endpoint = json!({ "endpoint": { "address": socket(address) } });
     let assignment = json!({
         "@type": "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",

@@ -28,11 +28,11 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use types::SpiffeId;
 
-use self::bootstrap::{Bootstrap, MEMBER_FILE, member};
+use self::bootstrap::{Bootstrap, EDS_FILE, load_assignment};
 
 /// How often the proxy checks whether Envoy's inbound listeners are open.
 const LISTENERS_CHECK: Duration = Duration::from_millis(250);
-/// Backoff after a failed write of the member's address.
+/// Backoff after a failed write of the control plane's address.
 const WRITE_RETRY: Duration = Duration::from_secs(5);
 
 /// Runs Envoy until `stop`.
@@ -63,8 +63,8 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
         dir: &path,
     };
     trust_store.save().map_err(cannot("write the state directory"))?;
-    let member = (MEMBER_FILE.to_owned(), member(connection.address));
-    for (name, content) in bootstrap.files().into_iter().chain([member]) {
+    let load_assignment = (EDS_FILE.to_owned(), load_assignment(connection.address));
+    for (name, content) in bootstrap.files().into_iter().chain([load_assignment]) {
         dir.write(&name, content.to_string().as_bytes()).map_err(cannot("write the state directory"))?;
     }
     let mut envoy = start(binary, &path)?;
@@ -116,9 +116,9 @@ async fn watch_connection(mut connections: ServerConnections, dir: StateDir) {
     loop {
         let connection = connections.next().await;
         while !connection.lost.is_cancelled() {
-            let content = member(connection.address).to_string();
+            let content = load_assignment(connection.address).to_string();
             let dir = dir.clone();
-            let Ok(Err(error)) = spawn_blocking(move || dir.write(MEMBER_FILE, content.as_bytes())).await else {
+            let Ok(Err(error)) = spawn_blocking(move || dir.write(EDS_FILE, content.as_bytes())).await else {
                 break;
             };
             tracing::warn!(%error, "cannot write the state directory, so Envoy does not fail over yet");

@@ -46,7 +46,7 @@ pub(super) struct AuthorizedRequest {
     pub(super) key_expiry: Option<KeyExpiry>,
 }
 
-/// The reply of an external authorization service. Later filters may depend on the headers that it sets.
+/// The response of an external authorization service. Later filters may depend on the headers that it sets.
 pub(super) struct ExtAuthzResult {
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) reply: Result<AuthzResponse, AuthzError>,

@@ -31,7 +31,7 @@ pub(crate) struct HttpConnection {
     pub(crate) drain: CancellationToken,
     /// Cancelled when the server of a captured connection is down. The connection then takes no new request, but has no
     /// drain timeout.
-    pub(crate) server_down: CancellationToken,
+    pub(crate) upstream_down: CancellationToken,
     pub(crate) activity: Arc<Activity>,
     pub(crate) pinned: Arc<PinnedConnections>,
     pub(crate) upstreams: ActiveUpstreams,
@@ -41,7 +41,7 @@ pub(crate) struct HttpConnection {
 
 impl HttpConnection {
     pub(crate) fn drains(&self) -> bool {
-        self.drain.is_cancelled() || self.server_down.is_cancelled()
+        self.drain.is_cancelled() || self.upstream_down.is_cancelled()
     }
 
     /// How long the connection may be without a request, or its client may read nothing of a response.

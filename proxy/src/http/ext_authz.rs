@@ -29,7 +29,7 @@ pub(super) async fn check_request(
     }
 }
 
-/// Tries the proxy's cache, the member's cache, the service, and at last a stale response.
+/// Tries the proxy's cache, the control plane's cache, the service, and at last a stale response.
 async fn check_with_cache(
     connection: &HttpConnection,
     authorizer: &Authorizer,
@@ -38,24 +38,24 @@ async fn check_with_cache(
     key: CacheKey,
 ) -> Result<AuthzResponse, AuthzError> {
     let cache = &connection.shared.authz_cache;
-    let gauges = &connection.shared.telemetry.gauges;
+    let proxy_stats = &connection.shared.telemetry.proxy_stats;
     let cached = cache.get(key);
     let _pending = if cached.is_none() { cache.coalesce(key).await } else { None };
     if let Some(response) = cached.or_else(|| cache.get(key)) {
-        gauges.authz_proxy_hits.add();
+        proxy_stats.authz_proxy_hits.add();
         return Ok(response);
     }
-    if let Some(response) = cache.get_from_member(key).await {
-        gauges.authz_member_hits.add();
+    if let Some(response) = cache.get_from_control_plane(key).await {
+        proxy_stats.authz_control_plane_hits.add();
         return Ok(response);
     }
-    gauges.authz_misses.add();
+    proxy_stats.authz_misses.add();
     let sent = std::time::Instant::now();
     let reply = check_authorization(&connection.shared, connection.worker, &authorizer.cluster, authz_check).await;
     if let Some(entry) = reply.as_ref().ok().and_then(|response| authorizer.cache_entry(request, response, sent)) {
         cache.insert(key, entry);
     } else if let Some(response) = cache.get_stale(key) {
-        gauges.authz_masked_failures.add();
+        proxy_stats.authz_masked_failures.add();
         return Ok(response);
     }
     reply

@@ -15,7 +15,7 @@ use super::{
 use crate::{body::RequestBody, upstream::InterimResponses};
 
 /// Passes the request to each filter until one of them sends a local reply. Returns the route, which filters may have
-/// changed. The replies of external authorization services are added to `checks`.
+/// changed. The responses of external authorization services are added to `checks`.
 ///
 /// # Errors
 /// [`Failure::Filter`] with a filter's local reply.

@@ -3,7 +3,7 @@
 //! - One request at a time: the next one is read after the response was written.
 //! - The task that forwards a request reads its body from the connection. Nothing reads ahead of it.
 //! - An endpoint that responds early gets the rest of the request afterwards. What it does not take is discarded.
-//! - A client that sends a malformed request gets a response, and time to read it, before the connection closes.
+//! - A client that sends a malformed request gets a response, and time to read it, before the connection closes (lingering close).
 //! - A client cannot be signalled to disconnect between two requests. When its connection drains, it gets a grace period for one
 //!   more request, whose response has `Connection: close`.
 
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame};
 use http1::{
-    BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, OriginCloses, Outgoing,
+    BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, OriginCloses, OutgoingMessage,
     RequestHead, ResponseContext, request_line, take_request, yield_before_write,
 };
 use net::ByteStream;
@@ -51,10 +51,10 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let mut access = RequestAuthorization::of_connection(versions);
     let connection = access.begin();
     let drain = connection.drain.clone();
-    let server_down = connection.server_down.clone();
+    let upstream_down = connection.upstream_down.clone();
     let limits = &connection.shared.limits;
     let linger = limits.lingering_close_timeout;
-    let drained = pin!(server_down.run_until_cancelled(drain.cancelled()));
+    let drained = pin!(upstream_down.run_until_cancelled(drain.cancelled()));
     let mut drained = pin!(PollOnWake::new(drained));
     let mut server = Server {
         shared: SharedSocket::new(socket),
@@ -66,7 +66,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             requires_crlf: connection.config.is_edge_proxy,
         },
         searched: 0,
-        outgoing: Outgoing::default(),
+        outgoing: OutgoingMessage::default(),
         ended: false,
         fin: ClientFin::Cancels,
         interim: Arc::default(),
@@ -79,7 +79,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         let is_connect = matches!(&request, NextRequest::Request(head) if head.parts.method == Method::CONNECT);
         let next = match request {
             // Without a proxy, the client would find the connection closed, and fail over.
-            NextRequest::Request(_) if server_down.is_cancelled() => AfterResponse::Close { sending: false },
+            NextRequest::Request(_) if upstream_down.is_cancelled() => AfterResponse::Close { sending: false },
             // Boxed, so that an idle connection does not hold the memory of a request.
             NextRequest::Request(head) => Box::pin(server.respond_to(head, &mut access)).await?,
             NextRequest::MalformedHead(malformed) => server.reject_head(&malformed, &mut access).await?,
@@ -143,7 +143,7 @@ struct Server {
     limits: HeadLimits,
     /// Bytes that were searched for the end of the next head.
     searched: usize,
-    outgoing: Outgoing,
+    outgoing: OutgoingMessage,
     /// Whether the whole response was added to `outgoing`.
     ended: bool,
     fin: ClientFin,
@@ -195,7 +195,7 @@ impl Server {
                     Poll::Ready(_) => {}
                     Poll::Pending if !begun && !is_draining && drained.as_mut().poll(cx).is_ready() => {
                         is_draining = true;
-                        if self.connection.server_down.is_cancelled() {
+                        if self.connection.upstream_down.is_cancelled() {
                             return Poll::Ready(Ok(NextRequest::Closed));
                         }
                         self.timer.set(DRAIN_GRACE);
@@ -231,7 +231,7 @@ impl Server {
                 let takes_interim = to.version == Version::HTTP_11 && !self.is_probed();
                 for mut head in self.interim.take().into_iter().filter(|_| takes_interim) {
                     strip_hop_by_hop(&mut head.headers);
-                    self.shared.0.lock().add_interim(&Outgoing::interim(&head));
+                    self.shared.0.lock().add_interim(&OutgoingMessage::interim(&head));
                 }
                 match response {
                     Poll::Ready(response) => Poll::Ready(Some(response)),

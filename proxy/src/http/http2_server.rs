@@ -84,7 +84,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let mut is_dead =
         pin!(meter.keep_alive(connection.ping_pong(), KEEP_ALIVE, || client.downstream.info.peer_identity.is_some()));
     let mut drains = pin!(
-        client.server_down.run_until_cancelled(client.drain.run_until_cancelled(client.activity.idle(idle))).fuse()
+        client.upstream_down.run_until_cancelled(client.drain.run_until_cancelled(client.activity.idle(idle))).fuse()
     );
     let mut ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
     let mut streams = JoinSet::new();
@@ -140,7 +140,7 @@ fn poll_streams(
     }
     while let Poll::Ready(accepted) = connection.poll_accept(cx) {
         let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
-        if versions.borrow().server_down.is_cancelled() {
+        if versions.borrow().upstream_down.is_cancelled() {
             // It has raced with the GOAWAY. The client retries it on a new connection (RFC 9113, section 8.7).
             respond.send_reset(Reason::REFUSED_STREAM);
             continue;

@@ -16,12 +16,12 @@ const CLIENT_CLOSED: u16 = 499;
 /// # Errors
 /// [`Failure::Filter`] if a limit denies the request.
 pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut Parts) -> Result<(), Failure> {
-    let verdict = shared.limiter.charge(charges).await;
-    if let Some(denial) = &verdict.dry_run {
+    let decision = shared.limiter.charge(charges).await;
+    if let Some(denial) = &decision.dry_run {
         head.extensions.insert(DryRun(denial.details()));
     }
     let is_grpc = is_grpc(&head.headers) || head.extensions.get::<GrpcWebCall>().is_some();
-    let reply = verdict.denial.as_ref().map(|denial| {
+    let reply = decision.denial.as_ref().map(|denial| {
         let (status, body) = denial.response();
         let is_exceeded = matches!(denial, Denial::Exceeded(_));
         LocalReply {
@@ -31,15 +31,15 @@ pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut 
             ..LocalReply::new(StatusCode::from_u16(status).unwrap_or(StatusCode::TOO_MANY_REQUESTS), body)
         }
     });
-    head.extensions.insert(verdict);
+    head.extensions.insert(decision);
     reply.map_or(Ok(()), |reply| Err(Failure::Filter(Box::new(reply))))
 }
 
 /// Adds the `RateLimit-…` headers, unless an upstream proxy or application reports a lower remaining quota.
-pub(super) fn add_headers(verdict: &RateLimitDecision, headers: &mut HeaderMap) {
+pub(super) fn add_headers(decision: &RateLimitDecision, headers: &mut HeaderMap) {
     let upstream = headers.get("ratelimit-remaining").and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    if upstream.zip(verdict.bucket_status).is_none_or(|(upstream, own)| own.remaining < upstream) {
-        for (name, number) in verdict.headers() {
+    if upstream.zip(decision.bucket_status).is_none_or(|(upstream, own)| own.remaining < upstream) {
+        for (name, number) in decision.headers() {
             headers.insert(HeaderName::from_static(name), number.into());
         }
     }

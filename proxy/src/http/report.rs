@@ -294,7 +294,7 @@ impl RequestReporter {
     pub(crate) fn record_filter_state(&mut self, filter_state: &Extensions) {
         let audited = filter_state.get::<AuditedRules>();
         if audited.is_some() {
-            self.telemetry().gauges.audited.add();
+            self.telemetry().proxy_stats.audited.add();
         }
         if let Some(http) = self.http() {
             http.dry_run = filter_state.get().map(|DryRun(details)| details.clone());

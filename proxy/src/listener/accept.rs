@@ -220,7 +220,7 @@ impl AcceptLoop {
             is_charged: false,
             drain: drain.clone(),
             http_drain: http_drain.clone(),
-            server_down: CancellationToken::new(),
+            upstream_down: CancellationToken::new(),
             versions: None,
             tcp_cluster: None,
             requested: None,

@@ -59,8 +59,8 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) drain: CancellationToken,
     /// Follows `drain`. By itself it drains an HTTP connection, without a drain timeout.
     pub(super) http_drain: CancellationToken,
-    /// See [`HttpConnection::server_down`].
-    pub(super) server_down: CancellationToken,
+    /// See [`HttpConnection::upstream_down`].
+    pub(super) upstream_down: CancellationToken,
     /// Passes new configuration to its requests, if it carries HTTP.
     pub(super) versions: Option<watch::Sender<Arc<HttpConnection>>>,
     /// The cluster that it is connected to, if it is outbound and carries TCP.
@@ -87,10 +87,10 @@ impl ActiveConnection<'_> {
                     let client = TcpClient::new(BufferedSocket::new(io), false);
                     return self.serve_tcp(&TcpConfig::from_http(config), client, *attempt).await;
                 }
-                let server_down = self.server_down.clone();
+                let upstream_down = self.upstream_down.clone();
                 let watch_server = Box::pin(async move {
-                    routes.server_down(&destination).await;
-                    server_down.cancel();
+                    routes.upstream_down(&destination).await;
+                    upstream_down.cancel();
                     std::future::pending().await
                 });
                 let served = pin!(self.serve_http(BufferedSocket::new(io)));
@@ -181,7 +181,7 @@ impl ActiveConnection<'_> {
             downstream: Downstream { client_cert, ..self.downstream.clone() },
             peer_ip: http::ip_header(self.downstream.info.peer_address.ip().to_canonical()),
             drain: self.http_drain.clone(),
-            server_down: self.server_down.clone(),
+            upstream_down: self.upstream_down.clone(),
             activity: self.slot.activity().clone(),
             pinned: previous.map(|previous| previous.pinned.clone()).unwrap_or_default(),
             upstreams: previous.map(|previous| previous.upstreams.clone()).unwrap_or_default(),
@@ -334,7 +334,7 @@ impl ActiveConnection<'_> {
             }
         }
         if !filter_state.audited.is_empty() {
-            shared.telemetry.gauges.audited.add();
+            shared.telemetry.proxy_stats.audited.add();
             let peer = connection.peer_address;
             tracing::info!(%peer, rules = filter_state.audited.join(", "), "a policy audits this connection");
         }

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_failure_rate_the_refresh_rate_applies() {
+    fn without_a_failure_refresh_rate_the_refresh_rate_applies() {
         let mut interval = RefreshInterval::new(DnsRefresh { failure: None, ..refresh() });
         assert_eq!([interval.failed(), interval.failed()], [5 * SECOND; 2]);
     }

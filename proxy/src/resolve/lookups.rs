@@ -17,7 +17,7 @@ use crate::telemetry::DnsFailure;
 /// The lookups of one cluster. Dropping the value stops them.
 pub(super) struct Lookups {
     dns: Arc<Dns>,
-    results: Arc<Results>,
+    results: Arc<LookupResults>,
     _tasks: Vec<DropGuard>,
 }
 
@@ -39,7 +39,7 @@ impl Lookups {
         }
         drop(old);
         known.update(dns, shared.endpoints_max);
-        let results = Arc::new(Results { cluster: cluster.clone(), dns: dns.clone(), known: Mutex::new(known) });
+        let results = Arc::new(LookupResults { cluster: cluster.clone(), dns: dns.clone(), known: Mutex::new(known) });
         let spawn = |name: Arc<str>| {
             let results = results.clone();
             let state = shared.clone();
@@ -63,7 +63,7 @@ impl Lookups {
 }
 
 /// The results of a cluster's lookups. Requests never take the lock.
-struct Results {
+struct LookupResults {
     cluster: Arc<str>,
     dns: Arc<Dns>,
     known: Mutex<ResolvedName>,
@@ -108,7 +108,7 @@ impl ResolvedName {
     }
 }
 
-impl Results {
+impl LookupResults {
     /// Records the result of a lookup. `None` is a failure, which removes no address.
     fn record(&self, host: &Arc<str>, addresses: Option<Vec<IpAddr>>, shared: &LookupContext) {
         let mut known = self.known.lock();
@@ -127,7 +127,7 @@ impl Results {
 }
 
 /// Looks up one name periodically.
-async fn refresh_loop(host: Arc<str>, results: Arc<Results>, shared: Arc<LookupContext>) {
+async fn refresh_loop(host: Arc<str>, results: Arc<LookupResults>, shared: Arc<LookupContext>) {
     let dns = results.dns.clone();
     let mut interval = RefreshInterval::new(dns.refresh);
     let mut failure = shared.telemetry.dns_failure(&results.cluster, &host);

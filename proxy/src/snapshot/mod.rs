@@ -49,7 +49,7 @@ pub(crate) struct Snapshot {
     pub(crate) routing_version: u64,
     /// The route tables whose newest version is not active yet.
     warming_tables: Vec<Arc<str>>,
-    /// `None` if the proxy has all hosts that it can call.
+    /// `None` without on-demand xDS: the proxy has all hosts that it can call.
     loaded: Option<LoadedHosts>,
     services: OnceLock<ServiceIndex>,
 }
@@ -72,7 +72,7 @@ pub(crate) enum ResourceError {
     Whole(#[from] XdsError),
     /// The other parts apply.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
-    Parts(Vec<XdsError>),
+    Partial(Vec<XdsError>),
 }
 
 /// Keeps the accepted resources, and builds snapshots from them.
@@ -171,7 +171,7 @@ impl SnapshotBuilder {
             self.hosts.add(host);
         }
         self.routes.insert(table.name.clone(), (Arc::new(table), now));
-        if rejected.is_empty() { Ok(()) } else { Err(ResourceError::Parts(rejected)) }
+        if rejected.is_empty() { Ok(()) } else { Err(ResourceError::Partial(rejected)) }
     }
 
     fn accept_secret(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), ResourceError> {
@@ -228,8 +228,11 @@ impl SnapshotBuilder {
             }
         }
         self.cluster_builder.certificates.replace(&self.secrets);
-        let sources =
-            Sources { builder: &self.cluster_builder, endpoints: &self.endpoints, dns_clusters: &self.dns_clusters };
+        let sources = ClusterSources {
+            builder: &self.cluster_builder,
+            endpoints: &self.endpoints,
+            dns_clusters: &self.dns_clusters,
+        };
         let mut clusters = build_clusters(&sources, &self.clusters, &self.current, &mut may_wait);
         let is_resuming = !self.awaited_types.is_empty();
         let is_awaited = |name: &Arc<str>| {
@@ -292,13 +295,13 @@ fn same_name(envelope: &str, content: &str) -> Result<(), XdsError> {
 }
 
 /// What clusters are built from.
-struct Sources<'a> {
+struct ClusterSources<'a> {
     builder: &'a ClusterBuilder,
     endpoints: &'a BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
     dns_clusters: &'a DnsClusters,
 }
 
-impl Sources<'_> {
+impl ClusterSources<'_> {
     /// The cluster of this configuration; `None` while its endpoints or its secrets are not known.
     fn cluster(&self, config: &Arc<ClusterConfig>, old: Option<&Arc<Cluster>>) -> Option<Arc<Cluster>> {
         if config.secret_names().any(|name| !self.builder.certificates.contains(name)) {
@@ -316,7 +319,7 @@ impl Sources<'_> {
 }
 
 fn build_clusters(
-    sources: &Sources<'_>,
+    sources: &ClusterSources<'_>,
     accepted: &Accepted<ClusterConfig>,
     current: &Snapshot,
     may_wait: &mut impl FnMut(Instant) -> bool,

@@ -49,15 +49,15 @@ struct Slot {
     open: AtomicU64,
 }
 
-struct Description {
+struct CallDescription {
     call: ReportedCall,
     edge: u64,
     idle_reports: u32,
 }
 
 #[derive(Default)]
-struct Descriptions {
-    by_slot: HashMap<usize, Description>,
+struct CallDescriptions {
+    by_slot: HashMap<usize, CallDescription>,
     edge_sizes: HashMap<u64, usize>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct CallTable {
     hasher: RandomState,
     slots: Box<[Slot]>,
     /// Keys change only under this lock.
-    descriptions: Mutex<Descriptions>,
+    descriptions: Mutex<CallDescriptions>,
     dropped: AtomicU64,
 }
 
@@ -131,14 +131,14 @@ impl CallTable {
         }
         let at = Self::probes(key).find(|at| self.slots[*at].key.load(Relaxed) == 0)?;
         *descriptions.edge_sizes.entry(edge).or_default() += 1;
-        descriptions.by_slot.insert(at, Description { call: describe(call, has_details), edge, idle_reports: 0 });
+        descriptions.by_slot.insert(at, CallDescription { call: describe(call, has_details), edge, idle_reports: 0 });
         self.slots[at].key.store(key, Relaxed);
         Some(at)
     }
 
     /// Adds the calls since the last report, and those that are open. Returns the number of calls that found no slot.
     pub(super) fn report(&self, calls: &mut Vec<ReportedCall>) -> u64 {
-        let Descriptions { by_slot, edge_sizes } = &mut *self.descriptions.lock();
+        let CallDescriptions { by_slot, edge_sizes } = &mut *self.descriptions.lock();
         by_slot.retain(|at, description| {
             let slot = &self.slots[*at];
             let count = slot.begun.swap(0, Relaxed);

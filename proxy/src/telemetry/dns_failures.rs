@@ -48,7 +48,7 @@ impl Telemetry {
 impl DnsFailure {
     /// Records a lookup without an address.
     pub(crate) fn failed(&mut self, reason: &str) {
-        self.telemetry.gauges.dns_failures.add();
+        self.telemetry.proxy_stats.dns_failures.add();
         let cluster = self.cluster.clone();
         let name = self.name.clone();
         if self.clear() {

@@ -42,7 +42,7 @@ impl Edges {
 }
 
 impl Telemetry {
-    /// The edges with traffic since the last call, or with something open.
+    /// The edges with traffic since the last call, or with active requests or connections.
     pub(crate) fn traffic_since_last(&self) -> Vec<ReportedEdge> {
         let mut edges = Edges::default();
         for shard in &self.shards {

@@ -54,7 +54,7 @@ pub(crate) use byte_counters::ByteCounters;
 pub(crate) use calls::{Call, CallTable, OpenCall};
 pub(crate) use dns_failures::DnsFailure;
 pub(crate) use metrics::{
-    ActiveRequest, Gauges, InFlightId, RequestKey, RequestProtocol, RequestStats, StreamKey, TcpKey,
+    ActiveRequest, InFlightId, ProxyStats, RequestKey, RequestProtocol, RequestStats, StreamKey, TcpKey,
 };
 pub(crate) use peer_labels::{LocalWorkload, PeerLabelsId};
 pub(crate) use tags::TagsId;
@@ -72,16 +72,16 @@ pub(crate) struct Telemetry {
     pub(crate) calls: Box<[CallTable]>,
     logs: LogFiles,
     taps: Taps,
-    /// For the member.
+    /// For the control plane.
     log_entries: ExportQueue<LoggedRequest>,
-    /// For the member.
+    /// For the control plane.
     spans: ExportQueue<(Arc<SpanTarget>, Span)>,
 
     pub(crate) dns_failures: DnsFailures,
     /// For the flight recorder, until the next report.
     recorded: Mutex<Vec<LoggedRequest>>,
     pub(crate) problems: Problems,
-    pub(crate) gauges: Arc<Gauges>,
+    pub(crate) proxy_stats: Arc<ProxyStats>,
     /// The state of its tasks is a part of the metrics, of readiness and of the reports.
     pub(crate) supervisor: Supervisor,
     /// A port of this host refused a connection, perhaps the workload's.
@@ -105,7 +105,7 @@ impl Telemetry {
             dns_failures: DnsFailures::default(),
             recorded: Mutex::default(),
             problems: Problems::default(),
-            gauges: Arc::default(),
+            proxy_stats: Arc::default(),
             supervisor: config.supervisor.clone(),
             refused_locally: Arc::default(),
         })
@@ -151,7 +151,7 @@ impl Telemetry {
         self.logs.write_default_log(record);
         let mut backends = Vec::new();
         for log in logs.iter().filter(|log| log.accepts(record)) {
-            match &log.target {
+            match &log.sink {
                 LogSink::File(path, format) => self.logs.write(path, format.line(record)),
                 LogSink::Backend(name) => backends.push(name.to_string()),
             }

@@ -3,7 +3,7 @@
 //!
 //! - A proxy sends the header only by mutual TLS, and removes it before the workload sees the request.
 //! - The namespace is taken from the caller's certificate, not from the header.
-//! - A connection without HTTP begins with the header's value, if both sides have agreed on [`ALPN`]. Unlike Istio's
+//! - A connection without HTTP begins with the header's value, if both sides have negotiated [`ALPN`]. Unlike Istio's
 //!   `istio-peer-exchange` it goes one way, so no client waits for it.
 
 use std::io;

@@ -1,4 +1,4 @@
-//! Streams access log entries to the member: those for a telemetry backend, and those that a tap matches.
+//! Streams access log entries to the control plane: those for a telemetry backend, and those that a tap matches.
 
 use std::{
     sync::Arc,
@@ -19,7 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RECORDED_MAX: usize = 100;
 
 impl Telemetry {
-    /// Streams access log entries to the member that the proxy is connected to, and receives its tap configuration.
+    /// Streams access log entries to the control plane, and receives its tap configuration.
     pub(crate) async fn send_entries(self: &Arc<Self>, config: &Config, mut connections: ServerConnections) {
         loop {
             let connection = connections.next().await;
@@ -60,7 +60,7 @@ impl Telemetry {
             text.truncate(text.floor_char_boundary(ReportedCall::TEXT_BYTES_MAX));
         }
         let mut recorded = self.recorded.lock();
-        // Without a member nothing takes them, and the newest matter most.
+        // Without a connection to the control plane nothing drains them, and the newest matter most.
         if recorded.len() == RECORDED_MAX {
             recorded.drain(..RECORDED_MAX / 2);
         }

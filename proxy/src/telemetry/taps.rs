@@ -8,7 +8,7 @@ use std::{
 use parking_lot::Mutex;
 use proto::mesh::{LoggedRequest, TapConfig, TapFilter};
 
-/// The last tap configuration from the member. Without one, a request costs one read of a flag.
+/// The last tap configuration from the control plane. Without one, a request costs one read of a flag.
 #[derive(Default)]
 pub(super) struct Taps {
     is_active: AtomicBool,

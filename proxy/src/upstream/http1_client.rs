@@ -18,7 +18,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, Request, StatusCode, response};
 use http_body::{Body, Frame};
 use http1::{
-    BodyLength, BufferedSocket, Decoded, Decoder, HeadLimits, Malformed, Outgoing, ResponseHead, take_response,
+    BodyLength, BufferedSocket, Decoded, Decoder, HeadLimits, Malformed, OutgoingMessage, ResponseHead, take_response,
     yield_before_write,
 };
 use net::Io;
@@ -35,7 +35,7 @@ static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 pub(crate) struct Client {
     socket: BufferedSocket,
     limits: HeadLimits,
-    outgoing: Outgoing,
+    outgoing: OutgoingMessage,
     /// The request's body, until it is fully sent.
     upload: Option<RequestBody>,
     has_responded_early: bool,
@@ -66,7 +66,7 @@ impl Client {
         Self {
             socket: BufferedSocket::new(io),
             limits,
-            outgoing: Outgoing::default(),
+            outgoing: OutgoingMessage::default(),
             upload: None,
             has_responded_early: false,
             decoder: Decoder::Exact(0),

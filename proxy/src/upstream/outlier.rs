@@ -87,7 +87,7 @@ impl OutlierState {
         self.is_ejected(now).then(|| self.epoch + Duration::from_millis(self.ejected_until.load(Relaxed)))
     }
 
-    /// Resets its ejection count, because the rules for them have changed.
+    /// Resets its ejection count, because the outlier detection settings have changed.
     pub(super) fn uneject(&self) {
         self.ejected_until.store(0, Relaxed);
         self.ejections.store(0, Relaxed);

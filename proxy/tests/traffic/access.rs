@@ -34,13 +34,13 @@ const PATHS: [&str; 2] = ["/a", "/b"];
 
 /// A byte stream that the workload echoes.
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum StreamKind {
     Tcp,
     WebSocket(&'static str),
     Upload(&'static str),
 }
 
-impl Kind {
+impl StreamKind {
     async fn open(self, workload: &ProtectedWorkload, caller: &str) -> Socket {
         let (path, method, headers) = match self {
             Self::Tcp => return workload.connect(caller, &[]).await.unwrap(),
@@ -58,13 +58,16 @@ impl Kind {
 struct Caller {
     name: &'static str,
     connections: Option<(Socket, H2Client)>,
-    streams: Vec<(Kind, Option<Socket>)>,
+    streams: Vec<(StreamKind, Option<Socket>)>,
     calls: [Option<Call>; 2],
 }
 
 impl Caller {
     fn new(name: &'static str) -> Self {
-        let kinds = PATHS.into_iter().flat_map(|path| [Kind::WebSocket(path), Kind::Upload(path)]).chain([Kind::Tcp]);
+        let kinds = PATHS
+            .into_iter()
+            .flat_map(|path| [StreamKind::WebSocket(path), StreamKind::Upload(path)])
+            .chain([StreamKind::Tcp]);
         Self { name, connections: None, streams: kinds.map(|kind| (kind, None)).collect(), calls: [None, None] }
     }
 
@@ -75,8 +78,8 @@ impl Caller {
         let allows = |path| may_connect && !policies.denied_requests.contains(&(name, path));
         for (kind, socket) in &mut self.streams {
             let is_allowed = match *kind {
-                Kind::Tcp => may_connect && !policies.denied_tcp.contains(&name),
-                Kind::WebSocket(path) | Kind::Upload(path) => allows(path),
+                StreamKind::Tcp => may_connect && !policies.denied_tcp.contains(&name),
+                StreamKind::WebSocket(path) | StreamKind::Upload(path) => allows(path),
             };
             match (socket.take(), is_allowed) {
                 (None, false) => {}
@@ -207,7 +210,7 @@ async fn only_a_new_external_authorizer_checks_an_open_stream() {
 async fn a_connection_closes_when_the_callers_certificate_expires() {
     let workload = ProtectedWorkload::start(Mesh::with_lifetime(Duration::from_secs(8))).await;
     let mut sockets = Vec::new();
-    for kind in [Kind::Tcp, Kind::WebSocket("/a"), Kind::Upload("/a")] {
+    for kind in [StreamKind::Tcp, StreamKind::WebSocket("/a"), StreamKind::Upload("/a")] {
         sockets.push(kind.open(&workload, "expiring").await);
     }
     let client = H2Client::new(workload.connect("expiring", &[b"h2"]).await.unwrap()).await;
@@ -232,8 +235,8 @@ async fn a_draining_connection_closes_at_the_drain_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_draining_proxy_applies_new_policies() {
     let workload = ProtectedWorkload::start(Mesh::start()).await;
-    let mut denied = Kind::Tcp.open(&workload, "shop").await;
-    let mut allowed = Kind::Tcp.open(&workload, "blog").await;
+    let mut denied = StreamKind::Tcp.open(&workload, "shop").await;
+    let mut allowed = StreamKind::Tcp.open(&workload, "blog").await;
     assert_echoes(&mut denied).await;
     assert_echoes(&mut allowed).await;
     let denying = workload.listener(&Policies { denied_tcp: vec!["shop"], ..Policies::default() }, "/");
@@ -252,8 +255,8 @@ async fn a_draining_proxy_applies_new_policies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_that_drains_for_a_hot_restart_applies_new_policies() {
     let workload = ProtectedWorkload::start(Mesh::start()).await;
-    let mut denied = Kind::Tcp.open(&workload, "shop").await;
-    let mut allowed = Kind::Tcp.open(&workload, "blog").await;
+    let mut denied = StreamKind::Tcp.open(&workload, "shop").await;
+    let mut allowed = StreamKind::Tcp.open(&workload, "blog").await;
     assert_echoes(&mut denied).await;
     assert_echoes(&mut allowed).await;
     workload.proxy.replaced.cancel();
@@ -269,9 +272,9 @@ async fn a_proxy_that_drains_for_a_hot_restart_applies_new_policies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_connections_of_a_removed_listener_close_before_the_drain_timeout() {
     let workload = ProtectedWorkload::start(Mesh::start()).await;
-    let mut tcp = Kind::Tcp.open(&workload, "shop").await;
+    let mut tcp = StreamKind::Tcp.open(&workload, "shop").await;
     assert_echoes(&mut tcp).await;
-    let mut websocket = Kind::WebSocket("/a").open(&workload, "shop").await;
+    let mut websocket = StreamKind::WebSocket("/a").open(&workload, "shop").await;
     workload.mesh.state.delete::<Listener>("inbound");
     read_until_closed(&mut tcp).await;
     read_until_closed(&mut websocket).await;

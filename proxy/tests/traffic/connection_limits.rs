@@ -76,7 +76,7 @@ async fn idle_connections_do_not_keep_the_admin_port_busy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn web_pages_cannot_read_the_admin_port() {
+async fn the_admin_port_rejects_dns_rebinding_and_cross_origin_requests() {
     let proxy = Fixture::start(vec![route_to("a")]).await.proxy;
     for (headers, status) in [
         (vec![("host", "localhost:15000")], 200),

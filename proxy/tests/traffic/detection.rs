@@ -1,4 +1,4 @@
-//! Whatever looks like HTTP on an undeclared port is HTTP.
+//! Protocol detection: traffic that looks like HTTP, on a port without a declared protocol, is handled as HTTP.
 
 use std::time::Duration;
 

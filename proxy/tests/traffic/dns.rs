@@ -213,7 +213,7 @@ async fn a_response_is_cached_for_its_ttl() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_logical_endpoint_moves_and_keeps_its_connections() {
+async fn a_logical_dns_endpoint_changes_its_address_and_keeps_its_connections() {
     let fixture = DnsFixture::start(DiscoveryType::LogicalDns, |cluster| cluster, addresses(&[ONE, TWO])).await;
     fixture.responses_come_from(&["one"]).await;
     fixture.names.set_addresses(NAME, &[TWO, ONE]);
@@ -255,7 +255,7 @@ async fn greeted(port: u16) -> (TcpStream, [u8; 3]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_tcp_connections_of_a_logical_endpoint_use_the_current_address() {
+async fn new_tcp_connections_of_a_logical_dns_endpoint_use_the_current_address() {
     let fixture = DnsFixture::start(DiscoveryType::LogicalDns, |cluster| cluster, addresses(&[ONE])).await;
     let db = free_port();
     let port = free_port();

@@ -69,15 +69,15 @@ async fn a_call_fails_at_its_deadline() {
     assert_eq!(response.unwrap().headers["grpc-status"], "4");
 }
 
-/// Serves HTTP/2 with `SETTINGS_MAX_CONCURRENT_STREAMS`. Each response has `parts` parts of 16 KiB, and begins after a moment.
-async fn server(streams_max: u32, parts: usize) -> (std::net::SocketAddr, AbortOnDropHandle<()>) {
-    static PART: [u8; 16_384] = [0; 16_384];
+/// Serves HTTP/2 with `SETTINGS_MAX_CONCURRENT_STREAMS`. Each response has `chunks` chunks of 16 KiB, and begins after a moment.
+async fn server(streams_max: u32, chunks: usize) -> (std::net::SocketAddr, AbortOnDropHandle<()>) {
+    static CHUNK: [u8; 16_384] = [0; 16_384];
     let listener = TcpListener::bind(local(0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let respond = move |(_, mut respond): (Request<_>, h2::server::SendResponse<Bytes>)| async move {
         sleep(Duration::from_millis(20)).await;
         let mut body = respond.send_response(Response::new(()), false)?;
-        (0..parts).try_for_each(|_| body.send_data(Bytes::from_static(&PART), false))?;
+        (0..chunks).try_for_each(|_| body.send_data(Bytes::from_static(&CHUNK), false))?;
         body.send_data(Bytes::new(), true)
     };
     let serve = move |socket| async move {
@@ -112,25 +112,25 @@ async fn slow_link(
 ) -> (std::net::SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind(local(0)).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let forward = move |mut near: TcpStream, rounds: Arc<AtomicU32>| async move {
-        let mut far = TcpStream::connect(server).await?;
-        far.set_nodelay(true)?;
-        near.set_nodelay(true)?;
-        let (mut from_near, mut to_near) = near.split();
-        let (mut from_far, mut to_far) = far.split();
+    let forward = move |mut downstream: TcpStream, rounds: Arc<AtomicU32>| async move {
+        let mut upstream = TcpStream::connect(server).await?;
+        upstream.set_nodelay(true)?;
+        downstream.set_nodelay(true)?;
+        let (mut from_downstream, mut to_downstream) = downstream.split();
+        let (mut from_upstream, mut to_upstream) = upstream.split();
         let back = async {
             let mut held = Vec::new();
             loop {
-                let collect = async { while from_far.read_buf(&mut held).await.is_ok_and(|read| read > 0) {} };
+                let collect = async { while from_upstream.read_buf(&mut held).await.is_ok_and(|read| read > 0) {} };
                 if timeout(Duration::from_millis(40), collect).await.is_ok() {
                     return Ok(());
                 }
                 rounds.fetch_add(u32::from(!held.is_empty()), Relaxed);
-                to_near.write_all(&held).await?;
+                to_downstream.write_all(&held).await?;
                 held.clear();
             }
         };
-        tokio::try_join!(tokio::io::copy(&mut from_near, &mut to_far), back).map(drop)
+        tokio::try_join!(tokio::io::copy(&mut from_downstream, &mut to_upstream), back).map(drop)
     };
     let task = tokio::spawn(async move {
         let mut connections = JoinSet::<std::io::Result<()>>::new();

@@ -43,7 +43,7 @@ async fn without_token_or_certificate_the_proxy_does_not_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_mesh_rotates_the_roots() {
+async fn the_control_plane_rotates_the_trust_bundle() {
     let mesh = Mesh::start();
     let other = Mesh::start();
     let dir = tempdir().unwrap();

@@ -31,9 +31,9 @@ async fn stoppable(server: SocketAddr, mut stopped: watch::Receiver<bool>) -> (S
     let listener = TcpListener::bind(local(0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let task = tokio::spawn(async move {
-        let mut near = listener.accept().await.unwrap().0;
-        let mut far = TcpStream::connect(server).await.unwrap();
-        let mut forwarded = pin!(copy_bidirectional(&mut near, &mut far));
+        let mut downstream = listener.accept().await.unwrap().0;
+        let mut upstream = TcpStream::connect(server).await.unwrap();
+        let mut forwarded = pin!(copy_bidirectional(&mut downstream, &mut upstream));
         loop {
             let is_running = !*stopped.borrow_and_update();
             tokio::select! {

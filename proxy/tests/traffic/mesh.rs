@@ -224,7 +224,7 @@ impl Mesh {
         mesh
     }
 
-    /// Another member with the same state.
+    /// Another control plane replica with the same state.
     pub(crate) fn another(&self) -> Self {
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
         let mut mesh = Self { state: self.state.clone(), address, runtime: None };

@@ -31,7 +31,7 @@ pub(crate) struct Observed {
     pub(crate) requests: Mutex<Vec<LoggedRequest>>,
     /// With the name of the service that sent it, and the metadata of the call.
     pub(crate) spans: Mutex<Vec<(String, MetadataMap, Span)>>,
-    /// What is requested from proxies.
+    /// The tap configuration that is sent to proxies.
     pub(crate) taps: watch::Sender<TapConfig>,
 }
 

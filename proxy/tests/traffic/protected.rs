@@ -198,8 +198,8 @@ pub(crate) async fn streaming_app() -> App {
                 "/hang" => std::future::pending().await,
                 "/small" => BodyExt::boxed(StreamBody::new(stream::repeat(Bytes::from("8 bytes.")).map(message))),
                 _ if request.method() == "POST" => {
-                    let parts = request.into_body().into_data_stream().scan((), |(), part| ready(part.ok()));
-                    BodyExt::boxed(StreamBody::new(parts.map(message)))
+                    let chunks = request.into_body().into_data_stream().scan((), |(), chunk| ready(chunk.ok()));
+                    BodyExt::boxed(StreamBody::new(chunks.map(message)))
                 }
                 _ => full(format!("{:?}", request.headers().get("x-forwarded-client-cert"))),
             };

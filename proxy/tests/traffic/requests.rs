@@ -105,13 +105,13 @@ async fn slow(wait: Duration) -> App {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn per_try_and_route_timeouts_apply() {
-    let whole = RouteAction { timeout: millis(200), ..forward("a") };
-    let each = RouteAction {
+    let route_timeout = RouteAction { timeout: millis(200), ..forward("a") };
+    let per_try = RouteAction {
         timeout: millis(10_000),
         retry_policy: Some(RetryPolicy { per_try_timeout: millis(100), ..retry("gateway-error", 2) }),
         ..forward("a")
     };
-    let routes = vec![on_prefix("/whole", whole), on_prefix("/each", each)];
+    let routes = vec![on_prefix("/whole", route_timeout), on_prefix("/each", per_try)];
     let fixture = Fixture::with(routes, slow(Duration::from_secs(30)).await, App::echo("b").await).await;
     let begun = Instant::now();
     let reply = get(local(fixture.port), "/whole", &[]).await.unwrap();

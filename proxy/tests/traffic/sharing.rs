@@ -76,17 +76,17 @@ async fn unread_small_messages_reset_no_other_stream() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_uploads_stall_no_other_stream() {
-    static PART: [u8; 16_384] = [0; 16_384];
+    static CHUNK: [u8; 16_384] = [0; 16_384];
     let (_fixture, client) = behind_gateway().await;
     let mut other = client.call("/").await;
     let fill = async |_| {
         let (response, mut upload) = client.begin("POST", "/hang");
         loop {
-            upload.reserve_capacity(PART.len());
+            upload.reserve_capacity(CHUNK.len());
             let Ok(window) = timeout(Duration::from_secs(1), poll_fn(|cx| upload.poll_capacity(cx))).await else {
                 break;
             };
-            upload.send_data(Bytes::from_static(&PART[..window.unwrap().unwrap().min(PART.len())]), false).unwrap();
+            upload.send_data(Bytes::from_static(&CHUNK[..window.unwrap().unwrap().min(CHUNK.len())]), false).unwrap();
         }
         (response, upload)
     };

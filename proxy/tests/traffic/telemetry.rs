@@ -61,7 +61,7 @@ fn traced(routes: &str, percent: f64) -> HttpConnectionManager {
     HttpConnectionManager { tracing: Some(tracing), ..manager(routes) }
 }
 
-/// An application that calls another one by the port of its sidecar, and forwards one header.
+/// An application that calls another one by the port of its sidecar, and propagates one header.
 async fn forwarding(header: &'static str, port: u16) -> App {
     App::start(move |request, _| {
         Box::pin(async move {
@@ -239,7 +239,7 @@ async fn only_tapped_requests_are_sent() {
     assert_eq!((first.response_code, first.user_agent.as_str(), first.method.as_str()), (200, "curl", "GET"));
     state.observed.taps.send_replace(TapConfig::default());
     let admin = fixture.proxy.admin.to_string();
-    eventually("a report has the address of the metrics", async || {
+    eventually("a report has the metrics address", async || {
         state.observed.reports.lock().unwrap().iter().any(|report| report.metrics_address == admin)
     })
     .await;

@@ -38,7 +38,7 @@ fn any_membership() -> impl Strategy<Value = Membership> {
 fn any_proposal() -> impl Strategy<Value = Proposal> {
     let commands = vec(vec(any::<u8>(), 0..40).prop_map(Bytes::from), 0..10);
     (any::<[u64; 3]>(), commands).prop_map(|([member, boot_id, sequence], commands)| Proposal {
-        tag: Tag { member, boot_id, sequence },
+        id: ProposalId { member, boot_id, sequence },
         commands: commands.into(),
     })
 }
@@ -202,7 +202,7 @@ fn the_first_format_is_still_decoded() {
 
 #[test]
 fn debug_output_of_a_proposal_hides_its_commands() {
-    let tag = Tag { member: 10, boot_id: 2, sequence: 3 };
-    let proposal = Proposal { tag, commands: [Bytes::from_static(b"secret")].into() };
+    let id = ProposalId { member: 10, boot_id: 2, sequence: 3 };
+    let proposal = Proposal { id, commands: [Bytes::from_static(b"secret")].into() };
     assert_eq!(format!("{proposal} {proposal:?}"), "1 commands of a.2.3 1 commands of a.2.3");
 }

@@ -119,10 +119,10 @@ impl LogCache {
         self.written = self.written.max(self.first);
     }
 
-    /// The cached entries of `span`, and the part of `span` before them that must be read from disk.
-    pub(super) fn read(&self, span: IndexRange) -> (Vec<Entry>, IndexRange) {
+    /// The cached entries of `range`, and the part of `range` before them that must be read from disk.
+    pub(super) fn read(&self, range: IndexRange) -> (Vec<Entry>, IndexRange) {
         let cached = self.cached();
-        let (start, end) = (span.start.max(self.first), span.end.min(self.end));
+        let (start, end) = (range.start.max(self.first), range.end.min(self.end));
         let missing = IndexRange { start, end: end.min(cached) };
         let offset = |index: u64| usize::try_from(index - cached).unwrap_or(usize::MAX);
         if start.max(cached) >= end {
@@ -192,8 +192,8 @@ mod tests {
             (IndexRange { start: 12, end: 20 }, (vec![], (0, 0))),
             (IndexRange { start: 5, end: 5 }, (vec![], (0, 0))),
         ];
-        for (span, expected) in cases {
-            assert_eq!(read(&cache, span.start..span.end), expected, "{span:?}");
+        for (range, expected) in cases {
+            assert_eq!(read(&cache, range.start..range.end), expected, "{range:?}");
         }
     }
 

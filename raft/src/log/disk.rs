@@ -36,7 +36,7 @@ const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
 /// Followed by a member's id, big-endian. Holds the member's disk, in the format of release 0.1.
 const KNOWN_DISKS: &[u8] = b"known/";
-/// Followed by a member's id, big-endian. Holds what release 0.1 does not know of the member.
+/// Followed by a member's id, big-endian. Holds the `LastSeen` record, which release 0.1 lacks.
 const KNOWN_BOOTS: &[u8] = b"life/";
 
 /// A member's log as it was found at startup.
@@ -188,11 +188,11 @@ fn scan(engine: &Engine, purged: Option<LogId>, bytes_max: usize) -> Result<LogS
     Ok(LogScan { last, membership, cache })
 }
 
-/// The entries of `span` on disk, until they exceed `bytes_max`.
-pub(super) fn read(engine: &Engine, span: IndexRange, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
+/// The entries of `range` on disk, until they exceed `bytes_max`.
+pub(super) fn read(engine: &Engine, range: IndexRange, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
     let mut entries = Vec::new();
     let mut bytes = 0_usize;
-    for_each(engine, span, |entry| {
+    for_each(engine, range, |entry| {
         bytes = bytes.saturating_add(payload_bytes(&entry));
         entries.push(entry);
         Ok(bytes <= bytes_max)
@@ -200,21 +200,21 @@ pub(super) fn read(engine: &Engine, span: IndexRange, bytes_max: usize) -> Resul
     Ok(entries)
 }
 
-/// Calls `visit` for each entry of `span`, until it returns `false`.
+/// Calls `visit` for each entry of `range`, until it returns `false`.
 fn for_each(
     engine: &Engine,
-    span: IndexRange,
+    range: IndexRange,
     mut visit: impl FnMut(Entry) -> Result<bool, RaftError>,
 ) -> Result<(), RaftError> {
     let mut cursor = engine.cursor(ENTRIES)?;
-    cursor.seek(&span.start.to_be_bytes());
+    cursor.seek(&range.start.to_be_bytes());
     while let Some((key, value)) = cursor.entry() {
         let index = <[u8; 8]>::try_from(key).map(u64::from_be_bytes);
         let index = index.map_err(|_| corrupt("log", format!("key {key:?} is not an index")))?;
         if index > COUNT_MAX {
             return Err(corrupt(&entry_name(index), "its index is out of range"));
         }
-        if index >= span.end || !visit(entry(index, Bytes::copy_from_slice(value))?)? {
+        if index >= range.end || !visit(entry(index, Bytes::copy_from_slice(value))?)? {
             break;
         }
         cursor.next();

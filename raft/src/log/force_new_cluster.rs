@@ -41,7 +41,7 @@ pub(crate) fn force_new_cluster(
         let member = config.member;
         let before = latest(recovered, applied_state);
         let own = before.get_node(&member.0).cloned().ok_or_else(|| rejected(NOT_A_MEMBER))?;
-        if !is_alone(&before, member) {
+        if !is_single_member(&before, member) {
             if was_forced {
                 return Err(rejected(ALREADY_FORCED));
             }
@@ -75,7 +75,7 @@ fn latest(recovered: &RecoveredLog, applied_state: &AppliedState) -> StoredMembe
     in_log.unwrap_or(applied).clone()
 }
 
-fn is_alone(membership: &StoredMembership, member: MemberId) -> bool {
+fn is_single_member(membership: &StoredMembership, member: MemberId) -> bool {
     membership.nodes().all(|(id, _)| *id == member.0) && membership.voter_ids().eq([member.0])
 }
 
@@ -97,7 +97,7 @@ fn close_log_gap(
     Ok(())
 }
 
-/// Appends a membership of this member alone, as the leader of a new term.
+/// Appends a single-member configuration, as the leader of a new term.
 fn remove_others(
     batch: &mut Batch,
     member: MemberId,
@@ -107,10 +107,10 @@ fn remove_others(
     let voted = recovered.vote.map_or(0, |vote| vote.leader_id.term);
     let term = voted.max(recovered.last.map_or(0, |last| last.leader_id.term)) + 1;
     let own = Node { auto_promote: false, ..own };
-    let alone = Membership::new(vec![BTreeSet::from([member.0])], BTreeMap::from([(member.0, own)]));
-    let alone = alone.map_err(|error| disk::corrupt("membership", error.to_string()))?;
+    let single_member = Membership::new(vec![BTreeSet::from([member.0])], BTreeMap::from([(member.0, own)]));
+    let single_member = single_member.map_err(|error| disk::corrupt("membership", error.to_string()))?;
     let index = recovered.last.next_index();
-    let entry = Entry { log_id: log_id(term, index), payload: EntryPayload::Membership(alone) };
+    let entry = Entry { log_id: log_id(term, index), payload: EntryPayload::Membership(single_member) };
     let vote = Vote::new_committed(term, member.0);
     disk::put_entry(batch, &entry);
     disk::put_vote(batch, &vote);
@@ -169,7 +169,7 @@ mod tests {
         Entry { log_id: log_id(term, index), payload: EntryPayload::Membership(membership) }
     }
 
-    fn alone() -> Membership {
+    fn single_member() -> Membership {
         let own = Node { auto_promote: false, ..node(ME) };
         Membership::new(vec![BTreeSet::from([ME])], BTreeMap::from([(ME, own)])).unwrap()
     }
@@ -252,7 +252,7 @@ mod tests {
             let (now, members, vote) = started(&engine, &forced(), &applied_state).unwrap();
             prop_assert_eq!(&now[..kept.len()], &kept[..]);
             prop_assert_eq!(now.len(), kept.len() + 1);
-            prop_assert_eq!(&members, &alone());
+            prop_assert_eq!(&members, &single_member());
             let led = now.last().unwrap().log_id.leader_id.term;
             prop_assert!(led > term && led > voted && vote == Vote::new_committed(led, ME));
             let again = started(&engine, &forced(), &applied_state).unwrap();
@@ -269,7 +269,7 @@ mod tests {
         let applied_state = applied(log_id(2, 40), members.clone());
         let (entries, now, _) = started(&engine, &forced(), &applied_state).unwrap();
         assert_eq!(entries.iter().map(|entry| entry.log_id).collect::<Vec<_>>(), [log_id(3, 41)]);
-        assert_eq!(now, alone());
+        assert_eq!(now, single_member());
 
         let engine = Engine::in_memory(KEYSPACES);
         write(&engine, &[changed(1, 0, membership(&[&[1]], &[1])), tests::entry(1, 1)], &Vote::new(1, 2));
@@ -303,7 +303,7 @@ mod tests {
                 assert!(rejection(&engine, &applied_state).contains("others have joined since"));
             }
             assert_eq!(started(&engine, &tests::config(), &applied_state).unwrap().0, entries);
-            assert_eq!(started(&engine, &forced(), &applied_state).unwrap().1, alone());
+            assert_eq!(started(&engine, &forced(), &applied_state).unwrap().1, single_member());
         }
     }
 
@@ -345,7 +345,7 @@ mod tests {
             fs::write(torn.join(&name), [&new[..cut], &old[cut..]].concat()).unwrap();
             let (now, members, _) = started(&open(&torn), &tests::config(), &AppliedState::default()).unwrap();
             assert_eq!(now[..2], entries);
-            assert_eq!(members == alone(), now.len() == 3, "{members:?}");
+            assert_eq!(members == single_member(), now.len() == 3, "{members:?}");
             seen.insert(now.len());
             fs::remove_dir_all(torn).unwrap();
         }

@@ -13,9 +13,9 @@ use crate::{
     boot_history::Disk,
     codec::{self, AppliedState, Identity},
     pending_proposals::PendingProposals,
-    tests::journal::{self, Journal},
+    tests::state_machine::{self, TestStateMachine},
     threads::WorkLoop,
-    types::{Proposal, Tag, log_id},
+    types::{Proposal, ProposalId, log_id},
 };
 
 /// A small cache, so that reads come from the disk too.
@@ -32,7 +32,7 @@ fn open(engine: Engine, fatal: Fatal) -> (LogStore, LogClosed) {
 }
 
 pub(super) fn entry(term: u64, index: u64) -> Entry {
-    let proposal = Proposal { tag: Tag { member: 1, boot_id: 1, sequence: index }, commands: [].into() };
+    let proposal = Proposal { id: ProposalId { member: 1, boot_id: 1, sequence: index }, commands: [].into() };
     Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(proposal) }
 }
 
@@ -66,7 +66,7 @@ impl suite::StoreBuilder<Types, LogStore, ApplyHandle, TempDir> for Builder {
         let fatal = Fatal::new();
         let engine = Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap();
         let (store, _) = open(engine, fatal.clone());
-        let machine = Journal::new(Engine::in_memory(journal::KEYSPACES));
+        let machine = TestStateMachine::new(Engine::in_memory(state_machine::KEYSPACES));
         let pending = Arc::new(PendingProposals::new(1, 1));
         let (apply_handle, applier, _) =
             apply::new_apply_thread(machine, AppliedState::default(), pending, &config(), fatal);
@@ -136,7 +136,7 @@ openraft_suite!(
 );
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_whole_log_is_there_after_a_restart() {
+async fn the_whole_log_is_recovered_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let start = || open(Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap(), Fatal::new());
     let (mut store, closed) = start();

@@ -25,7 +25,7 @@ use super::{
     wire,
 };
 use crate::{
-    ChangeError, Config, ConnectionClass, Dialer, MemberId, Node, ReadError, codec,
+    Config, ConnectionClass, Dialer, MemberId, MembershipChangeError, Node, ReadError, codec,
     membership::MemberSet,
     types::{Proposal, Types, Vote},
 };
@@ -297,14 +297,15 @@ impl Peers {
         leader: MemberId,
         change: pb::change_request::Change,
         deadline: Duration,
-    ) -> Result<u64, ChangeError> {
+    ) -> Result<u64, MembershipChangeError> {
         use pb::change_response::Outcome;
-        let mut client = self.client(leader.0, None, ConnectionClass::Log).map_err(|_| ChangeError::NoLeader)?;
+        let mut client =
+            self.client(leader.0, None, ConnectionClass::Log).map_err(|_| MembershipChangeError::NoLeader)?;
         let request = pb::ChangeRequest { header: Some(self.header(leader.0)), change: Some(change) };
         match self.await_response(leader.0, deadline, client.change(request)).await.map(|response| response.outcome) {
             Ok(Some(Outcome::Index(index))) => Ok(index),
             Ok(Some(Outcome::Rejection(rejection))) => Err(wire::rejection_from_wire(rejection)),
-            Ok(None) | Err(_) => Err(ChangeError::Unknown),
+            Ok(None) | Err(_) => Err(MembershipChangeError::Unknown),
         }
     }
 

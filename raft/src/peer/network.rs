@@ -228,8 +228,8 @@ impl MemberConnection {
                     Ok(next) => break next,
                     Err(_) if matched.is_some_and(|matched| sent.load(Ordering::Relaxed) <= matched) => {}
                     Err(_) => {
-                        let late = CallError::Timeout { member: MemberId(self.target), deadline: deadline * 2 };
-                        return Some((Err(rpc_error(&late)), (outcomes, sent, matched, None)));
+                        let timed_out = CallError::Timeout { member: MemberId(self.target), deadline: deadline * 2 };
+                        return Some((Err(rpc_error(&timed_out)), (outcomes, sent, matched, None)));
                     }
                 }
             };

@@ -105,7 +105,7 @@ async fn transfer(
         return Err(invalid(member, &wire::InvalidMessage::Missing("response")).into());
     };
     let started = Instant::now();
-    let chunks = Chunks { peers, snapshot, requests };
+    let chunks = ChunkSender { peers, snapshot, requests };
     let sending = chunks.send(&progress.bytes);
     tokio::pin!(sending);
     let early = tokio::select! {
@@ -149,13 +149,13 @@ async fn next(
 }
 
 /// Everything that follows the offer.
-struct Chunks<'a> {
+struct ChunkSender<'a> {
     peers: &'a Peers,
     snapshot: &'a Arc<SharedSnapshot>,
     requests: mpsc::Sender<Step>,
 }
 
-impl Chunks<'_> {
+impl ChunkSender<'_> {
     /// Sends the rest of each part. `offsets` is how much of each part the receiver has.
     async fn send(self, offsets: &[u64]) -> Result<(), SendSnapshotError> {
         let (chunk_bytes, rate) = (self.peers.config.snapshot_chunk_bytes, self.peers.config.snapshot_bytes_per_second);

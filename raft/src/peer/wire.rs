@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use types::Release;
 
 use crate::{
-    ChangeError, MemberId, Node,
+    MemberId, MembershipChangeError, Node,
     boot_history::{AcknowledgedEntry, BOOT_IDS_MAX, BootHistory, Disk, LastSeen},
     codec::{self, DecodeError},
     types::{COUNT_MAX, Entry, LogId, Types, Vote, log_id},
@@ -227,48 +227,50 @@ pub(crate) fn applied_state_from_wire(bytes: Bytes) -> Result<codec::AppliedStat
     codec::decode_applied_state(bytes).map_err(|error| InvalidMessage::Corrupt("record", error))
 }
 
-pub(crate) fn rejection_to_wire(error: &ChangeError) -> pb::ChangeRejection {
+pub(crate) fn rejection_to_wire(error: &MembershipChangeError) -> pb::ChangeRejection {
     use pb::ChangeRejectionKind as Kind;
     let rejection = |kind: Kind| pb::ChangeRejection { kind: kind.into(), ..pb::ChangeRejection::default() };
     let about = |kind: Kind, member: &MemberId| pb::ChangeRejection { member: member.0, ..rejection(kind) };
     match error {
-        ChangeError::NoLeader => rejection(Kind::NotLeader),
-        ChangeError::Unknown => rejection(Kind::Unknown),
-        ChangeError::InProgress => rejection(Kind::InProgress),
-        ChangeError::Exists(member) => about(Kind::Exists, member),
-        ChangeError::NameTaken { name, by } => {
+        MembershipChangeError::NoLeader => rejection(Kind::NotLeader),
+        MembershipChangeError::Unknown => rejection(Kind::Unknown),
+        MembershipChangeError::InProgress => rejection(Kind::InProgress),
+        MembershipChangeError::Exists(member) => about(Kind::Exists, member),
+        MembershipChangeError::NameTaken { name, by } => {
             pb::ChangeRejection { reason: name.clone(), ..about(Kind::NameTaken, by) }
         }
-        ChangeError::Removed(member) => about(Kind::Removed, member),
-        ChangeError::NotFound(member) => about(Kind::NotFound, member),
-        ChangeError::NotLearner(member) => about(Kind::NotLearner, member),
-        ChangeError::NotVoter(member) => about(Kind::NotVoter, member),
-        ChangeError::NotReady { member, matched, last } => {
+        MembershipChangeError::Removed(member) => about(Kind::Removed, member),
+        MembershipChangeError::NotFound(member) => about(Kind::NotFound, member),
+        MembershipChangeError::NotLearner(member) => about(Kind::NotLearner, member),
+        MembershipChangeError::NotVoter(member) => about(Kind::NotVoter, member),
+        MembershipChangeError::NotReady { member, matched, last } => {
             pb::ChangeRejection { matched: *matched, last: *last, ..about(Kind::NotReady, member) }
         }
-        ChangeError::WouldLoseQuorum => rejection(Kind::WouldLoseQuorum),
-        ChangeError::Invalid(reason) => pb::ChangeRejection { reason: reason.clone(), ..rejection(Kind::Invalid) },
-        ChangeError::Stopped => rejection(Kind::Stopped),
+        MembershipChangeError::WouldLoseQuorum => rejection(Kind::WouldLoseQuorum),
+        MembershipChangeError::Invalid(reason) => {
+            pb::ChangeRejection { reason: reason.clone(), ..rejection(Kind::Invalid) }
+        }
+        MembershipChangeError::Stopped => rejection(Kind::Stopped),
     }
 }
 
 /// Another member's rejection of a membership change. If that member has stopped, this one has not.
-pub(crate) fn rejection_from_wire(rejection: pb::ChangeRejection) -> ChangeError {
+pub(crate) fn rejection_from_wire(rejection: pb::ChangeRejection) -> MembershipChangeError {
     use pb::ChangeRejectionKind as Kind;
     let member = MemberId(rejection.member);
     match rejection.kind() {
-        Kind::Unknown => ChangeError::Unknown,
-        Kind::NotLeader | Kind::Stopped => ChangeError::NoLeader,
-        Kind::InProgress => ChangeError::InProgress,
-        Kind::Exists => ChangeError::Exists(member),
-        Kind::NameTaken => ChangeError::NameTaken { name: rejection.reason, by: member },
-        Kind::Removed => ChangeError::Removed(member),
-        Kind::NotFound => ChangeError::NotFound(member),
-        Kind::NotLearner => ChangeError::NotLearner(member),
-        Kind::NotVoter => ChangeError::NotVoter(member),
-        Kind::NotReady => ChangeError::NotReady { member, matched: rejection.matched, last: rejection.last },
-        Kind::WouldLoseQuorum => ChangeError::WouldLoseQuorum,
-        Kind::Invalid => ChangeError::Invalid(rejection.reason),
+        Kind::Unknown => MembershipChangeError::Unknown,
+        Kind::NotLeader | Kind::Stopped => MembershipChangeError::NoLeader,
+        Kind::InProgress => MembershipChangeError::InProgress,
+        Kind::Exists => MembershipChangeError::Exists(member),
+        Kind::NameTaken => MembershipChangeError::NameTaken { name: rejection.reason, by: member },
+        Kind::Removed => MembershipChangeError::Removed(member),
+        Kind::NotFound => MembershipChangeError::NotFound(member),
+        Kind::NotLearner => MembershipChangeError::NotLearner(member),
+        Kind::NotVoter => MembershipChangeError::NotVoter(member),
+        Kind::NotReady => MembershipChangeError::NotReady { member, matched: rejection.matched, last: rejection.last },
+        Kind::WouldLoseQuorum => MembershipChangeError::WouldLoseQuorum,
+        Kind::Invalid => MembershipChangeError::Invalid(rejection.reason),
     }
 }
 

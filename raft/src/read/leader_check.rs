@@ -29,7 +29,7 @@ impl LeaderClaim {
     /// `None` if `member` is not the leader, or has not committed an entry in its term. Only then does it know what earlier
     /// leaders have committed.
     async fn read(raft: &Openraft, member: MemberId) -> Result<Option<Self>, ReadError> {
-        let lead = raft.with_raft_state(move |state| {
+        let claim = raft.with_raft_state(move |state| {
             let vote = *state.vote_ref();
             let is_leader = vote.committed && vote.leader_id.voted_for == member.0;
             let committed =
@@ -37,7 +37,7 @@ impl LeaderClaim {
             let voters = state.membership_state.effective().get_joint_config().clone();
             Some(Self { vote, index: committed.index, voters })
         });
-        lead.await.map_err(|_| ReadError::Stopped)
+        claim.await.map_err(|_| ReadError::Stopped)
     }
 }
 
@@ -45,9 +45,9 @@ impl LeaderClaim {
 /// this member in `term` and for no later leader. `None` if more voters must confirm.
 pub(crate) async fn read_index_with_vote(raft: &Openraft, member: MemberId, (voter, term): (u64, u64)) -> Option<u64> {
     // If openraft has stopped, the next request reports it.
-    let lead = LeaderClaim::read(raft, member).await.ok()??;
-    let is_confirmed = lead.vote.leader_id.term == term && is_quorum(&lead.voters, &[member.0, voter]);
-    is_confirmed.then_some(lead.index)
+    let claim = LeaderClaim::read(raft, member).await.ok()??;
+    let is_confirmed = claim.vote.leader_id.term == term && is_quorum(&claim.voters, &[member.0, voter]);
+    is_confirmed.then_some(claim.index)
 }
 
 /// Sends heartbeats to the other voters, to confirm that they follow this leader.
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn a_quorum_is_a_majority_of_each_set_of_voters() {
         let sets = |sets: &[&[u64]]| sets.iter().map(|set| set.iter().copied().collect()).collect::<Vec<_>>();
-        for (voters, members, is_one) in [
+        for (voters, members, expected) in [
             (sets(&[&[1, 2, 3]]), [1, 2], true),
             (sets(&[&[1, 2, 3]]), [1, 4], false),
             (sets(&[&[1, 2, 3, 4]]), [1, 2], false),
@@ -141,7 +141,7 @@ mod tests {
             (sets(&[&[2, 3, 4]]), [1, 2], false),
             (sets(&[&[2]]), [1, 2], true),
         ] {
-            assert_eq!(is_quorum(&voters, &members), is_one, "{members:?} of {voters:?}");
+            assert_eq!(is_quorum(&voters, &members), expected, "{members:?} of {voters:?}");
         }
     }
 }

@@ -78,11 +78,11 @@ impl SnapshotOffer {
         if parts.len() > PARTS_MAX || names.into_iter().any(|name| name.is_empty() || name.len() > NAME_BYTES_MAX) {
             return Err(Rejection::Invalid(wire::InvalidMessage::Inconsistent("parts")));
         }
-        let fits = applied_state.applied.is_some_and(|applied| {
+        let is_consistent = applied_state.applied.is_some_and(|applied| {
             let changed_at = applied_state.member_set.membership.log_id();
             *changed_at <= Some(applied) && applied.leader_id.term <= vote.leader_id.term
         });
-        if !fits || !vote.committed {
+        if !is_consistent || !vote.committed {
             return Err(Rejection::Invalid(wire::InvalidMessage::Inconsistent("record")));
         }
         Ok(Self { vote, applied_state, id: offer.id, parts })

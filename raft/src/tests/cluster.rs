@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, future::Future, time::Duration};
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
-use super::{Disk, journal, journal::Journal, net::Net};
+use super::{Disk, net::Net, state_machine, state_machine::TestStateMachine};
 use crate::{ClusterId, Config, InitialClusterState, Leadership, MemberId, Node, Raft, RaftError};
 
 /// Longer than anything in a test takes.
@@ -21,7 +21,7 @@ pub(super) struct Cluster {
 }
 
 pub(super) struct Running {
-    pub(super) raft: Raft<Journal>,
+    pub(super) raft: Raft<TestStateMachine>,
     server: JoinHandle<()>,
 }
 
@@ -71,10 +71,10 @@ impl Cluster {
         member: u64,
         initial_state: InitialClusterState,
         disk: &Disk,
-    ) -> Result<Raft<Journal>, RaftError> {
+    ) -> Result<Raft<TestStateMachine>, RaftError> {
         let config = Config { member: MemberId(member), initial_state, ..self.config.clone() };
         let dialer = self.net.dialer(&config);
-        let machine = Journal::new(disk.state.clone()).receiving_snapshots_in(disk.partial_snapshots.clone());
+        let machine = TestStateMachine::new(disk.state.clone()).receiving_snapshots_in(disk.partial_snapshots.clone());
         Raft::start(config, disk.log.clone(), machine, dialer).await
     }
 
@@ -100,12 +100,12 @@ impl Cluster {
         }
     }
 
-    pub(super) fn raft(&self, member: u64) -> Raft<Journal> {
+    pub(super) fn raft(&self, member: u64) -> Raft<TestStateMachine> {
         self.members[&member].raft.clone()
     }
 
-    pub(super) fn journal(&self, member: u64) -> Vec<Bytes> {
-        journal::read(&self.disks[&member].state)
+    pub(super) fn applied_commands(&self, member: u64) -> Vec<Bytes> {
+        state_machine::read(&self.disks[&member].state)
     }
 
     /// Waits until all of `among` know the same leader, and that one acts as the leader.
@@ -114,10 +114,10 @@ impl Cluster {
             let known: Vec<Leadership> =
                 among.iter().map(|member| *self.members[member].raft.leadership().borrow()).collect();
             let leader = known[0].leader?.0;
-            let wait_for_agreement = known.iter().all(|now| now.leader == known[0].leader && now.term == known[0].term);
+            let all_agree = known.iter().all(|now| now.leader == known[0].leader && now.term == known[0].term);
             let is_ready_leader =
                 among.contains(&leader) && self.members[&leader].raft.leadership().borrow().is_ready_leader;
-            (wait_for_agreement && is_ready_leader).then_some(leader)
+            (all_agree && is_ready_leader).then_some(leader)
         })
         .await
     }
@@ -142,8 +142,8 @@ impl Cluster {
     /// Waits until all of `among` have applied the same `count` commands.
     pub(super) async fn wait_for_agreement(&self, among: &[u64], count: usize) -> Vec<Bytes> {
         self.until("the same commands everywhere", || {
-            let first = self.journal(among[0]);
-            let equal = first.len() == count && among.iter().all(|member| self.journal(*member) == first);
+            let first = self.applied_commands(among[0]);
+            let equal = first.len() == count && among.iter().all(|member| self.applied_commands(*member) == first);
             equal.then_some(first)
         })
         .await

@@ -24,10 +24,10 @@ async fn all_members_accept_proposals_and_apply_the_same_entries() {
         }
     }
     let responses = with_timeout("responses", callers.join_all()).await;
-    let journal = cluster.wait_for_agreement(&[1, 2, 3], 300).await;
+    let applied_commands = cluster.wait_for_agreement(&[1, 2, 3], 300).await;
     for ((position, echoed), command) in responses {
         assert_eq!(echoed, command);
-        assert_eq!(journal[usize::try_from(position).unwrap()], command);
+        assert_eq!(applied_commands[usize::try_from(position).unwrap()], command);
     }
     cluster.shutdown().await;
 }
@@ -41,7 +41,10 @@ async fn a_read_on_any_member_follows_every_write_acknowledged_before_it() {
         let position = usize::try_from(number).unwrap();
         cluster.raft(writer).propose(command(position)).await.unwrap();
         with_timeout("read", cluster.raft(reader).read_barrier()).await.unwrap();
-        assert!(cluster.journal(reader).contains(&command(position)), "member {reader} read before it had {position}");
+        assert!(
+            cluster.applied_commands(reader).contains(&command(position)),
+            "member {reader} read before it had {position}"
+        );
     }
     cluster.shutdown().await;
 }
@@ -63,8 +66,8 @@ async fn callers_do_not_notice_that_the_leader_shuts_down() {
     let others: Vec<u64> = cluster.members.keys().copied().collect();
     assert_ne!(cluster.leader_among(&others).await, leader);
     cluster.start(leader).await;
-    let journal = cluster.wait_for_agreement(&[1, 2, 3], 200).await;
-    assert_eq!(journal, (0..200).map(command).collect::<Vec<_>>());
+    let applied_commands = cluster.wait_for_agreement(&[1, 2, 3], 200).await;
+    assert_eq!(applied_commands, (0..200).map(command).collect::<Vec<_>>());
     cluster.shutdown().await;
 }
 
@@ -85,14 +88,14 @@ async fn an_isolated_leader_acknowledges_nothing_and_loses_nothing() {
     // The old leader may not have stepped down yet, and has not seen the latest writes.
     let read = with_timeout("rejection", cluster.raft(old).read_barrier()).await;
     assert!(matches!(read, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{read:?}");
-    assert_eq!(cluster.journal(old), [command(0)]);
+    assert_eq!(cluster.applied_commands(old), [command(0)]);
     let lost = with_timeout("rejection", lost).await.unwrap();
     assert!(matches!(lost, Err(ProposeError::Unknown | ProposeError::NoLeader)), "{lost:?}");
 
     cluster.net.heal();
     cluster.leader().await;
     with_timeout("read", cluster.raft(old).read_barrier()).await.unwrap();
-    assert!(cluster.journal(old).contains(&command(2)));
+    assert!(cluster.applied_commands(old).contains(&command(2)));
     cluster.shutdown().await;
 }
 
@@ -152,7 +155,7 @@ async fn leader_and_requesting_follower_are_a_quorum_of_three_but_not_of_five() 
         let read = with_timeout("response", cluster.raft(reader).read_barrier()).await;
         if is_quorum {
             assert_eq!(read, Ok(()));
-            assert_eq!(cluster.journal(reader), [command(0)]);
+            assert_eq!(cluster.applied_commands(reader), [command(0)]);
         } else {
             // Both may still consider one of them the leader, and have not seen the latest writes.
             assert!(matches!(read, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{read:?}");
@@ -272,9 +275,9 @@ async fn no_command_is_applied_twice_however_the_leaders_change() {
         async move { with_timeout("read", raft.read_barrier()).await.unwrap() }
     }))
     .await;
-    let journal = cluster.wait_for_agreement(&[1, 2, 3], cluster.journal(1).len()).await;
-    let applied: BTreeSet<_> = journal.iter().collect();
-    assert_eq!(applied.len(), journal.len(), "something was applied twice");
+    let applied_commands = cluster.wait_for_agreement(&[1, 2, 3], cluster.applied_commands(1).len()).await;
+    let applied: BTreeSet<_> = applied_commands.iter().collect();
+    assert_eq!(applied.len(), applied_commands.len(), "something was applied twice");
     assert!(acknowledged.iter().all(|command| applied.contains(command)), "something acknowledged is missing");
     assert_eq!(acknowledged.len(), 600, "a leader change was noticed");
     cluster.shutdown().await;

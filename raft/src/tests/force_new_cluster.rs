@@ -8,7 +8,7 @@ use super::{
     command, config,
     membership::begin_voter_change,
 };
-use crate::{ChangeError, Config, MemberId, RaftError, Role};
+use crate::{Config, MemberId, MembershipChangeError, RaftError, Role};
 
 /// Starts a member with `--force-new-cluster`. It is the leader when this returns.
 async fn force(cluster: &mut Cluster, member: u64) {
@@ -33,7 +33,10 @@ async fn add_voter(cluster: &mut Cluster, by: u64, member: u64) {
     let raft = cluster.raft(by);
     let promoted = async {
         while let Err(error) = raft.promote(MemberId(member)).await {
-            assert!(matches!(error, ChangeError::NotReady { .. } | ChangeError::WouldLoseQuorum), "{error}");
+            assert!(
+                matches!(error, MembershipChangeError::NotReady { .. } | MembershipChangeError::WouldLoseQuorum),
+                "{error}"
+            );
             tokio::task::yield_now().await;
         }
     };
@@ -52,7 +55,7 @@ async fn the_remaining_member_keeps_all_data_and_rejects_the_others() {
     force(&mut cluster, left).await;
     cluster.raft(left).propose(command(30)).await.unwrap();
     cluster.raft(left).read_barrier().await.unwrap();
-    assert_eq!(cluster.journal(left), (0..31).map(command).collect::<Vec<_>>());
+    assert_eq!(cluster.applied_commands(left), (0..31).map(command).collect::<Vec<_>>());
 
     // The other two are a quorum of the old cluster, until they reach the remaining member.
     let others: Vec<u64> = (1..=3).filter(|member| *member != left).collect();
@@ -114,11 +117,11 @@ async fn uncommitted_entries_are_kept_and_joint_consensus_is_left() {
     drop(proposing.await);
 
     force(&mut cluster, leader).await;
-    assert_eq!(cluster.journal(leader), [command(0), command(1)]);
+    assert_eq!(cluster.applied_commands(leader), [command(0), command(1)]);
     cluster.raft(leader).propose(command(2)).await.unwrap();
     cluster.stop(leader).await.unwrap();
     cluster.start(leader).await;
-    assert_eq!(cluster.journal(leader), [0, 1, 2].map(command));
+    assert_eq!(cluster.applied_commands(leader), [0, 1, 2].map(command));
     cluster.shutdown().await;
 }
 
@@ -149,5 +152,5 @@ async fn force_new_cluster_changes_nothing_alone_and_fails_on_an_empty_disk() {
         raft.propose(command(number)).await.unwrap();
         raft.shutdown().await.unwrap();
     }
-    assert_eq!(super::journal::read(&disk.state), [0, 1, 2].map(command));
+    assert_eq!(super::state_machine::read(&disk.state), [0, 1, 2].map(command));
 }

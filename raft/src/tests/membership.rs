@@ -7,7 +7,7 @@ use super::{
     cluster::{Cluster, node, with_timeout},
     command,
 };
-use crate::{ChangeError, InitialClusterState, MemberId, ProposeError, RaftError, Role};
+use crate::{InitialClusterState, MemberId, MembershipChangeError, ProposeError, RaftError, Role};
 
 fn roles(cluster: &Cluster, member: u64) -> Vec<(u64, Role)> {
     cluster.raft(member).members().into_iter().map(|member| (member.id.0, member.role)).collect()
@@ -25,15 +25,18 @@ async fn a_cluster_grows_from_one_member_to_three() {
         with_timeout("response", raft.propose(command(usize::try_from(member).unwrap()))).await.unwrap();
         let promoted = async {
             while let Err(error) = raft.promote(MemberId(member)).await {
-                assert!(matches!(error, ChangeError::NotReady { .. } | ChangeError::WouldLoseQuorum), "{error}");
+                assert!(
+                    matches!(error, MembershipChangeError::NotReady { .. } | MembershipChangeError::WouldLoseQuorum),
+                    "{error}"
+                );
                 tokio::task::yield_now().await;
             }
         };
         with_timeout("promotion", promoted).await;
         assert_eq!(raft.members().last().map(|member| member.node.clone()), Some(node(member)));
     }
-    let journal = cluster.wait_for_agreement(&[1, 2, 3], 3).await;
-    assert_eq!(journal, [command(0), command(2), command(3)]);
+    let applied_commands = cluster.wait_for_agreement(&[1, 2, 3], 3).await;
+    assert_eq!(applied_commands, [command(0), command(2), command(3)]);
     assert_eq!(roles(&cluster, 3), [(1, Role::Voter), (2, Role::Voter), (3, Role::Voter)]);
 
     // The cluster no longer needs the first member.
@@ -51,24 +54,27 @@ async fn an_unreachable_learner_is_not_promoted() {
     let raft = cluster.raft(cluster.follower().await);
     raft.add_learner(MemberId(4), node(4)).await.unwrap();
     let rejected = raft.promote(MemberId(4)).await;
-    assert!(matches!(rejected, Err(ChangeError::NotReady { member: MemberId(4), matched: 0, .. })), "{rejected:?}");
-    assert_eq!(raft.promote(MemberId(5)).await, Err(ChangeError::NotFound(MemberId(5))));
-    assert_eq!(raft.promote(MemberId(1)).await, Err(ChangeError::NotLearner(MemberId(1))));
-    assert_eq!(raft.transfer_leadership(MemberId(4)).await, Err(ChangeError::NotVoter(MemberId(4))));
-    assert_eq!(raft.add_learner(MemberId(4), node(4)).await, Err(ChangeError::Exists(MemberId(4))));
+    assert!(
+        matches!(rejected, Err(MembershipChangeError::NotReady { member: MemberId(4), matched: 0, .. })),
+        "{rejected:?}"
+    );
+    assert_eq!(raft.promote(MemberId(5)).await, Err(MembershipChangeError::NotFound(MemberId(5))));
+    assert_eq!(raft.promote(MemberId(1)).await, Err(MembershipChangeError::NotLearner(MemberId(1))));
+    assert_eq!(raft.transfer_leadership(MemberId(4)).await, Err(MembershipChangeError::NotVoter(MemberId(4))));
+    assert_eq!(raft.add_learner(MemberId(4), node(4)).await, Err(MembershipChangeError::Exists(MemberId(4))));
     raft.remove(MemberId(4)).await.unwrap();
-    assert_eq!(raft.add_learner(MemberId(4), node(4)).await, Err(ChangeError::Removed(MemberId(4))));
+    assert_eq!(raft.add_learner(MemberId(4), node(4)).await, Err(MembershipChangeError::Removed(MemberId(4))));
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_members_name_and_urls_can_change() {
     let cluster = Cluster::with_members(3).await;
-    let known = crate::Node { client_urls: vec!["http://clients".to_owned()], ..node(2) };
-    cluster.raft(3).update(MemberId(2), known.clone()).await.unwrap();
-    assert_eq!(cluster.raft(3).members()[1].node, known);
-    let endless = crate::Node { name: "n".repeat(5_000), ..node(2) };
-    assert!(matches!(cluster.raft(3).update(MemberId(2), endless).await, Err(ChangeError::Invalid(_))));
+    let updated = crate::Node { client_urls: vec!["http://clients".to_owned()], ..node(2) };
+    cluster.raft(3).update(MemberId(2), updated.clone()).await.unwrap();
+    assert_eq!(cluster.raft(3).members()[1].node, updated);
+    let name_too_long = crate::Node { name: "n".repeat(5_000), ..node(2) };
+    assert!(matches!(cluster.raft(3).update(MemberId(2), name_too_long).await, Err(MembershipChangeError::Invalid(_))));
     cluster.raft(1).propose(command(0)).await.unwrap();
     cluster.shutdown().await;
 }
@@ -76,7 +82,7 @@ async fn a_members_name_and_urls_can_change() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_two_members_have_one_name() {
     let cluster = Cluster::with_members(3).await;
-    let taken = |name: &str, by| Err(ChangeError::NameTaken { name: name.to_owned(), by: MemberId(by) });
+    let taken = |name: &str, by| Err(MembershipChangeError::NameTaken { name: name.to_owned(), by: MemberId(by) });
     for via in 1..=3 {
         let raft = cluster.raft(via);
         assert_eq!(raft.add_learner(MemberId(4), node(3)).await, taken("m3", 3));
@@ -144,7 +150,7 @@ async fn a_voter_that_is_needed_for_a_quorum_is_not_removed() {
         }
         raft.remove(MemberId(followers[1])).await
     };
-    assert_eq!(with_timeout("rejection", rejected).await, Err(ChangeError::WouldLoseQuorum));
+    assert_eq!(with_timeout("rejection", rejected).await, Err(MembershipChangeError::WouldLoseQuorum));
     raft.remove(MemberId(followers[0])).await.unwrap();
     raft.propose(command(0)).await.unwrap();
     cluster.shutdown().await;

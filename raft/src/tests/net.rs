@@ -23,7 +23,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Server};
 
-use super::journal::Journal;
+use super::state_machine::TestStateMachine;
 use crate::{Config, ConnectionClass, DialError, Dialer, MemberId, Node, Raft};
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -98,7 +98,7 @@ impl Net {
     }
 
     /// Accepts connections to the member until the task is aborted.
-    pub(super) fn serve(&self, member: u64, raft: &Raft<Journal>) -> JoinHandle<()> {
+    pub(super) fn serve(&self, member: u64, raft: &Raft<TestStateMachine>) -> JoinHandle<()> {
         let (listener, accepted) = mpsc::channel(16);
         self.0.listeners.lock().insert(member, listener);
         let incoming = futures_util::stream::unfold(accepted, |mut accepted| async move {

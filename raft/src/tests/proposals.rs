@@ -10,7 +10,7 @@ use engine::Read;
 use futures_util::{future::join_all, poll};
 use tokio::{task::JoinSet, time::Instant};
 
-use super::{Disk, Journal, command, config, journal};
+use super::{Disk, TestStateMachine, command, config, state_machine};
 use crate::{Config, KEYSPACES, Leadership, MemberId, NoPeers, ProposeError, Raft, ReadError};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -24,11 +24,11 @@ async fn each_of_thousands_of_callers_gets_its_own_result() {
         callers.spawn(async move { (number, raft.propose(command(number)).await.unwrap()) });
     }
     let responses = callers.join_all().await;
-    let journal = journal::read(&disk.state);
-    assert_eq!(journal.len(), CALLERS);
+    let applied_commands = state_machine::read(&disk.state);
+    assert_eq!(applied_commands.len(), CALLERS);
     for (number, (position, echoed)) in responses {
         assert_eq!(echoed, command(number));
-        assert_eq!(journal[usize::try_from(position).unwrap()], command(number));
+        assert_eq!(applied_commands[usize::try_from(position).unwrap()], command(number));
     }
     let entries = raft.status().log_index;
     assert!(entries < CALLERS as u64 / 2, "{CALLERS} commands took {entries} entries");
@@ -57,7 +57,7 @@ async fn a_single_member_becomes_leader_without_waiting_for_a_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_that_wait_become_one_entry() {
     let disk = Disk::in_memory();
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
+    let (machine, mut gate_control) = TestStateMachine::new(disk.state.clone()).gated();
     let config = Config { entries_in_flight_max: 1, ..config() };
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let before = raft.status().log_index;
@@ -77,7 +77,7 @@ async fn commands_that_wait_become_one_entry() {
 async fn a_full_queue_rejects_new_commands() {
     let disk = Disk::in_memory();
     let config = Config { queue_commands_max: 2, entries_in_flight_max: 1, ..config() };
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
+    let (machine, mut gate_control) = TestStateMachine::new(disk.state.clone()).gated();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
 
     let mut proposals: Vec<_> = (0..4).map(|number| Box::pin(raft.propose(command(number)))).collect();
@@ -92,7 +92,7 @@ async fn a_full_queue_rejects_new_commands() {
     for (number, response) in join_all(proposals).await.into_iter().enumerate() {
         assert_eq!(response, Ok((number as u64, command(number))));
     }
-    assert_eq!(journal::read(&disk.state), [command(0), command(1), command(2)]);
+    assert_eq!(state_machine::read(&disk.state), [command(0), command(1), command(2)]);
     raft.shutdown().await.unwrap();
 }
 
@@ -100,7 +100,7 @@ async fn a_full_queue_rejects_new_commands() {
 async fn the_queue_is_bounded_in_bytes_too() {
     let disk = Disk::in_memory();
     let limits = Config { entries_in_flight_max: 1, command_bytes_max: 60, queue_bytes_max: 100, ..config() };
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
+    let (machine, mut gate_control) = TestStateMachine::new(disk.state.clone()).gated();
     let raft = Raft::start(limits, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let long = Bytes::from_static(&[1; 60]);
 
@@ -121,7 +121,7 @@ async fn the_queue_is_bounded_in_bytes_too() {
 async fn dropped_callers_free_their_slots() {
     let disk = Disk::in_memory();
     let config = Config { queue_commands_max: 2, entries_in_flight_max: 1, ..config() };
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
+    let (machine, mut gate_control) = TestStateMachine::new(disk.state.clone()).gated();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
 
     let mut batched = Box::pin(raft.propose(command(0)));
@@ -134,7 +134,7 @@ async fn dropped_callers_free_their_slots() {
 
     // The batched command is applied all the same. The queued one is dropped.
     assert_eq!(raft.propose(command(2)).await, Ok((1, command(2))));
-    assert_eq!(journal::read(&disk.state), [command(0), command(2)]);
+    assert_eq!(state_machine::read(&disk.state), [command(0), command(2)]);
     raft.shutdown().await.unwrap();
 }
 
@@ -142,7 +142,7 @@ async fn dropped_callers_free_their_slots() {
 async fn an_expired_command_is_not_batched() {
     let disk = Disk::in_memory();
     let config = Config { entries_in_flight_max: 1, ..config() };
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
+    let (machine, mut gate_control) = TestStateMachine::new(disk.state.clone()).gated();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
 
     let mut batched = Box::pin(raft.propose(command(0)));
@@ -158,7 +158,7 @@ async fn an_expired_command_is_not_batched() {
 
     assert_eq!(late.await, Err(ProposeError::Expired));
     assert_eq!((batched.await, no_deadline.await), (Ok((0, command(0))), Ok((1, command(2)))));
-    assert_eq!(journal::read(&disk.state), [command(0), command(2)]);
+    assert_eq!(state_machine::read(&disk.state), [command(0), command(2)]);
     raft.shutdown().await.unwrap();
 }
 
@@ -194,7 +194,7 @@ async fn a_read_follows_every_write_acknowledged_before_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_confirmed_read_waits_for_committed_entries_to_be_applied() {
     let disk = Disk::in_memory();
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
+    let (machine, mut gate_control) = TestStateMachine::new(disk.state.clone()).gated();
     let raft = Raft::start(config(), disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let proposal = tokio::spawn({
         let raft = raft.clone();
@@ -208,10 +208,10 @@ async fn a_confirmed_read_waits_for_committed_entries_to_be_applied() {
     let barrier = raft.wait_for_read_index();
     tokio::pin!(barrier);
     assert!(tokio::time::timeout(Duration::from_millis(50), &mut barrier).await.is_err());
-    assert!(journal::read(&disk.state).is_empty());
+    assert!(state_machine::read(&disk.state).is_empty());
     gate_control.passes.send(()).unwrap();
     barrier.await.unwrap();
-    assert_eq!(journal::read(&disk.state), [command(0)]);
+    assert_eq!(state_machine::read(&disk.state), [command(0)]);
     assert_eq!(proposal.await.unwrap(), Ok((0, command(0))));
     raft.shutdown().await.unwrap();
 }
@@ -220,7 +220,7 @@ async fn a_confirmed_read_waits_for_committed_entries_to_be_applied() {
 async fn shutdown_finishes_entries_in_flight_and_rejects_the_rest() {
     let disk = Disk::in_memory();
     let config = Config { entries_in_flight_max: 1, ..config() };
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
+    let (machine, mut gate_control) = TestStateMachine::new(disk.state.clone()).gated();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let mut in_flight = Box::pin(raft.propose(command(0)));
     assert!(poll!(&mut in_flight).is_pending());
@@ -238,14 +238,14 @@ async fn shutdown_finishes_entries_in_flight_and_rejects_the_rest() {
     assert_eq!(raft.propose(command(2)).await, Err(ProposeError::Stopped));
     assert_eq!(raft.read_barrier().await, Err(ReadError::Stopped));
     raft.shutdown().await.unwrap();
-    assert_eq!(journal::read(&disk.state), [command(0)]);
+    assert_eq!(state_machine::read(&disk.state), [command(0)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_is_purged_up_to_the_durable_state() {
     let disk = Disk::in_memory();
     let config = Config { snapshot_count: 50, snapshot_catchup_entries: 20, entry_commands_max: 1, ..config() };
-    let machine = Journal::new(disk.state.clone());
+    let machine = TestStateMachine::new(disk.state.clone());
     let syncs = machine.syncs.clone();
     let raft = Raft::start(config.clone(), disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     for number in 0..300 {
@@ -267,7 +267,7 @@ async fn the_log_is_purged_up_to_the_durable_state() {
 async fn entries_are_applied_while_the_state_is_made_durable() {
     let disk = Disk::in_memory();
     let config = Config { snapshot_count: 10, snapshot_catchup_entries: 0, entry_commands_max: 1, ..config() };
-    let machine = Journal::new(disk.state.clone());
+    let machine = TestStateMachine::new(disk.state.clone());
     let (syncs, stall) = (machine.syncs.clone(), machine.stall.clone());
     let stalled = stall.lock().await;
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
@@ -280,7 +280,7 @@ async fn entries_are_applied_while_the_state_is_made_durable() {
     for number in 20..100 {
         raft.propose(command(number)).await.unwrap();
     }
-    assert!(entries_on_disk(&disk) >= 100, "the log was purged behind what is not durable");
+    assert!(entries_on_disk(&disk) >= 100, "the log was purged beyond the durable state");
     drop(stalled);
     while entries_on_disk(&disk) > 50 {
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -7,7 +7,7 @@ use super::{
     Disk,
     cluster::{Cluster, node, with_timeout},
     command, config,
-    journal::{Journal, version},
+    state_machine::{TestStateMachine, version},
 };
 use crate::{Config, InitialClusterState, KEYSPACES, MemberId, Raft, RaftError, codec};
 
@@ -32,7 +32,7 @@ async fn cluster_of(releases: &[Release]) -> Cluster {
     cluster
 }
 
-async fn fatal(raft: &Raft<Journal>) -> RaftError {
+async fn fatal(raft: &Raft<TestStateMachine>) -> RaftError {
     with_timeout("error that stops the member", raft.fatal()).await
 }
 

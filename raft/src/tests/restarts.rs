@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use engine::Engine;
 
-use super::{Disk, Journal, command, config, journal};
+use super::{Disk, TestStateMachine, command, config, state_machine};
 use crate::{Config, NoPeers, ProposeError, Raft, RaftError};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,7 +21,7 @@ async fn a_restart_applies_exactly_the_missing_entries() {
     for start in 0..3 {
         let disk = Disk::open(dir.path());
         let raft = disk.start(config()).await.unwrap();
-        assert_eq!(journal::read(&disk.state), expected);
+        assert_eq!(state_machine::read(&disk.state), expected);
         for number in start * 100..start * 100 + 100 {
             raft.propose(command(number)).await.unwrap();
             expected.push(command(number));
@@ -29,9 +29,9 @@ async fn a_restart_applies_exactly_the_missing_entries() {
         raft.shutdown().await.unwrap();
     }
     // A state machine that lost its state gets all of it back from the log, in order.
-    let lost = Disk { state: Engine::in_memory(journal::KEYSPACES), ..Disk::open(dir.path()) };
+    let lost = Disk { state: Engine::in_memory(state_machine::KEYSPACES), ..Disk::open(dir.path()) };
     let raft = lost.start(config()).await.unwrap();
-    assert_eq!(journal::read(&lost.state), expected);
+    assert_eq!(state_machine::read(&lost.state), expected);
     raft.shutdown().await.unwrap();
 }
 
@@ -39,7 +39,7 @@ async fn a_restart_applies_exactly_the_missing_entries() {
 async fn appended_entries_are_applied_after_a_restart() {
     let disk = Disk::in_memory();
     let config = Config { entry_commands_max: 1, ..config() };
-    let machine = Journal::new(disk.state.clone()).failing_at(command(5));
+    let machine = TestStateMachine::new(disk.state.clone()).failing_at(command(5));
     let raft = Raft::start(config.clone(), disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     for number in 0..5 {
         raft.propose(command(number)).await.unwrap();
@@ -52,9 +52,9 @@ async fn appended_entries_are_applied_after_a_restart() {
     assert!(matches!(raft.shutdown().await, Err(RaftError::StateMachine(_))));
 
     let raft = disk.start(config).await.unwrap();
-    let journal = journal::read(&disk.state);
-    assert_eq!(journal[..6], (0..6).map(command).collect::<Vec<_>>());
-    assert!(journal.len() <= 7, "{journal:?}");
+    let applied_commands = state_machine::read(&disk.state);
+    assert_eq!(applied_commands[..6], (0..6).map(command).collect::<Vec<_>>());
+    assert!(applied_commands.len() <= 7, "{applied_commands:?}");
     raft.shutdown().await.unwrap();
 }
 
@@ -100,9 +100,10 @@ fn a_killed_member_loses_nothing_it_acknowledged() {
         let raft = disk.start(config()).await.unwrap();
         raft.shutdown().await.unwrap();
     });
-    let journal = journal::read(&disk.state);
-    let applied: BTreeSet<_> = journal.iter().map(|command| String::from_utf8(command.to_vec()).unwrap()).collect();
-    assert_eq!(applied.len(), journal.len(), "something was applied twice");
+    let applied_commands = state_machine::read(&disk.state);
+    let applied: BTreeSet<_> =
+        applied_commands.iter().map(|command| String::from_utf8(command.to_vec()).unwrap()).collect();
+    assert_eq!(applied.len(), applied_commands.len(), "something was applied twice");
     let lost: Vec<_> = acknowledged.difference(&applied).collect();
     assert!(lost.is_empty(), "lost {lost:?}");
 }

@@ -47,8 +47,8 @@ async fn a_new_member_gets_a_snapshot_if_the_log_is_purged() {
     fill(&cluster, 0..100).await;
     cluster.raft(1).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
-    let journal = cluster.wait_for_agreement(&[1, 2, 3, 4], 100).await;
-    assert_eq!(journal, (0..100).map(long).collect::<Vec<_>>());
+    let applied_commands = cluster.wait_for_agreement(&[1, 2, 3, 4], 100).await;
+    assert_eq!(applied_commands, (0..100).map(long).collect::<Vec<_>>());
     assert!(cluster.disks[&4].partial_snapshots.written.load(Ordering::Relaxed) > 0, "it caught up from the log");
 
     fill(&cluster, 100..110).await;
@@ -68,8 +68,8 @@ async fn a_new_member_gets_a_snapshot_after_purge_applied() {
     cluster.raft(1).purge_applied().await.unwrap();
     cluster.raft(1).add_learner(MemberId(2), node(2)).await.unwrap();
     cluster.start(2).await;
-    let journal = cluster.wait_for_agreement(&[1, 2], 10).await;
-    assert_eq!(journal, (0..10).map(long).collect::<Vec<_>>());
+    let applied_commands = cluster.wait_for_agreement(&[1, 2], 10).await;
+    assert_eq!(applied_commands, (0..10).map(long).collect::<Vec<_>>());
     assert!(cluster.disks[&2].partial_snapshots.written.load(Ordering::Relaxed) > 0, "it caught up from the log");
     cluster.shutdown().await;
 }

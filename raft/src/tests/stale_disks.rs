@@ -14,7 +14,7 @@ async fn rejected(cluster: &mut Cluster, member: u64, disk: Disk) -> String {
     cluster.disks.insert(member, disk);
     let fatal = match cluster.try_start(member, cluster.new_cluster()).await {
         Ok(()) => {
-            let fatal = with_timeout("end", cluster.raft(member).fatal()).await;
+            let fatal = with_timeout("fatal error", cluster.raft(member).fatal()).await;
             drop(cluster.stop(member).await);
             fatal
         }
@@ -30,7 +30,7 @@ async fn rejected(cluster: &mut Cluster, member: u64, disk: Disk) -> String {
 async fn start_and_wait_until_known(cluster: &mut Cluster, member: u64) {
     cluster.start(member).await;
     cluster.all_pinged().await;
-    let boot_count = |raft: crate::Raft<super::Journal>| {
+    let boot_count = |raft: crate::Raft<super::TestStateMachine>| {
         let known = raft.known();
         known.iter().find(|(id, _)| *id == member).map(|(_, known)| known.disk.boot_count)
     };
@@ -139,7 +139,8 @@ async fn other_members_remember_the_entries_that_a_member_had() {
     cluster.wait_for_agreement(&[1, 2, 3], 20).await;
     // It pings the leader when it starts, and saves the records in the response.
     restart(&mut cluster, other).await;
-    let known = |raft: crate::Raft<super::Journal>| raft.known().into_iter().find(|(id, _)| *id == member).unwrap().1;
+    let known =
+        |raft: crate::Raft<super::TestStateMachine>| raft.known().into_iter().find(|(id, _)| *id == member).unwrap().1;
     cluster.until("acknowledged entries", || known(cluster.raft(other)).acknowledged.map(drop)).await;
     cluster.stop(other).await.unwrap();
     cluster.stop(member).await.unwrap();
@@ -186,7 +187,7 @@ async fn a_member_that_lost_acknowledged_entries_stops() {
     cluster.all_pinged().await;
     let (leader, member) = (cluster.leader().await, cluster.follower().await);
     cluster.raft(leader).known_peers().report_lost_entries(member, &log_id(1, 1));
-    let fatal = with_timeout("end", cluster.raft(member).fatal()).await;
+    let fatal = with_timeout("fatal error", cluster.raft(member).fatal()).await;
     assert!(matches!(&fatal, RaftError::LostData { reason } if reason.contains("lost entries")), "{fatal}");
     drop(cluster.stop(member).await);
     cluster.raft(leader).propose(command(0)).await.unwrap();

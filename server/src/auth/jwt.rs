@@ -26,7 +26,7 @@ use zeroize::Zeroizing;
 use crate::{
     clock,
     config::auth::{JwtConfig, SignMethod},
-    wire::status::{token_cannot_be_signed, tokens_are_only_verified},
+    wire::status::{token_cannot_be_signed, verify_only_key},
 };
 
 /// Why tokens cannot be signed or verified as configured.
@@ -144,7 +144,7 @@ impl Jwt {
     }
 
     fn sign_at(&self, username: &str, revision: u64, now: Duration) -> Result<String, Status> {
-        let signer = self.signer.as_ref().ok_or_else(tokens_are_only_verified)?;
+        let signer = self.signer.as_ref().ok_or_else(verify_only_key)?;
         let expires_at = now.saturating_add(self.ttl).as_secs();
         #[expect(clippy::cast_precision_loss, reason = "a time in seconds is far below 2^53")]
         let claims = Claims { username: username.to_owned(), revision, exp: Some(expires_at as f64), nbf: None };

@@ -24,7 +24,7 @@ use crate::clock::Clock;
 
 /// Length of a token's prefix. Source: etcd `defaultSimpleTokenLength`.
 const PREFIX_LETTERS: usize = 16;
-/// Maximum number of tokens on a member. At the limit, the least recently used half is dropped.
+/// Maximum number of tokens on a member. At the limit, the least recently used half is evicted.
 const TOKENS_MAX: usize = 100_000;
 /// Fewer tokens than this are not searched for expired ones.
 const EVICTION_THRESHOLD_MIN: usize = 1024;

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use raft::{ChangeError, MemberId, Role};
+use raft::{MemberId, MembershipChangeError, Role};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -34,15 +34,15 @@ async fn promote(core: &Core, learner: MemberId) {
         // The next tick tries again: the learner has not caught up, another change is in progress, or another member
         // is the leader.
         Err(
-            ChangeError::NotReady { .. }
-            | ChangeError::InProgress
-            | ChangeError::NotLearner(_)
-            | ChangeError::NotFound(_)
-            | ChangeError::NameTaken { .. }
-            | ChangeError::NoLeader
-            | ChangeError::Unknown
-            | ChangeError::WouldLoseQuorum
-            | ChangeError::Stopped,
+            MembershipChangeError::NotReady { .. }
+            | MembershipChangeError::InProgress
+            | MembershipChangeError::NotLearner(_)
+            | MembershipChangeError::NotFound(_)
+            | MembershipChangeError::NameTaken { .. }
+            | MembershipChangeError::NoLeader
+            | MembershipChangeError::Unknown
+            | MembershipChangeError::WouldLoseQuorum
+            | MembershipChangeError::Stopped,
         ) => {}
         Err(error) => warn!(member = %learner, %error, "cannot promote a learner, will try again"),
     }

@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use raft::{ChangeError, Node};
+use raft::{MembershipChangeError, Node};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -25,7 +25,7 @@ pub(crate) async fn run(core: Arc<Core>, identity: Identity) {
             if core.wait_for_read_index().await.is_ok() { publish(&core, &identity).await } else { Err(None) };
         match outcome {
             Ok(()) => return,
-            Err(Some(error @ ChangeError::NameTaken { .. })) => {
+            Err(Some(error @ MembershipChangeError::NameTaken { .. })) => {
                 // Set only here, once.
                 let _set = core.name_rejected.set(error);
                 return;
@@ -41,7 +41,7 @@ pub(crate) async fn run(core: Arc<Core>, identity: Identity) {
 }
 
 /// Updates this member's record if it differs. The error is `None` if this member is not in the applied membership.
-pub(crate) async fn publish(core: &Core, identity: &Identity) -> Result<(), Option<ChangeError>> {
+pub(crate) async fn publish(core: &Core, identity: &Identity) -> Result<(), Option<MembershipChangeError>> {
     let members = core.raft.members();
     let known = members.iter().find(|member| member.id == core.member).ok_or(None)?;
     let node = current_node(core, identity, &known.node);

@@ -1,4 +1,4 @@
-//! Settings of users: tokens, passwords and client certificates.
+//! Authentication settings: tokens, passwords and client certificates.
 
 use std::{path::PathBuf, str::FromStr, time::Duration};
 

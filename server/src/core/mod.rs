@@ -1,4 +1,4 @@
-//! Shared by all services of a member: proposing commands, confirming reads, authentication, response headers.
+//! Shared by all services of a member: proposing commands, linearizable reads, authentication, response headers.
 
 pub(crate) mod authenticate;
 pub(crate) mod batch_wakeups;
@@ -16,7 +16,7 @@ use std::{
 
 use parking_lot::Mutex;
 use proto::etcdserverpb::ResponseHeader;
-use raft::{ChangeError, ClusterId, MemberId, Raft};
+use raft::{ClusterId, MemberId, MembershipChangeError, Raft};
 use store::{Lessor, View};
 use tasks::Supervisor;
 use tokio::sync::{Semaphore, SetOnce};
@@ -61,7 +61,7 @@ pub(crate) struct Core {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) calls: Arc<Calls>,
     /// Set if the cluster rejects this member's name.
-    pub(crate) name_rejected: SetOnce<ChangeError>,
+    pub(crate) name_rejected: SetOnce<MembershipChangeError>,
     /// Connections to the other members.
     pub(crate) connections: Connections,
     long_reads: Semaphore,

@@ -45,7 +45,7 @@ pub enum DiscoveryError {
     },
     /// Only plaintext members are published.
     #[error("--discovery-srv: found SRV {plain} but not {secure}. Members need TLS: publish them as {secure}")]
-    Plain {
+    Plaintext {
         /// The record that exists.
         plain: String,
         /// The record that should exist.

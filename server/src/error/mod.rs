@@ -8,7 +8,7 @@ use std::{
 };
 
 use ca::CaError;
-use raft::{ChangeError, ClusterId, RaftError};
+use raft::{ClusterId, MembershipChangeError, RaftError};
 use tls::CredentialsError;
 use types::TrustDomain;
 
@@ -110,7 +110,7 @@ pub enum ServerError {
         "{} is not empty, so this member cannot create its log there: set --wal-dir to another directory",
         .path.display()
     )]
-    LogTaken {
+    LogDirNotEmpty {
         /// The directory.
         path: PathBuf,
     },
@@ -153,7 +153,7 @@ pub enum ServerError {
     NotInLog,
     /// The cluster rejected the name or the addresses of this member.
     #[error("the cluster rejected the name or the addresses of this member: {0}")]
-    Rejected(#[from] ChangeError),
+    Rejected(#[from] MembershipChangeError),
     /// Join tokens of a lost or restored state are still valid.
     #[error("cannot revoke the join tokens that may have been used already: {0}")]
     TokensNotRevoked(String),

@@ -155,7 +155,7 @@ mod tests {
         }
     }
     #[test]
-    fn pages_of_this_server_may_use_its_web_ui_and_nothing_else() {
+    fn same_origin_requests_are_allowed_only_for_the_web_ui() {
         let access = HttpAccess::default();
         let rejects = |origin: &str, is_web_ui| {
             let request =

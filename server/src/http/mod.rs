@@ -90,7 +90,7 @@ impl HttpService {
         Self { issuer, ..self }
     }
 
-    /// The same API with a web UI. Its own pages may use it.
+    /// The same API with a web UI. Same-origin requests to it are allowed.
     #[must_use]
     pub fn with_web_ui(self, web_ui: Arc<dyn WebUi>) -> Self {
         Self { web_ui: Some(web_ui), ..self }

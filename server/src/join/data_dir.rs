@@ -28,7 +28,7 @@ const NONCE_BYTES: usize = 32;
 pub enum JoinError {
     /// The data directory belongs to a member already.
     #[error("data directory {} already belongs to member {member} of cluster {cluster}", .path.display())]
-    Taken {
+    AlreadyInitialized {
         /// The data directory.
         path: PathBuf,
         /// That member.
@@ -86,7 +86,7 @@ pub fn last_boot(data_dir: &Path) -> Result<Option<LastBoot>, IdentityError> {
 pub(crate) fn check_is_free(data_dir: &Path) -> Result<(), JoinError> {
     if let Some(identity) = Identity::load(data_dir)? {
         let (member, cluster) = (identity.member(), identity.cluster());
-        return Err(JoinError::Taken { path: data_dir.to_owned(), member, cluster });
+        return Err(JoinError::AlreadyInitialized { path: data_dir.to_owned(), member, cluster });
     }
     Ok(())
 }
@@ -132,11 +132,11 @@ pub fn create_joined_member(
     if joined.member.0 == 0 {
         return Err(JoinError::Malformed("member id"));
     }
-    let given = |ca: &Option<pb::IssuingCa>| ca.as_ref().map(ca_keys_from_wire).ok_or(JoinError::Malformed("keys"));
-    let (workloads, members) = (given(&response.workloads)?, given(&response.peers)?);
-    for (key_store, given) in [(workload_ca_keys(data_dir), workloads), (member_ca_keys(data_dir), members)] {
+    let keys = |ca: &Option<pb::IssuingCa>| ca.as_ref().map(ca_keys_from_wire).ok_or(JoinError::Malformed("keys"));
+    let (workloads, members) = (keys(&response.workloads)?, keys(&response.peers)?);
+    for (key_store, keys) in [(workload_ca_keys(data_dir), workloads), (member_ca_keys(data_dir), members)] {
         if !key_store.exists() {
-            key_store.import(&given)?;
+            key_store.import(&keys)?;
         }
     }
     Identity::joined_member(joined.cluster, joined.member, name.to_owned(), peer_urls.to_vec()).save(data_dir)?;
@@ -149,22 +149,22 @@ pub fn create_joined_member(
 }
 
 /// Converts keys from their protobuf message.
-pub fn ca_keys_from_wire(given: &pb::IssuingCa) -> CaKeys {
+pub fn ca_keys_from_wire(keys: &pb::IssuingCa) -> CaKeys {
     CaKeys {
-        root: given.root.clone(),
-        issuing: given.issuing.clone(),
-        issuing_key: Zeroizing::new(given.issuing_key.to_vec()),
-        shared_secret: Zeroizing::new(given.shared_secret.to_vec()),
+        root: keys.root.clone(),
+        issuing: keys.issuing.clone(),
+        issuing_key: Zeroizing::new(keys.issuing_key.to_vec()),
+        shared_secret: Zeroizing::new(keys.shared_secret.to_vec()),
     }
 }
 
 /// Converts keys to their protobuf message.
-pub(crate) fn wire_ca(given: &CaKeys) -> pb::IssuingCa {
+pub(crate) fn wire_ca(keys: &CaKeys) -> pb::IssuingCa {
     pb::IssuingCa {
-        root: given.root.clone(),
-        issuing: given.issuing.clone(),
-        issuing_key: Bytes::copy_from_slice(&given.issuing_key),
-        shared_secret: Bytes::copy_from_slice(&given.shared_secret),
+        root: keys.root.clone(),
+        issuing: keys.issuing.clone(),
+        issuing_key: Bytes::copy_from_slice(&keys.issuing_key),
+        shared_secret: Bytes::copy_from_slice(&keys.shared_secret),
     }
 }
 
@@ -185,8 +185,8 @@ mod tests {
         let key_store = member_ca_keys(dir);
         let cluster = TrustDomain::parse("0000000000000001.members").expect("a trust domain");
         MemberCa::create(&key_store, &cluster, Time::now()).expect("created");
-        let given = wire_ca(&key_store.export().expect("exported"));
-        let (workloads, peers) = (Some(given.clone()), Some(given));
+        let keys = wire_ca(&key_store.export().expect("exported"));
+        let (workloads, peers) = (Some(keys.clone()), Some(keys));
         pb::JoinResponse { cluster_id: 1, member_id: 0xb, workloads, peers, ..Default::default() }
     }
 
@@ -207,7 +207,7 @@ mod tests {
         let sealed = fs::read(data.join("members/issuing.key.sealed")).expect("sealed");
         assert!(!sealed.windows(32).any(|window| key.windows(32).any(|part| part == window)));
         let again = create_joined_member(&data, "b", &urls, &response).expect_err("it is taken");
-        assert!(matches!(again, JoinError::Taken { .. }), "{again}");
+        assert!(matches!(again, JoinError::AlreadyInitialized { .. }), "{again}");
     }
 
     #[test]
@@ -226,7 +226,7 @@ mod tests {
         assert_ne!(join_nonce(&data).expect("a new attempt"), nonce);
         create_joined_member(&data, "b", &[], &response).expect("prepared");
         assert!(!file.exists());
-        assert!(matches!(join_nonce(&data).expect_err("it is taken"), JoinError::Taken { .. }));
+        assert!(matches!(join_nonce(&data).expect_err("it is taken"), JoinError::AlreadyInitialized { .. }));
     }
 
     #[test]

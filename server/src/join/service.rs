@@ -12,7 +12,7 @@ use ca::{AttestedPod, IssueError, Issuer, JoinToken, KeyStore, PodAttestor, Reje
 use engine::EngineDir;
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use proto::member::{self as pb, membership_server::Membership};
-use raft::{ChangeError, Member, MemberId, Node};
+use raft::{Member, MemberId, MembershipChangeError, Node};
 use tls::{CaCertHash, PeerInfo};
 use tonic::{Request, Response, Status};
 use tracing::info;
@@ -65,7 +65,7 @@ impl JoinService {
         check_name(name, &members, replaces)?;
         let own = members.iter().find(|member| member.id == self.core.member);
         let is_reached = own.is_some_and(|own| own.node.peer_urls.iter().any(|url| is_secure(url)));
-        if !is_reached || !self.core.connections.is_open() {
+        if !is_reached || !self.core.connections.can_dial() {
             return Err(peer_port_disabled());
         }
         if learner && learners(&members) >= self.core.config.learners_max {
@@ -92,8 +92,8 @@ impl JoinService {
     /// Adds the member as a learner, unless it was added already.
     async fn add_member(&self, id: MemberId, node: Node) -> Result<(), Status> {
         match self.core.raft.add_learner(id, node).await {
-            Ok(()) | Err(ChangeError::Exists(_)) => {}
-            Err(ChangeError::Removed(_)) => {
+            Ok(()) | Err(MembershipChangeError::Exists(_)) => {}
+            Err(MembershipChangeError::Removed(_)) => {
                 let text = "the member of this join token was removed: create another with 'meshstore cluster add'";
                 return Err(Status::failed_precondition(text));
             }

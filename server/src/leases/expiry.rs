@@ -2,7 +2,7 @@
 //!
 //! - The remaining TTL of long leases is regularly checkpointed in the log, so that a new leader does not reset them to their
 //!   full TTL.
-//! - A leader expires leases only right after the other members have confirmed it. A leader that was paused may have
+//! - A leader expires leases only right after a quorum has confirmed its leadership. A leader that was paused may have
 //!   been replaced, and does not know which leases the new one has renewed.
 
 use std::{sync::Arc, time::Duration};

@@ -159,7 +159,7 @@ struct StagingDir {
 
 impl StagingDir {
     fn start(data_dir: &Path) -> Result<Self, SnapshotError> {
-        if !is_free(data_dir).map_err(io_error(data_dir))? {
+        if !is_missing_or_empty(data_dir).map_err(io_error(data_dir))? {
             return Err(SnapshotError::NotEmpty(data_dir.to_owned()));
         }
         if is_mount_point(data_dir).map_err(io_error(data_dir))? {
@@ -214,7 +214,7 @@ fn is_mount_point(path: &Path) -> io::Result<bool> {
 }
 
 /// Whether the directory does not exist or is empty.
-fn is_free(path: &Path) -> io::Result<bool> {
+fn is_missing_or_empty(path: &Path) -> io::Result<bool> {
     match fs::read_dir(path) {
         Ok(mut entries) => Ok(entries.next().is_none()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),

@@ -275,7 +275,7 @@ async fn restored_users_keep_their_permissions() {
     let token =
         AuthClient::new(member.routes()).authenticate(log_in).await.expect("the password is right").into_inner();
     let mut request = tonic::Request::new(request());
-    request.metadata_mut().insert("token", token.token.parse().expect("text"));
+    request.metadata_mut().insert("token", token.token.parse().expect("ASCII"));
     KvClient::new(member.routes()).range(request).await.expect("a reader");
     member.shutdown().await.expect("stops");
 }

@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 
 /// One connection to each member. It is replaced when the member's addresses change.
 #[derive(derive_more::Debug)]
-#[debug("Connections {{ is_open: {}, .. }}", dialer.is_some())]
+#[debug("Connections {{ can_dial: {}, .. }}", dialer.is_some())]
 pub(crate) struct Connections {
     dialer: Option<Arc<dyn Dialer>>,
     channels: Mutex<BTreeMap<MemberId, (Vec<String>, Channel)>>,
@@ -21,7 +21,7 @@ impl Connections {
     }
 
     /// Whether this member can connect to others at all.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn can_dial(&self) -> bool {
         self.dialer.is_some()
     }
 

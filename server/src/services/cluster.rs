@@ -97,7 +97,7 @@ async fn add(core: &Core, urls: &[String], is_learner: bool) -> Result<MemberId,
     if members.iter().any(|member| has_any(member, &peer_urls)) {
         return Err(peer_url_exists());
     }
-    if !core.connections.is_open() {
+    if !core.connections.can_dial() {
         return Err(peer_port_disabled());
     }
     if !peer_urls.iter().all(|url| is_secure(url)) {

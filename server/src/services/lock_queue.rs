@@ -44,7 +44,7 @@ pub(crate) struct Session {
 }
 
 /// The result of a transaction: its header, whether it succeeded, and the keys that each read has found.
-pub(crate) struct Outcome {
+pub(crate) struct TxnResult {
     pub(crate) header: ResponseHeader,
     pub(crate) succeeded: bool,
     pub(crate) found: Vec<Vec<proto::mvccpb::KeyValue>>,
@@ -97,7 +97,7 @@ impl Session {
         Ok(response.into_inner().header.unwrap_or_default())
     }
 
-    pub(crate) async fn txn(&self, request: pb::TxnRequest) -> Result<Outcome, Status> {
+    pub(crate) async fn txn(&self, request: pb::TxnRequest) -> Result<TxnResult, Status> {
         let response =
             self.sessions.kv.txn(self.request(request).await?).await.map_err(|status| without_code(&status))?;
         let pb::TxnResponse { header, succeeded, responses } = response.into_inner();
@@ -105,7 +105,7 @@ impl Session {
             Some(response_op::Response::ResponseRange(range)) => Some(range.kvs),
             _ => None,
         });
-        Ok(Outcome { header: header.unwrap_or_default(), succeeded, found: found.collect() })
+        Ok(TxnResult { header: header.unwrap_or_default(), succeeded, found: found.collect() })
     }
 
     /// Returns when no key under the prefix is left that was created at `created_max` or before.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use proto::etcdserverpb::{
     self as pb, alarm_request::AlarmAction, downgrade_request::DowngradeAction, maintenance_server::Maintenance,
 };
-use raft::{ChangeError, MemberId};
+use raft::{MemberId, MembershipChangeError};
 use store::{Alarm, AlarmChange, AlarmKind, AlarmResponse};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -126,7 +126,7 @@ impl Maintenance for MaintenanceService {
         let target = MemberId(request.into_inner().target_id);
         if target != member {
             self.core.raft.transfer_leadership(target).await.map_err(|error| match error {
-                ChangeError::NotFound(_) | ChangeError::NotVoter(_) => bad_leader_transferee(),
+                MembershipChangeError::NotFound(_) | MembershipChangeError::NotVoter(_) => bad_leader_transferee(),
                 error => not_changed(&error),
             })?;
         }

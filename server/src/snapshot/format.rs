@@ -147,7 +147,7 @@ struct LeaseRecord {
 
 /// A lease as an entry of [`LEASE`].
 pub(crate) fn lease_entry(lease: Lease) -> ([u8; 8], Vec<u8>) {
-    let seconds = |span: Duration| i64::try_from(span.as_secs()).unwrap_or(i64::MAX);
+    let seconds = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
     let id = lease.id.get();
     let ttl = seconds(lease.ttl);
     let remaining = lease.remaining.map_or(0, seconds);
@@ -160,10 +160,10 @@ pub(crate) fn read_lease(key: &[u8], value: &[u8]) -> Option<Lease> {
     if record.id.to_be_bytes() != key {
         return None;
     }
-    let span = |seconds: i64| Some(Duration::from_secs(u64::try_from(seconds).ok()?));
+    let duration = |seconds: i64| Some(Duration::from_secs(u64::try_from(seconds).ok()?));
     let id = LeaseId::new(record.id)?;
-    let ttl = span(record.ttl)?;
-    let remaining = span(record.remaining)?;
+    let ttl = duration(record.ttl)?;
+    let remaining = duration(record.remaining)?;
     Some(Lease { id, ttl, remaining: Some(remaining).filter(|left| !left.is_zero() && *left < ttl) })
 }
 

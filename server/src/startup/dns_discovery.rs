@@ -20,18 +20,18 @@ use crate::{
 
 /// Service names of members with TLS, and of those without.
 const SECURE: &str = "etcd-server-ssl";
-const PLAIN: &str = "etcd-server";
+const PLAINTEXT: &str = "etcd-server";
 
 impl DnsDiscovery {
     /// All initial members. One of them must have the URLs `own`.
     pub(crate) async fn initial_members(&self, own: &[String]) -> Result<Vec<InitialMember>, DiscoveryError> {
-        let (secure, plain) = (self.record(SECURE), self.record(PLAIN));
+        let (secure, plain) = (self.record(SECURE), self.record(PLAINTEXT));
         let resolver = self.resolver()?;
         let hosts = look_up(&resolver, &secure).await?;
         if hosts.is_empty() {
-            let is_plain = !look_up(&resolver, &plain).await?.is_empty();
-            return Err(if is_plain {
-                DiscoveryError::Plain { plain, secure }
+            let is_plaintext = !look_up(&resolver, &plain).await?.is_empty();
+            return Err(if is_plaintext {
+                DiscoveryError::Plaintext { plain, secure }
             } else {
                 DiscoveryError::Missing { record: secure }
             });
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn dns_records_have_etcds_names() {
         assert_eq!(discovery("example.com", None).record(SECURE), "_etcd-server-ssl._tcp.example.com.");
-        assert_eq!(discovery("example.com.", Some("blue")).record(PLAIN), "_etcd-server-blue._tcp.example.com.");
+        assert_eq!(discovery("example.com.", Some("blue")).record(PLAINTEXT), "_etcd-server-blue._tcp.example.com.");
     }
 
     #[test]

@@ -151,7 +151,7 @@ impl StateMachine {
             ClusterCommand::Version(version) if Some(version) > self.version => {
                 batch.put(RAFT, VERSION, Bytes::copy_from_slice(&version.number().to_be_bytes()));
                 self.version = Some(version);
-                info!(%version, "the cluster is at this release now");
+                info!(%version, "updated the cluster version");
             }
             ClusterCommand::Version(_) | ClusterCommand::Probe => {}
         }

@@ -22,7 +22,7 @@ struct IncomingSnapshot(IncomingCheckpoint);
 pub(crate) fn create_snapshot(engine_dir: &EngineDir) -> Result<Arc<dyn raft::StateSnapshot>, StateMachineError> {
     let checkpoint = engine_dir.create_checkpoint().map_err(StateMachineError::new)?;
     let parts =
-        checkpoint.parts().iter().map(|part| SnapshotPart { name: part.name.clone(), bytes: part.bytes }).collect();
+        checkpoint.files().iter().map(|part| SnapshotPart { name: part.name.clone(), bytes: part.bytes }).collect();
     Ok(Arc::new(OutgoingSnapshot { checkpoint, parts }))
 }
 
@@ -64,11 +64,11 @@ impl SnapshotReceiver for IncomingSnapshot {
     }
 
     fn finish(&mut self, parts: &[SnapshotPart]) -> Result<(), StateMachineError> {
-        let parts: Vec<engine::Part> = parts.iter().map(of).collect();
+        let parts: Vec<engine::CheckpointFile> = parts.iter().map(of).collect();
         self.0.finish(&parts).map_err(StateMachineError::new)
     }
 }
 
-fn of(part: &SnapshotPart) -> engine::Part {
-    engine::Part { name: part.name.clone(), bytes: part.bytes }
+fn of(part: &SnapshotPart) -> engine::CheckpointFile {
+    engine::CheckpointFile { name: part.name.clone(), bytes: part.bytes }
 }

@@ -17,7 +17,7 @@ use crate::error::ServerError;
 
 /// What to do about a member whose disk is corrupt.
 const ADVICE: &str = "nothing was removed or skipped. The other members have all acknowledged data: run `meshstore cluster \
-    replace` with this member's name on another one, and the line that it prints here, with an empty data directory. If this \
+    replace` with this member's name on another one, and the command that it prints here, with an empty data directory. If this \
     is the only member, restore a snapshot (`meshstore store snapshot restore`)";
 
 /// The first corruption that a running member has found.
@@ -65,7 +65,7 @@ pub(crate) fn recovery_advice(what: &str) -> String {
 }
 
 /// Whether corruption on the disk caused an error. Transparent errors hide their own type from `source`, so these are
-/// matched by name.
+/// matched by variant.
 fn is_corruption(error: &(dyn Error + 'static)) -> bool {
     let is_engine = |error: &EngineError| error.is_corruption();
     if let Some(error) = error.downcast_ref::<ServerError>() {

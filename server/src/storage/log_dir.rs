@@ -29,7 +29,7 @@ const IGNORED: [&str; 2] = ["lock", "lost+found"];
 /// member has applied nothing yet.
 ///
 /// # Errors
-/// [`ServerError::LogMissing`], [`ServerError::LogElsewhere`] or [`ServerError::LogTaken`]. Nothing was changed.
+/// [`ServerError::LogMissing`], [`ServerError::LogElsewhere`] or [`ServerError::LogDirNotEmpty`]. Nothing was changed.
 pub(crate) fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_new: bool) -> Result<PathBuf, ServerError> {
     let own = data_dir.join(LOG);
     let is_symlink = is_symlink(&own).map_err(data_dir_error(&own))?;
@@ -57,9 +57,9 @@ pub(crate) fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_new: bool) -> R
 /// Whether a new log may be created in `dir`.
 ///
 /// # Errors
-/// [`ServerError::LogTaken`] if the directory is not empty.
+/// [`ServerError::LogDirNotEmpty`] if the directory is not empty.
 pub(crate) fn check_empty(dir: &Path) -> Result<(), ServerError> {
-    if is_empty(dir)? { Ok(()) } else { Err(ServerError::LogTaken { path: dir.to_owned() }) }
+    if is_empty(dir)? { Ok(()) } else { Err(ServerError::LogDirNotEmpty { path: dir.to_owned() }) }
 }
 
 /// Moves the log of a data directory that is not in use to the empty directory `dir`.
@@ -236,7 +236,7 @@ mod tests {
         let (_dir, data, wal) = dirs();
         fill(&wal);
         let error = locate(&data, Some(&wal), true).expect_err("taken");
-        assert!(matches!(error, ServerError::LogTaken { .. }), "{error}");
+        assert!(matches!(error, ServerError::LogDirNotEmpty { .. }), "{error}");
         assert!(!data.join(LOG).exists());
     }
 }

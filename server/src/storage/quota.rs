@@ -30,7 +30,7 @@ const KEY_OVERHEAD_BYTES: u64 = 256;
 const LEASE_OVERHEAD_BYTES: u64 = 64;
 /// How long a request waits for space to be reclaimed. The compaction continues after that.
 const RECLAIM_WAIT: Duration = Duration::from_secs(1);
-/// Write amplification: bytes are written to the log and to the state, each first unsorted and then sorted.
+/// Write amplification: bytes are written to the Raft log, to RocksDB's WAL and to SST files, which compaction rewrites.
 const WRITE_AMPLIFICATION: u64 = 4;
 /// Fewer deleted rows than this are not worth a compaction of the database.
 const COMPACTED_ROWS_MIN: u64 = 20_000;

@@ -86,8 +86,8 @@ mod tests {
             max_fds("Max processes 1 2 x\nMax open files            1024                 4096 files\n"),
             Some(1024)
         );
-        for torn in ["", "42 (a", "42 (a) S 1"] {
-            assert_eq!(Stat::parse(torn), None, "{torn}");
+        for truncated in ["", "42 (a", "42 (a) S 1"] {
+            assert_eq!(Stat::parse(truncated), None, "{truncated}");
         }
     }
 }

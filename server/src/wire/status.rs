@@ -9,7 +9,7 @@ use std::fmt::Display;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
-use raft::{ChangeError, MemberId, ProposeError, ReadError};
+use raft::{MemberId, MembershipChangeError, ProposeError, ReadError};
 use store::{AuthRejection, CommandResponse, Failure, Rejection};
 use tonic::Status;
 use tracing::error;
@@ -126,30 +126,32 @@ pub(crate) fn leader_changed() -> Status {
 }
 
 /// The membership was not changed, or it is not known whether it was.
-pub(crate) fn not_changed(error: &ChangeError) -> Status {
+pub(crate) fn not_changed(error: &MembershipChangeError) -> Status {
     match error {
-        ChangeError::NoLeader => no_leader(),
-        ChangeError::Unknown => timed_out(),
-        ChangeError::InProgress => too_many_requests(),
-        ChangeError::Exists(_) => Status::failed_precondition("etcdserver: member ID already exist"),
-        ChangeError::NameTaken { name, by } => name_taken(name, *by),
-        ChangeError::NotFound(_) | ChangeError::Removed(_) => member_not_found(),
-        ChangeError::NotLearner(_) => Status::failed_precondition("etcdserver: can only promote a learner member"),
-        ChangeError::NotVoter(_) => bad_leader_transferee(),
-        ChangeError::NotReady { .. } => {
+        MembershipChangeError::NoLeader => no_leader(),
+        MembershipChangeError::Unknown => timed_out(),
+        MembershipChangeError::InProgress => too_many_requests(),
+        MembershipChangeError::Exists(_) => Status::failed_precondition("etcdserver: member ID already exist"),
+        MembershipChangeError::NameTaken { name, by } => name_taken(name, *by),
+        MembershipChangeError::NotFound(_) | MembershipChangeError::Removed(_) => member_not_found(),
+        MembershipChangeError::NotLearner(_) => {
+            Status::failed_precondition("etcdserver: can only promote a learner member")
+        }
+        MembershipChangeError::NotVoter(_) => bad_leader_transferee(),
+        MembershipChangeError::NotReady { .. } => {
             Status::failed_precondition("etcdserver: can only promote a learner member which is in sync with leader")
         }
-        ChangeError::WouldLoseQuorum => {
+        MembershipChangeError::WouldLoseQuorum => {
             Status::failed_precondition("etcdserver: re-configuration failed due to not enough started members")
         }
-        ChangeError::Invalid(reason) => Status::invalid_argument(format!("etcdserver: {reason}")),
-        ChangeError::Stopped => server_stopped(),
+        MembershipChangeError::Invalid(reason) => Status::invalid_argument(format!("etcdserver: {reason}")),
+        MembershipChangeError::Stopped => server_stopped(),
     }
 }
 
 /// Another member has the name already. etcd has no such error, since it allows the same name twice.
 pub(crate) fn name_taken(name: &str, by: MemberId) -> Status {
-    Status::already_exists(ChangeError::NameTaken { name: name.to_owned(), by }.to_string())
+    Status::already_exists(MembershipChangeError::NameTaken { name: name.to_owned(), by }.to_string())
 }
 
 /// This member knows of no leader.
@@ -326,7 +328,7 @@ pub(crate) fn password_too_long() -> Status {
 }
 
 /// The member has only the public key, and cannot issue tokens.
-pub(crate) fn tokens_are_only_verified() -> Status {
+pub(crate) fn verify_only_key() -> Status {
     Status::unknown("auth: token signing attempted with verify-only key")
 }
 

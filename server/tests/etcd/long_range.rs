@@ -31,18 +31,18 @@ async fn call(server: &Server, request: &pb::RangeRequest) -> Body {
 /// The body's bytes, the length of its longest frame, and its trailers.
 async fn drained(mut body: Body) -> (Bytes, usize, HeaderMap) {
     let mut bytes = BytesMut::new();
-    let mut most = 0;
+    let mut frame_bytes_max = 0;
     let mut trailers = HeaderMap::new();
     while let Some(frame) = body.frame().await {
         match frame.expect("a frame").into_data() {
             Ok(data) => {
-                most = most.max(data.len());
+                frame_bytes_max = frame_bytes_max.max(data.len());
                 bytes.put(data);
             }
             Err(frame) => trailers = frame.into_trailers().expect("trailers"),
         }
     }
-    (bytes.freeze(), most, trailers)
+    (bytes.freeze(), frame_bytes_max, trailers)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,8 +53,8 @@ async fn a_long_response_is_one_message_in_several_frames() {
     // Older revisions are not in memory.
     server.put("k", "new").await;
     let request = pb::RangeRequest { revision, ..all() };
-    let (mut bytes, most, trailers) = drained(call(&server, &request).await).await;
-    assert!(most < bytes.len() / 2, "{most} of {} bytes arrived at once", bytes.len());
+    let (mut bytes, frame_bytes_max, trailers) = drained(call(&server, &request).await).await;
+    assert!(frame_bytes_max < bytes.len() / 2, "{frame_bytes_max} of {} bytes arrived at once", bytes.len());
     assert_eq!(trailers["grpc-status"], "0");
     assert_eq!((bytes.get_u8(), bytes.get_u32() as usize), (0, bytes.len()));
     let mut response = pb::RangeResponse::decode(bytes).expect("a message");
@@ -81,8 +81,8 @@ async fn a_long_response_can_be_sorted() {
     };
     for limit in [0, 60] {
         let request = pb::RangeRequest { limit, ..newest.clone() };
-        let (mut bytes, most, _) = drained(call(&server, &request).await).await;
-        assert!(most <= 2 * bytes_max, "{most} of {} bytes arrived at once", bytes.len());
+        let (mut bytes, frame_bytes_max, _) = drained(call(&server, &request).await).await;
+        assert!(frame_bytes_max <= 2 * bytes_max, "{frame_bytes_max} of {} bytes arrived at once", bytes.len());
         bytes.advance(PREFIX_BYTES);
         let response = pb::RangeResponse::decode(bytes).expect("a message");
         let keys: Vec<_> = response.kvs.iter().map(|kv| &kv.key[..]).collect();

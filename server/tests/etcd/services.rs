@@ -205,7 +205,7 @@ async fn a_watch_gets_history_then_new_events_then_its_cancellation() {
 }
 
 #[tokio::test]
-async fn a_watch_of_compacted_revisions_is_cancelled_with_the_oldest_one() {
+async fn a_watch_of_compacted_revisions_is_cancelled_with_the_compact_revision() {
     let server = Server::start().await;
     for value in ["1", "2", "3"] {
         server.put("a", value).await;

@@ -109,11 +109,14 @@ impl ClusterStatus {
     /// The number of voters, and how many of them respond and follow the leader.
     pub(super) fn voters(&self) -> (usize, usize) {
         let voters = || self.members.iter().filter(|report| !report.member.is_learner);
-        (voters().count(), voters().filter(|report| report.response.is_ok() && !self.is_diverged(report)).count())
+        (
+            voters().count(),
+            voters().filter(|report| report.response.is_ok() && !self.disagrees_on_leader(report)).count(),
+        )
     }
 
     /// Whether a member disagrees with the others about the leader.
-    pub(super) fn is_diverged(&self, report: &MemberReport) -> bool {
+    pub(super) fn disagrees_on_leader(&self, report: &MemberReport) -> bool {
         let followed = report.status().map(|status| status.leader);
         self.leader().is_some_and(|leader| followed.is_some_and(|followed| followed != leader))
     }

@@ -121,7 +121,7 @@ fn health(cluster: &ClusterStatus, report: &MemberReport) -> String {
         Ok(MemberStatus { status, .. }) if !status.errors.is_empty() => {
             status.errors.iter().map(|error| member_error(cluster, error)).collect::<Vec<_>>().join(", ")
         }
-        Ok(_) if cluster.is_diverged(report) => "does not follow the leader".to_owned(),
+        Ok(_) if cluster.disagrees_on_leader(report) => "does not follow the leader".to_owned(),
         Ok(_) if lag(cluster, report).is_some_and(|lag| lag > LAG_MAX) => "lagging".to_owned(),
         Ok(MemberStatus { control_plane_port: Err(_), .. }) => "control plane port unreachable".to_owned(),
         Ok(_) => "healthy".to_owned(),
@@ -263,8 +263,8 @@ mod tests {
     #[test]
     fn a_member_that_does_not_follow_the_leader_is_not_healthy() {
         let mut members: Vec<_> = [(1, "a"), (2, "b"), (3, "c")].map(|(id, name)| report(id, name, Some(50))).into();
-        let diverged = &mut members[2].response.as_mut().unwrap().status;
-        (diverged.leader, diverged.raft_term) = (3, 2);
+        let stale_status = &mut members[2].response.as_mut().unwrap().status;
+        (stale_status.leader, stale_status.raft_term) = (3, 2);
         let text = printed(&ClusterStatus { id: 0xc, unconfirmed: false, members }, Output::Table);
         assert!(text.contains("2 of 3 voters are healthy, no more may fail"), "{text}");
         assert!(text.contains("c      follower   does not follow the leader"), "{text}");

@@ -38,7 +38,7 @@ pub(crate) enum Role {
         role: String,
         /// Type of the permission
         #[arg(value_enum, ignore_case = true)]
-        kind: Kind,
+        kind: PermissionType,
         #[command(flatten)]
         keys: KeyRangeArgs,
     },
@@ -53,7 +53,7 @@ pub(crate) enum Role {
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-pub(crate) enum Kind {
+pub(crate) enum PermissionType {
     Read,
     Write,
     Readwrite,
@@ -81,12 +81,12 @@ impl Role {
     }
 }
 
-impl From<Kind> for PermissionKind {
-    fn from(kind: Kind) -> Self {
+impl From<PermissionType> for PermissionKind {
+    fn from(kind: PermissionType) -> Self {
         match kind {
-            Kind::Read => Self::Read,
-            Kind::Write => Self::Write,
-            Kind::Readwrite => Self::Readwrite,
+            PermissionType::Read => Self::Read,
+            PermissionType::Write => Self::Write,
+            PermissionType::Readwrite => Self::Readwrite,
         }
     }
 }

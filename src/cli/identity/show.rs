@@ -35,8 +35,8 @@ const SERIAL_DIGITS: usize = 32;
   meshstore identity show 4147455a5cef4b2ddd22f056637244d8 -o json")]
 pub(crate) struct ShowArgs {
     /// Identity, whose newest certificate is shown, or a serial number
-    #[arg(value_name = "NAMESPACE/SERVICE_ACCOUNT|SPIFFE_ID|SERIAL", value_parser = subject)]
-    subject: Subject,
+    #[arg(value_name = "NAMESPACE/SERVICE_ACCOUNT|SPIFFE_ID|SERIAL", value_parser = selector)]
+    selector: CertificateSelector,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -44,16 +44,16 @@ pub(crate) struct ShowArgs {
     admin: AdminFlags,
 }
 
-/// What the user named.
+/// Selects a certificate by identity or by serial number.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Subject {
+enum CertificateSelector {
     Identity(IdentityFilter),
     Serial(String),
 }
 
-fn subject(text: &str) -> Result<Subject, String> {
+fn selector(text: &str) -> Result<CertificateSelector, String> {
     if text.len() == SERIAL_DIGITS && text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Ok(Subject::Serial(text.to_lowercase()));
+        return Ok(CertificateSelector::Serial(text.to_lowercase()));
     }
     let account = if text.starts_with("spiffe://") {
         let id = SpiffeId::parse(text).map_err(|error| error.to_string())?;
@@ -62,7 +62,7 @@ fn subject(text: &str) -> Result<Subject, String> {
         text.to_owned()
     };
     match list::filter(&account) {
-        Ok(filter) if !filter.service_account.is_empty() => Ok(Subject::Identity(filter)),
+        Ok(filter) if !filter.service_account.is_empty() => Ok(CertificateSelector::Identity(filter)),
         _ => Err(format!("{text:?} is neither NAMESPACE/SERVICE_ACCOUNT, nor a SPIFFE ID, nor a serial number")),
     }
 }
@@ -81,9 +81,9 @@ impl ShowArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let client = self.admin.reader().await?;
         let missing = || Failure::error("the CA log has no such certificate").hint("run 'meshstore identity list'");
-        let certificate = match self.subject {
-            Subject::Serial(serial) => with_serial(&client, serial).await?,
-            Subject::Identity(filter) => list::fetch(&client, filter, false).await?.into_iter().next(),
+        let certificate = match self.selector {
+            CertificateSelector::Serial(serial) => with_serial(&client, serial).await?,
+            CertificateSelector::Identity(filter) => list::fetch(&client, filter, false).await?.into_iter().next(),
         };
         let certificate = certificate.ok_or_else(missing)?;
         let renewed = earlier(&client, &certificate).await?;
@@ -209,12 +209,12 @@ mod tests {
     fn a_certificate_is_named_in_three_ways() {
         let reviews = IdentityFilter { namespace: "default".into(), service_account: "reviews".into() };
         let serial = "4147455A5cef4b2ddd22f056637244d8";
-        assert_eq!(subject(serial), Ok(Subject::Serial(serial.to_lowercase())));
+        assert_eq!(selector(serial), Ok(CertificateSelector::Serial(serial.to_lowercase())));
         for text in ["default/reviews", "spiffe://cluster.local/ns/default/sa/reviews"] {
-            assert_eq!(subject(text), Ok(Subject::Identity(reviews.clone())));
+            assert_eq!(selector(text), Ok(CertificateSelector::Identity(reviews.clone())));
         }
         for text in ["default", "spiffe://cluster.local/x", "4147", "a/b/c"] {
-            assert!(subject(text).unwrap_err().contains("neither"), "{text}");
+            assert!(selector(text).unwrap_err().contains("neither"), "{text}");
         }
     }
 

@@ -98,7 +98,7 @@ impl TraceArgs {
         let spans = self.admin.reader().await?.mesh_trace(self.id.clone()).await.map_err(failed)?;
         if spans.is_empty() {
             let hint = "it was not sampled, or is too old; a Telemetry resource turns on tracing";
-            return Err(Failure::error(format!("the members have no span of the trace {}", self.id)).hint(hint));
+            return Err(Failure::error(format!("the control plane has no span of the trace {}", self.id)).hint(hint));
         }
         let document = |span: &TraceSpan| {
             json!({

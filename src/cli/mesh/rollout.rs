@@ -1,4 +1,4 @@
-//! `mesh rollout`: starts, watches and steers progressive rollouts.
+//! `mesh rollout`: starts, watches and controls progressive rollouts.
 
 mod status;
 
@@ -15,7 +15,7 @@ use types::{format_duration, printable};
 use super::{AdminFlags, CREATED_BY, failed, outcome::ChangeResult};
 use crate::cli::{document::Output, duration, failure::Failure};
 
-/// Shifts traffic to a new version in steps, and rolls back if that is worse
+/// Shifts traffic to a new version in steps, and rolls back if the canary fails its analysis
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Rollout {
     /// Creates or updates the Rollout of a Service
@@ -27,7 +27,7 @@ Run it before you start the new version, which otherwise gets its share of the t
 settings that no flag names. For the thresholds of the analysis, apply a resource of the kind Rollout.")]
     Start(StartArgs),
     Status(status::StatusArgs),
-    /// Keeps the current weight; a canary that is worse is still rolled back
+    /// Keeps the current weight; a canary that fails its analysis is still rolled back
     #[command(after_help = "Examples:\n  meshstore mesh rollout pause reviews -m 'over the weekend'")]
     Pause(ActionArgs),
     /// Repeats the step of a paused rollout, and continues

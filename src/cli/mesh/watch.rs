@@ -13,7 +13,7 @@ use crate::cli::{duration, failure::Failure};
 
 /// Time between two updates.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The longest window that members have in memory.
+/// The longest window that the control plane has in memory.
 const SHORT_WINDOW: Duration = Duration::from_mins(15);
 /// Clears a terminal.
 const CLEAR: &str = "\x1b[H\x1b[2J\x1b[3J";
@@ -29,7 +29,7 @@ pub(super) struct WatchFlags {
 }
 
 impl WatchFlags {
-    /// Extends the request timeout by the time that members may take to read a long window from disk.
+    /// Extends the request timeout by the time that the control plane may take to read a long window from disk.
     pub(super) fn with_timeout(self, mut admin: AdminFlags) -> AdminFlags {
         if self.since > SHORT_WINDOW {
             admin.extra_time = observe::Limits::default().history_query_timeout;
@@ -65,7 +65,7 @@ fn parse_since(text: &str) -> Result<Duration, String> {
     let since = duration::parse(text).map_err(|error| error.to_string())?;
     if since > TRAFFIC_RETENTION {
         let hours = TRAFFIC_RETENTION.as_secs() / 3600;
-        return Err(format!("the members keep traffic for {} days: use at most {hours}h", hours / 24));
+        return Err(format!("the control plane retains traffic metrics for {} days: use at most {hours}h", hours / 24));
     }
     Ok(since)
 }

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::builder::BoolishValueParser;
-use member::ClientCertificate;
+use member::ClientPortCertificate;
 use tls::{Policy, Version, web::ServerFiles};
 
 use super::variable;
@@ -69,7 +69,7 @@ impl ClientTlsFlags {
     }
 
     /// Certificate and TLS policy, if TLS is enabled.
-    pub(super) fn resolve(self) -> Result<Option<(ClientCertificate, Policy)>, Failure> {
+    pub(super) fn resolve(self) -> Result<Option<(ClientPortCertificate, Policy)>, Failure> {
         if self.client_cert_auth == Some(true) && self.trusted_ca_file.is_none() {
             let failure = Failure::bad_args("--client-cert-auth needs --trusted-ca-file");
             return Err(failure.hint("give the CA of the client certificates by --trusted-ca-file"));
@@ -91,9 +91,9 @@ impl ClientTlsFlags {
             ..ServerFiles::new(cert, key)
         });
         let validity = YEAR * self.self_signed_cert_validity.unwrap_or(1);
-        let self_signed = || ClientCertificate::SelfSigned { validity };
+        let self_signed = || ClientPortCertificate::SelfSigned { validity };
         let certificate =
-            files.map(ClientCertificate::Files).or_else(|| (self.auto_tls == Some(true)).then(self_signed));
+            files.map(ClientPortCertificate::Files).or_else(|| (self.auto_tls == Some(true)).then(self_signed));
         Ok(certificate.map(|certificate| (certificate, policy)))
     }
 }

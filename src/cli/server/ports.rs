@@ -62,7 +62,7 @@ pub(super) struct PortFlags {
     open_dashboard: Option<bool>,
     /// Detail of /metrics; extensive adds the latency of RPCs [default: basic]
     #[arg(long, value_enum, env = variable("metrics"))]
-    metrics: Option<Detail>,
+    metrics: Option<MetricsLevel>,
     /// Maximum number of concurrent HTTP/2 streams on a connection; 0 for the default [default: 10000]
     #[arg(long, value_name = "COUNT", env = variable("max-concurrent-streams"))]
     max_concurrent_streams: Option<u32>,
@@ -75,7 +75,7 @@ pub(super) struct PortFlags {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Detail {
+enum MetricsLevel {
     Basic,
     Extensive,
 }
@@ -177,7 +177,7 @@ impl PortFlags {
     }
 
     pub(super) fn extensive_metrics(&self) -> bool {
-        self.metrics == Some(Detail::Extensive)
+        self.metrics == Some(MetricsLevel::Extensive)
     }
 }
 

@@ -3,7 +3,7 @@ use std::{ffi::OsString, path::PathBuf, time::Duration};
 use super::*;
 
 #[derive(clap::Parser)]
-struct Line {
+struct CommandLine {
     #[command(flatten)]
     args: Args,
 }
@@ -14,7 +14,7 @@ fn resolved(flags: &[&str]) -> Result<Settings, Failure> {
 
 fn parsed(flags: &[&str]) -> Result<Args, Failure> {
     let words = without_empty_flags(["server"].iter().chain(flags).map(OsString::from));
-    let line = <Line as clap::Parser>::try_parse_from(words).map_err(Failure::bad_args)?;
+    let line = <CommandLine as clap::Parser>::try_parse_from(words).map_err(Failure::bad_args)?;
     Ok(line.args)
 }
 
@@ -79,11 +79,11 @@ fn listen_urls_are_plaintext_or_tls() {
 fn auto_tls_creates_a_certificate() {
     let auto_tls = ["--listen-client-urls", "https://127.0.0.1:1", "--auto-tls"];
     let certificate = |more: &[&str]| resolved(&[&auto_tls[..], more].concat()).unwrap().client_tls.unwrap().0;
-    let years = |years: u64| ClientCertificate::SelfSigned { validity: Duration::from_hours(years * 365 * 24) };
+    let years = |years: u64| ClientPortCertificate::SelfSigned { validity: Duration::from_hours(years * 365 * 24) };
     assert_eq!(certificate(&[]), years(1));
     assert_eq!(certificate(&["--self-signed-cert-validity", "3"]), years(3));
     let files = tls::web::ServerFiles::new("c".into(), "k".into());
-    assert_eq!(certificate(&["--cert-file", "c", "--key-file", "k"]), ClientCertificate::Files(files));
+    assert_eq!(certificate(&["--cert-file", "c", "--key-file", "k"]), ClientPortCertificate::Files(files));
     assert!(resolved(&["--listen-client-urls", "http://127.0.0.1:1", "--auto-tls"]).is_err());
     assert!(resolved(&[&auto_tls[..], &["--self-signed-cert-validity", "0"]].concat()).is_err());
 }
@@ -314,7 +314,7 @@ fn the_sample_configuration_of_etcd_is_accepted() {
     assert_eq!(settings.member.watch_progress_interval, Duration::from_mins(1));
     let [listener] = settings.listeners[..] else { panic!("{:?}", settings.listeners) };
     assert!(listener.secure);
-    let (ClientCertificate::Files(files), policy) = settings.client_tls.unwrap() else { panic!("no files") };
+    let (ClientPortCertificate::Files(files), policy) = settings.client_tls.unwrap() else { panic!("no files") };
     assert_eq!(files.client_ca, Some(PathBuf::from("clients.crt")));
     assert_eq!((policy.min, policy.suites.len()), (tls::Version::Tls12, 2));
 }

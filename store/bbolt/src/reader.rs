@@ -184,7 +184,12 @@ impl<'db, S: Source> Bucket<'db, S> {
             Location::Page(number) => self.database.page(*number)?,
             Location::Inline(number, bytes) => Page::parse(*number, bytes.clone())?,
         };
-        Ok(Entries { database: self.database, path: vec![Step { page, next: 0 }], last: Vec::new(), may_repeat: true })
+        Ok(Entries {
+            database: self.database,
+            path: vec![PagePosition { page, next: 0 }],
+            last: Vec::new(),
+            may_repeat: true,
+        })
     }
 
     /// The bucket's root page; `None` if the bucket is inline.
@@ -210,7 +215,7 @@ impl<'db, S: Source> Bucket<'db, S> {
 #[derive(Debug)]
 pub struct Entries<'db, S> {
     database: &'db Database<S>,
-    path: Vec<Step>,
+    path: Vec<PagePosition>,
     /// The last key read, from a branch or a leaf.
     last: Vec<u8>,
     /// The last key came from a branch, so the leaf's first key may be the same.
@@ -218,7 +223,7 @@ pub struct Entries<'db, S> {
 }
 
 #[derive(Debug)]
-struct Step {
+struct PagePosition {
     page: Page,
     next: usize,
 }
@@ -249,35 +254,35 @@ impl<'db, S: Source> Entries<'db, S> {
     #[expect(clippy::should_implement_trait, reason = "an entry borrows from the cursor, which no iterator allows")]
     pub fn next(&mut self) -> Result<Option<Entry<'_, 'db, S>>, Error> {
         let at = self.advance().inspect_err(|_| self.path.clear())?;
-        let Some((step, index)) = self.path.last().zip(at) else { return Ok(None) };
-        let element = step.page.leaf(index)?;
+        let Some((position, index)) = self.path.last().zip(at) else { return Ok(None) };
+        let element = position.page.leaf(index)?;
         let content = if element.flags & BUCKET == 0 {
             Content::Value(element.value)
         } else {
-            Content::Bucket(Bucket::parse(self.database, step.page.number(), element.value)?)
+            Content::Bucket(Bucket::parse(self.database, position.page.number(), element.value)?)
         };
         Ok(Some(Entry { key: element.key, content }))
     }
 
     /// Moves to the next leaf element. Returns its index on the last page of `path`.
     fn advance(&mut self) -> Result<Option<usize>, Error> {
-        while let Some(step) = self.path.last_mut() {
-            if step.next == step.page.len() {
+        while let Some(position) = self.path.last_mut() {
+            if position.next == position.page.len() {
                 self.path.pop();
                 continue;
             }
-            let index = step.next;
-            step.next += 1;
-            let child = match step.page.kind() {
-                PageKind::Branch => Some(step.page.branch(index)?),
+            let index = position.next;
+            position.next += 1;
+            let child = match position.page.kind() {
+                PageKind::Branch => Some(position.page.branch(index)?),
                 PageKind::Leaf => None,
             };
             let key = match child {
                 Some((key, _)) => key,
-                None => step.page.leaf(index)?.key,
+                None => position.page.leaf(index)?.key,
             };
             if *key < self.last[..] || (*key == self.last[..] && !self.may_repeat) {
-                return Err(corrupt(step.page.number(), "keys are out of order"));
+                return Err(corrupt(position.page.number(), "keys are out of order"));
             }
             self.last.clear();
             self.last.extend_from_slice(key);
@@ -298,7 +303,7 @@ impl<'db, S: Source> Entries<'db, S> {
         if self.path.len() == DEPTH_MAX {
             return Err(corrupt(child, "the tree is too deep"));
         }
-        self.path.push(Step { page, next: 0 });
+        self.path.push(PagePosition { page, next: 0 });
         Ok(())
     }
 }

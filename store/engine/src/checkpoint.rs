@@ -1,6 +1,6 @@
 //! Checkpoints: an engine's complete content at one point in time, ready to be sent to another member.
 //!
-//! Owns: the transfer format: named parts of bytes. The last part has the checksums of the others.
+//! Owns: the transfer format: named files. The last file has the checksums of the others.
 //!
 //! - A checkpoint never changes. It is read from disk in chunks and takes no memory.
 //! - On disk, a checkpoint shares RocksDB's files with the database through hard links. Dropping the checkpoint removes
@@ -19,17 +19,17 @@ use tracing::warn;
 
 use crate::{EngineError, error::io_error};
 
-/// The name of the part that has the checksums of all other parts.
+/// The name of the file that has the checksums of all other files.
 pub(crate) const CHECKSUMS: &str = "checksums";
 /// Buffer size for computing a file's checksum.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// One part of a checkpoint.
+/// One file of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct CheckpointFile {
     /// Unique within the checkpoint. Consists of letters, digits, `.`, `_` and `-`.
     pub name: String,
-    /// The length of the part.
+    /// The length of the file.
     pub bytes: u64,
 }
 
@@ -37,17 +37,17 @@ pub struct Part {
 #[derive(Debug)]
 pub struct Checkpoint {
     id: String,
-    parts: Vec<Part>,
+    files: Vec<CheckpointFile>,
     source: Source,
-    /// The content of the checksums part. Computed on first use.
+    /// The content of the checksums file. Computed on first use.
     checksums: Mutex<Option<Bytes>>,
 }
 
 #[derive(Debug)]
 pub(crate) enum Source {
-    /// A directory that belongs to this checkpoint and has one file for each part.
+    /// A directory that belongs to this checkpoint and has its files.
     Directory(OwnedDir),
-    /// The content of the only part.
+    /// The content of the only file.
     Memory(Bytes),
 }
 
@@ -67,15 +67,15 @@ impl Drop for OwnedDir {
 }
 
 impl Checkpoint {
-    /// Lists the parts that `source` holds now.
+    /// Lists the files that `source` holds now.
     pub(crate) fn new(id: String, source: Source) -> Result<Self, EngineError> {
-        let mut parts = match &source {
-            Source::Directory(dir) => files(&dir.0)?,
-            Source::Memory(bytes) => vec![Part { name: "memory".to_owned(), bytes: bytes.len() as u64 }],
+        let mut files = match &source {
+            Source::Directory(dir) => list_files(&dir.0)?,
+            Source::Memory(bytes) => vec![CheckpointFile { name: "memory".to_owned(), bytes: bytes.len() as u64 }],
         };
-        let bytes = parts.iter().map(|part| checksum_line(part, 0).len() as u64).sum();
-        parts.push(Part { name: CHECKSUMS.to_owned(), bytes });
-        Ok(Self { id, parts, source, checksums: Mutex::new(None) })
+        let bytes = files.iter().map(|file| checksum_line(file, 0).len() as u64).sum();
+        files.push(CheckpointFile { name: CHECKSUMS.to_owned(), bytes });
+        Ok(Self { id, files, source, checksums: Mutex::new(None) })
     }
 
     /// A globally unique id.
@@ -83,18 +83,18 @@ impl Checkpoint {
         &self.id
     }
 
-    /// The parts, in the order in which to send them.
-    pub fn parts(&self) -> &[Part] {
-        &self.parts
+    /// The files, in the order in which to send them.
+    pub fn files(&self) -> &[CheckpointFile] {
+        &self.files
     }
 
-    /// Reads up to `bytes` bytes of a part, starting at `offset`. `part` is an index into [`Checkpoint::parts`].
+    /// Reads up to `bytes` bytes of a file, starting at `offset`. `index` is its position in [`Checkpoint::files`].
     /// Returns nothing past the end. Blocks on the disk.
     ///
     /// # Errors
     /// I/O errors.
-    pub fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, EngineError> {
-        let Some(Part { name, bytes: end }) = self.parts.get(part) else { return Ok(Bytes::new()) };
+    pub fn read(&self, index: usize, offset: u64, bytes: usize) -> Result<Bytes, EngineError> {
+        let Some(CheckpointFile { name, bytes: end }) = self.files.get(index) else { return Ok(Bytes::new()) };
         let left = usize::try_from(end.saturating_sub(offset)).unwrap_or(usize::MAX);
         match &self.source {
             _ if name == CHECKSUMS => Ok(slice(&self.checksums()?, offset, bytes)),
@@ -116,12 +116,12 @@ impl Checkpoint {
             return Ok(checksums.clone());
         }
         let mut text = String::new();
-        for part in self.parts.iter().filter(|part| part.name != CHECKSUMS) {
+        for file in self.files.iter().filter(|file| file.name != CHECKSUMS) {
             let crc = match &self.source {
                 Source::Memory(whole) => crc32c::crc32c(whole),
-                Source::Directory(dir) => file_checksum(&dir.0.join(&part.name), part.bytes)?,
+                Source::Directory(dir) => file_checksum(&dir.0.join(&file.name), file.bytes)?,
             };
-            text.push_str(&checksum_line(part, crc));
+            text.push_str(&checksum_line(file, crc));
         }
         Ok(checksums.insert(text.into()).clone())
     }
@@ -132,9 +132,9 @@ fn slice(whole: &Bytes, offset: u64, bytes: usize) -> Bytes {
     whole.slice(from..from.saturating_add(bytes).min(whole.len()))
 }
 
-/// One line of the checksums part. Its length does not depend on the checksum.
-pub(crate) fn checksum_line(part: &Part, crc: u32) -> String {
-    format!("{crc:08x} {}\n", part.name)
+/// One line of the checksums file. Its length does not depend on the checksum.
+pub(crate) fn checksum_line(file: &CheckpointFile, crc: u32) -> String {
+    format!("{crc:08x} {}\n", file.name)
 }
 
 /// CRC-32C of the first `bytes` bytes of a file.
@@ -153,13 +153,13 @@ pub(crate) fn file_checksum(path: &Path, bytes: u64) -> Result<u32, EngineError>
 }
 
 /// Lists the files of a directory, sorted by name.
-fn files(dir: &Path) -> Result<Vec<Part>, EngineError> {
-    let part = |entry: io::Result<fs::DirEntry>| {
+fn list_files(dir: &Path) -> Result<Vec<CheckpointFile>, EngineError> {
+    let file = |entry: io::Result<fs::DirEntry>| {
         let entry = entry?;
-        Ok(Part { name: entry.file_name().to_string_lossy().into_owned(), bytes: entry.metadata()?.len() })
+        Ok(CheckpointFile { name: entry.file_name().to_string_lossy().into_owned(), bytes: entry.metadata()?.len() })
     };
-    let parts: io::Result<Vec<Part>> = fs::read_dir(dir).and_then(|entries| entries.map(part).collect());
-    let mut parts = parts.map_err(io_error(dir))?;
-    parts.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(parts)
+    let files: io::Result<Vec<CheckpointFile>> = fs::read_dir(dir).and_then(|entries| entries.map(file).collect());
+    let mut files = files.map_err(io_error(dir))?;
+    files.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(files)
 }

@@ -59,11 +59,11 @@ enum Location {
         _lock: File,
     },
     Memory {
-        incoming: Mutex<(String, Parts)>,
+        incoming: Mutex<(String, ReceivedFiles)>,
     },
 }
 
-type Parts = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
+type ReceivedFiles = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
 /// Numbers the checkpoints of in-memory engines. Random ids would make simulations nondeterministic.
 static MEMORY_CHECKPOINTS: AtomicU64 = AtomicU64::new(0);
@@ -165,7 +165,7 @@ impl EngineDir {
             Location::Memory { incoming } => {
                 let mut incoming = incoming.lock();
                 if incoming.0 != id {
-                    *incoming = (id.to_owned(), Parts::default());
+                    *incoming = (id.to_owned(), ReceivedFiles::default());
                 }
                 Target::Memory(Arc::clone(&incoming.1))
             }
@@ -194,9 +194,9 @@ impl EngineDir {
                 *number += 1;
                 Engine::open(&next, &self.0.keyspaces, &self.0.options)?
             }
-            (Target::Memory(parts), Location::Memory { .. }) => {
-                let parts = std::mem::take(&mut *parts.lock());
-                let dump = parts.into_iter().find(|(name, _)| name != CHECKSUMS).map(|(_, bytes)| Bytes::from(bytes));
+            (Target::Memory(files), Location::Memory { .. }) => {
+                let files = std::mem::take(&mut *files.lock());
+                let dump = files.into_iter().find(|(name, _)| name != CHECKSUMS).map(|(_, bytes)| Bytes::from(bytes));
                 let memory = Memory::load(&dump.unwrap_or_default(), &self.0.keyspaces)?;
                 let latency = match &self.engine().0 {
                     Kind::Memory(before) => before.latency().cloned(),

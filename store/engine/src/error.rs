@@ -43,10 +43,10 @@ pub enum EngineError {
     #[error("keyspace {:?} was not opened", .0.name())]
     UnknownKeyspace(Keyspace),
     /// A received checkpoint is incomplete or corrupt.
-    #[error("invalid checkpoint, part {part:?}: {what}")]
+    #[error("invalid checkpoint, file {file:?}: {what}")]
     Checkpoint {
-        /// The part; empty for the whole checkpoint.
-        part: String,
+        /// The file; empty for the whole checkpoint.
+        file: String,
         /// What is wrong.
         what: String,
     },
@@ -58,8 +58,8 @@ impl EngineError {
         matches!(self, Self::Corrupt(_))
     }
 
-    pub(crate) fn checkpoint(part: &str, what: impl Into<String>) -> Self {
-        Self::Checkpoint { part: part.to_owned(), what: what.into() }
+    pub(crate) fn checkpoint(file: &str, what: impl Into<String>) -> Self {
+        Self::Checkpoint { file: file.to_owned(), what: what.into() }
     }
 }
 

@@ -1,12 +1,12 @@
 //! Receives a checkpoint from another member.
 //!
-//! Owns: the parts received so far, in a directory next to the database, until the checkpoint is installed or another
+//! Owns: the files received so far, in a directory next to the database, until the checkpoint is installed or another
 //!       one arrives.
 //!
 //! - Receiving does not touch the current engine.
 //! - Received bytes survive a restart, so that the sender can resume. If a power loss corrupts them, the checksums
-//!   detect it at the end, and only the corrupt part is sent again.
-//! - Part names come from another member: only plain file names are accepted.
+//!   detect it at the end, and only the corrupt file is sent again.
+//! - File names come from another member: only plain names are accepted.
 
 use std::{
     collections::BTreeMap,
@@ -21,14 +21,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    EngineError, Keyspace, Options, Part,
+    CheckpointFile, EngineError, Keyspace, Options,
     checkpoint::{CHECKSUMS, checksum_line, file_checksum},
     directory::sync_dir,
     error::io_error,
     rocks::Rocks,
 };
 
-/// Longest id of a checkpoint, and longest name of a part.
+/// Longest id of a checkpoint, and longest name of a file.
 const NAME_BYTES_MAX: usize = 128;
 
 /// A checkpoint that is being received. Dropping it keeps the received bytes.
@@ -46,7 +46,7 @@ pub(crate) enum Target {
     Memory(Arc<Mutex<BTreeMap<String, Vec<u8>>>>),
 }
 
-/// Whether a string is a valid checkpoint id or part name.
+/// Whether a string is a valid checkpoint id or file name.
 pub(crate) fn is_valid_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(is_plain)
@@ -57,40 +57,40 @@ impl IncomingCheckpoint {
         Self { target, keyspaces, options, is_verified: false }
     }
 
-    /// How many bytes of a part were received. The sender resumes there.
-    pub fn received_bytes(&self, part: &Part) -> u64 {
-        if !is_valid_name(&part.name) {
+    /// How many bytes of a file were received. The sender resumes there.
+    pub fn received_bytes(&self, file: &CheckpointFile) -> u64 {
+        if !is_valid_name(&file.name) {
             return 0;
         }
         let received_bytes = match &self.target {
-            Target::Directory(dir) => fs::metadata(dir.join(&part.name)).map_or(0, |file| file.len()),
-            Target::Memory(parts) => parts.lock().get(&part.name).map_or(0, |bytes| bytes.len() as u64),
+            Target::Directory(dir) => fs::metadata(dir.join(&file.name)).map_or(0, |metadata| metadata.len()),
+            Target::Memory(files) => files.lock().get(&file.name).map_or(0, |bytes| bytes.len() as u64),
         };
         // A longer file belongs to another checkpoint.
-        if received_bytes > part.bytes { 0 } else { received_bytes }
+        if received_bytes > file.bytes { 0 } else { received_bytes }
     }
 
-    /// Writes bytes of a part at `offset`, which is at most [`Self::received_bytes`]. Blocks on the disk.
+    /// Writes bytes of a file at `offset`, which is at most [`Self::received_bytes`]. Blocks on the disk.
     ///
     /// # Errors
     /// [`EngineError::Checkpoint`] if the name or the offset is invalid; I/O errors.
-    pub fn write(&mut self, part: &Part, offset: u64, data: &[u8]) -> Result<(), EngineError> {
+    pub fn write(&mut self, file: &CheckpointFile, offset: u64, data: &[u8]) -> Result<(), EngineError> {
         self.is_verified = false;
-        if !is_valid_name(&part.name) {
-            return Err(EngineError::checkpoint(&part.name, "invalid part name"));
+        if !is_valid_name(&file.name) {
+            return Err(EngineError::checkpoint(&file.name, "invalid file name"));
         }
-        let end = offset.checked_add(data.len() as u64).filter(|end| *end <= part.bytes);
-        if end.is_none() || offset > self.received_bytes(part) {
-            return Err(EngineError::checkpoint(&part.name, format!("unexpected bytes at offset {offset}")));
+        let end = offset.checked_add(data.len() as u64).filter(|end| *end <= file.bytes);
+        if end.is_none() || offset > self.received_bytes(file) {
+            return Err(EngineError::checkpoint(&file.name, format!("unexpected bytes at offset {offset}")));
         }
         match &self.target {
             Target::Directory(dir) => {
-                let path = dir.join(&part.name);
+                let path = dir.join(&file.name);
                 write_file(&path, offset, data, offset == 0).map_err(io_error(&path))
             }
-            Target::Memory(parts) => {
-                let mut parts = parts.lock();
-                let bytes = parts.entry(part.name.clone()).or_default();
+            Target::Memory(files) => {
+                let mut files = files.lock();
+                let bytes = files.entry(file.name.clone()).or_default();
                 bytes.truncate(usize::try_from(offset).unwrap_or(usize::MAX));
                 bytes.extend_from_slice(data);
                 Ok(())
@@ -98,41 +98,41 @@ impl IncomingCheckpoint {
         }
     }
 
-    /// Syncs and verifies the checkpoint, after which it can be installed. `parts` are the sender's
-    /// [`Checkpoint::parts`](crate::Checkpoint::parts). Reads everything, and blocks for that long.
+    /// Syncs and verifies the checkpoint, after which it can be installed. `files` are the sender's
+    /// [`Checkpoint::files`](crate::Checkpoint::files). Reads everything, and blocks for that long.
     ///
     /// # Errors
-    /// [`EngineError::Checkpoint`] if a part is missing or corrupt. The named part was deleted and must be sent again.
-    /// If no part is named, the checkpoint was corrupt at the sender and all parts were deleted. I/O errors.
-    pub fn finish(&mut self, parts: &[Part]) -> Result<(), EngineError> {
-        if let Some(part) = parts.iter().find(|part| self.received_bytes(part) != part.bytes) {
-            return Err(EngineError::checkpoint(&part.name, "the part is incomplete"));
+    /// [`EngineError::Checkpoint`] if a file is missing or corrupt. The named file was deleted and must be sent again.
+    /// If no file is named, the checkpoint was corrupt at the sender and all files were deleted. I/O errors.
+    pub fn finish(&mut self, files: &[CheckpointFile]) -> Result<(), EngineError> {
+        if let Some(file) = files.iter().find(|file| self.received_bytes(file) != file.bytes) {
+            return Err(EngineError::checkpoint(&file.name, "the file is incomplete"));
         }
-        for empty in parts.iter().filter(|part| part.bytes == 0) {
+        for empty in files.iter().filter(|file| file.bytes == 0) {
             self.write(empty, 0, &[])?;
         }
-        let checksums = parts.last().filter(|last| last.name == CHECKSUMS);
+        let checksums = files.last().filter(|last| last.name == CHECKSUMS);
         let checksums = self.read(
-            checksums.ok_or_else(|| EngineError::checkpoint(CHECKSUMS, "the checksums must be the last part"))?,
+            checksums.ok_or_else(|| EngineError::checkpoint(CHECKSUMS, "the checksums must be the last file"))?,
         )?;
         let mut expected = Vec::new();
-        for part in &parts[..parts.len() - 1] {
-            expected.push((part, checksum_line(part, self.checksum(part)?)));
+        for file in &files[..files.len() - 1] {
+            expected.push((file, checksum_line(file, self.checksum(file)?)));
         }
         if let Some(differs) =
             expected.iter().zip(lines(&checksums)).find(|((_, ours), theirs)| ours.as_bytes() != *theirs)
         {
-            let part = differs.0.0;
-            self.delete(part)?;
-            return Err(EngineError::checkpoint(&part.name, "checksum mismatch"));
+            let file = differs.0.0;
+            self.delete(file)?;
+            return Err(EngineError::checkpoint(&file.name, "checksum mismatch"));
         }
         if expected.iter().map(|(_, line)| line.len()).sum::<usize>() != checksums.len() {
-            return Err(EngineError::checkpoint(CHECKSUMS, "the checksums belong to other parts"));
+            return Err(EngineError::checkpoint(CHECKSUMS, "the checksums belong to other files"));
         }
         if let Target::Directory(dir) = &self.target {
-            sync_parts(dir, parts)?;
+            sync_files(dir, files)?;
             if let Err(error) = Rocks::verify(dir, &self.keyspaces, &self.options) {
-                parts.iter().filter(|part| part.name != CHECKSUMS).try_for_each(|part| self.delete(part))?;
+                files.iter().filter(|file| file.name != CHECKSUMS).try_for_each(|file| self.delete(file))?;
                 // The sender's disk is corrupt, not this member's.
                 return Err(if let EngineError::Corrupt(what) = error {
                     EngineError::checkpoint("", what)
@@ -150,32 +150,32 @@ impl IncomingCheckpoint {
         self.is_verified
     }
 
-    fn read(&self, part: &Part) -> Result<Bytes, EngineError> {
+    fn read(&self, file: &CheckpointFile) -> Result<Bytes, EngineError> {
         match &self.target {
             Target::Directory(dir) => {
-                let path = dir.join(&part.name);
+                let path = dir.join(&file.name);
                 fs::read(&path).map(Bytes::from).map_err(io_error(&path))
             }
-            Target::Memory(parts) => Ok(parts.lock().get(&part.name).cloned().unwrap_or_default().into()),
+            Target::Memory(files) => Ok(files.lock().get(&file.name).cloned().unwrap_or_default().into()),
         }
     }
 
-    fn checksum(&self, part: &Part) -> Result<u32, EngineError> {
+    fn checksum(&self, file: &CheckpointFile) -> Result<u32, EngineError> {
         match &self.target {
-            Target::Directory(dir) => file_checksum(&dir.join(&part.name), part.bytes),
-            Target::Memory(_) => self.read(part).map(|bytes| crc32c::crc32c(&bytes)),
+            Target::Directory(dir) => file_checksum(&dir.join(&file.name), file.bytes),
+            Target::Memory(_) => self.read(file).map(|bytes| crc32c::crc32c(&bytes)),
         }
     }
 
-    /// Deletes what was received of a part.
-    fn delete(&self, part: &Part) -> Result<(), EngineError> {
+    /// Deletes what was received of a file.
+    fn delete(&self, file: &CheckpointFile) -> Result<(), EngineError> {
         match &self.target {
             Target::Directory(dir) => {
-                let path = dir.join(&part.name);
+                let path = dir.join(&file.name);
                 fs::remove_file(&path).map_err(io_error(&path))
             }
-            Target::Memory(parts) => {
-                parts.lock().remove(&part.name);
+            Target::Memory(files) => {
+                files.lock().remove(&file.name);
                 Ok(())
             }
         }
@@ -191,12 +191,13 @@ fn write_file(path: &Path, offset: u64, data: &[u8], truncate: bool) -> io::Resu
     file.write_all_at(data, offset)
 }
 
-/// Syncs the parts, and deletes all other files but the checksums.
-fn sync_parts(dir: &Path, parts: &[Part]) -> Result<(), EngineError> {
+/// Syncs the checkpoint's files, and deletes all other files but the checksums.
+fn sync_files(dir: &Path, files: &[CheckpointFile]) -> Result<(), EngineError> {
     for entry in fs::read_dir(dir).map_err(io_error(dir))? {
         let path = entry.map_err(io_error(dir))?.path();
-        let is_part = |part: &Part| part.name != CHECKSUMS && path.file_name().is_some_and(|name| *name == *part.name);
-        if parts.iter().any(is_part) {
+        let is_checkpoint_file =
+            |file: &CheckpointFile| file.name != CHECKSUMS && path.file_name().is_some_and(|name| *name == *file.name);
+        if files.iter().any(is_checkpoint_file) {
             File::open(&path).and_then(|file| file.sync_all()).map_err(io_error(&path))?;
         } else if path.file_name().is_some_and(|name| name != CHECKSUMS) {
             fs::remove_file(&path).map_err(io_error(&path))?;

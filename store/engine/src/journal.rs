@@ -373,11 +373,11 @@ impl Writer {
         }
     }
 
-    fn update_live(&mut self, segment: &Segment, weight: impl FnOnce(u64) -> u64) {
+    fn update_live(&mut self, segment: &Segment, update: impl FnOnce(u64) -> u64) {
         let Some(first) = self.segments.front().map(|usage| usage.segment.number()) else { return };
         let position = segment.number().checked_sub(first).and_then(|position| usize::try_from(position).ok());
         if let Some(usage) = position.and_then(|position| self.segments.get_mut(position)) {
-            usage.live = weight(usage.live);
+            usage.live = update(usage.live);
         }
     }
 }

@@ -37,7 +37,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 pub use batch::Batch;
-pub use checkpoint::{Checkpoint, Part};
+pub use checkpoint::{Checkpoint, CheckpointFile};
 pub use cursor::Cursor;
 pub use engine_dir::EngineDir;
 pub use error::EngineError;

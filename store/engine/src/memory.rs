@@ -96,7 +96,7 @@ impl Memory {
         }
         for write in batch.writes {
             if let Some(keys) = keyspaces.get_mut(&write.keyspace()) {
-                write.perform(Arc::make_mut(keys));
+                write.apply(Arc::make_mut(keys));
             }
         }
         Ok(())
@@ -128,7 +128,7 @@ impl Write {
         }
     }
 
-    pub(crate) fn perform(self, keys: &mut Keys) {
+    pub(crate) fn apply(self, keys: &mut Keys) {
         match self {
             Self::Put(_, key, value) => {
                 keys.insert(key, value);

@@ -46,9 +46,9 @@ pub(crate) type RocksCursor<'engine> = DBRawIteratorWithThreadMode<'engine, DB>;
 
 /// An open database. Dropping the last clone closes it.
 #[derive(Clone)]
-pub(crate) struct Rocks(Arc<Open>);
+pub(crate) struct Rocks(Arc<OpenDatabase>);
 
-struct Open {
+struct OpenDatabase {
     /// Declared before `dir`, so that it is closed before its files are deleted.
     db: DB,
     dir: DatabaseDir,
@@ -83,7 +83,7 @@ impl Rocks {
         let db = DB::open_cf_descriptors(&database_options(options), dir, column_families);
         let db = db.map_err(|error| with_wal_files(rocksdb_error(error), dir))?;
         let dir = DatabaseDir { path: dir.to_owned(), is_replaced: AtomicBool::new(false) };
-        Ok(Self(Arc::new(Open { db, dir })))
+        Ok(Self(Arc::new(OpenDatabase { db, dir })))
     }
 
     /// Reads all of a database without changing it. The database may come from a version with fewer keyspaces.

@@ -101,7 +101,7 @@ impl Auth {
         Ok(self.accounts.get(name).ok_or(AuthRejection::PermissionDenied)?.access())
     }
 
-    /// Like [`Auth::access`], for a principal who was authenticated when a long stream began. Later changes of other users
+    /// Like [`Auth::access`], for a principal who was authenticated when a long-lived stream began. Later changes of other users
     /// and roles do not matter.
     ///
     /// # Errors

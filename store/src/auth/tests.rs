@@ -128,8 +128,8 @@ fn changes_are_rejected_as_etcd_rejects_them() {
         (authenticate(ROOT, 2), Err(R::OldRevision)),
         (authenticate("u", 3), Err(R::AuthFailed)),
         (user_add("u"), Ok(4)),
-        (C::UserAdd { name: name("certified"), password: None }, Ok(5)),
-        (authenticate("certified", 5), Err(R::AuthFailed)),
+        (C::UserAdd { name: name("cert-only"), password: None }, Ok(5)),
+        (authenticate("cert-only", 5), Err(R::AuthFailed)),
         (C::UserChangePassword { name: u(), password: PasswordHash::new("other") }, Ok(6)),
         (C::UserChangePassword { name: name("?"), password: PasswordHash::new("other") }, Err(R::UserNotFound)),
         (grant_role("u", "r"), Err(R::RoleNotFound)),
@@ -175,7 +175,7 @@ fn revision(value: i64) -> types::Revision {
 #[test]
 fn users_and_roles_survive_a_restart() {
     let mut fixture = with_auth();
-    fixture.auth(AuthCommand::UserAdd { name: name("certified"), password: None }).expect("new");
+    fixture.auth(AuthCommand::UserAdd { name: name("cert-only"), password: None }).expect("new");
     fixture.auth(user_add("gone")).expect("new");
     fixture.auth(AuthCommand::UserDelete { name: name("gone") }).expect("there");
     let before = fixture.view().auth();
@@ -391,7 +391,7 @@ fn an_anonymous_caller_gets_no_lease() {
 }
 
 #[test]
-fn secrets_are_not_shown() {
+fn secrets_are_redacted() {
     let hash = PasswordHash::new(Bytes::from_static(b"$2a$10$secret"));
     let command = AuthCommand::UserAdd { name: name("u"), password: Some(hash.clone()) };
     let user = User { name: name("u"), password_hash: hash, roles: vec![], no_password: false };

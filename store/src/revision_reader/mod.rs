@@ -113,7 +113,7 @@ impl<'a> RevisionReader<'a> {
         self.scan(&range.keys, at, |found| {
             selector.add(&found)?;
             let has_all = range.projection == Projection::CountOnly || selector.has_dropped();
-            Ok(if selector.is_too_long() || (has_all && count.is_some()) { Break(()) } else { Continue(()) })
+            Ok(if selector.is_too_large() || (has_all && count.is_some()) { Break(()) } else { Continue(()) })
         })?;
         let mut selected = selector.finish();
         selected.count = count.unwrap_or(selected.count);

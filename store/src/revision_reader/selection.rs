@@ -19,14 +19,14 @@ const UNSORTED_BYTES_MAX: usize = 4 << 20;
 /// The result of a read with a size limit.
 pub(crate) enum RangeOutcome {
     Whole(RangeResponse),
-    TooLong,
+    TooLarge,
 }
 
 impl RangeOutcome {
     pub(crate) fn whole(self) -> Option<RangeResponse> {
         match self {
             Self::Whole(response) => Some(response),
-            Self::TooLong => None,
+            Self::TooLarge => None,
         }
     }
 }
@@ -107,7 +107,7 @@ impl<'a> KeySelector<'a> {
     }
 
     /// Whether a matching key was dropped because of the size limit.
-    pub(crate) fn is_too_long(&self) -> bool {
+    pub(crate) fn is_too_large(&self) -> bool {
         self.has_dropped() && self.kept.len() < self.keys_max
     }
 
@@ -147,7 +147,7 @@ impl SelectedKeys {
     pub(crate) fn outcome(self, revision: Revision, keys_max: usize) -> RangeOutcome {
         let Self { kvs, more, count, .. } = self;
         if more && kvs.len() < keys_max {
-            return RangeOutcome::TooLong;
+            return RangeOutcome::TooLarge;
         }
         RangeOutcome::Whole(RangeResponse { revision, kvs, more, count })
     }

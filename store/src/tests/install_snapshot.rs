@@ -1,4 +1,4 @@
-//! A store whose state is replaced behaves as if it had applied the log itself.
+//! A store that installs a snapshot behaves as if it had applied the log itself.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -44,7 +44,7 @@ proptest! {
             other.compact_physically();
         }
 
-        fixture.replace_state(&other);
+        fixture.install_snapshot(&other);
         for fixture in [&mut fixture, &mut other] {
             fixture.apply(commands[there..].to_vec());
         }
@@ -77,7 +77,7 @@ fn leases_alarms_and_users_are_those_of_the_new_state() {
         Command::Auth(AuthCommand::RoleAdd { name: "r".to_owned() }),
         Command::Alarm(AlarmChange { alarm, raised: true }),
     ]);
-    fixture.replace_state(&other);
+    fixture.install_snapshot(&other);
     assert_eq!(view.leases(), other.view().leases());
     assert_eq!((view.lease(lease(1)), view.lease_keys(lease(2)).expect("it exists")), (None, vec![bytes("b")]));
     assert_eq!(view.alarms(), vec![alarm]);
@@ -87,11 +87,11 @@ fn leases_alarms_and_users_are_those_of_the_new_state() {
 }
 
 #[test]
-fn an_earlier_state_is_rejected() {
+fn a_stale_snapshot_is_rejected() {
     let (mut fixture, other) = (Fixture::in_memory(), Fixture::in_memory());
     fixture.apply(vec![put("a", "1")]);
     let copy = other.copy_engine();
-    assert!(fixture.parts().store.reopen(copy).is_err());
+    assert!(fixture.opened().store.reopen(copy).is_err());
     assert_eq!(fixture.pairs(one("a")), ["a=1"]);
 }
 
@@ -107,7 +107,7 @@ fn no_reader_sees_a_mix_of_two_states() {
         Command::Txn(Txn { compares: vec![], success, failure: vec![] })
     };
     other.apply(vec![both(0), put("c", "0")]);
-    fixture.replace_state(&other);
+    fixture.install_snapshot(&other);
     let view = fixture.view();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -143,7 +143,7 @@ fn no_reader_sees_a_mix_of_two_states() {
             other.apply(vec![both(round), put("c", "x"), both(round)]);
             other.run(compact(other.view().revision().get())).expect("not compacted yet");
             other.finish_compaction();
-            fixture.replace_state(&other);
+            fixture.install_snapshot(&other);
         }
         done.store(true, Ordering::Relaxed);
     });
@@ -163,8 +163,8 @@ async fn waiters_on_the_old_state_move_to_the_new_one() {
     other.apply((0..5).map(|key| put_with_lease(&format!("k{key}"), 1)).collect());
     other.apply(vec![put("a", "1"), put("a", "2")]);
     other.apply_without_cleanup(vec![revoke(&[1]), compact(8)]);
-    fixture.replace_state(&other);
-    cleanup_needed.await.expect("it was notified of the lease that is about to be revoked");
+    fixture.install_snapshot(&other);
+    cleanup_needed.await.expect("it was notified of the pending lease cleanup");
 
     let hash = tokio::spawn({
         let view = view.clone();
@@ -172,7 +172,7 @@ async fn waiters_on_the_old_state_move_to_the_new_one() {
     });
     tokio::task::yield_now().await;
     other.clean_up_leases();
-    fixture.replace_state(&other);
+    fixture.install_snapshot(&other);
     assert_eq!(hash.await.expect("it completed"), other.hash_keys(None).expect("readable"));
     fixture.run(delete(one("a"))).expect("applied");
     fixture.run(compact(fixture.view().revision().get())).expect("not compacted yet");

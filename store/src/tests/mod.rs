@@ -31,11 +31,11 @@ use crate::*;
 /// A store with its engine, in memory or in a temporary directory.
 pub(crate) struct Fixture {
     dir: Option<TempDir>,
-    parts: Option<Parts>,
+    opened: Option<OpenStore>,
     limits: Limits,
 }
 
-struct Parts {
+struct OpenStore {
     engine: Engine,
     store: Store,
     view: View,
@@ -48,31 +48,31 @@ impl Fixture {
     }
 
     pub(crate) fn with_limits(limits: Limits) -> Self {
-        let parts = Parts::open(Engine::in_memory(Store::KEYSPACES), &limits);
-        Self { dir: None, parts: Some(parts), limits }
+        let opened = OpenStore::open(Engine::in_memory(Store::KEYSPACES), &limits);
+        Self { dir: None, opened: Some(opened), limits }
     }
 
     /// Opens a store on an in-memory engine.
     pub(crate) fn on(engine: Engine) -> Self {
         let limits = Limits::default();
-        Self { dir: None, parts: Some(Parts::open(engine, &limits)), limits }
+        Self { dir: None, opened: Some(OpenStore::open(engine, &limits)), limits }
     }
 
     pub(crate) fn engine(&self) -> Engine {
-        self.parts.as_ref().expect("open").engine.clone()
+        self.opened.as_ref().expect("open").engine.clone()
     }
 
     pub(crate) fn on_disk() -> Self {
         let dir = TempDir::new().expect("a temporary directory");
         let limits = Limits::default();
-        let parts = Parts::open(open(&dir), &limits);
-        Self { dir: Some(dir), parts: Some(parts), limits }
+        let opened = OpenStore::open(open(&dir), &limits);
+        Self { dir: Some(dir), opened: Some(opened), limits }
     }
 
     /// Closes the store and opens it again.
     pub(crate) fn reopen(&mut self) {
-        let engine = self.parts().engine.clone();
-        self.parts = None;
+        let engine = self.opened().engine.clone();
+        self.opened = None;
         let engine = match &self.dir {
             None => engine,
             Some(dir) => {
@@ -80,15 +80,15 @@ impl Fixture {
                 open(dir)
             }
         };
-        self.parts = Some(Parts::open(engine, &self.limits));
+        self.opened = Some(OpenStore::open(engine, &self.limits));
     }
 
-    fn parts(&mut self) -> &mut Parts {
-        self.parts.as_mut().expect("open")
+    fn opened(&mut self) -> &mut OpenStore {
+        self.opened.as_mut().expect("open")
     }
 
     pub(crate) fn view(&self) -> View {
-        self.parts.as_ref().expect("open").view.clone()
+        self.opened.as_ref().expect("open").view.clone()
     }
 
     /// Applies, writes and publishes commands as one batch. Then deletes the keys of revoked leases.
@@ -119,7 +119,7 @@ impl Fixture {
     }
 
     pub(crate) fn apply_entries(&mut self, entries: Vec<Entry>) -> Vec<Result<CommandResponse, Rejection>> {
-        let Parts { engine, store, .. } = self.parts();
+        let OpenStore { engine, store, .. } = self.opened();
         let mut batch = Batch::new();
         let apply = |entry| store.apply(&mut batch, entry).expect("the engine works");
         let responses = entries.into_iter().map(apply).collect();
@@ -136,7 +136,7 @@ impl Fixture {
     pub(crate) fn restore_auth(&mut self, auth: &Auth) {
         let mut batch = Batch::new();
         auth.write(&mut batch);
-        self.parts().engine.write(batch, Durability::Buffered).expect("the engine works");
+        self.opened().engine.write(batch, Durability::Buffered).expect("the engine works");
     }
 
     pub(crate) fn run(&mut self, command: Command) -> Result<CommandResponse, Rejection> {
@@ -145,7 +145,7 @@ impl Fixture {
 
     /// Runs one step of the physical compactor.
     pub(crate) fn compact_physically(&mut self) -> PhysicalCompaction {
-        self.parts().compactor.step().expect("the engine works")
+        self.opened().compactor.step().expect("the engine works")
     }
 
     pub(crate) fn finish_compaction(&mut self) {
@@ -156,7 +156,7 @@ impl Fixture {
 
     /// All rows of a keyspace.
     pub(crate) fn rows(&mut self, keyspace: Keyspace) -> Vec<(Vec<u8>, Vec<u8>)> {
-        self.parts().engine.rows(keyspace).expect("readable")
+        self.opened().engine.rows(keyspace).expect("readable")
     }
 
     /// The current keys of a range, as `key=value`.
@@ -186,12 +186,12 @@ impl Fixture {
         self.history(None).hash_all()
     }
 
-    /// Replaces the state by that of another store, which has applied more of the same log.
-    pub(crate) fn replace_state(&mut self, from: &Fixture) {
+    /// Installs a snapshot of another store, which has applied more of the same log.
+    pub(crate) fn install_snapshot(&mut self, from: &Fixture) {
         let engine = from.copy_engine();
-        let parts = self.parts();
-        parts.store.reopen(engine.clone()).expect("a later state");
-        parts.engine = engine;
+        let opened = self.opened();
+        opened.store.reopen(engine.clone()).expect("a later state");
+        opened.engine = engine;
     }
 
     /// Copies all rows to a new engine.
@@ -208,12 +208,12 @@ impl Fixture {
 
     /// Takes the physical compactor, to run it separately. Later steps use a new one.
     pub(crate) fn take_compactor(&mut self) -> PhysicalCompactor {
-        let other = self.parts().store.compactor();
-        std::mem::replace(&mut self.parts().compactor, other)
+        let other = self.opened().store.compactor();
+        std::mem::replace(&mut self.opened().compactor, other)
     }
 }
 
-impl Parts {
+impl OpenStore {
     fn open(engine: Engine, limits: &Limits) -> Self {
         let (store, view) = Store::open(engine.clone(), limits.clone()).expect("the engine works");
         Self { engine, compactor: store.compactor(), store, view }

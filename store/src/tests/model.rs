@@ -26,7 +26,7 @@ pub(crate) struct Model {
 }
 
 /// A revision that is being written.
-struct Draft {
+struct PendingRevision {
     keys: Keys,
     events: Vec<ModelEvent>,
     before: Revision,
@@ -55,15 +55,15 @@ impl Model {
         match command {
             Command::Put(put) => {
                 self.check_put(put)?;
-                let mut draft = self.draft();
-                let response = draft.put(put);
-                self.commit(draft);
+                let mut pending = self.pending();
+                let response = pending.put(put);
+                self.commit(pending);
                 Ok(CommandResponse::Put(response))
             }
             Command::DeleteRange(delete) => {
-                let mut draft = self.draft();
-                let response = draft.delete(delete);
-                self.commit(draft);
+                let mut pending = self.pending();
+                let response = pending.delete(delete);
+                self.commit(pending);
                 Ok(CommandResponse::DeleteRange(response))
             }
             Command::Txn(txn) => self.txn(txn).map(CommandResponse::Txn),
@@ -95,11 +95,11 @@ impl Model {
                 left.push(*id);
             } else if self.leases.remove(id).is_some() {
                 budget = budget.saturating_sub(keys);
-                let mut draft = self.draft();
+                let mut pending = self.pending();
                 for key in self.lease_keys(*id) {
-                    draft.delete(&DeleteRange { keys: KeyRange::One(key), prev_kv: false });
+                    pending.delete(&DeleteRange { keys: KeyRange::One(key), prev_kv: false });
                 }
-                self.commit(draft);
+                self.commit(pending);
                 revoked.push(*id);
             }
         }
@@ -134,9 +134,9 @@ impl Model {
         validate::no_duplicate_keys(txn)?;
         let before = self.keys().clone();
         self.check_ops(txn, &before)?;
-        let mut draft = self.draft();
-        let response = self.run_txn(txn, &before, &mut draft);
-        self.commit(draft);
+        let mut pending = self.pending();
+        let response = self.run_txn(txn, &before, &mut pending);
+        self.commit(pending);
         Ok(response)
     }
 
@@ -154,20 +154,20 @@ impl Model {
         })
     }
 
-    fn run_txn(&self, txn: &Txn, before: &Keys, draft: &mut Draft) -> TxnResponse {
+    fn run_txn(&self, txn: &Txn, before: &Keys, pending: &mut PendingRevision) -> TxnResponse {
         let (succeeded, ops) = Self::branch(txn, before);
         let ops = ops.iter().map(|op| match op {
             Op::Range(range) => {
                 let keys =
-                    if range.revision.is_some() { self.at(range.revision).expect("checked") } else { &draft.keys };
-                OpResponse::Range(select(range, keys, draft.revision()))
+                    if range.revision.is_some() { self.at(range.revision).expect("checked") } else { &pending.keys };
+                OpResponse::Range(select(range, keys, pending.revision()))
             }
-            Op::Put(put) => OpResponse::Put(draft.put(put)),
-            Op::DeleteRange(delete) => OpResponse::DeleteRange(draft.delete(delete)),
-            Op::Txn(txn) => OpResponse::Txn(self.run_txn(txn, before, draft)),
+            Op::Put(put) => OpResponse::Put(pending.put(put)),
+            Op::DeleteRange(delete) => OpResponse::DeleteRange(pending.delete(delete)),
+            Op::Txn(txn) => OpResponse::Txn(self.run_txn(txn, before, pending)),
         });
         let ops = ops.collect();
-        TxnResponse { revision: draft.revision(), succeeded, ops }
+        TxnResponse { revision: pending.revision(), succeeded, ops }
     }
 
     fn check_put(&self, put: &Put) -> Result<(), Rejection> {
@@ -197,19 +197,19 @@ impl Model {
         Ok(&self.states[usize::try_from(requested.get() - 1).expect("positive")])
     }
 
-    fn draft(&self) -> Draft {
-        Draft { keys: self.keys().clone(), events: Vec::new(), before: self.revision() }
+    fn pending(&self) -> PendingRevision {
+        PendingRevision { keys: self.keys().clone(), events: Vec::new(), before: self.revision() }
     }
 
-    fn commit(&mut self, draft: Draft) {
-        if !draft.events.is_empty() {
-            self.states.push(draft.keys);
-            self.events.push(draft.events);
+    fn commit(&mut self, pending: PendingRevision) {
+        if !pending.events.is_empty() {
+            self.states.push(pending.keys);
+            self.events.push(pending.events);
         }
     }
 }
 
-impl Draft {
+impl PendingRevision {
     fn revision(&self) -> Revision {
         if self.events.is_empty() { self.before } else { self.before.next() }
     }

@@ -14,7 +14,7 @@ fn only_unreachable_rows_are_deleted() {
     fixture.apply(vec![put("a", "1"), put("b", "1"), put("a", "2"), put("c", "1"), delete(one("b")), put("a", "3")]);
     fixture.run(compact(5)).expect("a compaction");
     fixture.finish_compaction();
-    assert_eq!(sizes(&mut fixture), (5, 5), "a@2 is dead");
+    assert_eq!(sizes(&mut fixture), (5, 5), "a@2 is unreachable");
     fixture.run(compact(6)).expect("a compaction");
     fixture.finish_compaction();
     assert_eq!(sizes(&mut fixture), (4, 4), "b@3 is unreachable, its tombstone at 6 is not");
@@ -76,7 +76,7 @@ async fn a_running_compactor_follows_compactions() {
     let limits =
         Limits { compaction_batch_limit: 2, compaction_sleep_interval: Duration::from_millis(1), ..Limits::default() };
     let mut fixture = Fixture::with_limits(limits);
-    let compactor = fixture.parts().store.compactor();
+    let compactor = fixture.opened().store.compactor();
     let compacting = tokio::spawn(compactor.run());
     for value in 0..10 {
         fixture.run(put("a", &value.to_string())).expect("a put");

@@ -69,7 +69,7 @@ fn only_readable_revisions_are_read() {
 fn a_view_sees_nothing_before_it_is_published() {
     let mut fixture = Fixture::in_memory();
     let view = fixture.view();
-    let Parts { engine, store, .. } = fixture.parts();
+    let OpenStore { engine, store, .. } = fixture.opened();
     let mut batch = Batch::new();
     store.apply(&mut batch, put("a", "1")).expect("the engine works").expect("a put");
     store.apply(&mut batch, grant(1)).expect("the engine works").expect("a grant");

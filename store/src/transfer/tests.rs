@@ -18,7 +18,7 @@ fn revision(value: i64) -> Revision {
     Revision::new(value).expect("positive")
 }
 
-fn moved(from: &Engine) -> (Engine, LoadStats) {
+fn reloaded(from: &Engine) -> (Engine, LoadStats) {
     let pinned = from.snapshot();
     let to = Engine::in_memory(Store::KEYSPACES);
     let export = Export::new(&pinned).expect("readable");
@@ -70,15 +70,15 @@ proptest! {
             }
         }
         let ranges: Vec<_> = ranges.into_iter().chain([Range::new(KeyRange::FromKey(Bytes::new()))]).collect();
-        let (engine, _) = moved(&fixture.engine());
+        let (engine, _) = reloaded(&fixture.engine());
         prop_assert_eq!(reads(&open(&engine).1, &ranges), reads(&fixture.view(), &ranges));
-        let mut moved = Fixture::on(engine);
+        let mut reloaded = Fixture::on(engine);
         for command in later {
-            prop_assert_eq!(moved.run(command.clone()), fixture.run(command));
+            prop_assert_eq!(reloaded.run(command.clone()), fixture.run(command));
         }
-        moved.finish_compaction();
+        reloaded.finish_compaction();
         fixture.finish_compaction();
-        prop_assert_eq!(reads(&moved.view(), &ranges), reads(&fixture.view(), &ranges));
+        prop_assert_eq!(reads(&reloaded.view(), &ranges), reads(&fixture.view(), &ranges));
     }
 
     #[test]
@@ -87,9 +87,9 @@ proptest! {
         for command in commands {
             fixture.run(command).ok();
         }
-        let mut moved = Fixture::on(moved(&fixture.engine()).0);
+        let mut reloaded = Fixture::on(reloaded(&fixture.engine()).0);
         for &keyspace in Store::KEYSPACES {
-            prop_assert_eq!(moved.rows(keyspace), fixture.rows(keyspace), "{}", keyspace.name());
+            prop_assert_eq!(reloaded.rows(keyspace), fixture.rows(keyspace), "{}", keyspace.name());
         }
     }
 }
@@ -130,7 +130,7 @@ fn the_last_write_of_a_key_in_a_revision_wins() {
         let (_, view) = open(&engine);
         assert_eq!(view.range(&Range::new(KeyRange::One("a".into()))).expect("readable").count, alive);
         assert_eq!(view.lease_keys(LeaseId::new(1).expect("not 0")).expect("it exists").len(), attached);
-        assert_eq!(moved(&engine).1.key_writes, 2);
+        assert_eq!(reloaded(&engine).1.key_writes, 2);
     }
 }
 
@@ -145,7 +145,7 @@ fn a_compaction_above_the_last_write_is_the_revision() {
     assert!(matches!(fixture.view().range(&old), Err(crate::Failure::Rejected(Rejection::Compacted { .. }))));
     fixture.reopen();
     assert_eq!(fixture.view().revision(), revision(1_000_000));
-    assert_eq!(moved(&fixture.engine()).1.revision, revision(1_000_000));
+    assert_eq!(reloaded(&fixture.engine()).1.revision, revision(1_000_000));
 }
 
 #[test]

@@ -88,12 +88,12 @@ async fn a_workload_cannot_fill_the_store() {
     assert!(rejection.is_none(), "another service account: {rejection:?}");
 }
 
-/// Regression test: 1.2 GB of names were kept.
+/// Regression test: 1.2 GB of xDS resource names were kept.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workload_cannot_fill_the_memory_of_a_member() {
     const NAMES: usize = 3000;
     let mesh = Mesh::start(&["noisy"]).await;
-    let before = memory(mesh.server_id());
+    let before = memory(mesh.server_pid());
     let channel = connect(&mesh, "noisy").await;
     let mut open = Vec::new();
     let mut rejection = 0;
@@ -113,7 +113,7 @@ async fn a_workload_cannot_fill_the_memory_of_a_member() {
         open.push((requests, responses));
     }
     assert!(rejection > 0);
-    let rise = memory(mesh.server_id()).saturating_sub(before);
+    let rise = memory(mesh.server_pid()).saturating_sub(before);
     assert!(rise < GROWTH_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
 }
 

@@ -26,7 +26,7 @@ const CERTIFICATES: usize = 3000;
 const KILLS: [usize; 2] = [800, 1800];
 const CLIENTS: usize = 32;
 
-/// An administrator of the control plane ports of these members.
+/// An admin client for the control plane ports of these members.
 fn administrator(cluster: &Cluster, members: impl IntoIterator<Item = usize>) -> Client {
     let file = |name: &str| cluster.path(&format!("credentials/{name}"));
     let [certificate, key, roots] = ["admin.crt", "admin.key", "ca.crt"].map(file);

@@ -1,4 +1,4 @@
-//! Many changes of the mesh at the same time, through all members.
+//! Many concurrent changes of the mesh configuration, through all members.
 
 use std::collections::BTreeMap;
 

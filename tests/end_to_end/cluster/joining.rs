@@ -123,7 +123,7 @@ async fn leases_work_through_every_member() {
         let left = cluster.client_of(at).lease_time_to_live(granted.id, true).await.unwrap();
         assert!(left.remaining.is_some_and(|ttl| ttl > std::time::Duration::from_secs(30)), "{left:?}");
         assert_eq!(left.keys.len(), 1);
-        // The members' own entries have leases, too.
+        // The members' server discovery keys have leases, too.
         assert!(cluster.client_of(at).leases().await.unwrap().leases.contains(&granted.id));
     }
     let short = client.lease_grant(std::time::Duration::from_secs(2), None).await.unwrap();

@@ -9,7 +9,7 @@ use tokio::{
     net::TcpStream,
 };
 
-async fn page(address: SocketAddr, path: &str) -> String {
+async fn http_get(address: SocketAddr, path: &str) -> String {
     let mut connection = TcpStream::connect(address).await.unwrap();
     connection.write_all(format!("GET {path} HTTP/1.0\r\nhost: {address}\r\n\r\n").as_bytes()).await.unwrap();
     let mut page = String::new();
@@ -33,14 +33,14 @@ async fn without_a_quorum_a_member_reports_no_leader_and_cancels_watches() {
         watching.lock().unwrap().log().contains("seen").then_some(())
     };
     eventually("an event", event).await;
-    assert!(page(address, "/metrics").await.contains("\netcd_server_has_leader 1\n"));
+    assert!(http_get(address, "/metrics").await.contains("\netcd_server_has_leader 1\n"));
     for other in (0..3).filter(|other| *other != left) {
         cluster.kill(other);
     }
 
-    let unhealthy = || async { page(address, "/health").await.contains("RAFT NO LEADER").then_some(()) };
+    let unhealthy = || async { http_get(address, "/health").await.contains("RAFT NO LEADER").then_some(()) };
     eventually("no leader", unhealthy).await;
-    let metrics = page(address, "/metrics").await;
+    let metrics = http_get(address, "/metrics").await;
     assert!(metrics.contains("\netcd_server_has_leader 0\n") && metrics.contains("\netcd_server_is_leader 0\n"));
     let status = cluster.client_of(left).status().await.unwrap();
     assert_eq!((status.leader, status.errors), (0, vec!["etcdserver: no leader".to_owned()]));

@@ -1,4 +1,4 @@
-//! Sidecars in a cluster of three: no request fails when a member dies, sidecars move, an application dies or a sidecar stops.
+//! Sidecars in a cluster of three: no request fails when a member dies, sidecars are rebalanced, an application dies or a sidecar stops.
 
 use std::{
     net::SocketAddr,
@@ -224,7 +224,7 @@ async fn proxies_rebalance_to_a_restarted_member_and_get_only_changed_resources(
     const PROXIES: usize = 24;
     const SENT: &str = "pilot_xds_config_size_bytes_sum";
     let mut mesh = Mesh::start().await;
-    // The oldest proxies move first: the Envoy, an instance of the service, and its caller.
+    // The oldest proxies are rebalanced first: the Envoy, an instance of the service, and its caller.
     let flags = [format!("--envoy={}", harness::tools().join("envoy").display())];
     let envoy = mesh.workload_with("envoy", 0, false, &flags).await;
     let instance = mesh.workload("details-1", 0, true).await;
@@ -239,7 +239,7 @@ async fn proxies_rebalance_to_a_restarted_member_and_get_only_changed_resources(
     let are_balanced = |streams: &[usize]| are_all(streams) && streams.iter().all(|count| *count >= 2);
     mesh.has_streams(&[0, 1, 2], are_balanced).await;
     for moved in [&envoy, &instance, &caller] {
-        eventually("a move", || async { moved.sidecar.log().contains("moving to a member").then_some(()) }).await;
+        eventually("a redirect", || async { moved.sidecar.log().contains("moving to a member").then_some(()) }).await;
     }
     eventually("Envoy follows its agent", || async {
         envoy.sidecar.log().contains("config stream to mesh closed").then_some(())
@@ -253,7 +253,7 @@ async fn proxies_rebalance_to_a_restarted_member_and_get_only_changed_resources(
     mesh.has_streams(&[0, 1, 2], are_balanced).await;
 
     let sent: usize = join_all([0, 1, 2].map(|member| mesh.metric(member, SENT))).await.into_iter().sum();
-    assert!(sent < first_sync, "all reconnects took {sent} bytes, and one first sync {first_sync}");
+    assert!(sent < first_sync, "all reconnects took {sent} bytes, and one initial sync {first_sync}");
     assert_eq!(loads.map(|load| load.failures()).concat(), [] as [String; 0]);
     let now = mesh.cluster.client().get(Get::prefix(resources::KEY_PREFIX)).await.unwrap().kvs;
     assert_eq!(now, resources, "the registration has continued");

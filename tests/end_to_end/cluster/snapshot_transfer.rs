@@ -1,4 +1,4 @@
-//! A member that is behind the start of the log receives a snapshot, even if it is killed during the transfer.
+//! A member that needs compacted log entries receives a snapshot, even if it is killed during the transfer.
 
 use std::{fs, path::Path};
 

@@ -60,7 +60,7 @@ async function showsEdges(page) {
       .getByRole("button", { name: new RegExp(call) })
       .first()
       .waitFor(TIMEOUT);
-    step(`the map shows: ${call.replaceAll(".*", "")}`);
+    step(`the service graph shows: ${call.replaceAll(".*", "")}`);
   }
 }
 

@@ -22,7 +22,7 @@ export async function driveSample(page) {
     await page.setViewportSize({ width: 1400, height: 900 });
     await page.goto(String(link).trim());
     await namesTheIncidents(page);
-    await filtersTheMap(page);
+    await filtersTheGraph(page);
     await opensTheTrace(page);
     await choosesATimeRange(page);
     await opensTheRevision(page);
@@ -53,7 +53,7 @@ async function namesTheIncidents(page) {
   step("three incidents among 66 services are named without a click");
 }
 
-async function filtersTheMap(page) {
+async function filtersTheGraph(page) {
   await press(page, "button", /^Slow$/);
   await hasCards(page, 5);
   assert.equal(query(page).get("show"), "slow");
@@ -65,7 +65,7 @@ async function filtersTheMap(page) {
   await page.locator(".card:focus-within", { hasText: "fraud" }).waitFor(TIMEOUT);
   await press(page, "link", "Its paths");
   await hasCards(page, 6);
-  step("a filter and the focus reduce the map, and the details take and return the keyboard focus");
+  step("a filter and the focus reduce the service graph, and the details take and return the keyboard focus");
 }
 
 async function opensTheTrace(page) {

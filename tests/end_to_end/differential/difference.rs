@@ -178,7 +178,7 @@ pub(super) fn has_unknown_sort(range: &pb::RangeRequest) -> bool {
 
 /// Whether etcd rejects a transaction because it may write a key twice. It compares the puts of a level with the
 /// deletes of that level and below. It does not compare puts of one nested transaction with deletes of the next one,
-/// nor any put with a delete that has an open end.
+/// nor any put with a from-key delete.
 fn etcd_sees_duplicate(txn: &pb::TxnRequest) -> bool {
     Writes::of(&txn.success).and_then(|_| Writes::of(&txn.failure)).is_none()
 }

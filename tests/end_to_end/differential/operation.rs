@@ -23,7 +23,7 @@ pub(crate) struct StoreState {
     pub(crate) watches: Vec<i64>,
     /// The alarm that is raised, at most one: see `docs/migration/etcd-differences.md`.
     pub(crate) alarm: Option<i32>,
-    /// Requests are made by users with roles.
+    /// The sequence tests authentication and RBAC.
     pub(crate) users: bool,
 }
 
@@ -46,7 +46,7 @@ pub(crate) enum Operation {
     WatchProgress,
     HashKv(pb::HashKvRequest),
     Alarm(pb::AlarmRequest),
-    /// A call about users and roles.
+    /// A call of etcd's `Auth` service.
     AuthOp(AuthOp),
 }
 
@@ -123,7 +123,7 @@ impl Generate for Generator<'_> {
     }
 
     /// Single keys, ranges and from-key ranges. Inverted ranges only with auth disabled: for these, etcd's permission check
-    /// depends on the shape of its tree.
+    /// depends on the shape of its interval tree.
     fn range_end(&mut self, key: &[u8]) -> Bytes {
         match self.below(20) {
             0..9 => Bytes::new(),

@@ -24,7 +24,7 @@ use super::{
 /// Accepted difference in the remaining TTL of a lease, in seconds.
 const TTL_SLACK: i64 = 30;
 
-/// A response without IDs, terms and elapsed seconds.
+/// A response without IDs and Raft terms.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Reply {
     Put(pb::PutResponse),
@@ -246,7 +246,7 @@ impl TestServer {
         Ok(response)
     }
 
-    /// Makes a call about users and keeps the token that it returns, if any.
+    /// Calls the `Auth` service and keeps the token that it returns, if any.
     async fn auth_op(&mut self, auth_op: AuthOp, token: Option<&str>) -> Reply {
         let user = if let AuthOp::Authenticate(request) = &auth_op { request.name.clone() } else { String::new() };
         match auth_op.call(&mut self.auth, token).await {

@@ -1,4 +1,4 @@
-//! Callers, and calls about users and roles.
+//! Callers, and calls of etcd's `Auth` service.
 
 use bytes::Bytes;
 use proto::{

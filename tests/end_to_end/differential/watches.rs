@@ -54,7 +54,7 @@ pub(crate) struct Watches {
     pub(crate) received: Vec<WatchResponses>,
     active: BTreeMap<i64, OpenWatch>,
     progress: i64,
-    /// The server keeps a compacted watch until the client cancels it, and sends no progress until then.
+    /// The server keeps a compacted watch until the client cancels it, and sends no progress notification until then.
     keeps_compacted: bool,
     /// Such a watch, until it is cancelled.
     pending_cancel: Option<i64>,
@@ -121,7 +121,7 @@ impl Watches {
         Ok(())
     }
 
-    /// Whether a watch starts after `revision`. Then the server sends no progress.
+    /// Whether a watch starts after `revision`. Then the server sends no progress notification.
     pub(crate) fn has_future_watch(&self, revision: i64) -> bool {
         self.active.values().any(|active| active.start > revision)
     }

@@ -137,8 +137,8 @@ fn option(name: &str, value: &str, append: Option<bool>) -> HeaderValueOption {
     }
 }
 
-/// Decides by HTTP.
-fn by_http(head: &Parts, body: &Bytes, checks: &CheckRequests) -> BoxResponse {
+/// Handles an HTTP check request.
+fn check_http(head: &Parts, body: &Bytes, checks: &CheckRequests) -> BoxResponse {
     let text = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let headers = head.headers.iter().filter(|(name, _)| !VARYING.contains(&name.as_str()));
     let mut lines: Vec<_> = headers.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
@@ -172,8 +172,8 @@ const VARYING: [&str; 8] = [
     "x-b3-sampled",
 ];
 
-/// Decides by gRPC.
-fn by_grpc(body: &Bytes, checks: &CheckRequests) -> BoxResponse {
+/// Handles a gRPC check request.
+fn check_grpc(body: &Bytes, checks: &CheckRequests) -> BoxResponse {
     let check = CheckRequest::decode(&body[5..]).unwrap();
     let attributes = check.attributes.unwrap();
     let Some(http) = attributes.request.and_then(|request| request.http) else {
@@ -305,7 +305,7 @@ async fn our_proxy_and_envoy_send_the_same_checks_and_enforce_the_decisions() {
     let known = checks.clone();
     let service = serve(move |head, body| {
         let is_grpc = head.uri.path() == "/envoy.service.auth.v3.Authorization/Check";
-        let response = if is_grpc { by_grpc(&body, &known) } else { by_http(&head, &body, &known) };
+        let response = if is_grpc { check_grpc(&body, &known) } else { check_http(&head, &body, &known) };
         async { response }
     })
     .await;

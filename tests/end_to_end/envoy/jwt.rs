@@ -252,7 +252,7 @@ async fn a_jwks_is_fetched_once_and_outlives_its_issuer() {
     }
 }
 
-/// The status, and the headers about the user that the application got.
+/// The status, and the token and claim headers that the application got.
 async fn send(proxy: SocketAddr, token: Option<&String>) -> Option<(u16, Vec<String>)> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
     let request = http::Request::get(format!("http://{proxy}/")).header("x-user", "root");
@@ -262,8 +262,8 @@ async fn send(proxy: SocketAddr, token: Option<&String>) -> Option<(u16, Vec<Str
     let status = response.status().as_u16();
     let text = response.into_body().collect().await.ok()?.to_bytes();
     let text = String::from_utf8_lossy(&text);
-    let about_user = ["authorization:", "x-payload:", "x-team:", "x-user:"];
-    let lines = text.lines().filter(|line| about_user.iter().any(|name| line.starts_with(name)));
+    let jwt_headers = ["authorization:", "x-payload:", "x-team:", "x-user:"];
+    let lines = text.lines().filter(|line| jwt_headers.iter().any(|name| line.starts_with(name)));
     let mut lines: Vec<_> = lines.map(str::to_owned).collect();
     lines.sort_unstable();
     Some((status, lines))

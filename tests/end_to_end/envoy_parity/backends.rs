@@ -50,17 +50,17 @@ pub(super) struct SeenRequest {
 }
 
 /// A header that describes the connection: with which client certificate, or through which tunnel.
-type Origin = Option<(&'static str, String)>;
-type Record = Arc<Mutex<HashMap<String, Vec<SeenRequest>>>>;
+type ConnectionInfo = Option<(&'static str, String)>;
+type RequestLog = Arc<Mutex<HashMap<String, Vec<SeenRequest>>>>;
 
 pub(super) struct Backends {
     addresses: Vec<(&'static str, SocketAddr)>,
-    record: Record,
+    record: RequestLog,
 }
 
 impl Backends {
     pub(super) async fn start() -> Self {
-        let record = Record::default();
+        let record = RequestLog::default();
         let mut addresses = Vec::new();
         for name in ["v1", "v2", "v3"].into_iter().chain(SECURE) {
             let address = free_port();
@@ -92,7 +92,7 @@ impl Backends {
     }
 }
 
-async fn serve(name: &'static str, listener: TcpListener, record: Record) {
+async fn serve(name: &'static str, listener: TcpListener, record: RequestLog) {
     while let Ok((stream, _)) = listener.accept().await {
         let record = record.clone();
         tokio::spawn(async move {
@@ -117,17 +117,17 @@ fn acceptor(name: &str) -> TlsAcceptor {
 async fn handle_connection(
     name: &'static str,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    record: Record,
-    origin: Origin,
+    record: RequestLog,
+    connection_info: ConnectionInfo,
 ) {
-    let service = service_fn(move |request| respond(name, request, record.clone(), origin.clone()));
+    let service = service_fn(move |request| respond(name, request, record.clone(), connection_info.clone()));
     // Fails where a request's `x-do` says so.
     let _ =
         auto::Builder::new(TokioExecutor::new()).serve_connection_with_upgrades(TokioIo::new(stream), service).await;
 }
 
 /// Accepts CONNECT. Whatever the target, the tunnel connects to the backend itself.
-fn tunnel(name: &'static str, request: Request<Incoming>, record: Record) -> Response<BoxBody<Bytes, Infallible>> {
+fn tunnel(name: &'static str, request: Request<Incoming>, record: RequestLog) -> Response<BoxBody<Bytes, Infallible>> {
     let target = Some(("tunnel", request.uri().to_string()));
     tokio::spawn(async move {
         handle_connection(name, TokioIo::new(hyper::upgrade::on(request).await.unwrap()), record, target).await;
@@ -148,8 +148,8 @@ fn body_of(name: &str, is_grpc: bool) -> BoxBody<Bytes, Infallible> {
 async fn respond(
     name: &'static str,
     request: Request<Incoming>,
-    record: Record,
-    origin: Origin,
+    record: RequestLog,
+    connection_info: ConnectionInfo,
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, String> {
     if request.method() == http::Method::CONNECT {
         return Ok(tunnel(name, request, record));
@@ -182,7 +182,8 @@ async fn respond(
         if directive == "close" {
             return Err("closed by x-do".to_owned());
         } else if directive == "connection" {
-            for (name, value) in origin.clone().into_iter().chain([("version", format!("{:?}", head.version))]) {
+            for (name, value) in connection_info.clone().into_iter().chain([("version", format!("{:?}", head.version))])
+            {
                 response = response.header(name, value);
             }
         } else if let Some(time) = directive.strip_suffix("ms") {

@@ -25,7 +25,7 @@ use tokio_rustls::rustls::{
 
 const NAMES: [&str; 8] = ["alice", "bob", "other", "revoked", "rsa", "secure", "shop", "untrusted"];
 
-/// `NAME.crt`, `NAME.key` and `ca.crl` in PEM; `NAME.hash` and `NAME.spki` as a Gateway names a client.
+/// `NAME.crt`, `NAME.key` and `ca.crl` in PEM; `NAME.hash` and `NAME.spki` as a Gateway pins a client certificate.
 static FILES: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
     let [ca, unknown] = ["ca", "unknown"].map(new_ca);
     let mut texts = BTreeMap::from([("ca.crt".to_owned(), ca.pem()), ("ca.crl".to_owned(), crls(&ca))]);

@@ -37,7 +37,7 @@ fn config(case: &Case) -> ClientConfig {
     let versions = [("1.3", &TLS13), ("1.2", &TLS12)].into_iter().filter(|(name, _)| offers("tls", name));
     let versions: Vec<_> = versions.map(|(_, version)| version).collect();
     let builder = ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&versions).unwrap();
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer));
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(NoCertificateVerification));
     let mut config = match case.option("cert") {
         Some(name) => builder.with_client_cert_resolver(certificates::identity(name)),
         None => builder.with_no_client_auth(),
@@ -47,11 +47,11 @@ fn config(case: &Case) -> ClientConfig {
 }
 
 #[derive(Debug)]
-struct AnyServer;
+struct NoCertificateVerification;
 
 type Signature = Result<HandshakeSignatureValid, Error>;
 
-impl ServerCertVerifier for AnyServer {
+impl ServerCertVerifier for NoCertificateVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -97,8 +97,8 @@ impl Cluster {
     }
 
     pub(crate) async fn federate(&self, other: &Self) {
-        let line = self.admin(&format!("federation generate-token {}", other.name)).await;
-        other.admin(&format!("federation join {line}")).await;
+        let token = self.admin(&format!("federation generate-token {}", other.name)).await;
+        other.admin(&format!("federation join {token}")).await;
     }
 
     /// Starts a proxy. `port` distinguishes it from the others.

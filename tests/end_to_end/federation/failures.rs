@@ -84,7 +84,7 @@ async fn moving_gateway(east: &mut Cluster, west: &mut Cluster) {
 
 /// The services also need more than one update.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_cannot_fill_the_members_with_ports() {
+async fn a_peer_cannot_exhaust_control_plane_memory_with_ports() {
     let Some([east, mut west]) = Cluster::several([1, 1]).await else { return };
     west.process("member-0").kill();
     west.server_flags = "--limit peer-service-items-max=2200";

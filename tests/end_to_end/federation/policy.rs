@@ -79,7 +79,7 @@ async fn exports_and_policies(uses_envoy: bool) {
 
 /// A peer that may call the service still cannot impersonate another cluster.
 async fn forged_identities(east: &Cluster) {
-    let (hostile, peer) = Hostile::new();
+    let (hostile, peer) = HostileCa::new();
     east.apply(&peer).await;
     east.admin("federation export reviews").await;
     let [own, local, third] =
@@ -109,9 +109,9 @@ async fn forged_identities(east: &Cluster) {
 }
 
 /// The CA of a peer that signs any identity.
-struct Hostile(Issuer<'static, KeyPair>);
+struct HostileCa(Issuer<'static, KeyPair>);
 
-impl Hostile {
+impl HostileCa {
     /// Returns it with its `ClusterPeer`.
     fn new() -> (Self, String) {
         let mut params = with_uri_sans(&["spiffe://hostile.example"]);
@@ -154,7 +154,7 @@ fn with_uri_sans(uris: &[&str]) -> CertificateParams {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hostile_peer_reaches_none_of_our_apis() {
-    let (mesh, (hostile, peer)) = (Mesh::start(&[]).await, Hostile::new());
+    let (mesh, (hostile, peer)) = (Mesh::start(&[]).await, HostileCa::new());
     mesh.apply_text("peer.json", &peer).await;
     let client = |domain: &str, account: &str| {
         let tls = hostile.client(&format!("spiffe://{domain}/ns/meshstore-system/sa/{account}"), &mesh.trust_bundle());

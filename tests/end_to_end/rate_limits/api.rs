@@ -100,8 +100,8 @@ async fn only_a_client_with_a_product_reaches_an_operation() {
             assert!(!send(to, line, &[forged]).await.body.contains("bob"), "{to} {line}");
         }
         for host in ["api.test:x", "api%2etest", "api.test,x", "x@api.test"] {
-            let reply = try_send(to, &format!("GET {host}/v1/orders/7"), &[]).await;
-            assert!(reply.is_none_or(|reply| reply.status >= 400), "{to} {host}");
+            let response = try_send(to, &format!("GET {host}/v1/orders/7"), &[]).await;
+            assert!(response.is_none_or(|response| response.status >= 400), "{to} {host}");
         }
     }
 
@@ -225,10 +225,10 @@ async fn a_revoked_or_expired_key_loses_its_open_stream() {
     await_coordinator(&gateways.mesh).await;
     let open = async |key: &'static str| {
         let to = gateways.ours;
-        let reply = tokio::spawn(async move { send(to, ORDER, &[("x-api-key", key)]).await.status });
+        let response = tokio::spawn(async move { send(to, ORDER, &[("x-api-key", key)]).await.status });
         let (mut upstream, _) = app.accept().await.unwrap();
         upstream.read_u8().await.unwrap();
-        (reply, upstream)
+        (response, upstream)
     };
     let (of_ann, _held) = open("annann").await;
     let (of_bob, mut upstream) = open("bobbob").await;
@@ -334,8 +334,8 @@ async fn a_failed_grpc_call_is_counted_by_its_grpc_status() {
     // Applied separately, so that the route has propagated before the next change takes effect.
     gateways.apply(route).await;
     gateways.apply(&(product("all", "hosts: [api.test]") + &client("ann", "products: [all]"))).await;
-    let reply = send(gateways.ours, "POST api.test/a.B/C", &[ANN, ("content-type", "application/grpc")]).await;
-    assert_eq!((reply.status, reply.header("grpc-status")), (200, "14"));
+    let response = send(gateways.ours, "POST api.test/a.B/C", &[ANN, ("content-type", "application/grpc")]).await;
+    assert_eq!((response.status, response.header("grpc-status")), (200, "14"));
     let by = vec!["status".to_owned()];
     let all = GetUsageRequest { from: "2000-01-01".into(), to: "9999-01-01".into(), namespace: String::new(), by };
     let is_stored = || async { gateways.mesh.administrator().api_usage(all.clone()).await.ok()?.pop() };
@@ -416,8 +416,8 @@ async fn a_concurrent_burst_takes_only_what_is_admitted_of_a_shared_limit() {
     await_coordinator(&gateways.mesh).await;
     let admitted = async |to, key| {
         let headers = [("x-api-key", key)];
-        let replies = futures_util::future::join_all((0..30).map(|_| send(to, "GET shared.test/", &headers))).await;
-        replies.iter().filter(|reply| reply.status == 200).count()
+        let responses = futures_util::future::join_all((0..30).map(|_| send(to, "GET shared.test/", &headers))).await;
+        responses.iter().filter(|response| response.status == 200).count()
     };
     assert_eq!(admitted(gateways.envoy, "annann").await, 2);
     assert_eq!(admitted(gateways.ours, "eveeve").await, 2);
@@ -445,7 +445,7 @@ async fn clients_of_the_same_name_in_two_namespaces_have_a_bucket_each() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_members_only_keyed_operations_fail_closed() {
+async fn without_a_control_plane_only_keyed_operations_fail_closed() {
     let mut gateways = Gateways::start().await;
     let others = product("dry", "hosts: [dry.test], dryRun: true") + &limit("local", "requests: 100, per: hour");
     gateways.apply(&(PRODUCTS.to_owned() + &others)).await;
@@ -497,8 +497,11 @@ async fn a_provider_gets_no_key_and_a_key_may_be_in_any_cookie_header() {
     gateways.apply(&format!("{PRODUCTS}{}{external}", client("ann", "products: [free]"))).await;
     await_coordinator(&gateways.mesh).await;
     for to in gateways.both() {
-        let reply = send(to, ORDER, &[("cookie", "a=1"), ("cookie", "key=annann; key=annann")]).await;
-        assert!(reply.body.contains("x-api-client: ann\n") && reply.body.contains("cookie: a=1\n"), "{to} {reply:?}");
-        assert!(!reply.body.contains("annann"), "{to} {reply:?}");
+        let response = send(to, ORDER, &[("cookie", "a=1"), ("cookie", "key=annann; key=annann")]).await;
+        assert!(
+            response.body.contains("x-api-client: ann\n") && response.body.contains("cookie: a=1\n"),
+            "{to} {response:?}"
+        );
+        assert!(!response.body.contains("annann"), "{to} {response:?}");
     }
 }

@@ -103,7 +103,7 @@ async fn holds_with(proxies: u16) {
 
     let coordinator = coordinator_at(&cluster, 0).await.unwrap();
     cluster.process(&format!("member-{coordinator}")).kill();
-    progress(&cluster, "the death of the coordinator").await;
+    progress(&cluster, "the crash of the coordinator").await;
     if proxies > 1 {
         cluster.process("app-20000").kill();
     }

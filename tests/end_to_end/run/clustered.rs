@@ -68,7 +68,7 @@ async fn etcd_elects_another_leader() {
 async fn redis_sentinel_promotes_a_replica() {
     let Some(mut hosts) = three_hosts("redis,sentinel").await else { return };
     for host in &hosts {
-        // The server and its tools are one program, which selects its mode by its name.
+        // The server and its tools are one multi-call binary, which selects its mode by its name.
         if let Err(error) = host.run("ln -s $(command -v redis-check-rdb) redis-server && redis-cli --version").await {
             return skip(Requirement::REDIS, &error);
         }

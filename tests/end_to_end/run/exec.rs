@@ -6,7 +6,7 @@ use super::host::{Host, USERS, User, exited};
 const ADMIN_PORT: &str = "sh -c 'python3 -m http.server --bind 127.0.0.1 8001 & exec python3 -m http.server 8080'";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_shares_the_loopback_and_the_hidden_files_of_an_instance() {
+async fn a_command_shares_the_loopback_and_the_masked_paths_of_an_instance() {
     for user in USERS {
         let Some(mut host) = Host::new(user) else { return };
         host.start("server", "meshstore server");

@@ -13,10 +13,10 @@ class Slow(http.server.BaseHTTPRequestHandler):
         self.send_response(200)
         self.end_headers()
         self.wfile.write(b'responded')
-def end(*_):
+def on_sigterm(*_):
     print('reviews returned', urllib.request.urlopen('http://reviews:9080/').status, flush=True)
     sys.exit(3)
-signal.signal(signal.SIGTERM, end)
+signal.signal(signal.SIGTERM, on_sigterm)
 http.server.ThreadingHTTPServer(('', 8000), Slow).serve_forever()
 ";
 
@@ -55,18 +55,18 @@ async fn a_join_token_authenticates_a_program_without_admin_credentials() {
     assert!(rejection.contains("there are no administrator's credentials here"), "{rejection}");
 }
 
-/// Becomes a daemon, and records its signals. It writes a final message to a connection that is still open.
+/// Daemonizes, and records its signals. It writes a final message to a connection that is still open.
 const DAEMON: &str = "import os, signal, socket, sys
 if os.fork():
     sys.exit()
 os.setsid()
 listener = socket.create_server(('', 8000))
 clients = []
-def end(*_):
+def on_sigterm(*_):
     clients[-1].sendall(b'goodbye')
     sys.exit()
 signal.signal(signal.SIGWINCH, lambda *_: print('got WINCH', flush=True))
-signal.signal(signal.SIGTERM, end)
+signal.signal(signal.SIGTERM, on_sigterm)
 while True:
     client = listener.accept()[0]
     if client.recv(1):
@@ -192,7 +192,7 @@ async fn the_children_of_a_program_may_finish() {
     eventually("the child", || async { host.log("job").contains("child\n").then_some(()) }).await;
     assert_eq!(host.log("job").matches("waiting for its child processes").count(), 1);
     host.terminate("job").await;
-    host.assert_alone().await;
+    host.assert_no_leftover_processes().await;
 }
 
 /// Accepts a single connection, as `nc -l` does. It responds three seconds after SIGTERM.
@@ -240,7 +240,7 @@ signal.pause()
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_successor_of_a_program_gets_the_stop_signal_and_its_time() {
+async fn the_successor_of_a_program_gets_the_stop_signal_and_its_grace_period() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("successor.py", SUCCESSOR);
     host.start("server", "meshstore server");
@@ -268,7 +268,7 @@ async fn a_helper_daemon_does_not_count_as_a_server_that_has_exited() {
     assert!(host.process("broker").wait().success());
 }
 
-/// As nginx during an upgrade of its binary, a daemon with a successor that is its child. It also leaves a job on SIGTERM.
+/// As nginx during an upgrade of its binary, a daemon with a successor that is its child. It also starts a background job on SIGTERM.
 const TWO_MASTERS: &str = "import os, signal, socket, sys
 if os.fork():
     sys.exit()
@@ -286,6 +286,6 @@ async fn the_child_of_a_daemon_is_stopped_after_it() {
     host.start("server", "meshstore server");
     host.serve("web", "--port 8000 -- python3 masters.py").await;
     host.process("web").terminate();
-    host.assert_alone().await;
+    host.assert_no_leftover_processes().await;
     assert!(host.log("web").contains("saved"), "{}", host.log("web"));
 }

@@ -207,14 +207,14 @@ impl Host {
     }
 
     /// Waits until only the server runs on the host, and no other network namespace is left there.
-    pub(crate) async fn assert_alone(&mut self) {
+    pub(crate) async fn assert_no_leftover_processes(&mut self) {
         let server = self.process("server").id();
         let dir = self.dir.path().to_owned();
-        let alone = || async {
+        let no_leftovers = || async {
             let others = running(&dir).into_iter().filter(|process| *process != server).collect::<Vec<_>>();
             others.is_empty().then_some(())
         };
-        eventually("no other process is left", alone).await;
+        eventually("no other process is left", no_leftovers).await;
     }
 }
 

@@ -27,7 +27,7 @@ async fn a_killed_process_leaves_nothing() {
                 _ => host.process("reviews").id(),
             };
             kill(killed);
-            host.assert_alone().await;
+            host.assert_no_leftover_processes().await;
             let is_deregistered = || async {
                 let registered = host.run("meshstore mesh get workloadentries").await.ok()?;
                 (!registered.contains("reviews-")).then_some(())

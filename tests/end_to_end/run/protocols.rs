@@ -81,7 +81,7 @@ print(connection.getresponse().read().decode())
 ";
 
 /// Allows no connection but those that are detected as HTTP.
-const ONLY_REQUESTS: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: web},
+const ONLY_HTTP: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: web},
  spec: {rules: [{to: [{operation: {methods: [GET, POST]}}]}]}}";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -89,7 +89,7 @@ async fn late_long_and_large_requests_are_detected_as_http() {
     let Some(mut host) = Host::new(User::Root) else { return };
     host.start("server", "meshstore server --mtls permissive");
     host.serve("web", "--port 8080 -- python3 web.py").await;
-    host.apply(ONLY_REQUESTS).await;
+    host.apply(ONLY_HTTP).await;
     host.expect("curl --silent -X PUT -o /dev/null -w '%{http_code}' http://127.0.0.1:8080/", "403").await;
     host.write("slow_client.py", SLOW_CLIENT);
     assert_eq!(

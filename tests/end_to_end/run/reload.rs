@@ -64,12 +64,12 @@ async fn a_sql_session_and_http_requests_survive_reloads_of_both_sides() {
     assert_eq!(host.process("load").wait().code(), Some(7), "{}", host.log("load"));
     host.process("web").terminate();
     host.terminate("db").await;
-    host.assert_alone().await;
+    host.assert_no_leftover_processes().await;
     assert!(host.run(entries).await.is_err(), "the last proxies have deregistered their workloads");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_without_root_keeps_its_names_and_leaves_nothing_when_killed() {
+async fn a_program_without_root_keeps_its_virtual_ips_and_leaves_nothing_when_killed() {
     let Some([mut host, mut outside]) = Host::several(User::Nobody) else { return };
     outside.start("echo", "python3 session.py serve");
     host.start("server", "meshstore server");
@@ -102,7 +102,7 @@ async fn a_program_without_root_keeps_its_names_and_leaves_nothing_when_killed()
     kill(proxy);
     kill(echo);
     assert!(!host.process("names").wait().success());
-    host.assert_alone().await;
+    host.assert_no_leftover_processes().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,7 +118,7 @@ async fn a_connection_of_replaced_proxies_outlives_a_ca_rotation_but_not_a_revoc
     host.served("tcp").await;
     host.run("meshstore identity revoke default/echo --reason test").await.unwrap();
     disconnected(&host, "tcp").await;
-    host.assert_alone().await;
+    host.assert_no_leftover_processes().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

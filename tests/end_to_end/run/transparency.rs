@@ -72,9 +72,15 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     // An HTTP/2 connection has other streams, so it stays open.
     let by_http2 = second.run(&in_mesh("curl -si --http2-prior-knowledge peer:7002/crash".to_owned())).await.unwrap();
     assert!(by_http2.starts_with("HTTP/2 503") && !by_http2.contains("x-meshstore"), "{by_http2}");
-    let statuses =
-        "for _ in $(seq 20); do curl -sw \"%{http_code}\\n\" --http2-prior-knowledge peer:7002/head-only; done | uniq";
-    assert_eq!(second.run(&in_mesh(format!("sh -c '{statuses}'"))).await.unwrap().trim(), "200");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_http2_response_keeps_its_headers_if_its_server_closes_after_them() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.serve("peer", "--port 7002 -- python3 http2_head.py serve").await;
+    let statuses = host.run("meshstore run --service shop -- python3 http2_head.py call peer").await.unwrap();
+    assert_eq!(statuses.trim(), "200");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -174,7 +180,7 @@ async fn idle_http_connections_close_with_their_server() {
     harness::eventually("both close, and a new one is refused", is_closed).await;
 }
 
-/// Connects to a service, but begins HTTP/2 only when the service has lost its server. Then it waits for GOAWAY.
+/// Connects to a service, but begins HTTP/2 only when the service has lost its endpoint. Then it waits for GOAWAY.
 const LATE_PREFACE: &str = r"import socket, time
 http2 = socket.create_connection(('web', 8080))
 print('connected', flush=True)
@@ -434,7 +440,7 @@ async fn nginx_fails_over_from_a_service_with_routes_to_its_backup() {
     // SLOs count requests.
     let failed = r#"grep '^istio_requests_total.*response_code="503"' | grep 'service_name="web"' | grep -o '[0-9]*$'"#;
     host.expect(&format!("curl --silent 127.0.0.1:9100/metrics | {failed}"), "1").await;
-    // A route that needs no server keeps the port open.
+    // A direct response route keeps the port open.
     let direct = "{directResponse: {status: 200, body: {string: maintenance}}}";
     host.apply(&TWO_ROUTES.replace("{route: [{destination: {host: web}}]}", direct)).await;
     host.expect(&call("web:8080"), "maintenance").await;
@@ -574,7 +580,7 @@ async fn a_program_reaches_only_the_allowed_ports_of_its_hosts_loopback() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_restarts_by_the_members_in_its_state_directory() {
+async fn a_program_restarts_with_the_control_plane_addresses_in_its_state_directory() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     let run = "meshstore run --service shop --state-dir state --server 10.0.0.1";

@@ -1,4 +1,4 @@
-//! Each member responds for the whole cluster.
+//! Each member serves the telemetry of the whole cluster.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -65,7 +65,7 @@ spec: {hosts: ['*'], gateways: [front], http: [{route: [{destination: {host: ord
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn traffic_and_slos_survive_a_restart_and_the_loss_of_their_member() {
+async fn traffic_metrics_and_slos_survive_a_restart_and_the_loss_of_their_member() {
     const REQUESTS: u64 = 500;
     let mut cluster = Cluster::bootstrap().await;
     let port = free_port();
@@ -97,7 +97,7 @@ async fn traffic_and_slos_survive_a_restart_and_the_loss_of_their_member() {
     cluster.start(0).await;
     has_everything(&cluster, 0).await;
     let error = mesh(&cluster, 0, &["graph", "--since", "721h"]).await.unwrap_err();
-    assert!(error.contains("keep traffic for 30 days"), "{error}");
+    assert!(error.contains("retains traffic metrics for 30 days"), "{error}");
 
     for name in ["b2", "c"] {
         let command = cluster.join_command(&["add", name]).await.unwrap();

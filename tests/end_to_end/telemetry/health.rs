@@ -129,7 +129,7 @@ async fn wait_for_incident(mesh: &Mesh, texts: &[&str]) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_service_three_hops_down_is_named_with_its_revision() {
+async fn a_slow_service_three_hops_down_is_reported_as_the_root_cause_with_its_revision() {
     let mut mesh = start_mesh().await;
     for (name, callee) in [("fraud", None), ("payments", Some("fraud")), ("checkout", Some("payments"))] {
         let (listener, address) = listen().await;

@@ -14,7 +14,7 @@ const TAIL_BYTES: usize = 4_000;
 const PANIC: &str = " panicked at ";
 
 /// A file with the output of a process and its children. On drop, it fails the test if there is a panic in it, and
-/// prints its end if the test fails.
+/// prints its tail if the test fails.
 #[derive(Debug)]
 pub struct Log {
     /// Stays readable when another log replaces this one, or its directory is deleted.

@@ -107,7 +107,7 @@ impl Mesh {
     }
 
     /// The process ID of the server.
-    pub fn server_id(&self) -> u32 {
+    pub fn server_pid(&self) -> u32 {
         self.processes[0].id()
     }
 

@@ -2,7 +2,7 @@
 //!
 //! - Rust's test runner gives each test a thread with the test's name, and has no time limit. Here the time of a test
 //!   starts when its thread first uses the harness, and stops when that thread exits.
-//! - A thread cannot be killed. So a test that takes too long fails by name, and kills the test program and its
+//! - A thread cannot be killed. So a test that takes too long fails by name, and kills the test binary and its
 //!   processes.
 
 use std::{
@@ -19,7 +19,7 @@ use rustix::process::{Signal, kill_process};
 
 use super::{process::descendants, quick_or_long};
 
-/// Another limit, such as `30s`.
+/// Overrides the timeout with a duration such as `30s`.
 const VARIABLE: &str = "MESHSTORE_TEST_TIME_LIMIT";
 /// The exit code of Rust's test runner after a failure.
 const FAILED: i32 = 101;

@@ -11,12 +11,14 @@ use super::{
 pub(crate) fn check(log: &Log, operations: &[Operation]) -> Vec<Violation> {
     let mut responded: Vec<_> =
         operations.iter().filter_map(|operation| Some((operation, operation.response()?))).collect();
-    responded.sort_by_key(|(operation, response)| subject(operation, response));
+    responded.sort_by_key(|(operation, response)| effective_revision(operation, response));
     let mut violations = Vec::new();
     let mut state = State::default();
     let mut changes = log.iter();
-    for of_one in responded.chunk_by(|one, other| subject(one.0, one.1).0 == subject(other.0, other.1).0) {
-        let (revision, _) = subject(of_one[0].0, of_one[0].1);
+    for of_one in
+        responded.chunk_by(|one, other| effective_revision(one.0, one.1).0 == effective_revision(other.0, other.1).0)
+    {
+        let (revision, _) = effective_revision(of_one[0].0, of_one[0].1);
         let (writes, reads): (Vec<_>, Vec<_>) =
             of_one.iter().copied().partition(|(_, response)| response.result.is_change());
         // A write was applied to the state before its revision.
@@ -36,7 +38,7 @@ pub(crate) fn check(log: &Log, operations: &[Operation]) -> Vec<Violation> {
 }
 
 /// The revision of a response, and whether the operation only read it: a write sorts before its readers.
-fn subject(operation: &Operation, response: &Response) -> (i64, bool) {
+fn effective_revision(operation: &Operation, response: &Response) -> (i64, bool) {
     match operation.request {
         Request::Range { revision, .. } if revision > 0 => (revision, true),
         _ => (response.revision, !response.result.is_change()),
@@ -69,8 +71,8 @@ fn written(log: &Log, before: &State, revision: i64, writes: &[(&Operation, &Res
 
 /// Checks the response to an operation that changed nothing.
 fn read(state: &State, operation: &Operation, response: &Response) -> Option<Violation> {
-    let (about, _) = subject(operation, response);
-    if state.revision != about || response.revision < about {
+    let (read_revision, _) = effective_revision(operation, response);
+    if state.revision != read_revision || response.revision < read_revision {
         let what = format!("{}, but the last revision is {}", operation.describe(), state.revision);
         return Some(Violation::new(Rule::Consistent, what));
     }

@@ -216,19 +216,19 @@ gateway_lifecycle() {
   eventually lacks secure-meshstore k get deployments,services,serviceaccounts -o name
 }
 
-# The store has a Secret only while a resource names it.
-named_secrets() {
+# The store has a Secret only while a resource references it.
+referenced_secrets() {
   secrets() { cli mesh get secrets -n "$NAMESPACE"; }
   apply_certificate unnamed unnamed
   apply_certificate secure secure
   apply < <(manifest secure)
   expect secure secrets
-  lacks unnamed secrets || fail "the store has a Secret that nothing names"
+  lacks unnamed secrets || fail "the store has an unreferenced Secret"
   k delete gtw/secure
   eventually lacks secure secrets
 }
 
-# Injection works after the roots and the webhook's certificate are replaced. Without servers, only pods that need a sidecar fail.
+# Injection works after the roots and the webhook's certificate are rotated. Without servers, only pods that need a sidecar fail.
 webhook_availability() {
   local ca root
   ca=$(cli identity rotate --status | awk '$2 == "active" { print $1 }')

@@ -135,7 +135,7 @@ rolling_updates() {
   done
 }
 
-# A Rollout from kubectl promotes a canary without a lost request, and an abort sends the traffic back.
+# A Rollout from kubectl promotes a canary without a lost request, and an abort rolls it back.
 progressive_rollout() {
   local version
   served_only_by() { # VERSION

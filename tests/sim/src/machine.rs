@@ -17,7 +17,7 @@ use tokio::{sync::Notify, time::sleep};
 use tonic::service::Routes;
 
 use crate::{
-    network::{CLIENT_PORT, Dial, PEER_PORT, serve},
+    network::{CLIENT_PORT, PEER_PORT, SimulatedDialer, serve},
     plan::Plan,
     wall_clock::WallClock,
 };
@@ -44,7 +44,7 @@ struct Inner {
     shutdown_requested: Notify,
     /// The member stopped because it was removed.
     removed: AtomicBool,
-    /// The member's last response: whether it is in joint consensus.
+    /// Whether the member was in joint consensus at the last poll.
     is_in_joint_consensus: AtomicBool,
 }
 
@@ -132,7 +132,7 @@ impl Machine {
             election_timeout: config.election_timeout,
             ..raft::Config::new(ClusterId(0), MemberId(0))
         };
-        let member = Member::simulated(config, &self.0.disk, self.0.joined, Arc::new(Dial(raft))).await?;
+        let member = Member::simulated(config, &self.0.disk, self.0.joined, Arc::new(SimulatedDialer(raft))).await?;
         let ports = [serving(PEER_PORT, member.simulated_peer_routes()), serving(CLIENT_PORT, member.routes())];
         let result = tokio::select! {
             error = member.fatal() => {

@@ -33,9 +33,9 @@ pub(crate) const CLIENT_PORT: u16 = 2379;
 const KEEPALIVE: Duration = Duration::from_millis(800);
 
 /// Dials other members.
-pub(crate) struct Dial(pub(crate) raft::Config);
+pub(crate) struct SimulatedDialer(pub(crate) raft::Config);
 
-impl Dialer for Dial {
+impl Dialer for SimulatedDialer {
     fn dial(&self, _member: MemberId, node: &Node, _class: ConnectionClass) -> Result<Channel, DialError> {
         let url: Uri = node.peer_urls.first().ok_or("the member has no address yet")?.parse()?;
         let host = url.host().ok_or("an address without a host")?;
@@ -76,29 +76,29 @@ pub(crate) async fn serve(port: u16, routes: Routes) -> Result<(), Box<dyn std::
     Ok(server.add_routes(routes).serve_with_incoming(incoming(listener)).await?)
 }
 
-fn incoming(listener: TcpListener) -> impl Stream<Item = io::Result<Accepted>> {
+fn incoming(listener: TcpListener) -> impl Stream<Item = io::Result<AcceptedStream>> {
     stream::unfold(listener, |listener| async move {
-        let accepted = listener.accept().await.map(|(stream, _)| Accepted(stream));
+        let accepted = listener.accept().await.map(|(stream, _)| AcceptedStream(stream));
         Some((accepted, listener))
     })
 }
 
 /// An accepted connection.
-struct Accepted(TcpStream);
+struct AcceptedStream(TcpStream);
 
-impl Connected for Accepted {
+impl Connected for AcceptedStream {
     type ConnectInfo = ();
 
     fn connect_info(&self) -> Self::ConnectInfo {}
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for AcceptedStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for AcceptedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }

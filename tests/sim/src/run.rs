@@ -56,15 +56,15 @@ pub(crate) struct FailedRun {
     /// The run's plan.
     pub(crate) plan: Plan,
     /// The violations.
-    pub(crate) what: Vec<String>,
+    pub(crate) violations: Vec<String>,
 }
 
 impl fmt::Display for FailedRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:#?}", self.plan)?;
-        self.what.iter().take(10).try_for_each(|what| writeln!(f, "- {what}"))?;
-        if self.what.len() > 10 {
-            writeln!(f, "- and {} more", self.what.len() - 10)?;
+        self.violations.iter().take(10).try_for_each(|violation| writeln!(f, "- {violation}"))?;
+        if self.violations.len() > 10 {
+            writeln!(f, "- and {} more", self.violations.len() - 10)?;
         }
         f.write_str(&rerun_command(self.plan.seed))
     }
@@ -94,7 +94,7 @@ pub(crate) fn run(seed: u64, prepare: impl FnOnce() + Send + 'static) -> Result<
         Ok(run) => run.join().unwrap_or_else(|panicked| Err(vec![format!("panicked: {}", panic_message(&*panicked))])),
         Err(error) => Err(vec![error.to_string()]),
     };
-    simulated.map_err(|what| Box::new(FailedRun { plan, what }))
+    simulated.map_err(|violations| Box::new(FailedRun { plan, violations }))
 }
 
 fn panic_message(panicked: &(dyn Any + Send)) -> String {
@@ -108,18 +108,18 @@ fn simulate(plan: &Plan) -> Result<PassedRun, Vec<String>> {
     let Simulation { sim, context, .. } = simulation;
     let mut history = context.recorder().history();
     ignore_compacted_prev(&mut history, &context.compactions());
-    let mut wrong = context.violations();
-    wrong.extend(context.leases().borrow().check(&history));
-    wrong.extend(context.permissions().borrow().check(&history));
+    let mut all_violations = context.violations();
+    all_violations.extend(context.leases().borrow().check(&history));
+    all_violations.extend(context.permissions().borrow().check(&history));
     let report = check(&history);
     if let Err(violations) = &report {
-        wrong.extend(violations.iter().map(ToString::to_string));
+        all_violations.extend(violations.iter().map(ToString::to_string));
     }
     match report {
-        Ok(report) if wrong.is_empty() => {
+        Ok(report) if all_violations.is_empty() => {
             Ok(PassedRun { plan: plan.clone(), digest: digest(&history), report, took: sim.elapsed() })
         }
-        _ => Err(wrong),
+        _ => Err(all_violations),
     }
 }
 

@@ -15,14 +15,14 @@ keyUsage=critical,digitalSignature,nonRepudiation,keyEncipherment,keyCertSign
 subjectAltName=DNS:istiod.istio-system.svc";
 const CA: &str = "basicConstraints=critical,CA:true\nkeyUsage=critical,keyCertSign";
 
-struct Company(tempfile::TempDir);
+struct ExternalPki(tempfile::TempDir);
 
-impl Company {
+impl ExternalPki {
     fn new() -> Self {
-        let company = Self(tempfile::tempdir().unwrap());
-        company.openssl(&format!("{P256} -out root.key"));
-        company.openssl("req -x509 -key root.key -subj /CN=root -days 2 -out root.pem");
-        company
+        let pki = Self(tempfile::tempdir().unwrap());
+        pki.openssl(&format!("{P256} -out root.key"));
+        pki.openssl("req -x509 -key root.key -subj /CN=root -days 2 -out root.pem");
+        pki
     }
 
     fn try_openssl(&self, arguments: &str) -> std::process::Output {
@@ -78,22 +78,22 @@ fn is_trusted(issuer: &Issuer, certificate: &Certificate) -> bool {
 
 #[tokio::test]
 async fn each_type_of_key_signs_certificates_crls_jwts_and_tree_heads() {
-    let company = Company::new();
+    let pki = ExternalPki::new();
     let TestCa { issuer, .. } = &TestCa::new();
-    company.intermediate("policy", "root", P256, &format!("{CA}\nnameConstraints=critical,permitted;URI:.local"));
+    pki.intermediate("policy", "root", P256, &format!("{CA}\nnameConstraints=critical,permitted;URI:.local"));
     let mut previous = issue(issuer, id("default", "a")).await.unwrap();
     for generate in ["genrsa -traditional 4096", "genrsa 2048", "ecparam -genkey -name secp384r1", P256] {
-        activate(issuer, company.intermediate("mesh", "policy", generate, ISTIO)).await;
+        activate(issuer, pki.intermediate("mesh", "policy", generate, ISTIO)).await;
         let leaf = issue(issuer, id("default", "a")).await.unwrap();
         assert!(leaf.record.not_after.since(Time::now()) <= Duration::from_hours(48), "it expires with the root");
-        company.write("leaf.pem", leaf.presented_chain_pem());
-        company.openssl("verify -CAfile root.pem -untrusted leaf.pem leaf.pem");
+        pki.write("leaf.pem", leaf.presented_chain_pem());
+        pki.openssl("verify -CAfile root.pem -untrusted leaf.pem leaf.pem");
 
         let admin = SpiffeId::admin(trust_domain());
         issuer.revoke(RevocationTarget::Serial(leaf.record.serial), "a test".to_owned(), &admin).await.unwrap();
         let bundle = issuer.trust_bundle().unwrap();
-        company.write("bundle.pem", bundle.roots + &bundle.crls);
-        let output = company.try_openssl("verify -crl_check -CAfile bundle.pem -untrusted leaf.pem leaf.pem");
+        pki.write("bundle.pem", bundle.roots + &bundle.crls);
+        let output = pki.try_openssl("verify -crl_check -CAfile bundle.pem -untrusted leaf.pem leaf.pem");
         assert!(String::from_utf8_lossy(&output.stderr).contains("certificate revoked"), "{output:?}");
 
         issuer.prove(None, 0).await.unwrap().tree_head.verify(&leaf.roots).unwrap();
@@ -113,12 +113,12 @@ async fn each_type_of_key_signs_certificates_crls_jwts_and_tree_heads() {
 
 #[tokio::test]
 async fn the_csr_stays_until_its_certificate_is_plugged_in() {
-    let company = Company::new();
+    let pki = ExternalPki::new();
     let TestCa { issuer, .. } = &TestCa::new();
     let request = issuer.ca_csr().await.unwrap();
     assert_eq!(issuer.ca_csr().await.unwrap(), request);
-    company.write("mesh.csr", &request);
-    let sign = || company.sign("mesh", "root", "-copy_extensions copy");
+    pki.write("mesh.csr", &request);
+    let sign = || pki.sign("mesh", "root", "-copy_extensions copy");
     activate(issuer, sign()).await;
     assert!(is_trusted(issuer, &issuer.renew(id("default", "a"), None, csr(), None).await.unwrap()));
     assert_ne!(issuer.ca_csr().await.unwrap(), request);
@@ -127,11 +127,11 @@ async fn the_csr_stays_until_its_certificate_is_plugged_in() {
 
 #[tokio::test]
 async fn an_unusable_ca_is_rejected_with_the_reason() {
-    let company = Company::new();
+    let pki = ExternalPki::new();
     let setup = TestCa::new();
     setup.issuer.ca_csr().await.unwrap();
-    let with = |extensions: &str| company.intermediate("mesh", "root", P256, extensions);
-    let sibling = company.intermediate("sibling", "root", P256, ISTIO);
+    let with = |extensions: &str| pki.intermediate("mesh", "root", P256, extensions);
+    let sibling = pki.intermediate("sibling", "root", P256, ISTIO);
     let before = setup.log.rows();
     for (external, reason) in [
         (with("basicConstraints=CA:false"), "\"CN=mesh\" is not a CA"),
@@ -140,11 +140,11 @@ async fn an_unusable_ca_is_rejected_with_the_reason() {
         (with(&format!("{CA}\nextendedKeyUsage=serverAuth")), "clientAuth"),
         (with(&format!("{CA}\nnameConstraints=permitted;URI:example.com")), "must permit URI:cluster.local"),
         (with(&format!("{CA}\nnameConstraints=excluded;URI:.local")), "must permit URI:cluster.local"),
-        (company.sign("mesh", "root", "-extfile extensions -days 0"), "is valid only until"),
-        (company.intermediate("mesh", "sibling", P256, CA), "\"CN=sibling\" needs a pathlen of at least 1"),
-        (company.intermediate("mesh", "root", "genrsa 1024", CA), "2048 to 8192 bits"),
-        (company.intermediate("mesh", "root", "genpkey -algorithm ed25519", CA), "P-256 or P-384"),
-        (ExternalCa { root_cert: Company::new().read("root.pem").into(), ..with(CA) }, "neither the given root"),
+        (pki.sign("mesh", "root", "-extfile extensions -days 0"), "is valid only until"),
+        (pki.intermediate("mesh", "sibling", P256, CA), "\"CN=sibling\" needs a pathlen of at least 1"),
+        (pki.intermediate("mesh", "root", "genrsa 1024", CA), "2048 to 8192 bits"),
+        (pki.intermediate("mesh", "root", "genpkey -algorithm ed25519", CA), "P-256 or P-384"),
+        (ExternalCa { root_cert: ExternalPki::new().read("root.pem").into(), ..with(CA) }, "neither the given root"),
         (ExternalCa { key: sibling.key, ..with(CA) }, "is not the key of"),
         (ExternalCa { key: Bytes::new(), ..with(CA) }, "not for the pending CSR"),
         (ExternalCa { cert_chain: tls::certificate_pem(b"x").into(), ..with(CA) }, "malformed"),
@@ -158,7 +158,7 @@ async fn an_unusable_ca_is_rejected_with_the_reason() {
 #[tokio::test]
 async fn an_expired_ca_issues_only_what_is_needed_to_replace_it() {
     let setup = TestCa::new();
-    activate(&setup.issuer, Company::new().intermediate("mesh", "root", P256, ISTIO)).await;
+    activate(&setup.issuer, ExternalPki::new().intermediate("mesh", "root", P256, ISTIO)).await;
     let time = setup.ca_log.active_ca().unwrap().unwrap().issuer_not_after;
     setup.log.apply(vec![CaLogCommand::Tick { time }; 49]);
     let refused = issue(&setup.issuer, id("default", "a")).await;
@@ -171,7 +171,7 @@ async fn an_expired_ca_issues_only_what_is_needed_to_replace_it() {
 async fn a_joined_member_has_the_ca_on_disk_for_the_restore_of_an_older_ca_log() {
     let setup = TestCa::new();
     let first = setup.ca_log.ca_init().unwrap().unwrap();
-    activate(&setup.issuer, Company::new().intermediate("mesh", "root", "genrsa 2048", ISTIO)).await;
+    activate(&setup.issuer, ExternalPki::new().intermediate("mesh", "root", "genrsa 2048", ISTIO)).await;
     let trusted = setup.ca_log.trusted_cas().unwrap();
     let persist = |keys| CaSigner::open(keys, setup.ca_log.clone()).unwrap().persist_active(keys, &trusted).unwrap();
     persist(&setup.keys);
@@ -195,6 +195,6 @@ async fn only_a_self_signed_ca_is_rotated_automatically() {
     let setup = TestCa::with(Limits { ca_ttl: Duration::ZERO, ..Limits::default() });
     let is_due = || setup.issuer.is_due(&setup.ca_log.active_ca().unwrap().unwrap()).is_some();
     assert!(is_due());
-    activate(&setup.issuer, Company::new().intermediate("mesh", "root", P256, ISTIO)).await;
+    activate(&setup.issuer, ExternalPki::new().intermediate("mesh", "root", P256, ISTIO)).await;
     assert!(!is_due());
 }

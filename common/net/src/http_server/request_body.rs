@@ -5,7 +5,7 @@
 //! - A connection may hold at most as many bytes as are still free for all others. So one alone gets half of the budget,
 //!   two a third each, and the rest is always free for a well-behaved client.
 //!   Source: dynamic thresholds, Choudhury and Hahne, IEEE/ACM Transactions on Networking 6(2), 1998.
-//! - A request must arrive within a time. In a stream of messages, each message counts alone, and pauses between messages
+//! - A request must arrive within the request timeout. In a stream of messages, each message counts alone, and pauses between messages
 //!   may last for any time.
 //! - Other members are trusted, and their listener has no budget.
 
@@ -115,11 +115,11 @@ pub enum BodyKind {
 #[derive(Debug)]
 pub struct RequestBody<B> {
     body: B,
-    bounds: Option<Bounds>,
+    bounds: Option<BodyLimiter>,
 }
 
 #[derive(Debug)]
-struct Bounds {
+struct BodyLimiter {
     connection: Arc<ConnectionBudget>,
     kind: BodyKind,
     /// `None` for a body that needs no scan.
@@ -149,7 +149,7 @@ impl<B: Body<Data = Bytes>> RequestBody<B> {
         let bounds = connection.filter(|_| !request.body().is_end_stream()).map(|connection| {
             let kind = kind_of(request.uri().path());
             let is_scanned = decoding.is_some() || matches!(kind, BodyKind::GrpcStream);
-            Bounds {
+            BodyLimiter {
                 connection: Arc::clone(connection),
                 kind,
                 messages: is_scanned.then(|| MessageScanner::new(decoding)),
@@ -170,7 +170,7 @@ fn size(headers: &HeaderMap) -> usize {
     headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum()
 }
 
-impl Bounds {
+impl BodyLimiter {
     /// Counts data. `is_last`: it is the end of the body.
     fn receive(&mut self, data: &Bytes, is_last: bool) -> Result<(), Status> {
         self.received += data.len();
@@ -226,7 +226,7 @@ impl Bounds {
     }
 }
 
-impl Drop for Bounds {
+impl Drop for BodyLimiter {
     fn drop(&mut self) {
         self.connection.release(self.held);
     }

@@ -4,7 +4,7 @@ use rustls::{ClientConfig, ServerConfig, version::TLS13};
 use super::*;
 use crate::{
     H2, TrustBundle, client_config, config, peer_id, provider, server_config,
-    testing::{Issued, TestCa, handshake, send_hello, uri},
+    testing::{IssuedCertificate, TestCa, handshake, send_hello, uri},
 };
 
 fn any_client(credentials: &Credentials) -> Arc<ClientConfig> {
@@ -12,14 +12,14 @@ fn any_client(credentials: &Credentials) -> Arc<ClientConfig> {
 }
 
 /// A server that presents any certificate.
-fn unchecked_server(issued: &Issued) -> Arc<ServerConfig> {
+fn unchecked_server(issued: &IssuedCertificate) -> Arc<ServerConfig> {
     let (chain, key) = issued.der();
     let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).unwrap();
     config::finish_server(builder.with_no_client_auth().with_single_cert(chain, key).unwrap(), H2)
 }
 
 /// A client that presents any certificate, and checks servers as all do.
-fn unchecked_client(issued: &Issued, credentials: &Credentials) -> Arc<ClientConfig> {
+fn unchecked_client(issued: &IssuedCertificate, credentials: &Credentials) -> Arc<ClientConfig> {
     let (chain, key) = issued.der();
     let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).unwrap();
     let builder = builder.dangerous().with_custom_certificate_verifier(Verifier::new(

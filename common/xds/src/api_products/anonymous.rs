@@ -1,4 +1,4 @@
-//! Finds requests that certainly need no credential, so that an Envoy can admit them while it reaches no member.
+//! Finds requests that certainly need no credential, so that an Envoy can admit them while the control plane is unreachable.
 
 use http::Method;
 use proto::ratelimit as wire;

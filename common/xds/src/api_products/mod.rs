@@ -7,7 +7,7 @@
 //! - The API key is stripped from the request before anything is logged. Only its digest stays, in the extensions.
 //! - An unknown key costs one hash and some lookups, and no call to the control plane.
 //!
-//! The members run the same code for an Envoy.
+//! The control plane runs the same code for an Envoy, in its `ext_authz` service.
 
 mod anonymous;
 mod path;

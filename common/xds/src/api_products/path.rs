@@ -13,7 +13,7 @@ use percent_encoding::percent_decode_str;
 pub struct PathTemplate {
     segments: Vec<Segment>,
     /// Whether it ends with `**`.
-    has_rest: bool,
+    has_catch_all: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,9 +37,12 @@ impl PathTemplate {
         if !text.starts_with('/') || !text.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#;%\\".contains(&byte)) {
             return Err(TemplateError("a path begins with /, and has only printable ASCII other than ? # ; % and \\"));
         }
-        let without_rest = text.strip_suffix("/**").or_else(|| text.strip_suffix("/{**}"));
-        let segments = without_rest.unwrap_or(text).split('/').filter(|segment| !segment.is_empty());
-        Ok(Self { segments: segments.map(Segment::parse).collect::<Result<_, _>>()?, has_rest: without_rest.is_some() })
+        let without_catch_all = text.strip_suffix("/**").or_else(|| text.strip_suffix("/{**}"));
+        let segments = without_catch_all.unwrap_or(text).split('/').filter(|segment| !segment.is_empty());
+        Ok(Self {
+            segments: segments.map(Segment::parse).collect::<Result<_, _>>()?,
+            has_catch_all: without_catch_all.is_some(),
+        })
     }
 
     pub(super) fn matches(&self, path: &str, is_exact: bool) -> bool {
@@ -48,12 +51,12 @@ impl PathTemplate {
         }
         let mut segments = segments(path);
         self.segments.iter().all(|expected| segments.next().is_some_and(|segment| expected.matches(segment, is_exact)))
-            && (self.has_rest || segments.next().is_none())
+            && (self.has_catch_all || segments.next().is_none())
     }
 
     /// Of two templates that match, the one with the greater value is more specific.
     pub(super) fn specificity(&self) -> Vec<usize> {
-        self.segments.iter().map(Segment::specificity).chain([usize::from(!self.has_rest)]).collect()
+        self.segments.iter().map(Segment::specificity).chain([usize::from(!self.has_catch_all)]).collect()
     }
 
     /// Whether another template that matches the same path is more specific because it has literal text in place of a parameter.
@@ -65,7 +68,7 @@ impl PathTemplate {
 
     /// `false` only if no path matches both templates.
     pub(super) fn may_overlap(&self, other: &Self) -> bool {
-        let reaches = |one: &Self, other: &Self| one.has_rest || one.segments.len() >= other.segments.len();
+        let reaches = |one: &Self, other: &Self| one.has_catch_all || one.segments.len() >= other.segments.len();
         let may_match_both = |pair: (&Segment, &Segment)| match pair {
             (Segment::Literal(text), segment) | (segment, Segment::Literal(text)) => segment.matches(text, false),
             (Segment::Parameter(..), Segment::Parameter(..)) => true,
@@ -85,7 +88,7 @@ impl PathTemplate {
                 }
             });
         }
-        parts.extend(self.has_rest.then(|| format!("(?:/{PLAIN})*")));
+        parts.extend(self.has_catch_all.then(|| format!("(?:/{PLAIN})*")));
         parts.concat() + "/?"
     }
 }
@@ -177,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn literal_text_shadows_a_parameter_but_not_the_rest() {
+    fn literal_text_shadows_a_parameter_but_not_a_catch_all() {
         for (text, other, expected) in [
             ("/a/{id}", "/a/b", true),
             ("/a/{id}", "/a/{id}.csv", true),

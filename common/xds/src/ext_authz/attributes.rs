@@ -124,9 +124,9 @@ fn http_request(
     let view = request.view();
     let scheme = view.headers.get("x-forwarded-proto").map_or(view.scheme.into(), |scheme| text(scheme.as_bytes()));
     let target = request.head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
-    let line =
+    let pseudo_headers =
         [(":authority", view.authority), (":method", view.method.as_str()), (":path", &target), (":scheme", &scheme)];
-    let mut headers: HashMap<_, _> = line.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let mut headers: HashMap<_, _> = pseudo_headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     for (name, value) in view.headers.iter().filter(|(name, _)| *name != HOST && *name != PARTIAL_BODY) {
         let value = text(value.as_bytes());
         headers.entry(name.to_string()).and_modify(|all| *all = format!("{all},{value}")).or_insert(value);

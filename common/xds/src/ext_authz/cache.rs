@@ -1,11 +1,11 @@
-//! The cached responses of authorization services, in a proxy and in a member.
+//! The cached responses of authorization services, in a proxy (L1) and in the control plane (L2).
 //!
 //! Owns: the entries, their lifetimes and their remaining uses.
-//! In:   keys and entries from `cache_policy`, entries from the other level, and the time.
-//! Out:  responses that replace a call of the service, or mask its failure.
+//! In:   keys and entries from `cache_policy`, entries from the other cache level, and the time.
+//! Out:  fresh responses, and stale ones for when the service fails (`stale-if-error`, RFC 5861).
 //!
 //! - An entry that moves to another level keeps its expiry, and takes its uses from those of the original.
-//! - Once a proxy has a denial, it uses no earlier allow: neither its own nor the member's.
+//! - Once a proxy has a denial, it uses no earlier allow: neither its own nor the control plane's.
 //! - Denials have their own budget, so that a flood of invalid credentials evicts no allow.
 
 use std::time::{Duration, Instant};
@@ -35,9 +35,9 @@ pub struct CacheEntry {
     pub(super) is_allow: bool,
     /// When the check request was sent, or when the entry came from the other level.
     pub(super) created: Instant,
-    /// Until then it replaces a call of the service, while it has uses.
+    /// Until then it is fresh, while it has uses.
     pub(super) fresh_until: Instant,
-    /// Until then it masks a failure of the service.
+    /// Until then it may be served stale if the service fails.
     pub(super) stale_until: Instant,
     /// `None` means no limit.
     pub(super) uses: Option<u32>,
@@ -46,7 +46,7 @@ pub struct CacheEntry {
 impl CacheEntry {
     /// A larger response is not cached.
     pub const RESPONSE_BYTES_MAX: usize = 16 << 10;
-    /// The entries that one call to a member changes.
+    /// The most entries that one `Update` RPC to the control plane changes.
     pub const CHANGES_PER_CALL_MAX: usize = 16;
 
     /// An allow from the other level, whose times count from `now`.
@@ -70,7 +70,7 @@ impl CacheEntry {
         Entry { response: self.response, fresh_millis, stale_millis, uses: self.uses }
     }
 
-    /// The service's response. `None` if a member has sent a malformed one.
+    /// The service's response. `None` if the control plane has sent a malformed one.
     pub fn into_response(self) -> Option<AuthzResponse> {
         let headers = |headers: Vec<Header>| -> Option<HeaderMap> {
             let parse = |Header { name, value }| {
@@ -185,7 +185,7 @@ impl CacheEntries {
     /// Removes the entries that have expired.
     pub fn expire(&mut self, now: Instant) {
         self.0.retain(|_, entry| entry.is_usable(now));
-        // The tables of a cache never shrink.
+        // The hash tables of a cache never shrink.
         if self.0.memory_used().total() as u64 > 4 * self.bytes() {
             let mut smaller = Self::new(self.0.capacity());
             for (key, entry) in self.0.drain() {
@@ -218,18 +218,18 @@ impl ResponseCache {
         Some(CacheEntry::clone(&entry))
     }
 
-    /// An entry that may mask a failure of the service.
+    /// An entry that may be served stale if the service fails.
     pub fn stale(&self, key: CacheKey, now: Instant) -> Option<CacheEntry> {
         let entry = self.denials.0.get(&key).or_else(|| self.allows.0.get(&key));
         entry.filter(|entry| now < entry.stale_until).cloned()
     }
 
-    /// Whether the service's last response was a denial, or not cacheable. The member's entry may be older than that.
+    /// Whether the service's last response was a denial, or not cacheable. The L2 entry may be older than that.
     pub fn is_denied(&self, key: CacheKey) -> bool {
         self.denials.0.contains_key(&key)
     }
 
-    /// Stores a response of the service. Returns the entry for the member, or `None` if the member must remove its own.
+    /// Stores a response of the service. Returns the entry for the L2 cache, or `None` if that must remove its own.
     pub fn insert(&mut self, key: CacheKey, mut entry: CacheEntry) -> Option<CacheEntry> {
         if !entry.is_allow {
             self.allows.remove(key);
@@ -245,7 +245,7 @@ impl ResponseCache {
         Some(entry)
     }
 
-    /// Stores an entry of the member, unless this cache has a denial or a more useful allow.
+    /// Stores an entry from the L2 cache, unless this cache has a denial or a more useful allow.
     pub fn insert_shared(&mut self, key: CacheKey, entry: CacheEntry, now: Instant) {
         let own = self.allows.0.peek(&key);
         let is_better = entry.is_fresh(now) || own.is_none_or(|own| own.stale_until < entry.stale_until);
@@ -316,13 +316,13 @@ mod tests {
         let now = Instant::now();
         for uses in [1, 2, 7, 100] {
             let mut proxies = [(); 3].map(|()| ResponseCache::new(1 << 20));
-            let mut member = CacheEntries::new(1 << 20);
-            member.insert(KEY, proxies[0].insert(KEY, entry(StatusCode::OK, now, Some(uses))).expect("an allow"));
+            let mut l2_cache = CacheEntries::new(1 << 20);
+            l2_cache.insert(KEY, proxies[0].insert(KEY, entry(StatusCode::OK, now, Some(uses))).expect("an allow"));
             let mut served = 0;
             for turn in 0..1_000 {
                 let proxy = &mut proxies[turn % 3];
                 let hit = proxy.take(KEY, now).or_else(|| {
-                    proxy.insert_shared(KEY, member.share(KEY, now)?, now);
+                    proxy.insert_shared(KEY, l2_cache.share(KEY, now)?, now);
                     proxy.take(KEY, now)
                 });
                 served += u32::from(hit.is_some());
@@ -341,7 +341,7 @@ mod tests {
         {
             let mut cache = ResponseCache::new(1 << 20);
             cache.insert(KEY, entry(StatusCode::OK, start, None));
-            assert!(cache.insert(KEY, denial).is_none(), "the member removes its entry");
+            assert!(cache.insert(KEY, denial).is_none(), "the L2 cache removes its entry");
             cache.insert_shared(KEY, entry(StatusCode::OK, now, None), now);
             assert!(cache.insert(KEY, entry(StatusCode::OK, start, None)).is_none(), "a slow response is ignored");
             assert_eq!((status(cache.take(KEY, now)), status(cache.stale(KEY, now))), (expected, expected));

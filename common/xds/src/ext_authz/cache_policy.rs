@@ -51,7 +51,7 @@ const B3_PREFIX: &str = "x-b3-";
 #[derive(Debug, PartialEq)]
 pub(crate) struct CachePolicy {
     ttl: Duration,
-    /// Zero means that no entry masks a failure.
+    /// Zero means that no stale entry is served.
     stale_if_error: Duration,
     max_uses: Option<u32>,
     /// The digest of all settings of the filter. No entry is used after a change.
@@ -71,7 +71,7 @@ impl CachePolicy {
     /// The key of a check request. `identities`: the SPIFFE IDs of the proxy and of its client.
     pub(super) fn key(&self, check: &Request<Bytes>, is_grpc: bool, identities: [&str; 2]) -> Option<CacheKey> {
         let mut digest = Sha256::new();
-        // With its length, no part can pose as the end of one and the beginning of the next.
+        // Each part is length-prefixed, so that the concatenation is unambiguous.
         let mut add = |part: &[u8]| {
             digest.update((part.len() as u64).to_be_bytes());
             digest.update(part);

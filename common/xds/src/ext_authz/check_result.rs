@@ -22,7 +22,7 @@ pub(super) enum CheckResult {
 #[derive(Debug, Default)]
 pub(super) struct CheckMutations {
     set: Mutations,
-    /// Values that follow those of the request in the same line. Applications that read one line see them all.
+    /// Values that are comma-joined to the request's in one field line. Applications that read one line see them all.
     joined: Vec<(HeaderName, HeaderValue)>,
     /// Made after the others.
     remove: Vec<HeaderName>,

@@ -35,7 +35,7 @@ impl PartialEq for ConnectionAuthorizer {
 }
 
 impl ConnectionAuthorizer {
-    /// Parses the settings of the filter, without the condition on which it is active.
+    /// Parses the settings of the filter, without `filter_enabled_metadata`.
     pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, XdsError> {
         let settings = Box::new(wire.clone());
         api_version(mem::take(&mut wire.transport_api_version))?;

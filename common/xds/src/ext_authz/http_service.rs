@@ -100,7 +100,7 @@ impl HttpService {
         }
         headers.insert(HOST, HeaderValue::from_bytes(original.host.as_bytes())?);
         headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
-        let record = self.added.has_operators().then(|| unfiltered.record());
+        let record = self.added.has_operators().then(|| unfiltered.stream_info());
         self.added.apply_with(headers, |_| record.as_ref());
         Ok(request)
     }

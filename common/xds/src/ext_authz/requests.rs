@@ -71,7 +71,7 @@ pub struct BufferConfig {
 pub(crate) struct ResponseMutations(pub(crate) Mutations);
 
 impl Authorizer {
-    /// Parses the settings of the filter, without the condition on which it is active.
+    /// Parses the settings of the filter, without `filter_enabled_metadata`.
     pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, XdsError> {
         let settings = Box::new(wire.clone());
         api_version(mem::take(&mut wire.transport_api_version))?;
@@ -168,7 +168,7 @@ impl Authorizer {
         }
     }
 
-    /// Applies the check response. Returns whether the route must be matched again, or the local reply that denies the
+    /// Applies the check response. Returns whether the route cache must be cleared, or the local reply that denies the
     /// request. `rule` is the shadow rule that triggered the check.
     pub(crate) fn decide(
         &self,

@@ -24,10 +24,10 @@ pub const EXPANDED_BYTES_MAX: usize = 256 << 10;
 
 /// A string with operators.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Format(Vec<Part>);
+pub(crate) struct Format(Vec<FormatSegment>);
 
 #[derive(Clone, Debug)]
-enum Part {
+enum FormatSegment {
     Literal(String),
     /// Its value has at most this many characters.
     Operator(Operator, Option<usize>),
@@ -60,7 +60,7 @@ impl Format {
             }
             let malformed = || format!("%{after:?} is not a command operator; write %% for a percent sign");
             let (command, after) = Command::parse(after).ok_or_else(|| XdsError::invalid("format", malformed()))?;
-            parts.push(Part::Operator(Operator::compile(command.name, command.arguments)?, command.length));
+            parts.push(FormatSegment::Operator(Operator::compile(command.name, command.arguments)?, command.length));
             rest = after;
         }
         push_text(&mut parts, rest);
@@ -69,21 +69,21 @@ impl Format {
 
     /// A string without operators.
     pub(crate) fn literal(text: String) -> Self {
-        Self(vec![Part::Literal(text)])
+        Self(vec![FormatSegment::Literal(text)])
     }
 
     /// The text, if it has no operators.
     pub(crate) fn as_literal(&self) -> Option<&str> {
         match &self.0[..] {
             [] => Some(""),
-            [Part::Literal(text)] => Some(text),
+            [FormatSegment::Literal(text)] => Some(text),
             _ => None,
         }
     }
 
     /// A request header, or `default` if it is absent.
     pub(crate) fn header(name: &str, default: String) -> Result<Self, XdsError> {
-        Ok(Self(vec![Part::Operator(Operator::header(name, default)?, None)]))
+        Ok(Self(vec![FormatSegment::Operator(Operator::header(name, default)?, None)]))
     }
 
     /// The text for a record. `missing` is the placeholder for values that it does not have.
@@ -97,9 +97,9 @@ impl Format {
         let mut text = String::new();
         for part in &self.0 {
             match part {
-                Part::Literal(literal) => text.push_str(literal),
-                Part::Operator(..) if *budget == 0 => text.push_str(missing),
-                Part::Operator(operator, length) => match operator.find(record) {
+                FormatSegment::Literal(literal) => text.push_str(literal),
+                FormatSegment::Operator(..) if *budget == 0 => text.push_str(missing),
+                FormatSegment::Operator(operator, length) => match operator.find(record) {
                     OperatorValue::Missing => text.push_str(missing),
                     OperatorValue::Number(number) => text.push_str(&number.to_string()),
                     OperatorValue::String(found) => {
@@ -114,7 +114,7 @@ impl Format {
 
     /// A single operator keeps its type.
     fn json(&self, record: &StreamInfo) -> Json {
-        let [Part::Operator(operator, length)] = &self.0[..] else { return self.text(record, "-").into() };
+        let [FormatSegment::Operator(operator, length)] = &self.0[..] else { return self.text(record, "-").into() };
         match operator.find(record) {
             OperatorValue::Missing => Json::Null,
             OperatorValue::Number(number) => number.into(),
@@ -123,11 +123,11 @@ impl Format {
     }
 }
 
-fn push_text(parts: &mut Vec<Part>, more: &str) {
+fn push_text(parts: &mut Vec<FormatSegment>, more: &str) {
     match parts.last_mut() {
         _ if more.is_empty() => {}
-        Some(Part::Literal(text)) => text.push_str(more),
-        _ => parts.push(Part::Literal(more.to_owned())),
+        Some(FormatSegment::Literal(text)) => text.push_str(more),
+        _ => parts.push(FormatSegment::Literal(more.to_owned())),
     }
 }
 
@@ -159,15 +159,15 @@ fn truncated(text: &str, length: Option<usize>) -> &str {
     &text[..end]
 }
 
-/// The form of a log line.
+/// The format of a log line.
 #[derive(Clone, Debug)]
 pub struct LineFormat {
-    form: Form,
+    encoding: LogEncoding,
     omit_empty: bool,
 }
 
 #[derive(Clone, Debug)]
-enum Form {
+enum LogEncoding {
     Text(Format),
     Json(Template),
 }
@@ -183,14 +183,14 @@ enum Template {
 
 impl LineFormat {
     pub(crate) fn text(format: &str) -> Result<Self, XdsError> {
-        Ok(Self { form: Form::Text(Format::compile(format)?), omit_empty: false })
+        Ok(Self { encoding: LogEncoding::Text(Format::compile(format)?), omit_empty: false })
     }
 
     pub(crate) fn json(fields: Struct) -> Result<Self, XdsError> {
-        Ok(Self { form: Form::Json(Template::object(fields)?), omit_empty: false })
+        Ok(Self { encoding: LogEncoding::Json(Template::object(fields)?), omit_empty: false })
     }
 
-    #[expect(deprecated, reason = "control planes still send the old form")]
+    #[expect(deprecated, reason = "control planes still send the deprecated fields")]
     pub(crate) fn compile(mut wire: SubstitutionFormatString) -> Result<Self, XdsError> {
         use substitution_format_string::Format as Wire;
         let line = match wire.format.take().ok_or(XdsError::Missing("log_format"))? {
@@ -202,7 +202,7 @@ impl LineFormat {
             }
         };
         let omit_empty = std::mem::take(&mut wire.omit_empty_values);
-        // Keys have the order of their names, whatever this says.
+        // Keys are always sorted, whatever this says.
         wire.json_format_options = None;
         wire.content_type.clear();
         reject_unread_fields(&wire)?;
@@ -211,9 +211,9 @@ impl LineFormat {
 
     /// The line for a record, with its trailing newline.
     pub fn line(&self, record: &StreamInfo) -> Vec<u8> {
-        match &self.form {
-            Form::Text(format) => format.text(record, if self.omit_empty { "" } else { "-" }).into_bytes(),
-            Form::Json(template) => {
+        match &self.encoding {
+            LogEncoding::Text(format) => format.text(record, if self.omit_empty { "" } else { "-" }).into_bytes(),
+            LogEncoding::Json(template) => {
                 let mut line = template.json(record, self.omit_empty).unwrap_or_default().to_string().into_bytes();
                 line.push(b'\n');
                 line

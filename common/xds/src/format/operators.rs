@@ -19,14 +19,14 @@ pub(super) enum Operator {
     /// The start of the request, or its end.
     Time(TimeFormat, fn(&StreamInfo) -> Duration),
     /// The first header that is present, or else the default value.
-    Header(fn(&HttpInfo) -> &HeaderMap, Vec<Name>, String),
+    Header(fn(&HttpInfo) -> &HeaderMap, Vec<HeaderKey>, String),
     QueryParameter(String),
     Fixed(OperatorValue),
 }
 
 /// A header or pseudo-header.
 #[derive(Clone, Debug)]
-pub(super) enum Name {
+pub(super) enum HeaderKey {
     Header(HeaderName),
     Method,
     Path,
@@ -187,22 +187,22 @@ impl OperatorValue {
 }
 
 /// Parses `HEADER` or `HEADER?OTHER`.
-fn names(given: &str) -> Result<Vec<Name>, XdsError> {
+fn names(given: &str) -> Result<Vec<HeaderKey>, XdsError> {
     let name = |name: &str| {
         Ok(match name.to_ascii_lowercase().as_str() {
-            ":method" => Name::Method,
-            ":path" => Name::Path,
-            ":authority" | "host" => Name::Authority,
-            ":scheme" => Name::Scheme,
-            header => {
-                Name::Header(header.parse().map_err(|error| XdsError::invalid("format", format!("{name:?}: {error}")))?)
-            }
+            ":method" => HeaderKey::Method,
+            ":path" => HeaderKey::Path,
+            ":authority" | "host" => HeaderKey::Authority,
+            ":scheme" => HeaderKey::Scheme,
+            header => HeaderKey::Header(
+                header.parse().map_err(|error| XdsError::invalid("format", format!("{name:?}: {error}")))?,
+            ),
         })
     };
     given.split('?').map(name).collect()
 }
 
-impl Name {
+impl HeaderKey {
     fn find(&self, http: &HttpInfo, headers: &HeaderMap) -> Option<String> {
         let text = match self {
             Self::Header(name) => {

@@ -77,7 +77,7 @@ const FILTERS: &[(&str, Compile)] = &[
 
 /// One filter with its configuration.
 pub trait HttpFilter: Debug + Send + Sync {
-    /// Removes from a gateway's request what must not be logged. This comes first, before normalization.
+    /// Removes credentials from a gateway's request, so that they are not logged. This comes first, before normalization.
     fn take_credentials(&self, _head: &mut http::request::Parts) {}
 
     /// Processes a request. It may change the request's head for all that follows.
@@ -97,7 +97,7 @@ pub trait HttpFilter: Debug + Send + Sync {
         None
     }
 
-    /// The fraction of the requests that it aborts on purpose, and their response.
+    /// The fraction of the requests that it aborts by fault injection, and their response.
     fn injected_abort(&self) -> Option<&(Fraction, LocalReply)> {
         None
     }
@@ -117,7 +117,7 @@ pub trait HttpFilter: Debug + Send + Sync {
         false
     }
 
-    /// Whether it may deny a request by a part that was not recorded.
+    /// Whether it may deny a request by an attribute that was not recorded.
     fn is_indeterminate(&self, _request: &FilterRequest<'_>, _recorded: RecordedAttributes) -> bool {
         self.controls_access()
     }
@@ -139,7 +139,7 @@ pub enum Decision {
     Delay(Duration, Box<Decision>),
     /// An external authorization service decides.
     ExtAuthz(ExtAuthzCheck),
-    /// These products decide, with the clients in the proxy's secrets.
+    /// These API products decide, with the API clients in the proxy's secrets.
     ApiProducts(crate::ApiProducts),
     /// The request is charged to these limits, once it has passed all filters.
     RateLimits(crate::RateLimits),
@@ -193,7 +193,7 @@ impl HttpFilters {
             let optional = filter.is_optional;
             let location = || format!("HTTP filter {name:?}");
             let config = typed_config(filter).within(location)?.unwrap_or_default();
-            // The filter of Envoy's dynamic forward proxy looks up hosts, which our cluster does itself.
+            // The filter of Envoy's dynamic forward proxy does DNS lookups, which our cluster does itself.
             let no_effect = config.type_url == ForwardProxy::type_url();
             if no_effect || (optional && find(&config).is_none()) {
                 continue;

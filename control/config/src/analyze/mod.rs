@@ -59,7 +59,7 @@ impl LiveMesh {
 }
 
 /// The configuration under analysis.
-struct Subject {
+struct AnalysisInput {
     snapshot: Snapshot,
     /// The resources of the snapshot, those of files with their lines.
     resources: Vec<ParsedResource>,
@@ -73,7 +73,7 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str, live: Option
     let mut sources = wire::sources(sources);
     let mut errors: Vec<_> = sources.iter_mut().flat_map(resources::SourceText::remove_invalid_yaml).collect();
     let Documents { parsed, deleted, skipped, errors: unparsed } = Documents::parse(&sources, default_namespace);
-    let mut subject = Subject {
+    let mut input = AnalysisInput {
         snapshot: Snapshot::empty(Revision::FIRST),
         resources: Vec::new(),
         incomplete: unparsed.iter().map(|error| error.resource.clone()).collect(),
@@ -81,10 +81,10 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str, live: Option
     errors.extend(unparsed);
     if let Some(live) = live {
         let replaced = parsed.iter().chain(&deleted).map(|parsed| parsed.resource.id.to_string()).collect();
-        errors.extend(subject.add_live(&live.response, &replaced));
+        errors.extend(input.add_live(&live.response, &replaced));
     }
-    subject.add_files(parsed, &deleted);
-    let [invalid, warnings] = subject.check(live.map(|live| live.trust_domain.clone()));
+    input.add_files(parsed, &deleted);
+    let [invalid, warnings] = input.check(live.map(|live| live.trust_domain.clone()));
     let errors = errors.into_iter().chain(invalid).map(|diagnostic| (diagnostic, Level::Error));
     let leveled = |warning: Diagnostic| {
         let level = warning.code.map_or(Level::Warning, level);
@@ -116,7 +116,7 @@ pub fn declared_resources(sources: Vec<mesh::Source>, default_namespace: &str) -
     parsed.iter().chain(&deleted).map(|parsed| wire::resource_name(&(&parsed.resource.id).into(), 0, 0)).collect()
 }
 
-impl Subject {
+impl AnalysisInput {
     /// Adds the resources of the live mesh. Returns an error for each unreadable one that the files do not replace.
     fn add_live(&mut self, live: &mesh::GetResponse, replaced: &BTreeSet<String>) -> Vec<Diagnostic> {
         let revision = |number| Revision::new(number).unwrap_or(Revision::FIRST);
@@ -150,7 +150,7 @@ impl Subject {
                     }
                 }
                 Err(error) => {
-                    let suggestion = "use the same release as the server".to_owned();
+                    let suggestion = "use the same release as the control plane".to_owned();
                     errors.push(Diagnostic {
                         resource: name,
                         message: error.to_string(),

@@ -17,10 +17,10 @@ use resources::{
 };
 use types::names::{API_SHARDS, api_shard};
 
-use super::{CompiledMesh, EncodedResource, Provenance, rate_limits::rate, wire::inline};
+use super::{CompiledMesh, Dependencies, EncodedResource, rate_limits::rate, wire::inline};
 use crate::mesh::Snapshot;
 
-/// What a gateway, or a member for its Envoys, needs to authorize API requests.
+/// What a gateway, or the control plane on behalf of an Envoy gateway, needs to authorize API requests.
 #[derive(Debug)]
 pub struct ApiConfig {
     /// The products of all namespaces.
@@ -30,20 +30,21 @@ pub struct ApiConfig {
 }
 
 /// The last [`ApiConfig`] of any revision.
-pub(super) type ApiCache = parking_lot::Mutex<Option<(Arc<ApiConfig>, Provenance)>>;
+pub(super) type ApiCache = parking_lot::Mutex<Option<(Arc<ApiConfig>, Dependencies)>>;
 
 impl CompiledMesh {
     /// It is the same allocation until a product, client, key or `EditorGrant` changes.
     pub fn api(&self) -> Arc<ApiConfig> {
         // The lock is held while compiling, so that many gateways cost one pass over all keys.
         let mut cached = self.caches.api.lock();
-        if let Some((api, provenance)) = cached.as_ref().filter(|(_, provenance)| provenance.is_current(&self.changes))
+        if let Some((api, dependencies)) =
+            cached.as_ref().filter(|(_, dependencies)| dependencies.is_current(&self.changes))
         {
-            provenance.reads.record_read();
+            dependencies.reads.record_read();
             return api.clone();
         }
-        let (api, provenance) = self.compile(|| Arc::new(compile(&self.snapshot)));
-        *cached = Some((api.clone(), provenance));
+        let (api, dependencies) = self.compile(|| Arc::new(compile(&self.snapshot)));
+        *cached = Some((api.clone(), dependencies));
         api
     }
 }

@@ -39,9 +39,9 @@ use crate::{
     mesh::policies::{AppliedPolicy, authorization_policies},
     proxy::Role,
 };
-use condition::{PermissionTest, RuleConditions};
+use condition::{PermissionMatcher, RuleConditions};
 
-pub(crate) use condition::{Condition, PrincipalTest};
+pub(crate) use condition::{Condition, PrincipalMatcher};
 pub(crate) use rule::{Port, rule_conditions};
 
 pub(super) const HTTP: &str = "envoy.filters.http.rbac";
@@ -232,7 +232,7 @@ pub(super) fn policy(RuleConditions { caller, request }: RuleConditions) -> Poli
     Policy { permissions: vec![permission(request)], principals: vec![principal(caller)], ..Policy::default() }
 }
 
-fn permission(condition: Condition<PermissionTest>) -> Permission {
+fn permission(condition: Condition<PermissionMatcher>) -> Permission {
     let set = |inner: Vec<_>| permission::Set { rules: inner.into_iter().map(permission).collect() };
     let rule = match condition {
         Condition::Always(true) => Rule::Any(true),
@@ -240,18 +240,18 @@ fn permission(condition: Condition<PermissionTest>) -> Permission {
         Condition::All(inner) => Rule::AndRules(set(inner)),
         Condition::Any(inner) => Rule::OrRules(set(inner)),
         Condition::Not(inner) => Rule::NotRule(Box::new(permission(*inner))),
-        Condition::Test(PermissionTest::Header(matcher)) => Rule::Header(matcher),
-        Condition::Test(PermissionTest::Path(path)) => {
+        Condition::Match(PermissionMatcher::Header(matcher)) => Rule::Header(matcher),
+        Condition::Match(PermissionMatcher::Path(path)) => {
             Rule::UrlPath(PathMatcher { rule: Some(path_matcher::Rule::Path(path)) })
         }
-        Condition::Test(PermissionTest::DestinationIp(range)) => Rule::DestinationIp(range),
-        Condition::Test(PermissionTest::DestinationPort(port)) => Rule::DestinationPort(port.into()),
-        Condition::Test(PermissionTest::ServerName(matcher)) => Rule::RequestedServerName(matcher),
+        Condition::Match(PermissionMatcher::DestinationIp(range)) => Rule::DestinationIp(range),
+        Condition::Match(PermissionMatcher::DestinationPort(port)) => Rule::DestinationPort(port.into()),
+        Condition::Match(PermissionMatcher::ServerName(matcher)) => Rule::RequestedServerName(matcher),
     };
     Permission { rule: Some(rule) }
 }
 
-fn principal(condition: Condition<PrincipalTest>) -> Principal {
+fn principal(condition: Condition<PrincipalMatcher>) -> Principal {
     let set = |inner: Vec<_>| principal::Set { ids: inner.into_iter().map(principal).collect() };
     let identifier = match condition {
         Condition::Always(true) => Identifier::Any(true),
@@ -259,13 +259,13 @@ fn principal(condition: Condition<PrincipalTest>) -> Principal {
         Condition::All(inner) => Identifier::AndIds(set(inner)),
         Condition::Any(inner) => Identifier::OrIds(set(inner)),
         Condition::Not(inner) => Identifier::NotId(Box::new(principal(*inner))),
-        Condition::Test(PrincipalTest::Identity(name)) => {
+        Condition::Match(PrincipalMatcher::Identity(name)) => {
             Identifier::Authenticated(Authenticated { principal_name: Some(name) })
         }
-        Condition::Test(PrincipalTest::DirectRemoteIp(range)) => Identifier::DirectRemoteIp(range),
-        Condition::Test(PrincipalTest::RemoteIp(range)) => Identifier::RemoteIp(range),
+        Condition::Match(PrincipalMatcher::DirectRemoteIp(range)) => Identifier::DirectRemoteIp(range),
+        Condition::Match(PrincipalMatcher::RemoteIp(range)) => Identifier::RemoteIp(range),
         #[expect(deprecated, reason = "releases of Envoy before `sourced_metadata` do not support its successor")]
-        Condition::Test(PrincipalTest::Claim { path, value }) => Identifier::Metadata(claim_matcher(&path, &value)),
+        Condition::Match(PrincipalMatcher::Claim { path, value }) => Identifier::Metadata(claim_matcher(&path, &value)),
     };
     Principal { identifier: Some(identifier) }
 }

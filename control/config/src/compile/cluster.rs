@@ -51,7 +51,7 @@ use super::{
     wire::{any, duration, fields, from_ads, list, metadata, structure, text},
 };
 use crate::mesh::{
-    Host, Port, ResolvedTargetPort, Snapshot, Source,
+    EndpointSource, Host, Port, ResolvedTargetPort, Snapshot,
     destination_rules::{Caller, Policy},
     mutual_tls::Policies,
 };
@@ -100,7 +100,7 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
     let version = Version::of(destination);
     let protocol = version.protocol().unwrap_or(destination.port.protocol);
     let mut cluster = Cluster {
-        outlier_detection: limits::outliers(policy),
+        outlier_detection: limits::outlier_detection(policy),
         health_checks: policy.health_check.iter().map(|check| health_check(check, &host.name, protocol)).collect(),
         // Otherwise Envoy keeps a workload that has deregistered, as long as it passes the checks.
         ignore_health_on_host_removal: policy.health_check.is_some(),
@@ -289,7 +289,7 @@ fn set_discovery(cluster: &mut Cluster, destination: &Destination<'_>) {
 }
 
 fn selects_workloads(host: &Host) -> bool {
-    matches!(&host.source, Source::Selector(selector) if !selector.is_empty()) && host.external_name().is_none()
+    matches!(&host.source, EndpointSource::Selector(selector) if !selector.is_empty()) && host.external_name().is_none()
 }
 
 fn target(port: &Port) -> u16 {

@@ -38,7 +38,7 @@ use proto::{
 };
 use resources::{
     GoDuration,
-    kinds::config_map::{ExtAuthzCache, ExtAuthzHttpProvider, ExtAuthzProvider, RequestBody, Service},
+    kinds::config_map::{ExtAuthzCache, ExtAuthzHttpProvider, ExtAuthzProvider, ExtAuthzService, RequestBody},
 };
 use types::names::EXT_AUTHZ_PREFIX;
 
@@ -232,7 +232,12 @@ impl Provider {
     }
 }
 
-fn http_service(http: &ExtAuthzHttpProvider, service: &Service<'_>, host: &str, cluster: String) -> HttpService {
+fn http_service(
+    http: &ExtAuthzHttpProvider,
+    service: &ExtAuthzService<'_>,
+    host: &str,
+    cluster: String,
+) -> HttpService {
     let added = http.include_additional_headers_in_check.iter().map(|(name, value)| HeaderValue {
         key: name.clone(),
         value: value.clone(),

@@ -131,11 +131,11 @@ impl<'a> Gateways<'a> {
         let mut ports = BTreeMap::new();
         let gateways = self.compiled.snapshot.oldest_first::<Gateway>().into_iter();
         let selecting = gateways.filter(|(_, gateway)| selects(&gateway.selector, &self.proxy.labels));
-        // Its Gateway decides which namespaces a deployed proxy serves. Others are shared, as in Istio.
-        let is_deployed = self.proxy.labels.contains_key(MANAGED_LABEL);
-        let is_foreign =
-            |stored| is_deployed && is_from_untrusted_namespace(&self.compiled.snapshot, stored, &self.proxy.namespace);
-        for (stored, gateway) in selecting.filter(|(stored, _)| !is_foreign(stored)) {
+        // Its Gateway decides which namespaces a managed gateway proxy serves. Others are shared, as in Istio.
+        let is_managed = self.proxy.labels.contains_key(MANAGED_LABEL);
+        let is_untrusted =
+            |stored| is_managed && is_from_untrusted_namespace(&self.compiled.snapshot, stored, &self.proxy.namespace);
+        for (stored, gateway) in selecting.filter(|(stored, _)| !is_untrusted(stored)) {
             for server in &gateway.servers {
                 let Some((number, port)) = self.port_numbers(server) else { continue };
                 let new = GatewayPort { gateways: self, bind: &server.bind, port, number };

@@ -98,11 +98,11 @@ impl<'a> Resolver<'a> {
 
     /// The weighted clusters for connections to a port. A `TLSRoute` applies if its hostnames cover the host.
     pub(crate) fn service_clusters(self, host: &Host, port: &Port, caller: &str) -> Option<WeightedClusters> {
-        let fits = |route: Route<'_>| {
+        let is_match = |route: Route<'_>| {
             let has_host = route.hostnames.is_empty() || route.hostnames.iter().any(|name| covers(name, &host.name));
             matches!(route.id.kind, Kind::TcpRoute | Kind::TlsRoute) && has_host
         };
-        self.routes_of_port(host, port, caller, fits)
+        self.routes_of_port(host, port, caller, is_match)
             .first()
             .map(|route| self.clusters(*route, AttachmentPoint::Sidecar))
     }

@@ -78,9 +78,9 @@ pub(super) fn filter(
 
 fn provider(rule: &JwtRule, snapshot: &Snapshot, is_gateway: bool) -> JwtProvider {
     // Serializing the JWKS again drops private keys, which users sometimes paste into it.
-    let written = || public_keys(&rule.jwks).ok().and_then(|keys| serde_json::to_string(&keys).ok());
+    let inline_jwks = || public_keys(&rule.jwks).ok().and_then(|keys| serde_json::to_string(&keys).ok());
     let keys = match rule.jwks_url() {
-        None => written(),
+        None => inline_jwks(),
         Some(url) => snapshot.jwks.get(&url).cloned(),
     };
     let header = |header: &resources::kinds::request_authentication::JwtHeader| JwtHeader {

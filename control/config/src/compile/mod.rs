@@ -16,7 +16,6 @@ mod api_products;
 pub(crate) mod authorization;
 mod canonical;
 mod cluster;
-mod coverage;
 pub(crate) mod east_west;
 mod endpoint;
 mod envoy_agent;
@@ -38,6 +37,7 @@ mod pod;
 mod protocol_detection;
 mod proxy_headers;
 mod proxy_protocol;
+mod proxy_scope;
 mod proxy_settings;
 mod rate_limits;
 pub(crate) mod remote;
@@ -76,9 +76,9 @@ use crate::{
     },
     proxy::{Pod, Proxy, Role},
 };
-use coverage::Coverage;
 use gateway::Gateways;
 use outbound::HostRoutes;
+use proxy_scope::ProxyScope;
 use tables::{RouteKey, RoutePart, Tables};
 use view::{HostCache, View};
 use weak_map::WeakMap;
@@ -105,7 +105,7 @@ pub struct ProxyConfig {
     resources: BTreeMap<ResourceType, Resources>,
     generation: u64,
     own: Arc<OwnResources>,
-    coverage: Coverage,
+    proxy_scope: ProxyScope,
     /// The labels of the proxy, with those that its `WorkloadGroup` adds.
     labels: Arc<BTreeMap<String, String>>,
     pod: Option<Pod>,
@@ -116,7 +116,7 @@ pub struct ProxyConfig {
 #[derive(Debug)]
 struct OwnResources {
     resources: BTreeMap<ResourceType, Arc<ResourceMap>>,
-    provenance: Provenance,
+    dependencies: Dependencies,
 }
 
 impl ProxyConfig {
@@ -138,12 +138,12 @@ impl ProxyConfig {
 
     /// The number of on-demand subscriptions that match no host.
     pub fn unknown_names(&self) -> usize {
-        self.coverage.tables.iter().filter(|tables| tables.content.is_unknown).count()
+        self.proxy_scope.tables.iter().filter(|tables| tables.content.is_unknown).count()
     }
 
     /// Everything that it was compiled from.
     fn reads(&self) -> impl Iterator<Item = &ReadSet> {
-        self.coverage.reads()
+        self.proxy_scope.reads()
     }
 
     /// Its resources of one type.
@@ -154,14 +154,14 @@ impl ProxyConfig {
 
 /// What something was compiled from, and in which generation.
 #[derive(Clone, Debug)]
-struct Provenance {
+struct Dependencies {
     reads: ReadSet,
     at: u64,
     /// The last generation in which it was found current. So only the first of many proxies compares the reads.
     confirmed: Arc<AtomicU64>,
 }
 
-impl Provenance {
+impl Dependencies {
     fn new(reads: ReadSet, changes: &Changes) -> Self {
         Self { reads, at: changes.generation(), confirmed: Arc::new(changes.generation().into()) }
     }
@@ -268,7 +268,7 @@ impl CompiledMesh {
         let ((proxy, is_on_demand), properties) = recording(|| {
             let proxy = complete_proxy(&self.snapshot, proxy);
             let is_on_demand = on_demand::is_used(self, &proxy);
-            coverage::retain_clusters(&self.snapshot, &proxy);
+            proxy_scope::retain_clusters(&self.snapshot, &proxy);
             (proxy, is_on_demand)
         });
         // Labels are an input that dependency tracking does not see, and a `WorkloadGroup` can change them while the
@@ -276,29 +276,29 @@ impl CompiledMesh {
         let same_proxy = last
             .filter(|last| *last.labels == proxy.labels && last.pod == proxy.pod && last.uses_vhds == proxy.uses_vhds);
         let labels = same_proxy.map_or_else(|| Arc::new(proxy.labels.clone()), |last| last.labels.clone());
-        let own = match same_proxy.filter(|last| last.own.provenance.is_current(&self.changes)) {
+        let own = match same_proxy.filter(|last| last.own.dependencies.is_current(&self.changes)) {
             Some(last) => last.own.clone(),
             None => self.shared_own(&proxy, last),
         };
-        let coverage = self.coverage(
+        let proxy_scope = self.proxy_scope(
             &proxy,
             is_on_demand,
-            [own.provenance.reads.clone(), properties],
-            same_proxy.map(|last| &last.coverage),
+            [own.dependencies.reads.clone(), properties],
+            same_proxy.map(|last| &last.proxy_scope),
         );
         let resources = ResourceType::all().map(|resource_type| {
             // This keeps the shared secrets. And empty maps keep their allocations, which sessions compare first.
             let earlier = last.map(|last| last.resources(resource_type).clone()).unwrap_or_default();
             let shared = match resource_type {
-                ResourceType::Cluster => coverage.view.clusters.clone(),
-                ResourceType::Endpoints => coverage.view.endpoints.clone(),
-                ResourceType::Route => coverage.routes.clone(),
-                ResourceType::VirtualHost => coverage.tables[0].content.virtual_hosts.clone(),
+                ResourceType::Cluster => proxy_scope.view.clusters.clone(),
+                ResourceType::Endpoints => proxy_scope.view.endpoints.clone(),
+                ResourceType::Route => proxy_scope.routes.clone(),
+                ResourceType::VirtualHost => proxy_scope.tables[0].content.virtual_hosts.clone(),
                 _ => earlier.shared,
             };
             let mut own = own.resources.get(&resource_type).unwrap_or(&earlier.own).clone();
             if resource_type == ResourceType::Cluster && proxy.pod.is_some() {
-                let pods = coverage.tables.iter().filter_map(|tables| tables.content.pod_cluster.as_ref());
+                let pods = proxy_scope.tables.iter().filter_map(|tables| tables.content.pod_cluster.as_ref());
                 own = named(own.values().chain(pods).cloned(), Some(&earlier.own));
             }
             (resource_type, Resources { shared, own })
@@ -308,7 +308,7 @@ impl CompiledMesh {
             resources: resources.collect(),
             generation: self.changes.generation(),
             own,
-            coverage,
+            proxy_scope,
             labels,
             pod: proxy.pod.clone(),
             uses_vhds: proxy.uses_vhds,
@@ -325,17 +325,17 @@ impl CompiledMesh {
             secrets_dir: None,
             ..proxy.clone()
         };
-        let is_current = |own: &OwnResources| own.provenance.is_current(&self.changes);
+        let is_current = |own: &OwnResources| own.dependencies.is_current(&self.changes);
         self.caches.own.get_or_insert_with(replica.clone(), is_current, || {
-            let (resources, provenance) = self.compile(|| self.own(&replica, last));
-            OwnResources { resources, provenance }
+            let (resources, dependencies) = self.compile(|| self.own(&replica, last));
+            OwnResources { resources, dependencies }
         })
     }
 
     /// Compiles something, and records what it was compiled from.
-    fn compile<T>(&self, compile: impl FnOnce() -> T) -> (T, Provenance) {
+    fn compile<T>(&self, compile: impl FnOnce() -> T) -> (T, Dependencies) {
         let (compiled, reads) = recording(compile);
-        (compiled, Provenance::new(reads, &self.changes))
+        (compiled, Dependencies::new(reads, &self.changes))
     }
 
     /// The resources that only the proxies of this workload have.

@@ -19,22 +19,22 @@ use super::{
     wire,
 };
 use crate::{
-    mesh::{Mesh, sidecars::Scope},
+    mesh::{Mesh, sidecars::SidecarScope},
     proxy::{Proxy, Role},
 };
 
-/// The key of the route table metadata that lists the domains to load on demand.
+/// The key of the route table metadata that lists the domains whose routes come by on-demand xDS.
 const METADATA: &str = "meshstore.on_demand";
 
-/// Whether `proxy` loads hosts on demand. One that imports few gets them all, which saves its first requests a round trip.
+/// Whether `proxy` uses on-demand xDS. One that imports few hosts gets them all, which saves its first requests a round trip.
 pub(super) fn is_used(mesh: &Mesh, proxy: &Proxy) -> bool {
     let Some(max) = proxy.on_demand.as_ref().map(|on_demand| on_demand.preloaded_max) else { return false };
-    let imported = || Scope::of(&mesh.snapshot, &proxy.namespace, &proxy.labels).candidates(mesh);
+    let imported = || SidecarScope::of(&mesh.snapshot, &proxy.namespace, &proxy.labels).candidates(mesh);
     mesh.registry.has_more_than(max)
         && (proxy.role == Role::Gateway || imported().is_none_or(|mut names| names.nth(max).is_some()))
 }
 
-/// The metadata of the table `http_proxy`. A pod loads the addresses of other pods on demand even if it has all hosts.
+/// The metadata of the table `http_proxy`. A pod uses on-demand xDS for the addresses of other pods even if it has all hosts.
 pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Option<Metadata> {
     let hosts = (!has_all_hosts).then(|| mesh.host_names.domains()).into_iter().flatten();
     let pods = proxy.pod.iter().flat_map(|_| mesh.pod_addresses.ranges());

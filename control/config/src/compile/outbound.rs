@@ -40,7 +40,7 @@ use crate::{
         gateway_api::Resolver,
         namespace_trust::{is_from_untrusted_namespace, is_tenant_of_other, namespace_of_host},
         record_read,
-        sidecars::Scope,
+        sidecars::SidecarScope,
         virtual_services::BoundVirtualService,
     },
     proxy::Proxy,
@@ -96,12 +96,12 @@ fn or_not_found(mut routes: Vec<Route>) -> Vec<Route> {
 struct Router<'a> {
     mesh: &'a Mesh,
     proxy: &'a Proxy,
-    scope: Scope<'a>,
+    scope: SidecarScope<'a>,
 }
 
 impl<'a> Router<'a> {
     fn new(mesh: &'a Mesh, proxy: &'a Proxy) -> Self {
-        Self { mesh, proxy, scope: Scope::of(&mesh.snapshot, &proxy.namespace, &proxy.labels) }
+        Self { mesh, proxy, scope: SidecarScope::of(&mesh.snapshot, &proxy.namespace, &proxy.labels) }
     }
 
     /// The host that gets the traffic of `host`: itself, unless it is an alias.

@@ -2,7 +2,7 @@
 //!
 //! - All inbound ports share one listener, as in Istio's `virtualInbound`. A port has filter chains of its own if a Service targets it,
 //!   or if its mTLS mode differs. The chains for all other ports detect the protocol, and their policies test the port of each connection.
-//! - The route to a pod's address is always loaded on demand. It accepts only that pod's identity, and no route of a Service applies.
+//! - The route to a pod's address always comes by on-demand xDS. It accepts only that pod's identity, and no route of a Service applies.
 
 use std::net::Ipv4Addr;
 
@@ -31,9 +31,9 @@ use super::{
 use crate::{
     mesh::{
         Host, Port, Read, ResolvedTargetPort,
-        mutual_tls::{exceptions, mode},
+        mutual_tls::{mode, port_level_overrides},
         record_read,
-        sidecars::Scope,
+        sidecars::SidecarScope,
     },
     proxy::{Inbound, Pod, Proxy},
 };
@@ -49,7 +49,7 @@ pub(super) fn target_port(pod: &Pod, port: &Port) -> Option<u16> {
 /// The proxy with the inbound ports of its pod, if it is the sidecar of one. The last represents all other ports.
 pub(super) fn with_ports(compiled: &CompiledMesh, proxy: &Proxy) -> Proxy {
     let Some(pod) = proxy.sidecar_pod().filter(|_| !proxy.is_proxyless) else { return proxy.clone() };
-    let mut ports = exceptions(&compiled.peer_authentications.of(&proxy.namespace), &proxy.labels);
+    let mut ports = port_level_overrides(&compiled.peer_authentications.of(&proxy.namespace), &proxy.labels);
     let hosts = compiled.registry.serving(&proxy.namespace, &proxy.labels);
     ports.extend(hosts.iter().flat_map(|host| &host.ports).filter_map(|port| target_port(pod, port)));
     ports.retain(|port| ![ANY_PORT, INBOUND_PORT].contains(port));
@@ -110,7 +110,7 @@ impl<'a> DestinationPod<'a> {
         let stored = compiled.pod_addresses.find(address, snapshot)?;
         let namespace = stored.id().namespace.as_str();
         let entry = stored.spec::<WorkloadEntry>()?;
-        let scope = Scope::of(snapshot, &proxy.namespace, &proxy.labels);
+        let scope = SidecarScope::of(snapshot, &proxy.namespace, &proxy.labels);
         let is_imported = |host: &&Host| {
             host.is_visible(&proxy.namespace)
                 && host.ports.iter().any(|port| scope.imports(namespace, &host.name, port.number))
@@ -138,7 +138,7 @@ impl<'a> DestinationPod<'a> {
             let routes = vec![requests, tunnel(vec![(cluster, 1)])];
             VirtualHost { domains: vec![name.clone()], name, routes, ..Default::default() }
         };
-        let mut ports = exceptions(&policies, &self.entry.labels);
+        let mut ports = port_level_overrides(&policies, &self.entry.labels);
         ports.insert(STATUS_PORT);
         let virtual_hosts = ports.into_iter().map(Some).chain([None]).map(virtual_host).collect();
         RouteConfiguration {

@@ -2,7 +2,7 @@
 //!
 //! - They come after authorization, so that a denied request uses no tokens; and after CORS, so that a preflight request needs no API key.
 //! - The order is: limits by client address, the API key check, all other limits, the product's own limit and quota.
-//! - Our proxy enforces them itself. An Envoy calls the members: see [`envoy`].
+//! - Our proxy enforces them itself. An Envoy calls the control plane's rate limit and `ext_authz` services: see [`envoy`].
 //! - An Envoy drains its connections when a listener changes. So its listeners have two fixed filters, whose content comes by ECDS.
 
 mod envoy;

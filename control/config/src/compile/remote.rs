@@ -44,7 +44,7 @@ const WEIGHT_MAX: u32 = 1000;
 const WEIGHT_SCALE: u32 = 32;
 
 /// What one peer has for a destination.
-struct Remote<'a> {
+struct RemoteService<'a> {
     peer: Peer,
     import: &'a ServiceImport,
     /// With `by_instance`, that of all workloads.
@@ -82,13 +82,13 @@ pub(crate) fn imports<'a>(snapshot: &'a Snapshot, host: &'a Host) -> Vec<(Peer, 
 }
 
 /// The peers that have the port of `destination`.
-fn serving<'a>(destination: &Destination<'a>) -> Vec<Remote<'a>> {
+fn serving<'a>(destination: &Destination<'a>) -> Vec<RemoteService<'a>> {
     let remote = |(peer, import): (Peer, &'a ServiceImport)| {
         // A peer of an earlier release exports no instances.
         let by_instance = !destination.caller.is_envoy && (!import.instances.is_empty() || !import.has_endpoints());
         let subset =
             import.subset(destination.port.number, if by_instance { "" } else { destination.subset_name() })?;
-        Some(Remote { peer, import, subset, by_instance })
+        Some(RemoteService { peer, import, subset, by_instance })
     };
     imports(destination.snapshot, destination.host)
         .into_iter()
@@ -99,7 +99,7 @@ fn serving<'a>(destination: &Destination<'a>) -> Vec<Remote<'a>> {
 
 /// The TLS settings for each peer. They override the `tls` of a destination rule.
 pub(super) fn transports(destination: &Destination<'_>, protocol: Protocol) -> Vec<TransportSocketMatch> {
-    let transport = |Remote { peer, import, subset, .. }| {
+    let transport = |RemoteService { peer, import, subset, .. }| {
         let accounts = format!("spiffe://{}/ns/{}/sa/", peer.trust_domain(), destination.host.namespace());
         let identities: Vec<_> = import.service_accounts.iter().map(|account| format!("{accounts}{account}")).collect();
         let accept =
@@ -166,7 +166,7 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
     endpoint::add_priorities(local, priorities.into_values(), shares);
 }
 
-impl Remote<'_> {
+impl RemoteService<'_> {
     fn endpoints(&self, destination: &Destination<'_>) -> Vec<RemoteEndpoint<'_>> {
         let gateways = self.peer.gateways();
         if !self.by_instance {

@@ -421,17 +421,17 @@ fn set_authority(headers: &Headers) -> Option<String> {
 
 /// The weighted clusters of the first TCP route that matches.
 pub(crate) fn tcp_clusters(routes: &[TcpRoute], context: Context<'_>) -> Option<WeightedClusters> {
-    let fits = |route: &&TcpRoute| {
+    let is_match = |route: &&TcpRoute| {
         route.r#match.is_empty() || route.r#match.iter().any(|matched| tcp_match_applies(matched, context))
     };
-    routes.iter().find(fits).map(|route| weighted_clusters(&route.route, context))
+    routes.iter().find(is_match).map(|route| weighted_clusters(&route.route, context))
 }
 
 /// The SNI hosts of each TLS passthrough route, and the weighted clusters that it routes to.
 pub(crate) fn tls_clusters<'a>(routes: &'a [TlsRoute], context: Context<'_>) -> Vec<(Vec<&'a str>, WeightedClusters)> {
-    let fits = |matched: &&TlsMatch| tls_match_applies(matched, context);
+    let is_match = |matched: &&TlsMatch| tls_match_applies(matched, context);
     let names = |route: &'a TlsRoute| {
-        let matches = route.r#match.iter().filter(fits);
+        let matches = route.r#match.iter().filter(is_match);
         matches.flat_map(|matched| &matched.sni_hosts).map(String::as_str).collect::<Vec<_>>()
     };
     let all = routes.iter().map(|route| (names(route), weighted_clusters(&route.route, context)));

@@ -16,7 +16,7 @@ use crate::mesh::{
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) enum Selection {
     All,
-    /// The hosts with these full names.
+    /// The hosts with these FQDNs.
     Only(BTreeSet<String>),
 }
 

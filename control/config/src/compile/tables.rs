@@ -6,14 +6,14 @@ use proto::envoy::config::route::v3::RouteConfiguration;
 use types::names::HTTP_PROXY_ROUTES;
 
 use super::{
-    CompiledMesh, EncodedResource, Provenance, ResourceMap,
+    CompiledMesh, Dependencies, EncodedResource, ResourceMap,
     gateway::Gateways,
     named, on_demand,
     outbound::{OutboundTable, http_proxy_routes},
     selection::Selection,
 };
 use crate::{
-    mesh::sidecars::Scope,
+    mesh::sidecars::SidecarScope,
     proxy::{Proxy, Role},
 };
 
@@ -33,7 +33,7 @@ pub(super) enum RoutePart {
 pub(super) struct Tables {
     pub(super) part: RoutePart,
     pub(super) content: TableContent,
-    pub(super) provenance: Provenance,
+    pub(super) dependencies: Dependencies,
 }
 
 #[derive(Debug, Default)]
@@ -63,13 +63,14 @@ pub(super) struct RouteKey {
 impl CompiledMesh {
     /// A part of the routes of `proxy`. `last`: the same part of its last configuration.
     pub(super) fn tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<Tables>>) -> Arc<Tables> {
-        let is_current = |tables: &Tables| tables.provenance.is_current(&self.changes);
+        let is_current = |tables: &Tables| tables.dependencies.is_current(&self.changes);
         if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
         }
         self.caches.tables.get_or_insert_with((part.clone(), self.route_key(proxy)), is_current, || {
-            let (content, provenance) = self.compile(|| self.route_tables(proxy, part, last.map(|last| &last.content)));
-            Tables { part: part.clone(), content, provenance }
+            let (content, dependencies) =
+                self.compile(|| self.route_tables(proxy, part, last.map(|last| &last.content)));
+            Tables { part: part.clone(), content, dependencies }
         })
     }
 
@@ -91,7 +92,7 @@ impl CompiledMesh {
                 };
             }
             (Role::Sidecar, RoutePart::Base) => Selection::Only(self.host_names.wildcards().cloned().collect()),
-            (Role::Sidecar, RoutePart::Full) => Scope::of(&self.snapshot, &proxy.namespace, &proxy.labels)
+            (Role::Sidecar, RoutePart::Full) => SidecarScope::of(&self.snapshot, &proxy.namespace, &proxy.labels)
                 .candidates(self)
                 .map_or(Selection::All, |names| Selection::Only(names.map(str::to_owned).collect())),
         };

@@ -1,6 +1,6 @@
 //! A proxy's telemetry: traces, access logs, and the labels of its metrics, by `Telemetry` resources.
 //!
-//! - Traces and logs for backends go to the members, over the cluster that the proxy also gets its configuration from.
+//! - Traces and logs for backends go to the control plane, over the proxy's xDS cluster.
 //! - An Envoy also logs everything for the dashboard. Our proxy aggregates its own metrics.
 //! - Metric overrides are in the metadata of listeners. Only our proxy reads them.
 
@@ -68,8 +68,8 @@ use crate::{
     proxy::Proxy,
 };
 
-/// The cluster of the members in the bootstrap of an Envoy.
-const MEMBERS: &str = "mesh";
+/// The control plane's cluster in the bootstrap of an Envoy.
+const CONTROL_PLANE_CLUSTER: &str = "mesh";
 /// The gRPC metadata that names the backends for the spans of a call, separated by commas.
 const BACKENDS: &str = "x-meshstore-backend";
 /// The key of the metadata that only our proxy reads.
@@ -111,8 +111,8 @@ struct Log {
 }
 
 enum Target {
-    /// The name under which members get it.
-    Members(String),
+    /// The control plane's gRPC access log service, with the `log_name`.
+    ControlPlane(String),
     File(Box<FileAccessLog>),
 }
 
@@ -122,7 +122,7 @@ impl ListenerTelemetry {
         let by_request_id = traces.as_ref().is_none_or(|traces| traces.by_request_id);
         let logs = applied.logs(side, &providers_for(snapshot, Signal::Logs)).into_iter();
         let logs = logs.filter_map(|(name, filter)| Log::new(name, filter, snapshot));
-        let dashboard = Log { target: Target::Members(DASHBOARD.to_owned()), filter: None };
+        let dashboard = Log { target: Target::ControlPlane(DASHBOARD.to_owned()), filter: None };
         let overrides = applied.overrides(side);
         Self {
             tracing: traces.and_then(|traces| tracing(traces, proxy, snapshot, mesh)),
@@ -175,11 +175,11 @@ fn tracing(traces: Traces, proxy: &Proxy, snapshot: &Snapshot, mesh: &TrustDomai
     if backends.is_empty() {
         return None;
     }
-    let mut members = members();
-    members.initial_metadata =
+    let mut service = control_plane_service();
+    service.initial_metadata =
         vec![HeaderValue { key: BACKENDS.to_owned(), value: backends.join(","), ..HeaderValue::default() }];
     let config = OpenTelemetryConfig {
-        grpc_service: Some(members),
+        grpc_service: Some(service),
         service_name: format!("{}.{}", service_name(proxy), proxy.namespace),
         ..OpenTelemetryConfig::default()
     };
@@ -210,8 +210,8 @@ fn request_ids() -> RequestIdExtension {
     RequestIdExtension { typed_config: Some(any(&config)) }
 }
 
-pub(super) fn members() -> GrpcService {
-    let cluster = EnvoyGrpc { cluster_name: MEMBERS.to_owned(), ..EnvoyGrpc::default() };
+pub(super) fn control_plane_service() -> GrpcService {
+    let cluster = EnvoyGrpc { cluster_name: CONTROL_PLANE_CLUSTER.to_owned(), ..EnvoyGrpc::default() };
     GrpcService { target_specifier: Some(TargetSpecifier::EnvoyGrpc(cluster)), ..GrpcService::default() }
 }
 
@@ -255,7 +255,7 @@ impl Log {
     fn new(name: String, filter: Option<String>, snapshot: &Snapshot) -> Option<Self> {
         let (provider, signals) = find_provider(snapshot, &name)?;
         let target = match provider {
-            Provider::Backend if signals.contains(&Signal::Logs) => Target::Members(name),
+            Provider::Backend if signals.contains(&Signal::Logs) => Target::ControlPlane(name),
             Provider::File(file) => Target::File(Box::new(format::file(file, &snapshot.mesh_config))),
             Provider::Backend | Provider::Scraped | Provider::Unusable => return None,
         };
@@ -280,10 +280,10 @@ impl Log {
         })
     }
 
-    /// `for_members`: the settings for a log of this name that members get.
-    fn log(&self, logger: &str, for_members: impl FnOnce(&str) -> Any) -> AccessLog {
+    /// `grpc_config`: builds the configuration of the gRPC access logger from the `log_name`.
+    fn log(&self, logger: &str, grpc_config: impl FnOnce(&str) -> Any) -> AccessLog {
         let (logger, config) = match &self.target {
-            Target::Members(name) => (logger, for_members(name)),
+            Target::ControlPlane(name) => (logger, grpc_config(name)),
             Target::File(file) => ("envoy.access_loggers.file", any(&**file)),
         };
         AccessLog {
@@ -305,7 +305,7 @@ fn common(name: &str, side: Side, service: &str) -> CommonGrpcAccessLogConfig {
     }
     CommonGrpcAccessLogConfig {
         log_name: name.to_owned(),
-        grpc_service: Some(members()),
+        grpc_service: Some(control_plane_service()),
         transport_api_version: ApiVersion::V3.into(),
         custom_tags: tags.into_iter().map(|(tag, of)| CustomTag { tag: tag.to_owned(), r#type: Some(of) }).collect(),
         ..CommonGrpcAccessLogConfig::default()

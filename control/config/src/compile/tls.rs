@@ -246,12 +246,12 @@ fn common(names: Vec<SubjectAltNameMatcher>, alpn_protocols: Vec<String>) -> Com
     let validation = CertificateValidationContext { match_typed_subject_alt_names: names, ..Default::default() };
     let combined = CombinedCertificateValidationContext {
         default_validation_context: Some(validation),
-        validation_context_sds_secret_config: Some(own_secret(ROOTS_SECRET)),
+        validation_context_sds_secret_config: Some(static_secret(ROOTS_SECRET)),
         ..Default::default()
     };
     CommonTlsContext {
         tls_params: Some(versions()),
-        tls_certificate_sds_secret_configs: vec![own_secret(CERTIFICATE)],
+        tls_certificate_sds_secret_configs: vec![static_secret(CERTIFICATE)],
         alpn_protocols,
         validation_context_type: Some(ValidationContextType::CombinedValidationContext(combined)),
         ..Default::default()
@@ -318,7 +318,7 @@ fn file(directory: &str, name: &str) -> ConfigSource {
 }
 
 /// Without a source, a secret is part of the proxy's bootstrap configuration.
-fn own_secret(name: &str) -> SdsSecretConfig {
+fn static_secret(name: &str) -> SdsSecretConfig {
     SdsSecretConfig { name: name.to_owned(), sds_config: None }
 }
 

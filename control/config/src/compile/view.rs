@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use resources::{Kind, Protocol, StoredResource, kinds::gateway_api::GATEWAY_LABEL};
 
 use super::{
-    CompiledMesh, EncodedResource, Provenance, ResourceMap,
+    CompiledMesh, Dependencies, EncodedResource, ResourceMap,
     cluster::{self, Destination},
     endpoint,
     resource::replaced,
@@ -38,9 +38,9 @@ pub(super) struct View {
     pub(super) endpoints: Arc<ResourceMap>,
     hosts: OrderedMap<Arc<str>, Arc<CompiledHost>>,
     /// The selected hosts, and their workloads.
-    pub(super) selected: Provenance,
+    pub(super) selected: Dependencies,
     /// What hosts were compiled from, besides themselves. If it changes, all are checked.
-    pub(super) common: Provenance,
+    pub(super) common: Dependencies,
     /// If all hosts are selected, the view's generation, by which the next view finds the changed ones.
     changes: Option<Arc<Changes>>,
 }
@@ -58,7 +58,7 @@ struct CompiledHost {
     /// The properties of a client that the rules depend on.
     caller: Caller,
     /// Everything else.
-    provenance: Provenance,
+    dependencies: Dependencies,
     clusters: Vec<Arc<EncodedResource>>,
     endpoints: Vec<Arc<EncodedResource>>,
 }
@@ -96,13 +96,15 @@ impl HostCache {
         inputs: &CompiledMesh,
     ) -> Arc<CompiledHost> {
         let fits = |compiled: &Arc<CompiledHost>| {
-            compiled.is_of(host, &rules) && compiled.caller == caller && compiled.provenance.is_current(&inputs.changes)
+            compiled.is_of(host, &rules)
+                && compiled.caller == caller
+                && compiled.dependencies.is_current(&inputs.changes)
         };
         let known = self.0.lock().hosts.get(&host.name).and_then(|all| all.iter().filter_map(Weak::upgrade).find(fits));
         if let Some(compiled) = known {
             // A cache hit reads nothing, but the enclosing computation still depends on everything that the cached
             // result read.
-            compiled.provenance.reads.record_read();
+            compiled.dependencies.reads.record_read();
             return compiled;
         }
         let compiled = Arc::new(compile_host(host, rules, caller, inputs));
@@ -204,8 +206,8 @@ impl View {
             clusters: replaced(&earlier.map(|earlier| earlier.clusters.clone()).unwrap_or_default(), clusters),
             endpoints: replaced(&earlier.map(|earlier| earlier.endpoints.clone()).unwrap_or_default(), endpoints),
             hosts,
-            selected: Provenance::new(selected, changes),
-            common: Provenance::new(common, changes),
+            selected: Dependencies::new(selected, changes),
+            common: Dependencies::new(common, changes),
             // Other views can stay unchanged for months, and would each keep another generation in memory.
             changes: (**selection == Selection::All).then(|| changes.clone()),
         }
@@ -242,7 +244,7 @@ fn compile_host(
     let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, &caller, inputs));
     let declared = host.stored.clone();
     let workloads = host.workloads.clone();
-    let provenance = Provenance::new(reads, &inputs.changes);
+    let dependencies = Dependencies::new(reads, &inputs.changes);
     CompiledHost {
         name: host.name.as_str().into(),
         declared,
@@ -250,7 +252,7 @@ fn compile_host(
         rules,
         workloads,
         caller,
-        provenance,
+        dependencies,
         clusters,
         endpoints,
     }

@@ -27,7 +27,7 @@ use crate::mesh::rollouts::state_of_host;
 use crate::{
     compile::CompiledMesh,
     mesh::{
-        Host, Source,
+        EndpointSource, Host,
         policies::{applies_to, selector_applies_to},
     },
 };
@@ -43,7 +43,7 @@ pub(super) struct DescribedService<'a> {
 impl<'a> DescribedService<'a> {
     pub(super) fn new(compiled: &'a CompiledMesh, host: &'a Host) -> Self {
         let mut labels: Vec<_> = host.endpoints().into_iter().map(|(_, workload)| &workload.labels).collect();
-        if let (true, Source::Selector(selector)) = (labels.is_empty(), &host.source) {
+        if let (true, EndpointSource::Selector(selector)) = (labels.is_empty(), &host.source) {
             labels.push(selector);
         }
         Self { compiled, host, labels }

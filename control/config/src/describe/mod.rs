@@ -82,7 +82,7 @@ pub struct SplitDescription {
     pub kind: String,
     /// Its namespace and name.
     pub resource: (String, String),
-    /// What proxies count its traffic as. Empty unless it is an HTTP route of a `VirtualService`.
+    /// Its route label in the proxies' metrics. Empty unless it is an HTTP route of a `VirtualService`.
     pub label: String,
     /// Which requests it matches, for example `all requests` or `header end-user is jason`.
     pub matches: String,

@@ -40,7 +40,7 @@ pub(crate) struct DestinationRules {
     with_certificates: OrderedMap<Id, Arc<StoredResource>>,
 }
 
-/// Resources by namespace and full host, which may be a pattern. The oldest first.
+/// Resources by namespace and fully qualified host, which may be a wildcard. The oldest first.
 #[derive(Clone, Debug, Default)]
 struct ByHost(OrderedMap<(String, String), Vec<Arc<StoredResource>>>);
 

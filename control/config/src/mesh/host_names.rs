@@ -85,7 +85,7 @@ impl HostNames {
         self.wildcards.keys()
     }
 
-    /// The full names of all hosts that `name` may mean for a workload of `namespace`. They need not exist.
+    /// The FQDNs of all hosts that `name` may mean for a workload of `namespace`. They need not exist.
     pub(crate) fn candidates(&self, name: &str, namespace: &str, domain: &ClusterDomain) -> BTreeSet<String> {
         let service = match name.split('.').count() {
             1 => Some(domain.fqdn(name, namespace)),
@@ -101,7 +101,7 @@ impl HostNames {
     }
 }
 
-/// The full names of the hosts that a resource gives to sidecars.
+/// The FQDNs of the hosts that a resource gives to sidecars.
 fn hosts_of(stored: &Arc<StoredResource>) -> Vec<String> {
     let Some(service) = stored.spec::<VirtualService>() else {
         return declared_hosts(stored).into_iter().map(|host| host.name).collect();

@@ -11,7 +11,7 @@ use resources::{
     },
 };
 
-use super::{Host, Port, ResolvedTargetPort, Source, namespace_trust::namespace_local_export_to};
+use super::{EndpointSource, Host, Port, ResolvedTargetPort, namespace_trust::namespace_local_export_to};
 
 fn service_host(stored: &Arc<StoredResource>, service: &Service) -> Host {
     let id = stored.id();
@@ -37,7 +37,7 @@ fn service_host(stored: &Arc<StoredResource>, service: &Service) -> Host {
     Host {
         name: stored.fqdn(&id.name),
         ports: ports.chain(web).collect(),
-        source: if is_alias { Source::Inline } else { Source::Selector(service.selector.clone()) },
+        source: if is_alias { EndpointSource::Inline } else { EndpointSource::Selector(service.selector.clone()) },
         resolution: if is_alias { Resolution::Dns } else { Resolution::Static },
         subject_alt_names: Vec::new(),
         export_to: export_to.into_iter().flat_map(|list| list.split(',')).map(|to| to.trim().to_owned()).collect(),
@@ -55,7 +55,7 @@ fn entry_host(name: &str, stored: &Arc<StoredResource>, entry: &ServiceEntry) ->
     Host {
         name: name.to_owned(),
         ports: entry_ports(entry).collect(),
-        source: selector.map_or(Source::Inline, |labels| Source::Selector(labels.clone())),
+        source: selector.map_or(EndpointSource::Inline, |labels| EndpointSource::Selector(labels.clone())),
         resolution: entry.resolution_of(name),
         subject_alt_names: entry.subject_alt_names.clone(),
         export_to: namespace_local_export_to(stored, name, &entry.export_to).unwrap_or_else(|| entry.export_to.clone()),
@@ -145,7 +145,7 @@ pub(super) fn import_hosts(import: &ServiceImport, stored: &Arc<StoredResource>)
         name,
         stored: stored.clone(),
         ports: import.ports.iter().filter_map(port).collect(),
-        source: Source::Inline,
+        source: EndpointSource::Inline,
         resolution: Resolution::Static,
         subject_alt_names: Vec::new(),
         export_to: Vec::new(),

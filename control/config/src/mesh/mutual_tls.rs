@@ -82,7 +82,7 @@ pub(crate) fn mode(policies: &Policies, labels: &BTreeMap<String, String>, ports
 }
 
 /// The ports of a workload whose mode differs from that of its other ports.
-pub(crate) fn exceptions(policies: &Policies, labels: &BTreeMap<String, String>) -> BTreeSet<u16> {
+pub(crate) fn port_level_overrides(policies: &Policies, labels: &BTreeMap<String, String>) -> BTreeSet<u16> {
     let usual = mode(policies, labels, &[]);
     let all = policies.iter().flatten().filter_map(|stored| stored.spec::<PeerAuthentication>());
     let named = all.flat_map(|policy| policy.port_level_mtls.keys()).filter_map(|port| u16::try_from(*port).ok());

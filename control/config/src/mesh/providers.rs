@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use resources::{
     Resolution,
-    kinds::config_map::{Collector, parts},
+    kinds::config_map::{Collector, namespace_and_host},
 };
 
 use super::{Host, ServiceRegistry};
 
 /// The host that `HOST` or `NAMESPACE/HOST` means. The namespace may be omitted if only one declares the host.
 pub(crate) fn provider_host(service: &str, registry: &ServiceRegistry) -> Option<Arc<Host>> {
-    let (namespace, name) = parts(service);
+    let (namespace, name) = namespace_and_host(service);
     let fits = |host: &&Arc<Host>| namespace.is_none_or(|wanted| host.namespace() == wanted);
     registry.named(name).iter().find(fits).cloned()
 }
 
-/// The URL by which members reach it. They are outside the mesh: they need an address of the service's endpoints.
+/// The URL by which the control plane reaches it. It is outside the mesh, so it needs an address of the service's endpoints.
 pub(crate) fn collector_url(collector: &Collector, registry: &ServiceRegistry) -> String {
-    let (_, name) = parts(&collector.service);
+    let (_, name) = namespace_and_host(&collector.service);
     let endpoint = provider_host(&collector.service, registry).and_then(|host| {
         let port = host.ports.iter().find(|port| u32::from(port.number) == collector.port)?;
         let ready = host.endpoints_at(port).into_iter().find(|(_, workload, _)| host.is_ready(workload));

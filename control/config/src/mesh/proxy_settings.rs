@@ -37,7 +37,7 @@ impl<'a> AppliedSettings<'a> {
     }
 
     /// The number of proxies that a sidecar trusts. Settings for a whole namespace or mesh set it only for gateways, since any
-    /// caller of such a sidecar can choose its address.
+    /// caller of such a sidecar can spoof its address.
     pub(crate) fn trusted_proxies_of_sidecar(&self) -> u32 {
         self.get(|one| one.connection.as_ref()?.num_trusted_proxies.filter(|_| selects_workloads(one))).unwrap_or(0)
     }

@@ -50,7 +50,7 @@ pub(crate) enum Read {
     HostNames(Option<String>),
     /// A reference to the clusters of a host. It never changes, but decides which clusters a proxy gets.
     Clusters(String),
-    /// A host by its full name, with its destination rules and virtual services.
+    /// A host by its FQDN, with its destination rules and virtual services.
     Host(String),
     /// The workloads of a host. They change far more often than the rest, and no route depends on them.
     Workloads(String),

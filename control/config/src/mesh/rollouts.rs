@@ -17,7 +17,7 @@ pub(crate) fn state_of_host(snapshot: &Snapshot, host: &Host) -> Option<RolloutS
     Some(RolloutState::of(rollout, created, attached.into_iter().find_map(StoredResource::spec)))
 }
 
-/// Whether a host is a Service whose endpoints the proxies choose.
+/// Whether a host is a Service whose endpoints the proxies load balance across.
 pub(crate) fn has_versions(host: &Host) -> bool {
     host.is_service() && host.resolution == Resolution::Static
 }

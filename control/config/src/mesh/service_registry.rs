@@ -59,7 +59,7 @@ impl Port {
 
 /// Which endpoints a host has.
 #[derive(Clone, Debug)]
-pub(crate) enum Source {
+pub(crate) enum EndpointSource {
     /// The workloads of its namespace with these labels.
     Selector(BTreeMap<String, String>),
     /// The endpoints that the resource lists.
@@ -69,12 +69,12 @@ pub(crate) enum Source {
 /// A host that clients can send requests to.
 #[derive(Clone, Debug)]
 pub(crate) struct Host {
-    /// The full name, or a wildcard.
+    /// The FQDN, or a wildcard.
     pub(crate) name: String,
     /// The Service or `ServiceEntry` that declares it.
     pub(crate) stored: Arc<StoredResource>,
     pub(crate) ports: Vec<Port>,
-    pub(crate) source: Source,
+    pub(crate) source: EndpointSource,
     pub(crate) resolution: Resolution,
     /// The subject alternative names of its endpoints, if the resource lists them.
     pub(crate) subject_alt_names: Vec<String>,
@@ -191,7 +191,7 @@ struct SelectorKey {
 impl SelectorKey {
     /// `None` if the host selects no workloads. An empty selector selects none, as in Kubernetes.
     fn of(host: &Host) -> Option<Self> {
-        let Source::Selector(selector) = &host.source else { return None };
+        let EndpointSource::Selector(selector) = &host.source else { return None };
         let (label, value) = selector.first_key_value()?;
         let namespace = host.namespace().to_owned();
         let resource = Some((host.stored.id().kind, host.stored.id().name.clone()));
@@ -204,10 +204,10 @@ impl Host {
     /// Whether its selector selects workloads of this namespace with these labels.
     pub(crate) fn selects(&self, namespace: &str, labels: &BTreeMap<String, String>) -> bool {
         match &self.source {
-            Source::Selector(selector) => {
+            EndpointSource::Selector(selector) => {
                 self.namespace() == namespace && !selector.is_empty() && selects(selector, labels)
             }
-            Source::Inline => false,
+            EndpointSource::Inline => false,
         }
     }
 }
@@ -390,7 +390,7 @@ impl ServiceRegistry {
         self.hosts.keys().map(String::as_str)
     }
 
-    /// The host that the full name `name` means in the namespace `client_namespace`: the one that the namespace declares itself, else
+    /// The host that the FQDN `name` means in the namespace `client_namespace`: the one that the namespace declares itself, else
     /// the first one that is visible to it.
     pub(crate) fn find(&self, name: &str, client_namespace: &str) -> Option<&Arc<Host>> {
         record_read(|| Read::Host(name.to_owned()));
@@ -420,12 +420,12 @@ impl ServiceRegistry {
         self.hosts.values().filter_map(move |declared| Self::first_visible(declared, client_namespace))
     }
 
-    /// The host with this full name. Of several, the one used by namespaces that declare none themselves.
+    /// The host with this FQDN. Of several, the one used by namespaces that declare none themselves.
     pub(crate) fn first(&self, name: &str) -> Option<&Arc<Host>> {
         self.named(name).first()
     }
 
-    /// All hosts with this full name.
+    /// All hosts with this FQDN.
     pub(crate) fn named(&self, name: &str) -> &[Arc<Host>] {
         record_read(|| Read::Host(name.to_owned()));
         self.hosts.get(name).map(Vec::as_slice).unwrap_or_default()

@@ -15,7 +15,7 @@ use super::{Mesh, Snapshot};
 
 /// The part of the mesh that is visible to one sidecar.
 #[derive(Clone, Copy)]
-pub(crate) struct Scope<'a> {
+pub(crate) struct SidecarScope<'a> {
     /// The proxy's namespace, which `.` means even in a resource of the root namespace.
     namespace: &'a str,
     egress: &'a [EgressListener],
@@ -24,7 +24,7 @@ pub(crate) struct Scope<'a> {
     pub(crate) egress_proxy: Option<(&'a Id, &'a Destination)>,
 }
 
-impl<'a> Scope<'a> {
+impl<'a> SidecarScope<'a> {
     /// The scope of a sidecar with these labels. Without an `outboundTrafficPolicy`, that of the mesh applies.
     pub(crate) fn of(snapshot: &'a Snapshot, namespace: &'a str, labels: &BTreeMap<String, String>) -> Self {
         let found = sidecar_of(snapshot, namespace, labels);
@@ -38,7 +38,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// The full names of all hosts that the sidecar may import, some of them several times. `None` if it imports everything.
+    /// The FQDNs of all hosts that the sidecar may import, some of them several times. `None` if it imports everything.
     pub(crate) fn candidates(self, mesh: &'a Mesh) -> Option<impl Iterator<Item = &'a str>> {
         let entries = self.egress.iter().flat_map(|listener| &listener.hosts);
         let imports_all = self.egress.iter().any(|listener| listener.only_port().is_none())
@@ -113,7 +113,11 @@ mod tests {
             (&snapshot, "b", "y", OutboundTrafficMode::AllowAny),
             (&snapshot, "b", "x", OutboundTrafficMode::RegistryOnly),
         ] {
-            assert_eq!(Scope::of(snapshot, namespace, &labels(&[("app", app)])).mode, expected, "{namespace} {app}");
+            assert_eq!(
+                SidecarScope::of(snapshot, namespace, &labels(&[("app", app)])).mode,
+                expected,
+                "{namespace} {app}"
+            );
         }
     }
 
@@ -135,7 +139,7 @@ mod tests {
             ("{port: {number: 3128, protocol: HTTP_PROXY}, hosts: ['b/*']}", "b", 80, true),
         ] {
             let snapshot = mesh(&istio("Sidecar", "istio-system/all", &format!("egress: [{egress}]")));
-            let scope = Scope::of(&snapshot, "a", &labels(&[]));
+            let scope = SidecarScope::of(&snapshot, "a", &labels(&[]));
             assert_eq!(scope.imports(owner, "x.com", port), expected, "{egress} {owner} {port}");
         }
     }

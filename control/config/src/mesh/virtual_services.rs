@@ -16,7 +16,7 @@ pub(crate) use delegates::{delegated_routes, merged_routes};
 /// The virtual services of a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VirtualServices {
-    /// By full host, which may be a pattern. The oldest first.
+    /// By fully qualified host, which may be a pattern. The oldest first.
     services: OrderedMap<String, Vec<Arc<StoredResource>>>,
     /// The `sourceLabels` that routes match on, with reference counts.
     source_labels: OrderedMap<String, usize>,

@@ -41,7 +41,7 @@ impl CheckTarget {
 }
 
 impl Mesh {
-    /// The host that resource `id` means by a short or full name.
+    /// The host that resource `id` means by a short name or an FQDN.
     pub(super) fn resolve(&self, host: &str, id: &Id) -> Option<&Host> {
         let name = self.snapshot.domain.fqdn(host, &id.namespace);
         self.registry.resolve(&name, &id.namespace).map(Arc::as_ref)
@@ -109,7 +109,7 @@ fn check_kind(kind: Kind, mesh: &Mesh, trust_domain: &TrustDomain, references: &
 /// The errors and warnings about references between resources.
 #[derive(Default)]
 pub(crate) struct References {
-    /// Resources that contradict each other. No later resource can repair that, so a strict commit is rejected.
+    /// Resources that contradict each other. No later resource can repair that, so the mesh API rejects the change.
     pub(super) conflicts: Vec<FieldError>,
     /// Resources without effect while an older one has their host or port. A renamed resource is in this state until the tool
     /// that has applied it deletes the old one, so they count as unresolved.

@@ -43,12 +43,12 @@ mod tests {
             &[
                 product("free", "hosts: [a.test]"),
                 product("paid", "hosts: [a.test, b.test]"),
-                product("trial", "hosts: ['*.test'], dryRun: true"),
+                product("dry-run", "hosts: ['*.test'], dryRun: true"),
             ]
             .concat(),
         );
-        let [free, paid, trial] = ["free", "paid", "trial"].map(|name| Id::new(Kind::ApiProduct, "default", name));
-        assert_eq!(without(&before, &[free.clone(), trial]).warnings, []);
+        let [free, paid, dry_run] = ["free", "paid", "dry-run"].map(|name| Id::new(Kind::ApiProduct, "default", name));
+        assert_eq!(without(&before, &[free.clone(), dry_run]).warnings, []);
         assert_eq!(without(&before, &[free, paid]).warnings.len(), 2);
         assert_eq!(warnings(&before, &product("paid", "hosts: ['*.test']")), []);
         let dropped = warnings(&before, &product("paid", "hosts: [c.test]"));

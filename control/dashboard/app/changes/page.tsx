@@ -2,8 +2,8 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { ConfigChange, ConfigChanges, ResourceDiff } from "../api.generated";
 import { session, usePolled } from "../client";
+import { Command } from "../components/command";
 import { dateAndTime, plural } from "../format";
-import { Command } from "../parts/command";
 import { parameters } from "../route";
 import { now, range } from "../time_range";
 import { Diffs } from "./diffs";

@@ -1,6 +1,6 @@
 // An edge of the service graph: its line, and a label with its metrics.
 import { useMemo } from "preact/hooks";
-import { accessibleText, failures, hasTraffic, Lock, p99, tone, traffic } from "../parts/health";
+import { accessibleText, failures, hasTraffic, Lock, p99, tone, traffic } from "../components/health";
 import type { Drawing, Edge } from "./cards";
 import type { Rectangle, Route } from "./layout";
 import { line } from "./lines";

@@ -1,6 +1,6 @@
 // The part of the service graph that the page shows.
 import type { Graph, GraphEdge, GraphNode } from "../api.generated";
-import { tone } from "../parts/health";
+import { tone } from "../components/health";
 import { groupBy } from "./group";
 
 type Status = Pick<GraphNode, "health" | "slow">;

@@ -2,8 +2,8 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Graph } from "../api.generated";
-import { isUnhealthy } from "../parts/health";
-import { Icon, type IconName } from "../parts/icons";
+import { isUnhealthy } from "../components/health";
+import { Icon, type IconName } from "../components/icons";
 import { CardView } from "./card";
 import { type Direction, type Drawing, draw, type Edge } from "./cards";
 import { EdgeLabel, EdgeLine } from "./edge";
@@ -46,7 +46,7 @@ export function GraphView({ graph, selectionKey }: { graph: Graph; selectionKey:
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions lint/a11y/useKeyWithClickEvents: Escape deselects too, see MapPage
     <div class={direction === "down" ? "canvas vertical" : "canvas"} ref={box} onClick={deselect}>
-      {layout ? <Scene drawing={drawing} layout={layout} view={view} /> : <p class="waiting">Arranging the graph …</p>}
+      {layout ? <Scene drawing={drawing} layout={layout} view={view} /> : <p class="waiting">Laying out the graph …</p>}
       <div class="zoom">
         <ZoomButton icon="plus" text="Zoom in" onClick={() => view.zoomBy(1.3)} />
         <ZoomButton icon="minus" text="Zoom out" onClick={() => view.zoomBy(1 / 1.3)} />

@@ -1,8 +1,8 @@
 // The top of the first page: the cause of each incident, then the affected services.
 import type { Graph, Incident, IncidentNode, MeshStatus } from "../api.generated";
 import { memberFailure, unreachableSince, usePolled } from "../client";
+import { HealthMark, isUnhealthy, type Status, tone } from "../components/health";
 import { plural, timeWithSeconds } from "../format";
-import { HealthMark, isUnhealthy, type Status, tone } from "../parts/health";
 import { link, recordedLink, serviceLink } from "../route";
 import { describeHealth } from "../time_range";
 import { hasPage } from "./panel";

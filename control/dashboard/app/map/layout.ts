@@ -85,7 +85,7 @@ function oriented<Shape extends Point | Size>({ direction }: Drawing, shape: Sha
   return Object.fromEntries(Object.entries(shape).map(([key, value]) => [TRANSPOSED[key], value])) as Shape;
 }
 
-/** `spans` have at least one end among the `cards`. The whole map has the depth 0. */
+/** `spans` have at least one end among the `cards`. The whole graph has the depth 0. */
 function placeBox(context: Context, cards: string[], spans: Span[], depth: number): Block {
   const { drawing, layout } = context;
   const childOf = new Map(cards.map((id) => [id, drawing.cards.get(id)!.boxes[depth] ?? id]));

@@ -25,7 +25,7 @@ const bounds = (a, b) => ({
   height: Math.abs(a.y - b.y),
 });
 
-function assertIsTrue(drawing, layout) {
+function assertValidLayout(drawing, layout) {
   const cards = [...layout.cards];
   assert.equal(cards.length, drawing.cards.size);
   for (const [at, [id, card]] of cards.entries()) {
@@ -71,14 +71,14 @@ for (const [size, direction] of [
     for (const to of ["billing/payments@v1", "edge/web@v1"])
       mesh.calls.push({ from: "billing/fraud@v1", to, rate: 1, p50: 1 });
     const drawing = draw(graphOf(mesh), direction);
-    assertIsTrue(drawing, place(drawing));
+    assertValidLayout(drawing, place(drawing));
   });
 }
 
 test("services without traffic are packed, not put into one column", () => {
   const drawing = draw({ ...graphOf(shop(200)), edges: [] }, "right");
   const layout = place(drawing);
-  assertIsTrue(drawing, layout);
+  assertValidLayout(drawing, layout);
   assert.ok(layout.height < 2 * layout.width, `${layout.width} by ${layout.height}`);
 });
 
@@ -106,7 +106,7 @@ test("a new caller moves few cards", () => {
     mesh.calls.push({ from: `${id}@v1`, to: `${to}@v1`, rate: 1, p50: 1 });
     const drawing = draw(graphOf(mesh), "right");
     const after = place(drawing, before);
-    assertIsTrue(drawing, after);
+    assertValidLayout(drawing, after);
     const moved = [...before.cards].filter(([id, old]) => !overlap(old, after.cards.get(id)));
     assert.ok(moved.length <= 7, `a caller of ${to} moves ${moved.length} cards off their place`);
   }

@@ -2,10 +2,10 @@
 import { useMemo } from "preact/hooks";
 import type { Graph, Series } from "../api.generated";
 import { usePolled } from "../client";
+import { Command } from "../components/command";
+import { Icon } from "../components/icons";
+import { LoadingState } from "../components/loading_state";
 import { milliseconds, percent, rate } from "../format";
-import { Command } from "../parts/command";
-import { Icon } from "../parts/icons";
-import { LoadingState } from "../parts/loading_state";
 import { setParameters, withQuery } from "../route";
 import { MeshCharts } from "../service/charts";
 import { chartRange, describe, pollMs, range } from "../time_range";

@@ -1,10 +1,20 @@
 // Details of the selected card or edge, beside the graph.
 import { useEffect, useRef } from "preact/hooks";
 import type { Graph, GraphEdge, GraphNode, TrafficStats } from "../api.generated";
+import { Command } from "../components/command";
+import {
+  failures,
+  HealthMark,
+  HealthPill,
+  hasTraffic,
+  isUnhealthy,
+  Lock,
+  p99,
+  tone,
+  traffic,
+} from "../components/health";
+import { Icon } from "../components/icons";
 import { milliseconds, percent, rate, size } from "../format";
-import { Command } from "../parts/command";
-import { failures, HealthMark, HealthPill, hasTraffic, isUnhealthy, Lock, p99, tone, traffic } from "../parts/health";
-import { Icon } from "../parts/icons";
 import { recordedLink, serviceLink, setParameters } from "../route";
 import { describeHealth } from "../time_range";
 import { selected, setSelected } from "./state";

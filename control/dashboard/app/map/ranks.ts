@@ -48,17 +48,17 @@ export function rank(links: Link[]): Map<string, number> {
   return ranks;
 }
 
-interface Request {
+interface SlotsInput {
   /** Links are aligned with the `anchor`, which is measured from the top. */
   nodes: Map<string, Size & { rank: number; anchor: number; previousY?: number }>;
   /** All point right. They are sorted by their ports. */
   links: Link[];
-  /** Absent in a large map. */
+  /** Absent in a large graph. */
   label?: Size;
 }
 
 /** Sets `y` but not `x`. A link has a slot in each rank between its ends; those at the sides of the box are its ports. */
-export function slots({ nodes, links, label }: Request) {
+export function slots({ nodes, links, label }: SlotsInput) {
   // dagre needs a rank between any two of nodes. Those odd ranks have the labels and the ports.
   const ranks = new Map([...nodes].map(([id, node]) => [id, 2 + 2 * node.rank]));
   ranks.set(RIGHT, Math.max(...ranks.values()) + 2).set(LEFT, 0);
@@ -94,7 +94,7 @@ export function slots({ nodes, links, label }: Request) {
   return { ofNodes, ofLinks };
 }
 
-function previousOrder(nodes: Request["nodes"]) {
+function previousOrder(nodes: SlotsInput["nodes"]) {
   const known = [...nodes].filter(([, node]) => node.previousY !== undefined);
   known.sort(([, a], [, b]) => a.previousY! - b.previousY!);
   return [...groupBy(known, ([, node]) => node.rank).values()].flatMap((column) =>
@@ -102,7 +102,7 @@ function previousOrder(nodes: Request["nodes"]) {
   );
 }
 
-/** Straight links suit a small map. In a large one they take much space, and one new card shifts many. */
+/** Straight links suit a small graph. In a large one they take much space, and one new card shifts many. */
 function stack(all: Slot[]) {
   for (const column of groupBy(all, (slot) => slot.rank).values()) {
     let bottom = 0;

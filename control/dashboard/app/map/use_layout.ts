@@ -3,17 +3,17 @@ import { useEffect, useState } from "preact/hooks";
 import { covers, type Drawing } from "./cards";
 import type { Layout } from "./layout";
 
-export interface Arranged {
+export interface CachedLayout {
   selectionKey: string;
   drawing: Drawing;
   layout: Layout;
 }
 
-// It outlives the page, so the map is the same when the user returns to it.
-let latest: Arranged | undefined;
+// It outlives the page, so the graph is the same when the user returns to it.
+let latest: CachedLayout | undefined;
 
 /** The layout of this selection. It stays while it covers the drawing. A failure goes to the error boundary. */
-export function useLayout(drawing: Drawing, selectionKey: string): Arranged | undefined {
+export function useLayout(drawing: Drawing, selectionKey: string): CachedLayout | undefined {
   const [state, setState] = useState<{ isBusy?: boolean; failure?: unknown }>({});
   const current = latest?.selectionKey === selectionKey ? latest : undefined;
   useEffect(() => {
@@ -21,7 +21,7 @@ export function useLayout(drawing: Drawing, selectionKey: string): Arranged | un
     if (state.isBusy || (current && covers(current.drawing, drawing))) return;
     setState({ isBusy: true });
     const previous = current?.drawing.direction === drawing.direction ? current.layout : undefined;
-    arrange(drawing, previous).then(
+    runLayout(drawing, previous).then(
       (layout) => {
         latest = { selectionKey, drawing, layout };
         setState({});
@@ -29,11 +29,11 @@ export function useLayout(drawing: Drawing, selectionKey: string): Arranged | un
       (failure) => setState({ failure }),
     );
   }, [drawing, selectionKey, state]);
-  if (state.failure) throw new Error(`cannot arrange the map: ${(state.failure as Error).message ?? state.failure}`);
+  if (state.failure) throw new Error(`cannot lay out the graph: ${(state.failure as Error).message ?? state.failure}`);
   return current;
 }
 
-function arrange(drawing: Drawing, previous: Layout | undefined): Promise<Layout> {
+function runLayout(drawing: Drawing, previous: Layout | undefined): Promise<Layout> {
   // A worker for each layout, so that a page cannot get the result of one that the user has left.
   const worker = new Worker("layout.js");
   return new Promise<Layout>((resolve, reject) => {

@@ -1,15 +1,15 @@
-// Charts of a `Series`, with a mark for each change of the configuration.
+// Charts of a `Series`, with an annotation for each change of the configuration.
 import type { ConfigChanges, Series } from "../api.generated";
 import { usePolled } from "../client";
+import { Chart, type ChartProperties, type Line } from "../components/chart";
+import { Heading } from "../components/range_picker";
 import { milliseconds, percent, rate, short, size } from "../format";
-import { Chart, type ChartProperties, type Line } from "../parts/chart";
-import { Heading } from "../parts/range_picker";
 import { describe, range } from "../time_range";
 
 const SECONDS_MIN = 120;
 const CHANGES_POLL_MS = 5000;
 
-type Kind = Pick<ChartProperties, "title" | "lines" | "isStacked" | "format" | "softMax">;
+type ChartSpec = Pick<ChartProperties, "title" | "lines" | "isStacked" | "format" | "softMax">;
 
 /** The charts of HTTP and of TCP, as far as there is such traffic. */
 export function Charts({ series: all }: { series: Series }) {
@@ -87,7 +87,7 @@ const perSecond = (series: Series, label: string, color: string, counts: number[
   values: counts.map((count) => count / series.stepSeconds),
 });
 
-const requests = (series: Series): Kind => ({
+const requests = (series: Series): ChartSpec => ({
   title: "Requests",
   // Failures are at the bottom, where they are seen best.
   lines: [
@@ -101,7 +101,7 @@ const requests = (series: Series): Kind => ({
   softMax: 0.5,
 });
 
-function errors({ succeeded, clientErrors, serverErrors, noResponse }: Series): Kind {
+function errors({ succeeded, clientErrors, serverErrors, noResponse }: Series): ChartSpec {
   const values = succeeded.map((count, at) => {
     const failed = serverErrors[at]! + noResponse[at]!;
     const all = count + clientErrors[at]! + failed;
@@ -110,7 +110,7 @@ function errors({ succeeded, clientErrors, serverErrors, noResponse }: Series): 
   return { title: "Errors", lines: [{ label: "failed", color: "bad", values }], format: percent, softMax: 5 };
 }
 
-const latency = (series: Series): Kind => ({
+const latency = (series: Series): ChartSpec => ({
   title: "Latency",
   lines: [
     { label: "p50", color: "accent", values: series.p50Ms },
@@ -120,28 +120,28 @@ const latency = (series: Series): Kind => ({
   softMax: 10,
 });
 
-const retries = (series: Series): Kind => ({
+const retries = (series: Series): ChartSpec => ({
   title: "Retries",
   lines: [perSecond(series, "retried attempts", "warn", series.retriedAttempts)],
   format: rate,
   softMax: 0.5,
 });
 
-const hung = (series: Series): Kind => ({
+const hung = (series: Series): ChartSpec => ({
   title: "Hung requests",
   lines: [{ label: "no response for 5 s", color: "second", values: series.hungRequests }],
   format: short,
   softMax: 4,
 });
 
-const openConnections = (series: Series): Kind => ({
+const openConnections = (series: Series): ChartSpec => ({
   title: "Open TCP connections",
   lines: [{ label: "peak", color: "accent", values: series.openConnections }],
   format: short,
   softMax: 4,
 });
 
-const newConnections = (series: Series): Kind => ({
+const newConnections = (series: Series): ChartSpec => ({
   title: "New TCP connections",
   lines: [
     perSecond(series, "all", "accent", series.connections),
@@ -151,7 +151,7 @@ const newConnections = (series: Series): Kind => ({
   softMax: 0.5,
 });
 
-const throughput = (series: Series): Kind => ({
+const throughput = (series: Series): ChartSpec => ({
   title: "TCP throughput",
   lines: [
     perSecond(series, "received", "accent", series.receivedBytes),

@@ -1,8 +1,8 @@
 import type { Neighbour, Service } from "../api.generated";
-import { HealthMark, Lock } from "../parts/health";
-import { Heading } from "../parts/range_picker";
-import { statsColumns } from "../parts/stats_columns";
-import { type Column, Table } from "../parts/table";
+import { HealthMark, Lock } from "../components/health";
+import { Heading } from "../components/range_picker";
+import { statsColumns } from "../components/stats_columns";
+import { type Column, Table } from "../components/table";
 import { serviceLink } from "../route";
 
 const columns = (title: string): Column<Neighbour>[] => [
@@ -21,7 +21,7 @@ const columns = (title: string): Column<Neighbour>[] => [
   ...statsColumns,
 ];
 
-/** The inbound and outbound traffic of this service. Members know the outbound traffic only of all its instances. */
+/** The inbound and outbound traffic of this service. Outbound metrics are aggregated over all its instances. */
 export function Neighbours({ service, isInstance }: { service: Service; isInstance: boolean }) {
   const side = (title: string, column: string, rows: Neighbour[]) => (
     <section>

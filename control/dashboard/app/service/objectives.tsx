@@ -1,6 +1,6 @@
 import type { Objective } from "../api.generated";
+import { Heading } from "../components/range_picker";
 import { duration, percent } from "../format";
-import { Heading } from "../parts/range_picker";
 import { serviceLink } from "../route";
 
 const states: Record<Objective["state"], { tone: string; text: string }> = {

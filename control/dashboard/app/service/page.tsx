@@ -1,9 +1,9 @@
 // Everything about one service or gateway, or about one instance of a service.
 import type { Service } from "../api.generated";
 import { usePolled } from "../client";
+import { failures, HealthPill } from "../components/health";
+import { LoadingState } from "../components/loading_state";
 import { plural } from "../format";
-import { failures, HealthPill } from "../parts/health";
-import { LoadingState } from "../parts/loading_state";
 import { link, serviceLink, withQuery } from "../route";
 import { describeHealth, pollMs, range } from "../time_range";
 import { Charts } from "./charts";
@@ -36,7 +36,7 @@ export function ServicePage({ namespace, name, instance }: Properties) {
       <Charts series={service.series} />
       <Statuses statuses={service.statuses} />
       {service.isGateway ? (
-        // A gateway is the destination of no request, and the live view selects by destination.
+        // A gateway is the destination of no request, and the tap selects by destination.
         <Recorder workload={name} preferred={preferred} />
       ) : (
         <div class="pair">

@@ -2,7 +2,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { TappedRequest } from "../api.generated";
 import { usePolled } from "../client";
-import { Heading } from "../parts/range_picker";
+import { Heading } from "../components/range_picker";
 import { RequestRow, requestKey } from "../requests/row";
 import { parameters, setParameters, withQuery } from "../route";
 import { chartRange, describe, pollMs } from "../time_range";

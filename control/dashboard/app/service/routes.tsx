@@ -1,10 +1,10 @@
 // The traffic of a service by route, by gRPC method and by status code.
 import type { RouteStats, Service, StatusCount } from "../api.generated";
+import { HealthMark, isUnhealthy } from "../components/health";
+import { Heading } from "../components/range_picker";
+import { statsColumns } from "../components/stats_columns";
+import { type Column, Table } from "../components/table";
 import { percent } from "../format";
-import { HealthMark, isUnhealthy } from "../parts/health";
-import { Heading } from "../parts/range_picker";
-import { statsColumns } from "../parts/stats_columns";
-import { type Column, Table } from "../parts/table";
 
 export function Routes({ service: { routes, grpcMethods, splits } }: { service: Service }) {
   const matches = new Map(splits.map((split) => [split.route, split.match]));

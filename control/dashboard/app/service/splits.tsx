@@ -1,6 +1,6 @@
 import type { RouteStats, Split } from "../api.generated";
+import { traffic } from "../components/health";
 import { percent } from "../format";
-import { traffic } from "../parts/health";
 import { describe } from "../time_range";
 
 /** For each route: the configured weights, beside the observed shares. */

@@ -45,7 +45,7 @@ enum PeeringError {
     #[error(transparent)]
     Store(#[from] ClientError),
     #[error("the peer was changed, or another member acquired the lock")]
-    Replaced,
+    Fenced,
     #[error("{}: {}", .0.resource, .0.message)]
     Rejected(Box<Diagnostic>),
 }
@@ -132,7 +132,7 @@ impl Peering<'_> {
         let value = serde_json::json!(status).to_string();
         self.throttle((key.len() + value.len()) as u64).await;
         let txn = self.fence().into_iter().fold(Txn::new(), Txn::when).then(Op::put(key, value));
-        if self.config.store.txn(txn).await?.succeeded { Ok(()) } else { Err(PeeringError::Replaced) }
+        if self.config.store.txn(txn).await?.succeeded { Ok(()) } else { Err(PeeringError::Fenced) }
     }
 
     async fn commit(&self, changes: Vec<Change>) -> Result<(), PeeringError> {

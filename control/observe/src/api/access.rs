@@ -27,7 +27,7 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OverTls(pub(super) bool);
 
-/// The user of a request, and the token of its session. Both are `None` where the dashboard is open without signing in.
+/// The user of a request, and the token of its session. Both are `None` where the dashboard allows anonymous access.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SignedIn {
     pub(super) user: Option<SpiffeId>,

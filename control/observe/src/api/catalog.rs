@@ -22,21 +22,21 @@ use crate::{counts::requests, proxies::ProxyNode};
 const FALLBACK_CLUSTERS: [&str; 2] = [types::names::PASSTHROUGH_CLUSTER, types::names::BLACK_HOLE_CLUSTER];
 
 /// Namespace and name.
-pub(crate) type Name = (String, String);
+pub(crate) type NamespacedName = (String, String);
 
 /// Identifies a node of the service graph.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum NodeKey {
     /// Callers without a proxy.
     Client,
-    Gateway(Name),
+    Gateway(NamespacedName),
     /// A service, or the workloads with this label `app` if no service selects them.
-    Service(Name),
-    Version(Name, String),
+    Service(NamespacedName),
+    Version(NamespacedName, String),
     /// An external service.
     External(String),
     /// A service or workload in the cluster with this trust domain.
-    Remote(String, Name),
+    Remote(String, NamespacedName),
     /// All services of a namespace.
     Namespace(String),
     /// The nodes that exceed the graph's size, merged into one.
@@ -94,7 +94,7 @@ impl NodeKey {
         }
     }
 
-    /// Empty for the own cluster.
+    /// Empty for the local cluster.
     pub(crate) fn cluster(&self) -> &str {
         if let Self::Remote(cluster, _) = self { cluster } else { "" }
     }
@@ -106,7 +106,7 @@ impl NodeKey {
     }
 
     /// The service that has a page.
-    pub(crate) fn service(&self) -> Option<&Name> {
+    pub(crate) fn service(&self) -> Option<&NamespacedName> {
         match self {
             Self::Service(name) | Self::Version(name, _) => Some(name),
             _ => None,
@@ -129,14 +129,14 @@ pub(crate) struct KnownWorkload {
 pub(crate) struct Catalog {
     /// The services of the configuration, and their positions in the list.
     services: Arc<Vec<ServiceDescription>>,
-    described: BTreeMap<Name, usize>,
+    described: BTreeMap<NamespacedName, usize>,
     /// The service with a host name.
-    hosts: HashMap<String, Name>,
+    hosts: HashMap<String, NamespacedName>,
     /// The service of a workload, by the workload's name.
-    workloads: HashMap<Name, Name>,
+    workloads: HashMap<NamespacedName, NamespacedName>,
     /// The workloads of a service, by their names.
-    workloads_by_service: BTreeMap<Name, BTreeMap<String, KnownWorkload>>,
-    gateways: HashSet<Name>,
+    workloads_by_service: BTreeMap<NamespacedName, BTreeMap<String, KnownWorkload>>,
+    gateways: HashSet<NamespacedName>,
 }
 
 impl Catalog {
@@ -173,11 +173,11 @@ impl Catalog {
 
     fn add_workload(
         &mut self,
-        service: &Name,
+        service: &NamespacedName,
         namespace: &str,
         name: &str,
         version: &str,
-        proxies: &HashMap<Name, &ObservedProxy>,
+        proxies: &HashMap<NamespacedName, &ObservedProxy>,
     ) {
         let workload = (namespace.to_owned(), name.to_owned());
         let proxy = proxies.get(&workload);
@@ -207,11 +207,11 @@ impl Catalog {
     }
 
     /// The description of a service in the configuration.
-    pub(crate) fn description(&self, service: &Name) -> Option<&ServiceDescription> {
+    pub(crate) fn description(&self, service: &NamespacedName) -> Option<&ServiceDescription> {
         self.services.get(*self.described.get(service)?)
     }
 
-    pub(crate) fn service_of(&self, workload: &Name) -> Option<&Name> {
+    pub(crate) fn service_of(&self, workload: &NamespacedName) -> Option<&NamespacedName> {
         self.workloads.get(&(workload.0.clone(), workload_name(&workload.1).to_owned()))
     }
 
@@ -221,18 +221,18 @@ impl Catalog {
     }
 
     /// The workloads of a service that are registered, or were called.
-    pub(crate) fn workloads(&self, service: &Name) -> impl Iterator<Item = (&String, &KnownWorkload)> {
+    pub(crate) fn workloads(&self, service: &NamespacedName) -> impl Iterator<Item = (&String, &KnownWorkload)> {
         self.workloads_by_service.get(service).into_iter().flatten()
     }
 
     /// The versions of a service's workloads.
-    pub(crate) fn versions(&self, service: &Name) -> BTreeSet<&str> {
+    pub(crate) fn versions(&self, service: &NamespacedName) -> BTreeSet<&str> {
         let versions = self.workloads(service).map(|(_, workload)| workload.version.as_str());
         versions.filter(|version| !version.is_empty()).collect()
     }
 
     /// The service with this host name; `None` for an external service.
-    pub(crate) fn service_at(&self, host: &str) -> Option<Name> {
+    pub(crate) fn service_at(&self, host: &str) -> Option<NamespacedName> {
         if let Some(name) = self.hosts.get(host) {
             return self.is_in_mesh(name).then(|| name.clone());
         }
@@ -241,7 +241,7 @@ impl Catalog {
     }
 
     /// Whether a service of the configuration has its workloads in the mesh.
-    fn is_in_mesh(&self, name: &Name) -> bool {
+    fn is_in_mesh(&self, name: &NamespacedName) -> bool {
         let has_workloads =
             |service: &ServiceDescription| service.endpoints.iter().any(|endpoint| !endpoint.workload.is_empty());
         self.description(name).is_some_and(|service| service.host.contains(".svc.") || has_workloads(service))
@@ -281,7 +281,12 @@ impl Catalog {
     }
 
     /// The health of the endpoints of a service, or of one version of it. `received`: the requests that it received.
-    pub(crate) fn endpoint_health(&self, service: &Name, version: Option<&str>, received: &Traffic) -> HealthStatus {
+    pub(crate) fn endpoint_health(
+        &self,
+        service: &NamespacedName,
+        version: Option<&str>,
+        received: &Traffic,
+    ) -> HealthStatus {
         let is_empty =
             self.is_in_mesh(service) && self.description(service).is_some_and(|one| one.endpoints.is_empty());
         if is_empty && version.is_none() && requests(received) + received.connections > 0 {

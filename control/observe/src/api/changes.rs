@@ -48,7 +48,7 @@ pub(super) async fn list(
         let changes = history.entries.into_iter().map(|entry| change(entry, &proxies)).collect();
         Ok(ConfigChanges { changes, more: history.more })
     });
-    shared.response_cache.documents.respond(api_query, list).await
+    shared.response_cache.bodies.respond(api_query, list).await
 }
 
 pub(super) async fn diff(
@@ -59,7 +59,7 @@ pub(super) async fn diff(
     let request = DiffRequest { from: revision.saturating_sub(1), to: revision, filter: None };
     let compare =
         Box::pin(async { Ok(diffs(shared.clients.mesh_api.diff_for(&viewer(&shared), request).await?.diffs)) });
-    shared.response_cache.documents.respond(api_query, compare).await
+    shared.response_cache.bodies.respond(api_query, compare).await
 }
 
 pub(super) async fn rollouts(
@@ -70,7 +70,7 @@ pub(super) async fn rollouts(
         let all = shared.rollouts(mesh::RolloutsRequest::default()).await?.rollouts;
         Ok(all.into_iter().map(rollout).collect::<Vec<_>>())
     });
-    shared.response_cache.documents.respond(api_query, list).await
+    shared.response_cache.bodies.respond(api_query, list).await
 }
 
 fn rollout(status: mesh::RolloutStatus) -> Rollout {

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use proto::mesh::{Edge, ObjectiveState, ObserveRequest, Traffic};
 
 use super::{
-    catalog::{Catalog, Name, NodeKey},
+    catalog::{Catalog, NamespacedName, NodeKey},
     graph::{MergedEdges, merged_edges},
     health::{HealthStatus, Symptom},
     types::{Health, Incident},
@@ -142,7 +142,7 @@ impl Diagnosis {
     }
 
     fn add_instances_and_objectives(&mut self, catalog: &Catalog, now: &TrafficSums, objectives: &[ObjectiveState]) {
-        let mut degrade = |service: Option<Name>, status: HealthStatus| {
+        let mut degrade = |service: Option<NamespacedName>, status: HealthStatus| {
             if let Some(node) = service.and_then(|service| self.nodes.get_mut(&NodeKey::Service(service))) {
                 *node = std::mem::take(node).or_worse(HealthStatus { health: Health::Degraded, ..status });
             }
@@ -151,7 +151,7 @@ impl Diagnosis {
             let service = catalog
                 .service_at(host)
                 .filter(|_| is_significant(status, &now.instances[key]) && status.symptom != Symptom::Denials);
-            let is_endpoint = |service: &Name| {
+            let is_endpoint = |service: &NamespacedName| {
                 catalog
                     .description(service)
                     .is_some_and(|one| one.endpoints.iter().any(|one| one.workload == *instance))

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::mesh::{Edge, Traffic, TrafficPeer};
 
 use super::{
-    catalog::{Catalog, Name, NodeKey},
+    catalog::{Catalog, NamespacedName, NodeKey},
     diagnosis::Diagnosis,
     health::HealthStatus,
     types::{GraphEdge, GraphNode, Health, NodeKind, TrafficStats},
@@ -25,7 +25,7 @@ pub(crate) struct Selection {
     /// Namespaces to show in full.
     pub(crate) expand: BTreeSet<String>,
     /// Only this service with its callers and callees.
-    pub(crate) service: Option<Name>,
+    pub(crate) service: Option<NamespacedName>,
 }
 
 /// Traffic from one node to another.

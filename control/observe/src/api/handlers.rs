@@ -70,7 +70,7 @@ pub(super) async fn graph(
             problems: view.problems(),
         })
     };
-    shared.response_cache.documents.respond(api_query, draw).await
+    shared.response_cache.bodies.respond(api_query, draw).await
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -101,7 +101,7 @@ pub(super) async fn mesh_series(
         // Members of earlier builds do not merge.
         Ok(series(edges.iter().filter(|edge| !edge.inbound), steps))
     };
-    shared.response_cache.documents.respond(api_query, sum).await
+    shared.response_cache.bodies.respond(api_query, sum).await
 }
 
 pub(super) async fn services(
@@ -111,7 +111,7 @@ pub(super) async fn services(
 ) -> HandlerResult {
     let time = parameters?.range(60);
     let list = async { Ok(service_page::list(&*shared.view(time).await?)) };
-    shared.response_cache.documents.respond(api_query, list).await
+    shared.response_cache.bodies.respond(api_query, list).await
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -137,12 +137,12 @@ pub(super) async fn service(
             ApiError::new(StatusCode::NOT_FOUND, text)
         })
     };
-    shared.response_cache.documents.respond(api_query, describe).await
+    shared.response_cache.bodies.respond(api_query, describe).await
 }
 
 pub(super) async fn status(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
     let describe = async { Ok(describe(&shared, &*shared.recent_proxies().await?).await) };
-    shared.response_cache.documents.respond(api_query, describe).await
+    shared.response_cache.bodies.respond(api_query, describe).await
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -161,7 +161,7 @@ pub(super) async fn search(
         let view = shared.view((0, 60)).await?;
         Ok(find(&view, &text, shared.description.find(&text, RESULTS_MAX)))
     };
-    shared.response_cache.documents.respond(api_query, find).await
+    shared.response_cache.bodies.respond(api_query, find).await
 }
 
 /// Responds only with a session.
@@ -177,7 +177,7 @@ pub(super) async fn session(
 /// The scrape targets of all proxies and members, for Prometheus' HTTP service discovery.
 pub(super) async fn prometheus_targets(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
     let list = async { Ok(targets(&*shared.recent_proxies().await?)) };
-    shared.response_cache.documents.respond(api_query, list).await
+    shared.response_cache.bodies.respond(api_query, list).await
 }
 
 /// The metrics of the whole mesh.
@@ -188,7 +188,7 @@ pub(super) async fn prometheus_metrics(State(shared): State<Arc<ObserveState>>, 
         more.push(shared.build_series());
         Ok(CachedBody::metrics(scrape(&totals, more, &shared.trust_domain))?)
     };
-    shared.response_cache.documents.respond_with(api_query, write).await
+    shared.response_cache.bodies.respond_with(api_query, write).await
 }
 
 /// The conditions of alerts, as metrics.
@@ -197,7 +197,7 @@ pub(super) async fn prometheus_conditions(
     api_query: ApiQuery,
 ) -> HandlerResult {
     let write = Box::pin(async { Ok(CachedBody::metrics(shared.conditions().await.exposition())?) });
-    shared.response_cache.documents.respond_with(api_query, write).await
+    shared.response_cache.bodies.respond_with(api_query, write).await
 }
 
 /// The metrics of the SLOs.
@@ -206,5 +206,5 @@ pub(super) async fn prometheus_objectives(
     api_query: ApiQuery,
 ) -> HandlerResult {
     let write = async { Ok(CachedBody::metrics(exposition(&objectives::series(&shared.objectives().await)))?) };
-    shared.response_cache.documents.respond_with(api_query, write).await
+    shared.response_cache.bodies.respond_with(api_query, write).await
 }

@@ -10,7 +10,8 @@ use types::rounded_duration;
 use super::types::{Health, TrafficStats};
 use crate::{
     counts::{
-        Proportion, error_percent, failures, is_used, quantile, requests, slower_than, timed, unanswered_connections,
+        Proportion, connections_without_response, error_percent, failures, is_used, quantile, requests, slower_than,
+        timed,
     },
     series::number,
 };
@@ -132,7 +133,7 @@ impl HealthStatus {
     /// Like [`Self::of`], and compares the latency with that of several earlier time ranges.
     pub(crate) fn against(traffic: &Traffic, baselines: &[&Traffic]) -> Self {
         let slow = baselines.iter().find_map(|baseline| slowdown(traffic, baseline));
-        [hang(traffic, baselines), silence(traffic, baselines), slow]
+        [hang(traffic, baselines), unresponsive_server(traffic, baselines), slow]
             .into_iter()
             .flatten()
             .fold(Self::of(traffic), Self::or_worse)
@@ -204,10 +205,11 @@ fn hang(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
 }
 
 /// A TCP server that used to respond, and does not although clients keep connecting. That of a one-way protocol, such as syslog, never did.
-fn silence(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
-    let unanswered = unanswered_connections(now);
-    (unanswered >= REPEATED_MIN && baselines.iter().any(|baseline| baseline.tcp_sent_bytes > 0))
-        .then(|| HealthStatus::new(Health::Failing, Symptom::Hung, format!("{unanswered} connections get no response")))
+fn unresponsive_server(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
+    let without_response = connections_without_response(now);
+    (without_response >= REPEATED_MIN && baselines.iter().any(|baseline| baseline.tcp_sent_bytes > 0)).then(|| {
+        HealthStatus::new(Health::Failing, Symptom::Hung, format!("{without_response} connections get no response"))
+    })
 }
 
 /// Formats a latency with two significant digits, which is the precision of the histogram.
@@ -278,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_tcp_server_hangs_unless_it_never_responds() {
+    fn an_unresponsive_tcp_server_hangs_unless_it_never_responds() {
         let silent = Traffic { connections: 60, tcp_received_bytes: 600, ..Traffic::default() };
         let responding = Traffic { tcp_sent_bytes: 9000, ..silent.clone() };
         assert_eq!(HealthStatus::against(&silent, &[&responding]).reason.unwrap(), "60 connections get no response");

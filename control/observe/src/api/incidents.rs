@@ -1,4 +1,4 @@
-//! Follows failing and slow edges along the call chain, to tell an incident's cause from the affected services.
+//! Follows failing and slow edges along the call chain, to tell an incident's root cause from the affected services.
 
 use std::{
     cmp::Reverse,
@@ -19,8 +19,8 @@ use super::{
 };
 use crate::{
     ObserveState,
-    counts::{failures, refused_connections, requests, slower_than, unanswered_connections},
-    history::{MINUTE, SHORT, SHORT_RETENTION},
+    counts::{connections_without_response, failures, refused_connections, requests, slower_than},
+    history::{MINUTE, RAW_RESOLUTION, RAW_RETENTION},
     series::number,
 };
 
@@ -43,7 +43,7 @@ struct Cause<'a> {
 fn affected(symptom: Symptom, traffic: &Traffic) -> u64 {
     match symptom {
         Symptom::Slow(limit) => slower_than(traffic, limit),
-        Symptom::Hung => traffic.hung_requests + traffic.no_response + unanswered_connections(traffic),
+        Symptom::Hung => traffic.hung_requests + traffic.no_response + connections_without_response(traffic),
         Symptom::Denials => traffic.denied_requests + traffic.denied_connections,
         Symptom::ClientErrors => traffic.client_errors,
         Symptom::Retries => traffic.retried_attempts,
@@ -139,8 +139,8 @@ fn enumerate(nodes: &[&NodeKey], conjunction: &str) -> Option<String> {
 }
 
 impl Cause<'_> {
-    /// The mean time of its slow requests, without what it has spent in calls of its own.
-    fn own_time(&self, sums: &TrafficSums, limit: Duration) -> Option<Duration> {
+    /// The mean self time of its slow requests: their latency without the time in its outbound calls.
+    fn self_time(&self, sums: &TrafficSums, limit: Duration) -> Option<Duration> {
         let received = sums.nodes.get(self.node)?;
         let calls = sums.service_edges().filter(|(from, to, _)| *from == self.node && from != to);
         let in_calls: f64 = calls.map(|(.., traffic)| number(traffic.duration_micros)).sum();
@@ -161,7 +161,7 @@ impl Cause<'_> {
         let reason = self.status.reason.as_deref().unwrap_or_default();
         let untimed = self.untimed_callees(sums);
         let (state, effect) = match self.status.symptom {
-            Symptom::Slow(limit) => match self.own_time(sums, limit) {
+            Symptom::Slow(limit) => match self.self_time(sums, limit) {
                 Some(own) => {
                     (format!("is slow ({} {})", approximate(own), untimed.as_deref().unwrap_or("of its own")), "delays")
                 }
@@ -202,7 +202,7 @@ impl Cause<'_> {
 /// The start of the step from which a symptom shows. It maximizes the excess of bad requests from there on, as CUSUM does.
 fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     let counts = |traffic: &Traffic| match symptom {
-        Symptom::Hung => (u64::from(traffic.hung_requests + unanswered_connections(traffic) > 0), 1),
+        Symptom::Hung => (u64::from(traffic.hung_requests + connections_without_response(traffic) > 0), 1),
         _ => (affected(symptom, traffic), requests(traffic) + traffic.connections),
     };
     let (last, _) = steps.iter().rfind(|(_, traffic)| counts(traffic).0 > 0)?;
@@ -219,7 +219,7 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     }
     // A request counts when it completes, or once it has waited for a step.
     Some(match symptom {
-        Symptom::Hung => best.1.saturating_sub(2 * SHORT),
+        Symptom::Hung => best.1.saturating_sub(2 * RAW_RESOLUTION),
         _ => best.1,
     })
 }
@@ -258,7 +258,7 @@ impl ObserveState {
     async fn add_onset(&self, incident: &mut Incident, cause: &Cause<'_>, until: u64) -> Option<()> {
         let host =
             if let NodeKey::External(host) = cause.node { host.clone() } else { self.host_of(cause.node.service()?) };
-        let seconds = SHORT_RETENTION - MINUTE;
+        let seconds = RAW_RETENTION - MINUTE;
         let request = ObserveRequest {
             until: i64::try_from(until).ok()?,
             seconds: u32::try_from(seconds).ok()?,
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incident_begins_after_the_last_good_stretch() {
+    fn an_incident_begins_after_the_last_healthy_period() {
         let failed = [0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 4, 5, 0, 6, 5];
         let steps = (0..).step_by(5).zip(failed).map(|(start, failed)| (start, traffic(&[(10, failed, 1)]))).collect();
         assert_eq!(onset(Symptom::Errors, &steps), Some(90));

@@ -100,9 +100,8 @@ impl BodyCache {
         compute: impl Future<Output = Result<CachedBody, ApiError>>,
     ) -> Result<Response, ApiError> {
         let cache = if api_query.is_public { &self.public } else { &self.signed_in };
-        let document = cache.get(api_query.key, compute).await;
-        let CachedBody { content_type, plain, gzip } =
-            document.unwrap_or_else(|| too_many().map_err(ApiError::from))?;
+        let body = cache.get(api_query.key, compute).await;
+        let CachedBody { content_type, plain, gzip } = body.unwrap_or_else(|| too_many().map_err(ApiError::from))?;
         let headers =
             [(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
         if api_query.accepts_gzip {

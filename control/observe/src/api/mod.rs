@@ -67,7 +67,7 @@ const BASELINES_MAX: usize = 50;
 pub(crate) struct ResponseCaches {
     views: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
     proxies: ResponseCache<(), Arc<ProxiesResponse>>,
-    documents: BodyCache,
+    bodies: BodyCache,
     /// The baselines that latencies are compared with.
     baselines: ResponseCache<TimeRange, Option<Arc<TrafficSums>>>,
 }
@@ -76,12 +76,7 @@ impl ResponseCaches {
     /// `max`: distinct queries per second.
     pub(crate) fn new(max: usize) -> Self {
         let baselines = ResponseCache::new(BASELINES_MAX).with_ttl(Duration::from_secs(30));
-        Self {
-            views: ResponseCache::new(max),
-            proxies: ResponseCache::new(1),
-            documents: BodyCache::new(max),
-            baselines,
-        }
+        Self { views: ResponseCache::new(max), proxies: ResponseCache::new(1), bodies: BodyCache::new(max), baselines }
     }
 }
 

@@ -3,7 +3,7 @@
 use config::FoundResource;
 
 use super::{
-    catalog::{Name, NodeKey},
+    catalog::{NamespacedName, NodeKey},
     types::{SearchResult, SearchResultKind, SearchResults},
     view::MeshView,
 };
@@ -21,7 +21,8 @@ pub(super) fn search(view: &MeshView, text: &str, resources: Vec<FoundResource>)
 fn services<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = SearchResult> + 'a {
     let services = view.catalog.declared().filter(|node_key| matches!(node_key, NodeKey::Service(_)));
     let services = services.filter_map(|node_key| node_key.service().cloned());
-    let host = |name: &Name| view.catalog.description(name).map(|service| service.host.clone()).unwrap_or_default();
+    let host =
+        |name: &NamespacedName| view.catalog.description(name).map(|service| service.host.clone()).unwrap_or_default();
     let services = services
         .map(move |name| (host(&name), name))
         .filter(move |(host, (_, name))| host.to_lowercase().contains(text) || name.to_lowercase().contains(text));
@@ -64,6 +65,6 @@ fn resource(found: FoundResource) -> SearchResult {
 }
 
 /// The page of a service.
-fn link((namespace, name): &Name) -> String {
+fn link((namespace, name): &NamespacedName) -> String {
     format!("#/service/{namespace}/{name}")
 }

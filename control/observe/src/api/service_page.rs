@@ -7,7 +7,7 @@ use proto::mesh::{Edge, ObserveRequest, ProxiesResponse, ServiceState, Traffic};
 use tonic::Status;
 
 use super::{
-    catalog::{Catalog, Name, NodeKey},
+    catalog::{Catalog, NamespacedName, NodeKey},
     graph::{MergedEdge, merged_edges},
     health::HealthStatus,
     series::{series, steps},
@@ -23,7 +23,7 @@ use crate::{ObserveState, counts::sum};
 
 /// The state of one service.
 pub(crate) struct ServiceHealth {
-    pub(crate) name: Name,
+    pub(crate) name: NamespacedName,
     pub(crate) health_status: HealthStatus,
     pub(crate) endpoints: usize,
     pub(crate) received: Traffic,
@@ -86,7 +86,7 @@ impl ObserveState {
     /// One service or gateway, or with `instance` only the requests to that. `None` if nothing is known about it.
     pub(super) async fn service(
         &self,
-        name: &Name,
+        name: &NamespacedName,
         instance: &str,
         tables: TimeRange,
         charts: TimeRange,
@@ -152,7 +152,7 @@ impl ObserveState {
     }
 
     /// The host name of a service. Without one, the workloads of that name have a page, too.
-    pub(super) fn host_of(&self, (namespace, name): &Name) -> String {
+    pub(super) fn host_of(&self, (namespace, name): &NamespacedName) -> String {
         let services = self.description.services();
         let described = services.iter().find(|service| service.namespace == *namespace && service.name == *name);
         described.map_or_else(
@@ -229,7 +229,7 @@ fn neighbours<'a>(
 }
 
 /// The endpoints of a service, and the workloads that have disconnected.
-fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
+fn instances(view: &MeshView, service: &NamespacedName, host: &str) -> Vec<Instance> {
     let stats_of = |workload: &str| {
         let edges = view.traffic.edges.iter().filter(|edge| is_call(edge, host, workload));
         TrafficStats::new(&sum(edges.filter_map(|edge| edge.traffic.as_ref())), view.traffic.seconds)
@@ -285,7 +285,7 @@ fn is_call(edge: &Edge, host: &str, workload: &str) -> bool {
 fn endpoint_state(
     catalog: &Catalog,
     proxies: &ProxiesResponse,
-    service: &Name,
+    service: &NamespacedName,
     host: &str,
     endpoint: &config::EndpointDescription,
 ) -> (InstanceState, Option<String>) {

@@ -36,12 +36,12 @@ pub(super) async fn usage(
     let request = GetUsageRequest { from, to, namespace: String::new(), by };
     let read =
         Box::pin(async { Ok::<_, ApiError>(ratelimit::read_usage(&shared.clients.store, &request).await?.usage) });
-    let documents = &shared.response_cache.documents;
+    let bodies = &shared.response_cache.bodies;
     if csv {
         let write = async { Ok(CachedBody::csv(UsageTable::new(&request.by, &read.await?).csv())?) };
-        return documents.respond_with(api_query, write).await;
+        return bodies.respond_with(api_query, write).await;
     }
-    documents.respond(api_query, async { Ok(ApiUsage { usage: read.await?.into_iter().map(row).collect() }) }).await
+    bodies.respond(api_query, async { Ok(ApiUsage { usage: read.await?.into_iter().map(row).collect() }) }).await
 }
 
 fn row(Usage { day, namespace, client, product, operation, status, requests }: Usage) -> ApiUsageRow {

@@ -75,7 +75,7 @@ pub(crate) fn too_many<T>() -> Result<T, Status> {
 }
 
 impl MeshView {
-    /// Members whose part is missing.
+    /// Members whose response is missing or stale.
     pub(crate) fn problems(&self) -> Vec<MemberProblem> {
         let members = self.traffic.members.iter().filter(|member| !member.problem.is_empty());
         members.map(|member| MemberProblem { name: member.name.clone(), problem: member.problem.clone() }).collect()

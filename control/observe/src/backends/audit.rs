@@ -19,7 +19,7 @@ use tracing::warn;
 use super::{
     Backends,
     delivery::{BACKOFF_MIN, send},
-    exporter::{Data, ExportAck, ExportError, Signal},
+    exporter::{ExportAck, ExportError, Signal, TelemetryData},
     messages,
 };
 
@@ -88,7 +88,7 @@ impl Backends {
             return false;
         };
         let Some(exporter) = &backend.exporter else { return false };
-        let Some(batch) = exporter.encode(&Data::Logs(&messages::audit_log(entries))) else { return false };
+        let Some(batch) = exporter.encode(&TelemetryData::Logs(&messages::audit_log(entries))) else { return false };
         match send(&backend, &**exporter, Signal::Audit, batch).await {
             Ok(ExportAck { rejected, reason }) => {
                 if rejected > 0 {

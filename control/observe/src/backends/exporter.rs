@@ -11,13 +11,13 @@ use super::metrics::Metrics;
 pub(super) use resources::kinds::telemetry_backend::Signal;
 
 /// Data for a backend.
-pub(super) enum Data<'a> {
+pub(super) enum TelemetryData<'a> {
     Traces(&'a ExportTraceServiceRequest),
     Metrics(&'a Metrics),
     Logs(&'a ExportLogsServiceRequest),
 }
 
-impl Data<'_> {
+impl TelemetryData<'_> {
     pub(super) fn signal(&self) -> Signal {
         match self {
             Self::Traces(_) => Signal::Traces,
@@ -88,7 +88,7 @@ pub(super) struct ExportAck {
 pub(super) trait Exporter: Send + Sync {
     /// Encodes data. A batch is the concatenation of what this returns. `None` if the backend does not support the
     /// signal.
-    fn encode(&self, data: &Data<'_>) -> Option<Bytes>;
+    fn encode(&self, data: &TelemetryData<'_>) -> Option<Bytes>;
 
     /// Maximum batch size in bytes, unless a single queue entry is larger. 0 disables batching.
     fn batch_bytes(&self) -> usize {

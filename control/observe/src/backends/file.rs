@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 
 use super::{
-    exporter::{Data, ExportAck, ExportError, Exporter, SettingsError, Signal},
+    exporter::{ExportAck, ExportError, Exporter, SettingsError, Signal, TelemetryData},
     messages,
 };
 
@@ -37,11 +37,11 @@ impl File {
 }
 
 impl Exporter for File {
-    fn encode(&self, data: &Data<'_>) -> Option<Bytes> {
+    fn encode(&self, data: &TelemetryData<'_>) -> Option<Bytes> {
         match data {
-            Data::Traces(spans) => line(spans),
-            Data::Metrics(metrics) => line(&messages::metrics(metrics)),
-            Data::Logs(logs) => line(logs),
+            TelemetryData::Traces(spans) => line(spans),
+            TelemetryData::Metrics(metrics) => line(&messages::metrics(metrics)),
+            TelemetryData::Logs(logs) => line(logs),
         }
     }
 

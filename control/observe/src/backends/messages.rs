@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_logged_by_its_own_side() {
+    fn a_request_is_logged_under_its_reporter() {
         let traffic_peer = |workload: &str| {
             Some(TrafficPeer { namespace: "default".into(), workload: workload.into(), ..TrafficPeer::default() })
         };

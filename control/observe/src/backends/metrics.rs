@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{Backend, exporter::Data};
+use super::{Backend, exporter::TelemetryData};
 use crate::{ObserveState, series::Series};
 
 /// Metrics in one message. A histogram has some twenty samples.
@@ -43,7 +43,7 @@ pub(super) async fn run(backend: Arc<Backend>, source: MetricsSource) {
         let time = SystemTime::now();
         for series in (source.read)().chunks(SERIES_MAX) {
             let metrics = Metrics { member: source.member.clone(), start_time, time, series: series.to_vec() };
-            backend.push(&Data::Metrics(&metrics));
+            backend.push(&TelemetryData::Metrics(&metrics));
         }
     }
 }

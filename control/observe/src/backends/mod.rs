@@ -46,7 +46,7 @@ use types::prometheus::{Exposition, Family};
 pub(crate) use self::metrics::MetricsSource;
 use self::{
     delivery::DeliveryStatus,
-    exporter::{Data, Exporter, SettingsError},
+    exporter::{Exporter, SettingsError, TelemetryData},
     file::File,
     otlp::Otlp,
     queue::Queue,
@@ -100,7 +100,7 @@ impl Backends {
         let mut bytes = 0;
         for (name, backend) in &*self.current() {
             if backend.settings.traces && names.is_none_or(|names| names.contains(name)) {
-                bytes = bytes.max(backend.push(&Data::Traces(spans)));
+                bytes = bytes.max(backend.push(&TelemetryData::Traces(spans)));
             }
         }
         bytes
@@ -113,7 +113,7 @@ impl Backends {
             let named = requests.iter().filter(|request| request.providers.contains(name));
             let named: Vec<_> = named.collect();
             if !named.is_empty() {
-                bytes = bytes.max(backend.push(&Data::Logs(&messages::logs(&named))));
+                bytes = bytes.max(backend.push(&TelemetryData::Logs(&messages::logs(&named))));
             }
         }
         bytes
@@ -161,8 +161,8 @@ impl Backends {
         let mut running = BTreeMap::new();
         let mut draining = JoinSet::new();
         loop {
-            let wanted = Arc::clone(&settings.borrow_and_update());
-            running = self.reconcile(running, &wanted.backends, &metrics, &mut draining);
+            let desired = Arc::clone(&settings.borrow_and_update());
+            running = self.reconcile(running, &desired.backends, &metrics, &mut draining);
             let current = running.iter().map(|(name, running)| (name.clone(), Arc::clone(&running.backend)));
             *self.current.write() = Arc::new(current.collect());
             while draining.try_join_next().is_some() {}
@@ -178,12 +178,12 @@ impl Backends {
     fn reconcile(
         &self,
         mut before: BTreeMap<String, RunningBackend>,
-        wanted: &BTreeMap<String, BackendSettings>,
+        desired: &BTreeMap<String, BackendSettings>,
         metrics: &MetricsSource,
         draining: &mut JoinSet<()>,
     ) -> BTreeMap<String, RunningBackend> {
         let mut now = BTreeMap::new();
-        for (name, settings) in wanted {
+        for (name, settings) in desired {
             let running = match before.remove(name) {
                 Some(old) if old.backend.settings == *settings => old,
                 // The queued data is already encoded for this kind of target.
@@ -267,7 +267,7 @@ impl RunningBackend {
 
 impl Backend {
     /// Puts data into the queue, if the backend supports the signal. Returns its encoded length.
-    fn push(&self, data: &Data<'_>) -> usize {
+    fn push(&self, data: &TelemetryData<'_>) -> usize {
         let Some(bytes) = self.exporter.as_ref().and_then(|exporter| exporter.encode(data)) else { return 0 };
         let length = bytes.len();
         self.queue.push(data.signal(), data.count(), bytes);

@@ -19,7 +19,7 @@ use tonic::{
 };
 
 use super::{
-    exporter::{Data, ExportAck, ExportError, Exporter, SettingsError, Signal},
+    exporter::{ExportAck, ExportError, Exporter, SettingsError, Signal, TelemetryData},
     messages,
     secrets::{sensitive_headers, url},
 };
@@ -50,11 +50,11 @@ impl Otlp {
 }
 
 impl Exporter for Otlp {
-    fn encode(&self, data: &Data<'_>) -> Option<Bytes> {
+    fn encode(&self, data: &TelemetryData<'_>) -> Option<Bytes> {
         Some(match data {
-            Data::Traces(spans) => spans.encode_to_vec().into(),
-            Data::Metrics(metrics) => messages::metrics(metrics).encode_to_vec().into(),
-            Data::Logs(logs) => logs.encode_to_vec().into(),
+            TelemetryData::Traces(spans) => spans.encode_to_vec().into(),
+            TelemetryData::Metrics(metrics) => messages::metrics(metrics).encode_to_vec().into(),
+            TelemetryData::Logs(logs) => logs.encode_to_vec().into(),
         })
     }
 

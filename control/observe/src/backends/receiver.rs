@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::{
     Backends,
     delivery::send,
-    exporter::{Data, ExportAck, ExportError, Exporter, SettingsError, Signal},
+    exporter::{ExportAck, ExportError, Exporter, SettingsError, Signal, TelemetryData},
     http_endpoint::HttpEndpoint,
 };
 
@@ -28,7 +28,7 @@ impl AlertReceiver {
 }
 
 impl Exporter for AlertReceiver {
-    fn encode(&self, _data: &Data<'_>) -> Option<Bytes> {
+    fn encode(&self, _data: &TelemetryData<'_>) -> Option<Bytes> {
         None
     }
 

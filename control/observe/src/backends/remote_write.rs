@@ -10,7 +10,7 @@ use prost::Message;
 use proto::prometheus::{Label, Sample, TimeSeries, WriteRequest};
 
 use super::{
-    exporter::{Data, ExportAck, ExportError, Exporter, SettingsError, Signal},
+    exporter::{ExportAck, ExportError, Exporter, SettingsError, Signal, TelemetryData},
     http_endpoint::HttpEndpoint,
     metrics::Metrics,
 };
@@ -31,8 +31,8 @@ impl RemoteWrite {
 }
 
 impl Exporter for RemoteWrite {
-    fn encode(&self, data: &Data<'_>) -> Option<Bytes> {
-        let Data::Metrics(metrics) = data else { return None };
+    fn encode(&self, data: &TelemetryData<'_>) -> Option<Bytes> {
+        let TelemetryData::Metrics(metrics) = data else { return None };
         let compressed = snap::raw::Encoder::new().compress_vec(&request(metrics).encode_to_vec());
         compressed.ok().map(Bytes::from)
     }

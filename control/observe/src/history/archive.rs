@@ -24,7 +24,7 @@ use super::{
     query::TrafficQuery,
     rollup::{Grouping, Rollup},
     segment::Segment,
-    tiers::{HOUR, Inventory, MINUTE, Origin, ROLLUPS, SHORT, SegmentName},
+    tiers::{HOUR, Inventory, MINUTE, Origin, RAW_RESOLUTION, ROLLUPS, SegmentName},
 };
 
 /// The file with the member's ID and its origin.
@@ -89,7 +89,7 @@ impl Archive {
         let mut saved_until = self.saved_until.lock();
         let name = |bucket: &Segment| {
             let start = bucket.start();
-            SegmentName { origin: self.origin, start, end: start + SHORT, resolution: SHORT }
+            SegmentName { origin: self.origin, start, end: start + RAW_RESOLUTION, resolution: RAW_RESOLUTION }
         };
         let unsaved = &buckets[buckets.partition_point(|bucket| bucket.start() < *saved_until)..];
         for chunk in unsaved.chunk_by(|left, right| name(left).within(ROLLUPS[0]) == name(right).within(ROLLUPS[0])) {
@@ -148,7 +148,9 @@ impl Archive {
     /// The traffic of this member's origin: from disk, and from memory where that has it.
     pub(crate) fn own_traffic(&self, query: &TrafficQuery, recent: HistorySlice) -> TrafficResponse {
         let mut names = self.select(query);
-        names.retain(|name| name.origin == self.origin && (name.resolution > SHORT || name.start < recent.oldest));
+        names.retain(|name| {
+            name.origin == self.origin && (name.resolution > RAW_RESOLUTION || name.start < recent.oldest)
+        });
         let stored_until = names.last().map_or(0, |name| name.end);
         let buckets = recent.buckets.into_iter().filter(|bucket| bucket.start() >= stored_until);
         let sum = query.sum(self.readable(&names).chain(buckets), self.capacity);

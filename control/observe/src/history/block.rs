@@ -25,7 +25,7 @@ pub(super) struct Block {
 
 /// The packed counts of one edge.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Packed<'a>(&'a [u8]);
+pub(super) struct PackedCounts<'a>(&'a [u8]);
 
 impl Block {
     /// `edges`: by ascending index.
@@ -51,7 +51,7 @@ impl Block {
     }
 
     /// The edges with traffic.
-    pub(super) fn edges(&self) -> impl Iterator<Item = (usize, Packed<'_>)> {
+    pub(super) fn edges(&self) -> impl Iterator<Item = (usize, PackedCounts<'_>)> {
         let mut rest = &*self.bytes;
         let mut last = 0_usize;
         std::iter::from_fn(move || {
@@ -59,12 +59,12 @@ impl Block {
             let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
             let (counts, after) = rest.split_at_checked(length)?;
             rest = after;
-            Some((last, Packed(counts)))
+            Some((last, PackedCounts(counts)))
         })
     }
 }
 
-impl Packed<'_> {
+impl PackedCounts<'_> {
     /// Adds the counts to `traffic`, which is of another time. So gauges keep their peak. Returns the packed gauges.
     pub(super) fn add_to(self, traffic: &mut Traffic) -> [u64; 4] {
         let mut rest = self.0;

@@ -16,7 +16,7 @@ use super::{
     EdgeId, EdgeKey,
     block::Block,
     segment::Segment,
-    tiers::{MINUTE, SHORT, SHORT_RETENTION},
+    tiers::{MINUTE, RAW_RESOLUTION, RAW_RETENTION},
 };
 
 /// The traffic of the last minutes.
@@ -49,7 +49,7 @@ impl TimeBuckets {
 
     /// Closes the buckets before `now`. If the clock jumped backward, the current bucket continues.
     pub(super) fn advance(&mut self, now: u64) {
-        let start = now - now % SHORT;
+        let start = now - now % RAW_RESOLUTION;
         if start <= self.start {
             return;
         }
@@ -73,7 +73,7 @@ impl TimeBuckets {
     /// Drops the buckets that are too old. It is apart from [`advance`](Self::advance), so that they can be saved before, even if the
     /// member was paused or its clock jumped forward.
     pub(super) fn expire(&mut self) {
-        while self.oldest() + SHORT_RETENTION + MINUTE <= self.start {
+        while self.oldest() + RAW_RETENTION + MINUTE <= self.start {
             self.drop_oldest();
         }
     }

@@ -36,7 +36,7 @@ use crate::counts::requests;
 pub(crate) use archive::Archive;
 pub(crate) use query::{QueryRange, TrafficQuery, range};
 pub use tiers::TRAFFIC_RETENTION;
-pub(crate) use tiers::{HOUR, Inventory, MINUTE, MINUTES_RETENTION, SHORT, SHORT_RETENTION, SegmentName};
+pub(crate) use tiers::{HOUR, Inventory, MINUTE, MINUTES_RETENTION, RAW_RESOLUTION, RAW_RETENTION, SegmentName};
 
 /// An edge without traffic for this time may be replaced by another one.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -212,13 +212,13 @@ impl History {
             history.edges.len() >= share(history.capacity.edges) || reported >= share(history.capacity.account_edges)
         };
         // Scanning all edges is expensive, so it happens at most once per bucket.
-        if is_full(self) && self.last_eviction + SHORT <= now {
+        if is_full(self) && self.last_eviction + RAW_RESOLUTION <= now {
             self.last_eviction = now;
             // A route is not worth the counters of an edge that is only briefly idle.
             if key.route.is_empty() {
                 self.evict_idle(now);
             } else {
-                self.remove_used_before(now.saturating_sub(SHORT_RETENTION));
+                self.remove_used_before(now.saturating_sub(RAW_RETENTION));
             }
         }
         !is_full(self)
@@ -274,7 +274,7 @@ impl History {
 
     /// Closes the current bucket early, and returns all buckets.
     pub(crate) fn close(&mut self) -> Vec<Arc<Segment>> {
-        self.closed_buckets(self.buckets.start() + SHORT).0
+        self.closed_buckets(self.buckets.start() + RAW_RESOLUTION).0
     }
 
     /// Bytes of all time buckets.

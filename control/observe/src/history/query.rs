@@ -8,7 +8,7 @@ use super::{
     Capacity, EdgeKey,
     rollup::{Grouping, Rollup},
     segment::Segment,
-    tiers::{HOUR, MINUTE, SHORT, TRAFFIC_RETENTION, resolution},
+    tiers::{HOUR, MINUTE, RAW_RESOLUTION, TRAFFIC_RETENTION, resolution},
 };
 
 /// The shortest time that a rate is computed over, so that a single request causes no spike.
@@ -39,9 +39,9 @@ pub(crate) fn range(request: &ObserveRequest, now: Duration) -> QueryRange {
 
 fn requested_times(request: &ObserveRequest, now: Duration) -> Range<u64> {
     let until = u64::try_from(request.until).ok().filter(|until| *until > 0).unwrap_or(u64::MAX);
-    let end = until.min(now.as_secs()).next_multiple_of(SHORT);
+    let end = until.min(now.as_secs()).next_multiple_of(RAW_RESOLUTION);
     let length = if request.seconds == 0 { MINUTE } else { u64::from(request.seconds) };
-    end.saturating_sub(length.min(TRAFFIC_RETENTION.as_secs()).next_multiple_of(SHORT))..end
+    end.saturating_sub(length.min(TRAFFIC_RETENTION.as_secs()).next_multiple_of(RAW_RESOLUTION))..end
 }
 
 /// A request for traffic, at the time of its evaluation.

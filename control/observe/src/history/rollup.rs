@@ -1,7 +1,7 @@
 //! Aggregates segments into longer buckets and fewer edges, for files and for queries alike.
 //!
 //! - Counters add up exactly. Gauges add up within a bucket of the input, and keep their peak over time.
-//! - Memory is bounded, however often edges were replaced: a service account that reports high-cardinality names
+//! - Memory is bounded, regardless of edge churn: a service account that reports high-cardinality names
 //!   loses only its own edges.
 
 use std::{collections::HashMap, ops::Range, sync::Arc};
@@ -11,7 +11,7 @@ use types::names::workload_name;
 
 use super::{
     Capacity, EdgeKey,
-    block::{Block, Packed},
+    block::{Block, PackedCounts},
     segment::Segment,
 };
 
@@ -157,7 +157,7 @@ impl Rollup {
 }
 
 impl Sum {
-    fn add(&mut self, counts: Packed<'_>, bucket: u64) {
+    fn add(&mut self, counts: PackedCounts<'_>, bucket: u64) {
         if std::mem::replace(&mut self.bucket, bucket) != bucket {
             self.gauges = [0; 3];
         }

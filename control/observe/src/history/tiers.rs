@@ -7,11 +7,11 @@
 use std::{cmp::Reverse, collections::BTreeMap, fmt, ops::Range, time::Duration};
 
 /// Seconds of the shortest bucket.
-pub(crate) const SHORT: u64 = 5;
+pub(crate) const RAW_RESOLUTION: u64 = 5;
 pub(crate) const MINUTE: u64 = 60;
 pub(crate) const HOUR: u64 = 60 * MINUTE;
 /// Seconds for which queries get the shortest buckets.
-pub(crate) const SHORT_RETENTION: u64 = 15 * MINUTE;
+pub(crate) const RAW_RETENTION: u64 = 15 * MINUTE;
 /// Seconds for which they get one-minute buckets.
 pub(crate) const MINUTES_RETENTION: u64 = 6 * HOUR;
 /// How long the members keep traffic.
@@ -41,8 +41,8 @@ pub(super) const ROLLUPS: [Tier; 3] = [
 /// The seconds of the buckets in which a time range is read. All arguments are seconds of Unix time.
 pub(crate) fn resolution(times: &Range<u64>, now: u64) -> u64 {
     let age = now.saturating_sub(times.start);
-    if age <= SHORT_RETENTION {
-        SHORT
+    if age <= RAW_RETENTION {
+        RAW_RESOLUTION
     } else if age <= MINUTES_RETENTION + MINUTE {
         MINUTE
     } else if times.end.saturating_sub(times.start) <= HOURLY_RANGE_MAX {
@@ -74,7 +74,7 @@ impl SegmentName {
         // The bound keeps sums of times from overflowing.
         let mut number = || parts.next()?.parse::<u64>().ok().filter(|number| *number < 1 << 40);
         let name = Self { origin, start: number()?, end: number()?, resolution: number()? };
-        let is_in_tier = name.resolution == SHORT || ROLLUPS.iter().any(|tier| name.within(*tier) == name);
+        let is_in_tier = name.resolution == RAW_RESOLUTION || ROLLUPS.iter().any(|tier| name.within(*tier) == name);
         (is_in_tier && name.start < name.end && name.to_string() == text).then_some(name)
     }
 
@@ -130,7 +130,7 @@ impl Inventory {
         for (name, bytes) in newest_first {
             let is_detail = name.resolution < HOUR && self.covers(name, u64::MAX);
             let retention = match name.resolution {
-                SHORT if is_detail => SHORT_RETENTION,
+                RAW_RESOLUTION if is_detail => RAW_RETENTION,
                 MINUTE if is_detail => MINUTES_RETENTION,
                 _ => TRAFFIC_RETENTION.as_secs(),
             };

@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use super::{
     StoreClients, burn,
-    record::{self, Record, counted},
+    record::{self, SloRecord, sli_identity},
     sli,
     sums::{MINUTES, RequestSums},
 };
@@ -34,7 +34,7 @@ const SAVE_INTERVAL: Duration = Duration::from_mins(3);
 const REPORT_DELAY: u64 = 10;
 /// Minutes that are counted again each time.
 const RECOUNTED_MINUTES: u64 = 3;
-/// Hours that are counted after an outage. Only its start has traffic that is not stored.
+/// Hours that are backfilled after an outage. Only its start has traffic that is not stored.
 const OUTAGE_HOURS_MAX: u64 = 48;
 
 /// Namespace and name.
@@ -71,7 +71,7 @@ impl Drop for SloEvaluator<'_> {
 
 /// An SLO with its counts.
 struct TrackedSlo {
-    record: Record,
+    record: SloRecord,
     sums: RequestSums,
     saved: Instant,
     /// The first minute to count.
@@ -105,7 +105,7 @@ impl SloEvaluator<'_> {
 
     async fn compute(&mut self, settings: &TelemetrySettings) -> Result<(), ClientError> {
         self.slos.retain(|id, slo| {
-            settings.objectives.get(id).is_some_and(|settings| slo.record.counted == counted(settings))
+            settings.objectives.get(id).is_some_and(|settings| slo.record.counted == sli_identity(settings))
         });
         let mut states = Vec::new();
         for (id, settings) in &settings.objectives {
@@ -165,7 +165,7 @@ impl SloEvaluator<'_> {
 }
 
 /// Logs and records a new state. Returns whether it is new.
-fn record_state((namespace, name): &Id, state: &ObjectiveState, record: &mut Record) -> bool {
+fn record_state((namespace, name): &Id, state: &ObjectiveState, record: &mut SloRecord) -> bool {
     if record.state == state.state {
         return false;
     }

@@ -1,7 +1,7 @@
-//! What the store keeps of an SLO.
+//! The persisted state of an SLO.
 //!
 //! - `/mesh/objectives/NAMESPACE/NAME/hours/HOUR`: the requests of an hour of Unix time.
-//! - `/mesh/objectives/NAMESPACE/NAME/state`: what a [`Record`] has.
+//! - `/mesh/objectives/NAMESPACE/NAME/state`: what a [`SloRecord`] has.
 
 use std::{collections::BTreeMap, iter::once};
 
@@ -19,7 +19,7 @@ const TXN_OPS_MAX: usize = 100;
 /// The state of an SLO, besides its counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Record {
+pub(super) struct SloRecord {
     /// The service and the SLI that the counts are of.
     pub(super) counted: String,
     pub(super) state: String,
@@ -34,8 +34,8 @@ struct Hour {
     until: u64,
 }
 
-/// What the counts are of. Counts of something else are deleted, so this text must never change.
-pub(super) fn counted(settings: &SloSettings) -> String {
+/// The identity of the SLI. Counts of another SLI are deleted, so this text must never change.
+pub(super) fn sli_identity(settings: &SloSettings) -> String {
     match settings.sli {
         Sli::Availability => format!("{} availability", settings.host),
         Sli::Latency(limit) => format!("{} latency {}us", settings.host, limit.as_micros()),
@@ -56,9 +56,9 @@ pub(super) async fn read(
     fence: &Comparison,
     id: &(String, String),
     settings: &SloSettings,
-) -> Result<(Record, RequestSums), ClientError> {
+) -> Result<(SloRecord, RequestSums), ClientError> {
     let found = store.get(Get::prefix(prefix(id))).await?;
-    let mut record = Record::default();
+    let mut record = SloRecord::default();
     let mut hours = BTreeMap::new();
     let mut until = 0;
     for kv in &found.kvs {
@@ -72,12 +72,12 @@ pub(super) async fn read(
             record = stored;
         }
     }
-    let wanted = counted(settings);
+    let wanted = sli_identity(settings);
     if record.counted == wanted {
         return Ok((record, RequestSums::stored(hours, until)));
     }
     store.write_fenced(fence, vec![Op::Delete(Delete::new(KeyRange::prefix(prefix(id))))]).await?;
-    Ok((Record { counted: wanted, ..Record::default() }, RequestSums::default()))
+    Ok((SloRecord { counted: wanted, ..SloRecord::default() }, RequestSums::default()))
 }
 
 /// Writes the state and the changed hours, and removes those that are older than the window.
@@ -85,7 +85,7 @@ pub(super) async fn write(
     store: &Client,
     fence: &Comparison,
     id: &(String, String),
-    record: &Record,
+    record: &SloRecord,
     sums: &mut RequestSums,
 ) -> Result<(), ClientError> {
     let text = |value: serde_json::Result<Vec<u8>>| value.expect("numbers and strings are written as JSON");
@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn the_stored_identity_is_spelled_out() {
-        let identity = |sli| counted(&SloSettings { host: "orders".into(), sli, target: 0.99, window: Duration::ZERO });
+        let identity =
+            |sli| sli_identity(&SloSettings { host: "orders".into(), sli, target: 0.99, window: Duration::ZERO });
         assert_eq!(identity(Sli::Availability), "orders availability");
         assert_eq!(identity(Sli::Latency(Duration::from_millis(300))), "orders latency 300000us");
     }

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_are_found_late_count_once() {
+    fn late_samples_count_once() {
         let mut sums = RequestSums::default();
         sums.set(6000, minutes(6000..6010));
         sums.close(6070, HOUR * 24);

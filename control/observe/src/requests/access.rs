@@ -19,7 +19,7 @@ use crate::ObserveState;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Opens a tap that closes when `user` loses permission, or when the dashboard's `session` becomes invalid. `user` is `None` where
-/// the dashboard is open without signing in.
+/// the dashboard allows anonymous access.
 pub(crate) async fn tap_as(
     shared: &Arc<ObserveState>,
     request: TapRequest,

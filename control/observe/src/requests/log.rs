@@ -11,7 +11,7 @@ use types::SpiffeId;
 
 use crate::{
     ObserveState,
-    report::{localized, reporter_workload, truncated},
+    report::{reporter_workload, truncated, without_local_cluster},
 };
 
 /// Maximum length of a string field of an entry. Longer ones are truncated.
@@ -79,7 +79,7 @@ pub(super) fn sanitized(mut request: LoggedRequest, reporter: &SpiffeId) -> Logg
     let source = &mut request.source;
     let destination = &mut request.destination;
     let (own, peer) = if request.inbound { (destination, source) } else { (source, destination) };
-    *peer = Some(localized(truncated(peer.take().unwrap_or_default()), reporter.trust_domain()));
+    *peer = Some(without_local_cluster(truncated(peer.take().unwrap_or_default()), reporter.trust_domain()));
     let claimed = truncated(own.take().unwrap_or_default());
     *own = Some(TrafficPeer { service: claimed.service.clone(), ..reporter_workload(reporter, claimed) });
     for text in [

@@ -255,7 +255,7 @@ impl ObserveState {
         }
     }
 
-    /// The recorded requests of the whole cluster that match. `user` is `None` where the dashboard is open without signing in.
+    /// The recorded requests of the whole cluster that match. `user` is `None` where the dashboard allows anonymous access.
     pub(crate) async fn recorded_requests(
         &self,
         query: RecordedRequestsRequest,

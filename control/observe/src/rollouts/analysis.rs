@@ -17,7 +17,7 @@ use crate::{
     series::number,
 };
 
-/// The tolerated difference of the shares of 4xx responses. It is wide, since callers cause most of them.
+/// The tolerated difference of the 4xx rates. It is wide, since callers cause most 4xx responses.
 const CLIENT_ERROR_INCREASE: f64 = 0.1;
 /// The latency percentile that is compared, besides the mean.
 const TAIL: f64 = 0.95;

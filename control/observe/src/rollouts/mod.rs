@@ -29,7 +29,7 @@ use self::{
 };
 use crate::{
     ObserveState,
-    history::{MINUTE, MINUTES_RETENTION, SHORT},
+    history::{MINUTE, MINUTES_RETENTION, RAW_RESOLUTION},
     report::unix_time,
 };
 
@@ -69,7 +69,8 @@ impl ObserveState {
     ) -> Result<(Sample, CanaryVerdict), Status> {
         // Only whole buckets after the start count, since the one before may have the failures of an earlier attempt. After
         // 15 minutes the buckets are whole minutes, and those failures a small share.
-        let seconds = now.next_multiple_of(SHORT).saturating_sub(rollout.state.since.next_multiple_of(SHORT));
+        let seconds =
+            now.next_multiple_of(RAW_RESOLUTION).saturating_sub(rollout.state.since.next_multiple_of(RAW_RESOLUTION));
         if !is_analyzed(&rollout.state) || seconds == 0 {
             return Ok((Sample::default(), CanaryVerdict::Inconclusive("it has no requests yet".to_owned())));
         }

@@ -112,7 +112,7 @@ message! {
         client: String,
         /// Required. SHA-256 of the key, in hexadecimal. Viewers and gateways can read it, so the key has to be long and random.
         sha256: String,
-        /// A time such as `2030-01-31T00:00:00Z`. Default: never.
+        /// An RFC 3339 timestamp such as `2030-01-31T00:00:00Z`. Default: never.
         expires: String,
     }
 }
@@ -284,7 +284,7 @@ impl ConfigKind for ApiKey {
         if !self.expires.is_empty() && self.expiry().is_none() {
             check.error(
                 "spec.expires",
-                format!("{:?} is not a time", self.expires),
+                format!("{:?} is not a timestamp", self.expires),
                 "write it as 2030-01-31T00:00:00Z",
             );
         }

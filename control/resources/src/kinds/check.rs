@@ -426,7 +426,7 @@ pub struct FieldError {
     pub message: String,
     /// What to do; may be empty.
     pub suggestion: String,
-    /// Its class, if Istio has one for it.
+    /// Its analysis message code, if Istio has one for it.
     pub code: Option<Code>,
 }
 

@@ -1,6 +1,6 @@
 //! `Objective`: a service level objective (SLO).
 //!
-//! Members compare it with the traffic that they see.
+//! The control plane evaluates it against the request metrics that proxies report.
 
 use std::time::Duration;
 
@@ -128,7 +128,7 @@ impl Latency {
 }
 
 impl Objective {
-    /// The settings for members.
+    /// The settings for the SLO evaluator.
     pub fn settings(&self, stored: &StoredResource) -> Option<SloSettings> {
         let (sli, target) = match (&self.availability, &self.latency) {
             (Some(Availability { target }), _) => (Sli::Availability, target),

@@ -68,7 +68,7 @@ impl<'a> Scope<'a> {
 }
 
 impl PolicyTargetReference {
-    /// The resource that it means in `policy`. `None` for a kind that cannot be a target.
+    /// The resource that it refers to from `policy`. `None` for a kind that cannot be a target.
     pub fn id(&self, policy: &Id) -> Option<Id> {
         Some(Id::new(Kind::of_name(&self.group, &self.kind)?, &policy.namespace, &self.name))
     }

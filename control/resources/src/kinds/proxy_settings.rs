@@ -54,7 +54,7 @@ message! {
         /// A request with a larger body gets status 413. gRPC calls and upgrades to `websocket` are exempt. Envoy
         /// buffers each body up to this size. Default: 0, which is no limit.
         max_request_body_bytes: Option<u32>,
-        /// Settings for the connections of clients.
+        /// Settings for downstream connections.
         connection: Option<ConnectionSettings>,
     }
 }
@@ -121,7 +121,7 @@ enumeration! {
 }
 
 message! {
-    /// Settings for the connections of clients. They override those of the mesh config.
+    /// Settings for downstream connections. They override those of the mesh config.
     ConnectionSettings {
         /// Whether connections must begin with a header of the PROXY protocol. Only for gateways: sidecars ignore it.
         /// Default: `gatewayTopology.proxyProtocol` of the mesh config.

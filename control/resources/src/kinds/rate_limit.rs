@@ -19,7 +19,7 @@ use crate::document::field::{enumeration, message};
 
 /// Maximum number of rules, routes and attributes. Each costs every request some time.
 const LIST_MAX: usize = 64;
-/// A global bucket that is refilled more often would cost a call for nearly each request.
+/// A global bucket that is refilled more often would cost a call to the control plane for nearly each request.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 message! {
@@ -53,7 +53,7 @@ message! {
         routes: Vec<String>,
         /// Only reports what it would deny, in `meshstore mesh tap` and access logs.
         dry_run: bool,
-        /// Admits what a `Global` limit cannot check, because no member of the control plane responds. Default: status 503.
+        /// Admits what a `Global` limit cannot check, because the control plane is unavailable. Default: status 503.
         fail_open: bool,
     }
 }

@@ -360,9 +360,9 @@ mod tests {
     #[test]
     fn an_expired_certificate_is_rejected_with_its_date() {
         let key = rcgen::KeyPair::generate().expect("a key");
-        let mut wanted = rcgen::CertificateParams::new(["shop.example".to_owned()]).expect("valid");
-        (wanted.not_before, wanted.not_after) = (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2021, 2, 3));
-        let chain = wanted.self_signed(&key).expect("a certificate").pem();
+        let mut params = rcgen::CertificateParams::new(["shop.example".to_owned()]).expect("valid");
+        (params.not_before, params.not_after) = (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2021, 2, 3));
+        let chain = params.self_signed(&key).expect("a certificate").pem();
         let data = json!({ "tls.crt": chain, "tls.key": key.serialize_pem() });
         let text = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "shop" }, "stringData": data });
         let found = errors(&text.to_string());

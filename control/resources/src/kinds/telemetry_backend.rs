@@ -1,4 +1,4 @@
-//! `TelemetryBackend`: where members send traces, metrics, access logs and alerts.
+//! `TelemetryBackend`: where the control plane sends traces, metrics, access logs and alerts.
 //!
 //! - `Telemetry` resources name a backend by its name, which is unique in the mesh.
 //! - Headers and the URL of a webhook may hold tokens. They are encrypted at rest, and the mesh API redacts them.
@@ -264,7 +264,7 @@ impl TelemetryBackend {
         }
     }
 
-    /// The settings for members. `url_secret`: the one that [`url_secret`](Self::url_secret) names.
+    /// The settings for its exporter. `url_secret`: the one that [`url_secret`](Self::url_secret) names.
     pub fn settings(&self, url_secret: Option<&Secret>) -> Option<BackendSettings> {
         let plaintext = |headers: &BTreeMap<String, SecretString>| {
             headers.iter().map(|(name, value)| (name.clone(), value.text().to_owned())).collect()

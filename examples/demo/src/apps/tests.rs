@@ -35,16 +35,16 @@ impl HostProxy {
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-struct Shop {
+struct Bookinfo {
     page: SocketAddr,
     reviews: SocketAddr,
     proxy: Arc<HostProxy>,
     client: Client,
 }
 
-impl Shop {
+impl Bookinfo {
     /// `without`: a service that is missing.
-    async fn open(version: Version, without: &str) -> Self {
+    async fn start(version: Version, without: &str) -> Self {
         let proxy = HostProxy { apps: OnceLock::new(), seen: std::sync::Mutex::default(), client: Client::new() };
         let proxy = Arc::new(proxy);
         let outbound = serve(Router::new().fallback(HostProxy::forward).with_state(Arc::clone(&proxy))).await;
@@ -86,8 +86,8 @@ async fn reviews_show_stars_by_version() {
     let stars = |color: &str| serde_json::json!({ "stars": 5, "color": color });
     for (version, expected) in [(Version::V1, Value::Null), (Version::V2, stars("black")), (Version::V3, stars("red"))]
     {
-        let shop = Shop::open(version, "").await;
-        let response = shop.json(shop.reviews, "/reviews/0").await;
+        let bookinfo = Bookinfo::start(version, "").await;
+        let response = bookinfo.json(bookinfo.reviews, "/reviews/0").await;
         assert_eq!(response["reviews"][0]["rating"], expected, "{version:?}");
         assert_eq!(response["podname"], format!("reviews-{version}"));
     }
@@ -95,23 +95,23 @@ async fn reviews_show_stars_by_version() {
 
 #[tokio::test]
 async fn the_page_shows_which_pod_responded() {
-    let shop = Shop::open(Version::V3, "").await;
-    let response = shop.get(shop.page, "/productpage", HeaderMap::new()).await;
+    let bookinfo = Bookinfo::start(Version::V3, "").await;
+    let response = bookinfo.get(bookinfo.page, "/productpage", HeaderMap::new()).await;
     let html = response.text();
     for part in ["data-pod=\"details-v1\"", "data-pod=\"reviews-v3\"", "productpage-v1", "class=\"red\"", "Shakespeare"]
     {
         assert!(html.contains(part), "{part} in {html}");
     }
-    let mut hosts: Vec<_> = shop.proxy.seen.lock().unwrap().iter().map(|(host, _)| host.clone()).collect();
+    let mut hosts: Vec<_> = bookinfo.proxy.seen.lock().unwrap().iter().map(|(host, _)| host.clone()).collect();
     hosts.sort_unstable();
     assert_eq!(hosts, ["details:9080", "ratings:9080", "reviews:9080"]);
 }
 
 #[tokio::test]
-async fn a_signed_in_user_is_known_to_every_service() {
-    let shop = Shop::open(Version::V2, "").await;
-    let call = |path| Call { to: shop.page, host: "shop", path, headers: HeaderMap::new(), timeout: TIMEOUT };
-    let response = shop.client.post_form(call("/login"), "username=jason&passwd=x").await.unwrap();
+async fn the_signed_in_user_is_propagated_to_every_service() {
+    let bookinfo = Bookinfo::start(Version::V2, "").await;
+    let call = |path| Call { to: bookinfo.page, host: "shop", path, headers: HeaderMap::new(), timeout: TIMEOUT };
+    let response = bookinfo.client.post_form(call("/login"), "username=jason&passwd=x").await.unwrap();
     assert_eq!(
         (response.status, &response.headers[header::LOCATION]),
         (StatusCode::FOUND, &"/productpage".parse().unwrap())
@@ -119,51 +119,51 @@ async fn a_signed_in_user_is_known_to_every_service() {
     let cookie = response.headers[header::SET_COOKIE].to_str().unwrap().split(';').next().unwrap();
 
     let cookie = HeaderMap::from_iter([(header::COOKIE, HeaderValue::from_str(cookie).unwrap())]);
-    let html = shop.get(shop.page, "/productpage", cookie).await.text();
+    let html = bookinfo.get(bookinfo.page, "/productpage", cookie).await.text();
     assert!(html.contains("Signed in as <b>jason</b>"), "{html}");
-    let seen = shop.proxy.seen.lock().unwrap().clone();
+    let seen = bookinfo.proxy.seen.lock().unwrap().clone();
     assert_eq!(seen.len(), 3);
     assert!(seen.iter().all(|(_, user)| user.as_deref() == Some("jason")), "{seen:?}");
 
-    let rejected = shop.client.post_form(call("/login"), "username=%0D%0Ax&passwd=x").await.unwrap();
+    let rejected = bookinfo.client.post_form(call("/login"), "username=%0D%0Ax&passwd=x").await.unwrap();
     assert_eq!(rejected.status, StatusCode::BAD_REQUEST);
 }
 
 #[tokio::test]
 async fn an_end_user_header_from_an_external_client_is_not_trusted() {
-    let shop = Shop::open(Version::V2, "").await;
+    let bookinfo = Bookinfo::start(Version::V2, "").await;
     let forged = HeaderMap::from_iter([(headers::END_USER, HeaderValue::from_static("jason"))]);
-    shop.get(shop.page, "/productpage", forged).await;
-    let seen = shop.proxy.seen.lock().unwrap().clone();
+    bookinfo.get(bookinfo.page, "/productpage", forged).await;
+    let seen = bookinfo.proxy.seen.lock().unwrap().clone();
     assert!(!seen.is_empty() && seen.iter().all(|(_, user)| user.is_none()), "{seen:?}");
 }
 
 #[tokio::test]
 async fn a_missing_service_shows_an_error_and_reviews_are_retried() {
-    let shop = Shop::open(Version::V1, "reviews:9080").await;
-    let response = shop.get(shop.page, "/productpage", HeaderMap::new()).await;
+    let bookinfo = Bookinfo::start(Version::V1, "reviews:9080").await;
+    let response = bookinfo.get(bookinfo.page, "/productpage", HeaderMap::new()).await;
     assert_eq!(response.status, StatusCode::OK);
     assert!(response.text().contains("data-service=\"reviews\" data-failed=\"404\""), "{}", response.text());
-    let requests = shop.proxy.seen.lock().unwrap().iter().filter(|(host, _)| host == "reviews:9080").count();
+    let requests = bookinfo.proxy.seen.lock().unwrap().iter().filter(|(host, _)| host == "reviews:9080").count();
     assert_eq!(requests, 2);
 
-    let shop = Shop::open(Version::V2, "ratings:9080").await;
-    let response = shop.json(shop.reviews, "/reviews/0").await;
+    let bookinfo = Bookinfo::start(Version::V2, "ratings:9080").await;
+    let response = bookinfo.json(bookinfo.reviews, "/reviews/0").await;
     assert_eq!(response["reviews"].as_array().unwrap().len(), 2);
     assert!(response["reviews"][0]["rating"]["error"].is_string(), "{response}");
 }
 
 #[tokio::test]
 async fn the_api_has_the_original_paths() {
-    let shop = Shop::open(Version::V2, "").await;
-    assert_eq!(shop.json(shop.page, "/api/v1/products").await[0]["title"], "The Comedy of Errors");
-    assert_eq!(shop.json(shop.page, "/api/v1/products/0").await["author"], "William Shakespeare");
-    assert_eq!(shop.json(shop.page, "/api/v1/products/0/reviews").await["podname"], "reviews-v2");
-    assert_eq!(shop.json(shop.page, "/api/v1/products/0/ratings").await["ratings"]["Reviewer2"], 4);
-    assert_eq!(shop.json(shop.page, "/health").await["status"], "productpage is healthy");
+    let bookinfo = Bookinfo::start(Version::V2, "").await;
+    assert_eq!(bookinfo.json(bookinfo.page, "/api/v1/products").await[0]["title"], "The Comedy of Errors");
+    assert_eq!(bookinfo.json(bookinfo.page, "/api/v1/products/0").await["author"], "William Shakespeare");
+    assert_eq!(bookinfo.json(bookinfo.page, "/api/v1/products/0/reviews").await["podname"], "reviews-v2");
+    assert_eq!(bookinfo.json(bookinfo.page, "/api/v1/products/0/ratings").await["ratings"]["Reviewer2"], 4);
+    assert_eq!(bookinfo.json(bookinfo.page, "/health").await["status"], "productpage is healthy");
     for (path, status) in
         [("/api/v1/products/7", StatusCode::NOT_FOUND), ("/api/v1/products/x", StatusCode::BAD_REQUEST)]
     {
-        assert_eq!(shop.get(shop.page, path, HeaderMap::new()).await.status, status, "{path}");
+        assert_eq!(bookinfo.get(bookinfo.page, path, HeaderMap::new()).await.status, status, "{path}");
     }
 }

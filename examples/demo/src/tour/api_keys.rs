@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, StatusCode};
 
-use super::report::Row;
+use super::report::StepResult;
 use crate::{
     bookinfo::{Bookinfo, eventually},
     command_lines,
@@ -19,13 +19,13 @@ const LIMIT: usize = 5;
 const REQUESTS: usize = 8;
 
 /// A client of the product API gets as many responses as its plan allows, until its key is revoked.
-pub(super) async fn limited_by_plan(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+pub(super) async fn limited_by_plan(bookinfo: &Bookinfo) -> anyhow::Result<StepResult> {
     let command = async |line: &str| {
         let args: Vec<_> = line.split(' ').collect();
         command_lines::administration(&bookinfo.dir, &bookinfo.topology, &args).run().await
     };
     let client = Client::new();
-    // The gateway closes the connections that it has accepted before the product, perhaps just when one is used.
+    // The gateway closes the connections that it has accepted before the product, which can race with a request.
     let status = async |headers: &HeaderMap| {
         let headers = headers.clone();
         let call = Call { to: bookinfo.topology.page, host: HOST, path: "/api/v1/products", headers, timeout: TIMEOUT };
@@ -53,7 +53,7 @@ pub(super) async fn limited_by_plan(bookinfo: &Bookinfo) -> anyhow::Result<Row> 
     eventually("the usage report", is_reported).await?;
     command("api key revoke --client bookshop").await?;
     eventually("the revocation", async || Ok(status(&headers).await == Some(StatusCode::UNAUTHORIZED))).await?;
-    Ok(Row {
+    Ok(StepResult {
         step: "API key with a rate limit",
         expected: format!(
             "401 without a key; with one, {LIMIT} of {REQUESTS} served, all in the usage report; 401 once revoked"

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 
-use super::{propagation::Probe, report::Row};
+use super::{propagation::Probe, report::StepResult};
 use crate::{
     apps::{App, Version},
     bookinfo::Bookinfo,
@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Ratings accepts reviews, and denies productpage.
-pub(super) async fn unauthorized_denied(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+pub(super) async fn unauthorized_denied(bookinfo: &Bookinfo) -> anyhow::Result<StepResult> {
     let call_ratings = async |app| {
         let pod = bookinfo.topology.pod(app, Version::V1);
         let probe = Probe { pod, host: "ratings:9080", path: "/ratings/0", user: None, client: Client::new() };
@@ -21,7 +21,7 @@ pub(super) async fn unauthorized_denied(bookinfo: &Bookinfo) -> anyhow::Result<R
     let denied = call_ratings(App::Productpage).await?;
     let from = format!("{NAMESPACE}/bookinfo-{}", App::Productpage);
     let reason = bookinfo.reason(&[&from, "ratings", "GET /ratings/0"]).await?;
-    Ok(Row {
+    Ok(StepResult {
         step: "ratings called by productpage",
         expected: "denied by policy; reviews may call it".to_owned(),
         measured: format!(

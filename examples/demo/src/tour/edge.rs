@@ -23,7 +23,7 @@ use tokio_rustls::{
     },
 };
 
-use super::report::Row;
+use super::report::StepResult;
 use crate::{
     bookinfo::{Bookinfo, eventually},
     http::{Call, Client},
@@ -36,7 +36,7 @@ const ISSUER: &str = "https://login.example.com";
 const API: &str = "/api/v1/products";
 
 /// The product API needs a JWT. The page stays open to all.
-pub(super) async fn jwt_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+pub(super) async fn jwt_required(bookinfo: &Bookinfo) -> anyhow::Result<StepResult> {
     let key = EncodingKey::from_ec_der(&KeyPair::generate()?.serialize_der());
     let keys = json!({ "keys": [Jwk::from_encoding_key(&key, Algorithm::ES256)?] });
     bookinfo.apply_text("token.yaml", require_jwt(&keys.to_string())).await?;
@@ -50,14 +50,14 @@ pub(super) async fn jwt_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
         let call = Call { to: bookinfo.topology.page, host: HOST, path, headers, timeout: TIMEOUT };
         Ok::<_, anyhow::Error>(client.get(call).await?.status)
     };
-    // The gateway closes the connections that it has accepted before the policy, perhaps just when one is used.
+    // The gateway closes the connections that it has accepted before the policy, which can race with a request.
     let is_required = async || Ok(request_status(API, None).await.is_ok_and(|status| status == StatusCode::FORBIDDEN));
     eventually("the policy for the product API", is_required).await?;
     let without = request_status(API, None).await?;
     let with = request_status(API, Some(&token)).await?;
     let forged = request_status(API, Some("e30.e30.")).await?;
     let page = request_status("/productpage", None).await?;
-    Ok(Row {
+    Ok(StepResult {
         step: "JWT authentication for the product API",
         expected: "403 without a JWT, 401 with a forged one, 200 with a valid one; the page needs none".to_owned(),
         measured: format!(
@@ -100,7 +100,7 @@ spec:
 }
 
 /// The gateway serves the page by HTTPS, with a certificate from a Secret.
-pub(super) async fn https(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+pub(super) async fn https(bookinfo: &Bookinfo) -> anyhow::Result<StepResult> {
     let certified = generate_simple_self_signed([HOST.to_owned()])?;
     let port = bookinfo.topology.https_page.port();
     let text = serve_https(&certified.cert.pem(), &certified.signing_key.serialize_pem(), port);
@@ -109,7 +109,7 @@ pub(super) async fn https(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     eventually("the page over HTTPS", async || Ok(get_page().await.is_ok_and(|status| status == StatusCode::OK)))
         .await?;
     let status = get_page().await?;
-    Ok(Row {
+    Ok(StepResult {
         step: "the page over HTTPS",
         expected: format!("the certificate of {HOST}, and the page"),
         measured: format!("the client accepts the certificate; {status}"),

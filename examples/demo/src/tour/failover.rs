@@ -2,7 +2,7 @@
 
 use super::{
     load_generator::{LoadGenerator, LoadResults},
-    report::Row,
+    report::StepResult,
     traffic::during,
 };
 use crate::{
@@ -16,13 +16,13 @@ use crate::{
 const SAMPLE: usize = 30;
 
 /// While the local reviews are healthy, no request leaves the cluster.
-pub(super) async fn local_first(load: &LoadGenerator) -> Row {
+pub(super) async fn local_first(load: &LoadGenerator) -> StepResult {
     let results = load.run(SAMPLE, None).await;
     row("both clusters serve reviews", "only the east's", &results, remote(&results) == 0)
 }
 
 /// The sidecars get SIGKILL, so they cannot deregister.
-pub(super) async fn killed(east: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+pub(super) async fn killed(east: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<StepResult> {
     let (results, ()) = during(load, async |mut counter| {
         counter.more().await?;
         east.kill_sidecars(App::Reviews).await?;
@@ -32,7 +32,7 @@ pub(super) async fn killed(east: &mut Bookinfo, load: &LoadGenerator) -> anyhow:
     Ok(row("the east's reviews killed under traffic", "traffic fails over to the west", &results, remote(&results) > 0))
 }
 
-pub(super) async fn fail_back(east: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+pub(super) async fn fail_back(east: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<StepResult> {
     let (results, ()) = during(load, async |_| {
         east.restart_sidecars(App::Reviews)?;
         eventually("the east's reviews", async || Ok(remote(&load.run(SAMPLE, None).await) == 0)).await
@@ -46,9 +46,9 @@ fn remote(results: &LoadResults) -> usize {
     WORKLOADS.iter().map(|workload| results.by(&workload.name_in(Some(WEST)))).sum()
 }
 
-fn row(step: &'static str, expected: &str, results: &LoadResults, is_as_expected: bool) -> Row {
+fn row(step: &'static str, expected: &str, results: &LoadResults, is_as_expected: bool) -> StepResult {
     let failed = if results.failed() == 0 { "0 failed".to_owned() } else { results.summary() };
-    Row {
+    StepResult {
         step,
         expected: format!("{expected}; no failed request"),
         measured: format!("{} requests, {} with reviews of the west; {failed}", results.total(), remote(results)),

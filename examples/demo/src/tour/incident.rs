@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::Context;
 use http::StatusCode;
 
-use super::{propagation::Probe, report::Row};
+use super::{propagation::Probe, report::StepResult};
 use crate::{
     apps::{App, Version},
     bookinfo::{Bookinfo, eventually},
@@ -24,7 +24,7 @@ spec:
 ";
 
 /// `mesh plan` warns of the change, `explain` names its policy, `history` its revision, and `rollback` ends the outage.
-pub(super) async fn rolled_back(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+pub(super) async fn rolled_back(bookinfo: &Bookinfo) -> anyhow::Result<StepResult> {
     let status = async || {
         let pod = bookinfo.topology.pod(App::Productpage, Version::V1);
         let probe = Probe { pod, host: "details:9080", path: "/details/0", user: None, client: Client::new() };
@@ -47,7 +47,7 @@ pub(super) async fn rolled_back(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     bookinfo.mesh(&["rollback", "--to", &(revision - 1).to_string(), "--wait"]).await?;
     let outage = types::rounded_duration(since.elapsed());
     let after = status().await?;
-    Ok(Row {
+    Ok(StepResult {
         step: "bad policy explained and rolled back",
         expected: "plan warns; 403 after the change, 200 after the rollback".to_owned(),
         measured: format!(

@@ -7,7 +7,7 @@ use http::StatusCode;
 
 use super::{
     metrics::{self, Sample},
-    report::Row,
+    report::StepResult,
 };
 use crate::{
     apps::App,
@@ -19,7 +19,7 @@ use crate::{
 const REQUESTS: &str = "istio_requests_total";
 
 /// Checks that every sidecar was only called by mutual TLS, and by the expected identity.
-pub(super) async fn identities(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+pub(super) async fn identities(bookinfo: &Bookinfo) -> anyhow::Result<StepResult> {
     let client = Client::new();
     let (mut right, mut wrong) = (BTreeMap::<String, f64>::new(), Vec::new());
     for pod in &bookinfo.topology.pods {
@@ -37,7 +37,7 @@ pub(super) async fn identities(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
         }
     }
     let right: Vec<_> = right.into_iter().map(|(accounts, count)| format!("{accounts} {count}")).collect();
-    Ok(Row {
+    Ok(StepResult {
         step: "mutual TLS on every hop",
         expected: "sidecars are called by mutual TLS only, and by the expected SPIFFE ID only".to_owned(),
         measured: if wrong.is_empty() { right.join(", ") } else { wrong.join("; ") },
@@ -97,7 +97,7 @@ async fn received(client: &Client, admin: SocketAddr) -> anyhow::Result<Vec<(Hop
 }
 
 /// Checks that sidecars reject requests without TLS.
-pub(super) async fn plaintext_rejected(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+pub(super) async fn plaintext_rejected(bookinfo: &Bookinfo) -> anyhow::Result<StepResult> {
     let client = Client::new();
     let mut accepted = Vec::new();
     for pod in &bookinfo.topology.pods {
@@ -109,7 +109,7 @@ pub(super) async fn plaintext_rejected(bookinfo: &Bookinfo) -> anyhow::Result<Ro
         accepted.push(format!("{}: {outcome}", pod.workload.name()));
     }
     let pods = bookinfo.topology.pods.len();
-    Ok(Row {
+    Ok(StepResult {
         step: "plaintext to a sidecar",
         expected: format!("refused by all {pods}"),
         measured: if accepted.is_empty() { format!("refused by all {pods}") } else { accepted.join("; ") },

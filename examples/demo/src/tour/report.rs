@@ -8,7 +8,7 @@ use crate::terminal::Terminal;
 
 /// The result of a step.
 #[derive(Clone, Debug)]
-pub(super) struct Row {
+pub(super) struct StepResult {
     pub(super) step: &'static str,
     pub(super) expected: String,
     pub(super) measured: String,
@@ -21,7 +21,7 @@ pub(super) struct Row {
 #[derive(Debug)]
 pub(super) struct Report {
     terminal: Terminal,
-    rows: Vec<Row>,
+    rows: Vec<StepResult>,
 }
 
 impl Report {
@@ -30,7 +30,7 @@ impl Report {
     }
 
     /// Adds a result and prints it.
-    pub(super) fn add(&mut self, row: Row) {
+    pub(super) fn add(&mut self, row: StepResult) {
         let line = format!("{}: {}", row.step, row.measured);
         if row.passed {
             self.terminal.passed(&line);
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn a_failing_row_is_marked_and_counted() {
-        let row = |passed| Row {
+        let row = |passed| StepResult {
             step: "a step",
             expected: "this".to_owned(),
             measured: "that".to_owned(),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     load_generator::{LoadGenerator, LoadResults},
-    report::Row,
+    report::StepResult,
     routes::reviews_change,
     traffic::{RequestCounter, during},
 };
@@ -19,7 +19,7 @@ struct Restart {
 }
 
 /// Kills the server, restarts it, and changes a route. No request may fail meanwhile.
-pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<StepResult> {
     let (results, restart) = during(load, async |counter| kill_and_restart(bookinfo, counter).await).await?;
     Ok(row(&results, restart))
 }
@@ -37,9 +37,9 @@ async fn kill_and_restart(bookinfo: &mut Bookinfo, mut counter: RequestCounter) 
     Ok(Restart { while_down, recovery_time, propagation })
 }
 
-fn row(results: &LoadResults, restart: Restart) -> Row {
+fn row(results: &LoadResults, restart: Restart) -> StepResult {
     let after = results.by("reviews-v3");
-    Row {
+    StepResult {
         step: "server killed and restarted under traffic",
         expected: "no failed request; a route change after the restart takes effect".to_owned(),
         measured: format!(

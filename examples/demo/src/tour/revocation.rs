@@ -18,7 +18,7 @@ use types::SpiffeId;
 
 use super::{
     load_generator::{LoadGenerator, LoadResults},
-    report::Row,
+    report::StepResult,
     traffic::during,
 };
 use crate::{
@@ -33,7 +33,7 @@ const COMPROMISED: App = App::Productpage;
 
 /// An attacker calls details with a copied certificate. Its open connection is closed, new ones are rejected, and no request
 /// fails.
-pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<StepResult> {
     let (results, closed_after) = during(load, async |mut counter| {
         counter.more().await?;
         let closed_after = revoke(bookinfo).await?;
@@ -82,8 +82,8 @@ async fn is_served(stream: &mut TlsStream<TcpStream>) -> anyhow::Result<bool> {
     Ok(response[..length].starts_with(b"HTTP/1.1 200"))
 }
 
-fn row(results: &LoadResults, closed_after: Duration) -> Row {
-    Row {
+fn row(results: &LoadResults, closed_after: Duration) -> StepResult {
+    StepResult {
         step: "stolen certificate revoked under traffic",
         expected: "its connection is closed, new ones are rejected, and no request fails".to_owned(),
         measured: format!(

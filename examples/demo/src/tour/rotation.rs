@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use super::{
     load_generator::{LoadGenerator, LoadResults},
-    report::Row,
+    report::StepResult,
     traffic::during,
 };
 use crate::bookinfo::Bookinfo;
 
 /// All workloads get certificates of another CA, and then the old root is no longer trusted. No request may fail
 /// meanwhile.
-pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<StepResult> {
     let (results, (printed, elapsed)) = during(load, async |mut counter| {
         counter.more().await?;
         let since = Instant::now();
@@ -24,10 +24,10 @@ pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator)
     Ok(row(&results, &printed, elapsed))
 }
 
-fn row(results: &LoadResults, printed: &str, elapsed: Duration) -> Row {
+fn row(results: &LoadResults, printed: &str, elapsed: Duration) -> StepResult {
     let is_removed = printed.contains("is removed");
     let earlier = if is_removed { "removed" } else { "still in use" };
-    Row {
+    StepResult {
         step: "CA rotated under traffic",
         expected: "no failed request; the old root is removed".to_owned(),
         measured: format!(

@@ -7,7 +7,7 @@ use http::StatusCode;
 use super::{
     load_generator::{LoadGenerator, Session, Stars},
     propagation::{self, Probe, Sample},
-    report::Row,
+    report::StepResult,
 };
 use crate::{
     apps::{App, Version},
@@ -31,10 +31,10 @@ const DELAY: Duration = Duration::from_secs(2);
 const STREAK_OF_ALL: usize = 20;
 
 /// Routes all requests to version 1.
-pub(super) async fn all_v1(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+pub(super) async fn all_v1(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<StepResult> {
     let propagation = reviews_change(bookinfo, examples::ALL_V1, None, STREAK_OF_ALL, V1).await?;
     let results = load.run(SAME_REQUESTS, None).await;
-    Ok(Row {
+    Ok(StepResult {
         step: "all to v1",
         expected: format!("{SAME_REQUESTS} of {SAME_REQUESTS} pages by {V1}, no stars"),
         measured: results.summary(),
@@ -44,13 +44,13 @@ pub(super) async fn all_v1(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> any
 }
 
 /// Routes 90 % of the requests to version 1, and 10 % to version 3.
-pub(super) async fn split(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+pub(super) async fn split(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<StepResult> {
     let propagation = reviews_change(bookinfo, examples::REVIEWS_90_10, None, 1, V3).await?;
     let results = load.run(SPLIT_REQUESTS, None).await;
     let (low, high) = four_sigma(SPLIT_REQUESTS, 10);
     let stable = results.by(V1);
     let canary = results.by(V3);
-    Ok(Row {
+    Ok(StepResult {
         step: "90/10 between v1 and v3",
         expected: format!("{low} to {high} of {SPLIT_REQUESTS} by {V3} (4 sigma), the others by {V1}"),
         measured: results.summary(),
@@ -60,10 +60,14 @@ pub(super) async fn split(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyh
 }
 
 /// Routes user jason to version 2, and all others to version 1.
-pub(super) async fn by_user(bookinfo: &mut Bookinfo, load: &LoadGenerator, jason: &Session) -> anyhow::Result<Row> {
+pub(super) async fn by_user(
+    bookinfo: &mut Bookinfo,
+    load: &LoadGenerator,
+    jason: &Session,
+) -> anyhow::Result<StepResult> {
     let propagation = reviews_change(bookinfo, examples::REVIEWS_JASON_V2, Some("jason"), 1, V2).await?;
     let (his, others) = tokio::join!(load.run(SAME_REQUESTS, Some(jason)), load.run(SAME_REQUESTS, None));
-    Ok(Row {
+    Ok(StepResult {
         step: "user jason to v2",
         expected: format!("jason: {SAME_REQUESTS} by {V2}, black stars; others: {SAME_REQUESTS} by {V1}"),
         measured: format!("jason: {}; others: {}", his.summary(), others.summary()),
@@ -73,13 +77,17 @@ pub(super) async fn by_user(bookinfo: &mut Bookinfo, load: &LoadGenerator, jason
 }
 
 /// Injects errors into jason's requests for ratings.
-pub(super) async fn abort(bookinfo: &mut Bookinfo, load: &LoadGenerator, jason: &Session) -> anyhow::Result<Row> {
+pub(super) async fn abort(
+    bookinfo: &mut Bookinfo,
+    load: &LoadGenerator,
+    jason: &Session,
+) -> anyhow::Result<StepResult> {
     let aborted = |sample: &Sample| sample.status == StatusCode::INTERNAL_SERVER_ERROR;
     let propagation =
         propagation::measure(bookinfo.apply(examples::RATINGS_ABORT), &ratings(bookinfo, "jason"), 1, aborted).await?;
     let (his, others) = tokio::join!(load.run(SAME_REQUESTS, Some(jason)), load.run(SAME_REQUESTS, None));
     let another = ratings(bookinfo, "robin").send().await?.status;
-    Ok(Row {
+    Ok(StepResult {
         step: "ratings abort with 500 for jason",
         expected: "jason's page shows an error for the stars; other users see no change".to_owned(),
         measured: format!("jason: {}; others: {}; ratings for robin: {another}", his.summary(), others.summary()),
@@ -89,13 +97,17 @@ pub(super) async fn abort(bookinfo: &mut Bookinfo, load: &LoadGenerator, jason: 
 }
 
 /// Injects a delay into jason's requests for ratings.
-pub(super) async fn delay(bookinfo: &mut Bookinfo, load: &LoadGenerator, jason: &Session) -> anyhow::Result<Row> {
+pub(super) async fn delay(
+    bookinfo: &mut Bookinfo,
+    load: &LoadGenerator,
+    jason: &Session,
+) -> anyhow::Result<StepResult> {
     let delayed = |sample: &Sample| sample.latency() >= DELAY;
     let shown =
         propagation::measure(bookinfo.apply(examples::RATINGS_DELAY), &ratings(bookinfo, "jason"), 1, delayed).await?;
     let (his, others) = tokio::join!(load.run(DELAYED_REQUESTS, Some(jason)), load.run(SAME_REQUESTS, None));
     let another = ratings(bookinfo, "robin").send().await?.latency();
-    Ok(Row {
+    Ok(StepResult {
         step: "ratings delayed for jason",
         expected: format!("jason's p50 at least {}, with stars; others not delayed", types::rounded_duration(DELAY)),
         measured: format!(
@@ -141,7 +153,7 @@ fn ratings<'a>(bookinfo: &'a Bookinfo, user: &'static str) -> Probe<'a> {
 /// The range of four standard deviations around the mean, for `count` events with a chance of `percent`.
 fn four_sigma(count: usize, percent: usize) -> (usize, usize) {
     let mean = count * percent / 100;
-    // The square of 4 * sqrt(n p (1 - p)), in whole numbers.
+    // The square of 4 * sqrt(n p (1 - p)), in integer arithmetic.
     let spread = (16 * count * percent * (100 - percent) / 10_000).isqrt();
     (mean - spread.min(mean), mean + spread)
 }

@@ -12,9 +12,9 @@ use super::{
     merge::{is_same, merge},
 };
 use crate::syncer::{
-    events::{Event, shortened},
+    events::{Event, truncated},
     kinds::Source,
-    object::{Custom, GENERATION_ANNOTATION, ObjectDetails, items, text},
+    object::{CustomResourceDetails, GENERATION_ANNOTATION, ObjectDetails, items, text},
     state::{Entry, StatusView},
 };
 
@@ -59,8 +59,9 @@ impl Plan {
                 plan.events.extend(Event::all_of(name, entry));
                 continue;
             };
-            let subject = Subject { compiled, id: Id::new(kind, &name.namespace, &name.name), entry, custom };
-            let is_ours = subject.is_ours();
+            let custom_resource =
+                CustomResource { compiled, id: Id::new(kind, &name.namespace, &name.name), entry, custom };
+            let is_ours = custom_resource.is_ours();
             if is_ours {
                 plan.events.extend(Event::all_of(name, entry));
             }
@@ -69,13 +70,13 @@ impl Plan {
                 continue;
             }
             let ours = if let Some(refusal) = entry.refusal() {
-                let mut ours = subject.refused(shortened(&refusal));
-                subject.complete(&mut ours, view);
+                let mut ours = custom_resource.refused(truncated(&refusal));
+                custom_resource.complete(&mut ours, view);
                 ours
-            } else if let Some(revision) = subject.compiled_revision() {
-                let mut ours = conditions.status_of(&subject.id, custom.generation);
-                subject.complete(&mut ours, view);
-                plan.awaits_proxies |= !subject.add_programmed(&mut ours, revision <= acknowledged);
+            } else if let Some(revision) = custom_resource.compiled_revision() {
+                let mut ours = conditions.status_of(&custom_resource.id, custom.generation);
+                custom_resource.complete(&mut ours, view);
+                plan.awaits_proxies |= !custom_resource.add_programmed(&mut ours, revision <= acknowledged);
                 ours
             } else {
                 // A change of a `WorkloadEntry` does not start a reconciliation.
@@ -100,14 +101,14 @@ impl Plan {
 }
 
 /// A custom resource.
-struct Subject<'a> {
+struct CustomResource<'a> {
     compiled: &'a CompiledMesh,
     id: Id,
     entry: &'a Entry,
-    custom: &'a Custom,
+    custom: &'a CustomResourceDetails,
 }
 
-impl Subject<'_> {
+impl CustomResource<'_> {
     /// Whether it is meant for this mesh, and not only for other controllers of the Gateway API.
     fn is_ours(&self) -> bool {
         let spec = &self.custom.spec;
@@ -221,7 +222,7 @@ impl Subject<'_> {
         let assigned =
             view.addresses.get(&(namespace.clone(), self.entry.object.uid.clone())).cloned().unwrap_or_default();
         let is_ready = view.ready_gateways.contains(&(namespace.clone(), gateway_label(&self.id.name)));
-        let failure = view.deploy_failures.get(&self.id).map(|failure| ("NoResources", shortened(failure).to_owned()));
+        let failure = view.deploy_failures.get(&self.id).map(|failure| ("NoResources", truncated(failure).to_owned()));
         if is_true(ours, PROGRAMMED)
             && let Some((reason, message)) = failure.or_else(|| why_not_serving(&self.custom.spec, &assigned, is_ready))
         {

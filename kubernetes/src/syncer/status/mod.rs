@@ -231,7 +231,7 @@ impl MissingProxies {
     }
 }
 
-/// Computes on a thread for blocking work, so that no commit waits. `None` if that has failed.
+/// Computes on the blocking thread pool, so that no commit waits. `None` if that has failed.
 async fn make_plan(compiled: Arc<CompiledMesh>, view: Arc<StatusView>, acknowledged: i64) -> Option<Plan> {
     let now = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
     let plan = spawn_blocking(move || Plan::new(&compiled, &view, acknowledged, &now)).await;

@@ -1,9 +1,9 @@
 //! The proxy's trust bundle and revocation lists.
 //!
 //! Owns: their copy in the state directory.
-//! In:   the administrator's trust bundle; then the secret `ROOTCA`, which the control plane sends.
+//! In:   the bootstrap trust bundle; then the secret `ROOTCA`, which the control plane sends.
 //!
-//! - What the control plane sends replaces all that the proxy trusted before, also the administrator's bundle. So a removed root
+//! - What the control plane sends replaces all that the proxy trusted before, also the bootstrap bundle. So a removed root
 //!   is trusted no more.
 //! - It is on disk before the proxy acknowledges it. So a proxy that has acknowledged a new root can always reconnect.
 
@@ -19,7 +19,7 @@ use crate::state_dir::StateDir;
 pub const ROOTS_FILE: &str = "roots.pem";
 /// The CRLs, PEM. Empty if there are none.
 pub const CRL_FILE: &str = "revocations.pem";
-/// The administrator's bundle when the roots were saved. It shows whether the roots are those of the same mesh.
+/// The bootstrap bundle when the roots were saved. It shows whether the roots are those of the same mesh.
 const CONFIGURED_FILE: &str = "trust-bundle.pem";
 
 /// The trust bundle, in memory and on disk. Clones share it.
@@ -35,7 +35,7 @@ struct Inner {
     saving: Mutex<()>,
 }
 
-/// The initial trust bundle. `configured`: the administrator's bundle, PEM.
+/// The initial trust bundle. `configured`: the bootstrap bundle, PEM.
 ///
 /// # Errors
 /// [`IdentityError::OtherMesh`] if the directory holds the roots of another mesh.
@@ -123,7 +123,7 @@ mod tests {
         params.self_signed(&KeyPair::generate().expect("a key")).expect("signed").pem()
     }
 
-    /// Starts with the administrator's bundle, and with what earlier starts have saved.
+    /// Starts with the bootstrap bundle, and with what earlier starts have saved.
     fn start(dir: &Path, configured: &str) -> Result<TrustStore, IdentityError> {
         let dir = StateDir::open(dir, &crate::HotRestart::default())?;
         let credentials = Credentials::new(load(configured.as_bytes(), &dir)?, None)?;
@@ -146,7 +146,7 @@ mod tests {
         trust_store.replace(second.as_bytes(), b"").expect("valid");
         drop(trust_store);
         let trust_store =
-            start(dir.path(), &first).expect("the same mesh, though no root is left of the operator's bundle");
+            start(dir.path(), &first).expect("the same mesh, though no root is left of the bootstrap bundle");
         assert_eq!(trusted(&trust_store), second, "a removed root is not restored");
         drop(trust_store);
         assert!(matches!(start(dir.path(), &third), Err(IdentityError::OtherMesh(_))));

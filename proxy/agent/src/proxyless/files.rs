@@ -48,7 +48,7 @@ pub(super) fn certificate_provider(dir: &Path) -> Value {
 
 /// The directory, and what it holds.
 #[derive(Clone)]
-pub(super) struct Files {
+pub(super) struct GrpcFiles {
     dir: PathBuf,
     credentials: Credentials,
     /// The application's user, if that is not the agent's.
@@ -59,7 +59,7 @@ pub(super) struct Files {
     roots: String,
 }
 
-impl Files {
+impl GrpcFiles {
     /// Writes all files.
     pub(super) fn create(config: &Config, dir: &Path, bootstrap: &Value, credentials: Credentials) -> io::Result<Self> {
         let files = Self {

@@ -22,7 +22,7 @@ use tls::Credentials;
 use tokio::{sync::watch, time::sleep};
 use xds::proxyless::{CERTIFICATE_PROVIDER, SERVER_LISTENER_PREFIX};
 
-use self::{files::Files, relay::Relay};
+use self::{files::GrpcFiles, relay::Relay};
 use crate::{
     error::{ProxyError, cannot},
     identity::TrustStore,
@@ -50,7 +50,7 @@ pub async fn serve_proxyless(
 ) -> Result<watch::Receiver<BTreeSet<SocketAddr>>, ProxyError> {
     let address = config.advertise_address(connections.next().await.address);
     let dir = std::path::absolute(dir).map_err(cannot("find the directory for gRPC"))?;
-    let files = Files::create(config, &dir, &bootstrap(config, address, &dir), credentials.clone());
+    let files = GrpcFiles::create(config, &dir, &bootstrap(config, address, &dir), credentials.clone());
     let files = files.map_err(cannot("write the files for gRPC"))?;
     let socket =
         Socket::bind(&dir.join(SOCKET_FILE), &config.hot_restart).map_err(cannot("open the xDS socket for gRPC"))?;

@@ -1,4 +1,4 @@
-//! Relays gRPC's xDS streams from a Unix socket to the member that the agent is connected to.
+//! Relays gRPC's xDS streams from a Unix socket to the control plane, over the agent's connection.
 //!
 //! - When the agent fails over, the streams are closed. gRPC keeps its configuration, and opens new ones.
 //! - Only the agent's user and the application's may connect. In a pod, every container may.
@@ -97,8 +97,8 @@ impl AggregatedDiscoveryService for Relay {
         // Waiting, unlike an error, keeps gRPC from backing off for minutes during an outage.
         let connection = self.connections.clone().next().await;
         let requests = request.into_inner().scan((), |(), request| ready(request.ok()));
-        let mut member = AggregatedDiscoveryServiceClient::new(connection.channel);
-        let opened = connection.lost.run_until_cancelled(member.stream_aggregated_resources(requests)).await;
+        let mut client = AggregatedDiscoveryServiceClient::new(connection.channel);
+        let opened = connection.lost.run_until_cancelled(client.stream_aggregated_resources(requests)).await;
         let opened = opened.ok_or_else(|| Status::unavailable("the agent has lost the control plane"))?;
         let relay = self.clone();
         let responses = opened.inspect_err(report)?.into_inner().inspect_ok(move |response| relay.inspect(response));

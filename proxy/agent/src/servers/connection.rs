@@ -4,7 +4,7 @@
 //!   no changes, and the proxy fails over to another one.
 //! - After a stable connection, another member is tried after a short jitter. Only repeated failures back off, and not for
 //!   long: the proxy reconnects soon after an outage of the whole cluster.
-//! - A member with more than its share of proxies redirects some. The proxy disconnects only once it has connected to
+//! - Rebalancing: a member with more than its share of proxies redirects some. The proxy disconnects only once it has connected to
 //!   the other member.
 
 use std::{

@@ -5,7 +5,7 @@
 //! Out:  [`Servers::connect`] for single requests, and [`ServerConnections`] for streams.
 //!
 //! - One address is enough to discover all members.
-//! - If a member does not respond quickly, the next one is tried in parallel. The first to respond is used.
+//! - If a member does not respond quickly, the next one is tried in parallel (Happy Eyeballs). The first to respond is used.
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
 
@@ -97,7 +97,7 @@ pub(crate) struct Connection {
     pub(crate) expires: Option<SystemTime>,
 }
 
-/// The members that an earlier run with this state directory has discovered. Empty if their file cannot be read.
+/// The control plane addresses that an earlier run with this state directory has discovered. Empty if their file cannot be read.
 pub fn saved_servers(state_dir: &Path) -> Vec<ServerAddress> {
     parse_saved(&std::fs::read(state_dir.join(FILE)).unwrap_or_default())
 }

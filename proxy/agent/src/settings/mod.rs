@@ -45,7 +45,7 @@ pub struct InboundPort {
     /// Port name, as a Service's `targetPort` refers to it.
     pub name: String,
     /// Protocol, named as in Kubernetes' `appProtocol`: `http`, `http2`, `grpc`, `grpc-web`, `tcp`. With `auto`, the port
-    /// has the protocol that its Service declares, or else that of each connection.
+    /// has the protocol that its Service declares, or else uses protocol detection.
     pub protocol: String,
     /// The address on which the proxy listens.
     pub bind: SocketAddr,
@@ -219,7 +219,7 @@ pub struct Config {
     pub token: Option<JoinToken>,
     /// In place of a token: the credentials of a host that may run this workload. Default none.
     pub host: Option<Credentials>,
-    /// The directory of that host, where the proxy also saves the members that it discovers.
+    /// The directory of that host, where the proxy also saves the control plane addresses that it discovers.
     pub host_dir: Option<PathBuf>,
     /// Provides a token if the certificate has expired. Default none.
     pub token_source: Option<TokenSource>,

@@ -34,12 +34,12 @@ pub(super) struct Entry {
 pub(super) type KnownEntries = Option<Arc<[Entry]>>;
 
 /// Watches the control plane's list.
-pub(super) struct Entries {
+pub(super) struct RegistrationEntries {
     known: watch::Sender<KnownEntries>,
     dir: StateDir,
 }
 
-impl Entries {
+impl RegistrationEntries {
     /// Reads the list of an earlier run.
     pub(super) fn load(dir: StateDir) -> io::Result<Self> {
         let saved = dir.read(FILE)?.and_then(|saved| RegistrationEntriesResponse::decode(&saved[..]).ok());

@@ -74,11 +74,11 @@ impl Identities {
 
     /// Watches the identities of a caller.
     pub(super) fn subscribe(self: &Arc<Self>, caller: Caller) -> IdentityWatch {
-        let replaced = self.own.rotations();
+        let rotations = self.own.rotations();
         let mut issued = self.issued.changes();
         issued.mark_changed();
         let entries = self.entries.clone();
-        IdentityWatch { identities: self.clone(), caller, replaced, entries, issued, cached: Vec::new(), last: None }
+        IdentityWatch { identities: self.clone(), caller, rotations, entries, issued, cached: Vec::new(), last: None }
     }
 
     /// Waits for `work`. `None` when the proxy is stopping.
@@ -114,7 +114,7 @@ impl Identities {
 pub(super) struct IdentityWatch {
     identities: Arc<Identities>,
     caller: Caller,
-    replaced: tls::Rotations,
+    rotations: tls::Rotations,
     entries: watch::Receiver<KnownEntries>,
     issued: watch::Receiver<()>,
     /// The certificates in use, which are renewed as long as they are here.
@@ -132,7 +132,7 @@ impl IdentityWatch {
         loop {
             let changed = tokio::select! {
                 () = self.identities.stop.cancelled() => return Err(Status::unavailable(STOPPING)),
-                () = self.replaced.changed() => Ok(()),
+                () = self.rotations.changed() => Ok(()),
                 changed = self.entries.changed() => changed,
                 changed = self.issued.changed() => changed,
             };

@@ -57,7 +57,7 @@ impl JwtSvids {
 
     /// Keeps the JWT bundle up to date forever.
     pub(super) async fn subscribe(&self, connections: ServerConnections, credentials: &Credentials) {
-        let mut replaced = credentials.rotations();
+        let mut rotations = credentials.rotations();
         let connections = self.connections.get_or_init(|| connections);
         loop {
             let read = self.read(connections.clone().next().await.channel).await;
@@ -73,7 +73,7 @@ impl JwtSvids {
             };
             tokio::select! {
                 () = sleep(delay) => {}
-                () = replaced.changed() => {}
+                () = rotations.changed() => {}
             }
         }
     }

@@ -30,7 +30,7 @@ use tonic::{Request, Status, transport::Server};
 
 pub(crate) use self::socket::Socket;
 use self::{
-    caller::Caller, entries::Entries, identities::Identities, issued::SvidCache, jwt_svids::JwtSvids,
+    caller::Caller, entries::RegistrationEntries, identities::Identities, issued::SvidCache, jwt_svids::JwtSvids,
     sds::SecretDiscovery, service::WorkloadApi,
 };
 use crate::{
@@ -52,7 +52,7 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// The tasks that watch the control plane for the Workload API.
 pub(crate) struct WorkloadApiTasks {
-    entries: Entries,
+    entries: RegistrationEntries,
     jwt_svids: Arc<JwtSvids>,
     own: Credentials,
 }
@@ -70,7 +70,7 @@ impl WorkloadApiTasks {
         let Some(path) = &config.workload_api else { return Ok(None) };
         let socket = Socket::bind(path, &config.hot_restart)
             .map_err(|source| ProxyError::WorkloadApi { path: path.clone(), source })?;
-        let entries = Entries::load(dir.clone()).map_err(cannot("read the state directory"))?;
+        let entries = RegistrationEntries::load(dir.clone()).map_err(cannot("read the state directory"))?;
         tracing::info!(socket = %path.display(), "the Workload API is listening");
         let issued = Arc::new(SvidCache::new(servers.clone(), config.supervisor.clone()));
         let stop = tasks.stop_token();

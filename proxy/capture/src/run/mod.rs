@@ -136,7 +136,7 @@ pub async fn run(
             }
             // A client may leave a helper behind, such as a build daemon, that no process waits for.
             let has_ports = is_server || sockets.as_deref().is_some_and(NamespaceSockets::has_udp_ports);
-            let netns = network.as_ref().map(NetworkNamespace::identity);
+            let netns = network.as_ref().map(NetworkNamespace::netns_id);
             let holder = network.as_ref().and_then(NetworkNamespace::holder_pid);
             let daemons = match &sockets {
                 _ if launch.waits_for_daemon => DaemonPolicy::Await,

@@ -64,7 +64,7 @@ pub struct NetworkNamespace {
     socket: Arc<UnixDatagram>,
     /// The addresses that it was created with.
     addresses: HostAddresses,
-    identity: PathBuf,
+    netns_id: PathBuf,
     /// Whether it also has a user namespace, which an unprivileged user needs.
     pub(super) has_user_namespace: bool,
     /// Where the application sees the sockets of the Workload API and for `sd_notify`. The holder removes it, unless it is killed.
@@ -147,7 +147,7 @@ impl NetworkNamespace {
         let mut files = receive_named(&socket).await.context("cannot take the sockets of the namespace holder")?;
         files.insert(HOLDER_SOCKET.to_owned(), vec![socket.as_fd().try_clone_to_owned()?]);
         let holder_pid = holder.id().context("the namespace holder has exited")?;
-        let identity = processes::netns_of(&holder_pid.to_string())?;
+        let netns_id = processes::netns_of(&holder_pid.to_string())?;
         let host_loopback_ports = host_loopback_ports.to_vec();
         let layout = NamespaceLayout {
             holder_pid,
@@ -158,7 +158,7 @@ impl NetworkNamespace {
         };
         hot_restart.save(LAYOUT, &layout)?;
         hot_restart.keep(files);
-        Ok(Self { holder, socket: Arc::new(socket), addresses, identity, has_user_namespace, api_mount_point })
+        Ok(Self { holder, socket: Arc::new(socket), addresses, netns_id, has_user_namespace, api_mount_point })
     }
 
     /// The socket of the Workload API for the application, as `SPIFFE_ENDPOINT_SOCKET` has it.
@@ -176,9 +176,9 @@ impl NetworkNamespace {
         });
     }
 
-    /// The identity of the namespace, by which its processes are found.
-    pub(super) fn identity(&self) -> PathBuf {
-        self.identity.clone()
+    /// The ID of the namespace (`net:[INODE]`), by which its processes are found.
+    pub(super) fn netns_id(&self) -> PathBuf {
+        self.netns_id.clone()
     }
 
     pub(super) fn holder_pid(&self) -> Option<Pid> {
@@ -191,8 +191,8 @@ impl NetworkNamespace {
         let _closed = shutdown(&self.socket, Shutdown::Both);
         if !matches!(timeout(CLOSE_DEADLINE, self.holder.wait()).await, Ok(Ok(status)) if status.success()) {
             // Another process has killed it.
-            let identity = self.identity.clone();
-            let _exited = tokio::task::spawn_blocking(move || processes::terminate_all(&identity)).await;
+            let netns_id = self.netns_id.clone();
+            let _exited = tokio::task::spawn_blocking(move || processes::terminate_all(&netns_id)).await;
         }
     }
 }
@@ -222,7 +222,7 @@ async fn send_address_changes(holder: Arc<UnixDatagram>, mut sent: HostAddresses
 pub(super) async fn lost(network: Option<&mut NetworkNamespace>) -> anyhow::Error {
     let Some(network) = network else { return std::future::pending().await };
     let _status = network.holder.wait().await;
-    let identity = network.identity.clone();
-    drop(tokio::task::spawn_blocking(move || processes::terminate_all(&identity)));
+    let netns_id = network.netns_id.clone();
+    drop(tokio::task::spawn_blocking(move || processes::terminate_all(&netns_id)));
     anyhow!("the process that holds the program's network namespace was killed")
 }

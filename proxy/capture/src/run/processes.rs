@@ -27,7 +27,7 @@ const ORPHAN_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the processes in the program's session may take to finish, after its failure or after SIGTERM.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
-/// The identity of a process's network namespace. `process`: its PID, or `self`.
+/// The ID of a process's network namespace (`net:[INODE]`). `process`: its PID, or `self`.
 pub(super) fn netns_of(process: &str) -> io::Result<PathBuf> {
     fs::read_link(format!("/proc/{process}/ns/net"))
 }

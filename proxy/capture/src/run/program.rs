@@ -69,7 +69,7 @@ pub(super) struct ProgramContext {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct HolderProcess {
     pub(super) pid: i32,
-    /// The identity of its network namespace.
+    /// The ID of its network namespace (`net:[INODE]`).
     pub(super) netns: PathBuf,
     pub(super) has_user_namespace: bool,
 }
@@ -78,7 +78,7 @@ impl ProgramContext {
     pub(super) fn new(launch: &ProgramSpec<'_>, network: Option<&NetworkNamespace>) -> anyhow::Result<Self> {
         let holder = network.map(|network| {
             let pid = network.holder_pid().context("the namespace holder has exited")?.as_raw_pid();
-            anyhow::Ok(HolderProcess { pid, netns: network.identity(), has_user_namespace: network.has_user_namespace })
+            anyhow::Ok(HolderProcess { pid, netns: network.netns_id(), has_user_namespace: network.has_user_namespace })
         });
         Ok(Self {
             user: launch.user.map(|user| user.name().to_owned()),

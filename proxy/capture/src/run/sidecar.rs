@@ -1,6 +1,6 @@
 //! The proxy of a program: at first in the process of `meshstore run`, and after a hot restart in a process of its own.
 //!
-//! The tokens of [`Program`] then cross processes. `meshstore run` is never replaced, so later releases have to understand this:
+//! The cancellation tokens of [`Program`] then cross processes. `meshstore run` is never replaced, so later releases have to understand this:
 //!
 //! - `meshstore run` closes one pipe when the workload has to stop, and one when the program has exited. Unlike a message, that
 //!   reaches every process of the proxy.
@@ -88,7 +88,7 @@ impl Sidecar {
         let _stopped = tasks.stop_token().drop_guard_ref();
         config.capture.clone_from(&capture);
         let ready = config.ready.clone();
-        let (decisions, egress) = oneshot::channel();
+        let (egress_sender, egress) = oneshot::channel();
         let own_ports = config.inbound.iter().map(|port| port.app_port).collect();
         let is_proxyless = config.proxyless.is_some();
         let when_ready = async {
@@ -106,7 +106,7 @@ impl Sidecar {
             anyhow::Ok(())
         };
         tokio::select! {
-            served = proxy::run_captured(config, stop.clone(), decisions) => Ok(served?),
+            served = proxy::run_captured(config, stop.clone(), egress_sender) => Ok(served?),
             Err(error) = when_ready => Err(error),
         }
     }

@@ -2,9 +2,9 @@
 //!
 //! - Each worker counts in a [`Shard`] of its own, by interned label IDs. A scrape merges them and finds the labels.
 
-mod gauges;
 mod histogram;
 mod labels;
+mod proxy_stats;
 mod scrape;
 mod shard;
 
@@ -15,7 +15,7 @@ use xds::{Direction, ResponseFlags};
 
 use super::{PeerLabelsId, TagsId};
 
-pub(crate) use gauges::Gauges;
+pub(crate) use proxy_stats::ProxyStats;
 pub(crate) use shard::{ActiveRequest, InFlightId, Shard};
 
 /// The properties by which requests are counted.

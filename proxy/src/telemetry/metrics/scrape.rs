@@ -77,7 +77,7 @@ impl Telemetry {
         for (metric, name, help, value) in TCP_FAMILIES {
             family(&mut exposition, name, help, &connections.of(metric), value);
         }
-        self.write_gauges(&mut exposition);
+        self.write_proxy_stats(&mut exposition);
         self.supervisor.write_metrics(&mut exposition);
         exposition.into_text()
     }

@@ -24,14 +24,14 @@ pub(super) struct SpanContext {
 
 /// The trace context extracted from a request's headers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Incoming {
+pub(super) struct ExtractedContext {
     /// The parent span of the request.
     pub(super) context: Option<SpanContext>,
     /// Whether the trace is sampled. `None`: no sampling decision was made.
     pub(super) sampled: Option<bool>,
 }
 
-impl Incoming {
+impl ExtractedContext {
     pub(super) fn extract(headers: &HeaderMap) -> Self {
         let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let w3c = text(&TRACEPARENT).and_then(w3c);
@@ -108,7 +108,7 @@ fn set(headers: &mut HeaderMap, name: &HeaderName, text: std::fmt::Arguments<'_>
 }
 
 /// Parses `VERSION-TRACE-PARENT-FLAGS`. Later versions may have more fields.
-fn w3c(text: &str) -> Option<Incoming> {
+fn w3c(text: &str) -> Option<ExtractedContext> {
     let mut fields = text.trim().split('-');
     let version = fields.next()?;
     let trace = fields.next()?;
@@ -119,15 +119,20 @@ fn w3c(text: &str) -> Option<Incoming> {
         return None;
     }
     let sampled = u8::from_str_radix(flags, 16).ok()? & 1 == 1;
-    Some(Incoming { context: Some(SpanContext::parse(trace, span)?), sampled: Some(sampled) })
+    Some(ExtractedContext { context: Some(SpanContext::parse(trace, span)?), sampled: Some(sampled) })
 }
 
 /// Parses `TRACE-SPAN-SAMPLED-PARENT`, `TRACE-SPAN` or only `SAMPLED`.
-fn b3(text: &str) -> Option<Incoming> {
+fn b3(text: &str) -> Option<ExtractedContext> {
     let mut fields = text.trim().split('-');
     let first = fields.next()?;
-    let Some(span) = fields.next() else { return Some(Incoming { context: None, sampled: Some(decision(first)?) }) };
-    Some(Incoming { context: Some(SpanContext::parse(first, span)?), sampled: fields.next().and_then(decision) })
+    let Some(span) = fields.next() else {
+        return Some(ExtractedContext { context: None, sampled: Some(decision(first)?) });
+    };
+    Some(ExtractedContext {
+        context: Some(SpanContext::parse(first, span)?),
+        sampled: fields.next().and_then(decision),
+    })
 }
 
 fn decision(text: &str) -> Option<bool> {
@@ -170,7 +175,7 @@ mod tests {
             (format!("x-b3-traceid: {TRACE}\nx-b3-spanid: {span}\nx-b3-flags: 1"), parent, Some(true)),
             ("x-b3-sampled: 0".to_owned(), None, Some(false)),
         ] {
-            assert_eq!(Incoming::extract(&headers(&lines)), Incoming { context, sampled }, "{lines}");
+            assert_eq!(ExtractedContext::extract(&headers(&lines)), ExtractedContext { context, sampled }, "{lines}");
         }
     }
 
@@ -188,9 +193,9 @@ mod tests {
                 let pairs = headers.iter().filter(|(name, _)| known.contains(&name.as_str()));
                 pairs.map(|(name, value)| (name.clone(), value.clone())).collect()
             };
-            let read = Incoming::extract(&forwarded(&sampled_headers));
-            assert_eq!(read, Incoming { context: Some(context), sampled: Some(true) }, "{known:?}");
-            assert_eq!(Incoming::extract(&forwarded(&unsampled)).sampled, Some(false), "{known:?}");
+            let read = ExtractedContext::extract(&forwarded(&sampled_headers));
+            assert_eq!(read, ExtractedContext { context: Some(context), sampled: Some(true) }, "{known:?}");
+            assert_eq!(ExtractedContext::extract(&forwarded(&unsampled)).sampled, Some(false), "{known:?}");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Sends spans to the member that the proxy is connected to.
+//! Exports spans to the control plane over OTLP.
 //!
-//! - A member that does not respond costs requests nothing. Spans wait in a bounded queue, and the overflow is dropped
+//! - An unresponsive control plane does not delay requests. Spans wait in a bounded queue, and the overflow is dropped
 //!   and counted.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -46,7 +46,7 @@ impl Telemetry {
         }
     }
 
-    /// Returns false if no member has accepted the spans.
+    /// Returns false if the control plane has not accepted the spans.
     async fn send_batch(&self, connections: &mut ServerConnections, target: &SpanTarget, spans: Vec<Span>) -> bool {
         let message = ExportTraceServiceRequest { resource_spans: vec![self.resource_spans(target, spans)] };
         for _ in 0..ATTEMPTS {

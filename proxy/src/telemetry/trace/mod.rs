@@ -14,7 +14,7 @@ use http::HeaderMap;
 use xds::{Direction, HttpConfig, StreamInfo, Tracing};
 
 use self::{
-    context::{Incoming, SpanContext},
+    context::{ExtractedContext, SpanContext},
     span::SpanBuilder,
 };
 use super::Telemetry;
@@ -40,7 +40,7 @@ impl Trace {
     /// Continues or starts the trace of a request, and injects the trace context. `None`: it is not sampled.
     pub(crate) fn begin(config: &HttpConfig, headers: &mut HeaderMap) -> Option<Self> {
         let tracing = config.tracing.as_ref()?;
-        let incoming = Incoming::extract(headers);
+        let incoming = ExtractedContext::extract(headers);
         let is_sampled = incoming.sampled.unwrap_or_else(|| tracing.samples(headers.contains_key(CLIENT_TRACE_ID)));
         if !is_sampled {
             if tracing.propagates {
@@ -106,7 +106,7 @@ impl Telemetry {
 
 /// The trace that the headers name, sampled or not, and the parent span of the request.
 pub(crate) fn trace_of(headers: &HeaderMap) -> Option<(u128, u64)> {
-    Incoming::extract(headers).context.map(|context| (context.trace, context.span))
+    ExtractedContext::extract(headers).context.map(|context| (context.trace, context.span))
 }
 
 /// The client spans of one request.

@@ -7,7 +7,7 @@ use std::sync::{
 
 use xds::{Algorithm, ConsistentHash, EndpointId};
 
-use super::{LbEndpoint, hashing::Table, schedule::schedule};
+use super::{LbEndpoint, hashing::ConsistentHashTable, schedule::schedule};
 use crate::upstream::Endpoint;
 
 /// If the algorithm's first this many choices are not accepted, the hosts are searched in order.
@@ -28,7 +28,7 @@ enum Method {
     RoundRobin(Vec<u32>),
     /// Least request: the least loaded of this many random hosts.
     LeastRequest(u32, Weights),
-    Hash(Table),
+    Hash(ConsistentHashTable),
 }
 
 /// An endpoint, with the weight that it has at the moment.
@@ -58,7 +58,7 @@ impl Group {
             let sum = hosts.iter().map(|host| host.weight as f64).sum::<f64>();
             hosts.iter().map(move |host| (host.id.hash_key(), host.weight as f64 * share / sum))
         });
-        let table = Table::new(table, &shares.collect::<Vec<_>>());
+        let table = ConsistentHashTable::new(table, &shares.collect::<Vec<_>>());
         Self::new(localities.iter().flat_map(|(_, hosts)| hosts), Method::Hash(table))
     }
 

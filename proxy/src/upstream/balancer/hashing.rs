@@ -7,13 +7,13 @@ use xds::{ConsistentHash, xxhash};
 
 /// Maps a hash to the index of a host.
 #[derive(Debug)]
-pub(super) enum Table {
+pub(super) enum ConsistentHashTable {
     /// Points in order, each with its host. A hash maps to the next point on the ring.
     Ring(Vec<(u64, u32)>),
     Maglev(Vec<u32>),
 }
 
-impl Table {
+impl ConsistentHashTable {
     /// `hosts`: the address and the normalized weight of each. The weights are above 0 and add up to 1.
     pub(super) fn new(kind: ConsistentHash, hosts: &[(String, f64)]) -> Self {
         match kind {
@@ -111,7 +111,7 @@ mod tests {
     /// The hosts of 1,000 keys.
     fn assigned(kind: ConsistentHash, shares: &[f64]) -> Vec<usize> {
         let hosts: Vec<_> = (1..).zip(shares).map(|(octet, share)| (format!("10.0.0.{octet}:80"), *share)).collect();
-        let table = Table::new(kind, &hosts);
+        let table = ConsistentHashTable::new(kind, &hosts);
         (0..1_000_u32).map(|key| table.host(xxhash(0, &key.to_le_bytes()), 0)).collect()
     }
 

@@ -85,10 +85,10 @@ fn data_lost(rejected: Result<u64, Rejection>) -> String {
 /// Member 1, which knows member 2; member 2 on an older copy of its disk, with the same boot count; and the copy.
 async fn one_and_a_copy() -> (TestMember, TestMember, Engine) {
     let one = TestMember::start(1, &disk());
-    let right = disk();
-    TestMember::start(2, &right).shutdown().await;
-    let older = copy(&right, log::KEYSPACES);
-    let two = TestMember::start(2, &right);
+    let original_disk = disk();
+    TestMember::start(2, &original_disk).shutdown().await;
+    let older = copy(&original_disk, log::KEYSPACES);
+    let two = TestMember::start(2, &original_disk);
     two.call(&one).await.unwrap();
     two.shutdown().await;
     (one, TestMember::start(2, &older), older)
@@ -158,15 +158,15 @@ async fn a_boot_id_that_is_sent_later_is_remembered() {
 #[tokio::test]
 async fn a_member_that_lost_entries_is_rejected_until_its_next_boot() {
     let one = TestMember::start(1, &disk());
-    let right = disk();
-    let two = TestMember::start(2, &right);
+    let original_disk = disk();
+    let two = TestMember::start(2, &original_disk);
     two.call(&one).await.unwrap();
     one.known_peers.report_lost_entries(2, &log_id(1, 5));
     assert_eq!(data_lost(two.call(&one).await), "member 2 lost entries that it had acknowledged");
     let header = one.header(&two);
     two.shutdown().await;
 
-    let two = TestMember::start(2, &right);
+    let two = TestMember::start(2, &original_disk);
     two.check_caller(header.clone()).await.unwrap();
     two.call(&one).await.unwrap();
     assert!(header.recipient_lost && !one.header(&two).recipient_lost);
@@ -178,8 +178,9 @@ async fn a_member_that_lost_entries_is_rejected_until_its_next_boot() {
 #[tokio::test]
 async fn acknowledged_entries_are_remembered_across_restarts_and_shared() {
     let acknowledged = |index| Some(AcknowledgedEntry { boot_count: 1, log_id: log_id(1, index) });
-    let (mine, right) = (disk(), disk());
-    let (one, two, third) = (TestMember::start(1, &mine), TestMember::start(2, &right), TestMember::start(3, &disk()));
+    let (mine, original_disk) = (disk(), disk());
+    let (one, two, third) =
+        (TestMember::start(1, &mine), TestMember::start(2, &original_disk), TestMember::start(3, &disk()));
     two.call(&one).await.unwrap();
     two.call(&third).await.unwrap();
     one.known_peers.record_acknowledged(2, acknowledged(5).unwrap());
@@ -187,7 +188,7 @@ async fn acknowledged_entries_are_remembered_across_restarts_and_shared() {
     one.shutdown().await;
     two.shutdown().await;
 
-    let (one, two) = (TestMember::start(1, &mine), TestMember::start(2, &right));
+    let (one, two) = (TestMember::start(1, &mine), TestMember::start(2, &original_disk));
     assert_eq!(one.known(2).unwrap().acknowledged, acknowledged(5), "it is on the disk");
     assert!(data_lost(two.call(&one).await).contains("its log ended at entry 0"));
     let log_end = Some(pb::LogId { term: 1, index: 5 });

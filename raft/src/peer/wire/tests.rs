@@ -82,23 +82,26 @@ fn out_of_range_numbers_are_rejected() {
 fn rejected_changes_round_trip() {
     let member = MemberId(7);
     let rejections = [
-        ChangeError::Unknown,
-        ChangeError::InProgress,
-        ChangeError::Exists(member),
-        ChangeError::NameTaken { name: "a".to_owned(), by: member },
-        ChangeError::Removed(member),
-        ChangeError::NotFound(member),
-        ChangeError::NotLearner(member),
-        ChangeError::NotVoter(member),
-        ChangeError::NotReady { member, matched: 3, last: 9 },
-        ChangeError::WouldLoseQuorum,
-        ChangeError::Invalid("why".to_owned()),
-        ChangeError::NoLeader,
+        MembershipChangeError::Unknown,
+        MembershipChangeError::InProgress,
+        MembershipChangeError::Exists(member),
+        MembershipChangeError::NameTaken { name: "a".to_owned(), by: member },
+        MembershipChangeError::Removed(member),
+        MembershipChangeError::NotFound(member),
+        MembershipChangeError::NotLearner(member),
+        MembershipChangeError::NotVoter(member),
+        MembershipChangeError::NotReady { member, matched: 3, last: 9 },
+        MembershipChangeError::WouldLoseQuorum,
+        MembershipChangeError::Invalid("why".to_owned()),
+        MembershipChangeError::NoLeader,
     ];
     for rejection in rejections {
         assert_eq!(rejection_from_wire(rejection_to_wire(&rejection)), rejection);
     }
-    assert_eq!(rejection_from_wire(rejection_to_wire(&ChangeError::Stopped)), ChangeError::NoLeader);
+    assert_eq!(
+        rejection_from_wire(rejection_to_wire(&MembershipChangeError::Stopped)),
+        MembershipChangeError::NoLeader
+    );
 }
 
 #[test]

@@ -146,8 +146,8 @@ impl Gateway {
         let reply = self.services().server_streaming(request.map(Ok), path, RawCodec).await?;
         let metadata = reply.metadata().clone();
         let response = match range::to_json(rpc.output.clone(), reply.into_inner()).await? {
-            range::RangeBody::Whole(text) => response::json(StatusCode::OK, text),
-            range::RangeBody::Long(text) => json_stream(text),
+            range::RangeBody::Buffered(text) => response::json(StatusCode::OK, text),
+            range::RangeBody::Streamed(text) => json_stream(text),
         };
         Ok(with_metadata(response, &metadata))
     }

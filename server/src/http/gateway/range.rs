@@ -34,9 +34,9 @@ pub(crate) fn may_be_long(request: &Bytes) -> bool {
 
 /// A response.
 pub(crate) enum RangeBody<S> {
-    Whole(Vec<u8>),
+    Buffered(Vec<u8>),
     /// The text in chunks. It is truncated at an error.
-    Long(S),
+    Streamed(S),
 }
 
 /// Merges the pages into one JSON object of the message `output`.
@@ -46,10 +46,10 @@ pub(crate) async fn to_json(
 ) -> Result<RangeBody<impl Stream<Item = Result<Bytes, Status>> + Send + 'static>, Status> {
     let first = next(&mut pages).await?;
     if first.header.is_some() {
-        return to_text(&output, first.encode_to_vec().into()).map(RangeBody::Whole);
+        return to_text(&output, first.encode_to_vec().into()).map(RangeBody::Buffered);
     }
     let writer = Writer { output, pages, has_keys: false };
-    Ok(RangeBody::Long(stream::unfold(Some((writer, Some(first))), |state| async {
+    Ok(RangeBody::Streamed(stream::unfold(Some((writer, Some(first))), |state| async {
         let (mut writer, first) = state?;
         match writer.step(first).await {
             Ok((text, is_last)) => Some((Ok(text), (!is_last).then_some((writer, None)))),

@@ -45,7 +45,7 @@ struct Server {
 /// How a request is authenticated.
 #[derive(Clone, Debug)]
 enum TestCredential {
-    Nothing,
+    Anonymous,
     Token(String),
     Certificate(&'static str),
 }
@@ -54,9 +54,9 @@ impl TestCredential {
     fn with<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         match self {
-            Self::Nothing => {}
+            Self::Anonymous => {}
             Self::Token(token) => {
-                request.metadata_mut().insert("token", token.parse().expect("a token is text"));
+                request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));
             }
             Self::Certificate(name) => {
                 let addr = ([127, 0, 0, 1], 1).into();
@@ -267,14 +267,14 @@ async fn common_names_are_users_if_configured() {
     server.put(&named, "b1", 0).await.expect("permitted");
     assert_rejected(server.put(&named, "a", 0).await, DENIED);
     assert_rejected(server.put(&TestCredential::Certificate("unknown"), "b1", 0).await, DENIED);
-    assert_rejected(server.put(&TestCredential::Nothing, "b1", 0).await, USER_EMPTY);
+    assert_rejected(server.put(&TestCredential::Anonymous, "b1", 0).await, USER_EMPTY);
     // A token takes precedence over a certificate, and a gateway's certificate does not authenticate its users.
     let mut both =
         TestCredential::Token("bad.1".into()).with(pb::RangeRequest { key: "b1".into(), ..Default::default() });
     *both.extensions_mut() = named.with(()).into_parts().1;
     assert_rejected(server.kv().range(both).await, INVALID_TOKEN);
     let mut gateway = named.with(pb::RangeRequest { key: "b1".into(), ..Default::default() });
-    gateway.metadata_mut().insert("grpcgateway-accept", "*/*".parse().expect("text"));
+    gateway.metadata_mut().insert("grpcgateway-accept", "*/*".parse().expect("ASCII"));
     assert_rejected(server.kv().range(gateway).await, USER_EMPTY);
 
     let elsewhere = Server::start().await;
@@ -319,11 +319,11 @@ async fn any_user_reads_alarms_and_only_root_changes_them() {
     };
     for action in [AlarmAction::Activate, AlarmAction::Deactivate] {
         assert_rejected(change(&user, action).await, DENIED);
-        assert_rejected(change(&TestCredential::Nothing, action).await, USER_EMPTY);
+        assert_rejected(change(&TestCredential::Anonymous, action).await, USER_EMPTY);
     }
     change(&root, AlarmAction::Activate).await.expect("root");
     assert_eq!(change(&user, AlarmAction::Get).await.expect("any user").into_inner().alarms.len(), 1);
-    assert_rejected(change(&TestCredential::Nothing, AlarmAction::Get).await, USER_EMPTY);
+    assert_rejected(change(&TestCredential::Anonymous, AlarmAction::Get).await, USER_EMPTY);
     change(&root, AlarmAction::Deactivate).await.expect("root");
     server.stop().await;
 }
@@ -418,7 +418,7 @@ async fn permission_for_one_key_allows_no_wider_watch() {
 #[tokio::test]
 async fn a_stream_authenticates_its_caller_for_each_watch() {
     let server = Server::with(AuthConfig::default()).await;
-    let (anonymous, mut to_anonymous) = watch(&server, &TestCredential::Nothing).await;
+    let (anonymous, mut to_anonymous) = watch(&server, &TestCredential::Anonymous).await;
     anonymous.send(create("x", "")).await.expect("open");
     assert!(!next(&mut to_anonymous).await.canceled);
     server.enable().await;
@@ -493,7 +493,7 @@ async fn an_observer_sees_no_leader_after_losing_the_permission() {
 #[tokio::test]
 async fn a_watch_is_canceled_when_its_user_is_no_longer_authenticated() {
     let server = Server::with(AuthConfig::default()).await;
-    let (anonymous, mut to_anonymous) = watch(&server, &TestCredential::Nothing).await;
+    let (anonymous, mut to_anonymous) = watch(&server, &TestCredential::Anonymous).await;
     anonymous.send(create("b", "")).await.expect("open");
     assert!(!next(&mut to_anonymous).await.canceled);
     server.enable().await;
@@ -525,8 +525,8 @@ async fn renewing_a_lease_needs_write_permission_for_all_its_keys() {
     assert_eq!(renew(&user, 99).await.expect("no keys"), 0);
     server.put(&root, "secret", 1).await.expect("root");
     assert_rejected(renew(&user, 1).await, DENIED);
-    assert_rejected(renew(&TestCredential::Nothing, 1).await, USER_EMPTY);
-    assert_rejected(renew(&TestCredential::Nothing, 99).await, USER_EMPTY);
+    assert_rejected(renew(&TestCredential::Anonymous, 1).await, USER_EMPTY);
+    assert_rejected(renew(&TestCredential::Anonymous, 99).await, USER_EMPTY);
     assert_rejected(renew(&TestCredential::Token("bad.1".into()), 1).await, INVALID_TOKEN);
     assert_eq!(renew(&root, 1).await.expect("root"), 600);
 
@@ -548,7 +548,7 @@ async fn users_survive_a_restart() {
     member.shutdown().await.expect("it stops");
     let config = Config { data_dir: dir.path().join("data"), ..Config::default() };
     let server = Server { member: Member::start(config).await.expect("the member starts"), dir };
-    assert_rejected(server.get(&TestCredential::Nothing, "b").await, USER_EMPTY);
+    assert_rejected(server.get(&TestCredential::Anonymous, "b").await, USER_EMPTY);
     assert!(server.get(&server.as_user("user").await, "b").await.is_ok());
     server.stop().await;
 }

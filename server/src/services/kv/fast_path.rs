@@ -93,13 +93,13 @@ impl Service<Request<Body>> for KvFastPath {
 }
 
 /// Handles a unary call.
-async fn handle<Q, F>(
+async fn handle<Req, F>(
     request: Request<Body>,
     bytes_max: usize,
-    handle: impl FnOnce(tonic::Request<Q>) -> F,
+    handle: impl FnOnce(tonic::Request<Req>) -> F,
 ) -> Result<Response<Body>, Infallible>
 where
-    Q: Message + Default,
+    Req: Message + Default,
     F: Future<Output = Result<Response<Body>, Status>>,
 {
     let (head, body) = request.into_parts();
@@ -112,8 +112,8 @@ where
 }
 
 /// Reads the only message of a request.
-async fn receive<Q: Message + Default>(body: Body, bytes_max: usize) -> Result<Q, Status> {
-    let mut message = whole(body, bytes_max).await?;
+async fn receive<Req: Message + Default>(body: Body, bytes_max: usize) -> Result<Req, Status> {
+    let mut message = collect_body(body, bytes_max).await?;
     if message.len() < PREFIX_BYTES {
         return Err(Status::internal("grpc: the request has no message"));
     }
@@ -124,11 +124,11 @@ async fn receive<Q: Message + Default>(body: Body, bytes_max: usize) -> Result<Q
     if message.len() != length {
         return Err(Status::internal("grpc: the request is not one message"));
     }
-    Q::decode(message).map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
+    Req::decode(message).map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
 }
 
 /// Reads the whole body, which nearly always arrives in one frame.
-async fn whole(mut body: Body, bytes_max: usize) -> Result<Bytes, Status> {
+async fn collect_body(mut body: Body, bytes_max: usize) -> Result<Bytes, Status> {
     let mut first = Bytes::new();
     let mut rest = BytesMut::new();
     while let Some(frame) = body.frame().await {
@@ -155,22 +155,22 @@ async fn whole(mut body: Body, bytes_max: usize) -> Result<Bytes, Status> {
 }
 
 /// The services set no metadata, so the response consists of the message alone.
-fn respond<A: Message>(reply: tonic::Response<A>) -> Result<Response<Body>, Status> {
+fn respond<Resp: Message>(reply: tonic::Response<Resp>) -> Result<Response<Body>, Status> {
     let message = reply.into_inner();
     let length = message.encoded_len();
     let mut data = BytesMut::with_capacity(PREFIX_BYTES + length);
     write_prefix(&mut data, length)?;
     message.encode(&mut data).expect("the buffer grows");
-    Ok(response(Body::new(Reply { data: Some(data.freeze()), ended: false })))
+    Ok(response(Body::new(UnaryResponseBody { data: Some(data.freeze()), ended: false })))
 }
 
 /// One message, and the status OK.
-struct Reply {
+struct UnaryResponseBody {
     data: Option<Bytes>,
     ended: bool,
 }
 
-impl http_body::Body for Reply {
+impl http_body::Body for UnaryResponseBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -75,7 +75,7 @@ async fn send(core: &Core, begin: Bytes, mut unread: PagedRange, length: usize, 
         send_to_client(frames, Frame::data(data.freeze())).await?;
     }
     if sent != length {
-        return Err(Status::internal("etcdserver: the range was not what it was measured as"));
+        return Err(Status::internal("etcdserver: the range response does not match its length prefix"));
     }
     send_to_client(frames, trailers(&Status::ok(""))).await
 }

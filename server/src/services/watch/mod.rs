@@ -68,7 +68,7 @@ struct ServerWatchStream {
     core: Arc<Core>,
     caller: Caller,
     stream: WatchStream,
-    watches: BTreeMap<WatchId, Options>,
+    watches: BTreeMap<WatchId, WatchOptions>,
     next_id: i64,
     /// The auth revision at which the permissions of all watches were checked; `None` while authentication is disabled.
     checked_at: Option<u64>,
@@ -77,7 +77,7 @@ struct ServerWatchStream {
 }
 
 /// The stream's state for one watch.
-struct Options {
+struct WatchOptions {
     keys: KeyRange,
     fragment: bool,
     progress_notify: bool,
@@ -160,7 +160,7 @@ impl ServerWatchStream {
         });
         let published = started.expect("the id is free: `watches` holds all that the stream has");
         let (fragment, progress_notify) = (request.fragment, request.progress_notify);
-        self.watches.insert(id, Options { keys, fragment, progress_notify, idle: true });
+        self.watches.insert(id, WatchOptions { keys, fragment, progress_notify, idle: true });
         let header = Some(self.core.header(published));
         self.send(WatchResponse { header, watch_id: id.0, created: true, ..Default::default() }).await
     }
@@ -185,7 +185,7 @@ impl ServerWatchStream {
         if std::mem::replace(&mut self.checked_at, revision) == revision || revision.is_none() {
             return;
         }
-        let rejected = |(id, options): (&WatchId, &Options)| {
+        let rejected = |(id, options): (&WatchId, &WatchOptions)| {
             Some((*id, self.core.check_still_readable(&self.caller, &options.keys).err()?))
         };
         for (id, status) in self.watches.iter().filter_map(rejected).collect::<Vec<_>>() {

@@ -44,12 +44,12 @@ pub(crate) struct SimulatedDisk {
 #[derive(Debug)]
 struct DiskState {
     synced: BTreeMap<Keyspace, Arc<Keys>>,
-    since: Vec<Batch>,
+    unsynced: Vec<Batch>,
 }
 
 impl SimulatedDisk {
     pub(crate) fn new(synced: BTreeMap<Keyspace, Arc<Keys>>, latency: DiskLatency) -> Self {
-        Self { latency, state: Mutex::new(DiskState { synced, since: Vec::new() }) }
+        Self { latency, state: Mutex::new(DiskState { synced, unsynced: Vec::new() }) }
     }
 
     pub(crate) fn latency(&self) -> &DiskLatency {
@@ -58,7 +58,7 @@ impl SimulatedDisk {
 
     pub(crate) fn write(&self, batch: Batch, durability: Durability) {
         let mut state = self.state.lock();
-        state.since.push(batch);
+        state.unsynced.push(batch);
         if durability == Durability::Synced {
             state.sync(usize::MAX);
         }
@@ -69,14 +69,14 @@ impl SimulatedDisk {
     }
 
     pub(crate) fn unsynced_batches(&self) -> usize {
-        self.state.lock().since.len()
+        self.state.lock().unsynced.len()
     }
 
     /// Simulates a power loss that keeps the first `kept` unsynced batches. Returns what is left.
     pub(crate) fn crash(&self, kept: usize) -> BTreeMap<Keyspace, Arc<Keys>> {
         let mut state = self.state.lock();
         state.sync(kept);
-        state.since.clear();
+        state.unsynced.clear();
         state.synced.clone()
     }
 }
@@ -84,10 +84,10 @@ impl SimulatedDisk {
 impl DiskState {
     /// Syncs the first `count` batches.
     fn sync(&mut self, count: usize) {
-        let count = count.min(self.since.len());
-        for write in self.since.drain(..count).flat_map(|batch| batch.writes) {
+        let count = count.min(self.unsynced.len());
+        for write in self.unsynced.drain(..count).flat_map(|batch| batch.writes) {
             if let Some(keys) = self.synced.get_mut(&write.keyspace()) {
-                write.perform(Arc::make_mut(keys));
+                write.apply(Arc::make_mut(keys));
             }
         }
     }
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_simulated_engine_is_waited_for_in_tasks() {
+    fn only_a_simulated_engine_runs_on_a_single_thread() {
         assert_eq!(engine().execution_mode(), ExecutionMode::SingleThread);
         assert_eq!(Engine::in_memory(&[A]).execution_mode(), ExecutionMode::Threads);
     }

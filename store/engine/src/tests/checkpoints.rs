@@ -65,10 +65,10 @@ fn value(engine: &Engine, key: u8) -> Option<Bytes> {
 /// Copies missing bytes, at most `chunks_max` chunks. Returns whether the checkpoint is complete.
 fn copy(checkpoint: &Checkpoint, incoming: &mut IncomingCheckpoint, chunks_max: usize) -> bool {
     let mut chunks = 0;
-    for (number, part) in checkpoint.parts().iter().enumerate() {
+    for (number, file) in checkpoint.files().iter().enumerate() {
         loop {
-            let received_bytes = incoming.received_bytes(part);
-            if received_bytes == part.bytes {
+            let received_bytes = incoming.received_bytes(file);
+            if received_bytes == file.bytes {
                 break;
             }
             if chunks == chunks_max {
@@ -76,7 +76,7 @@ fn copy(checkpoint: &Checkpoint, incoming: &mut IncomingCheckpoint, chunks_max: 
             }
             chunks += 1;
             let chunk = checkpoint.read(number, received_bytes, 700).expect("readable");
-            incoming.write(part, received_bytes, &chunk).expect("writable");
+            incoming.write(file, received_bytes, &chunk).expect("writable");
         }
     }
     true
@@ -85,7 +85,7 @@ fn copy(checkpoint: &Checkpoint, incoming: &mut IncomingCheckpoint, chunks_max: 
 fn receive_all(checkpoint: &Checkpoint, dir: &EngineDir) -> IncomingCheckpoint {
     let mut incoming = dir.receive_checkpoint(checkpoint.id()).expect("an id");
     assert!(copy(checkpoint, &mut incoming, usize::MAX));
-    incoming.finish(checkpoint.parts()).expect("it is complete");
+    incoming.finish(checkpoint.files()).expect("it is complete");
     incoming
 }
 
@@ -149,14 +149,14 @@ fn a_crash_before_the_install_keeps_the_old_state_and_the_received_chunks() {
         let checkpoint = from.dir.create_checkpoint().expect("made");
         let mut incoming = to.dir.receive_checkpoint(checkpoint.id()).expect("an id");
         assert!(!copy(&checkpoint, &mut incoming, 3));
-        let received_bytes: u64 = checkpoint.parts().iter().map(|part| incoming.received_bytes(part)).sum();
+        let received_bytes: u64 = checkpoint.files().iter().map(|file| incoming.received_bytes(file)).sum();
         drop(incoming);
 
         let to = to.reopen();
         assert_eq!(value(&to.dir.engine(), 7), Some(vec![9].into()));
         let incoming = to.dir.receive_checkpoint(checkpoint.id()).expect("an id");
         assert!(received_bytes > 0);
-        assert_eq!(checkpoint.parts().iter().map(|part| incoming.received_bytes(part)).sum::<u64>(), received_bytes);
+        assert_eq!(checkpoint.files().iter().map(|file| incoming.received_bytes(file)).sum::<u64>(), received_bytes);
         to.dir.install_checkpoint(&receive_all(&checkpoint, &to.dir)).expect("installed");
         assert_eq!(value(&to.dir.engine(), 7), Some(vec![7].into()));
     }
@@ -171,9 +171,9 @@ fn a_new_transfer_deletes_the_files_of_another_checkpoint() {
         let mut incoming = to.dir.receive_checkpoint(old.id()).expect("an id");
         copy(&old, &mut incoming, usize::MAX);
         let incoming = to.dir.receive_checkpoint(new.id()).expect("an id");
-        assert!(new.parts().iter().all(|part| incoming.received_bytes(part) == 0));
+        assert!(new.files().iter().all(|file| incoming.received_bytes(file) == 0));
         let incoming = to.dir.receive_checkpoint(old.id()).expect("an id");
-        assert!(old.parts().iter().all(|part| incoming.received_bytes(part) == 0));
+        assert!(old.files().iter().all(|file| incoming.received_bytes(file) == 0));
     }
 }
 
@@ -192,24 +192,24 @@ fn a_checkpoint_is_deleted_on_drop_or_at_the_start_after_a_crash() {
 }
 
 #[test]
-fn an_incomplete_checkpoint_is_not_installed_and_a_corrupt_part_is_requested_again() {
+fn an_incomplete_checkpoint_is_not_installed_and_a_corrupt_file_is_requested_again() {
     let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
     (0..200).for_each(|key| put(&from.dir.engine(), key, key));
     let checkpoint = from.dir.create_checkpoint().expect("made");
     let mut incoming = to.dir.receive_checkpoint(checkpoint.id()).expect("an id");
     assert!(!copy(&checkpoint, &mut incoming, 2));
-    assert!(matches!(incoming.finish(checkpoint.parts()), Err(EngineError::Checkpoint { .. })));
+    assert!(matches!(incoming.finish(checkpoint.files()), Err(EngineError::Checkpoint { .. })));
     assert!(to.dir.install_checkpoint(&incoming).is_err());
 
     assert!(copy(&checkpoint, &mut incoming, usize::MAX));
     let table = table(&checkpoint);
     flip(&to.path().join("incoming").join(checkpoint.id()).join(&table.name), table.bytes / 2);
-    let error = incoming.finish(checkpoint.parts()).expect_err("corrupt");
-    assert!(matches!(&error, EngineError::Checkpoint { part, .. } if *part == table.name), "{error}");
+    let error = incoming.finish(checkpoint.files()).expect_err("corrupt");
+    assert!(matches!(&error, EngineError::Checkpoint { file, .. } if *file == table.name), "{error}");
     assert_eq!(incoming.received_bytes(table), 0);
     assert!(to.dir.install_checkpoint(&incoming).is_err());
     assert!(copy(&checkpoint, &mut incoming, usize::MAX));
-    incoming.finish(checkpoint.parts()).expect("it is complete now");
+    incoming.finish(checkpoint.files()).expect("it is complete now");
     to.dir.install_checkpoint(&incoming).expect("installed");
 }
 
@@ -222,7 +222,7 @@ fn a_checkpoint_corrupted_at_its_source_is_not_installed() {
     flip(&from.path().join("checkpoints").join(checkpoint.id()).join(&table.name), 10);
     let mut incoming = to.dir.receive_checkpoint(checkpoint.id()).expect("an id");
     copy(&checkpoint, &mut incoming, usize::MAX);
-    let error = incoming.finish(checkpoint.parts()).expect_err("corrupt");
+    let error = incoming.finish(checkpoint.files()).expect_err("corrupt");
     assert!(matches!(&error, EngineError::Checkpoint { .. }), "{error}");
     assert!(error.to_string().contains(&table.name), "{error}");
     assert!(to.dir.install_checkpoint(&incoming).is_err());
@@ -236,18 +236,18 @@ fn path_traversal_and_chunks_at_invalid_offsets_are_rejected() {
         }
         let mut incoming = test_dir.dir.receive_checkpoint("x").expect("an id");
         for name in ["", "..", "../../x", "/x", ".hidden"] {
-            let part = Part { name: name.to_owned(), bytes: 4 };
-            assert!(incoming.write(&part, 0, b"data").is_err(), "{name:?}");
-            assert_eq!(incoming.received_bytes(&part), 0);
+            let file = CheckpointFile { name: name.to_owned(), bytes: 4 };
+            assert!(incoming.write(&file, 0, b"data").is_err(), "{name:?}");
+            assert_eq!(incoming.received_bytes(&file), 0);
         }
-        let part = Part { name: "p".to_owned(), bytes: 4 };
-        assert!(incoming.write(&part, 1, b"x").is_err(), "a gap");
-        assert!(incoming.write(&part, 0, b"12345").is_err(), "too long");
-        assert!(incoming.write(&part, u64::MAX, b"1").is_err(), "nowhere");
-        incoming.write(&part, 0, b"12").expect("its start");
-        incoming.write(&part, 1, b"34").expect("over what was received");
-        assert_eq!(incoming.received_bytes(&part), 3);
-        assert!(incoming.finish(&[part]).is_err(), "no checksums");
+        let file = CheckpointFile { name: "p".to_owned(), bytes: 4 };
+        assert!(incoming.write(&file, 1, b"x").is_err(), "a gap");
+        assert!(incoming.write(&file, 0, b"12345").is_err(), "too long");
+        assert!(incoming.write(&file, u64::MAX, b"1").is_err(), "nowhere");
+        incoming.write(&file, 0, b"12").expect("its start");
+        incoming.write(&file, 1, b"34").expect("over what was received");
+        assert_eq!(incoming.received_bytes(&file), 3);
+        assert!(incoming.finish(&[file]).is_err(), "no checksums");
         assert!(incoming.finish(&[]).is_err(), "nothing at all");
     }
 }
@@ -273,7 +273,7 @@ fn a_checkpoint_of_a_newer_version_is_rejected_and_one_of_an_older_is_not() {
     let checkpoint = newer.create_checkpoint().expect("made");
     let mut incoming = test_dir.dir.receive_checkpoint(checkpoint.id()).expect("an id");
     copy(&checkpoint, &mut incoming, usize::MAX);
-    let error = incoming.finish(checkpoint.parts()).expect_err("of a newer version");
+    let error = incoming.finish(checkpoint.files()).expect_err("of a newer version");
     assert!(error.to_string().contains("newer version"), "{error}");
     let installed = test_dir
         .dir
@@ -282,10 +282,11 @@ fn a_checkpoint_of_a_newer_version_is_rejected_and_one_of_an_older_is_not() {
     installed.write(batch(&Step::Put(false, 1, 1)), Durability::Buffered).expect("keyspace b was made");
 }
 
-/// A part that is an SST file.
-fn table(checkpoint: &Checkpoint) -> &Part {
-    let is_table = |part: &&Part| Path::new(&part.name).extension().is_some_and(|extension| extension == "sst");
-    checkpoint.parts().iter().find(is_table).expect("a table")
+/// An SST file of the checkpoint.
+fn table(checkpoint: &Checkpoint) -> &CheckpointFile {
+    let is_table =
+        |file: &&CheckpointFile| Path::new(&file.name).extension().is_some_and(|extension| extension == "sst");
+    checkpoint.files().iter().find(is_table).expect("a table")
 }
 
 /// Inverts one byte of a file.

@@ -14,7 +14,7 @@ fn received_at(value: i64, changes: &[&str]) -> Received {
 }
 
 #[tokio::test]
-async fn a_watcher_starts_with_the_next_revision_or_the_one_it_names() {
+async fn a_watcher_starts_at_the_next_revision_or_at_its_start_revision() {
     let mut fixture = Fixture::in_memory();
     fixture.apply(vec![put("a", "1"), put("b", "1"), put("a", "2")]);
     let mut stream = Reader::new(&fixture);

@@ -1,4 +1,4 @@
-//! Compares watchers with the log, with lag, logical and physical compactions, and watcher churn.
+//! Compares watchers with the model, with lag, logical and physical compactions, and watcher churn.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +65,7 @@ struct Expected {
     next: i64,
 }
 
-struct Watching {
+struct WatchModelTest {
     fixture: Fixture,
     /// Another member with the same log.
     other: Fixture,
@@ -75,7 +75,7 @@ struct Watching {
     progress: Option<Revision>,
 }
 
-impl Watching {
+impl WatchModelTest {
     fn new() -> Self {
         let tiny = QueueLimits { revisions: 2, bytes: 1 << 20 };
         let limits =
@@ -100,7 +100,7 @@ impl Watching {
                     let _response = self.model.apply(command);
                 }
                 self.other.apply_without_cleanup(commands);
-                self.fixture.replace_state(&self.other);
+                self.fixture.install_snapshot(&self.other);
                 self.fixture.clean_up_leases();
                 self.other.clean_up_leases();
             }
@@ -212,18 +212,18 @@ proptest! {
     fn every_watcher_sees_every_event_once_in_order(steps in vec(step(), 1..60)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         runtime.block_on(async {
-            let mut watching = Watching::new();
+            let mut test = WatchModelTest::new();
             for step in steps {
-                watching.step(step).await;
+                test.step(step).await;
             }
-            watching.read(usize::MAX).await;
+            test.read(usize::MAX).await;
         });
     }
 }
 
 /// A writer that does not wait, a physical compactor, and readers of different speed, each on its own thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readers_of_any_speed_see_the_log() {
+async fn readers_of_any_speed_receive_every_revision() {
     const REVISIONS: i64 = 6000;
     let queue = QueueLimits { revisions: 16, bytes: 1 << 20 };
     let mut fixture = Fixture::with_limits(Limits { watch_queue: queue, dispatch_queue: queue, ..Limits::default() });
@@ -249,7 +249,7 @@ async fn readers_of_any_speed_see_the_log() {
         fixture
     });
     for reader in readers {
-        reader.await.expect("it saw the log");
+        reader.await.expect("it received every revision");
     }
     drop(writer.await.expect("it wrote"));
 }

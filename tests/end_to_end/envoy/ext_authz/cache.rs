@@ -1,4 +1,4 @@
-//! The cache of external authorization, in our proxies and in the member. An Envoy has none.
+//! The cache of external authorization, in our proxies and in the control plane. An Envoy has none.
 
 use std::{
     fs,
@@ -28,7 +28,7 @@ use proto::{
 
 use super::{super::get, BoxResponse, application, apply, envoy_binary, full, grpc, serve};
 
-const MEMBER_HITS: &str = r#"meshstore_ext_authz_cache_lookups_total{result="member_hit"}"#;
+const CONTROL_PLANE_HITS: &str = r#"meshstore_ext_authz_cache_lookups_total{result="control_plane_hit"}"#;
 const PROXY_HITS: &str = r#"meshstore_ext_authz_cache_lookups_total{result="proxy_hit"}"#;
 const MASKED_FAILURES: &str = "meshstore_ext_authz_masked_failures_total";
 
@@ -175,7 +175,7 @@ async fn only_the_replicas_of_one_identity_share_cached_allows() {
 
     // On a busy machine a lookup may time out, so each attempt has a new credential.
     let attempts = AtomicU32::new(0);
-    let shared = eventually("the member serves the second replica", || async {
+    let shared = eventually("the control plane's cache serves the second replica", || async {
         let attempt = attempts.fetch_add(1, Relaxed);
         assert_eq!(first.status(&format!("user-{}", attempt + 1)).await, 200);
         let credential = format!("user-{attempt}");
@@ -183,7 +183,7 @@ async fn only_the_replicas_of_one_identity_share_cached_allows() {
         (attempt > 0 && provider.calls(&credential) == 1).then_some(credential)
     })
     .await;
-    assert_eq!(metric(second.admin, MEMBER_HITS).await, 1);
+    assert_eq!(metric(second.admin, CONTROL_PLANE_HITS).await, 1);
     assert!(metric(mesh.client_address(), "meshstore_ext_authz_cache_entries").await > 0);
     assert_eq!((other.status(&shared).await, provider.calls(&shared)), (200, 2));
 

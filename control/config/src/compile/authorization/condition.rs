@@ -5,7 +5,7 @@ use proto::envoy::{
     r#type::matcher::v3::StringMatcher,
 };
 
-/// A condition, composed of tests.
+/// A condition, composed of matchers.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Condition<T> {
     /// A constant result for all requests.
@@ -13,12 +13,12 @@ pub(crate) enum Condition<T> {
     All(Vec<Self>),
     Any(Vec<Self>),
     Not(Box<Self>),
-    Test(T),
+    Match(T),
 }
 
 /// A property of the caller.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum PrincipalTest {
+pub(crate) enum PrincipalMatcher {
     /// The SPIFFE ID.
     Identity(StringMatcher),
     /// The address of the direct downstream peer.
@@ -31,7 +31,7 @@ pub(crate) enum PrincipalTest {
 
 /// A property of the request, or of its connection.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum PermissionTest {
+pub(crate) enum PermissionMatcher {
     Header(HeaderMatcher),
     /// The path without its query.
     Path(StringMatcher),
@@ -46,8 +46,8 @@ pub(crate) enum PermissionTest {
 /// The conditions of a rule. Both must match.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct RuleConditions {
-    pub(crate) caller: Condition<PrincipalTest>,
-    pub(crate) request: Condition<PermissionTest>,
+    pub(crate) caller: Condition<PrincipalMatcher>,
+    pub(crate) request: Condition<PermissionMatcher>,
 }
 
 impl<T> Condition<T> {
@@ -66,7 +66,7 @@ impl<T> Condition<T> {
             Self::Always(always) => *always,
             Self::All(inner) => inner.iter().all(Self::is_always),
             Self::Any(inner) => inner.iter().any(Self::is_always),
-            Self::Not(_) | Self::Test(_) => false,
+            Self::Not(_) | Self::Match(_) => false,
         }
     }
 
@@ -87,18 +87,18 @@ impl<T> Condition<T> {
     }
 }
 
-/// Whether a test depends on an HTTP request.
+/// Whether a matcher depends on an HTTP request.
 pub(super) trait IsHttp {
     fn is_http(&self) -> bool;
 }
 
-impl IsHttp for PrincipalTest {
+impl IsHttp for PrincipalMatcher {
     fn is_http(&self) -> bool {
         matches!(self, Self::Claim { .. })
     }
 }
 
-impl IsHttp for PermissionTest {
+impl IsHttp for PermissionMatcher {
     fn is_http(&self) -> bool {
         matches!(self, Self::Header(_) | Self::Path(_))
     }
@@ -110,7 +110,7 @@ impl<T: IsHttp> IsHttp for Condition<T> {
             Self::Always(_) => false,
             Self::All(inner) | Self::Any(inner) => inner.iter().any(Self::is_http),
             Self::Not(inner) => inner.is_http(),
-            Self::Test(test) => test.is_http(),
+            Self::Match(matcher) => matcher.is_http(),
         }
     }
 }

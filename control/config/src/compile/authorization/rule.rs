@@ -11,7 +11,7 @@ use resources::kinds::{
 };
 use types::names::ANY_PORT;
 
-use super::condition::{Condition, IsHttp, PermissionTest, PrincipalTest, RuleConditions};
+use super::condition::{Condition, IsHttp, PermissionMatcher, PrincipalMatcher, RuleConditions};
 use crate::compile::wire::{exact_matcher, match_header, safe_regex_matcher};
 
 /// The port for which a rule is compiled.
@@ -89,37 +89,37 @@ fn one_of_each<T>(lists: Vec<Vec<Vec<Condition<T>>>>) -> Condition<T> {
     Condition::all(given.map(|all| Condition::any(all.into_iter().map(Condition::all).collect())).collect())
 }
 
-fn of_source(source: &Source, context: RuleContext<'_>) -> Vec<Condition<PrincipalTest>> {
+fn of_source(source: &Source, context: RuleContext<'_>) -> Vec<Condition<PrincipalMatcher>> {
     let fields = [
         Condition::values(&source.principals, &source.not_principals, |id| context.principal(id)),
         Condition::values(&source.namespaces, &source.not_namespaces, in_namespace),
         Condition::values(&source.trust_domains, &source.not_trust_domains, |name| context.trust_domain(name)),
         Condition::values(&source.service_accounts, &source.not_service_accounts, |name| context.service_account(name)),
         Condition::values(&source.ip_blocks, &source.not_ip_blocks, |block| {
-            network(block, PrincipalTest::DirectRemoteIp)
+            network(block, PrincipalMatcher::DirectRemoteIp)
         }),
         Condition::values(&source.remote_ip_blocks, &source.not_remote_ip_blocks, |block| {
-            network(block, PrincipalTest::RemoteIp)
+            network(block, PrincipalMatcher::RemoteIp)
         }),
         Condition::values(&source.request_principals, &source.not_request_principals, request_principal),
     ];
     fields.into_iter().flatten().collect()
 }
 
-fn of_operation(operation: &Operation, context: RuleContext<'_>) -> Vec<Condition<PermissionTest>> {
+fn of_operation(operation: &Operation, context: RuleContext<'_>) -> Vec<Condition<PermissionMatcher>> {
     let fields = [
         Condition::values(&operation.hosts, &operation.not_hosts, |host| header(":authority", host)),
         Condition::values(&operation.ports, &operation.not_ports, |port| context.port(port)),
         Condition::values(&operation.methods, &operation.not_methods, |method| header(":method", method)),
         Condition::values(&operation.paths, &operation.not_paths, |path| {
-            Condition::Test(PermissionTest::Path(path_matcher(path)))
+            Condition::Match(PermissionMatcher::Path(path_matcher(path)))
         }),
     ];
     fields.into_iter().flatten().collect()
 }
 
 /// The condition of a `when`: on the caller, or on the request.
-type WhenCondition = Either<Vec<Condition<PrincipalTest>>, Vec<Condition<PermissionTest>>>;
+type WhenCondition = Either<Vec<Condition<PrincipalMatcher>>, Vec<Condition<PermissionMatcher>>>;
 
 impl RuleContext<'_> {
     /// `None` for an unknown key.
@@ -128,15 +128,15 @@ impl RuleContext<'_> {
         let caller = |condition: &dyn Fn(&str) -> _| Either::Left(Condition::values(values, not_values, condition));
         let request = |condition: &dyn Fn(&str) -> _| Either::Right(Condition::values(values, not_values, condition));
         Some(match key.as_str() {
-            "source.ip" => caller(&|block| network(block, PrincipalTest::DirectRemoteIp)),
-            "remote.ip" => caller(&|block| network(block, PrincipalTest::RemoteIp)),
+            "source.ip" => caller(&|block| network(block, PrincipalMatcher::DirectRemoteIp)),
+            "remote.ip" => caller(&|block| network(block, PrincipalMatcher::RemoteIp)),
             "source.namespace" => caller(&in_namespace),
             "source.principal" => caller(&|id| self.principal(id)),
             "source.serviceAccount" => caller(&|name| self.service_account(name)),
             "source.trustDomain" => caller(&|name| self.trust_domain(name)),
-            "destination.ip" => request(&|block| network(block, PermissionTest::DestinationIp)),
+            "destination.ip" => request(&|block| network(block, PermissionMatcher::DestinationIp)),
             "destination.port" => request(&|port| self.port(port)),
-            "connection.sni" => request(&|name| Condition::Test(PermissionTest::ServerName(string_matcher(name)))),
+            "connection.sni" => request(&|name| Condition::Match(PermissionMatcher::ServerName(string_matcher(name)))),
             "request.auth.principal" => caller(&request_principal),
             "request.auth.audiences" => caller(&|value| claim(&["aud"], string_matcher(value))),
             "request.auth.presenter" => caller(&|value| claim(&["azp"], string_matcher(value))),
@@ -154,17 +154,17 @@ impl RuleContext<'_> {
     /// condition neither allows them nor exempts them from a denial.
     fn scope_to_trust_domains(
         self,
-        mut fields: Vec<Condition<PrincipalTest>>,
+        mut fields: Vec<Condition<PrincipalMatcher>>,
         sources: &[&Source],
         rule: &Rule,
         allows: bool,
-    ) -> Vec<Condition<PrincipalTest>> {
+    ) -> Vec<Condition<PrincipalMatcher>> {
         let Some(in_scope) = self.in_scope(sources, rule) else { return fields };
         if allows {
             fields.push(in_scope);
             return fields;
         }
-        let narrow = |field: Condition<PrincipalTest>| match field {
+        let narrow = |field: Condition<PrincipalMatcher>| match field {
             // A JWT means the same from every cluster.
             Condition::Not(excepted) if !excepted.is_http() => {
                 Condition::Not(Box::new(Condition::All(vec![*excepted, in_scope.clone()])))
@@ -176,7 +176,7 @@ impl RuleContext<'_> {
 
     /// The callers in the rule's scope: all but those of other clusters whose trust domain the rule does not name.
     /// `None` without other clusters.
-    fn in_scope(self, sources: &[&Source], rule: &Rule) -> Option<Condition<PrincipalTest>> {
+    fn in_scope(self, sources: &[&Source], rule: &Rule) -> Option<Condition<PrincipalMatcher>> {
         let of_key = |key| {
             rule.when.iter().filter(move |when| when.key == key).flat_map(|when| [&when.values, &when.not_values])
         };
@@ -193,14 +193,16 @@ impl RuleContext<'_> {
         (!others.is_empty()).then(|| Condition::any(others.into_iter().chain(named).collect()))
     }
 
-    fn port(self, port: &str) -> Condition<PermissionTest> {
+    fn port(self, port: &str) -> Condition<PermissionMatcher> {
         match port.parse() {
-            Ok(port) if self.port.numbers.contains(&ANY_PORT) => Condition::Test(PermissionTest::DestinationPort(port)),
+            Ok(port) if self.port.numbers.contains(&ANY_PORT) => {
+                Condition::Match(PermissionMatcher::DestinationPort(port))
+            }
             port => Condition::Always(port.is_ok_and(|port| self.port.numbers.contains(&port))),
         }
     }
 
-    fn principal(self, id: &str) -> Condition<PrincipalTest> {
+    fn principal(self, id: &str) -> Condition<PrincipalMatcher> {
         // The ID in a certificate begins with the scheme, which a suffix does not need.
         let one = |id: &str| {
             identity(if id.starts_with('*') { string_matcher(id) } else { string_matcher(&format!("spiffe://{id}")) })
@@ -215,7 +217,7 @@ impl RuleContext<'_> {
     }
 
     /// `*` may appear at one end. Unlike in Istio, `cluster.local` is an alias here too, or a `DENY` for it would match nothing.
-    fn trust_domain(self, name: &str) -> Condition<PrincipalTest> {
+    fn trust_domain(self, name: &str) -> Condition<PrincipalMatcher> {
         let own = self.port.trust_domains;
         let is_alias = name == DEFAULT_TRUST_DOMAIN && !self.port.federated.iter().any(|peer| peer == name);
         if is_alias || own.iter().any(|own| own == name) {
@@ -227,7 +229,7 @@ impl RuleContext<'_> {
     }
 
     /// `NAMESPACE/NAME`, or `NAME`. The ID in a certificate may continue after the service account's name.
-    fn service_account(self, name: &str) -> Condition<PrincipalTest> {
+    fn service_account(self, name: &str) -> Condition<PrincipalMatcher> {
         let (namespace, name) = name.split_once('/').unwrap_or((self.namespace, name));
         let namespace = regex::escape(namespace);
         let name = regex::escape(name);
@@ -236,18 +238,18 @@ impl RuleContext<'_> {
 }
 
 /// `*` may appear anywhere in the name.
-fn in_namespace(name: &str) -> Condition<PrincipalTest> {
+fn in_namespace(name: &str) -> Condition<PrincipalMatcher> {
     let name = name.split('*').map(regex::escape).collect::<Vec<_>>().join("[^/]*");
     identity(safe_regex_matcher(&format!("spiffe://[^/]+/ns/{name}/.+")))
 }
 
-fn identity(matcher: StringMatcher) -> Condition<PrincipalTest> {
-    Condition::Test(PrincipalTest::Identity(matcher))
+fn identity(matcher: StringMatcher) -> Condition<PrincipalMatcher> {
+    Condition::Match(PrincipalMatcher::Identity(matcher))
 }
 
 /// Matches the issuer and subject of a JWT, written as `ISSUER/SUBJECT`. `*` may appear at one end, and for either of
 /// them.
-fn request_principal(value: &str) -> Condition<PrincipalTest> {
+fn request_principal(value: &str) -> Condition<PrincipalMatcher> {
     let (issuer, subject) = match value.rsplit_once('/') {
         // At the other end, `*` is a literal character.
         Some((issuer, subject)) if issuer.starts_with('*') => (string_matcher(issuer), exact_matcher(subject)),
@@ -266,8 +268,8 @@ fn request_principal(value: &str) -> Condition<PrincipalTest> {
     Condition::All(vec![claim(&["iss"], issuer), claim(&["sub"], subject)])
 }
 
-fn claim(path: &[&str], value: StringMatcher) -> Condition<PrincipalTest> {
-    Condition::Test(PrincipalTest::Claim { path: path.iter().map(|name| (*name).to_owned()).collect(), value })
+fn claim(path: &[&str], value: StringMatcher) -> Condition<PrincipalMatcher> {
+    Condition::Match(PrincipalMatcher::Claim { path: path.iter().map(|name| (*name).to_owned()).collect(), value })
 }
 
 /// A string, `PREFIX*`, `*SUFFIX`, or `*` for any that is not empty.
@@ -281,17 +283,17 @@ fn string_matcher(value: &str) -> StringMatcher {
     StringMatcher { match_pattern: Some(pattern), ignore_case: false }
 }
 
-fn header(name: &str, value: &str) -> Condition<PermissionTest> {
+fn header(name: &str, value: &str) -> Condition<PermissionMatcher> {
     let specifier = if value == "*" {
         HeaderMatchSpecifier::PresentMatch(true)
     } else {
         HeaderMatchSpecifier::StringMatch(StringMatcher { ignore_case: name == ":authority", ..string_matcher(value) })
     };
-    Condition::Test(PermissionTest::Header(match_header(name, specifier)))
+    Condition::Match(PermissionMatcher::Header(match_header(name, specifier)))
 }
 
-fn network<T>(block: &str, test: fn(CidrRange) -> T) -> Condition<T> {
-    cidr(block).map_or(Condition::Always(false), |range| Condition::Test(test(range)))
+fn network<T>(block: &str, matcher: fn(CidrRange) -> T) -> Condition<T> {
+    cidr(block).map_or(Condition::Always(false), |range| Condition::Match(matcher(range)))
 }
 
 /// The path may be a template, in which `{*}` is one segment and `{**}` any text.
@@ -311,21 +313,21 @@ fn path_matcher(path: &str) -> StringMatcher {
 mod tests {
     use super::*;
 
-    /// Whether a client with this identity matches. Its address and its JWT pass every test.
-    fn matches(condition: &Condition<PrincipalTest>, id: &str) -> bool {
+    /// Whether a client with this identity matches. Its address and its JWT always match.
+    fn matches(condition: &Condition<PrincipalMatcher>, id: &str) -> bool {
         match condition {
             Condition::Always(always) => *always,
             Condition::All(inner) => inner.iter().all(|one| matches(one, id)),
             Condition::Any(inner) => inner.iter().any(|one| matches(one, id)),
             Condition::Not(inner) => !matches(inner, id),
-            Condition::Test(PrincipalTest::Identity(matcher)) => match matcher.match_pattern.as_ref().unwrap() {
+            Condition::Match(PrincipalMatcher::Identity(matcher)) => match matcher.match_pattern.as_ref().unwrap() {
                 MatchPattern::Exact(exact) => id == exact,
                 MatchPattern::Prefix(prefix) => id.starts_with(prefix),
                 MatchPattern::Suffix(suffix) => id.ends_with(suffix),
                 MatchPattern::SafeRegex(safe) => regex::Regex::new(&format!("^{}$", safe.regex)).unwrap().is_match(id),
                 other => panic!("{other:?}"),
             },
-            Condition::Test(_) => true,
+            Condition::Match(_) => true,
         }
     }
 

@@ -49,7 +49,7 @@ pub(super) fn circuit_breakers(policy: &Policy) -> CircuitBreakers {
     CircuitBreakers { thresholds: vec![thresholds], ..Default::default() }
 }
 
-pub(super) fn outliers(policy: &Policy) -> Option<OutlierDetection> {
+pub(super) fn outlier_detection(policy: &Policy) -> Option<OutlierDetection> {
     let outliers = policy.outliers.as_ref()?;
     let old = Some(outliers.consecutive_errors).filter(|errors| *errors != 0);
     let errors = outliers.consecutive_5xx_errors.or(old);

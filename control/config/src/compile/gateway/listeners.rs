@@ -17,7 +17,7 @@ use resources::{
 
 use super::{
     GatewayPort, Gateways, Hosts, PortServers,
-    tls::{Chains, misdirected},
+    tls::{FilterChains, misdirected},
 };
 use crate::{
     compile::{Authorization, names, tls},
@@ -76,7 +76,7 @@ pub(super) fn add_chains(
     port: GatewayPort<'_>,
     listeners: &[Listener<'_>],
     authorization: &Authorization,
-    chains: &mut Chains,
+    chains: &mut FilterChains,
 ) {
     for listener in listeners {
         let socket = transport_socket(port.gateways, listener);

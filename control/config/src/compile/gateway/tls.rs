@@ -85,8 +85,9 @@ pub(super) fn chains(
     declared: &PortListeners<'_>,
     authorization: &Authorization,
 ) -> Vec<FilterChain> {
-    let (terminating, passing): (Vec<_>, Vec<_>) = groups(servers).into_iter().partition(ServerGroup::terminates_tls);
-    let mut chains = Chains::default();
+    let (terminating, passthrough_groups): (Vec<_>, Vec<_>) =
+        groups(servers).into_iter().partition(ServerGroup::terminates_tls);
+    let mut chains = FilterChains::default();
     for group in terminating {
         let filters = if group.protocol == GatewayProtocol::Https {
             Some(port.http(group.table(port), &group.servers, authorization))
@@ -97,7 +98,7 @@ pub(super) fn chains(
             chains.add(&group.names, Some(socket), &filters);
         }
     }
-    for (names, clusters) in passing.iter().flat_map(|group| passthrough(port, group)) {
+    for (names, clusters) in passthrough_groups.iter().flat_map(|group| passthrough(port, group)) {
         let names: Vec<_> = names.iter().map(String::as_str).collect();
         chains.add(&names, None, &port.tcp_filters(clusters, authorization));
     }
@@ -107,12 +108,12 @@ pub(super) fn chains(
 
 /// Filter chains with different server names, since Envoy rejects two chains for the same.
 #[derive(Default)]
-pub(super) struct Chains {
+pub(super) struct FilterChains {
     all: Vec<FilterChain>,
     names: BTreeSet<String>,
 }
 
-impl Chains {
+impl FilterChains {
     pub(super) fn add(&mut self, names: &[&str], socket: Option<TransportSocket>, filters: &[Filter]) {
         let free = names.iter().filter(|name| self.names.insert((**name).to_owned()));
         let (any, specific): (Vec<String>, Vec<_>) = free.map(|name| (*name).to_owned()).partition(|name| name == "*");

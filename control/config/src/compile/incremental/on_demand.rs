@@ -38,11 +38,11 @@ pub(super) fn calling(proxy: &Proxy, bits: u32) -> Proxy {
     Proxy { on_demand: Some(on_demand), uses_vhds: false, ..proxy.clone() }
 }
 
-/// Compares `part`, the configuration of `proxy`, with the one that it would get without on-demand xDS.
-pub(super) fn assert_matches_full(compiled: &CompiledMesh, proxy: &Proxy, part: &ProxyConfig) {
+/// Compares `partial`, the configuration of `proxy`, with the one that it would get without on-demand xDS.
+pub(super) fn assert_matches_full(compiled: &CompiledMesh, proxy: &Proxy, partial: &ProxyConfig) {
     let Some(on_demand) = &proxy.on_demand else { return };
     let full = compiled.for_proxy(&Proxy { on_demand: None, ..proxy.clone() }, None);
-    let partial_contents = contents(part);
+    let partial_contents = contents(partial);
     let referring = partial_contents.iter().filter(|((kind, _), _)| kind.stage() == Stage::Referring);
     let referring: String = referring.map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();
     for (key @ (kind, name), bytes) in contents(&full) {
@@ -50,9 +50,9 @@ pub(super) fn assert_matches_full(compiled: &CompiledMesh, proxy: &Proxy, part: 
             assert_eq!(partial_contents.get(&key), Some(&bytes), "{key:?}");
         }
     }
-    let (Some(base), Some(full)) = (table(part, HTTP_PROXY_ROUTES), table(&full, HTTP_PROXY_ROUTES)) else { return };
+    let (Some(base), Some(full)) = (table(partial, HTTP_PROXY_ROUTES), table(&full, HTTP_PROXY_ROUTES)) else { return };
     for name in &on_demand.hosts {
-        let own = table(part, &format!("{HTTP_PROXY_ROUTES}/{name}")).filter(|_| subscribes_to(&base, name));
+        let own = table(partial, &format!("{HTTP_PROXY_ROUTES}/{name}")).filter(|_| subscribes_to(&base, name));
         for authority in ["", ":80", ":81", ":443", ":8080"].map(|port| format!("{name}{port}")) {
             let found = own.iter().chain([&base]).find_map(|table| routes(table, &authority));
             assert_eq!(found, routes(&full, &authority), "{authority}");

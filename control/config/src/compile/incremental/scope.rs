@@ -5,14 +5,14 @@ use types::names::ClusterName;
 use super::*;
 use crate::{
     compile::{outbound::http_proxy_routes, selection::Selection},
-    mesh::{ServiceRegistry, sidecars::Scope},
+    mesh::{ServiceRegistry, sidecars::SidecarScope},
     testing::istio,
 };
 
 /// A scoped sidecar has every cluster that it refers to, and only hosts that it imports or refers to.
 pub(super) fn assert_exact(compiled: &CompiledMesh, proxy: &Proxy, config: &ProxyConfig) {
     let proxy = &*complete_proxy(&compiled.snapshot, proxy);
-    let scope = Scope::of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
+    let scope = SidecarScope::of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
     let Some(candidates) = scope.candidates(compiled).filter(|_| proxy.role == Role::Sidecar) else { return };
     let table = |selection| http_proxy_routes(compiled, proxy, &selection, None).decoded().collect::<Vec<_>>();
     assert_eq!(table(Selection::Only(candidates.map(str::to_owned).collect())), table(Selection::All));

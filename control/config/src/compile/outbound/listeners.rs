@@ -43,12 +43,12 @@ impl Router<'_> {
         let names = egress.hosts.iter().filter_map(|entry| Some(entry.split_once('/')?.1));
         let hosts: Vec<_> = if names.clone().any(|name| name.starts_with('*')) {
             // Another cluster chooses its names, so it could always be the first. So could an untrusted namespace.
-            let is_foreign = |host: &Host| {
+            let is_untrusted = |host: &Host| {
                 host.is_imported()
                     || !host.is_service()
                         && is_from_untrusted_namespace(&self.mesh.snapshot, &host.stored, client_namespace)
             };
-            registry.visible_to(client_namespace).filter(|host| !is_foreign(host)).collect()
+            registry.visible_to(client_namespace).filter(|host| !is_untrusted(host)).collect()
         } else {
             names.filter_map(|name| registry.find(name, client_namespace)).collect()
         };

@@ -23,7 +23,7 @@ use super::{
     routes::{block, only_for},
 };
 use crate::{
-    compile::{CompiledMesh, EncodedResource, Provenance, listener, rollouts::split_routes, wire},
+    compile::{CompiledMesh, Dependencies, EncodedResource, listener, rollouts::split_routes, wire},
     mesh::Changes,
     proxy::Proxy,
 };
@@ -136,7 +136,7 @@ pub(in crate::compile) struct HostRoutes {
     name: String,
     virtual_hosts: Vec<EncodedVirtualHost>,
     rest: Table,
-    provenance: Provenance,
+    dependencies: Dependencies,
 }
 
 impl HostRoutes {
@@ -147,18 +147,18 @@ impl HostRoutes {
         name: &str,
         table: impl FnOnce() -> Table,
     ) -> Arc<Self> {
-        let ((virtual_hosts, rest), provenance) = compiled.compile(|| {
+        let ((virtual_hosts, rest), dependencies) = compiled.compile(|| {
             let mut table = table();
             (table.encode(compiled, proxy), table)
         });
-        let new = Self { name: name.to_owned(), virtual_hosts, rest, provenance };
+        let new = Self { name: name.to_owned(), virtual_hosts, rest, dependencies };
         let mut hasher = DefaultHasher::new();
         new.bodies().for_each(|body| body.hash(&mut hasher));
-        let key = (new.provenance.reads.fingerprint(), hasher.finish());
+        let key = (new.dependencies.reads.fingerprint(), hasher.finish());
         let known = compiled.caches.host_routes.get(&key).filter(|known| {
             (&known.name, &known.rest) == (&new.name, &new.rest)
                 && known.bodies().eq(new.bodies())
-                && known.provenance.is_current(&compiled.changes)
+                && known.dependencies.is_current(&compiled.changes)
         });
         known.unwrap_or_else(|| compiled.caches.host_routes.insert(key, new))
     }
@@ -174,15 +174,15 @@ pub(in crate::compile) struct OutboundTable {
     pub(in crate::compile) virtual_hosts: Vec<Arc<EncodedResource>>,
     /// Ordered by name.
     hosts: Vec<Arc<HostRoutes>>,
-    /// The provenance of the `Sidecar`. It is no part of each host's, which would then differ between namespaces.
-    scope: Provenance,
+    /// The dependencies of the `Sidecar`. They are no part of each host's, which would then differ between namespaces.
+    scope: Dependencies,
 }
 
 impl OutboundTable {
     pub(super) fn new(
         compiled: &CompiledMesh,
         proxy: &Proxy,
-        scope: Provenance,
+        scope: Dependencies,
         hosts: Vec<Arc<HostRoutes>>,
         mut rest: Table,
     ) -> Self {
@@ -204,8 +204,8 @@ impl OutboundTable {
     /// The routes of a host, if they are current. The running computation then depends on what they were compiled from.
     pub(super) fn unchanged(&self, name: &str, changes: &Changes) -> Option<Arc<HostRoutes>> {
         let host = self.host(name)?;
-        (self.scope.is_current(changes) && host.provenance.is_current(changes)).then(|| {
-            host.provenance.reads.record_read();
+        (self.scope.is_current(changes) && host.dependencies.is_current(changes)).then(|| {
+            host.dependencies.reads.record_read();
             host.clone()
         })
     }

@@ -135,17 +135,17 @@ fn only_a_trusted_namespace_takes_the_traffic_of_another() {
 }
 
 #[test]
-fn a_gateway_of_another_namespace_does_not_configure_a_deployed_proxy() {
+fn a_gateway_of_another_namespace_does_not_configure_a_managed_gateway() {
     let gateway = synced(
         "Gateway",
         "selector: {app: db}, servers: [{port: {number: 81, name: a, protocol: HTTP}, hosts: ['*']}]",
     );
     let compiled = CompiledMesh::new(mesh(&gateway), &trust_domain(), None);
-    for is_deployed in [false, true] {
+    for is_managed in [false, true] {
         let mut proxy = Proxy { role: crate::Role::Gateway, ..sidecar("db") };
-        proxy.labels.extend(is_deployed.then(|| (types::pod::MANAGED_LABEL.to_owned(), "true".to_owned())));
+        proxy.labels.extend(is_managed.then(|| (types::pod::MANAGED_LABEL.to_owned(), "true".to_owned())));
         let listener = get::<Listener>(&compiled.for_proxy(&proxy, None), ResourceType::Listener, "0.0.0.0_81");
-        assert_eq!(listener.is_none(), is_deployed);
+        assert_eq!(listener.is_none(), is_managed);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Rate limits and API products for an Envoy, which calls the members for each request or connection that they match.
+//! Rate limits and API products for an Envoy, which calls the control plane's rate limit or `ext_authz` service for each matching request or connection.
 //!
 //! Shadow rules of an RBAC filter decide what matches, as Istio does it for `CUSTOM` policies.
 
@@ -71,18 +71,18 @@ use crate::compile::{
     http_filters::filter,
     listener::network_filter,
     proxy_settings::remove_all_spellings,
-    telemetry::members,
+    telemetry::control_plane_service,
     wire::{any, duration, exact_matcher, from_ads, match_header, safe_regex_matcher},
 };
 
-/// Longer than a member waits for tokens.
+/// Longer than the rate limit service waits for tokens.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 const API_PREFIX: &str = "api_products_";
 /// The shadow rules for API requests. The first one that matches applies, in the order of their names.
 const FAIL_CLOSED: &str = "fail-closed";
 const FAIL_OPEN: &str = "fail-open";
 /// An authority that [`xds::ApiProducts::authorize`] does not deny for its characters.
-const USUAL_AUTHORITY: &str = r"[\w.:\[\]-]*";
+const VALID_AUTHORITY: &str = r"[\w.:\[\]-]*";
 
 /// The key of the dynamic metadata that has the name of the shadow rule that matched.
 fn matched_rule(prefix: &str) -> String {
@@ -171,7 +171,7 @@ fn is_anonymous(AnonymousRequests { methods, path }: AnonymousRequests) -> Permi
     all_of(method.into_iter().chain([permission(Rule::UrlPath(path))]).collect())
 }
 
-/// Marks the requests that a member has to check, and what happens to them if none responds. Only a member can verify a key, so a
+/// Marks the requests that need an `ext_authz` check, and their failure mode. Only the control plane can verify a key, so a
 /// request fails closed unless it is certainly anonymous, or all products of its host are in a dry run.
 pub(super) fn select_api_requests(products: &ApiProductsFilter) -> HttpFilter {
     let mut by_host = BTreeMap::<_, Vec<usize>>::new();
@@ -186,7 +186,7 @@ pub(super) fn select_api_requests(products: &ApiProductsFilter) -> HttpFilter {
         groups.entry(indexes).or_default().push(host);
     }
     let mut closed = Vec::new();
-    closed.extend((!groups.is_empty()).then(|| not(header_matches(":authority", USUAL_AUTHORITY))));
+    closed.extend((!groups.is_empty()).then(|| not(header_matches(":authority", VALID_AUTHORITY))));
     for (indexes, hosts) in groups {
         let operations = indexes.into_iter().flat_map(|index| &products.products[index].operations);
         let anonymous = any_of(anonymous_requests(operations).into_iter().map(is_anonymous));
@@ -205,7 +205,7 @@ fn check(step: &str) -> [HttpFilter; 2] {
     [FAIL_CLOSED, FAIL_OPEN].map(|rule| {
         let initial_metadata =
             vec![HeaderValue { key: API_STEP_METADATA.to_owned(), value: step.to_owned(), ..HeaderValue::default() }];
-        let service = GrpcService { timeout: Some(duration(TIMEOUT)), initial_metadata, ..members() };
+        let service = GrpcService { timeout: Some(duration(TIMEOUT)), initial_metadata, ..control_plane_service() };
         let config = ExtAuthz {
             services: Some(Services::GrpcService(service)),
             transport_api_version: ApiVersion::V3.into(),
@@ -271,7 +271,7 @@ pub(super) fn http_filters(
     filters
 }
 
-/// Our proxy needs no member for a `Local` limit, so an Envoy must not depend on one either.
+/// Our proxy needs no rate limit service for a `Local` limit, so an Envoy must not depend on one either.
 fn fails_closed(limit: &PortLimit<'_>) -> bool {
     let enforcement = limit.spec.enforcement();
     enforcement.is_global && !enforcement.fails_open && !enforcement.is_dry_run
@@ -282,8 +282,10 @@ fn requests(limits: &[&PortLimit<'_>]) -> Vec<HttpFilter> {
     let rate_limit = |failure_mode_deny: bool| {
         let rate_limits: Vec<_> =
             limits.iter().filter(|limit| fails_closed(limit) == failure_mode_deny).copied().map(descriptor).collect();
-        let service =
-            RateLimitServiceConfig { grpc_service: Some(members()), transport_api_version: ApiVersion::V3.into() };
+        let service = RateLimitServiceConfig {
+            grpc_service: Some(control_plane_service()),
+            transport_api_version: ApiVersion::V3.into(),
+        };
         let config = RateLimitFilter {
             domain: "meshstore".to_owned(),
             timeout: Some(duration(TIMEOUT)),
@@ -349,7 +351,7 @@ fn attribute(name: &str) -> Option<ActionSpecifier> {
     Some(expression(name, text, true))
 }
 
-/// For an attribute that is a header: drops the descriptor if the value is not UTF-8. A member could not decode the call, and
+/// For an attribute that is a header: drops the descriptor if the value is not UTF-8. The rate limit service could not decode the call, and
 /// all limits of the filter would fail open.
 fn require_utf8(attribute: &str) -> Option<ActionSpecifier> {
     const UTF8: &str = r"^[\x{0}-\x{D7FF}\x{E000}-\x{10FFFF}]*$";
@@ -383,7 +385,11 @@ pub(super) fn connections(limit: &PortLimit<'_>) -> Vec<Filter> {
             vec![HeaderValue { key: RATE_LIMIT_METADATA.to_owned(), value, ..HeaderValue::default() }];
         let config = NetworkExtAuthz {
             stat_prefix: "rate_limit".to_owned(),
-            grpc_service: Some(GrpcService { timeout: Some(duration(TIMEOUT)), initial_metadata, ..members() }),
+            grpc_service: Some(GrpcService {
+                timeout: Some(duration(TIMEOUT)),
+                initial_metadata,
+                ..control_plane_service()
+            }),
             transport_api_version: ApiVersion::V3.into(),
             failure_mode_allow: !fails_closed(limit),
             filter_enabled_metadata: Some(has_matched(authorization::NETWORK, &prefix, rule)),

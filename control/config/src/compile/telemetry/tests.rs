@@ -101,7 +101,7 @@ fn our_proxy_has_access_logs_only_if_a_resource_configures_them() {
 }
 
 #[test]
-fn spans_go_to_the_members_with_the_name_of_their_backend() {
+fn spans_go_to_the_control_plane_with_the_name_of_their_backend() {
     let text = format!("{BOOKINFO}{TELEMETRY}");
     let listeners = listeners(&text, &gateway());
     let (tracing, _) = reported(&listeners[0]);
@@ -113,7 +113,7 @@ fn spans_go_to_the_members_with_the_name_of_their_backend() {
         panic!()
     };
     let tracer: OpenTelemetryConfig = unpack(&config).expect("OpenTelemetry");
-    let service = tracer.grpc_service.expect("members");
+    let service = tracer.grpc_service.expect("a gRPC service");
     assert_eq!((&*service.initial_metadata[0].key, &*service.initial_metadata[0].value), (BACKENDS, "otel"));
     // Without a backend, spans would have no destination.
     let without = TELEMETRY

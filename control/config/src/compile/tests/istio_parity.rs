@@ -33,7 +33,7 @@ fn responding(name: &str, spec: &str, matched: &str, status: u16) -> String {
     )
 }
 
-fn mirrored(document: &str) -> String {
+fn synced(document: &str) -> String {
     document.replace("metadata: {", &format!("metadata: {{annotations: {{{}: a}}, ", resources::UID_ANNOTATION))
 }
 
@@ -69,7 +69,7 @@ fn a_partial_name_routes_only_requests_with_that_authority() {
         (of("a"), "web.default:9090", "outbound|9090||web"),
         (of("a"), "web", "outbound|80||web"),
         (of("other/a"), "web.default", "201"),
-        (mirrored(&of("other/a")), "web.default", "outbound|80||web"),
+        (synced(&of("other/a")), "web.default", "outbound|80||web"),
         (of("other/a") + &grant("other"), "web.default", "outbound|80||web"),
         (responding("a", "hosts: [web.default.svc]", "{uri: {prefix: /b}}", 201), "web.default.svc", "404"),
     ] {
@@ -98,7 +98,7 @@ fn a_narrower_export_comes_first_at_a_gateway() {
         (of("b", "'*'", 202), "201"),
         (of("other/b", "default", 202), "202"),
         (of("other/b", "default", 202) + &of("c", ".", 203), "203"),
-        (mirrored(&of("other/b", "default", 202)), "201"),
+        (synced(&of("other/b", "default", 202)), "201"),
         (of("other/b", "default", 202) + &grant("other"), "201"),
     ] {
         let text = istio("Gateway", "edge", edge) + &of("a", "", 201) + &newer;
@@ -148,7 +148,7 @@ fn the_service_entries_of_a_namespace_are_merged() {
         (vec![entry("b", selecting), entry("c", selecting), entry("c", &private), workload], "10.0.0.1:80 10.0.0.3:80"),
         (vec![entry("b", listed), entry("b", &private)], "10.0.0.1:80"),
         (vec![entry("other/b", listed)], "10.0.0.1:80"),
-        (vec![mirrored(&entry("b", listed))], "10.0.0.1:80"),
+        (vec![synced(&entry("b", listed))], "10.0.0.1:80"),
     ] {
         let mut now = compiled(first.snapshot.clone());
         let mut config = now.for_proxy(&sidecar("client"), None);

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Resolver, backend_tls::backend_tls, deployed_gateways, gateway_of, listeners::CONTROLLER};
 use crate::{
-    mesh::{Mesh, ServiceRegistry, Snapshot, named_objects},
+    mesh::{Mesh, ServiceRegistry, Snapshot, referenced_objects},
     testing::{certificate, errors, mesh, read, secret, warnings, with},
 };
 
@@ -311,9 +311,9 @@ fn only_synced_gateways_of_our_class_are_deployed_and_name_secrets() {
     let mesh = Mesh::new(snapshot, None);
     let deployed = deployed_gateways(&mesh);
     assert_eq!((deployed.len(), &deployed[0].gateway.id().name, &deployed[0].ports), (1, &long, &[443].into()));
-    let named: Vec<_> = named_objects(&mesh, None).expect("computed").iter().map(ToString::to_string).collect();
+    let named: Vec<_> = referenced_objects(&mesh, None).expect("computed").iter().map(ToString::to_string).collect();
     assert_eq!(named, ["Secret default/meshstore", "ConfigMap istio-system/istio"]);
-    assert_eq!(named_objects(&mesh, Some(&mesh)), None);
+    assert_eq!(referenced_objects(&mesh, Some(&mesh)), None);
 
     let label = gateway_label(&long);
     assert_eq!(label.len(), 63);

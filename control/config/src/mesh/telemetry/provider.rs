@@ -13,7 +13,7 @@ pub(crate) const PROMETHEUS: &str = "prometheus";
 /// Where a signal goes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Provider<'a> {
-    /// Members send it to a backend, by this name.
+    /// The control plane sends it to a backend, by this name.
     Backend,
     /// The proxy writes it to a file of its host. `None`: the `MeshConfig` says which.
     File(Option<&'a FileLog>),

@@ -10,7 +10,7 @@ use resources::kinds::{
 
 use crate::mesh::{Mesh, providers::collector_url};
 
-/// What members do with telemetry.
+/// The control plane's telemetry settings.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TelemetrySettings {
     /// The backends, by the name that `Telemetry` resources use for them.

@@ -12,7 +12,7 @@ use crate::mesh::Snapshot;
 pub(crate) struct BoundVirtualService<'a> {
     pub(crate) stored: &'a StoredResource,
     pub(crate) spec: &'a VirtualService,
-    /// Its hosts as full names.
+    /// Its hosts as FQDNs.
     pub(crate) hosts: Vec<String>,
 }
 

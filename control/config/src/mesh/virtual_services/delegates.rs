@@ -38,11 +38,11 @@ pub(crate) fn merged_routes(
     if !visible(of_mesh_config.as_deref().unwrap_or(&service.export_to), &id.namespace, &root.namespace) {
         return Err(DelegateError::NotExported);
     }
-    let outer = with_full_names(route, &root.namespace, &snapshot.domain);
+    let outer = with_qualified_names(route, &root.namespace, &snapshot.domain);
     Ok(service
         .http
         .iter()
-        .map(|inner| merge(outer.clone(), with_full_names(inner, &id.namespace, &snapshot.domain)))
+        .map(|inner| merge(outer.clone(), with_qualified_names(inner, &id.namespace, &snapshot.domain)))
         .collect())
 }
 
@@ -58,7 +58,7 @@ pub(crate) enum DelegateError {
 }
 
 /// The route, with names of gateways and mirrors that are fully qualified.
-fn with_full_names(route: &HttpRoute, namespace: &str, domain: &types::ClusterDomain) -> HttpRoute {
+fn with_qualified_names(route: &HttpRoute, namespace: &str, domain: &types::ClusterDomain) -> HttpRoute {
     let mut route = route.clone();
     for gateway in route.r#match.iter_mut().flat_map(|matched| &mut matched.gateways) {
         *gateway = gateway_name(gateway, namespace);

@@ -44,7 +44,7 @@ fn suggest_host(mesh: &Mesh, written: &str, name: &str) -> String {
     if mesh.registry.first(&full).is_some() {
         return format!("did you mean {full:?}?");
     }
-    // All Services share most of their full names, so any two would look similar.
+    // All Services share most of their FQDNs, so any two would look similar.
     let first_label = |name: &'_ str| name.split('.').next().unwrap_or_default().to_owned();
     let wanted = first_label(name);
     did_you_mean(name, mesh.registry.names().filter(|known| closest(&wanted, [&*first_label(known)]).is_some()))

@@ -3,7 +3,7 @@
 use resources::{
     Id, did_you_mean,
     kinds::{
-        config_map::{ConfigMap, DEFAULT_TRUST_DOMAIN, MESH, is_mesh_config, kind, parts},
+        config_map::{ConfigMap, DEFAULT_TRUST_DOMAIN, MESH, is_mesh_config, kind, namespace_and_host},
         telemetry_backend::Signal,
     },
 };
@@ -36,7 +36,7 @@ pub(super) fn check_ext_authz_providers(id: &Id, mesh: &Mesh, references: &mut R
         let Some(host) = provider_host(service.name, &mesh.registry) else {
             let message =
                 format!("there is no Service or ServiceEntry {:?} yet, so the provider is unavailable", service.name);
-            let suggestion = did_you_mean(parts(service.name).1, mesh.registry.names());
+            let suggestion = did_you_mean(namespace_and_host(service.name).1, mesh.registry.names());
             references.unresolved(None, id, format_args!("{field}.service"), message, suggestion);
             continue;
         };
@@ -58,7 +58,7 @@ pub(super) fn check_telemetry_providers(id: &Id, mesh: &Mesh, references: &mut R
                 "there is no Service or ServiceEntry {:?}: the control plane resolves it by DNS",
                 collector.service
             );
-            let similar = did_you_mean(parts(&collector.service).1, mesh.registry.names());
+            let similar = did_you_mean(namespace_and_host(&collector.service).1, mesh.registry.names());
             references.warn(id, field, message, similar);
         }
     }

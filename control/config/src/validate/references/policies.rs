@@ -15,7 +15,7 @@ use super::References;
 use crate::{
     compile::authorization::{Port, rule_conditions},
     mesh::{
-        Host, Mesh, ResolvedTargetPort, Snapshot, Source,
+        EndpointSource, Host, Mesh, ResolvedTargetPort, Snapshot,
         gateway_api::BUILT_IN_CLASSES,
         policies::{applies_to, service_selector},
     },
@@ -133,7 +133,7 @@ pub(super) fn check_ports(
 
 /// Whether a policy certainly applies to the workloads of a Service.
 fn reaches(policy: &StoredResource, spec: &AuthorizationPolicy, host: &Host, snapshot: &Snapshot) -> bool {
-    let Source::Selector(labels) = &host.source else { return false };
+    let EndpointSource::Selector(labels) = &host.source else { return false };
     applies_to(spec.scope(), policy, snapshot, host.namespace(), labels)
 }
 

@@ -44,7 +44,7 @@ impl Member {
     /// Adds requests, and saves them.
     fn serve(&mut self, requests: u64, now: u64) {
         self.add("orders", &traffic(&[(requests, 0, 3)]), now);
-        self.save(now + SHORT);
+        self.save(now + RAW_RESOLUTION);
     }
 
     fn save(&mut self, now: u64) {
@@ -124,7 +124,7 @@ proptest! {
         now += 2 * MINUTE;
         member.save(now);
         replica.pull(&member, now);
-        for seconds in [3 * MINUTE, SHORT_RETENTION, HOUR, 6 * HOUR, DAY, 7 * DAY, 30 * DAY] {
+        for seconds in [3 * MINUTE, RAW_RETENTION, HOUR, 6 * HOUR, DAY, 7 * DAY, 30 * DAY] {
             let query = query(seconds, now);
             let expected = sum(reports.iter().filter(|(at, _)| *at >= query.range.from).map(|(_, traffic)| traffic));
             prop_assert_eq!(&total(&member.own(&query, now)), &expected, "{} s", seconds);
@@ -273,7 +273,7 @@ fn what_does_not_fit_into_memory_is_read_from_disk() {
     let mut member = Member::new(u64::MAX);
     member.history = History::new(Capacity { bytes: 1000, ..CAPACITY });
     for bucket in 0..100 {
-        member.serve(1, START + bucket * SHORT);
+        member.serve(1, START + bucket * RAW_RESOLUTION);
         assert!(member.history.buckets_bytes() <= 1000);
     }
     assert_eq!(total(&member.last(10 * MINUTE, START + 500)).succeeded, 100);

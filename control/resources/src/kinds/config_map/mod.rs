@@ -24,7 +24,9 @@ use crate::{
 
 pub use defaults::{H2UpgradePolicy, TlsConfig, TlsVersion};
 pub use mesh_config::{MeshConfig, Normalization};
-pub use provider::{ExtAuthzCache, ExtAuthzHttpProvider, ExtAuthzProvider, RequestBody, Service, kind, parts};
+pub use provider::{
+    ExtAuthzCache, ExtAuthzHttpProvider, ExtAuthzProvider, ExtAuthzService, RequestBody, kind, namespace_and_host,
+};
 pub use proxy_headers::ForwardClientCert;
 pub use telemetry::{Collector, FileLog, LogEncoding, json_format};
 pub use tls_algorithms::{CIPHER_SUITES, CURVES};

@@ -141,7 +141,7 @@ pub enum ExtAuthzProvider<'a> {
 
 /// The fields that both kinds of providers have.
 #[derive(Clone, Copy, Debug)]
-pub struct Service<'a> {
+pub struct ExtAuthzService<'a> {
     /// `HOST` or `NAMESPACE/HOST`.
     pub name: &'a str,
     /// The port of the Service.
@@ -169,7 +169,7 @@ impl<'a> ExtAuthzProvider<'a> {
     }
 
     /// Its address and failure mode.
-    pub fn service(self) -> Service<'a> {
+    pub fn service(self) -> ExtAuthzService<'a> {
         match self {
             Self::Http(ExtAuthzHttpProvider {
                 service,
@@ -186,7 +186,7 @@ impl<'a> ExtAuthzProvider<'a> {
                 status_on_error,
                 include_request_body_in_check,
                 ..
-            }) => Service {
+            }) => ExtAuthzService {
                 name: service,
                 port: *port,
                 timeout: *timeout,
@@ -208,7 +208,7 @@ impl ExtAuthzHttpProvider {
     }
 }
 
-impl Service<'_> {
+impl ExtAuthzService<'_> {
     /// The timeout of a check request.
     pub fn timeout(&self) -> Duration {
         self.timeout.map_or(TIMEOUT, |GoDuration(timeout)| timeout)
@@ -237,13 +237,13 @@ impl Service<'_> {
 }
 
 /// Splits `[NAMESPACE/]HOST`.
-pub fn parts(service: &str) -> (Option<&str>, &str) {
+pub fn namespace_and_host(service: &str) -> (Option<&str>, &str) {
     service.split_once('/').map_or((None, service), |(namespace, name)| (Some(namespace), name))
 }
 
 /// Checks the fields `service` and `port` of a provider.
 pub(super) fn validate_address(service: &str, port: u32, field: &str, check: &mut ResourceCheck) {
-    let (namespace, host) = parts(service);
+    let (namespace, host) = namespace_and_host(service);
     if !is_dns_name(host) || namespace.is_some_and(|namespace| types::Namespace::parse(namespace).is_err()) {
         let message = format!("{service:?} is not a service");
         check.error(format_args!("{field}.service"), message, "write HOST or NAMESPACE/HOST");

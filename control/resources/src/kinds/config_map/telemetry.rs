@@ -94,7 +94,7 @@ const LOG_DIRECTORY: &str = "/var/log";
 const STREAMS: [&str; 2] = ["/dev/stdout", "/dev/stderr"];
 
 impl ExtensionProvider {
-    /// The collector that members send a signal to.
+    /// The collector that the control plane exports to, and the signal that it accepts.
     pub fn collector(&self) -> Option<(&Collector, Signal)> {
         let traces = self.opentelemetry.as_ref().map(|collector| (collector, Signal::Traces));
         traces.or_else(|| self.envoy_otel_als.as_ref().map(|collector| (collector, Signal::Logs)))

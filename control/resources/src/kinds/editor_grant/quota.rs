@@ -43,7 +43,7 @@ const REGEX_MATCHES_MAX: usize = 256;
 const ROUTES_MAX: usize = 10_000;
 /// About what an endpoint takes in xDS.
 const ENDPOINT_BYTES: usize = 256;
-/// About what the buckets of one rate limit take on a member, and an API key on a gateway.
+/// About what the buckets of one rate limit take on a control plane member, and an API key on a gateway.
 const BUCKETS_BYTES: usize = 2 << 20;
 const API_KEY_BYTES: usize = 128;
 
@@ -52,7 +52,7 @@ const API_KEY_BYTES: usize = 128;
 pub struct Usage {
     clusters: usize,
     hash_entries: usize,
-    /// The size of routes with their compiled regular expressions, of cluster settings, and of listed endpoints.
+    /// The size of routes with their compiled regular expressions, of cluster settings, and of inline endpoints.
     /// Each service port has its own copy.
     bytes: usize,
     /// The xDS routes that a proxy may try on one request.

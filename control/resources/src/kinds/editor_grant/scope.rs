@@ -241,7 +241,7 @@ impl EditorScope {
 
     fn destination_rule(&self, rule: &DestinationRule, check: &mut ResourceCheck) {
         self.host("spec.host", &rule.host, MAKE_NAMESPACE_LOCAL, check);
-        // Secrets and files are those of the caller. Other names let it present its certificate to another workload.
+        // Secrets and files are those of the caller. Other SANs let it present its certificate to another workload.
         let is_plain = |tls: &ClientTlsSettings| {
             tls.mode != ClientTlsMode::Disable
                 && *tls == ClientTlsSettings { mode: tls.mode, ..ClientTlsSettings::default() }

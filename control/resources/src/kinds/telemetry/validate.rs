@@ -57,7 +57,7 @@ impl Telemetry {
         self.labels() == other.labels() && self.scope().targets().eq(other.scope().targets())
     }
 
-    /// The class of a conflict with another resource of the same scope.
+    /// The analyzer message code for a conflict with another resource of the same scope.
     pub fn conflict_code(&self) -> Code {
         if self.labels().is_none() && !self.scope().has_targets() {
             Code::MultipleTelemetriesWithoutSelectors

@@ -23,7 +23,7 @@ message! {
 }
 
 impl Delegate {
-    /// The `VirtualService` that it means in `root`.
+    /// The `VirtualService` that it refers to from `root`.
     pub fn id(&self, root: &Id) -> Id {
         let namespace = if self.namespace.is_empty() { &root.namespace } else { &self.namespace };
         Id { kind: Kind::VirtualService, namespace: namespace.clone(), name: self.name.clone() }

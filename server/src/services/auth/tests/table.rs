@@ -92,7 +92,7 @@ fn denial(path: &str, outcome: &Result<Bytes, Status>) -> Option<&'static str> {
 }
 
 /// A request of the method about a key, or about the lease of that key.
-fn about(path: &str, key: &str, lease: i64) -> Bytes {
+fn request_for(path: &str, key: &str, lease: i64) -> Bytes {
     let key = || Bytes::copy_from_slice(key.as_bytes());
     let leader = || Some(v3electionpb::LeaderKey { name: key(), key: key(), rev: 1, lease });
     let encoded = match path.rsplit('/').next().expect("a method") {
@@ -148,7 +148,7 @@ async fn every_method_enforces_its_rule() {
                 pb::AuthUserAddRequest { name: "new".into(), ..Default::default() }.encode_to_vec().into()
             }
             MethodRule::Public | MethodRule::User | MethodRule::Root => Bytes::new(),
-            MethodRule::Keys | MethodRule::KeysOfEachMessage => about(path, FOREIGN.0, FOREIGN.1),
+            MethodRule::Keys | MethodRule::KeysOfEachMessage => request_for(path, FOREIGN.0, FOREIGN.1),
         };
         let as_credential = async |credential: &TestCredential, message: Bytes| {
             denial(path, &call(&server, credential, path, message).await)
@@ -156,7 +156,7 @@ async fn every_method_enforces_its_rule() {
         let public = *rule == MethodRule::Public;
         let expected = |known| if public { None } else { denied_with(known) };
         assert_eq!(
-            as_credential(&TestCredential::Nothing, foreign.clone()).await,
+            as_credential(&TestCredential::Anonymous, foreign.clone()).await,
             expected(USER_EMPTY),
             "{path} anonymously"
         );
@@ -170,14 +170,14 @@ async fn every_method_enforces_its_rule() {
         };
         assert_eq!(as_credential(&user, foreign.clone()).await, for_user, "{path} as a user");
         if matches!(rule, MethodRule::Keys | MethodRule::KeysOfEachMessage) && !path.ends_with("/LeaseLeases") {
-            let own = about(path, OWN.0, OWN.1);
+            let own = request_for(path, OWN.0, OWN.1);
             assert_eq!(as_credential(&user, own).await, None, "{path} as a user with the permission");
         }
         assert_eq!(as_credential(&root, foreign).await, None, "{path} as root");
     }
     let disable = "/etcdserverpb.Auth/AuthDisable";
     for (credential, expected) in
-        [(TestCredential::Nothing, denied_with(USER_EMPTY)), (user, denied_with(DENIED)), (root, None)]
+        [(TestCredential::Anonymous, denied_with(USER_EMPTY)), (user, denied_with(DENIED)), (root, None)]
     {
         let outcome = call(&server, &credential, disable, Bytes::new()).await;
         assert_eq!(denial(disable, &outcome), expected, "{credential:?}");

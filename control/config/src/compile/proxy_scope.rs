@@ -1,4 +1,4 @@
-//! The part of the mesh that one proxy gets.
+//! The configuration scope of one proxy.
 //!
 //! - Its `Sidecar` and its on-demand subscriptions select its routes.
 //! - It gets the clusters and endpoints of the hosts that its routes and listeners refer to. So, as in Istio, the destination of an
@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use resources::kinds::config_map::parts;
+use resources::kinds::config_map::namespace_and_host;
 
 use super::{
     CompiledMesh, ProxyConfig, ResourceMap, named,
@@ -21,7 +21,7 @@ use crate::{
 
 /// The routes, clusters and endpoints of a proxy. The value also keeps them cached for other proxies.
 #[derive(Clone, Debug)]
-pub(super) struct Coverage {
+pub(super) struct ProxyScope {
     /// Ordered by their parts. The first is `Full` or `Base`.
     pub(super) tables: Vec<Arc<Tables>>,
     /// The route tables of all parts.
@@ -31,7 +31,7 @@ pub(super) struct Coverage {
     own: [ReadSet; 2],
 }
 
-impl Coverage {
+impl ProxyScope {
     /// What the proxy's resources were compiled from.
     pub(super) fn reads(&self) -> impl Iterator<Item = &ReadSet> {
         referrers(&self.own, &self.tables).chain([&self.view.selected.reads, &self.view.common.reads])
@@ -49,24 +49,25 @@ impl ProxyConfig {
             let lost = before.iter().filter(|read| !after.contains(read));
             lost.filter_map(|read| if let Read::Clusters(name) = read { Some(name.clone()) } else { None }).collect()
         };
-        let [before, after] = [self, next].map(|config| &config.coverage.tables[0]);
-        let mut hosts = lost(&before.provenance.reads, &after.provenance.reads);
+        let [before, after] = [self, next].map(|config| &config.proxy_scope.tables[0]);
+        let mut hosts = lost(&before.dependencies.reads, &after.dependencies.reads);
         hosts.retain(|name| !before.content.outbound.as_ref().is_some_and(|table| table.has_host(name)));
-        hosts.extend(lost(&self.own.provenance.reads, &next.own.provenance.reads));
+        hosts.extend(lost(&self.own.dependencies.reads, &next.own.dependencies.reads));
         hosts
     }
 }
 
 /// The reads of the resources that refer to clusters.
 fn referrers<'a>(own: &'a [ReadSet], tables: &'a [Arc<Tables>]) -> impl Iterator<Item = &'a ReadSet> {
-    tables.iter().map(|tables| &tables.provenance.reads).chain(own)
+    tables.iter().map(|tables| &tables.dependencies.reads).chain(own)
 }
 
 /// Records references to the clusters that a proxy may still use after its configuration has stopped referring to them.
 pub(super) fn retain_clusters(snapshot: &Snapshot, proxy: &Proxy) {
     // When a `CUSTOM` policy is deleted, Envoy's draining connections keep calling its provider, for a time that we do not know.
     let providers = snapshot.mesh_config.extension_providers.iter().filter(|_| proxy.is_envoy);
-    let authorizers = providers.filter_map(|provider| Some(parts(provider.authorizer()?.service().name).1));
+    let authorizers =
+        providers.filter_map(|provider| Some(namespace_and_host(provider.authorizer()?.service().name).1));
     for host in authorizers.chain(proxy.retained_hosts.iter().map(String::as_str)) {
         record_read(|| Read::Clusters(host.to_owned()));
     }
@@ -74,13 +75,13 @@ pub(super) fn retain_clusters(snapshot: &Snapshot, proxy: &Proxy) {
 
 impl CompiledMesh {
     /// `own`: what the listeners and the properties of `proxy` were compiled from. What did not change is taken from `last`.
-    pub(super) fn coverage(
+    pub(super) fn proxy_scope(
         &self,
         proxy: &Proxy,
         is_on_demand: bool,
         own: [ReadSet; 2],
-        last: Option<&Coverage>,
-    ) -> Coverage {
+        last: Option<&ProxyScope>,
+    ) -> ProxyScope {
         let subscribed = proxy.on_demand.iter().filter(|_| is_on_demand || proxy.sidecar_pod().is_some());
         let called = subscribed.flat_map(|on_demand| &on_demand.hosts).cloned().map(RoutePart::Host);
         let mut earlier = last.iter().flat_map(|last| &last.tables).peekable();
@@ -100,7 +101,7 @@ impl CompiledMesh {
                 named(tables.iter().flat_map(|one| one.content.routes.values().cloned()), last.map(|last| &last.routes))
             }
         };
-        let has_same_references = |last: &&Coverage| {
+        let has_same_references = |last: &&ProxyScope| {
             let before = referrers(&last.own, &last.tables).map(ReadSet::fingerprint);
             last.tables[0].part == tables[0].part && before.eq(referrers(&own, &tables).map(ReadSet::fingerprint))
         };
@@ -111,6 +112,6 @@ impl CompiledMesh {
             None => Arc::new(Selection::referenced_by(referrers(&own, &tables))),
         };
         let view = self.view(proxy, &selection, last.map(|last| &last.view));
-        Coverage { tables, routes, view, own }
+        ProxyScope { tables, routes, view, own }
     }
 }

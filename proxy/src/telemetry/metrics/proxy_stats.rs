@@ -9,7 +9,7 @@ use crate::telemetry::{Counter, SharedFlag, Telemetry};
 
 /// Counters and flags of the proxy itself. All workers share them.
 #[derive(Debug, Default)]
-pub(crate) struct Gauges {
+pub(crate) struct ProxyStats {
     pub(crate) xds_accepted: Counter,
     pub(crate) xds_rejected: Counter,
     pub(crate) xds_connected: SharedFlag,
@@ -19,39 +19,43 @@ pub(crate) struct Gauges {
     pub(crate) audited: Counter,
     /// These four count the checks of external authorization services that have a cache.
     pub(crate) authz_proxy_hits: Counter,
-    pub(crate) authz_member_hits: Counter,
+    pub(crate) authz_control_plane_hits: Counter,
     pub(crate) authz_misses: Counter,
     pub(crate) authz_masked_failures: Counter,
 }
 
 impl Telemetry {
     /// Writes the metrics of the proxy itself.
-    pub(super) fn write_gauges(&self, exposition: &mut Exposition) {
-        let gauges = &self.gauges;
+    pub(super) fn write_proxy_stats(&self, exposition: &mut Exposition) {
+        let proxy_stats = &self.proxy_stats;
         for (name, help, value) in [
-            ("meshstore_xds_accepted_total", "xDS resources accepted.", gauges.xds_accepted.get()),
-            ("meshstore_xds_rejected_total", "xDS resources rejected (NACK).", gauges.xds_rejected.get()),
+            ("meshstore_xds_accepted_total", "xDS resources accepted.", proxy_stats.xds_accepted.get()),
+            ("meshstore_xds_rejected_total", "xDS resources rejected (NACK).", proxy_stats.xds_rejected.get()),
             (
                 "meshstore_certificates_issued_total",
                 "Certificates obtained.",
-                gauges.issuance.certificates.load(Relaxed),
+                proxy_stats.issuance.certificates.load(Relaxed),
             ),
             (
                 "meshstore_certificate_failures_total",
                 "Certificate requests that failed.",
-                gauges.issuance.failures.load(Relaxed),
+                proxy_stats.issuance.failures.load(Relaxed),
             ),
             (
                 "meshstore_tokens_issued_total",
                 "JWT-SVIDs obtained for Workload API clients.",
-                gauges.issuance.jwt_svids.load(Relaxed),
+                proxy_stats.issuance.jwt_svids.load(Relaxed),
             ),
-            ("meshstore_dns_failures_total", "DNS lookups that returned no address.", gauges.dns_failures.get()),
-            ("meshstore_audited_total", "Requests and connections that AUDIT policies match.", gauges.audited.get()),
+            ("meshstore_dns_failures_total", "DNS lookups that returned no address.", proxy_stats.dns_failures.get()),
+            (
+                "meshstore_audited_total",
+                "Requests and connections that AUDIT policies match.",
+                proxy_stats.audited.get(),
+            ),
             (
                 "meshstore_ext_authz_masked_failures_total",
                 "Failed ext_authz checks for which a stale cached response was used.",
-                gauges.authz_masked_failures.get(),
+                proxy_stats.authz_masked_failures.get(),
             ),
             ("meshstore_access_log_dropped_total", "Access log lines dropped.", self.logs.dropped()),
             (
@@ -70,17 +74,17 @@ impl Telemetry {
         exposition
             .counter(
                 "meshstore_ext_authz_cache_lookups_total",
-                "Checks of ext_authz providers with a cache, by result: proxy_hit, member_hit or miss.",
+                "Checks of ext_authz providers with a cache, by result: proxy_hit, control_plane_hit or miss.",
             )
-            .with(&[("result", "proxy_hit")], gauges.authz_proxy_hits.get())
-            .with(&[("result", "member_hit")], gauges.authz_member_hits.get())
-            .with(&[("result", "miss")], gauges.authz_misses.get());
+            .with(&[("result", "proxy_hit")], proxy_stats.authz_proxy_hits.get())
+            .with(&[("result", "control_plane_hit")], proxy_stats.authz_control_plane_hits.get())
+            .with(&[("result", "miss")], proxy_stats.authz_misses.get());
         exposition
             .gauge("meshstore_dns_unresolved", "DNS names that did not resolve at the last lookup.")
             .set(self.dns_failures.count());
         exposition
             .gauge("meshstore_xds_connected", "1 while connected to the control plane.")
-            .set(u8::from(gauges.xds_connected.get()));
+            .set(u8::from(proxy_stats.xds_connected.get()));
         let build = [("component", "proxy"), ("tag", env!("CARGO_PKG_VERSION"))];
         exposition.gauge("istio_build", "Release of the proxy.").with(&build, 1);
     }

@@ -33,7 +33,7 @@ const KINDS: [Kind; 9] = [
 
 /// The objects that synced resources name, and the one with the `MeshConfig`. They need not exist. `None` if they are
 /// those of `earlier`.
-pub fn named_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSet<Id>> {
+pub fn referenced_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSet<Id>> {
     let is_same = |earlier: &Mesh| {
         mesh.snapshot.shares(&earlier.snapshot, KINDS)
             && mesh.gateway_accounts.namespaces().eq(earlier.gateway_accounts.namespaces())

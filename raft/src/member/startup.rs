@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Everything that exists before openraft starts.
-pub(super) struct Parts<A> {
+pub(super) struct MemberComponents<A> {
     pub(super) config: Config,
     pub(super) fatal: Fatal,
     pub(super) pending: Arc<PendingProposals<A>>,
@@ -45,7 +45,7 @@ pub(super) async fn prepare<M: StateMachine>(
     machine: M,
     dialer: Arc<dyn Dialer>,
     fatal: Fatal,
-) -> Result<(Parts<M::Response>, LogStore), RaftError> {
+) -> Result<(MemberComponents<M::Response>, LogStore), RaftError> {
     let execution_mode = log.execution_mode();
     if let Some(version) = machine.version() {
         check_not_too_old(config.release, version)?;
@@ -68,7 +68,7 @@ pub(super) async fn prepare<M: StateMachine>(
     let mut threads = Threads::new(execution_mode);
     threads.start("raft-log", fatal.clone(), |work| writer.run(work))?;
     threads.start("raft-apply", fatal.clone(), |work| apply_thread.run(work))?;
-    let parts = Parts {
+    let components = MemberComponents {
         config,
         fatal,
         pending,
@@ -81,7 +81,7 @@ pub(super) async fn prepare<M: StateMachine>(
         threads,
         log: closed,
     };
-    Ok((parts, store))
+    Ok((components, store))
 }
 
 /// Reads and checks the disk, without blocking the async threads.

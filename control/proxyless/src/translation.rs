@@ -5,18 +5,18 @@ use std::{collections::BTreeMap, sync::Arc};
 use config::{EncodedResource, ProxyConfig, ResourceType};
 use prost::Name;
 
-/// The estimated memory of a part, besides its encoded resources.
+/// The estimated memory of a translation, besides its encoded resources.
 const OVERHEAD_BYTES: usize = 2048;
 
 /// A listener with its routes, or a cluster with its endpoints.
 #[derive(Debug, Default)]
-pub(crate) struct Part {
+pub(crate) struct Translation {
     /// `None` for a resource that was missing.
     inputs: BTreeMap<(ResourceType, String), Option<Arc<EncodedResource>>>,
     outputs: Vec<Arc<EncodedResource>>,
 }
 
-impl Part {
+impl Translation {
     /// Whether translating it from `sidecar` gives the same result.
     pub(crate) fn is_current(&self, sidecar: &ProxyConfig) -> bool {
         self.inputs.iter().all(|((resource_type, name), read)| {
@@ -40,30 +40,30 @@ impl Part {
 }
 
 /// A translation's only access to the sidecar's resources.
-pub(crate) struct PartBuilder<'a> {
+pub(crate) struct TranslationBuilder<'a> {
     sidecar: &'a ProxyConfig,
-    part: Part,
+    translation: Translation,
 }
 
-impl<'a> PartBuilder<'a> {
+impl<'a> TranslationBuilder<'a> {
     pub(crate) fn new(sidecar: &'a ProxyConfig) -> Self {
-        Self { sidecar, part: Part::default() }
+        Self { sidecar, translation: Translation::default() }
     }
 
     /// The sidecar's resource of this type and name.
     pub(crate) fn read<M: Name + Default>(&mut self, name: &str) -> Option<M> {
         let resource_type = ResourceType::of_url(&M::type_url())?;
         let found = self.sidecar.resources(resource_type).get(name);
-        self.part.inputs.insert((resource_type, name.to_owned()), found.cloned());
+        self.translation.inputs.insert((resource_type, name.to_owned()), found.cloned());
         xds::unpack(&found?.body).ok()
     }
 
     /// Adds a resource for gRPC.
     pub(crate) fn write<M: Name>(&mut self, name: &str, message: &M) {
-        self.part.outputs.push(EncodedResource::new(name, message, self.sidecar.revision));
+        self.translation.outputs.push(EncodedResource::new(name, message, self.sidecar.revision));
     }
 
-    pub(crate) fn finish(self) -> Part {
-        self.part
+    pub(crate) fn finish(self) -> Translation {
+        self.translation
     }
 }

@@ -56,7 +56,7 @@ impl MeshCertificate {
             settings.member.data_dir.clone(),
             member.supervisor().group(stop.clone()),
         );
-        tasks.spawn_fallible("client-certificate", async move {
+        tasks.spawn_fallible("client-port-certificate", async move {
             stop.run_until_cancelled(renewing).await.unwrap_or(Ok(()))
         });
         Ok(certificate)

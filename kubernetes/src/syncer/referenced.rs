@@ -1,11 +1,11 @@
-//! Syncs the Secrets and `ConfigMap` resources that the configuration names. Of all others, only the versions are watched.
+//! Syncs the Secrets and `ConfigMap` resources that the configuration references. Of all others, only the versions are watched.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use config::{Mesh, named_objects};
+use config::{Mesh, referenced_objects};
 use futures_util::future::{OptionFuture, join};
 use kube::{Api, api::DynamicObject};
 use resources::{Id, Kind};
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::context::Context;
 
-/// Syncs the named objects of one kind. It never returns.
+/// Syncs the referenced objects of one kind. It never returns.
 pub(super) async fn run(context: &Context, kind: Kind, updates: &mpsc::Sender<Update>) {
     let (sender, all) = watch::channel::<Versions>(None);
     let resource = Source::Kind(kind).api_resource("v1");
@@ -44,7 +44,7 @@ async fn follow(context: &Context, kind: Kind, mut all: watch::Receiver<Versions
         tokio::select! {
             Ok(()) = configuration.changed() => {
                 let Some(now) = configuration.borrow_and_update().as_deref().map(|now| Mesh::clone(now)) else { continue };
-                let changed = named_objects(&now, mesh.as_ref());
+                let changed = referenced_objects(&now, mesh.as_ref());
                 mesh = Some(now);
                 let Some(changed) = changed else { continue };
                 named = changed.into_iter().filter(|id| id.kind == kind).collect();

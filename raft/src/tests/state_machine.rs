@@ -18,14 +18,14 @@ use types::Release;
 
 use crate::{CommittedEntry, SnapshotPart, SnapshotReceiver, StateMachine, StateMachineError, StateSnapshot};
 
-const JOURNAL: Keyspace = Keyspace::new("journal");
+const COMMANDS: Keyspace = Keyspace::new("commands");
 const APPLIED_STATE: Keyspace = Keyspace::new("applied_state");
-pub(crate) const KEYSPACES: &[Keyspace] = &[JOURNAL, APPLIED_STATE];
+pub(crate) const KEYSPACES: &[Keyspace] = &[COMMANDS, APPLIED_STATE];
 
-/// A command's position in the journal, and the command.
+/// A command's position among the applied commands, and the command.
 pub(crate) type Response = (u64, Bytes);
 
-pub(crate) struct Journal {
+pub(crate) struct TestStateMachine {
     engine: Engine,
     partial_snapshots: PartialSnapshots,
     next: u64,
@@ -49,7 +49,7 @@ pub(crate) struct GateControl {
     pub(crate) passes: SyncSender<()>,
 }
 
-impl Journal {
+impl TestStateMachine {
     pub(crate) fn new(engine: Engine) -> Self {
         let next = read(&engine).len() as u64;
         let version = version_in(&read(&engine));
@@ -85,7 +85,7 @@ impl Journal {
     }
 }
 
-impl StateMachine for Journal {
+impl StateMachine for TestStateMachine {
     type Response = Response;
 
     fn applied_state(&self) -> Result<Option<Bytes>, StateMachineError> {
@@ -112,7 +112,7 @@ impl StateMachine for Journal {
                 if self.fails_at.as_ref() == Some(&command) {
                     return Err(StateMachineError::new("injected failure"));
                 }
-                batch.put(JOURNAL, Bytes::copy_from_slice(&self.next.to_be_bytes()), command.clone());
+                batch.put(COMMANDS, Bytes::copy_from_slice(&self.next.to_be_bytes()), command.clone());
                 self.version = self.version.max(version_in(std::slice::from_ref(&command)));
                 echoed.push((self.next, command));
                 self.next += 1;
@@ -145,7 +145,7 @@ impl StateMachine for Journal {
         let parts =
             parts.map(|(name, bytes)| (SnapshotPart { name: name.to_owned(), bytes: bytes.len() as u64 }, bytes));
         let (parts, bytes) = parts.into_iter().unzip();
-        Ok(Arc::new(JournalSnapshot {
+        Ok(Arc::new(TestSnapshot {
             id: format!("snapshot {}", SNAPSHOTS.fetch_add(1, Ordering::Relaxed)),
             parts,
             bytes,
@@ -156,21 +156,22 @@ impl StateMachine for Journal {
         let mut by_id = self.partial_snapshots.by_id.lock();
         by_id.retain(|received, _| received == id);
         let parts = Arc::clone(by_id.entry(id.to_owned()).or_default());
-        Ok(Box::new(JournalReceiver { parts, written: Arc::clone(&self.partial_snapshots.written) }))
+        Ok(Box::new(TestSnapshotReceiver { parts, written: Arc::clone(&self.partial_snapshots.written) }))
     }
 
     fn install(&mut self, received: Box<dyn SnapshotReceiver>) -> Result<(), StateMachineError> {
         let received: Box<dyn Any> = received;
-        let received =
-            received.downcast::<JournalReceiver>().map_err(|_| StateMachineError::new("a receiver of another type"))?;
+        let received = received
+            .downcast::<TestSnapshotReceiver>()
+            .map_err(|_| StateMachineError::new("a receiver of another type"))?;
         let mut parts = received.parts.lock();
         let mut batch = Batch::new();
-        batch.delete_range(JOURNAL, Bytes::new(), Bytes::from_static(&[u8::MAX; 9]));
+        batch.delete_range(COMMANDS, Bytes::new(), Bytes::from_static(&[u8::MAX; 9]));
         let mut commands = Bytes::from(parts.remove("commands").unwrap());
         let mut next = 0_u64;
         while !commands.is_empty() {
             let bytes = usize::try_from(commands.get_u64()).unwrap();
-            batch.put(JOURNAL, Bytes::copy_from_slice(&next.to_be_bytes()), commands.split_to(bytes));
+            batch.put(COMMANDS, Bytes::copy_from_slice(&next.to_be_bytes()), commands.split_to(bytes));
             next += 1;
         }
         batch.put(APPLIED_STATE, Bytes::new(), parts.remove("applied_state").unwrap());
@@ -195,20 +196,20 @@ fn version_in(commands: &[Bytes]) -> Option<Release> {
 /// Snapshots that are not completely received yet.
 #[derive(Clone, Default)]
 pub(crate) struct PartialSnapshots {
-    by_id: Arc<Mutex<BTreeMap<String, Parts>>>,
+    by_id: Arc<Mutex<BTreeMap<String, ReceivedSnapshotParts>>>,
     /// Total bytes received.
     pub(crate) written: Arc<AtomicU64>,
 }
 
-type Parts = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
+type ReceivedSnapshotParts = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-struct JournalSnapshot {
+struct TestSnapshot {
     id: String,
     parts: Vec<SnapshotPart>,
     bytes: Vec<Bytes>,
 }
 
-impl StateSnapshot for JournalSnapshot {
+impl StateSnapshot for TestSnapshot {
     fn id(&self) -> &str {
         &self.id
     }
@@ -224,12 +225,12 @@ impl StateSnapshot for JournalSnapshot {
     }
 }
 
-struct JournalReceiver {
-    parts: Parts,
+struct TestSnapshotReceiver {
+    parts: ReceivedSnapshotParts,
     written: Arc<AtomicU64>,
 }
 
-impl SnapshotReceiver for JournalReceiver {
+impl SnapshotReceiver for TestSnapshotReceiver {
     fn received_bytes(&self, part: &SnapshotPart) -> u64 {
         self.parts.lock().get(&part.name).map_or(0, |bytes| bytes.len() as u64)
     }
@@ -247,7 +248,7 @@ impl SnapshotReceiver for JournalReceiver {
     }
 }
 
-/// All commands in the journal, in order.
+/// All applied commands, in order.
 pub(crate) fn read(engine: &Engine) -> Vec<Bytes> {
-    engine.rows(JOURNAL).unwrap().into_iter().map(|(_, command)| command.into()).collect()
+    engine.rows(COMMANDS).unwrap().into_iter().map(|(_, command)| command.into()).collect()
 }
