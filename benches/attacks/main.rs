@@ -121,7 +121,8 @@ struct Attackers {
 
 async fn begin(attack: Attack, mesh: &Mesh) -> anyhow::Result<Attackers> {
     let mut attackers = Attackers::default();
-    let (callers, tasks) = (&mut attackers.callers, &mut attackers.tasks);
+    let callers = &mut attackers.callers;
+    let tasks = &mut attackers.tasks;
     match attack {
         Attack::Unauthenticated => {
             for _ in 0..80 {

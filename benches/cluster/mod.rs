@@ -88,7 +88,8 @@ impl Cluster {
         let all: Vec<_> =
             self.members.iter().enumerate().map(|(at, member)| format!("m{at}=https://{}", member.peer)).collect();
         let member = &mut self.members[at];
-        let (client, peer) = (format!("http://{}", member.client), format!("https://{}", member.peer));
+        let client = format!("http://{}", member.client);
+        let peer = format!("https://{}", member.peer);
         let data = self.dir.path().join(format!("data-{at}"));
         let mut args = vec![
             format!("--name=m{at}"),

@@ -15,7 +15,8 @@ pub(crate) async fn measure(program: &Program, keys: usize) -> anyhow::Result<()
     let empty = server.resident_mib()?;
     server.client().await?.load("key/", keys, VALUE_BYTES, 0).await?;
     tokio::time::sleep(SETTLE_TIME).await;
-    let (loaded, disk) = (server.resident_mib()?, server.disk_mib());
+    let loaded = server.resident_mib()?;
+    let disk = server.disk_mib();
     let mut restarts = Vec::new();
     for _ in 0..RESTARTS {
         restarts.push(server.restart().await?);

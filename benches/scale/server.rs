@@ -75,7 +75,8 @@ impl Server {
     /// Starts a server without data.
     pub(crate) async fn start(program: &Program) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
-        let (address, other) = (free_address()?, free_address()?);
+        let address = free_address()?;
+        let other = free_address()?;
         let process = run(program, &address, &other, dir.path())?;
         let server = Self { program: program.clone(), address, other, process, dir };
         server.client().await?;

@@ -76,7 +76,8 @@ impl Server {
 
     async fn start(name: &'static str, command: impl FnOnce(&str, &str, &Path) -> Command) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
-        let (endpoint, other) = (free_address()?, free_address()?);
+        let endpoint = free_address()?;
+        let other = free_address()?;
         let log = fs::File::create(dir.path().join("log"))?;
         let mut command = command(&endpoint, &other, &dir.path().join("data"));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, Pod, Snapshot, TLS_MODE_LABEL, grant_of};
+use config::{GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT, Pod, Snapshot, TLS_MODE_LABEL, grant_of};
 use resources::{
     Id, Kind,
     kinds::{
@@ -133,7 +133,7 @@ impl Claim<'_> {
         let is_gateway = is_router || labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == GATEWAY_TLS_MODE);
         if is_gateway
             && !GATEWAY_LABELS.iter().any(|key| restricted.contains_key(*key))
-            && (namespace, account) != (GATEWAY_NAMESPACE, GATEWAY_ACCOUNT)
+            && (namespace, account) != (GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT)
         {
             return Err(format!(
                 "no administrator has made {namespace}/{account} a gateway: give the proxy a label such as --labels \

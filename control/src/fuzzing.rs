@@ -1,7 +1,7 @@
 //! The entry points of fuzz targets in `tests/fuzz/`, for untrusted input from workloads and peers.
 
 use config::{
-    CompiledMesh, Proxy, Role,
+    CompiledMesh, NodeType, Proxy,
     fuzzing::{mesh, proxy, store, trust_domain},
 };
 use prost::Message;
@@ -28,7 +28,7 @@ pub fn untrusted_input(bytes: &[u8]) -> usize {
             store(&mut snapshot, &resource);
         }
         let compiled = CompiledMesh::new(snapshot, &trust_domain(), None);
-        let _configuration = compiled.for_proxy(&node.unwrap_or_else(|| proxy(Role::Sidecar)), None);
+        let _configuration = compiled.for_proxy(&node.unwrap_or_else(|| proxy(NodeType::Sidecar)), None);
     }
     accepted
 }

@@ -256,7 +256,7 @@ fn serve_peers(member: &Member, ports: Vec<TcpListener>, raft_thread: &RaftThrea
     let _on_raft_thread = raft_thread.runtime.enter();
     for listener in ports {
         info!(address = %listener.local_addr()?, "peer port is open");
-        let security = if has_spiffe_ids { Security::Mesh(tls.clone()) } else { Security::Web(tls.clone()) };
+        let security = if has_spiffe_ids { Security::Mesh(tls.clone()) } else { Security::Tls(tls.clone()) };
         let services = Services::new(Some(GrpcService::uncounted(routes.clone())), None);
         let serve = HttpServer::new(security).serve_on_this_thread(services, listener, CancellationToken::new());
         tasks.spawn_fallible("peer-listener", serve);
@@ -319,7 +319,7 @@ fn open_ports(settings: &Settings) -> anyhow::Result<Vec<(TcpListener, Security,
     let tls = tls.transpose()?.flatten();
     let open = |listener: &Listener| {
         let security = match &tls {
-            Some(tls) if listener.secure => Security::Web(tls.clone()),
+            Some(tls) if listener.secure => Security::Tls(tls.clone()),
             _ => Security::Plain,
         };
         if !listener.secure && listener.kind != ListenerKind::Metrics {

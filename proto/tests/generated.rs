@@ -55,7 +55,8 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
             fs::write(checked_in.join(name), content)?;
         }
     }
-    let (expected, actual) = (read_all(generated.path())?, read_all(&checked_in)?);
+    let expected = read_all(generated.path())?;
+    let actual = read_all(&checked_in)?;
     assert!(expected == actual, "proto/src/gen is stale: run UPDATE_PROTO=1 cargo test -p meshstore-proto");
     Ok(())
 }

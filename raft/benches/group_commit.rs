@@ -55,7 +55,8 @@ impl StateMachine for Store {
     }
 
     fn sync(&self) -> impl Future<Output = Result<(), StateMachineError>> + Send + 'static {
-        let (engine, execution_mode) = (self.engine.clone(), self.engine.execution_mode());
+        let engine = self.engine.clone();
+        let execution_mode = self.engine.execution_mode();
         async move {
             execution_mode
                 .run_blocking(move || engine.sync())

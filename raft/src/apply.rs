@@ -213,7 +213,8 @@ impl<M: StateMachine> ApplyThread<M> {
     }
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), RaftError> {
-        let (mut committed, mut proposal_ids) = (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
+        let mut committed = Vec::with_capacity(entries.len());
+        let mut proposal_ids = Vec::with_capacity(entries.len());
         for entry in entries {
             let (entry, id) = self.advance(entry)?;
             committed.push(entry);

@@ -154,7 +154,8 @@ pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
 
 pub(crate) fn decode_vote(bytes: Bytes) -> Result<Vote, DecodeError> {
     decode_record(bytes, |fields| {
-        let (term, voted_for) = (fields.bounded_count("term")?, fields.u64()?);
+        let term = fields.bounded_count("term")?;
+        let voted_for = fields.u64()?;
         Ok(if fields.flag("committed")? { Vote::new_committed(term, voted_for) } else { Vote::new(term, voted_for) })
     })
 }
@@ -178,7 +179,9 @@ pub(crate) fn encode_identity(identity: &Identity) -> Bytes {
 
 pub(crate) fn decode_identity(bytes: Bytes) -> Result<Identity, DecodeError> {
     decode_record(bytes, |fields| {
-        let (cluster, member, boot_count) = (fields.u64()?, fields.u64()?, fields.bounded_count("boot count")?);
+        let cluster = fields.u64()?;
+        let member = fields.u64()?;
+        let boot_count = fields.bounded_count("boot count")?;
         let incarnation = if fields.format > 1 { fields.u64()? } else { 0 };
         Ok(Identity { cluster, member, disk: Disk { incarnation, boot_count } })
     })
@@ -230,7 +233,8 @@ pub(crate) fn encode_last_seen(known: &LastSeen) -> Bytes {
 pub(crate) fn decode_last_seen(bytes: Bytes) -> Result<LastSeen, DecodeError> {
     decode_record(bytes, |fields| {
         let disk = Disk { incarnation: fields.u64()?, boot_count: fields.u64()? };
-        let (boot_id, boot_count) = (fields.u64()?, fields.u64()?);
+        let boot_id = fields.u64()?;
+        let boot_count = fields.u64()?;
         let acknowledged = fields.optional_log_id()?.map(|log_id| AcknowledgedEntry { boot_count, log_id });
         if acknowledged.is_none() && boot_count != 0 {
             return Err(DecodeError::Value("boot count"));

@@ -192,7 +192,8 @@ impl<M: StateMachine> Raft<M> {
         tasks.spawn(fatal.clone().guard("raft-watchdog", watchdog.run(stop.clone())));
         tasks.close();
 
-        let (member, election_timeout) = (config.member, config.election_timeout);
+        let member = config.member;
+        let election_timeout = config.election_timeout;
         let service = Service::new(service::Inner {
             config,
             raft: openraft.clone(),

@@ -54,7 +54,8 @@ impl MemberState {
         let term = AtomicU64::new(0);
         let is_sole_leader = AtomicBool::new(false);
         let changes = AtomicU64::new(0);
-        let (is_learner, is_stalled) = (AtomicBool::new(false), AtomicBool::new(false));
+        let is_learner = AtomicBool::new(false);
+        let is_stalled = AtomicBool::new(false);
         Self { member, term, is_sole_leader, is_learner, is_stalled, changes, leader_contact: Mutex::default() }
     }
 
@@ -118,7 +119,8 @@ pub(crate) fn watch_leadership(
     tasks: &TaskTracker,
 ) -> watch::Receiver<Leadership> {
     let (sender, leadership) = watch::channel(Leadership::default());
-    let (mut server, metrics) = (openraft.server_metrics(), openraft.metrics());
+    let mut server = openraft.server_metrics();
+    let metrics = openraft.metrics();
     tasks.spawn(async move {
         let member = member_state.member;
         loop {

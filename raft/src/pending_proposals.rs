@@ -327,7 +327,8 @@ mod tests {
         let slots = Arc::new(Semaphore::new(1));
         let pending = PendingProposals::new(7, 2);
         let now = Instant::now();
-        let (soon, later) = (now + Duration::from_secs(1), now + Duration::from_secs(9));
+        let soon = now + Duration::from_secs(1);
+        let later = now + Duration::from_secs(9);
         let (entry, mut responses) = entry_with_deadlines(&slots, [soon, later]);
         pending.add(1, entry);
         assert_eq!((pending.deadline(1), pending.deadline(2)), (Some(soon), None));

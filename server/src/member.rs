@@ -204,7 +204,8 @@ impl Member {
         ignore_lost_data: bool,
     ) -> Result<(Self, BackgroundTaskDeps), ServerError> {
         let Resources { identity, initial_state, state, log, dirs, security, dialer, traffic } = resources;
-        let (cluster, member) = (identity.cluster(), identity.member());
+        let cluster = identity.cluster();
+        let member = identity.member();
         let clock = Clock::start();
         let (store, view) = Store::open(state.engine(), config.store.clone())?;
         let (ca_log, ca_log_view) = CaLog::open(state.engine())?;

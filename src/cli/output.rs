@@ -153,12 +153,14 @@ fn text(bytes: &Bytes, hex: bool) -> Vec<u8> {
 pub(crate) fn size(bytes: i64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let bytes = u64::try_from(bytes).unwrap_or(0);
-    let (mut scaled, mut unit) = (u128::from(bytes) * 10, 0);
+    let mut scaled = u128::from(bytes) * 10;
+    let mut unit = 0;
     while scaled >= 10_000 && unit + 1 < UNITS.len() {
         scaled = (scaled + 500) / 1000;
         unit += 1;
     }
-    let (whole, tenth) = (scaled / 10, scaled % 10);
+    let whole = scaled / 10;
+    let tenth = scaled % 10;
     if unit == 0 || scaled >= 100 {
         // Go rounds half to even.
         let up = tenth > 5 || (tenth == 5 && whole % 2 == 1);

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::host_address;
 use capture::{FailClosedRules, HotRestarter, Rules, pod::Redirect};
-use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
+use config::{GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT};
 use futures_util::future::OptionFuture;
 use proxy::{
     AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, PodProbe, Role, ServerAddress,
@@ -137,7 +137,7 @@ impl GatewayArgs {
         let Self { mut proxy, trusted_proxies, east_west } = self;
         if east_west.is_some() {
             proxy.namespace = Namespace::parse(GATEWAY_NAMESPACE).ok();
-            proxy.service_account = ServiceAccount::parse(GATEWAY_ACCOUNT).ok();
+            proxy.service_account = ServiceAccount::parse(GATEWAY_SERVICE_ACCOUNT).ok();
         }
         // The gateway registers this port as a sidecar does. By that, the peers discover its address.
         let port = |bind: SocketAddr| InboundPort {

@@ -115,7 +115,8 @@ fn renamed_variable(flag: &str) -> String {
 }
 
 fn set_variable(flag: &str, is_set: impl Fn(&str) -> bool) -> String {
-    let (new, old) = (variable(flag), variable(&experimental(flag)));
+    let new = variable(flag);
+    let old = variable(&experimental(flag));
     if is_set(&old) && !is_set(&new) { old } else { new }
 }
 

@@ -84,7 +84,8 @@ fn ranges() -> [Range; 4] {
 /// # Panics
 /// If the stores differ.
 pub fn entries(bytes: &[u8]) {
-    let (mut batched, mut unbatched) = (Fixture::in_memory(), Fixture::in_memory());
+    let mut batched = Fixture::in_memory();
+    let mut unbatched = Fixture::in_memory();
     let mut batch: Vec<Entry> = Vec::new();
     for (kind, entry) in valid_entries(bytes).into_iter().chain([(CLEAN_UP_LEASES, None)]) {
         if kind & SAME_BATCH == 0 {

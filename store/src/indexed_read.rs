@@ -82,7 +82,8 @@ pub(crate) fn count(shared: &StoreState, keys: &KeyRange, at: Revision) -> Resul
     if shared.published().compacted.discards(at) {
         return Ok(None);
     }
-    let (mut added, mut writes) = (0, 0);
+    let mut added = 0;
+    let mut writes = 0;
     written.seek(&layout::history_key(HistoryPosition { revision: at.next(), sub_revision: 0 }));
     while let Some((position, row)) = written.entry()
         && layout::decode_history_key(position)?.revision <= now
@@ -202,7 +203,8 @@ impl IndexedRange {
         let Self { revision, count, prefixes, keys } = self;
         let more = projection != Projection::CountOnly && keys.len() < count;
         let mut kvs = Vec::with_capacity(keys.len());
-        let (mut start, mut bytes) = (0, 0);
+        let mut start = 0;
+        let mut bytes = 0;
         for (end, newest) in keys {
             let prefix = &prefixes[start..end];
             start = end;

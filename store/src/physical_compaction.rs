@@ -68,7 +68,8 @@ impl PhysicalCompactor {
         loop {
             self.use_current_state();
             let shared = Arc::clone(&self.shared);
-            let (mut compacted, mut lease_cleanups) = (shared.compacted.subscribe(), shared.lease_cleanups.subscribe());
+            let mut compacted = shared.compacted.subscribe();
+            let mut lease_cleanups = shared.lease_cleanups.subscribe();
             let blocking = shared.engine.execution_mode().run_blocking(move || {
                 let step = self.step();
                 (self, step)

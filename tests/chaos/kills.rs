@@ -25,7 +25,8 @@ const RECOVER_EVERY: u64 = 5;
 async fn kills_lose_nothing() {
     let mut run = Run::start("kills_lose_nothing").await;
     let strace = has_strace();
-    let (mut kills, mut during_a_sync) = (0, 0);
+    let mut kills = 0;
+    let mut during_a_sync = 0;
     let cycles = quick_or_long(CYCLES_QUICK, CYCLES_LONG);
     for cycle in 1..=cycles {
         random_pause(&mut run.rng, UP_MAX).await;

@@ -70,7 +70,8 @@ enum CloseReason {
 }
 
 async fn relay(net: Arc<Network>, to: usize, mut inbound: TcpStream, target: SocketAddr) -> io::Result<()> {
-    let (client, own) = (inbound.peer_addr()?, inbound.local_addr()?);
+    let client = inbound.peer_addr()?;
+    let own = inbound.local_addr()?;
     let processes = net.processes();
     let owner = tokio::task::spawn_blocking(move || socket_owner::owner(&processes, client, own)).await??;
     let Some(from) = owner else { return Ok(()) };

@@ -40,7 +40,8 @@ impl Volume {
     /// An ext4 whose power can be cut. `None` without loop devices; this is reported.
     pub(crate) fn ext4() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
-        let (image, mount) = (dir.path().join("image"), dir.path().join("mounted"));
+        let image = dir.path().join("image");
+        let mount = dir.path().join("mounted");
         File::create(&image).unwrap().set_len(EXT4_BYTES).unwrap();
         std::fs::create_dir(&mount).unwrap();
         let device = or_skip(Requirement::LOOP, run("losetup", &["--find", "--show", text(&image)]))?;
@@ -93,7 +94,8 @@ fn text(path: &Path) -> &str {
 #[test]
 fn a_power_loss_loses_unsynced_files() {
     let Some(volume) = Volume::ext4() else { return };
-    let (synced, unsynced) = (volume.path().join("synced"), volume.path().join("unsynced"));
+    let synced = volume.path().join("synced");
+    let unsynced = volume.path().join("unsynced");
     std::fs::write(&synced, "1").unwrap();
     File::open(&synced).unwrap().sync_all().unwrap();
     File::open(volume.path()).unwrap().sync_all().unwrap();

@@ -135,7 +135,8 @@ async fn a_stream_is_closed_when_its_certificate_expires() {
     eventually("TLS", || async { TcpStream::connect(secure).await.ok() }).await;
 
     issue("client", LIFETIME);
-    let (certificate, key) = (dir.path().join("client.crt"), dir.path().join("client.key"));
+    let certificate = dir.path().join("client.crt");
+    let key = dir.path().join("client.key");
     let config =
         tls::web::client_config(&ServerVerification::File(ca.into()), Some((&certificate, &key)), tls::H2).unwrap();
     let endpoint = Endpoint::from_shared(format!("http://localhost:{}", secure.port())).unwrap();

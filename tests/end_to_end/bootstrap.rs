@@ -17,7 +17,8 @@ async fn keys_that_no_mesh_api_has_checked_do_not_become_configuration() {
     client.put(Put::new("own", "1")).await.unwrap();
     server.terminate();
     server.exit_code().await;
-    let (data, credentials) = (server.file(""), server.file("../credentials"));
+    let data = server.file("");
+    let credentials = server.file("../credentials");
     let data = data.to_str().unwrap();
     let credentials = credentials.to_str().unwrap();
     let (succeeded, text) = bootstrap(data, credentials).await;

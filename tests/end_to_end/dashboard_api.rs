@@ -14,7 +14,7 @@ use crate::envoy::get;
 struct HttpResponse {
     status: u16,
     cookie: String,
-    write_token: String,
+    csrf_token: String,
     body: String,
 }
 
@@ -30,13 +30,13 @@ async fn send(at: SocketAddr, method: Method, path: &str, headers: &[(&str, &str
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     let response = client.request(request.body(Full::from(body.to_owned())).unwrap()).await.unwrap();
     let cookie = response.headers().get(header::SET_COOKIE).map(|cookie| cookie.to_str().unwrap().to_owned());
-    let write_token = response.headers().get("x-write-token").map_or("", |token| token.to_str().unwrap()).to_owned();
+    let csrf_token = response.headers().get("x-csrf-token").map_or("", |token| token.to_str().unwrap()).to_owned();
     let status = response.status().as_u16();
     let body = response.into_body().collect().await.unwrap().to_bytes();
     HttpResponse {
         status,
         cookie: cookie.unwrap_or_default(),
-        write_token,
+        csrf_token,
         body: String::from_utf8_lossy(&body).into_owned(),
     }
 }
@@ -88,7 +88,7 @@ async fn only_a_browser_session_of_a_writer_rolls_back() {
     let link = mesh.command("dashboard", &["--no-open"]).await.unwrap();
     let sign_in = json!({ "token": link.trim().split_once("#token=").unwrap().1 }).to_string();
     let signed_in = send(at, Method::POST, "/v1/session", &[is_json], &sign_in).await;
-    let write_token = ("x-write-token", signed_in.write_token.as_str());
+    let csrf_token = ("x-csrf-token", signed_in.csrf_token.as_str());
     let browser = ("cookie", signed_in.cookie.split(';').next().unwrap());
     let change = send(at, Method::GET, "/v1/mesh/changes", &[browser], "").await.json()["changes"][0].clone();
     assert_eq!(change["author"], "admin", "{change}");
@@ -99,10 +99,10 @@ async fn only_a_browser_session_of_a_writer_rolls_back() {
     let roll_back = async |headers: &[(&str, &str)]| send(at, Method::POST, "/v1/mesh/rollback", headers, &body).await;
     let script = format!("Bearer {}", mesh.command("dashboard", &["--token"]).await.unwrap().trim());
     assert_eq!(roll_back(&[is_json]).await.status, 401);
-    assert_eq!(roll_back(&[is_json, write_token, ("authorization", &script)]).await.status, 403, "another session");
+    assert_eq!(roll_back(&[is_json, csrf_token, ("authorization", &script)]).await.status, 403, "another session");
     assert_eq!(roll_back(&[is_json, browser]).await.status, 403, "other ports of the host get the cookie too");
     mesh.mesh(&["get", "service", "details"]).await.unwrap();
-    assert_eq!(roll_back(&[is_json, browser, write_token]).await.json()["errors"], json!([]));
+    assert_eq!(roll_back(&[is_json, browser, csrf_token]).await.json()["errors"], json!([]));
     mesh.mesh(&["get", "service", "details"]).await.unwrap_err();
 }
 

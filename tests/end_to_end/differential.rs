@@ -288,7 +288,8 @@ impl ServerPair {
 
 /// The lines in which two responses differ, with some context.
 fn different(theirs: &impl std::fmt::Debug, ours: &impl std::fmt::Debug) -> String {
-    let (theirs, ours) = (format!("{theirs:#?}"), format!("{ours:#?}"));
+    let theirs = format!("{theirs:#?}");
+    let ours = format!("{ours:#?}");
     let (theirs, ours): (Vec<_>, Vec<_>) = (theirs.lines().collect(), ours.lines().collect());
     let same = |pairs: &mut dyn Iterator<Item = (&&str, &&str)>| pairs.take_while(|(one, other)| one == other).count();
     let head = same(&mut theirs.iter().zip(&ours));

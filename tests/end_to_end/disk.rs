@@ -52,7 +52,8 @@ async fn start_error(data: &Path, flags: &[&str]) -> String {
 async fn the_wal_stays_in_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     let [wal, away, other] = ["wal", "away", "other"].map(|name| dir.path().join(name));
-    let (wal_dir, other_dir) = (format!("--wal-dir={}", wal.display()), format!("--wal-dir={}", other.display()));
+    let wal_dir = format!("--wal-dir={}", wal.display());
+    let other_dir = format!("--wal-dir={}", other.display());
     let mut server = Server::start_with(&[&wal_dir]).await;
     let put = async |server: &Server, key: &str| {
         let client = Client::connect(&Config::new([server.endpoint()])).unwrap();

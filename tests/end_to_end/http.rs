@@ -395,11 +395,14 @@ async fn metrics_have_the_names_that_dashboards_use() {
 
 #[tokio::test]
 async fn http_and_metrics_can_have_separate_ports() {
-    let (http_port, probe_port) = (free_port(), free_port());
-    let (http_url, probe_url) = (format!("http://{http_port}"), format!("http://{probe_port}"));
+    let http_port = free_port();
+    let probe_port = free_port();
+    let http_url = format!("http://{http_port}");
+    let probe_url = format!("http://{probe_port}");
     let flags = ["--listen-client-http-urls", &http_url, "--listen-metrics-urls", &probe_url];
     let server = Server::start_with(&flags).await;
-    let (http, probes) = (Http::new(http_port.to_string()), Http::new(probe_port.to_string()));
+    let http = Http::new(http_port.to_string());
+    let probes = Http::new(probe_port.to_string());
     assert_eq!(http.post("/v3/kv/put", r#"{"key":"Zm9v"}"#).await.status, 200);
     assert_eq!(probes.get("/health").await.status, 200);
     assert_eq!(probes.get("/metrics").await.status, 200);

@@ -19,7 +19,8 @@ async fn the_commands_for_identities_work_as_documented() {
     }
 
     // The guide has revoked this certificate.
-    let (dir, file) = (mesh.path("batch-tls"), mesh.path("batch-tls/tls.crt"));
+    let dir = mesh.path("batch-tls");
+    let file = mesh.path("batch-tls/tls.crt");
     let rejection = mesh.command("identity", &["verify", &file]).await.unwrap_err();
     assert!(rejection.contains("default/sa/batch was revoked"), "{rejection}");
     let rejection = mesh.command("identity", &["issue", "default/batch", "--out", &dir]).await.unwrap_err();

@@ -57,7 +57,8 @@ async fn etcd_of(dir: &TempDir, file: &str, name: &str) -> Store {
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_migrates_to_meshstore_and_back_with_all_history() {
     let dir = dir();
-    let (saved, imported) = (path(&dir, "etcd.db"), path(&dir, "imported"));
+    let saved = path(&dir, "etcd.db");
+    let imported = path(&dir, "imported");
     let before = {
         let peer = format!("http://{}", free_port());
         let etcd = Store::etcd(dir.path(), &path(&dir, "etcd"), free_port(), &peer).await;
@@ -95,7 +96,8 @@ async fn meshstore_migrates_to_etcd() {
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_status_prints_the_same_as_etcdutl() {
     let dir = dir();
-    let (theirs, ours) = (path(&dir, "etcd.db"), path(&dir, "ours.db"));
+    let theirs = path(&dir, "etcd.db");
+    let ours = path(&dir, "ours.db");
     {
         let peer = format!("http://{}", free_port());
         let etcd = Store::etcd(dir.path(), &path(&dir, "etcd"), free_port(), &peer).await;
@@ -119,7 +121,8 @@ async fn snapshot_status_prints_the_same_as_etcdutl() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_file_is_rejected() {
     let dir = dir();
-    let (saved, data) = (path(&dir, "saved.db"), path(&dir, "data"));
+    let saved = path(&dir, "saved.db");
+    let data = path(&dir, "data");
     {
         let ours = Store::meshstore(dir.path(), &path(&dir, "ours"), free_port()).await;
         write_randomly(&ours, 6, 50).await;
@@ -138,7 +141,8 @@ async fn a_corrupt_file_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_mesh_has_its_ca_log_and_accepts_old_credentials() {
     let dir = dir();
-    let (data, saved) = (path(&dir, "data"), path(&dir, "saved.db"));
+    let data = path(&dir, "data");
+    let saved = path(&dir, "saved.db");
     let credentials = path(&dir, "credentials");
     let bootstrap = ["cluster", "bootstrap", "--data-dir", &data, "--credentials-dir", &credentials];
     run(meshstore(), &bootstrap).await;
@@ -161,7 +165,8 @@ async fn a_restored_mesh_has_its_ca_log_and_accepts_old_credentials() {
     drop(etcd);
 
     for name in ["ca", "ca.kek"] {
-        let (from, to) = (Path::new(&data).join(name), Path::new(&restored).join(name));
+        let from = Path::new(&data).join(name);
+        let to = Path::new(&restored).join(name);
         run("cp", &["-a", from.to_str().unwrap(), to.to_str().unwrap()]).await;
     }
     let listen = format!("http://{}", free_port());
@@ -176,7 +181,8 @@ async fn a_restored_mesh_has_its_ca_log_and_accepts_old_credentials() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_member_has_its_log_in_the_wal_dir() {
     let dir = dir();
-    let (saved, wal) = (path(&dir, "saved.db"), path(&dir, "wal"));
+    let saved = path(&dir, "saved.db");
+    let wal = path(&dir, "wal");
     let count = {
         let ours = Store::meshstore(dir.path(), &path(&dir, "ours"), free_port()).await;
         write_randomly(&ours, 7, 50).await;
@@ -186,7 +192,8 @@ async fn a_restored_member_has_its_log_in_the_wal_dir() {
     let restore = async |data: &str| {
         program(meshstore(), &["snapshot", "restore", &saved, "--data-dir", data, "--wal-dir", &wal]).await
     };
-    let (data, other) = (path(&dir, "data"), path(&dir, "other"));
+    let data = path(&dir, "data");
+    let other = path(&dir, "other");
     assert!(restore(&data).await.status.success());
     assert_eq!(fs::read_link(Path::new(&data).join("log")).unwrap(), fs::canonicalize(&wal).unwrap());
     let failed = restore(&other).await;
@@ -218,7 +225,8 @@ fn large_file(file: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_restore_leaves_no_data_directory() {
     let dir = dir();
-    let (file, data) = (path(&dir, "large.db"), path(&dir, "data"));
+    let file = path(&dir, "large.db");
+    let data = path(&dir, "data");
     large_file(&file);
     let restore = ["snapshot", "restore", &file, "--skip-hash-check", "--data-dir", &data];
     let building = dir.path().join("data.restoring");

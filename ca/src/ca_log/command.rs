@@ -377,6 +377,7 @@ impl CaLogCommand {
                 nonce: input.array()?,
                 member: input.u64()?,
             }),
+            // 8 is reserved: an earlier build had another command there.
             9 => Self::RevokeTokens,
             kind @ (10 | 14) => Self::PrepareCa(PrepareCa::read(&mut input, kind == 14)?),
             11 => Self::AdvanceRotation(AdvanceRotation {

@@ -213,6 +213,7 @@ pub(super) mod key {
     pub(in crate::ca_log) const PARENT_KEY_EXPIRY: u8 = b'q';
     /// The serial numbers whose records a restore has retained.
     pub(in crate::ca_log) const RESTORED: u8 = b'R';
+    // b'a' is reserved: an earlier build has left rows there.
 
     pub(in crate::ca_log) fn restored(serial: &[u8; 16]) -> Vec<u8> {
         join(RESTORED, &[serial])

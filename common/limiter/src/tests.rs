@@ -90,7 +90,8 @@ async fn a_dry_run_only_reports() {
 #[tokio::test(start_paused = true)]
 async fn steady_traffic_hardly_waits_and_leases_a_fraction_of_a_second() {
     let limiter = Limiter::new(10);
-    let (waited, leased) = (AtomicU64::new(0), AtomicU64::new(0));
+    let waited = AtomicU64::new(0);
+    let leased = AtomicU64::new(0);
     let control_plane = |request: LeaseTokensRequest| {
         waited.fetch_add(request.buckets[0].needed, Relaxed);
         leased.fetch_add(request.buckets[0].needed + request.buckets[0].prefetch, Relaxed);

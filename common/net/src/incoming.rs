@@ -47,7 +47,7 @@ pub enum Security {
     /// TLS inside the mesh, with a [`tls::server_config`]. Client certificates carry SPIFFE IDs.
     Mesh(Arc<ServerConfig>),
     /// TLS outside the mesh, with a [`tls::web::server_config`]. SPIFFE IDs in client certificates are ignored.
-    Web(Arc<ServerConfig>),
+    Tls(Arc<ServerConfig>),
 }
 
 types::limits! {
@@ -176,7 +176,7 @@ impl AsyncStream for Incoming {
                     None => continue,
                 },
                 Security::Mesh(config) => (config, true),
-                Security::Web(config) => (config, false),
+                Security::Tls(config) => (config, false),
             };
             // The slot is taken here, so that a flood cannot queue more handshakes than the limit.
             if let Some(slot) = this.connections.unauthenticated.admit(accepted.addr.ip()) {

@@ -15,7 +15,7 @@ use types::{Revision, TrustDomain};
 use crate::{
     compile::{CompiledMesh, ResourceType},
     mesh::Snapshot,
-    proxy::{Inbound, Proxy, Role, TcpOutbound},
+    proxy::{Inbound, NodeType, Proxy, TcpOutbound},
     validate::validate,
 };
 
@@ -39,8 +39,8 @@ pub fn documents(text: &str) {
     let result = validate(&parsed, &before, &after, &trust_domain());
     if errors.is_empty() && result.errors.is_empty() {
         let compiled = CompiledMesh::new(after, &trust_domain(), None);
-        for role in [Role::Sidecar, Role::Gateway] {
-            let _configuration = compiled.for_proxy(&proxy(role), None);
+        for node_type in [NodeType::Sidecar, NodeType::Gateway] {
+            let _configuration = compiled.for_proxy(&proxy(node_type), None);
         }
     }
 }
@@ -49,7 +49,7 @@ pub fn documents(text: &str) {
 pub fn resources(text: &str) -> Vec<Resource> {
     let compiled = CompiledMesh::new(mesh(text, 0), &trust_domain(), None);
     let mut resources = Vec::new();
-    for config in [Role::Sidecar, Role::Gateway].map(|role| compiled.for_proxy(&proxy(role), None)) {
+    for config in [NodeType::Sidecar, NodeType::Gateway].map(|node_type| compiled.for_proxy(&proxy(node_type), None)) {
         for one in ResourceType::all().flat_map(|kind| config.resources(kind).iter()) {
             let name = one.name.to_string();
             let resource = Some(one.body.clone());
@@ -87,8 +87,8 @@ pub fn trust_domain() -> TrustDomain {
 }
 
 /// A proxy with listeners of all types.
-pub fn proxy(role: Role) -> Proxy {
-    let is_sidecar = role == Role::Sidecar;
+pub fn proxy(node_type: NodeType) -> Proxy {
+    let is_sidecar = node_type == NodeType::Sidecar;
     let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let inbound = |name: &str, protocol: &str, port| Inbound {
         name: name.to_owned(),
@@ -100,7 +100,7 @@ pub fn proxy(role: Role) -> Proxy {
     let outbound = TcpOutbound { bind: loopback, port: 27017, host: "ratings.default".to_owned(), service_port: 27017 };
     Proxy {
         id: "sidecar~127.0.0.1~a.default~default.svc.cluster.local".to_owned(),
-        role,
+        node_type,
         namespace: "default".to_owned(),
         service_account: "default".to_owned(),
         labels: BTreeMap::from([("app".to_owned(), "a".to_owned()), ("istio".to_owned(), "ingressgateway".to_owned())]),

@@ -28,7 +28,7 @@ pub use analyze::{Level, LiveMesh, Message, analyze, declared_resources, summari
 pub use compile::{
     AffectedProxies, ApiConfig, CompiledMesh, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources,
     Stage, TLS_MODE_LABEL,
-    east_west::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, exports, gateways},
+    east_west::{GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT, exports, gateways},
     hardened_for_envoy, named, roots_secret, with_network_ext_authz, with_secrets_from,
 };
 pub use describe::{
@@ -44,7 +44,7 @@ pub use mesh::{
     namespace_trust, policies::jwks_urls, probe_of, recording, referenced_objects, registration_entries_for,
     telemetry::TelemetrySettings,
 };
-pub use proxy::{Pod, Proxy, Role};
+pub use proxy::{NodeType, Pod, Proxy};
 pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};
 pub use wire::{diagnostic, resource_diff, resource_name, sources, warnings};
 
@@ -52,6 +52,6 @@ pub use wire::{diagnostic, resource_diff, resource_name, sources, warnings};
 pub mod messages {
     pub use crate::compile::{
         http_filters::filter as http_filter,
-        wire::{any, from_ads, ip_socket, metadata, number, safe_regex_matcher, text, transport_socket},
+        wire::{any, from_ads, ip_socket, metadata, number, safe_regex_matcher, string_value, transport_socket},
     };
 }

@@ -11,7 +11,7 @@ use resources::{
 use crate::{
     compile::{Authorization, CompiledMesh, registered_name},
     mesh::{EndpointSource, Host, complete_proxy, sidecars::sidecar_of},
-    proxy::{Inbound, Pod, Proxy, Role, TcpOutbound},
+    proxy::{Inbound, NodeType, Pod, Proxy, TcpOutbound},
 };
 
 /// A host of the service registry.
@@ -92,7 +92,7 @@ impl CompiledMesh {
 
     /// `NAMESPACE/NAME` of the policies of which one has to allow a request to a proxy, if there is any.
     pub fn allow_policies_of(&self, proxy: &Proxy) -> Vec<String> {
-        Authorization::of(self, &proxy.namespace, &self.labels_of(proxy), proxy.role, false).allowing()
+        Authorization::of(self, &proxy.namespace, &self.labels_of(proxy), proxy.node_type, false).allowing()
     }
 }
 
@@ -121,7 +121,7 @@ impl Proxy {
     /// The same proxy with an outbound HTTP listener, whose routes also decide where captured connections go.
     #[must_use]
     pub fn with_http_proxy(mut self) -> Self {
-        if self.role == Role::Sidecar {
+        if self.node_type == NodeType::Sidecar {
             self.http_proxy_port.get_or_insert(types::pod::OUTBOUND_PORT);
         }
         self
@@ -138,7 +138,7 @@ impl From<&Proxy> for ProxyProperties {
         };
         Self {
             id: proxy.id.clone(),
-            gateway: proxy.role == Role::Gateway,
+            gateway: proxy.node_type == NodeType::Gateway,
             envoy: proxy.is_envoy,
             pod: proxy.pod.is_some(),
             namespace: proxy.namespace.clone(),
@@ -170,7 +170,7 @@ impl From<ProxyProperties> for Proxy {
         };
         Self {
             id: properties.id,
-            role: if properties.gateway { Role::Gateway } else { Role::Sidecar },
+            node_type: if properties.gateway { NodeType::Gateway } else { NodeType::Sidecar },
             namespace: properties.namespace,
             service_account: properties.service_account,
             labels: properties.labels.into_iter().collect(),

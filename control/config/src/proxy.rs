@@ -22,9 +22,9 @@ const LISTENERS_MAX: usize = 256;
 /// The oldest Envoy whose VHDS over ADS is tested: its major and minor version.
 const VHDS_SINCE: (u32, u32) = (1, 40);
 
-/// The role of a proxy.
+/// The type of a proxy, as Istio's `NodeType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum NodeType {
     /// Runs alongside a workload.
     Sidecar,
     /// Handles ingress or egress traffic.
@@ -38,7 +38,7 @@ pub struct Proxy {
     /// The ID of its xDS node.
     pub id: String,
     /// Sidecar or gateway.
-    pub role: Role,
+    pub node_type: NodeType,
     /// The namespace of its workload.
     pub namespace: String,
     /// The service account of its workload.
@@ -112,7 +112,7 @@ impl Proxy {
 
     /// Its pod, if it is the sidecar of one.
     pub(crate) fn sidecar_pod(&self) -> Option<&Pod> {
-        self.pod.as_ref().filter(|_| self.role == Role::Sidecar)
+        self.pod.as_ref().filter(|_| self.node_type == NodeType::Sidecar)
     }
 
     /// Whether its command line names this port, for a listener or for the workload.
@@ -128,16 +128,16 @@ impl Proxy {
         let empty = Struct::default();
         let metadata = node.metadata.as_ref().unwrap_or(&empty);
         let mut parts = node.id.split('~');
-        let role = match parts.next() {
-            Some("sidecar") => Role::Sidecar,
-            Some("router") => Role::Gateway,
+        let node_type = match parts.next() {
+            Some("sidecar") => NodeType::Sidecar,
+            Some("router") => NodeType::Gateway,
             _ => return Err(error("the id must start with sidecar~ or router~")),
         };
         let text = |name| metadata.fields.get(name).and_then(as_text);
         let http_proxy_port = metadata.fields.get("HTTP_PROXY_PORT").map(as_port);
         let mut proxy = Self {
             id: node.id.clone(),
-            role,
+            node_type,
             namespace: text("NAMESPACE").ok_or_else(|| error("metadata NAMESPACE is missing"))?.to_owned(),
             service_account: text("SERVICE_ACCOUNT")
                 .ok_or_else(|| error("metadata SERVICE_ACCOUNT is missing"))?
@@ -156,14 +156,14 @@ impl Proxy {
                 .extensions
                 .iter()
                 .any(|one| one.name == "envoy.filters.http.filter_chain" && !one.disabled),
-            uses_vhds: role == Role::Sidecar && envoy_version(node) >= Some(VHDS_SINCE),
+            uses_vhds: node_type == NodeType::Sidecar && envoy_version(node) >= Some(VHDS_SINCE),
             trusted_proxies: trusted_proxies(metadata),
             agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),
             is_proxyless: text("GENERATOR") == Some("grpc") || node.user_agent_name.starts_with("gRPC"),
         };
         if proxy.is_proxyless {
-            if role != Role::Sidecar || proxy.is_envoy {
+            if node_type != NodeType::Sidecar || proxy.is_envoy {
                 return Err(error("a gRPC node is neither a gateway nor an Envoy: its id must start with sidecar~"));
             }
             proxy.set_grpc_listeners(BTreeSet::new(), &BTreeSet::new());

@@ -9,7 +9,7 @@ use types::{Revision, TrustDomain};
 
 use crate::{
     mesh::Snapshot,
-    proxy::{Proxy, Role},
+    proxy::{NodeType, Proxy},
     validate::{ValidationResult, validate},
 };
 
@@ -104,7 +104,7 @@ pub(crate) fn labels(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 pub fn sidecar(app: &str) -> Proxy {
     Proxy {
         id: format!("sidecar~127.0.0.1~{app}.default~default.svc.cluster.local"),
-        role: Role::Sidecar,
+        node_type: NodeType::Sidecar,
         namespace: "default".to_owned(),
         service_account: "default".to_owned(),
         labels: labels(&[("app", app)]),
@@ -127,5 +127,5 @@ pub fn sidecar(app: &str) -> Proxy {
 /// An ingress gateway for Istio's API and for the Gateway `edge`.
 pub fn gateway() -> Proxy {
     let labels = labels(&[("istio", "ingressgateway"), (GATEWAY_LABEL, "edge")]);
-    Proxy { role: Role::Gateway, labels, http_proxy_port: None, ..sidecar("gateway") }
+    Proxy { node_type: NodeType::Gateway, labels, http_proxy_port: None, ..sidecar("gateway") }
 }

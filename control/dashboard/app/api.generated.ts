@@ -379,7 +379,7 @@ export type ApiUsageRow = { day: string, namespace: string, client: string, prod
  */
 export type Session = { member: string, release: string,
 /**
- * Whether the request may roll back: its user is at least an editor, and it has the header `x-write-token` of the response to `POST`.
+ * Whether the request may roll back: its user is at least an editor, and it has the header `x-csrf-token` of the response to `POST`.
  */
 mayWrite: boolean, };
 

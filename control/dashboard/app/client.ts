@@ -13,13 +13,13 @@ export const unreachableSince = signal<number | null>(null);
 export const memberFailure = signal<string | null>(null);
 
 /** A write request needs this token besides the cookie. Unlike a cookie, localStorage is scoped to the origin. */
-const WRITE_TOKEN = "x-write-token";
-let writeToken = globalThis.window?.localStorage?.getItem(WRITE_TOKEN) ?? "";
+const CSRF_TOKEN = "x-csrf-token";
+let csrfToken = globalThis.window?.localStorage?.getItem(CSRF_TOKEN) ?? "";
 
-function storeWriteToken(token: string | null) {
+function storeCsrfToken(token: string | null) {
   if (token === null) return;
-  writeToken = token;
-  localStorage.setItem(WRITE_TOKEN, token);
+  csrfToken = token;
+  localStorage.setItem(CSRF_TOKEN, token);
 }
 
 /** An error response of the member. */
@@ -44,9 +44,9 @@ async function send(path: string, options: RequestInit): Promise<Response> {
     // CSRF protection: the member accepts unsafe methods only with a custom header.
     const response = await fetch(path, {
       ...options,
-      headers: { ...options.headers, "x-requested-with": "dashboard", [WRITE_TOKEN]: writeToken },
+      headers: { ...options.headers, "x-requested-with": "dashboard", [CSRF_TOKEN]: csrfToken },
     });
-    storeWriteToken(response.headers.get(WRITE_TOKEN));
+    storeCsrfToken(response.headers.get(CSRF_TOKEN));
     // A member returns its errors as JSON. Any other 5xx is from a proxy in front of a member that has stopped.
     const isMemberError = response.headers.get("content-type")?.startsWith("application/json");
     if (response.status >= 500 && !isMemberError) throw new Error(response.statusText);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use config::{CompiledMesh, Proxy, Role, ServiceHost, TLS_MODE_LABEL};
+use config::{CompiledMesh, NodeType, Proxy, ServiceHost, TLS_MODE_LABEL};
 use http::{HeaderName, HeaderValue, header::HOST, request::Parts};
 use proto::mesh::{
     ExplainRequest, ExplainStep, ObservedProxy, ProxyCalls, ProxyProperties, ReportedCall,
@@ -242,7 +242,7 @@ impl Walk<'_> {
                 String::new(),
             );
         }
-        if xds.proxy.role == Role::Sidecar {
+        if xds.proxy.node_type == NodeType::Sidecar {
             let compiled = self.proxies.compiled;
             let own = ProxyProperties::from(&xds.proxy).tcp_outbound.into_iter().find(|one| {
                 let host = compiled.find_host(&one.name, &xds.proxy.namespace).map(ServiceHost::name);
@@ -270,7 +270,7 @@ impl Walk<'_> {
 
     /// A caller without a proxy calls a gateway by one of its hosts or by its name `to`, or the workloads of a Service.
     fn call_from_external_client(&mut self, target: &Target<'_>, to: &str) {
-        let is_gateway = |proxy: &Proxy| proxy.role == Role::Gateway;
+        let is_gateway = |proxy: &Proxy| proxy.node_type == NodeType::Gateway;
         let named: Vec<_> = find(self.proxies, without_port(to)).into_iter().filter(is_gateway).collect();
         let service = target.host.filter(|host| host.selector().is_some() && named.is_empty());
         if let Some((host, port)) = service.zip(target.service_port()) {

@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
 };
 
-use config::{Proxy, Role, ServiceHost};
+use config::{NodeType, Proxy, ServiceHost};
 use http::request::Parts;
 use proto::mesh::{
     ProxyProperties,
@@ -287,7 +287,7 @@ impl Walk<'_> {
             }
             Transport::Origination(tls) => client = Client { uses_tls: true, server_name: tls.sni.clone(), ..client },
             // A connection to an egress gateway usually carries the application's own TLS.
-            Transport::Plain if callee.proxy.role == Role::Gateway && request.is_none() => {
+            Transport::Plain if callee.proxy.node_type == NodeType::Gateway && request.is_none() => {
                 let own = Client { uses_tls: true, server_name: Some(self.host.clone()), ..client.clone() };
                 let listener = callee.listener(port, Direction::Inbound);
                 if listener.is_some_and(|(_, listener)| client.chain(listener, false).is_none()) {

@@ -1,6 +1,6 @@
 //! The steps for what a proxy's filters decide: authentication, authorization and rate limits.
 
-use config::Role;
+use config::NodeType;
 use proto::mesh::explain_step::{Outcome, Stage};
 use resources::{
     Id, Kind, ROOT_NAMESPACE,
@@ -98,7 +98,7 @@ impl Walk<'_> {
                         .to_owned()
                 }
                 Some(id) => format!("add an ALLOW rule for the principal {}", id.trim_start_matches("spiffe://")),
-                None if xds.proxy.role == Role::Gateway => {
+                None if xds.proxy.node_type == NodeType::Gateway => {
                     "a default deny also blocks gateways: add an ALLOW policy that selects this one".to_owned()
                 }
                 None => {

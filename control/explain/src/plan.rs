@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::{CompiledMesh, Proxy, ProxyConfig, ResourceType, Role};
+use config::{CompiledMesh, NodeType, Proxy, ProxyConfig, ResourceType};
 use proto::mesh::{AffectedCall, ProxyCalls, ReportedCall, affected_call::Effect, explain_step::Stage};
 use types::{SpiffeId, names::ClusterName};
 use xds::{Direction, RecordedAttributes};
@@ -114,8 +114,8 @@ fn compare(sides: &[Proxies<'_>; 2], proxy: &Proxy, call: &ReportedCall) -> Opti
     if changed.next().is_some() {
         return Some(reason("a changed policy depends"));
     }
-    let is_route_unknown =
-        !before.is_routed && before.indeterminate.is_empty() || proxy.role == Role::Gateway && call.lacks_details();
+    let is_route_unknown = !before.is_routed && before.indeterminate.is_empty()
+        || proxy.node_type == NodeType::Gateway && call.lacks_details();
     let is_changed = |resource_type| differs_in(&before_and_after(sides, proxy), resource_type);
     if is_route_unknown && !call.inbound && [ResourceType::Listener, ResourceType::Route].into_iter().any(is_changed) {
         return Some(not_evaluated("its proxy changes, and what was recorded does not show which route it takes"));
@@ -156,14 +156,14 @@ fn replay(proxies: &Proxies<'_>, xds: &ProxyXds, call: &ReportedCall) -> Explana
             .and_then(|(_, one)| one.only_chain())
             .is_some_and(|chain| chain.http().is_none())
     };
-    match xds.proxy.role {
-        Role::Gateway if call.lacks_details() => walk.split(xds, &[(&call.cluster, 1, request)], ""),
-        Role::Gateway => walk.connect_to(xds, (port, Direction::Inbound), &client, request.as_ref()),
-        Role::Sidecar if call.inbound => walk.with_auto_mtls(xds, port, client, request.as_ref()),
-        Role::Sidecar if !call.http && named.is_none() && is_tcp_listener() => {
+    match xds.proxy.node_type {
+        NodeType::Gateway if call.lacks_details() => walk.split(xds, &[(&call.cluster, 1, request)], ""),
+        NodeType::Gateway => walk.connect_to(xds, (port, Direction::Inbound), &client, request.as_ref()),
+        NodeType::Sidecar if call.inbound => walk.with_auto_mtls(xds, port, client, request.as_ref()),
+        NodeType::Sidecar if !call.http && named.is_none() && is_tcp_listener() => {
             walk.connect_to(xds, (port, Direction::Outbound), &client, None);
         }
-        Role::Sidecar => {
+        NodeType::Sidecar => {
             if let Some(authority) = named.or(of_cluster) {
                 walk.through_sidecar(xds, &authority, request.as_ref());
             }

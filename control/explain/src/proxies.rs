@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc};
 
-use config::{CompiledMesh, EncodedResource, Proxy, ProxyConfig, ResourceType, Role};
+use config::{CompiledMesh, EncodedResource, NodeType, Proxy, ProxyConfig, ResourceType};
 use proto::{
     envoy::config::route::v3::{RouteConfiguration, VirtualHost},
     mesh::{ObservedProxy, ProxyCalls, ProxyProperties},
@@ -93,7 +93,7 @@ impl<'a> Proxies<'a> {
             proxy.namespace == namespace
                 && proxy.service_account == entry.service_account
                 && workload_name(proxy).replace('.', "-") == name
-                && (proxy.role == Role::Gateway || proxy.pod.is_some() || has_port())
+                && (proxy.node_type == NodeType::Gateway || proxy.pod.is_some() || has_port())
         };
         self.connected.iter().find(is_its_proxy).cloned().unwrap_or_else(|| {
             let mut entry = entry.clone();
@@ -112,7 +112,7 @@ impl<'a> Proxies<'a> {
 impl ProxyXds {
     /// The listener that accepts connections to a port.
     pub(crate) fn listener(&self, port: u16, direction: Direction) -> Option<&(Arc<EncodedResource>, ListenerConfig)> {
-        let is_gateway = self.proxy.role == Role::Gateway;
+        let is_gateway = self.proxy.node_type == NodeType::Gateway;
         let mut all = self.listeners.iter().flatten().filter(|(_, one)| is_gateway || one.direction == direction);
         all.clone().find(|(_, one)| one.address.port() == port).or_else(|| all.find(|(_, one)| one.use_original_dst))
     }
@@ -151,7 +151,7 @@ pub(crate) fn replica_key(proxy: &Proxy) -> impl Ord + use<> {
     let labels = proxy.labels.clone().into_iter().filter(|(label, _)| !is_internal_label(label));
     let ports = ProxyProperties::from(proxy).inbound.into_iter().map(|port| port.target_port);
     let account = (proxy.namespace.clone(), proxy.service_account.clone());
-    (proxy.role, account, labels.collect::<Vec<_>>(), ports.collect::<Vec<_>>())
+    (proxy.node_type, account, labels.collect::<Vec<_>>(), ports.collect::<Vec<_>>())
 }
 
 /// `None` for a workload whose service account is not known.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::{CompiledMesh, Proxy, Role};
+use config::{CompiledMesh, NodeType, Proxy};
 use proto::mesh::{ProxyCalls, ReportedCall, SuggestRequest};
 use resources::{Kind, ROOT_NAMESPACE, kinds::gateway_api::GATEWAY_LABEL};
 use serde_json::json;
@@ -41,7 +41,7 @@ pub fn suggest(compiled: &CompiledMesh, request: &SuggestRequest, reported: &[Pr
     let mut unselectable = BTreeSet::new();
     for ProxyCalls { proxy, calls, .. } in reported {
         let proxy = Proxy::from(proxy.clone().unwrap_or_default());
-        let is_gateway = proxy.role == Role::Gateway;
+        let is_gateway = proxy.node_type == NodeType::Gateway;
         let mut calls = calls.iter().filter(|call| (call.inbound || is_gateway) && !call.rejected).peekable();
         if calls.peek().is_none() || !["", &proxy.namespace].contains(&&*request.namespace) {
             continue;
@@ -99,7 +99,7 @@ fn selector(compiled: &CompiledMesh, proxy: &Proxy, service: &str) -> Option<(St
     let narrowest =
         hosts.min_by_key(|host| (host.workloads().len(), labels.get("app") != Some(&host.id().name), &host.id().name));
     let of_service = narrowest.and_then(|host| Some((host.id().name.clone(), host.selector()?.clone())));
-    let keys: &[&str] = if proxy.role == Role::Gateway { &[GATEWAY_LABEL, "istio", "app"] } else { &["app"] };
+    let keys: &[&str] = if proxy.node_type == NodeType::Gateway { &[GATEWAY_LABEL, "istio", "app"] } else { &["app"] };
     let (key, value) = match keys.iter().find_map(|key| labels.get_key_value(*key)) {
         Some(label) if of_service.is_none() && service.is_empty() => label,
         _ => return of_service,

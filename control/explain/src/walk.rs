@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use config::{EncodedResource, Role};
+use config::{EncodedResource, NodeType};
 use http::{HeaderValue, Method, Request, header::HOST, request::Parts};
 use proto::{
     envoy::config::route::v3::VirtualHost,
@@ -277,7 +277,7 @@ impl<'a> Walk<'a> {
             return self.fail(Stage::Endpoints, &name, text, String::new(), "free the port, or use another".to_owned());
         }
         let chain = client.chain(listener.for_port(port.0), request.is_some());
-        let is_sidecar_outbound = xds.proxy.role == Role::Sidecar && port.1 == Direction::Outbound;
+        let is_sidecar_outbound = xds.proxy.node_type == NodeType::Sidecar && port.1 == Direction::Outbound;
         let Some(chain) = chain.filter(|_| is_sidecar_outbound).or_else(|| self.handshake(xds, chain, client)) else {
             return;
         };
@@ -303,7 +303,7 @@ impl<'a> Walk<'a> {
         client: &Client,
     ) -> Option<&'c Arc<FilterChain>> {
         let name = display_name(&xds.proxy);
-        let is_gateway = xds.proxy.role == Role::Gateway;
+        let is_gateway = xds.proxy.node_type == NodeType::Gateway;
         let accepted = match (chain.map(|chain| &chain.tls), &client.identity) {
             (Some(Some(DownstreamTls::Mesh { peers, .. })), Some(id)) if peers.accept(id) => {
                 Ok((Outcome::Ok, format!("{name} accepts mTLS from {id}")))
@@ -434,7 +434,9 @@ impl<'a> Walk<'a> {
         let compiled = self.proxies.compiled;
         let name = display_name(&xds.proxy);
         let of_host = || {
-            let host = compiled.find_host(&self.host, &xds.proxy.namespace).filter(|_| xds.proxy.role == Role::Sidecar);
+            let host = compiled
+                .find_host(&self.host, &xds.proxy.namespace)
+                .filter(|_| xds.proxy.node_type == NodeType::Sidecar);
             Some(compiled.virtual_service_of(host?.name(), &xds.proxy.namespace)?.to_string())
         };
         let Some(route) = route else {

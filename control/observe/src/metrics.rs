@@ -196,10 +196,10 @@ pub(crate) struct TargetGroup {
 }
 
 /// The path of the SLOs' metrics. One member serves all of them.
-pub(crate) const OBJECTIVES: &str = "/v1/prometheus/objectives";
+pub(crate) const SLO_METRICS: &str = "/v1/prometheus/objectives";
 
 /// The path of the conditions of alerts. One member serves those of the whole cluster.
-pub(crate) const CONDITIONS: &str = "/v1/prometheus/conditions";
+pub(crate) const ALERT_METRICS: &str = "/v1/prometheus/conditions";
 
 /// The metrics of all proxies, members, SLOs and conditions.
 pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<TargetGroup> {
@@ -215,8 +215,8 @@ pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<TargetGroup> {
     };
     let members = proxies.members.iter().filter_map(|one| member(one, "/metrics", "meshstore-server"));
     let working = proxies.members.iter().find(|member| member.problem.is_empty());
-    let objectives = working.and_then(|one| member(one, OBJECTIVES, "meshstore-objectives"));
-    let mut conditions = working.and_then(|one| member(one, CONDITIONS, "meshstore-conditions"));
+    let objectives = working.and_then(|one| member(one, SLO_METRICS, "meshstore-objectives"));
+    let mut conditions = working.and_then(|one| member(one, ALERT_METRICS, "meshstore-conditions"));
     if let Some(target) = &mut conditions {
         // It would replace the label that names a member which is down.
         target.labels.remove("member");

@@ -6,7 +6,7 @@
 //!   a restart, and signing in needs no quorum.
 //! - A sign-in link has a random token instead, which the member that issued it exchanges for a session once.
 //! - A session alone is read-only: a browser sends its cookie to every port of the host, and a script's token is stored in files. A change also
-//!   needs the session's write token, which only the response to a link has.
+//!   needs the session's CSRF token, which only the response to a link has.
 //! - The store has one key for each user who has signed out. Its size is bounded: beyond that, the oldest sessions are invalidated, too.
 
 use std::{
@@ -159,11 +159,11 @@ impl Sessions {
     }
 
     /// The token with which a session may make the changes that the role of its user allows.
-    pub(crate) fn write_token(&self, session: &str) -> Option<String> {
+    pub(crate) fn csrf_token(&self, session: &str) -> Option<String> {
         Some(BASE64_URL_SAFE_NO_PAD.encode(self.cipher.encrypt(WRITE_PURPOSE, session.as_bytes()).ok()?))
     }
 
-    /// Whether `token` is the write token of this session.
+    /// Whether `token` is the CSRF token of this session.
     pub(crate) fn may_write(&self, session: &str, token: &[u8]) -> bool {
         let encrypted = BASE64_URL_SAFE_NO_PAD.decode(token).unwrap_or_default();
         self.cipher.decrypt(WRITE_PURPOSE, &encrypted).is_ok_and(|of| of == session.as_bytes())

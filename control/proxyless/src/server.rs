@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
-use config::messages::{any, from_ads, http_filter, ip_socket, metadata, text};
+use config::messages::{any, from_ads, http_filter, ip_socket, metadata, string_value};
 use proto::{
     envoy::{
         config::{
@@ -64,7 +64,7 @@ pub(crate) fn translate(name: &str, address: SocketAddr, mut builder: Translatio
     rules.resize(rules.len().max(POLICY_FILTERS), rbac::empty(Action::Deny));
     // So no listener is ever combined with rules for which it lacks a filter.
     let routes_name = format!("{name}/{}", rules.len());
-    let unsupported = Struct { fields: unsupported.into_iter().map(|name| (name, text("denies"))).collect() };
+    let unsupported = Struct { fields: unsupported.into_iter().map(|name| (name, string_value("denies"))).collect() };
     let chain = FilterChain {
         name: "inbound".to_owned(),
         filters: vec![connection_manager(rbac::preconditions(peers), &routes_name, rules.len())],

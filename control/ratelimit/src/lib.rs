@@ -24,7 +24,7 @@ use std::{
 };
 
 use client::Client;
-use config::{CompiledMesh, Role, namespace_trust::has_untrusted_gateways};
+use config::{CompiledMesh, NodeType, namespace_trust::has_untrusted_gateways};
 use control::{ConnectedProxies, caller};
 use limiter::{LEASES_PER_CALL_MAX, Limiter, UsageCounters};
 use parking_lot::Mutex;
@@ -198,7 +198,7 @@ impl MemberState {
     }
 
     fn is_gateway(&self, caller: &SpiffeId) -> bool {
-        self.connected.any(caller, |proxy| proxy.role == Role::Gateway)
+        self.connected.any(caller, |proxy| proxy.node_type == NodeType::Gateway)
     }
 }
 

@@ -370,7 +370,8 @@ mod tests {
     #[test]
     fn an_expired_term_covers_no_tokens() {
         let mut cluster = Cluster::new();
-        let (key, minute) = (bucket(0, 80, Period::Hour, true), 60 * SECOND);
+        let key = bucket(0, 80, Period::Hour, true);
+        let minute = 60 * SECOND;
         cluster.grant(key, 11, 0, 1);
         cluster.fail_over(50 * minute);
         cluster.grant(key, 1, 0, 55 * minute);

@@ -3,7 +3,8 @@
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
 use config::{
-    CompiledMesh, Proxy, ResourceType, Role, hardened_for_envoy, recording, with_network_ext_authz, with_secrets_from,
+    CompiledMesh, NodeType, Proxy, ResourceType, hardened_for_envoy, recording, with_network_ext_authz,
+    with_secrets_from,
 };
 use futures_util::{Stream, future::OptionFuture, stream};
 use prost::Message;
@@ -180,7 +181,7 @@ impl<F: XdsVariant> Connection<F> {
             for resource in &mut response.resources {
                 *resource = Arc::new(hardened_for_envoy(resource, self.open.spiffe_id().trust_domain()));
                 if let Some(cluster) = &proxy.agent_cluster {
-                    *resource = Arc::new(with_network_ext_authz(cluster, proxy.role, resource));
+                    *resource = Arc::new(with_network_ext_authz(cluster, proxy.node_type, resource));
                 }
             }
         }
@@ -263,7 +264,7 @@ impl<F: XdsVariant> Connection<F> {
     /// Compiles the hosts whose route configurations a sidecar subscribes to, before the session looks them up.
     fn update_on_demand(&mut self, tables: &ResourceNames) -> Result<(), Status> {
         let ResourceNames::Change { subscribe, unsubscribe, .. } = tables else { return Ok(()) };
-        let Some((Proxy { role: Role::Sidecar, on_demand: Some(on_demand), .. }, _)) = &mut self.state else {
+        let Some((Proxy { node_type: NodeType::Sidecar, on_demand: Some(on_demand), .. }, _)) = &mut self.state else {
             return Ok(());
         };
         if !on_demand.change(subscribe, unsubscribe) {
@@ -414,7 +415,7 @@ fn sync_with_pod(certificate: Option<&IssuedCertificate>, compiled: &CompiledMes
 /// Checks the labels and the role of a node.
 fn check_node(certificate: Option<&IssuedCertificate>, compiled: &CompiledMesh, proxy: &Proxy) -> Result<(), Status> {
     let Some(certificate) = certificate else { return Ok(()) };
-    check_claims(certificate, &compiled.snapshot, &proxy.labels, proxy.role == Role::Gateway)
+    check_claims(certificate, &compiled.snapshot, &proxy.labels, proxy.node_type == NodeType::Gateway)
 }
 
 /// Checks that the node's ID, by which administrators see the proxy, has the namespace of its certificate.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE};
+use config::{GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT};
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
@@ -164,9 +164,10 @@ impl Bookinfo {
 
     /// Starts the east-west gateway.
     pub(crate) async fn start_east_west_gateway(&mut self) -> anyhow::Result<()> {
-        let token =
-            self.command(&["cluster", "token", "create", &format!("{GATEWAY_NAMESPACE}/{GATEWAY_ACCOUNT}")]).await?;
-        let file = self.dir.token(GATEWAY_ACCOUNT);
+        let token = self
+            .command(&["cluster", "token", "create", &format!("{GATEWAY_NAMESPACE}/{GATEWAY_SERVICE_ACCOUNT}")])
+            .await?;
+        let file = self.dir.token(GATEWAY_SERVICE_ACCOUNT);
         tls::write_private(&file, token.as_bytes())?;
         let addresses = [self.ports.pick()?, self.ports.pick()?];
         self.processes.start(&command_lines::east_west_gateway(&self.dir, &self.topology, &file, addresses))

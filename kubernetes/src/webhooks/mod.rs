@@ -52,7 +52,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
     let tls =
         tls::server_config(&context.credentials, ClientAuth::None, ExpectedPeer::OwnTrustDomain, tls::H2_AND_HTTP1);
     let limits = RequestLimits { request_timeout: REQUEST_TIMEOUT, ..RequestLimits::default() };
-    let server = HttpServer { request_limits: Some(limits), ..HttpServer::new(Security::Web(tls)) };
+    let server = HttpServer { request_limits: Some(limits), ..HttpServer::new(Security::Tls(tls)) };
     let webhooks = Webhooks { context: context.clone(), enforcing, budget: None };
     tokio::select! {
         // On threads of their own, so that a costly review does not delay the control plane.

@@ -32,7 +32,7 @@ pub struct LocalSocket {
     /// As `/proc/PID/fd` shows it. 0 once its process has closed it.
     pub inode: u32,
     /// Consecutive probes or retransmissions that the peer has not acknowledged.
-    pub unacknowledged: u8,
+    pub retransmits: u8,
 }
 
 /// The socket that is connected from `local` to `peer`. `None` if it is closed. The kernel responds immediately.
@@ -55,7 +55,7 @@ pub fn find(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<LocalSocke
     Ok(is_known.then(|| LocalSocket {
         uid: number(UID_OFFSET),
         inode: number(INODE_OFFSET),
-        unacknowledged: response[RETRANS_OFFSET],
+        retransmits: response[RETRANS_OFFSET],
     }))
 }
 

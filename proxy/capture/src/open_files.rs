@@ -1,10 +1,6 @@
 //! The process's open files: their limit (`RLIMIT_NOFILE`), and those that it has inherited.
 
-use std::{
-    fs,
-    os::{fd::RawFd, unix::fs::FileTypeExt},
-    sync::OnceLock,
-};
+use std::{env, fs, os::fd::RawFd, sync::OnceLock};
 
 use rustix::{
     fs::OFlags,
@@ -28,22 +24,25 @@ pub(crate) fn initial() -> Option<u64> {
     INITIAL.get().copied().flatten()
 }
 
-/// Closes the pipes and sockets that this process has inherited for a program, other than the standard streams. Their other end then gets EOF
-/// when the program closes them, on which readiness protocols such as that of s6 depend.
-pub(crate) fn close_inherited_streams() {
+/// Closes the descriptors that this process has inherited for a program, other than the standard streams. When the program closes one,
+/// a pipe's reader then gets EOF and a lock is released. One that a flag names as `/dev/fd/N` stays open, since a hot restart opens it again.
+pub(crate) fn close_inherited() {
     let entries = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let descriptors = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
-    for descriptor in descriptors.filter(|descriptor| *descriptor > 2 && is_inherited_stream(*descriptor)) {
+    let flags: Vec<_> = env::args_os().take_while(|argument| argument != "--").collect();
+    let is_in_flags = |descriptor: RawFd| {
+        let suffix = format!("/fd/{descriptor}");
+        flags.iter().any(|flag| flag.to_string_lossy().split(',').any(|path| path.ends_with(&suffix)))
+    };
+    for descriptor in descriptors.filter(|number| *number > 2 && is_inherited(*number) && !is_in_flags(*number)) {
         // Linux releases the descriptor even if this fails.
         let _released = nix::unistd::close(descriptor);
     }
 }
 
 /// All that this process opens itself has `O_CLOEXEC`, so no object of ours owns a descriptor without it.
-fn is_inherited_stream(descriptor: RawFd) -> bool {
+fn is_inherited(descriptor: RawFd) -> bool {
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{descriptor}")).unwrap_or_default();
     let flags = info.lines().find_map(|line| u32::from_str_radix(line.strip_prefix("flags:")?.trim(), 8).ok());
     flags.is_some_and(|flags| flags & OFlags::CLOEXEC.bits() == 0)
-        && fs::metadata(format!("/proc/self/fd/{descriptor}"))
-            .is_ok_and(|file| file.file_type().is_fifo() || file.file_type().is_socket())
 }

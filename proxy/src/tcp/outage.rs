@@ -116,7 +116,7 @@ impl OutageWatch<'_> {
 fn is_unresponsive(connection: &Io) -> Option<bool> {
     let socket = connection.socket();
     let found = sock_diag::find(socket.local_addr().ok()?.as_socket()?, socket.peer_addr().ok()?.as_socket()?);
-    Some(found.ok()??.unacknowledged >= UNACKNOWLEDGED_MIN)
+    Some(found.ok()??.retransmits >= UNACKNOWLEDGED_MIN)
 }
 
 /// A failure leaves only the proxy's own keepalive. On recent kernels, a filter needs `CAP_NET_ADMIN` in the socket's namespace.

@@ -167,7 +167,8 @@ impl Endpoint {
     }
 
     fn intern_labels(&self, mutual_tls: bool, principal: String) -> PeerLabelsId {
-        let (workload, service) = (self.workload.clone(), self.service.clone());
+        let workload = self.workload.clone();
+        let service = self.service.clone();
         self.telemetry.peer_labels(PeerLabels { workload, service, principal, mutual_tls })
     }
 

@@ -240,7 +240,8 @@ async fn a_draining_proxy_applies_new_policies() {
     assert_echoes(&mut denied).await;
     assert_echoes(&mut allowed).await;
     let denying = workload.listener(&Policies { denied_tcp: vec!["shop"], ..Policies::default() }, "/");
-    let (state, port) = (&workload.mesh.state, workload.port);
+    let state = &workload.mesh.state;
+    let port = workload.port;
     let deny = async {
         eventually("the port is closed", async || TcpStream::connect(local(port)).await.is_err()).await;
         state.put("inbound", &denying);

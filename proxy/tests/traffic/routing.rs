@@ -231,7 +231,8 @@ async fn an_endpoint_gets_the_original_path_unless_a_route_reads_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_routing_loop_stops_at_the_hop_limit() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    let (http, tcp) = (free_port(), free_port());
+    let http = free_port();
+    let tcp = free_port();
     for (name, port) in [("http-loop", http), ("tcp-loop", tcp)] {
         fixture.mesh.state.put(name, &cluster(name));
         fixture.mesh.state.put(name, &assignment(name, &[local(port)]));

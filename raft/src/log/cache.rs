@@ -122,7 +122,8 @@ impl LogCache {
     /// The cached entries of `range`, and the part of `range` before them that must be read from disk.
     pub(super) fn read(&self, range: IndexRange) -> (Vec<Entry>, IndexRange) {
         let cached = self.cached();
-        let (start, end) = (range.start.max(self.first), range.end.min(self.end));
+        let start = range.start.max(self.first);
+        let end = range.end.min(self.end);
         let missing = IndexRange { start, end: end.min(cached) };
         let offset = |index: u64| usize::try_from(index - cached).unwrap_or(usize::MAX);
         if start.max(cached) >= end {

@@ -64,7 +64,9 @@ pub(super) async fn prepare<M: StateMachine>(
     };
     let transport = (dialer, execution_mode);
     let peers = Arc::new(Peers::new(known_peers, config.clone(), transport, progress.member_set.clone()));
-    let (stall, last_vote, log_fsync_durations) = (store.stall(), store.last_vote(), store.fsync_durations());
+    let stall = store.stall();
+    let last_vote = store.last_vote();
+    let log_fsync_durations = store.fsync_durations();
     let mut threads = Threads::new(execution_mode);
     threads.start("raft-log", fatal.clone(), |work| writer.run(work))?;
     threads.start("raft-apply", fatal.clone(), |work| apply_thread.run(work))?;

@@ -140,14 +140,17 @@ impl KnownPeers {
     fn check_recipient(&self, header: &pb::Header) -> Result<(), Rejection> {
         let sender = MemberId(header.sender);
         if header.cluster != self.cluster {
-            let (here, there) = (ClusterId(self.cluster), ClusterId(header.cluster));
-            let (me, recipient) = (MemberId(self.member), MemberId(header.recipient));
+            let here = ClusterId(self.cluster);
+            let there = ClusterId(header.cluster);
+            let me = MemberId(self.member);
+            let recipient = MemberId(header.recipient);
             return Err(Rejection::WrongAddress(format!(
                 "member {sender} of cluster {there} tried to reach member {recipient}, but this is member {me} of cluster {here}"
             )));
         }
         if header.recipient != self.member || header.sender == self.member {
-            let (me, recipient) = (MemberId(self.member), MemberId(header.recipient));
+            let me = MemberId(self.member);
+            let recipient = MemberId(header.recipient);
             return Err(Rejection::WrongAddress(format!(
                 "member {sender} tried to reach member {recipient}, but this is member {me}"
             )));

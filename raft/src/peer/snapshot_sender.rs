@@ -158,7 +158,8 @@ struct ChunkSender<'a> {
 impl ChunkSender<'_> {
     /// Sends the rest of each part. `offsets` is how much of each part the receiver has.
     async fn send(self, offsets: &[u64]) -> Result<(), SendSnapshotError> {
-        let (chunk_bytes, rate) = (self.peers.config.snapshot_chunk_bytes, self.peers.config.snapshot_bytes_per_second);
+        let chunk_bytes = self.peers.config.snapshot_chunk_bytes;
+        let rate = self.peers.config.snapshot_bytes_per_second;
         let started = Instant::now();
         let mut sent = 0_u64;
         for (part, described) in self.snapshot.data.parts().iter().enumerate() {

@@ -43,7 +43,8 @@ impl Cluster {
             ..Config::new(ClusterId(0xc1), MemberId(1))
         };
         let initial_voters: Vec<u64> = (1..=initial_voters).collect();
-        let (members, disks) = (BTreeMap::new(), BTreeMap::new());
+        let members = BTreeMap::new();
+        let disks = BTreeMap::new();
         let mut cluster =
             Self { net: Net::new(), members, disks, config: change(config), initial_voters: initial_voters.clone() };
         for member in initial_voters {

@@ -52,7 +52,8 @@ async fn a_read_on_any_member_follows_every_write_acknowledged_before_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_do_not_notice_that_the_leader_shuts_down() {
     let mut cluster = Cluster::with_members(3).await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     let proposing = {
         let raft = cluster.raft(follower);
         tokio::spawn(async move {
@@ -142,7 +143,8 @@ async fn leader_and_requesting_follower_are_a_quorum_of_three_but_not_of_five() 
     for (members, is_quorum) in [(3, true), (5, false)] {
         let cluster =
             Cluster::with_config(members, |config| Config { request_timeout: Duration::from_secs(3), ..config }).await;
-        let (leader, reader) = (cluster.leader().await, cluster.follower().await);
+        let leader = cluster.leader().await;
+        let reader = cluster.follower().await;
         cluster.raft(leader).propose(command(0)).await.unwrap();
         let others: Vec<u64> = (1..=members).filter(|member| ![leader, reader].contains(member)).collect();
         for other in &others {
@@ -168,7 +170,8 @@ async fn leader_and_requesting_follower_are_a_quorum_of_three_but_not_of_five() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_voted_for_another_does_not_confirm_the_leader() {
     let cluster = Cluster::with_members(3).await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     cluster.raft(leader).propose(command(0)).await.unwrap();
     let term = cluster.raft(leader).term();
     let is_confirmed = async |of: u64, voter, term| {
@@ -206,7 +209,8 @@ async fn expired_commands_are_not_sent_to_a_new_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_does_not_append_after_the_deadline() {
     let cluster = Cluster::with_config(3, |config| Config { election_timeout: Duration::from_secs(2), ..config }).await;
-    let (leader, member) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let member = cluster.follower().await;
     let follower = cluster.raft(member);
     follower.propose(command(0)).await.unwrap();
     // The command is delayed for longer than its caller waits, but not long enough to lose the leader.
@@ -287,7 +291,8 @@ async fn no_command_is_applied_twice_however_the_leaders_change() {
 async fn a_member_that_receives_no_messages_does_not_force_an_election() {
     let cluster = Cluster::with_members(3).await;
     let leader = cluster.leader().await;
-    let (isolated, term) = (cluster.follower().await, cluster.raft(leader).term());
+    let isolated = cluster.follower().await;
+    let term = cluster.raft(leader).term();
     // It can still send, so without pre-votes it would campaign in ever higher terms.
     cluster.net.partition(leader, isolated);
     let others: Vec<u64> = (1..=3).filter(|member| *member != isolated).collect();
@@ -322,7 +327,8 @@ async fn an_unreachable_member_is_not_dialed_in_a_loop() {
 #[tokio::test(flavor = "multi_thread")]
 async fn five_members_tolerate_two_failures() {
     let mut cluster = Cluster::with_members(5).await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     cluster.stop(leader).await.unwrap();
     cluster.stop(follower).await.unwrap();
     let left: Vec<u64> = cluster.members.keys().copied().collect();

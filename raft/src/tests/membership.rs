@@ -175,7 +175,8 @@ async fn an_unfinished_change_of_voters_is_completed() {
     cluster.raft(1).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
     let leader = cluster.leader().await;
-    let (before, after) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 3, 4]));
+    let before = BTreeSet::from([1, 2, 3]);
+    let after = BTreeSet::from([1, 2, 3, 4]);
     begin_voter_change(&cluster, leader, [&before, &after]).await;
     wait_for_uniform_config(&cluster, &after, &after).await;
     cluster.raft(4).propose(command(0)).await.unwrap();
@@ -222,7 +223,8 @@ async fn the_next_leader_completes_an_addition_after_a_crash() {
     let mut cluster = slow_elections(3).await;
     cluster.raft(1).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
-    let (before, after) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 3, 4]));
+    let before = BTreeSet::from([1, 2, 3]);
+    let after = BTreeSet::from([1, 2, 3, 4]);
     cluster.wait_for_agreement(&[1, 2, 3, 4], 0).await;
     crash_during_voter_change(&mut cluster, &before, |_| after.clone()).await;
     cluster.shutdown().await;

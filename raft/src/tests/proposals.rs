@@ -268,7 +268,8 @@ async fn entries_are_applied_while_the_state_is_made_durable() {
     let disk = Disk::in_memory();
     let config = Config { snapshot_count: 10, snapshot_catchup_entries: 0, entry_commands_max: 1, ..config() };
     let machine = TestStateMachine::new(disk.state.clone());
-    let (syncs, stall) = (machine.syncs.clone(), machine.stall.clone());
+    let syncs = machine.syncs.clone();
+    let stall = machine.stall.clone();
     let stalled = stall.lock().await;
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     for number in 0..20 {

@@ -103,7 +103,8 @@ async fn a_copy_that_was_started_several_times_in_isolation_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_made_while_the_member_ran_is_rejected() {
     let mut cluster = Cluster::with_members(3).await;
-    let (leader, member) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let member = cluster.follower().await;
     cluster.all_pinged().await;
     let copy = cluster.disks[&member].copy();
     for number in 0..20 {
@@ -129,7 +130,8 @@ async fn a_copy_made_while_the_member_ran_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn other_members_remember_the_entries_that_a_member_had() {
     let mut cluster = Cluster::with_members(3).await;
-    let (leader, member) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let member = cluster.follower().await;
     let other = 6 - leader - member;
     cluster.all_pinged().await;
     let copy = cluster.disks[&member].copy();
@@ -157,7 +159,8 @@ async fn other_members_remember_the_entries_that_a_member_had() {
 async fn an_older_copy_loses_no_acknowledged_write() {
     let mut cluster = Cluster::with_members(3).await;
     cluster.all_pinged().await;
-    let (leader, member) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let member = cluster.follower().await;
     let down = 6 - leader - member;
     cluster.stop(member).await.unwrap();
     let copy = cluster.disks[&member].copy();
@@ -185,7 +188,8 @@ async fn an_older_copy_loses_no_acknowledged_write() {
 async fn a_member_that_lost_acknowledged_entries_stops() {
     let mut cluster = Cluster::with_members(3).await;
     cluster.all_pinged().await;
-    let (leader, member) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let member = cluster.follower().await;
     cluster.raft(leader).known_peers().report_lost_entries(member, &log_id(1, 1));
     let fatal = with_timeout("fatal error", cluster.raft(member).fatal()).await;
     assert!(matches!(&fatal, RaftError::LostData { reason } if reason.contains("lost entries")), "{fatal}");

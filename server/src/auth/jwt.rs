@@ -113,7 +113,8 @@ impl Jwt {
     pub(crate) fn load(config: &JwtConfig) -> Result<Self, KeyError> {
         let JwtConfig { sign_method: method, ttl, .. } = *config;
         let read = |path: &Option<PathBuf>| path.clone().map(|path| Ok((read(&path)?, path))).transpose();
-        let (private, public) = (read(&config.private_key)?, read(&config.public_key)?);
+        let private = read(&config.private_key)?;
+        let public = read(&config.public_key)?;
         if let Some(algorithm) = hmac_of(method) {
             let (secret, _) = private.ok_or(KeyError::Missing(method))?;
             let key = || Box::new(hmac::Key::new(algorithm, &secret));

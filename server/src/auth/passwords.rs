@@ -41,7 +41,8 @@ impl Passwords {
     pub(crate) fn new(cost: u32, execution_mode: ExecutionMode) -> Self {
         // Half of the cores, so that authenticated users are served meanwhile.
         let concurrency = thread::available_parallelism().map_or(1, usize::from).div_ceil(2);
-        let (concurrency, waiting) = (Semaphore::new(concurrency), Semaphore::new(WAITING_MAX));
+        let concurrency = Semaphore::new(concurrency);
+        let waiting = Semaphore::new(WAITING_MAX);
         Self { cost, execution_mode, concurrency, waiting, dummy: Arc::default() }
     }
 

@@ -12,7 +12,8 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Measures the disk, raises the alarm when it is full, and reclaims space when that is worth it.
 pub(crate) async fn run(core: Arc<Core>) {
-    let (space, view) = (&core.space, &core.view);
+    let space = &core.space;
+    let view = &core.view;
     loop {
         sleep(TICK).await;
         if let Err(error) = space.measure() {

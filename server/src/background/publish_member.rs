@@ -66,7 +66,8 @@ fn current_node(core: &Core, identity: &Identity, known: &Node) -> Node {
 
 /// Saves the settings that the next boot is compared with.
 fn save_settings(core: &Core, identity: &Identity) {
-    let (name, peer_urls) = (core.config.name.clone(), core.config.advertise_peer_urls.clone());
+    let name = core.config.name.clone();
+    let peer_urls = core.config.advertise_peer_urls.clone();
     let now = identity.started_with(name, peer_urls);
     if now != *identity
         && let Err(error) = now.save(&core.config.data_dir)

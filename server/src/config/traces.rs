@@ -15,7 +15,8 @@ pub struct TraceConfig {
 
 impl Default for TraceConfig {
     fn default() -> Self {
-        let (address, service_name) = ("localhost:4317".to_owned(), "etcd".to_owned());
+        let address = "localhost:4317".to_owned();
+        let service_name = "etcd".to_owned();
         Self { address, service_name, instance_id: None, samples_per_million: 0 }
     }
 }

@@ -141,7 +141,8 @@ mod tests {
 
     /// One request of each kind, with most fields set.
     fn samples() -> Vec<Vec<u8>> {
-        let (key, range_end) = (Bytes::from_static(b"a"), Bytes::from_static(b"\0"));
+        let key = Bytes::from_static(b"a");
+        let range_end = Bytes::from_static(b"\0");
         let range = pb::RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),

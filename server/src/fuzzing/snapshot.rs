@@ -40,7 +40,8 @@ pub fn snapshot(bytes: &[u8]) {
             Some(&name) => name.to_owned(),
             None => format::own_bucket(CaLog::KEYSPACES[0]),
         };
-        let (key, value) = (rest.split_to(key.min(rest.len())), rest.split_to(value.min(rest.len())));
+        let key = rest.split_to(key.min(rest.len()));
+        let value = rest.split_to(value.min(rest.len()));
         if !key.is_empty() {
             buckets.entry(name).or_default().insert(key, value);
         }

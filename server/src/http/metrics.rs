@@ -159,7 +159,8 @@ fn write_store(core: &Core, exposition: &mut Exposition) {
 
 /// The number of keys. Counting does not read them.
 fn keys(core: &Core) -> Option<u64> {
-    let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
+    let key = Bytes::from_static(b"\0");
+    let range_end = Bytes::from_static(b"\0");
     let all = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
     let counted = convert::range(all).ok().and_then(|all| core.view.range(&all).ok());
     counted.map(|counted| counted.count)

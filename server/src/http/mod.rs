@@ -201,7 +201,8 @@ fn is_known(path: &str) -> bool {
 
 /// etcd's keys hold versions of etcd's API, our own keys the versions of this binary.
 fn version(core: &Core) -> String {
-    let (release, version) = (core.config.release, core.version());
+    let release = core.config.release;
+    let version = core.version();
     let etcd_cluster = format!("{}.0", etcd_minor(version));
     json!({
         "etcdserver": etcd_api(release),

@@ -85,7 +85,8 @@ pub fn last_boot(data_dir: &Path) -> Result<Option<LastBoot>, IdentityError> {
 /// Rejects a data directory that belongs to a member.
 pub(crate) fn check_is_free(data_dir: &Path) -> Result<(), JoinError> {
     if let Some(identity) = Identity::load(data_dir)? {
-        let (member, cluster) = (identity.member(), identity.cluster());
+        let member = identity.member();
+        let cluster = identity.cluster();
         return Err(JoinError::AlreadyInitialized { path: data_dir.to_owned(), member, cluster });
     }
     Ok(())
@@ -133,7 +134,8 @@ pub fn create_joined_member(
         return Err(JoinError::Malformed("member id"));
     }
     let keys = |ca: &Option<pb::IssuingCa>| ca.as_ref().map(ca_keys_from_wire).ok_or(JoinError::Malformed("keys"));
-    let (workloads, members) = (keys(&response.workloads)?, keys(&response.peers)?);
+    let workloads = keys(&response.workloads)?;
+    let members = keys(&response.peers)?;
     for (key_store, keys) in [(workload_ca_keys(data_dir), workloads), (member_ca_keys(data_dir), members)] {
         if !key_store.exists() {
             key_store.import(&keys)?;
@@ -186,7 +188,8 @@ mod tests {
         let cluster = TrustDomain::parse("0000000000000001.members").expect("a trust domain");
         MemberCa::create(&key_store, &cluster, Time::now()).expect("created");
         let keys = wire_ca(&key_store.export().expect("exported"));
-        let (workloads, peers) = (Some(keys.clone()), Some(keys));
+        let workloads = Some(keys.clone());
+        let peers = Some(keys);
         pb::JoinResponse { cluster_id: 1, member_id: 0xb, workloads, peers, ..Default::default() }
     }
 

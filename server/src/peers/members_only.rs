@@ -113,7 +113,8 @@ mod tests {
             spiffe_id: id,
             ..PeerInfo::without_certificate(([127, 0, 0, 1], 1).into())
         };
-        let (ours, theirs) = (ClusterId(1), ClusterId(2));
+        let ours = ClusterId(1);
+        let theirs = ClusterId(2);
         let sender = |auth_mode: PeerAuthMode, id| auth_mode.sender(Some(&presented(id))).ok();
         let member = MemberId(7);
         let workload = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/0000000000000007").expect("an identity");

@@ -119,7 +119,8 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        let (member, leader) = (self.core.member, self.core.raft.status().leader);
+        let member = self.core.member;
+        let leader = self.core.raft.status().leader;
         if leader != Some(member) {
             return Err(not_leader());
         }

@@ -109,7 +109,9 @@ fn load_keys(
 ) -> Result<i64, SnapshotError> {
     /// Bytes between two reports of progress.
     const REPORT_BYTES: u64 = 1 << 20;
-    let (mut last, mut read, mut reported) = (1, 0, 0);
+    let mut last = 1;
+    let mut read = 0;
+    let mut reported = 0;
     source.visit_values(KEY, |key, value| {
         if let Entry::Write(key_write) = read_entry(key, value).map_err(|what| invalid_entry(KEY, what))? {
             last = key_write.revision().get();

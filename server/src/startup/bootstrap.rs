@@ -70,7 +70,8 @@ pub(crate) fn simulated_identity(
     config: &Config,
     joined: Option<(ClusterId, MemberId)>,
 ) -> (Identity, InitialClusterState) {
-    let (name, urls) = (config.name.clone(), config.advertise_peer_urls.clone());
+    let name = config.name.clone();
+    let urls = config.advertise_peer_urls.clone();
     let identity = if let Some((cluster, member)) = joined {
         Identity::joined_member(cluster, member, name, urls)
     } else {
@@ -82,7 +83,8 @@ pub(crate) fn simulated_identity(
 }
 
 async fn create_identity(config: &Config, initial_cluster: &InitialCluster) -> Result<Identity, ServerError> {
-    let (name, urls) = (config.name.clone(), config.advertise_peer_urls.clone());
+    let name = config.name.clone();
+    let urls = config.advertise_peer_urls.clone();
     let identity = match initial_cluster {
         InitialCluster::Single | InitialCluster::Members(_) | InitialCluster::Dns(_) => {
             if *initial_cluster != InitialCluster::Single && config.peer_files.is_none() {

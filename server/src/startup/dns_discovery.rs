@@ -25,7 +25,8 @@ const PLAINTEXT: &str = "etcd-server";
 impl DnsDiscovery {
     /// All initial members. One of them must have the URLs `own`.
     pub(crate) async fn initial_members(&self, own: &[String]) -> Result<Vec<InitialMember>, DiscoveryError> {
-        let (secure, plain) = (self.record(SECURE), self.record(PLAINTEXT));
+        let secure = self.record(SECURE);
+        let plain = self.record(PLAINTEXT);
         let resolver = self.resolver()?;
         let hosts = look_up(&resolver, &secure).await?;
         if hosts.is_empty() {

@@ -66,7 +66,8 @@ impl Resources {
         dialer: Arc<dyn Dialer>,
     ) -> Self {
         let (identity, initial_state) = bootstrap::simulated_identity(config, joined);
-        let (state, log) = (disk.state.clone(), disk.log.clone());
+        let state = disk.state.clone();
+        let log = disk.log.clone();
         let traffic = Arc::default();
         Self { identity, initial_state, state, log, dirs: vec![], security: None, dialer: Some(dialer), traffic }
     }

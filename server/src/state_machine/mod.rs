@@ -243,7 +243,8 @@ impl raft::StateMachine for StateMachine {
     }
 
     fn sync(&self) -> impl Future<Output = Result<(), StateMachineError>> + Send + 'static {
-        let (state, execution_mode) = (self.state.clone(), self.state.execution_mode());
+        let state = self.state.clone();
+        let execution_mode = self.state.execution_mode();
         async move {
             if Bug::StateNotSynced.is_injected() {
                 return Ok(());

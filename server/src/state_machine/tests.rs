@@ -112,7 +112,8 @@ fn applied_state(index: u64) -> Bytes {
 
 #[tokio::test]
 async fn readers_and_watchers_continue_while_the_state_is_replaced() {
-    let (mut from, mut to) = (Fixture::new(), Fixture::new());
+    let mut from = Fixture::new();
+    let mut to = Fixture::new();
     from.put("a", "1");
     to.put("a", "1");
     let mut watch = to.view.watches().stream();
@@ -161,7 +162,8 @@ async fn readers_and_watchers_continue_while_the_state_is_replaced() {
 
 #[test]
 fn replacing_the_state_stops_lease_timers_and_invalidates_tokens() {
-    let (mut from, mut to) = (Fixture::new(), Fixture::new());
+    let mut from = Fixture::new();
+    let mut to = Fixture::new();
     let id = LeaseId::new(7).expect("not 0");
     let ttl = Duration::from_mins(1);
     to.lessor.lock().promote(Duration::ZERO, [store::Lease { id, ttl, remaining: None }], Duration::ZERO);

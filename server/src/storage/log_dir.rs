@@ -111,7 +111,8 @@ fn is_empty(dir: &Path) -> Result<bool, ServerError> {
 
 /// Replaces the empty directory `DATA_DIR/log` by a link to `dir`.
 fn link(data_dir: &Path, dir: &Path) -> Result<(), ServerError> {
-    let (own, linking) = (data_dir.join(LOG), data_dir.join(LINKING));
+    let own = data_dir.join(LOG);
+    let linking = data_dir.join(LINKING);
     let make = || {
         if own.is_dir() && !is_symlink(&own)? {
             ignore_missing(fs::remove_file(own.join(IGNORED[0])))?;
@@ -145,7 +146,8 @@ mod tests {
     fn dirs() -> (TempDir, PathBuf, PathBuf) {
         let dir = tempfile::tempdir().expect("a directory");
         let root = fs::canonicalize(dir.path()).expect("there");
-        let (data, wal) = (root.join("data"), root.join("wal"));
+        let data = root.join("data");
+        let wal = root.join("wal");
         fs::create_dir(&data).expect("made");
         (dir, data, wal)
     }

@@ -41,7 +41,8 @@ impl Etcd {
             return None;
         }
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (client, peer) = (format!("http://{}", free_port()), format!("http://{}", free_port()));
+        let client = format!("http://{}", free_port());
+        let peer = format!("http://{}", free_port());
         let process = Command::new(program)
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
@@ -166,7 +167,8 @@ where
 
 async fn compare(etcd: &Etcd, ours: &Routes, revisions: impl Iterator<Item = i64>, seed: u64) {
     for revision in revisions {
-        let (theirs, ours) = (hash(etcd.channel.clone(), revision).await, hash(ours.clone(), revision).await);
+        let theirs = hash(etcd.channel.clone(), revision).await;
+        let ours = hash(ours.clone(), revision).await;
         assert_eq!(ours, theirs, "seed {seed}, revision {revision}");
     }
 }
@@ -180,11 +182,13 @@ async fn hashes_equal_those_of_a_real_etcd() {
     let ours = member.routes();
     let seed = 20_261_123;
     let mut random = StdRng::seed_from_u64(seed);
-    let (mut revision, mut compacted) = (1, -1);
+    let mut revision = 1;
+    let mut compacted = -1;
     compare(&etcd, &ours, 0..=1, seed).await;
     for number in 0..STEPS {
         let step = step(&mut random, revision, compacted);
-        let (theirs, here) = (perform!(etcd.channel.clone(), step), perform!(ours.clone(), step));
+        let theirs = perform!(etcd.channel.clone(), step);
+        let here = perform!(ours.clone(), step);
         assert_eq!(here, theirs, "seed {seed}, step {number}: {step:?}");
         if let Ok(now) = theirs {
             revision = now;

@@ -101,7 +101,8 @@ async fn query_all<T>(
         };
         (endpoint, response)
     };
-    let (mut responses, mut failed) = (Vec::new(), false);
+    let mut responses = Vec::new();
+    let mut failed = false;
     for (endpoint, response) in join_all(endpoints.into_iter().map(one)).await {
         match response {
             Ok(response) => responses.push((endpoint, response)),

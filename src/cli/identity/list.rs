@@ -92,7 +92,8 @@ pub(super) async fn fetch(
 ) -> Result<Vec<IssuedCertificate>, Failure> {
     let IdentityFilter { namespace, service_account } = filter;
     let mut request = ListIssuedRequest { limit: PAGE, namespace, service_account, ..ListIssuedRequest::default() };
-    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut seen = BTreeSet::new();
     loop {
         let page = client.list_issued(request.clone()).await.map_err(failed)?;
         found.extend(page.certificates.into_iter().filter(|one| all || seen.insert(one.spiffe_id.clone())));

@@ -45,7 +45,8 @@ impl TokensArgs {
 }
 
 async fn fetch(client: &Client) -> Result<Vec<JoinTokenInfo>, Failure> {
-    let (mut found, mut page_token) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut page_token = String::new();
     loop {
         let page = client.list_join_tokens(&page_token).await.map_err(failed)?;
         found.extend(page.tokens);

@@ -84,7 +84,8 @@ impl VerifyArgs {
             return Err(failure.hint("leave --proof out: the server can supply a consistency proof"));
         }
         verify_consistency(&earlier.head, &head.head, &consistency).map_err(Failure::error)?;
-        let (size, time) = (earlier.head.size, timestamp(&earlier));
+        let size = earlier.head.size;
+        let time = timestamp(&earlier);
         Ok(writeln!(io::stdout(), "unchanged  the first {size} entries, since {time}")?)
     }
 

@@ -68,7 +68,8 @@ pub(super) async fn service_ports(
     numbers: &[u16],
     protocol: &str,
 ) -> Result<Vec<Port>, Failure> {
-    let (namespace, name) = (namespace.to_owned(), name.to_owned());
+    let namespace = namespace.to_owned();
+    let name = name.to_owned();
     let request =
         GetRequest { kind: "service".to_owned(), namespace: namespace.clone(), name: name.clone(), revision: 0 };
     let found = client.mesh_get(request).await.map_err(failed)?;

@@ -38,7 +38,8 @@ pub fn file(bytes: &[u8]) {
     let count = FIRST_PAGE + pages.len().div_ceil(page_bytes) as u64;
     let mut file = Vec::new();
     for transaction in [2, 3] {
-        let (root, freelist) = (u64::from(*root), u64::from(*freelist));
+        let root = u64::from(*root);
+        let freelist = u64::from(*freelist);
         let meta = Meta { page_bytes: SMALL_PAGE_BYTES, root, freelist, pages: count, transaction };
         file.extend(meta.encode());
         file.resize(file.len().next_multiple_of(page_bytes), 0);

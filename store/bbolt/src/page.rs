@@ -65,7 +65,8 @@ impl Page {
     pub(crate) fn branch(&self, index: usize) -> Result<(&[u8], u64), Error> {
         let element = self.element(index);
         let read = || {
-            let (position, key) = (u32_at(&self.bytes, element)?, u32_at(&self.bytes, element + 4)?);
+            let position = u32_at(&self.bytes, element)?;
+            let key = u32_at(&self.bytes, element + 4)?;
             Some((self.slice(element, position, 0, key)?, u64_at(&self.bytes, element + 8)?))
         };
         let (key, child) = read().ok_or_else(|| self.outside())?;
@@ -77,7 +78,9 @@ impl Page {
         let element = self.element(index);
         let number = |field: usize| u32_at(&self.bytes, element + 4 * field);
         let read = || {
-            let (position, key, value) = (number(1)?, number(2)?, number(3)?);
+            let position = number(1)?;
+            let key = number(2)?;
+            let value = number(3)?;
             Some(LeafElement {
                 flags: number(0)?,
                 key: self.slice(element, position, 0, key)?,

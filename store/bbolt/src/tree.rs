@@ -188,7 +188,8 @@ impl Level {
         let mut data = 0;
         for (index, (element, key_bytes)) in self.elements.iter().enumerate() {
             let position = (self.elements.len() - index) * ELEMENT_BYTES + data;
-            let (position, key) = (u32_of(position), u32_of(*key_bytes));
+            let position = u32_of(position);
+            let key = u32_of(*key_bytes);
             data += key_bytes;
             match *element {
                 Element::Leaf { flags, value_bytes } => {

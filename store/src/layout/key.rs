@@ -143,7 +143,8 @@ mod tests {
         fn bounds_hold_the_versions_of_the_range_and_no_others(
             start in key(), end in key(), key in key(), revision in revision(), kind in 0..3,
         ) {
-            let (start, end) = (Bytes::from(start), Bytes::from(end));
+            let start = Bytes::from(start);
+            let end = Bytes::from(end);
             let keys = match kind {
                 0 => KeyRange::One(start),
                 1 => KeyRange::Between(start, end),

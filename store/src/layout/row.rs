@@ -164,7 +164,8 @@ impl EncodedWrite {
 
     /// `version_key` comes from [`EncodedWrite::version_key`].
     pub(crate) fn new(version_key: Vec<u8>, row: Row<'_>, position: HistoryPosition, written: HistoryRow<'_>) -> Self {
-        let (key_end, mut all) = (version_key.len(), version_key);
+        let key_end = version_key.len();
+        let mut all = version_key;
         row.encode(&mut all);
         let row_end = all.len();
         all.extend(history_key(position));

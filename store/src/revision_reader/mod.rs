@@ -131,7 +131,8 @@ impl<'a> RevisionReader<'a> {
     }
 
     fn holds_one(&mut self, compare: &Compare) -> Result<bool, StoreError> {
-        let (mut empty, mut holds) = (true, true);
+        let mut empty = true;
+        let mut holds = true;
         self.scan(&compare.keys, self.revision, |found| {
             empty = false;
             holds = compare.holds_for(found.mod_revision, found.meta, found.value);

@@ -92,7 +92,8 @@ fn an_alarm_takes_effect_at_its_log_index_and_survives_a_restart() {
 #[test]
 fn one_members_alarm_is_not_anothers() {
     let mut fixture = fixture();
-    let (one, other) = (alarm(AlarmKind::NoSpace, 1), alarm(AlarmKind::NoSpace, 2));
+    let one = alarm(AlarmKind::NoSpace, 1);
+    let other = alarm(AlarmKind::NoSpace, 2);
     fixture.apply(vec![change(other, true), change(one, true), change(other, false)]);
     assert_eq!(fixture.view().alarms(), [one]);
     assert_eq!(fixture.run(put("a", "2")), Err(Rejection::NoSpace));

@@ -27,9 +27,11 @@ proptest! {
         batches in (0..4_usize, 0..4_usize), ranges in vec(range(), 8),
     ) {
         let splits = (splits.0.index(commands.len() + 1), splits.1.index(commands.len() + 1));
-        let (here, there) = (splits.0.min(splits.1), splits.0.max(splits.1));
+        let here = splits.0.min(splits.1);
+        let there = splits.0.max(splits.1);
         let limits = Limits { compaction_batch_limit: 3, ..Limits::default() };
-        let (mut fixture, mut other) = (Fixture::with_limits(limits.clone()), Fixture::with_limits(limits));
+        let mut fixture = Fixture::with_limits(limits.clone());
+        let mut other = Fixture::with_limits(limits);
         let mut model = Model::default();
         for command in &commands {
             let _response = model.apply(command);
@@ -64,7 +66,8 @@ proptest! {
 
 #[test]
 fn leases_alarms_and_users_are_those_of_the_new_state() {
-    let (mut fixture, mut other) = (Fixture::in_memory(), Fixture::in_memory());
+    let mut fixture = Fixture::in_memory();
+    let mut other = Fixture::in_memory();
     let view = fixture.view();
     let alarm = Alarm { kind: AlarmKind::NoSpace, member: 7 };
     fixture.apply(vec![grant(1), grant(2), put_with_lease("a", 1)]);
@@ -88,7 +91,8 @@ fn leases_alarms_and_users_are_those_of_the_new_state() {
 
 #[test]
 fn a_stale_snapshot_is_rejected() {
-    let (mut fixture, other) = (Fixture::in_memory(), Fixture::in_memory());
+    let mut fixture = Fixture::in_memory();
+    let other = Fixture::in_memory();
     fixture.apply(vec![put("a", "1")]);
     let copy = other.copy_engine();
     assert!(fixture.opened().store.reopen(copy).is_err());
@@ -100,7 +104,8 @@ fn a_stale_snapshot_is_rejected() {
 #[test]
 fn no_reader_sees_a_mix_of_two_states() {
     const ROUNDS: i64 = 300;
-    let (mut fixture, mut other) = (Fixture::in_memory(), Fixture::in_memory());
+    let mut fixture = Fixture::in_memory();
+    let mut other = Fixture::in_memory();
     let both = |value: i64| {
         let value = value.to_string();
         let success = ["a", "b"].map(|key| Op::Put(put_op(key, &value))).to_vec();
@@ -152,7 +157,8 @@ fn no_reader_sees_a_mix_of_two_states() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_on_the_old_state_move_to_the_new_one() {
-    let (mut fixture, mut other) = (Fixture::in_memory(), Fixture::in_memory());
+    let mut fixture = Fixture::in_memory();
+    let mut other = Fixture::in_memory();
     let view = fixture.view();
     let compacting = tokio::spawn(fixture.take_compactor().run());
     let cleanup_needed = tokio::spawn({

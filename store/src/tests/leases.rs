@@ -143,7 +143,8 @@ fn a_reused_lease_id_has_no_keys_of_the_previous_lease() {
 
 #[test]
 fn deleting_in_batches_leaves_the_same_rows_as_one_step() {
-    let (mut slow, mut quick) = (with_revoked_lease(9), with_revoked_lease(9));
+    let mut slow = with_revoked_lease(9);
+    let mut quick = with_revoked_lease(9);
     quick.clean_up_leases();
     slow.apply_without_cleanup(vec![Command::CleanUpLeases]);
     slow.apply_without_cleanup(vec![Command::CleanUpLeases, Command::CleanUpLeases]);

@@ -115,7 +115,8 @@ fn an_overlong_read_does_not_block_the_physical_compaction_and_misses_nothing() 
     let mut fixture = Fixture::with_limits(Limits { revision_pinned_max: Duration::ZERO, ..Limits::default() });
     fixture.apply(vec![put("a", "1"), put("a", "2")]);
     let pages = || fixture.view().paged_range(at(2)).expect("readable");
-    let (one, other) = (pages(), pages());
+    let one = pages();
+    let other = pages();
     fixture.finish_compaction();
     assert_eq!(read(one).expect("not compacted"), ["a=1"]);
     fixture.run(compact(3)).expect("a compaction");

@@ -33,7 +33,8 @@ proptest! {
     fn the_same_log_gives_the_same_bytes(
         commands in vec(command(), 1..60), sizes in (vec(1..9_usize, 60), vec(1..9_usize, 60)),
     ) {
-        let (mut one, mut other) = (Fixture::in_memory(), Fixture::in_memory());
+        let mut one = Fixture::in_memory();
+        let mut other = Fixture::in_memory();
         for (fixture, sizes) in [(&mut one, sizes.0), (&mut other, sizes.1)] {
             let mut rest = commands.clone();
             for size in sizes {
@@ -68,7 +69,8 @@ proptest! {
 
     #[test]
     fn a_log_may_be_replayed_from_its_encoding(commands in vec(command(), 1..30)) {
-        let (mut one, mut other) = (Fixture::in_memory(), Fixture::in_memory());
+        let mut one = Fixture::in_memory();
+        let mut other = Fixture::in_memory();
         let decoded = commands.iter().map(|command| Entry::decode(&Entry::from(command.clone()).encode()).expect("our own").command).collect();
         prop_assert_eq!(one.apply(commands), other.apply(decoded));
     }

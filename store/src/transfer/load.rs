@@ -151,7 +151,9 @@ impl<'a> Loader<'a> {
                 if kv.version < 1 || kv.create_revision > kv.mod_revision {
                     return invalid("the version or create revision is invalid");
                 }
-                let (create_revision, version, lease) = (kv.create_revision, kv.version, kv.lease);
+                let create_revision = kv.create_revision;
+                let version = kv.version;
+                let lease = kv.lease;
                 (
                     &kv.key,
                     Some(Meta { sub_revision: key_write.sub_revision, create_revision, version, lease }),

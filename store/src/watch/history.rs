@@ -39,7 +39,8 @@ pub(super) fn read(
     wanted: impl Fn(&[u8]) -> bool,
 ) -> Result<Chunk, StoreError> {
     let mut chunk = Chunk { revisions: Vec::new(), through: to };
-    let (mut rows, mut bytes) = (0, 0);
+    let mut rows = 0;
+    let mut bytes = 0;
     let mut reading: Option<(Revision, Vec<Event>)> = None;
     let mut cursor = shared.engine.cursor(layout::HISTORY)?;
     cursor.seek(&layout::history_key(layout::HistoryPosition { revision: from, sub_revision: 0 }));

@@ -113,7 +113,8 @@ async fn a_stopped_member_is_exported_without_contacting_the_cluster() {
     let before = known(&cluster).await;
     cluster.client_of(2).get(Get::key("k")).await.unwrap();
     cluster.stop(2).await;
-    let (file, empty) = (cluster.path("exported.db"), cluster.path("empty"));
+    let file = cluster.path("exported.db");
+    let empty = cluster.path("empty");
     let data = cluster.member(2).data_dir().to_owned();
     cluster.run(&["snapshot", "export", &file, "--data-dir", &data]).await.unwrap();
     let reported = cluster.run(&["snapshot", "status", &file, "-w", "json"]).await.unwrap();

@@ -92,7 +92,8 @@ async fn the_last_member_continues_with_all_its_data() {
     let new = cluster.join(&line, "new").await.unwrap();
     cluster.wait_for_voters(2).await;
     let equal = || async {
-        let (first, second) = (hash(&cluster, survivor, None).await?, hash(&cluster, new, None).await?);
+        let first = hash(&cluster, survivor, None).await?;
+        let second = hash(&cluster, new, None).await?;
         (first == second).then_some(())
     };
     eventually("equal hashes", equal).await;

@@ -33,7 +33,8 @@ async fn seven_members_tolerate_three_failures_and_shrink_to_five() {
 
 /// Kills the leader and others at once. Returns their indexes.
 async fn kill_leader_and_others(cluster: &mut Cluster, count: usize) -> Vec<usize> {
-    let (leader, members) = (cluster.leader().await, cluster.len());
+    let leader = cluster.leader().await;
+    let members = cluster.len();
     let lost: Vec<_> = (0..count).map(|step| (leader + step) % members).collect();
     for at in &lost {
         cluster.kill(*at);

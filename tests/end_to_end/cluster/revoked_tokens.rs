@@ -10,7 +10,8 @@ async fn join_by_token(cluster: &Cluster, token: &str) -> String {
     let mesh = cluster.member(0).mesh.to_string();
     let inbound = free_port();
     let admin = free_port();
-    let (roots, state) = (cluster.path("credentials/ca.crt"), cluster.path("sidecar"));
+    let roots = cluster.path("credentials/ca.crt");
+    let state = cluster.path("sidecar");
     let inbound = format!("http={inbound}:1");
     let admin = admin.to_string();
     let args = ["proxy", "sidecar", "--server", &mesh, "--trust-bundle", &roots, "--token-file", token];
@@ -32,7 +33,8 @@ async fn assert_revoked(cluster: &Cluster, line: &str, token: &str) {
 /// Creates a member token and a join token. Returns the join command and the token's file.
 async fn create_tokens(cluster: &Cluster) -> (String, String) {
     let line = cluster.join_command(&["add", "c"]).await.unwrap();
-    let (credentials, mesh) = (cluster.path("credentials"), cluster.member(0).mesh.to_string());
+    let credentials = cluster.path("credentials");
+    let mesh = cluster.member(0).mesh.to_string();
     let flags = ["--credentials", &credentials, "--mesh-endpoint", &mesh];
     let token = cluster.run(&[&["cluster", "token", "create", "default/web"][..], &flags].concat()).await.unwrap();
     let file = cluster.path("token");
@@ -66,7 +68,8 @@ async fn no_token_works_after_a_restore_or_a_forced_new_cluster() {
         assert!(printed.contains(expected), "{expected:?} is not in\n{printed}");
     }
     for name in ["ca", "ca.kek"] {
-        let (from, to) = (Path::new(&data).join(name), Path::new(&restored).join(name));
+        let from = Path::new(&data).join(name);
+        let to = Path::new(&restored).join(name);
         assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
     }
     let credentials = cluster.path("credentials");

@@ -61,7 +61,8 @@ impl Mesh {
 
     /// Runs an administrator's command at the first member.
     async fn admin(&self, args: &[&str]) -> Result<String, String> {
-        let (credentials, endpoint) = (self.cluster.path("credentials"), self.cluster.member(0).mesh.to_string());
+        let credentials = self.cluster.path("credentials");
+        let endpoint = self.cluster.member(0).mesh.to_string();
         let flags = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
         self.cluster.run(&[args, &flags].concat()).await
     }
@@ -77,7 +78,10 @@ impl Mesh {
 
     async fn workload_with(&self, name: &str, member: usize, serves: bool, more: &[String]) -> Workload {
         let dir = std::path::PathBuf::from(self.cluster.path(""));
-        let (outbound, inbound, app, admin) = (free_port(), free_port(), free_port(), free_port());
+        let outbound = free_port();
+        let inbound = free_port();
+        let app = free_port();
+        let admin = free_port();
         let token = self.admin(&["cluster", "token", "create", "default/details"]).await.unwrap();
         let token_file = self.cluster.path(&format!("{name}.token"));
         std::fs::write(&token_file, token).unwrap();
@@ -151,7 +155,9 @@ impl Load {
         };
         eventually("the service responds", || async { request().await.ok() }).await;
         let load = Self { responded: Arc::default(), failures: Arc::default(), stop: CancellationToken::new() };
-        let (responded, failures, stop) = (load.responded.clone(), load.failures.clone(), load.stop.clone());
+        let responded = load.responded.clone();
+        let failures = load.failures.clone();
+        let stop = load.stop.clone();
         tokio::spawn(async move {
             while !stop.is_cancelled() {
                 match request().await {

@@ -38,7 +38,8 @@ async fn line_of(cluster: &Cluster, name: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_upgraded_member_by_member_under_load() {
-    let (this, before) = (Release::CURRENT.to_string(), Release::CURRENT.previous().to_string());
+    let this = Release::CURRENT.to_string();
+    let before = Release::CURRENT.previous().to_string();
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::prepare(&["a", "b", "c"], &peer_certificates(dir.path()));
     for at in 0..3 {
@@ -122,7 +123,8 @@ async fn assert_no_downgrade(cluster: &mut Cluster, at: usize) {
 /// Waits until an old member stops. It gets the version from its own state, from the others or from the log.
 async fn assert_stops(cluster: &mut Cluster, at: usize) {
     let (code, log) = cluster.wait_for_exit(at).await;
-    let (this, before) = (Release::CURRENT, Release::CURRENT.previous());
+    let this = Release::CURRENT;
+    let before = Release::CURRENT.previous();
     let reported = [
         format!(
             "this is release {before}, and the cluster is at {this}, which it does not understand: start this member with"

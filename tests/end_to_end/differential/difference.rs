@@ -203,7 +203,8 @@ impl<'a> Writes<'a> {
         }
         for request in requests() {
             if let Request::RequestTxn(txn) = request {
-                let (success, failure) = (Self::of(&txn.success)?, Self::of(&txn.failure)?);
+                let success = Self::of(&txn.success)?;
+                let failure = Self::of(&txn.failure)?;
                 // Both branches may put the same key.
                 all.put(success.puts.union(&failure.puts).copied())?;
                 all.deletes.extend(success.deletes.into_iter().chain(failure.deletes));

@@ -197,7 +197,8 @@ impl Generator<'_> {
     }
 
     fn put(&mut self) -> pb::PutRequest {
-        let (ignore_value, ignore_lease) = (self.one_in(12), self.one_in(12));
+        let ignore_value = self.one_in(12);
+        let ignore_lease = self.one_in(12);
         pb::PutRequest {
             key: self.key(),
             value: if ignore_value && !self.is_invalid() { Bytes::new() } else { self.value() },

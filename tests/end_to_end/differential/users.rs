@@ -117,7 +117,8 @@ pub(crate) fn setup() -> Vec<AuthOp> {
     let password = || "p".to_owned();
     let mut steps = Vec::new();
     for caller in CALLERS {
-        let (user, role) = (caller.name().to_owned(), caller.name().to_owned());
+        let user = caller.name().to_owned();
+        let role = caller.name().to_owned();
         steps.push(AuthOp::UserAdd(pb::AuthUserAddRequest {
             name: user.clone(),
             password: password(),

@@ -216,7 +216,8 @@ impl Watches {
         let active = self.active.get_mut(&response.watch_id);
         let active = active.ok_or_else(|| format!("events of an unknown watch: {response:?}"))?;
         let at = |event: &mvccpb::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-        let (first, last) = (at(&response.events[0]), at(response.events.last().unwrap()));
+        let first = at(&response.events[0]);
+        let last = at(response.events.last().unwrap());
         let follows = if active.is_fragment { first >= active.last } else { first > active.last };
         if !follows || !response.events.is_sorted_by_key(at) {
             return Err(format!("events out of order, or a revision split, after {}: {response:?}", active.last));

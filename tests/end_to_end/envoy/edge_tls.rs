@@ -82,7 +82,8 @@ fn gateway(name: &str, address: SocketAddr) -> String {
         server("missing.example.com", "SIMPLE", "missing"),
     ];
     let spec = json!({ "selector": { "gateway": name }, "servers": servers });
-    let (api, kind) = ("networking.istio.io/v1", "Gateway");
+    let api = "networking.istio.io/v1";
+    let kind = "Gateway";
     json!({ "apiVersion": api, "kind": kind, "metadata": { "name": name }, "spec": spec }).to_string()
 }
 

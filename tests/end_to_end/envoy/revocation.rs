@@ -94,7 +94,8 @@ async fn only_the_revoked_workload_is_rejected() {
         start_proxy(&mut mesh, "sidecar", name, binary.as_deref(), &flags).await;
     }
     let servers = servers.map(|(name, _, inbound)| (name, inbound));
-    let (stolen, unrevoked) = (Workload::join(&mesh, "shop").await, Workload::join(&mesh, "orders").await);
+    let stolen = Workload::join(&mesh, "shop").await;
+    let unrevoked = Workload::join(&mesh, "orders").await;
     let mut connections = Vec::new();
     for (name, inbound) in servers {
         for workload in [&stolen, &unrevoked] {

@@ -61,7 +61,9 @@ impl Load {
         let failures = Arc::default();
         let mut load = Self { running, sent, failures, senders: Vec::new() };
         for (name, address) in servers.iter().copied() {
-            let (running, sent, failures) = (load.running.clone(), load.sent.clone(), load.failures.clone());
+            let running = load.running.clone();
+            let sent = load.sent.clone();
+            let failures = load.failures.clone();
             let request = request.clone();
             load.senders.push(tokio::spawn(async move {
                 while running.load(Ordering::Relaxed) {

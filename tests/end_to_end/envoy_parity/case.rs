@@ -145,7 +145,8 @@ impl Case {
             .map(|word| Via::Gateway(word.strip_prefix("gateway:").map_or(80, |port| port.parse().expect("a port"))));
         let method = words.next().unwrap();
         let url = words.next().unwrap_or_else(|| panic!("{text}: no URL"));
-        let (is_https, url) = (url.starts_with("https://"), url.trim_start_matches("https://"));
+        let is_https = url.starts_with("https://");
+        let url = url.trim_start_matches("https://");
         let at = url.find('/').unwrap_or_else(|| panic!("{text}: the URL has no path"));
         let (options, headers): (Vec<_>, _) =
             words.map(|word| pair(&text, &word)).partition(|(name, _)| OPTIONS.contains(&name.as_str()));

@@ -67,7 +67,9 @@ async fn users_do_what_their_roles_permit() {
     let server = Server::start().await;
     let etcdctl = Etcdctl::new(&server);
     let by = |user| UserSession { etcdctl: &etcdctl, user };
-    let (anonymous, alice, root) = (by(None), by(Some(ALICE)), by(Some(ROOT)));
+    let anonymous = by(None);
+    let alice = by(Some(ALICE));
+    let root = by(Some(ROOT));
     enable(&anonymous);
 
     anonymous.fails(&["get", "app/x"], "etcdserver: user name is empty");
@@ -109,7 +111,9 @@ async fn root_administers_and_cannot_be_removed() {
     let server = Server::start().await;
     let etcdctl = Etcdctl::new(&server);
     let by = |user| UserSession { etcdctl: &etcdctl, user };
-    let (anonymous, alice, root) = (by(None), by(Some(ALICE)), by(Some(ROOT)));
+    let anonymous = by(None);
+    let alice = by(Some(ALICE));
+    let root = by(Some(ROOT));
     anonymous.fails(&["user", "grant-role", "alice", "app"], "etcdserver: user name not found");
     anonymous.fails(&["role", "get", "app"], "etcdserver: role name not found");
     enable(&anonymous);

@@ -61,7 +61,8 @@ async fn only_a_client_with_a_product_reaches_an_operation() {
     ];
     gateways.apply(&(PRODUCTS.to_owned() + &clients.concat())).await;
     await_coordinator(&gateways.mesh).await;
-    let (ann, unknown) = (bearer("ann"), bearer("annann"));
+    let ann = bearer("ann");
+    let unknown = bearer("annann");
     for to in gateways.both() {
         for (line, headers, expected) in [
             ("GET other.test/v1/orders/7", &[][..], 200),

@@ -96,6 +96,18 @@ async fn a_program_sees_the_netmask_mac_address_and_gateway_of_its_host() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_interface_has_its_source_address_and_loops_back_multicast_and_broadcast() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    let add =
+        "ip link add eth1 up type veth peer other && ip link set other up && ip address add 192.168.50.2/24 dev eth1";
+    host.run_as_root(add).await.unwrap();
+    host.start("server", "meshstore server");
+    let program = "python3 interfaces.py 10.0.0.1 192.168.50.2";
+    let direct = host.run(program).await.unwrap();
+    host.expect(&format!("meshstore run --service shop -- {program}"), direct.trim()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_program_gets_connections_on_a_standby_virtual_ip() {
     let Some([mut host, other]) = Host::several(User::Nobody) else { return };
     // In a container, `/proc/sys` may be read-only.

@@ -27,8 +27,23 @@ async fn run_needs_no_other_program_than_nft() {
     assert!(error.contains("set the sysctl user.max_net_namespaces"), "{error}");
 }
 
+/// Root changes an included file, in place and then by a rename, each time that the program has seen the last port.
+const SSH_FOLLOWS_ITS_CONFIG: &str = r#"mount -t tmpfs tmpfs /etc/ssh && mkdir /etc/ssh/ssh_config.d
+echo 'Include ssh_config.d/*.conf' > /etc/ssh/ssh_config
+config=/etc/ssh/ssh_config.d/port.conf
+echo 'Port 2222' > $config
+AS_DAEMON meshstore run --service shop -- sh -c '
+  for port in 2222 2223 2224; do
+    until ssh -G example 2>/dev/null | grep -qx "port $port"; do sleep 0.1; done
+    echo $port
+  done' | {
+  read -r port && echo $port && echo 'Port 2223' > $config
+  read -r port && echo $port && echo 'Port 2224' > /etc/ssh/next && mv /etc/ssh/next $config
+  cat
+}"#;
+
 #[tokio::test(flavor = "multi_thread")]
-async fn without_root_a_program_keeps_its_ambient_capabilities_and_its_ssh_config() {
+async fn without_root_a_program_keeps_only_its_network_capabilities_and_its_ssh_config() {
     let Some(mut host) = Host::new(User::Root) else { return };
     host.start("server", "meshstore server");
     host.expect("meshstore mesh get services >/dev/null && chown -R daemon . && echo up", "up").await;
@@ -37,18 +52,14 @@ async fn without_root_a_program_keeps_its_ambient_capabilities_and_its_ssh_confi
     let bind = "meshstore run --service shop -- python3 -c 'import socket; socket.create_server((\"\", 80))'";
     let ambient = "--inh-caps +net_bind_service --ambient-caps +net_bind_service";
     host.expect(&format!("{as_daemon} {ambient} {bind} && echo bound"), "bound").await;
+    let privileged = "--inh-caps +sys_admin,+net_admin,+sys_ptrace --ambient-caps +sys_admin,+net_admin,+sys_ptrace";
+    let effective = "meshstore run --service shop -- grep CapEff /proc/self/status";
+    host.expect(&format!("{as_daemon} {privileged} {effective}"), "CapEff:\t0000000000000000").await;
     let error = host.run(&format!("{as_daemon} {bind}")).await.unwrap_err();
     assert!(error.contains("PermissionError"), "{error}");
 
-    host.write(
-        "ssh.sh",
-        &format!(
-            "mount -t tmpfs tmpfs /etc/ssh && mkdir /etc/ssh/ssh_config.d
-             echo 'Include ssh_config.d/*.conf' > /etc/ssh/ssh_config && echo 'Port 2222' > /etc/ssh/ssh_config.d/port.conf
-             {as_daemon} meshstore run --service shop -- ssh -G example | grep '^port '"
-        ),
-    );
-    host.expect("unshare --mount sh ssh.sh", "port 2222").await;
+    host.write("ssh.sh", &SSH_FOLLOWS_ITS_CONFIG.replace("AS_DAEMON", as_daemon));
+    assert_eq!(host.run("unshare --mount sh ssh.sh").await.unwrap(), "2222\n2223\n2224\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -620,6 +620,14 @@ async fn the_reader_of_a_pipe_gets_eof_when_the_program_closes_it() {
     host.expect(&format!("rm -f eof; {run} | (cat; touch eof)"), "ready").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hot_restart_opens_an_inherited_log_again() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 --log-outputs /dev/fd/9 -- python3 web.py 9>log").await;
+    host.reload(host.pid("web")).await;
+}
+
 const REGISTRY_ONLY: &str = "{apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {name: default},
  spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}}";
 

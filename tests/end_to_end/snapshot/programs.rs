@@ -39,7 +39,8 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) async fn etcd(dir: &Path, data: &str, listen: SocketAddr, peer: &str) -> Self {
-        let (url, cluster) = (format!("http://{listen}"), format!("default={peer}"));
+        let url = format!("http://{listen}");
+        let cluster = format!("default={peer}");
         let peers = ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", &cluster];
         let clients = ["--data-dir", data, "--listen-client-urls", &url, "--advertise-client-urls", &url];
         Self::start(dir, installed("etcd"), &[&clients[..], &peers].concat(), listen).await

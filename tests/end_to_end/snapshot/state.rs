@@ -132,7 +132,8 @@ pub(crate) async fn write_randomly(store: &Store, seed: u64, writes: usize) {
                 kv.delete_range(DeleteRangeRequest { key, ..Default::default() }).await.unwrap();
             }
             1 => {
-                let (from, to) = (key(&mut random), key(&mut random));
+                let from = key(&mut random);
+                let to = key(&mut random);
                 kv.delete_range(DeleteRangeRequest { key: from, range_end: to, prev_kv: false }).await.unwrap();
             }
             2 | 3 => {

@@ -47,7 +47,8 @@ async fn a_tap_shows_a_denied_request_with_its_reason() {
 
 /// Starts `mesh tap`. Its output goes to the log of the process.
 fn tap(mesh: &Mesh, name: &str, args: &[&str]) -> Process {
-    let (credentials, endpoint) = (mesh.path("credentials"), mesh.address().to_string());
+    let credentials = mesh.path("credentials");
+    let endpoint = mesh.address().to_string();
     let admin_flags = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
     let args = ["mesh", "tap"].iter().chain(args).chain(&admin_flags);
     Process::start(name, meshstore(), args, Path::new(&mesh.path("")))

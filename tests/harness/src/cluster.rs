@@ -42,7 +42,9 @@ pub struct Member {
 impl Member {
     /// A member on free ports. Its data directory does not exist yet.
     fn new(dir: &Path, name: &str, flags: &[String]) -> Self {
-        let (etcd, peer, mesh) = (free_port(), free_port(), free_port());
+        let etcd = free_port();
+        let peer = free_port();
+        let mesh = free_port();
         let data = dir.join(format!("data-{name}-{}", etcd.port()));
         Self {
             name: name.to_owned(),
@@ -123,7 +125,8 @@ impl Cluster {
         let mut cluster = Self { members: Vec::new(), dir: tempfile::tempdir().unwrap(), program: program.to_owned() };
         let member = Member::new(cluster.dir.path(), "a", &[EXISTING.to_owned()]);
         let credentials = cluster.path("credentials");
-        let (url, mesh) = (member.peer_url(), member.mesh.to_string());
+        let url = member.peer_url();
+        let mesh = member.mesh.to_string();
         let args = ["cluster", "bootstrap", "--data-dir", member.data_dir(), "--credentials-dir", &credentials];
         let more =
             ["--name", "a", "--initial-advertise-peer-urls", &url, "--member-token", "b", "--join-endpoint", &mesh];

@@ -50,7 +50,8 @@ impl Mesh {
     /// Like [`start_with`](Self::start_with), with another binary.
     pub async fn start_program(program: PathBuf, service_accounts: &[&str], flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (etcd, address) = (free_port(), free_port());
+        let etcd = free_port();
+        let address = free_port();
         let mut mesh = Self { program, server: Vec::new(), processes: Vec::new(), dir, address, clients: etcd };
         let tokens = service_accounts
             .iter()
@@ -211,7 +212,9 @@ impl Mesh {
 
     /// Starts a Bookinfo app behind our sidecar, and waits until both are ready.
     pub async fn start_pod(&mut self, app: &str, service_account: &str) -> Pod {
-        let (inbound, outbound, admin) = (free_port(), free_port(), free_port());
+        let inbound = free_port();
+        let outbound = free_port();
+        let admin = free_port();
         let app_address = self.start_app(app, outbound).await;
         let name = format!("{app}-sidecar");
         let labels = format!("app={app},version=v1");

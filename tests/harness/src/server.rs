@@ -33,7 +33,8 @@ impl Server {
     pub async fn start_with(flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let flags: Vec<_> = flags.iter().map(ToString::to_string).collect();
-        let (etcd, mesh) = (free_port(), free_port());
+        let etcd = free_port();
+        let mesh = free_port();
         let process = run(dir.path(), etcd, mesh, &flags);
         listening(etcd).await;
         Self { process, dir, etcd, mesh, flags }

@@ -177,7 +177,8 @@ const MUTATIONS: &[(Rule, &str, Mutation)] = &[
         read.called = last;
     }),
     (Rule::Ordered, "events out of order", |history| {
-        let (first, second) = (events_mut(&mut history.watches[0], 0).clone(), events_mut(&mut history.watches[0], 1));
+        let first = events_mut(&mut history.watches[0], 0).clone();
+        let second = events_mut(&mut history.watches[0], 1);
         let second = std::mem::replace(second, first);
         *events_mut(&mut history.watches[0], 0) = second;
     }),

@@ -62,7 +62,8 @@ fn same_except_create_revision_and_version(one: &Change, other: &Change) -> bool
 fn in_sequence(watch: &Watch) -> Vec<RuleViolation> {
     let mut broken = Vec::new();
     let mut seen = HashSet::new();
-    let (mut last, mut bookmark) = (0, 0);
+    let mut last = 0;
+    let mut bookmark = 0;
     for (_, notification) in &watch.notifications {
         let events = match notification {
             Notification::Events { events, .. } => events,

@@ -165,7 +165,8 @@ impl PermissionUser {
             3 => Request::Delete { keys: Keys::One(key), prev: self.rng.random_bool(0.5) },
             4 => {
                 let compares = vec![Compare { key, target: Target::Version(0) }];
-                let (one, other) = (self.key(context), self.key(context));
+                let one = self.key(context);
+                let other = self.key(context);
                 Request::Txn { compares, success: vec![self.put(one)], failure: vec![self.put(other)] }
             }
             _ => self.put(key),

@@ -127,7 +127,8 @@ mod tests {
         begin();
         let fast = WallClock { drift_ppm: 1_000, offset_ns: Arc::default() };
         let slow = WallClock { drift_ppm: -1_000, offset_ns: Arc::default() };
-        let (one, other) = (running(&fast), running(&slow));
+        let one = running(&fast);
+        let other = running(&slow);
         assert_eq!((time_in(&one), time_in(&other), caller_time()), (EPOCH, EPOCH, EPOCH));
         set_elapsed(Duration::from_secs(1_000));
         let after = |seconds| EPOCH + Duration::from_secs(seconds);
@@ -141,7 +142,8 @@ mod tests {
         begin();
         let clock = WallClock { drift_ppm: 0, offset_ns: Arc::default() };
         clock.step_by(7);
-        let (before, after) = (running(&clock), running(&clock));
+        let before = running(&clock);
+        let after = running(&clock);
         assert_eq!((time_in(&before), time_in(&after)), (EPOCH, EPOCH + Duration::from_secs(7)));
     }
 }

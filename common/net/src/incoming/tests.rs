@@ -193,7 +193,7 @@ async fn the_common_name_of_a_web_certificate_is_available() {
     let root = write("ca.crt", ca.pem());
     let (cert, key) = issue("server", None);
     let files = web::ServerFiles { client_ca: Some(root.clone()), ..web::ServerFiles::new(cert, key) };
-    let security = Security::Web(web::server_config(files, &tls::Policy::default(), H2).unwrap());
+    let security = Security::Tls(web::server_config(files, &tls::Policy::default(), H2).unwrap());
     let (mut incoming, addr) = listen(security, Limits::default()).await;
     for common_name in [Some("alice"), Some(""), None] {
         let (cert, key) = issue("client", common_name);

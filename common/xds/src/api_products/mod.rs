@@ -357,7 +357,8 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
     let Some((_, operation, product, client, expiry)) = subscribed.into_iter().min_by_key(|(position, ..)| *position)
     else {
         let Some((product, client)) = known else { return Err(denial) };
-        let (namespace, client_name) = (product.namespace.clone(), client.name.clone());
+        let namespace = product.namespace.clone();
+        let client_name = client.name.clone();
         head.extensions.insert(ApiCall { namespace, client: client_name, product: "".into(), operation: "".into() });
         return Err(if client.is_suspended { Denial::Suspended } else { Denial::NoProduct });
     };

@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     mesh::policies::{AppliedPolicy, authorization_policies},
-    proxy::Role,
+    proxy::NodeType,
 };
 use condition::{PermissionMatcher, RuleConditions};
 
@@ -76,7 +76,7 @@ impl Authorization {
         compiled: &CompiledMesh,
         namespace: &str,
         labels: &BTreeMap<String, String>,
-        role: Role,
+        node_type: NodeType,
         is_envoy: bool,
     ) -> Self {
         let snapshot = &compiled.snapshot;
@@ -87,7 +87,7 @@ impl Authorization {
         Self {
             providers: Providers::new(&policies, snapshot, &compiled.registry, is_envoy),
             policies,
-            jwt: jwt::filter(snapshot, namespace, labels, role == Role::Gateway),
+            jwt: jwt::filter(snapshot, namespace, labels, node_type == NodeType::Gateway),
             federated: peers.filter(|peer| !trust_domains.contains(peer)).collect(),
             trust_domains,
         }

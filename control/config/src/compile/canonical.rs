@@ -121,12 +121,12 @@ mod tests {
     use proto::{envoy::config::cluster::v3::Cluster, google::protobuf::Struct};
 
     use super::*;
-    use crate::compile::wire::{fields, list, metadata, structure, text};
+    use crate::compile::wire::{fields, list, metadata, string_value, structure};
 
     fn cluster() -> Cluster {
         let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
-        let inner = || structure(fields(names.map(|name| (name, text(name)))));
-        let one: Struct = fields(names.map(|name| (name, list(vec![inner(), text("x")]))));
+        let inner = || structure(fields(names.map(|name| (name, string_value(name)))));
+        let one: Struct = fields(names.map(|name| (name, list(vec![inner(), string_value("x")]))));
         Cluster {
             name: "c".to_owned(),
             metadata: Some(metadata([("x", one.clone()), ("y", one)])),

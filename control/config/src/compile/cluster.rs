@@ -48,7 +48,7 @@ use super::{
     proxy_protocol::send,
     remote::transports,
     rollouts::RolloutVersion,
-    wire::{any, duration, fields, from_ads, list, metadata, structure, text},
+    wire::{any, duration, fields, from_ads, list, metadata, string_value, structure},
 };
 use crate::mesh::{
     EndpointSource, Host, Port, ResolvedTargetPort, Snapshot,
@@ -134,12 +134,13 @@ fn set_dns_records(cluster: &mut Cluster, destination: &Destination<'_>) {
     let Some(service) = destination.host.stored.spec::<Service>().filter(|_| has_all_endpoints) else {
         return;
     };
-    let headless = service.is_headless().then(|| ("headless", text("true")));
+    let headless = service.is_headless().then(|| ("headless", string_value("true")));
     // The cluster's DNS cannot follow an alias to a host that only the mesh has.
     let is_from_kubernetes = destination.host.stored.resource.annotations.contains_key(UID_ANNOTATION);
     let cluster_dns =
-        (is_from_kubernetes && service.external_name().is_none()).then(|| (CLUSTER_DNS_KEY, text("true")));
-    let records = fields([("port_name", text(&destination.port.name))].into_iter().chain(headless).chain(cluster_dns));
+        (is_from_kubernetes && service.external_name().is_none()).then(|| (CLUSTER_DNS_KEY, string_value("true")));
+    let records =
+        fields([("port_name", string_value(&destination.port.name))].into_iter().chain(headless).chain(cluster_dns));
     cluster.metadata.get_or_insert_default().filter_metadata.insert(DISCOVERY_METADATA.to_owned(), records);
 }
 
@@ -212,7 +213,7 @@ pub(super) fn inbound(
 /// The dynamic forward proxy cluster. Envoy looks the host up in an HTTP filter, see
 /// `http_filters.rs`.
 pub(super) fn passthrough(mesh: &MeshConfig) -> Cluster {
-    let name = text(PASSTHROUGH_CLUSTER);
+    let name = string_value(PASSTHROUGH_CLUSTER);
     let service = structure(fields([("host", name.clone()), ("name", name)]));
     Cluster {
         lb_policy: LbPolicy::ClusterProvided.into(),
@@ -303,11 +304,11 @@ fn target(port: &Port) -> u16 {
 pub(super) fn service_metadata(hosts: &[&Host], subset: &str) -> Metadata {
     let service = |host: &&Host| -> Value {
         let entries = [("host", host.name.as_str()), ("name", host.service_name()), ("namespace", host.namespace())];
-        structure(fields(entries.map(|(key, value)| (key, text(value)))))
+        structure(fields(entries.map(|(key, value)| (key, string_value(value)))))
     };
     let mut entries = vec![("services", list(hosts.iter().map(service).collect()))];
     if !subset.is_empty() {
-        entries.push(("subset", text(subset)));
+        entries.push(("subset", string_value(subset)));
     }
     metadata([("istio", fields(entries))])
 }

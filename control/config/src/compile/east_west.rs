@@ -233,12 +233,12 @@ pub fn gateways(snapshot: &Snapshot) -> Vec<Gateway> {
             host.parse().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
         Some(Gateway { address, locality: locality(workload), unreachable: false })
     };
-    workloads.filter(|workload| workload.service_account == GATEWAY_ACCOUNT).filter_map(gateway).collect()
+    workloads.filter(|workload| workload.service_account == GATEWAY_SERVICE_ACCOUNT).filter_map(gateway).collect()
 }
 
 /// The listener and the clusters of `proxy`, if it is an east-west gateway.
 pub(super) fn gateway(compiled: &CompiledMesh, proxy: &Proxy) -> Option<(Listener, Vec<Cluster>)> {
-    let is_gateway = proxy.namespace == GATEWAY_NAMESPACE && proxy.service_account == GATEWAY_ACCOUNT;
+    let is_gateway = proxy.namespace == GATEWAY_NAMESPACE && proxy.service_account == GATEWAY_SERVICE_ACCOUNT;
     let inbound = proxy.inbound.iter().find(|inbound| is_gateway && inbound.name == GATEWAY_PORT_NAME)?;
     let stats = listener::stat_prefix("gateway", inbound.bind, inbound.port, Protocol::Tcp);
     let chain =
@@ -310,6 +310,6 @@ fn chain_for(peer: &Peer, own: &FilterChain) -> Option<FilterChain> {
 pub const GATEWAY_NAMESPACE: &str = ROOT_NAMESPACE;
 
 /// Their service account.
-pub const GATEWAY_ACCOUNT: &str = "east-west-gateway";
+pub const GATEWAY_SERVICE_ACCOUNT: &str = "east-west-gateway";
 /// The name under which they register their port.
 pub const GATEWAY_PORT_NAME: &str = "east-west";

@@ -27,7 +27,7 @@ use types::{
 use super::{
     cluster::Destination,
     remote::add_endpoints,
-    wire::{fields, metadata, number, socket, text},
+    wire::{fields, metadata, number, socket, string_value},
 };
 use crate::mesh::{
     Host, Port, ResolvedTargetPort,
@@ -161,14 +161,15 @@ fn endpoint(
     app_port: Option<u16>,
 ) -> LbEndpoint {
     let mut entries = Vec::new();
-    let app_port = app_port.map(|port| ("app_port", text(&port.to_string())));
-    let unverified = workload.labels.get(UNVERIFIED_ADDRESS_LABEL).map(|value| (UNVERIFIED_ADDRESS_LABEL, text(value)));
+    let app_port = app_port.map(|port| ("app_port", string_value(&port.to_string())));
+    let unverified =
+        workload.labels.get(UNVERIFIED_ADDRESS_LABEL).map(|value| (UNVERIFIED_ADDRESS_LABEL, string_value(value)));
     if app_port.is_some() || unverified.is_some() {
         entries.push((DISCOVERY_METADATA, fields(app_port.into_iter().chain(unverified))));
     }
     if accepts_tls {
-        let proxyless = workload.labels.contains_key(PROXYLESS_LABEL).then(|| (PROXYLESS_LABEL, text("true")));
-        entries.push((SOCKET_MATCH, fields([(TLS_MODE_KEY, text(TLS_MODE))].into_iter().chain(proxyless))));
+        let proxyless = workload.labels.contains_key(PROXYLESS_LABEL).then(|| (PROXYLESS_LABEL, string_value("true")));
+        entries.push((SOCKET_MATCH, fields([(TLS_MODE_KEY, string_value(TLS_MODE))].into_iter().chain(proxyless))));
     }
     if let Some(id) = id {
         entries.push(telemetry_metadata(registered_name(id, workload), &id.namespace, workload));
@@ -202,7 +203,7 @@ pub(super) fn telemetry_metadata(name: &str, namespace: &str, workload: &Workloa
     let label = |names: [&str; 2]| names.iter().find_map(|name| workload.labels.get(*name)).map_or("", String::as_str);
     let app = label(["service.istio.io/canonical-name", "app"]);
     let version = version_of(workload);
-    ("istio", fields([("workload", text(&format!("{name};{namespace};{app};{version};")))]))
+    ("istio", fields([("workload", string_value(&format!("{name};{namespace};{app};{version};")))]))
 }
 
 /// The name under which a workload registered. The entry of a registered workload is named `NAME.ACCOUNT`.

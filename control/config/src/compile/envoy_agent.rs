@@ -26,16 +26,16 @@ use super::{
     tls::CERTIFICATE,
     wire::{any, edit},
 };
-use crate::Role;
+use crate::NodeType;
 
 /// A connection whose check takes longer is closed.
 const CHECK_TIMEOUT: Duration = Duration { seconds: 10, nanos: 0 };
 
 /// Adds a check by `cluster` to the filter chains with the mesh's mTLS, and to a sidecar's outbound listeners on loopback.
-pub fn with_network_ext_authz(cluster: &str, role: Role, resource: &EncodedResource) -> EncodedResource {
+pub fn with_network_ext_authz(cluster: &str, node_type: NodeType, resource: &EncodedResource) -> EncodedResource {
     let mut body = resource.body.clone();
     edit(&mut body, |listener: &mut Listener| {
-        let is_local = role == Role::Sidecar && is_local_outbound(listener);
+        let is_local = node_type == NodeType::Sidecar && is_local_outbound(listener);
         for chain in listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain) {
             if is_local || requires_mesh_certificate(chain) {
                 chain.filters.insert(0, check(cluster));

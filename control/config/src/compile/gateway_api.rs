@@ -162,7 +162,8 @@ impl<'a> Resolver<'a> {
             });
         }
         if !translated.revoked_hosts.is_empty() {
-            let revoked = wire::fields([(REVOKED_BACKENDS_KEY, wire::text(&translated.revoked_hosts.join(",")))]);
+            let revoked =
+                wire::fields([(REVOKED_BACKENDS_KEY, wire::string_value(&translated.revoked_hosts.join(",")))]);
             for metadata in routes.iter_mut().filter_map(|route| route.metadata.as_mut()) {
                 metadata.filter_metadata.insert(DISCOVERY_METADATA.to_owned(), revoked.clone());
             }

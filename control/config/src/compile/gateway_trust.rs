@@ -29,7 +29,7 @@ use super::{
     CompiledMesh,
     proxy_headers::appends_for_gateways,
     proxy_settings::remove_all_spellings,
-    wire::{any, edit, fields, text},
+    wire::{any, edit, fields, string_value},
 };
 use crate::{
     mesh::{
@@ -78,7 +78,8 @@ pub(super) fn apply(
     let client_cert = appends_for_gateways(&snapshot.mesh_config).then_some("x-forwarded-client-cert");
     let headers: Vec<_> = API_HEADERS.into_iter().filter(|_| has_products).chain(client_cert).collect();
     for listener in listeners.iter_mut().filter(|_| has_products || !gateways.is_empty()) {
-        let trust = fields([(GATEWAYS_KEY, text(&gateways)), (GATEWAY_HEADERS_KEY, text(&headers.join(",")))]);
+        let trust =
+            fields([(GATEWAYS_KEY, string_value(&gateways)), (GATEWAY_HEADERS_KEY, string_value(&headers.join(",")))]);
         listener.metadata.get_or_insert_default().filter_metadata.insert(DISCOVERY_METADATA.to_owned(), trust);
     }
 }

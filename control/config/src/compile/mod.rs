@@ -74,7 +74,7 @@ use crate::{
         recording,
         sidecars::{selector_labels, sidecar_of},
     },
-    proxy::{Pod, Proxy, Role},
+    proxy::{NodeType, Pod, Proxy},
 };
 use gateway::Gateways;
 use outbound::HostRoutes;
@@ -341,15 +341,15 @@ impl CompiledMesh {
     /// The resources that only the proxies of this workload have.
     fn own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> BTreeMap<ResourceType, Arc<ResourceMap>> {
         let own = |resource_type: ResourceType| last.map(|last| &last.resources(resource_type).own);
-        let Proxy { namespace, labels, role, .. } = proxy;
+        let Proxy { namespace, labels, node_type, .. } = proxy;
         let sidecar = sidecar_of(&self.snapshot, namespace, labels)
-            .filter(|_| *role == Role::Sidecar)
+            .filter(|_| *node_type == NodeType::Sidecar)
             .map(|(_, sidecar)| sidecar);
         let proxy = &inbound::with_ingress(&pod::with_ports(self, proxy), sidecar);
-        let authorization = Authorization::of(self, namespace, labels, *role, proxy.is_envoy);
+        let authorization = Authorization::of(self, namespace, labels, *node_type, proxy.is_envoy);
         let settings = AppliedSettings::of(&self.snapshot, namespace, labels);
-        let (clusters, mut listeners, mut secrets) = match proxy.role {
-            Role::Sidecar => {
+        let (clusters, mut listeners, mut secrets) = match proxy.node_type {
+            NodeType::Sidecar => {
                 let mut listeners = outbound::listeners(&self.mesh, proxy);
                 let mut inbound_listeners = inbound::listeners(self, proxy, &authorization);
                 gateway_trust::apply(&mut inbound_listeners, self, proxy, &settings);
@@ -360,7 +360,7 @@ impl CompiledMesh {
                 clusters.extend(routes_requests.then(|| cluster::passthrough(&self.snapshot.mesh_config)));
                 (clusters, listeners, Vec::new())
             }
-            Role::Gateway => {
+            NodeType::Gateway => {
                 let gateways = Gateways { compiled: self, proxy };
                 let mut listeners = gateways.listeners(&authorization);
                 proxy_settings::apply(&mut listeners, &settings, proxy);

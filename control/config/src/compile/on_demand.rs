@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     mesh::{Mesh, sidecars::SidecarScope},
-    proxy::{Proxy, Role},
+    proxy::{NodeType, Proxy},
 };
 
 /// The key of the route table metadata that lists the domains whose routes come by on-demand xDS.
@@ -31,14 +31,14 @@ pub(super) fn is_used(mesh: &Mesh, proxy: &Proxy) -> bool {
     let Some(max) = proxy.on_demand.as_ref().map(|on_demand| on_demand.preloaded_max) else { return false };
     let imported = || SidecarScope::of(&mesh.snapshot, &proxy.namespace, &proxy.labels).candidates(mesh);
     mesh.registry.has_more_than(max)
-        && (proxy.role == Role::Gateway || imported().is_none_or(|mut names| names.nth(max).is_some()))
+        && (proxy.node_type == NodeType::Gateway || imported().is_none_or(|mut names| names.nth(max).is_some()))
 }
 
 /// The metadata of the table `http_proxy`. A pod uses on-demand xDS for the addresses of other pods even if it has all hosts.
 pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Option<Metadata> {
     let hosts = (!has_all_hosts).then(|| mesh.host_names.domains()).into_iter().flatten();
     let pods = proxy.pod.iter().flat_map(|_| mesh.pod_addresses.ranges());
-    let domains = wire::list(hosts.chain(pods).map(|domain| wire::text(domain)).collect());
+    let domains = wire::list(hosts.chain(pods).map(|domain| wire::string_value(domain)).collect());
     (!has_all_hosts || proxy.pod.is_some()).then(|| wire::metadata([(METADATA, wire::fields([("domains", domains)]))]))
 }
 

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     mesh::{Read, ReadSet, Snapshot, record_read},
-    proxy::{Proxy, Role},
+    proxy::{NodeType, Proxy},
 };
 
 /// The routes, clusters and endpoints of a proxy. The value also keeps them cached for other proxies.
@@ -108,7 +108,7 @@ impl CompiledMesh {
         let selection = match last.filter(has_same_references) {
             Some(last) => last.view.selection.clone(),
             // As in Istio. So the cluster of a new route is warm already.
-            None if proxy.role == Role::Gateway && !is_on_demand => Arc::new(Selection::All),
+            None if proxy.node_type == NodeType::Gateway && !is_on_demand => Arc::new(Selection::All),
             None => Arc::new(Selection::referenced_by(referrers(&own, &tables))),
         };
         let view = self.view(proxy, &selection, last.map(|last| &last.view));

@@ -60,7 +60,7 @@ use super::{
 };
 use crate::{
     mesh::proxy_settings::AppliedSettings,
-    proxy::{Proxy, Role},
+    proxy::{NodeType, Proxy},
 };
 
 pub(super) const BUFFER: &str = "envoy.filters.http.buffer";
@@ -124,7 +124,7 @@ fn add_filters(manager: &mut HttpConnectionManager, settings: &AppliedSettings<'
 
 fn configure_connections(manager: &mut HttpConnectionManager, settings: &AppliedSettings<'_>, proxy: &Proxy) {
     if let Some(hops) = settings.get(|one| one.connection.as_ref()?.num_trusted_proxies)
-        && proxy.role == Role::Gateway
+        && proxy.node_type == NodeType::Gateway
     {
         manager.xff_num_trusted_hops = proxy.trusted_proxies.unwrap_or(hops);
     }

@@ -40,7 +40,7 @@ use super::{
 };
 use crate::{
     mesh::{Snapshot, complete_proxy, policies::applies_to},
-    proxy::{Proxy, Role},
+    proxy::{NodeType, Proxy},
 };
 
 /// The first filter of an Envoy, which removes what later filters must not see.
@@ -87,7 +87,8 @@ pub(super) fn add(
     // A gRPC server would deny all calls because of the filter.
     let limits = limits.filter(|(_, spec)| !(proxy.is_proxyless && spec.dry_run));
     let limits: Vec<_> = limits.filter(|(stored, spec)| is_for(snapshot, stored, spec, proxy)).collect();
-    let api = (proxy.role == Role::Gateway).then(|| compiled.api()).filter(|api| !api.filter.products.is_empty());
+    let api =
+        (proxy.node_type == NodeType::Gateway).then(|| compiled.api()).filter(|api| !api.filter.products.is_empty());
     if limits.is_empty() && api.is_none() && !proxy.is_envoy {
         return (Vec::new(), Vec::new());
     }
@@ -105,9 +106,9 @@ pub(super) fn add(
         let (before, after): (Vec<_>, Vec<_>) =
             of_requests.iter().partition(|limit| products.is_some() && limit.spec.precedes_key_check());
         let (mut first, mut last) = if proxy.is_envoy {
-            let first = match proxy.role {
-                Role::Sidecar => envoy::mutate_headers(gateway_trust::api_header_mutations(compiled, proxy)),
-                Role::Gateway => envoy::take_credentials(selector.as_ref(), authorization.has_provider()),
+            let first = match proxy.node_type {
+                NodeType::Sidecar => envoy::mutate_headers(gateway_trust::api_header_mutations(compiled, proxy)),
+                NodeType::Gateway => envoy::take_credentials(selector.as_ref(), authorization.has_provider()),
             };
             (first, envoy::http_filters(&before, selector.as_ref(), &after))
         } else {
@@ -144,7 +145,7 @@ fn insert(listener: &mut Listener, first: &[HttpFilter], last: &[HttpFilter], ne
 
 /// The numbers by which a rule may name a listener's port. `None` for an outbound listener of a sidecar.
 fn ports(listener: &Listener, proxy: &Proxy) -> Option<Vec<u16>> {
-    if proxy.role == Role::Sidecar {
+    if proxy.node_type == NodeType::Sidecar {
         let is_inbound = listener.traffic_direction == i32::from(TrafficDirection::Inbound);
         let port = proxy.inbound.iter().find(|port| names::listener(port.bind, port.port) == listener.name);
         return port.filter(|_| is_inbound).map(|port| vec![port.app_port, port.port]);

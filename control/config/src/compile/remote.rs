@@ -34,7 +34,7 @@ use super::{
     east_west::Fallback,
     endpoint::{self, SOCKET_MATCH, TLS_MODE},
     tls::{self, SanPolicy},
-    wire::{fields, ip_socket, metadata, text},
+    wire::{fields, ip_socket, metadata, string_value},
 };
 use crate::mesh::{Host, Peer, Snapshot};
 
@@ -106,7 +106,7 @@ pub(super) fn transports(destination: &Destination<'_>, protocol: Protocol) -> V
             if identities.is_empty() { SanPolicy::Prefixes(vec![accounts]) } else { SanPolicy::OneOf(identities) };
         TransportSocketMatch {
             name: format!("{PEER_KEY}-{}", peer.name()),
-            r#match: Some(fields([(PEER_KEY, text(peer.name()))])),
+            r#match: Some(fields([(PEER_KEY, string_value(peer.name()))])),
             transport_socket: Some(tls::with_bundle_of(
                 &peer,
                 tls::upstream(&accept, subset.server_name.clone(), protocol),
@@ -232,8 +232,9 @@ fn through_gateways<'a>(
 fn endpoint_of(peer: &Peer, gateway: SocketAddr, server_name: Option<&str>, weight: u32) -> LbEndpoint {
     // When a peer is removed, its TLS settings are removed before its endpoints. With `tlsMode`, nothing leaves in
     // plaintext meanwhile.
-    let transport = (SOCKET_MATCH, fields([(PEER_KEY, text(peer.name())), (TLS_MODE_KEY, text(TLS_MODE))]));
-    let instance = server_name.map(|name| (DISCOVERY_METADATA, fields([(SNI_KEY, text(name))])));
+    let transport =
+        (SOCKET_MATCH, fields([(PEER_KEY, string_value(peer.name())), (TLS_MODE_KEY, string_value(TLS_MODE))]));
+    let instance = server_name.map(|name| (DISCOVERY_METADATA, fields([(SNI_KEY, string_value(name))])));
     let plain = endpoint::plain(ip_socket(gateway.ip(), gateway.port()), weight);
     LbEndpoint { metadata: Some(metadata([transport].into_iter().chain(instance))), ..plain }
 }

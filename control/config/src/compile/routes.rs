@@ -50,7 +50,7 @@ use super::{
     names::outbound_cluster,
     wire::{
         any, boolean, duration, fields, inline, match_header, metadata, number, regex, safe_regex_matcher,
-        string_matcher, text,
+        string_matcher, string_value,
     },
 };
 use crate::mesh::{
@@ -212,9 +212,9 @@ fn source_metadata(service: &Id, index: usize) -> Metadata {
         }
         _ => format!("/apis/{}/namespaces/{namespace}/{}/{name}", kind.api_version(), kind.name()),
     };
-    let route_index = (DISCOVERY_METADATA, fields([(ENTRY_KEY, text(&index.to_string()))]));
+    let route_index = (DISCOVERY_METADATA, fields([(ENTRY_KEY, string_value(&index.to_string()))]));
     let route_index = (*kind == Kind::VirtualService).then_some(route_index);
-    metadata([("istio", fields([("config", text(&path))]))].into_iter().chain(route_index))
+    metadata([("istio", fields([("config", string_value(&path))]))].into_iter().chain(route_index))
 }
 
 fn filter_config(route: &HttpRoute) -> HashMap<String, Any> {

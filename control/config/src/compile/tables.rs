@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     mesh::sidecars::SidecarScope,
-    proxy::{Proxy, Role},
+    proxy::{NodeType, Proxy},
 };
 
 /// A part of the routes of a proxy.
@@ -52,7 +52,7 @@ pub(super) struct TableContent {
 /// The properties of a proxy that its route tables depend on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RouteKey {
-    role: Role,
+    node_type: NodeType,
     is_pod: bool,
     uses_vhds: bool,
     namespace: String,
@@ -77,12 +77,12 @@ impl CompiledMesh {
     fn route_tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&TableContent>) -> TableContent {
         let last_routes = last.map(|last| &last.routes);
         let encode = |tables: &[RouteConfiguration]| self.encode(tables, |table| &table.name, last_routes);
-        let selection = match (proxy.role, part) {
-            (Role::Gateway, _) => {
+        let selection = match (proxy.node_type, part) {
+            (NodeType::Gateway, _) => {
                 let routes = encode(&Gateways { compiled: self, proxy }.route_tables());
                 return TableContent { routes, ..TableContent::default() };
             }
-            (Role::Sidecar, RoutePart::Host(name)) => {
+            (NodeType::Sidecar, RoutePart::Host(name)) => {
                 let (table, cluster) = on_demand::host_table(self, proxy, name);
                 return TableContent {
                     is_unknown: table.virtual_hosts.is_empty(),
@@ -91,8 +91,8 @@ impl CompiledMesh {
                     ..TableContent::default()
                 };
             }
-            (Role::Sidecar, RoutePart::Base) => Selection::Only(self.host_names.wildcards().cloned().collect()),
-            (Role::Sidecar, RoutePart::Full) => SidecarScope::of(&self.snapshot, &proxy.namespace, &proxy.labels)
+            (NodeType::Sidecar, RoutePart::Base) => Selection::Only(self.host_names.wildcards().cloned().collect()),
+            (NodeType::Sidecar, RoutePart::Full) => SidecarScope::of(&self.snapshot, &proxy.namespace, &proxy.labels)
                 .candidates(self)
                 .map_or(Selection::All, |names| Selection::Only(names.map(str::to_owned).collect())),
         };
@@ -113,11 +113,11 @@ impl CompiledMesh {
     fn route_key(&self, proxy: &Proxy) -> RouteKey {
         let mut labels = proxy.labels.clone();
         // Labels that no rule matches on would only keep equivalent sidecars from sharing their tables.
-        if proxy.role == Role::Sidecar {
+        if proxy.node_type == NodeType::Sidecar {
             labels.retain(|label, _| self.source_labels.contains(label));
         }
         RouteKey {
-            role: proxy.role,
+            node_type: proxy.node_type,
             is_pod: proxy.pod.is_some(),
             uses_vhds: proxy.uses_vhds,
             namespace: proxy.namespace.clone(),

@@ -58,7 +58,7 @@ use super::{
     CompiledMesh,
     inbound::services,
     names,
-    wire::{any, boolean, edit, fields, list, structure, text},
+    wire::{any, boolean, edit, fields, list, string_value, structure},
 };
 use crate::{
     mesh::{
@@ -337,11 +337,11 @@ fn metrics(overrides: Overrides) -> Value {
     let entry = |(metric, changed): (resources::kinds::telemetry::Metric, MetricOverride)| {
         let tags = changed.tags.into_iter().map(|(label, expression)| {
             let removed = Value { kind: Some(value::Kind::NullValue(0)) };
-            (label, expression.map_or(removed, |expression| text(&expression)))
+            (label, expression.map_or(removed, |expression| string_value(&expression)))
         });
         let tags = proto::google::protobuf::Struct { fields: tags.collect() };
         let disabled = Value { kind: Some(value::Kind::BoolValue(changed.disabled)) };
-        structure(fields([("metric", text(metric.name())), ("disabled", disabled), ("tags", structure(tags))]))
+        structure(fields([("metric", string_value(metric.name())), ("disabled", disabled), ("tags", structure(tags))]))
     };
     list(overrides.into_iter().map(entry).collect())
 }

@@ -257,8 +257,8 @@ fn endpoints_carry_locality_weight_and_workload() {
     let Some(HostIdentifier::Endpoint(endpoint)) = &all.endpoints[1].lb_endpoints[0].host_identifier else { panic!() };
     assert_eq!(endpoint.address, Some(wire::socket("127.0.0.1", 19081)));
     let metadata = &all.endpoints[1].lb_endpoints[0].metadata.as_ref().expect("set").filter_metadata;
-    assert_eq!(metadata["envoy.transport_socket_match"].fields["tlsMode"], wire::text("istio"));
-    assert_eq!(metadata["istio"].fields["workload"], wire::text("reviews-v1;default;reviews;v1;"));
+    assert_eq!(metadata["envoy.transport_socket_match"].fields["tlsMode"], wire::string_value("istio"));
+    assert_eq!(metadata["istio"].fields["workload"], wire::string_value("reviews-v1;default;reviews;v1;"));
     let v3: ClusterLoadAssignment =
         get(&config, ResourceType::Endpoints, "outbound|9080|v3|reviews.default.svc.cluster.local");
     assert!(v3.endpoints.is_empty());
@@ -424,9 +424,9 @@ fn inbound_listeners_follow_peer_authentication() {
     let app = cluster(&config, "inbound|9080||");
     let services = &app.metadata.expect("set").filter_metadata["istio"].fields["services"];
     let expected = wire::fields([
-        ("host", wire::text("ratings.default.svc.cluster.local")),
-        ("name", wire::text("ratings")),
-        ("namespace", wire::text("default")),
+        ("host", wire::string_value("ratings.default.svc.cluster.local")),
+        ("name", wire::string_value("ratings")),
+        ("namespace", wire::string_value("default")),
     ]);
     assert_eq!(*services, wire::list(vec![wire::structure(expected)]));
 }
@@ -528,7 +528,7 @@ fn a_gateway_gets_the_certificates_that_it_names() {
     let others = [
         Proxy { namespace: "other".to_owned(), ..gateway() },
         Proxy { labels: labels(&[("istio", "other")]), ..gateway() },
-        Proxy { role: Role::Sidecar, ..gateway() },
+        Proxy { node_type: NodeType::Sidecar, ..gateway() },
     ];
     for other in others {
         assert_eq!(compiled.for_proxy(&other, None).resources(ResourceType::Secret).iter().count(), 0, "{other:?}");
@@ -665,16 +665,16 @@ fn a_node_is_parsed_as_istio_writes_it() {
         kind: Some(proto::google::protobuf::value::Kind::NumberValue(value)),
     };
     let listener = wire::fields([
-        ("name", wire::text("http")),
-        ("bind", wire::text("127.0.0.1")),
+        ("name", wire::string_value("http")),
+        ("bind", wire::string_value("127.0.0.1")),
         ("port", number(20001.0)),
-        ("app_port", wire::text("9080")),
+        ("app_port", wire::string_value("9080")),
     ]);
     let metadata = wire::fields([
-        ("NAMESPACE", wire::text("default")),
-        ("SERVICE_ACCOUNT", wire::text("reviews")),
-        ("HTTP_PROXY_PORT", wire::text("15001")),
-        ("LABELS", wire::structure(wire::fields([("app", wire::text("reviews"))]))),
+        ("NAMESPACE", wire::string_value("default")),
+        ("SERVICE_ACCOUNT", wire::string_value("reviews")),
+        ("HTTP_PROXY_PORT", wire::string_value("15001")),
+        ("LABELS", wire::structure(wire::fields([("app", wire::string_value("reviews"))]))),
         ("MESHSTORE_INBOUND", wire::list(vec![wire::structure(listener)])),
     ]);
     let node = |id: &str| Node { id: id.to_owned(), metadata: Some(metadata.clone()), ..Default::default() };

@@ -178,7 +178,9 @@ impl View {
             let selected = selection.hosts(inputs, &caller.namespace).into_iter().map(|host| host.name.clone());
             (selected.chain(hosts.keys().map(ToString::to_string)).collect(), ReadSet::default())
         });
-        let (mut clusters, mut endpoints, mut new_reads) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        let mut clusters = BTreeMap::new();
+        let mut endpoints = BTreeMap::new();
+        let mut new_reads = BTreeSet::new();
         for name in &names {
             let (now, reads) = recording(|| selection.contains(name).then(|| host(caller, name, inputs)).flatten());
             let is_own = |read: &Read| matches!(read, Read::Host(own) | Read::Workloads(own) | Read::Clusters(own) if own == name);

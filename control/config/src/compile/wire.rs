@@ -91,7 +91,7 @@ pub(crate) fn fields(entries: impl IntoIterator<Item = (&'static str, Value)>) -
 }
 
 /// A string value.
-pub fn text(text: &str) -> Value {
+pub fn string_value(text: &str) -> Value {
     Value { kind: Some(value::Kind::StringValue(text.to_owned())) }
 }
 

@@ -24,7 +24,7 @@ use resources::{
 };
 
 use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
-use crate::proxy::{Proxy, Role};
+use crate::proxy::{NodeType, Proxy};
 
 pub(crate) use caller::Caller;
 pub(crate) use policy::{MergedRules, Policy, is_health_checked};
@@ -84,9 +84,9 @@ impl DestinationRules {
         Caller {
             namespace: proxy.namespace.clone(),
             labels: matched_on.chain(Locality::of_labels(&proxy.labels).labels()).collect(),
-            is_gateway: proxy.role == Role::Gateway,
+            is_gateway: proxy.node_type == NodeType::Gateway,
             is_envoy: proxy.is_envoy,
-            gets_keys: proxy.role == Role::Gateway && self.with_certificates.keys().next().is_some(),
+            gets_keys: proxy.node_type == NodeType::Gateway && self.with_certificates.keys().next().is_some(),
         }
     }
 
@@ -130,7 +130,8 @@ impl DestinationRules {
         record_read(|| Read::ClientCertificates);
         let rules = self.with_certificates.values().filter(|stored| {
             is_visible(stored, &proxy.namespace)
-                && selector(stored).map_or(proxy.role == Role::Gateway, |wanted| selects(wanted, &proxy.labels))
+                && selector(stored)
+                    .map_or(proxy.node_type == NodeType::Gateway, |wanted| selects(wanted, &proxy.labels))
         });
         rules.filter_map(|stored| stored.spec()).flat_map(DestinationRule::client_certificates).collect()
     }

@@ -121,7 +121,8 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
 
     /// What differs from `before`, ordered by key. `is_same` compares two values.
     pub(crate) fn differences(&self, before: &Self, is_same: impl Fn(&V, &V) -> bool) -> Vec<Difference<K, V>> {
-        let (mut old_chunks, mut new_chunks) = (before.chunks.iter(), self.chunks.iter());
+        let mut old_chunks = before.chunks.iter();
+        let mut new_chunks = self.chunks.iter();
         let (mut old, mut new): (&[_], &[_]) = (&[], &[]);
         let mut found = Vec::new();
         loop {

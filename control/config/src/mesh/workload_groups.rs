@@ -23,16 +23,17 @@ pub(crate) fn group_of<'a>(
     labels: &Labels,
 ) -> Option<&'a WorkloadGroup> {
     let is_member = |stored: &StoredResource, group: &WorkloadGroup| match (labels.get(GROUP_LABEL), group.labels()) {
-        (Some(name), _) => stored.id().name == *name && group.account() == account,
-        (None, wanted) if wanted.is_empty() => group.account() == account,
+        (Some(name), _) => stored.id().name == *name && group.service_account() == account,
+        (None, wanted) if wanted.is_empty() => group.service_account() == account,
         (None, wanted) => selects(&wanted, labels),
     };
     let groups = snapshot
         .all_in::<WorkloadGroup>(namespace)
         .filter_map(|stored| Some((stored, stored.spec::<WorkloadGroup>()?)));
     let groups = groups.filter(|(stored, group)| is_member(stored, group));
-    let best =
-        groups.min_by_key(|&(stored, group)| (Reverse(group.labels().len()), group.account() != account, stored.age()));
+    let best = groups.min_by_key(|&(stored, group)| {
+        (Reverse(group.labels().len()), group.service_account() != account, stored.age())
+    });
     best.map(|(_, group)| group)
 }
 

@@ -290,7 +290,8 @@ impl ObserveState {
             ]);
         };
         for rollout in self.description.rollouts().iter().filter(|rollout| rollout.state.phase == Phase::RolledBack) {
-            let (namespace, name) = (&rollout.id.namespace, &rollout.id.name);
+            let namespace = &rollout.id.namespace;
+            let name = &rollout.id.name;
             let subject = [
                 ("namespace", namespace.as_str()),
                 ("service", name.as_str()),

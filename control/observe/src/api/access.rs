@@ -32,12 +32,12 @@ pub(super) struct OverTls(pub(super) bool);
 pub(super) struct SignedIn {
     pub(super) user: Option<SpiffeId>,
     pub(super) session: Option<String>,
-    /// Whether the request has the session's write token, and its user is at least an editor.
+    /// Whether the request has the session's CSRF token, and its user is at least an editor.
     pub(super) may_write: bool,
 }
 
-/// The header with a session's write token: in the response to signing in, and in later requests.
-const WRITE_TOKEN: HeaderName = HeaderName::from_static("x-write-token");
+/// The header with a session's CSRF token: in the response to signing in, and in later requests.
+const CSRF_TOKEN: HeaderName = HeaderName::from_static("x-csrf-token");
 
 /// Allows Prometheus on the member's own host without a session. Elsewhere it needs the token of a session, since
 /// metrics reveal the service graph.
@@ -82,7 +82,7 @@ impl ObserveState {
         let session = session?;
         let user = self.sessions.user(&session).await?;
         let may_write = user.user().is_some_and(|(role, _)| role >= UserRole::Editor)
-            && headers.get(WRITE_TOKEN).is_some_and(|token| self.sessions.may_write(&session, token.as_bytes()));
+            && headers.get(CSRF_TOKEN).is_some_and(|token| self.sessions.may_write(&session, token.as_bytes()));
         Some(SignedIn { user: Some(user), session: Some(session), may_write })
     }
 }
@@ -127,9 +127,9 @@ pub(super) async fn sign_in(
         ApiError::new(StatusCode::UNAUTHORIZED, text)
     })?;
     let cookie = cookie(&cookie_name(&headers, &uri), &session, SESSION_TTL.as_secs(), secure);
-    let write_token = shared.sessions.write_token(&session).unwrap_or_default();
+    let csrf_token = shared.sessions.csrf_token(&session).unwrap_or_default();
     let described = super::handlers::session(State(shared), axum::Extension(SignedIn::default())).await;
-    Ok(([(header::SET_COOKIE, cookie), (WRITE_TOKEN, write_token)], described).into_response())
+    Ok(([(header::SET_COOKIE, cookie), (CSRF_TOKEN, csrf_token)], described).into_response())
 }
 
 pub(super) async fn sign_out(

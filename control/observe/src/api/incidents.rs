@@ -209,7 +209,8 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     let recent = steps.range(last.saturating_sub(MINUTE)..=*last).map(|(_, traffic)| counts(traffic));
     let (bad, all) = recent.fold((0, 0), |sum, (bad, all)| (sum.0 + bad, sum.1 + all));
     let tolerated = number(bad) / number(all.max(bad)) / 2.0;
-    let (mut excess, mut best) = (0.0, (0.0, *last));
+    let mut excess = 0.0;
+    let mut best = (0.0, *last);
     for (start, traffic) in steps.range(..=*last).rev() {
         let (bad, all) = counts(traffic);
         excess += number(bad) - tolerated * number(all);

@@ -45,7 +45,7 @@ use tower::ServiceExt;
 use self::{diagnosis::TrafficSums, json::BodyCache, response_cache::ResponseCache, view::TimeRange};
 use crate::{
     ObserveState,
-    metrics::{CONDITIONS, OBJECTIVES},
+    metrics::{ALERT_METRICS, SLO_METRICS},
 };
 
 pub(crate) use self::{
@@ -117,8 +117,8 @@ impl Dashboard {
         let for_prometheus = Router::new()
             .route("/v1/prometheus/targets", get(handlers::prometheus_targets))
             .route("/v1/prometheus/metrics", get(handlers::prometheus_metrics))
-            .route(CONDITIONS, get(handlers::prometheus_conditions))
-            .route(OBJECTIVES, get(handlers::prometheus_objectives))
+            .route(ALERT_METRICS, get(handlers::prometheus_conditions))
+            .route(SLO_METRICS, get(handlers::prometheus_objectives))
             .route_layer(middleware::from_fn_with_state(Arc::clone(&shared), access::require_loopback_or_session));
         let all = signed_in
             .merge(open)

@@ -115,7 +115,8 @@ impl ObserveState {
         let served: Vec<_> = view.traffic.edges.iter().filter(is_served).cloned().collect();
         let received = sum(served.iter().filter_map(|edge| edge.traffic.as_ref()));
         let is_node = |other: &NodeKey| other.clone().without_version() == node;
-        let (served, all) = (merged_edges(catalog, &served), merged_edges(catalog, &view.traffic.edges));
+        let served = merged_edges(catalog, &served);
+        let all = merged_edges(catalog, &view.traffic.edges);
         if described.is_none()
             && !is_gateway
             && history.edges.is_empty()

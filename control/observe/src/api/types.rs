@@ -543,7 +543,7 @@ pub(crate) struct ApiUsageRow {
 pub(crate) struct Session {
     pub(crate) member: String,
     pub(crate) release: String,
-    /// Whether the request may roll back: its user is at least an editor, and it has the header `x-write-token` of the response to `POST`.
+    /// Whether the request may roll back: its user is at least an editor, and it has the header `x-csrf-token` of the response to `POST`.
     pub(crate) may_write: bool,
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use config::{
-    CompiledMesh, EncodedResource, ProxyConfig, ResourceType, Role,
+    CompiledMesh, EncodedResource, NodeType, ProxyConfig, ResourceType,
     fuzzing::{mesh, proxy, trust_domain},
 };
 
@@ -50,7 +50,7 @@ static CONFIGS: LazyLock<Vec<Arc<ProxyConfig>>> = LazyLock::new(|| {
     for (number, documents) in meshes.iter().enumerate() {
         let snapshot = mesh(&documents.concat(), number);
         let next = CompiledMesh::new(snapshot, &trust_domain(), compiled.as_ref());
-        let config = next.for_proxy(&proxy(Role::Sidecar), configs.last().map(Arc::as_ref));
+        let config = next.for_proxy(&proxy(NodeType::Sidecar), configs.last().map(Arc::as_ref));
         configs.push(Arc::new(config));
         compiled = Some(next);
     }

@@ -109,7 +109,8 @@ fn a_ready_pod_without_a_synced_proxy_delays_programmed_for_a_while() {
         let proxies = vec![ObservedProxy { state: Some(state), ..ObservedProxy::default() }];
         ProxiesResponse { proxies, ..ProxiesResponse::default() }
     };
-    let (pods, start) = (["a.shop".to_owned()].into(), Instant::now());
+    let pods = ["a.shop".to_owned()].into();
+    let start = Instant::now();
     let mut missing = MissingProxies::default();
     assert!(!missing.update(&pods, &with(7), start));
     assert!(missing.update(&pods, &ProxiesResponse::default(), start));

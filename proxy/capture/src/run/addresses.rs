@@ -3,7 +3,8 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    fs::File,
+    io::{self, Read},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
@@ -23,6 +24,8 @@ pub(super) const OWN_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 
 pub(super) const CALLER_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 2);
 /// A connection to the application may have to try each address.
 const ADDRESSES_MAX: usize = 16;
+/// The kernel lists default routes first, and a router may have a million others.
+const ROUTE_BYTES_MAX: u64 = 4_096;
 
 /// The addresses of the host at one time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +46,22 @@ pub(super) struct InterfaceAddress {
     pub(super) interface: String,
     /// `None` for loopback and tunnels.
     pub(super) mac: Option<[u8; 6]>,
+}
+
+impl InterfaceAddress {
+    /// The first address of its subnet.
+    pub(super) fn network(&self) -> Ipv4Addr {
+        Ipv4Addr::from_bits(self.ip.to_bits() & !self.host_mask())
+    }
+
+    /// A subnet of one or two addresses has none.
+    pub(super) fn broadcast(&self) -> Option<Ipv4Addr> {
+        (self.prefix_length < 31).then(|| Ipv4Addr::from_bits(self.ip.to_bits() | self.host_mask()))
+    }
+
+    fn host_mask(&self) -> u32 {
+        u32::MAX.checked_shr(self.prefix_length.into()).unwrap_or(0)
+    }
 }
 
 /// The host's IPv4 default route.
@@ -104,7 +123,9 @@ impl HostAddresses {
         }
         ipv6.retain(|address| !address.is_loopback() && !address.is_unicast_link_local() && *address != OWN_V6);
         // A sandbox may hide the table.
-        let default_route = DefaultRoute::parse(&fs::read_to_string("/proc/self/net/route").unwrap_or_default());
+        let routes =
+            File::open("/proc/self/net/route").and_then(|table| io::read_to_string(table.take(ROUTE_BYTES_MAX)));
+        let default_route = DefaultRoute::parse(&routes.unwrap_or_default());
         Ok(Self { ipv4, ipv6: ipv6.into_iter().take(ADDRESSES_MAX).collect(), default_route })
     }
 

@@ -13,7 +13,7 @@ use rtnetlink::{
     AddressAddRequest, Handle, LinkUnspec, LinkVeth, RouteMessageBuilder,
     packet_route::{
         address::{AddressAttribute, AddressFlags, AddressHeaderFlags},
-        route::{RouteScope, RouteType},
+        route::{RouteMessage, RouteScope, RouteType},
     },
 };
 
@@ -21,6 +21,13 @@ use super::addresses::{CALLER_V6, DefaultRoute, HostAddresses, InterfaceAddress,
 
 /// The index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
+const MULTICAST: (Ipv4Addr, u8) = (Ipv4Addr::new(224, 0, 0, 0), 4);
+const SYSCTLS: [(&str, &str); 2] = [
+    // Otherwise removing an address also removes the later ones of its subnet.
+    ("ipv4/conf/all/promote_secondaries", "1"),
+    // Otherwise a link-local address is unusable for the first seconds.
+    ("ipv6/conf/default/accept_dad", "0"),
+];
 
 /// Configures the current network namespace, and returns whether it has IPv6.
 pub(super) async fn configure(addresses: &HostAddresses) -> anyhow::Result<bool> {
@@ -37,6 +44,11 @@ pub(super) async fn configure(addresses: &HostAddresses) -> anyhow::Result<bool>
 /// Changes its addresses from `old` to `new`.
 pub(super) async fn update(old: &HostAddresses, new: &HostAddresses) -> anyhow::Result<()> {
     with_netlink(async |netlink| {
+        // Outside the main table, the kernel keeps a route whose source address is removed.
+        let current = address_routes(new);
+        for route in address_routes(old).into_iter().filter(|route| !current.contains(route)) {
+            let _absent = netlink.route().del(route).execute().await;
+        }
         for address in old.ipv4.iter().filter(|one| !new.ipv4.contains(one)) {
             // The proxy may still connect there. Without a local route, it would get not even a reset.
             let route = local_route(LOOPBACK, new.own()).destination_prefix(address.ip, 32).priority(1);
@@ -51,8 +63,7 @@ pub(super) async fn update(old: &HostAddresses, new: &HostAddresses) -> anyhow::
         for address in new.ipv4.iter().filter(|one| !old.ipv4.contains(one)) {
             add_to_interface(netlink, address).await?;
         }
-        show_default_route(netlink, new).await;
-        add_device_routes(netlink, new).await?;
+        add_routes(netlink, new).await?;
         for &address in old.ipv6.iter().filter(|one| !new.ipv6.contains(one)) {
             remove_address(netlink, ipv6_request(netlink, address)).await?;
         }
@@ -73,21 +84,16 @@ async fn with_netlink<T>(work: impl AsyncFnOnce(&Handle) -> anyhow::Result<T>) -
 }
 
 async fn add_ipv4(netlink: &Handle, addresses: &HostAddresses) -> Result<(), rtnetlink::Error> {
-    // Otherwise removing an address also removes the later ones of its subnet. In a container, `/proc/sys` may be read-only.
-    let _default = fs::write("/proc/sys/net/ipv4/conf/all/promote_secondaries", "1");
+    for (name, value) in SYSCTLS {
+        // In a container, `/proc/sys` may be read-only.
+        let _default = fs::write(format!("/proc/sys/net/{name}"), value);
+    }
     set_up(netlink, "lo", None).await?;
     for address in &addresses.ipv4 {
         add_to_interface(netlink, address).await?;
     }
-    // First, since the kernel rejects a gateway that has a local route.
-    show_default_route(netlink, addresses).await;
-    add_device_routes(netlink, addresses).await?;
-    let mut default = local_route(LOOPBACK, addresses.own());
-    // With this sysctl, the application may listen on any address, such as a standby virtual IP, but can respond only from a local one.
-    if !fs::read_to_string("/proc/sys/net/ipv4/ip_nonlocal_bind").is_ok_and(|value| value.trim() == "1") {
-        default = default.kind(RouteType::Unicast).scope(RouteScope::Link);
-    }
-    netlink.route().add(default.build()).execute().await
+    add_routes(netlink, addresses).await?;
+    netlink.route().add(outbound_route(addresses.own()).build()).execute().await
 }
 
 /// Adds an address to an interface with the name and the MAC address of the host's. Applications look for their address there. It carries no packets.
@@ -120,13 +126,43 @@ async fn show_default_route(netlink: &Handle, addresses: &HostAddresses) {
     let _cosmetic = netlink.route().add(route.build()).replace().execute().await;
 }
 
-/// For a socket with `SO_BINDTODEVICE`, which cannot take the default route. A local route points to loopback, too.
-async fn add_device_routes(netlink: &Handle, addresses: &HostAddresses) -> Result<(), rtnetlink::Error> {
-    for (metric, address) in (1..).zip(&addresses.ipv4) {
-        let route = local_route(device_of(&address.interface), address.ip).priority(metric);
-        netlink.route().add(route.build()).replace().execute().await?;
+/// The routes that depend on the addresses. The lowest metric wins, so the application's own address is preferred.
+fn address_routes(addresses: &HostAddresses) -> Vec<RouteMessage> {
+    let of_address = |(metric, address): (u32, &InterfaceAddress)| {
+        let device = device_of(&address.interface);
+        // For a socket with `SO_BINDTODEVICE`, which cannot take the default route. A local route points to loopback, too.
+        let of_device = local_route(device, address.ip);
+        // A datagram loops back to the members of a group only on the interface on which they have joined it.
+        let multicast = unicast_route(device, address.ip).destination_prefix(MULTICAST.0, MULTICAST.1);
+        [of_device, multicast].into_iter().chain(subnet_route(address)).map(move |route| route.priority(metric).build())
+    };
+    (1..).zip(&addresses.ipv4).flat_map(of_address).collect()
+}
+
+async fn add_routes(netlink: &Handle, addresses: &HostAddresses) -> Result<(), rtnetlink::Error> {
+    // First, since the kernel rejects a gateway that has a local route.
+    show_default_route(netlink, addresses).await;
+    for route in address_routes(addresses) {
+        netlink.route().add(route).replace().execute().await?;
     }
     Ok(())
+}
+
+/// Gives connections to an address's subnet that source address, as the host does.
+fn subnet_route(address: &InterfaceAddress) -> Option<RouteMessageBuilder<Ipv4Addr>> {
+    let route = || outbound_route(address.ip).destination_prefix(address.network(), address.prefix_length);
+    (1..32).contains(&address.prefix_length).then(route)
+}
+
+/// A route for the traffic that the proxy captures.
+fn outbound_route(source: Ipv4Addr) -> RouteMessageBuilder<Ipv4Addr> {
+    // With this sysctl, the application may listen on any address, such as a standby virtual IP, but can respond only from a local one.
+    let binds_any = fs::read_to_string("/proc/sys/net/ipv4/ip_nonlocal_bind").is_ok_and(|value| value.trim() == "1");
+    if binds_any { local_route(LOOPBACK, source) } else { unicast_route(LOOPBACK, source) }
+}
+
+fn unicast_route(device: u32, source: Ipv4Addr) -> RouteMessageBuilder<Ipv4Addr> {
+    local_route(device, source).kind(RouteType::Unicast).scope(RouteScope::Link)
 }
 
 /// Without the kernel module veth, all addresses are on loopback.

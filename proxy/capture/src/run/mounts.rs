@@ -5,17 +5,18 @@
 //! - In a user namespace, it gets copies of the files whose owner its libraries and tools check.
 
 use std::{
+    collections::HashMap,
     fs,
     io::{self, Seek},
     net::Ipv4Addr,
-    os::unix::fs::{FileExt, PermissionsExt},
+    os::unix::fs::{FileExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     thread,
     time::Duration,
 };
 
 use anyhow::Context;
-use nix::unistd::gethostname;
+use nix::unistd::{geteuid, gethostname};
 use rustix::mount::{MountFlags, mount, mount_bind};
 use types::names::NAME_SERVER;
 
@@ -24,6 +25,9 @@ use super::addresses;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// How often [`FileMounts`] are checked.
 const REMOUNT_INTERVAL: Duration = Duration::from_secs(1);
+/// The modes of mounted files.
+const PUBLIC: u32 = 0o644;
+const PRIVATE: u32 = 0o600;
 /// Files, and directories of files, that their reader rejects unless they belong to root or to its own user. An unprivileged user
 /// namespace cannot map root, whose files appear to belong to `nobody`.
 const OWNER_CHECKED: [&str; 3] = [
@@ -44,6 +48,8 @@ pub(super) struct FileMounts {
     resolv_conf: Option<MountedFile>,
     hosts: Option<MountedFile>,
     hidden: Vec<PathBuf>,
+    /// The copies of [`OWNER_CHECKED`] files. `None` without a user namespace.
+    copies: Option<HashMap<PathBuf, MountedFile>>,
 }
 
 impl FileMounts {
@@ -63,7 +69,27 @@ impl FileMounts {
             resolv_conf,
             hosts,
             hidden: hidden.iter().filter(|path| !path.is_dir()).cloned().collect(),
+            copies: None,
         })
+    }
+
+    /// Bind-mounts copies of the [`OWNER_CHECKED`] files, or updates them. They belong to the application's user, who can read the originals too.
+    pub(super) fn copy_owner_checked_files(&mut self) {
+        let copies = self.copies.get_or_insert_default();
+        copies.retain(|path, _| path.is_file());
+        let files_in = |path: &&str| match fs::read_dir(path) {
+            Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
+            Err(_) => vec![PathBuf::from(path)],
+        };
+        let is_foreign = |file: fs::Metadata| file.is_file() && file.uid() != geteuid().as_raw();
+        for path in OWNER_CHECKED.iter().flat_map(files_in).filter(|path| fs::metadata(path).is_ok_and(is_foreign)) {
+            // The user may not be allowed to read it.
+            let copy = fs::read_to_string(&path).and_then(|content| replace(&path, &content, PRIVATE));
+            copies.extend(copy.ok().map(|copy| (path, copy)));
+        }
+        for copy in copies.values_mut() {
+            let _retried = copy.refresh(str::to_owned);
+        }
     }
 
     /// Mounts them again, and follows in-place edits, until the process exits. What fails is retried.
@@ -73,7 +99,7 @@ impl FileMounts {
             thread::sleep(REMOUNT_INTERVAL);
             let own_resolv_conf = |host: &str| resolv_conf(host, &self.name_servers, &self.namespace, &self.domain);
             if let Some(host) = fs::read_to_string(RESOLV_CONF).ok().filter(|text| !text.contains(&search)) {
-                self.resolv_conf = replace(Path::new(RESOLV_CONF), &own_resolv_conf(&host)).ok();
+                self.resolv_conf = replace(Path::new(RESOLV_CONF), &own_resolv_conf(&host), PUBLIC).ok();
             }
             if let Some(file) = &mut self.resolv_conf {
                 let _retried = file.refresh(own_resolv_conf);
@@ -83,6 +109,9 @@ impl FileMounts {
             }
             if let Some(file) = &mut self.hosts {
                 let _retried = file.refresh(|host| own_hosts(host, self.address).unwrap_or_else(|| host.to_owned()));
+            }
+            if self.copies.is_some() {
+                self.copy_owner_checked_files();
             }
             // A masked file is a device.
             for path in self.hidden.iter().filter(|path| path.is_file()) {
@@ -129,10 +158,11 @@ fn use_own_dns(namespace: &str, domain: &str) -> io::Result<(Vec<Ipv4Addr>, Opti
     let resolv = Path::new(RESOLV_CONF);
     let host = fs::read_to_string(resolv).ok();
     let servers = name_servers(host.as_deref().unwrap_or_default());
-    let mounted = host.map(|host| replace(resolv, &resolv_conf(&host, &servers, namespace, domain))).transpose()?;
+    let mounted =
+        host.map(|host| replace(resolv, &resolv_conf(&host, &servers, namespace, domain), PUBLIC)).transpose()?;
     let switch = Path::new("/etc/nsswitch.conf");
     if let Some(own) = fs::read_to_string(switch).ok().and_then(|host| nsswitch_conf(&host)) {
-        replace(switch, &own)?;
+        replace(switch, &own, PUBLIC)?;
     }
     // nscd would respond with the host's view of DNS.
     let cache = Path::new("/run/nscd/socket");
@@ -145,7 +175,7 @@ fn use_own_dns(namespace: &str, domain: &str) -> io::Result<(Vec<Ipv4Addr>, Opti
 fn use_own_hostname(own: Ipv4Addr) -> io::Result<Option<MountedFile>> {
     let path = Path::new("/etc/hosts");
     let hosts = fs::read_to_string(path).unwrap_or_default();
-    own_hosts(&hosts, own).map(|hosts| replace(path, &hosts)).transpose()
+    own_hosts(&hosts, own).map(|hosts| replace(path, &hosts, PUBLIC)).transpose()
 }
 
 /// The application's `/etc/hosts`, if it differs from the host's.
@@ -154,34 +184,14 @@ fn own_hosts(hosts: &str, own: Ipv4Addr) -> Option<String> {
 }
 
 /// Bind-mounts other content over a file.
-fn replace(path: &Path, content: &str) -> io::Result<MountedFile> {
+fn replace(path: &Path, content: &str, mode: u32) -> io::Result<MountedFile> {
     let host = fs::File::open(path)?;
     let file = tempfile::NamedTempFile::new()?;
     fs::write(file.path(), content)?;
-    fs::set_permissions(file.path(), fs::Permissions::from_mode(0o644))?;
+    fs::set_permissions(file.path(), fs::Permissions::from_mode(mode))?;
     mount_bind(file.path(), path)?;
     // The content stays when the file is removed.
     Ok(MountedFile { host, own: file.into_file(), content: content.to_owned() })
-}
-
-/// Bind-mounts copies of [`OWNER_CHECKED`] files, which then belong to the application's user. It can read the originals, too.
-pub(super) fn copy_owner_checked_files() {
-    let files_in = |path: &&str| match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
-        Err(_) => vec![PathBuf::from(path)],
-    };
-    for path in OWNER_CHECKED.iter().flat_map(files_in).filter(|path| path.is_file()) {
-        // Most are missing or unreadable.
-        let _skipped = copy_over(&path);
-    }
-}
-
-fn copy_over(path: &Path) -> io::Result<()> {
-    let mut original = fs::File::open(path)?;
-    // Its mode is 0600.
-    let mut copy = tempfile::NamedTempFile::new()?;
-    io::copy(&mut original, &mut copy)?;
-    Ok(mount_bind(copy.path(), path)?)
 }
 
 /// The servers of a resolv.conf, or its default. The namespace may lack a route to one with an IPv6 address, which gets an alias.

@@ -3,7 +3,7 @@
 //!
 //! - A socket belongs to the network namespace in which it was created. The holder creates those that the proxy needs,
 //!   and passes them to it.
-//! - The application shares the holder's mount namespace, which has the [`mounts`].
+//! - The application shares the holder's mount namespace, which has the [`FileMounts`].
 //! - When the proxy's process has exited, the holder terminates all other processes in the namespace, then exits.
 
 use std::{
@@ -29,9 +29,9 @@ use tokio::{
 };
 
 use super::{
-    addresses::HostAddresses,
+    addresses::{HostAddresses, InterfaceAddress},
     datagrams, handshakes, interfaces,
-    mounts::{self, FileMounts},
+    mounts::FileMounts,
     namespaces,
     processes::{netns_of, terminate_all},
     rules::{self, DNS_LISTENER_PORT, INJECTED_MARK, PROXY_PORT},
@@ -66,7 +66,7 @@ pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
 pub(super) const ADDRESSES: &str = "addresses ";
 
 /// The `net.*` sysctls that operators tune for servers. A new network namespace starts with the kernel's defaults.
-const INHERITED_SYSCTLS: [&str; 14] = [
+const INHERITED_SYSCTLS: [&str; 15] = [
     "core/somaxconn",
     "ipv4/ip_autobind_reuse",
     "ipv4/ip_local_port_range",
@@ -81,6 +81,7 @@ const INHERITED_SYSCTLS: [&str; 14] = [
     "ipv4/tcp_syn_retries",
     "ipv6/bindv6only",
     "ipv6/ip_nonlocal_bind",
+    "unix/max_dgram_qlen",
 ];
 
 /// Their values in this process's network namespace, each as `PATH=VALUE`.
@@ -124,7 +125,7 @@ pub struct Args {
 
 /// Creates the namespace, and holds it while the other end of standard input is open.
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    open_files::close_inherited_streams();
+    open_files::close_inherited();
     if let Err(error) = namespaces::create(args.user_namespace) {
         // This process may still be in the host's network namespace, whose processes it must not terminate.
         return Ok(send(io::stdin(), &format!("{error:#}"), &[])?);
@@ -190,11 +191,11 @@ async fn prepare(args: &Args) -> anyhow::Result<(&'static str, NamedFds, Vec<Ipv
         let _default = fs::write(path, value);
     }
     let has_ipv6 = interfaces::configure(&args.addresses).await?;
-    let mounts = FileMounts::create(&args.namespace, &args.cluster_domain, args.addresses.own(), &args.hide)?;
-    let name_servers = mounts.name_servers.clone();
+    let mut mounts = FileMounts::create(&args.namespace, &args.cluster_domain, args.addresses.own(), &args.hide)?;
     if args.user_namespace {
-        mounts::copy_owner_checked_files();
+        mounts.copy_owner_checked_files();
     }
+    let name_servers = mounts.name_servers.clone();
     thread::Builder::new().name("mounts".to_owned()).spawn(move || mounts.maintain())?;
     load_rules(args, &args.addresses, &name_servers)
         .map_err(|error| if error.is::<NftMissing>() { error } else { error.context(KERNEL_MODULES) })?;
@@ -206,6 +207,7 @@ async fn prepare(args: &Args) -> anyhow::Result<(&'static str, NamedFds, Vec<Ipv
 fn load_rules(args: &Args, addresses: &HostAddresses, name_servers: &[Ipv4Addr]) -> anyhow::Result<()> {
     let table = rules::Table {
         addresses: &addresses.ipv4_addresses(),
+        broadcasts: &addresses.ipv4.iter().filter_map(InterfaceAddress::broadcast).collect::<Vec<_>>(),
         ipv6_addresses: &addresses.ipv6,
         name_servers,
         host_loopback_ports: &args.host_loopback_ports,

@@ -16,6 +16,8 @@ use rustix::{
     },
 };
 
+/// The ambient capabilities that an application keeps in its user namespace. With others, it could remove its masks or its nftables rules.
+const KEPT_CAPABILITIES: CapabilitySet = CapabilitySet::NET_BIND_SERVICE.union(CapabilitySet::NET_RAW);
 /// The sysctls that forbid namespaces, each with the value that does so, and the remedy.
 const RESTRICTIONS: [(&str, &str, &str); 4] = [
     ("user/max_net_namespaces", "0", "network namespaces are disabled: set the sysctl user.max_net_namespaces=15000"),
@@ -85,7 +87,7 @@ pub(super) fn enter(holder: u32, with_user_namespace: bool) -> io::Result<()> {
         kinds.map(|kind| File::open(format!("/proc/{holder}/ns/{kind}"))).collect::<io::Result<Vec<_>>>()?;
     // Entering a user namespace clears those that systemd's `AmbientCapabilities=` has given, such as the one for port 80.
     let is_ambient = |capability: &CapabilitySet| capability_is_in_ambient_set(*capability).unwrap_or(false);
-    let ambient = CapabilitySet::all().iter().filter(is_ambient).collect();
+    let ambient = KEPT_CAPABILITIES.iter().filter(is_ambient).collect();
     namespaces.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?;
     if with_user_namespace { raise_ambient(ambient) } else { Ok(()) }
 }

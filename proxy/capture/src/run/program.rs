@@ -22,8 +22,8 @@ use super::{NetworkNamespace, ProgramSpec, ProgramUser, namespaces, processes::E
 use crate::{huge_pages, open_files, subprocess};
 
 /// For a program or a command that inherits `LISTEN_FDS`.
-pub const SOCKET_ACTIVATION_WARNING: &str =
-    "connections to the sockets that systemd has passed bypass the sidecar: they have no mTLS and no policies";
+pub const SOCKET_ACTIVATION_WARNING: &str = "connections to the sockets that systemd has passed bypass the sidecar: they have no mTLS and no policies. \
+     Callers in the mesh reach only a port that the program binds itself";
 
 /// The arguments of the helper process that executes the program.
 #[derive(Debug, clap::Args)]
@@ -135,7 +135,7 @@ pub(super) fn start(
     if let Err(error) = dup2_stdout(io::stderr()) {
         tracing::warn!(%error, "cannot leave stdout to the program");
     }
-    open_files::close_inherited_streams();
+    open_files::close_inherited();
     Ok(child)
 }
 

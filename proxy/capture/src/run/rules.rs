@@ -22,6 +22,8 @@ pub(super) const LOG_GROUP: u16 = 1;
 pub(super) struct Table<'a> {
     /// At least one.
     pub(super) addresses: &'a [Ipv4Addr],
+    /// The broadcast addresses of their subnets.
+    pub(super) broadcasts: &'a [Ipv4Addr],
     /// Empty without IPv6 connectivity.
     pub(super) ipv6_addresses: &'a [Ipv6Addr],
     /// The DNS servers of the application's resolv.conf, at least one.
@@ -39,6 +41,7 @@ impl Table<'_> {
     pub(super) fn rules(&self) -> String {
         let own = list(self.addresses);
         let own_v6 = list(&[self.ipv6_addresses, &[OWN_V6]].concat());
+        let broadcasts = list(&[self.broadcasts, &[Ipv4Addr::BROADCAST]].concat());
         let name_servers = list(self.name_servers);
         let ipv6 = if self.ipv6_addresses.is_empty() {
             String::new()
@@ -79,7 +82,8 @@ impl Table<'_> {
                  udp dport 53 tproxy ip to 127.0.0.1:{PROXY_PORT} accept
                  {host_loopback}
                  ip daddr 127.0.0.1 meta l4proto tcp limit rate 50/second burst 32 packets log group {LOG_GROUP} queue-threshold 1
-                 ip daddr {{ 127.0.0.0/8, 224.0.0.0/4, 255.255.255.255 }} accept
+                 ip daddr {{ 127.0.0.0/8, 224.0.0.0/4 }} accept
+                 ip daddr {{ {broadcasts} }} accept
                  ip6 daddr {{ ::1, {OWN_V6}, fe80::/10, ff00::/8 }} accept
                  goto outbound
                }}

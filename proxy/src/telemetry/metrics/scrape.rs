@@ -46,7 +46,9 @@ impl<C: Counts> Series<C> {
 impl Telemetry {
     /// All metrics, in the format of `exposition`.
     pub(crate) fn render(&self, mut exposition: Exposition) -> String {
-        let (mut requests, mut streams, mut connections) = (Vec::new(), Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut streams = Vec::new();
+        let mut connections = Vec::new();
         for shard in &self.shards {
             let mut shard = shard.lock();
             shard.count_open();

@@ -33,9 +33,9 @@ const ROUTES_MAX: usize = 500;
 const ROUTE_BYTES_MAX: usize = 253;
 /// A request without a response counts as hung after this time.
 const HUNG_AFTER: Duration = Duration::from_secs(5);
-/// The failures of one kind that the flight recorder gets with one report.
+/// The failures of one series that the flight recorder gets with one report.
 const RECORDED_FAILURES_MAX: u8 = 10;
-/// The flight recorder gets the slowest request of each kind within this many reports.
+/// The flight recorder gets the slowest request of each series within this many reports.
 const SLOWEST_REPORTS: u32 = 60;
 
 /// An open request or connection of a shard.

@@ -15,7 +15,7 @@ const CHOICES_MAX: usize = 8;
 
 /// Usable endpoints; at least one.
 #[derive(Debug)]
-pub(super) struct Group {
+pub(super) struct HostSet {
     /// The index of each host's [`LbEndpoint`].
     hosts: Vec<usize>,
     method: Method,
@@ -38,7 +38,7 @@ pub(super) struct WeightedHost {
     pub(super) weight: u64,
 }
 
-impl Group {
+impl HostSet {
     pub(super) fn weighted(algorithm: Algorithm, hosts: &[WeightedHost]) -> Self {
         let weights: Vec<_> = hosts.iter().map(|host| host.weight).collect();
         let method = match algorithm {

@@ -9,7 +9,7 @@ use xds::{Algorithm, LoadBalancerConfig};
 
 use super::{
     LbEndpoint, LoadBalancerContext,
-    group::{Group, WeightedHost, Weights},
+    group::{HostSet, WeightedHost, Weights},
     priorities::{HostCounts, Load, loads},
 };
 use crate::upstream::Endpoint;
@@ -32,7 +32,7 @@ pub(super) struct Picker {
 #[derive(Debug)]
 struct Priority {
     /// One, or one for each locality.
-    groups: Vec<Group>,
+    groups: Vec<HostSet>,
     shares: Weights,
 }
 
@@ -80,7 +80,7 @@ impl Picker {
         picker
     }
 
-    fn groups(&self) -> impl Iterator<Item = &Group> {
+    fn groups(&self) -> impl Iterator<Item = &HostSet> {
         self.priorities.iter().flat_map(|priority| &priority.groups)
     }
 
@@ -145,9 +145,9 @@ impl Priority {
         }
         // A key must stay in its locality, so all localities are in one table.
         if let Algorithm::Hash(table) = settings.algorithm {
-            return Some(Self { groups: vec![Group::hashing(table, &localities)], shares: Weights::new(&[1]) });
+            return Some(Self { groups: vec![HostSet::hashing(table, &localities)], shares: Weights::new(&[1]) });
         }
-        let groups = localities.iter().map(|(_, hosts)| Group::weighted(settings.algorithm, hosts)).collect();
+        let groups = localities.iter().map(|(_, hosts)| HostSet::weighted(settings.algorithm, hosts)).collect();
         Some(Self { groups, shares: Weights::new(&shares) })
     }
 

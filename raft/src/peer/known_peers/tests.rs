@@ -129,7 +129,8 @@ async fn a_member_stops_when_a_peer_reports_that_its_disk_is_stale() {
 /// Release 0.1 sends only the disk that it expects the other side to be on.
 #[tokio::test]
 async fn a_called_member_on_another_disk_stops() {
-    let (one, two) = (TestMember::start(1, &disk()), TestMember::start(2, &disk()));
+    let one = TestMember::start(1, &disk());
+    let two = TestMember::start(2, &disk());
     two.call(&one).await.unwrap();
     let emptied = TestMember::start(2, &disk());
     let header = pb::Header { recipient_known: None, ..one.header(&emptied) };
@@ -139,7 +140,8 @@ async fn a_called_member_on_another_disk_stops() {
 
 #[tokio::test]
 async fn a_caller_without_an_incarnation_is_rejected() {
-    let (one, two) = (TestMember::start(1, &disk()), TestMember::start(2, &disk()));
+    let one = TestMember::start(1, &disk());
+    let two = TestMember::start(2, &disk());
     let header = pb::Header { sender_incarnation: 0, ..two.header(&one) };
     assert_eq!(one.check_caller(header).await, Err(Rejection::Invalid(InvalidMessage::Missing("incarnation"))));
     assert_eq!(one.known(2), None);
@@ -148,7 +150,8 @@ async fn a_caller_without_an_incarnation_is_rejected() {
 /// Release 0.1 sends no boot IDs. The same boot may be seen with its boot ID later.
 #[tokio::test]
 async fn a_boot_id_that_is_sent_later_is_remembered() {
-    let (one, two) = (TestMember::start(1, &disk()), TestMember::start(2, &disk()));
+    let one = TestMember::start(1, &disk());
+    let two = TestMember::start(2, &disk());
     one.check_caller(pb::Header { sender_boot_ids: Vec::new(), ..two.header(&one) }).await.unwrap();
     assert_eq!(one.known(2).unwrap().boot_id, 0);
     two.call(&one).await.unwrap();
@@ -178,7 +181,8 @@ async fn a_member_that_lost_entries_is_rejected_until_its_next_boot() {
 #[tokio::test]
 async fn acknowledged_entries_are_remembered_across_restarts_and_shared() {
     let acknowledged = |index| Some(AcknowledgedEntry { boot_count: 1, log_id: log_id(1, index) });
-    let (mine, original_disk) = (disk(), disk());
+    let mine = disk();
+    let original_disk = disk();
     let (one, two, third) =
         (TestMember::start(1, &mine), TestMember::start(2, &original_disk), TestMember::start(3, &disk()));
     two.call(&one).await.unwrap();
@@ -188,7 +192,8 @@ async fn acknowledged_entries_are_remembered_across_restarts_and_shared() {
     one.shutdown().await;
     two.shutdown().await;
 
-    let (one, two) = (TestMember::start(1, &mine), TestMember::start(2, &original_disk));
+    let one = TestMember::start(1, &mine);
+    let two = TestMember::start(2, &original_disk);
     assert_eq!(one.known(2).unwrap().acknowledged, acknowledged(5), "it is on the disk");
     assert!(data_lost(two.call(&one).await).contains("its log ended at entry 0"));
     let log_end = Some(pb::LogId { term: 1, index: 5 });

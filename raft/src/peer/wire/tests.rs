@@ -106,7 +106,8 @@ fn rejected_changes_round_trip() {
 
 #[test]
 fn deadlines_are_relative_to_the_opening_of_the_stream() {
-    let (opened, seen) = (Instant::now(), Instant::now() + Duration::from_secs(5));
+    let opened = Instant::now();
+    let seen = Instant::now() + Duration::from_secs(5);
     for us in [1, 300_000, 3_600_000_000] {
         let deadline_us = deadline_to_wire(opened, opened + Duration::from_micros(us));
         assert_eq!(deadline_from_wire(seen, deadline_us), Some(seen + Duration::from_micros(us)));

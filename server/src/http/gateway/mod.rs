@@ -128,7 +128,8 @@ impl Gateway {
             return self.range(rpc, request).await;
         }
         let response = self.services().unary(request.map(Ok), rpc.path.clone(), RawCodec).await?;
-        let (metadata, message) = (response.metadata().clone(), response.into_inner());
+        let metadata = response.metadata().clone();
+        let message = response.into_inner();
         let text = if message.len() <= INLINE_BYTES_MAX {
             json::to_text(&rpc.output, message)?
         } else {

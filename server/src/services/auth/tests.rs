@@ -226,7 +226,8 @@ async fn tokens_are_invalidated_by_a_new_password_a_deleted_user_or_disabled_aut
 #[tokio::test]
 async fn a_simple_token_has_its_users_current_permissions() {
     let server = Server::start().await;
-    let (root, user) = (server.as_user("root").await, server.as_user("user").await);
+    let root = server.as_user("root").await;
+    let user = server.as_user("user").await;
     server.put(&user, "b1", 0).await.expect("permitted");
     let revoke = pb::AuthUserRevokeRoleRequest { name: "user".into(), role: "role".into() };
     server.auth().user_revoke_role(root.with(revoke)).await.expect("granted");
@@ -245,7 +246,8 @@ async fn a_jwt_is_rejected_after_a_change_of_users() {
     let jwt = JwtConfig { private_key: Some(path), ..JwtConfig::new(SignMethod::EdDSA) };
     let server = Server::with(AuthConfig { tokens: TokenConfig::Jwt(jwt), ..AuthConfig::default() }).await;
     server.enable().await;
-    let (root, user) = (server.as_user("root").await, server.as_user("user").await);
+    let root = server.as_user("root").await;
+    let user = server.as_user("user").await;
     server.put(&user, "b1", 0).await.expect("permitted");
     for name in ["one", "two"] {
         let add = pb::AuthRoleAddRequest { name: name.into() };
@@ -286,7 +288,8 @@ async fn common_names_are_users_if_configured() {
 #[tokio::test]
 async fn users_read_their_own_roles_and_root_reads_all() {
     let server = Server::start().await;
-    let (root, user) = (server.as_user("root").await, server.as_user("user").await);
+    let root = server.as_user("root").await;
+    let user = server.as_user("user").await;
     let get_user = |name: &str| pb::AuthUserGetRequest { name: name.into() };
     let get_role = |role: &str| pb::AuthRoleGetRequest { role: role.into() };
     let mut auth = server.auth();
@@ -311,7 +314,8 @@ async fn users_read_their_own_roles_and_root_reads_all() {
 #[tokio::test]
 async fn any_user_reads_alarms_and_only_root_changes_them() {
     let server = Server::start().await;
-    let (root, user) = (server.as_user("root").await, server.as_user("user").await);
+    let root = server.as_user("root").await;
+    let user = server.as_user("user").await;
     let change = async |credential: &TestCredential, action: AlarmAction| {
         let alarm = pb::AlarmType::Nospace.into();
         let request = pb::AlarmRequest { action: action.into(), alarm, ..Default::default() };
@@ -473,7 +477,8 @@ async fn an_observer_sees_no_leader_after_losing_the_permission() {
     use proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, election_client::ElectionClient};
 
     let server = Server::start().await;
-    let (root, user) = (server.as_user("root").await, server.as_user("user").await);
+    let root = server.as_user("root").await;
+    let user = server.as_user("user").await;
     let mut elections = ElectionClient::new(server.member.routes());
     server.grant(&root, 1).await;
     let campaign = CampaignRequest { name: "b".into(), lease: 1, value: "first".into() };
@@ -513,7 +518,8 @@ async fn a_watch_is_canceled_when_its_user_is_no_longer_authenticated() {
 #[tokio::test]
 async fn renewing_a_lease_needs_write_permission_for_all_its_keys() {
     let server = Server::start().await;
-    let (root, user) = (server.as_user("root").await, server.as_user("user").await);
+    let root = server.as_user("root").await;
+    let user = server.as_user("user").await;
     server.grant(&user, 1).await;
     server.put(&user, "b1", 1).await.expect("permitted");
     let renew = async |credential: &TestCredential, id| {

@@ -117,7 +117,8 @@ async fn receive<Req: Message + Default>(body: Body, bytes_max: usize) -> Result
     if message.len() < PREFIX_BYTES {
         return Err(Status::internal("grpc: the request has no message"));
     }
-    let (is_compressed, length) = (message.get_u8() != 0, message.get_u32() as usize);
+    let is_compressed = message.get_u8() != 0;
+    let length = message.get_u32() as usize;
     if is_compressed {
         return Err(Status::internal("grpc: compressed flag set with identity or empty encoding"));
     }

@@ -159,7 +159,8 @@ impl ServerWatchStream {
             prev_kv: request.prev_kv,
         });
         let published = started.expect("the id is free: `watches` holds all that the stream has");
-        let (fragment, progress_notify) = (request.fragment, request.progress_notify);
+        let fragment = request.fragment;
+        let progress_notify = request.progress_notify;
         self.watches.insert(id, WatchOptions { keys, fragment, progress_notify, idle: true });
         let header = Some(self.core.header(published));
         self.send(WatchResponse { header, watch_id: id.0, created: true, ..Default::default() }).await

@@ -35,7 +35,8 @@ pub(super) async fn run(context: &Context, flags: &CheckFlags, prefix: &str) -> 
     require_no_keys(&clients[0], prefix).await?;
     let before = memory(context).await?;
     let spec = KeyValueSpec { prefix: prefix.to_owned(), key_bytes: 512, value_bytes: 512 };
-    let (count, pacer) = (keys(flags.load), Pacer::new(clients.len()));
+    let count = keys(flags.load);
+    let pacer = Pacer::new(clients.len());
     let size = spec.key_bytes + spec.value_bytes;
     writeln!(
         io::stdout(),
@@ -60,7 +61,8 @@ pub(super) async fn run(context: &Context, flags: &CheckFlags, prefix: &str) -> 
 async fn write_all(count: usize, pacer: &Pacer) {
     let mut progress = ProgressBar::new(count as u64);
     let writing = async {
-        let (mut ticks, mut left) = (interval(TICK), count);
+        let mut ticks = interval(TICK);
+        let mut left = count;
         while pacer.done() < count as u64 {
             ticks.tick().await;
             left -= pacer.start(left);

@@ -44,7 +44,8 @@ impl SaveArgs {
 
 async fn receive(context: &Context, file: &mut File) -> Result<(), Failure> {
     let mut snapshot = context.client()?.snapshot().await?;
-    let (mut bar, mut done) = (None, 0);
+    let mut bar = None;
+    let mut done = 0;
     while let Some(bytes) = snapshot.next().await? {
         file.write_all(&bytes)?;
         done += bytes.len() as u64;

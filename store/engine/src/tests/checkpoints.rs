@@ -111,7 +111,8 @@ fn a_checkpoint_replaces_the_state_while_existing_readers_continue() {
 
 #[test]
 fn only_the_installed_checkpoint_is_present_after_a_restart() {
-    let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
+    let from = TestDir::on_disk();
+    let to = TestDir::on_disk();
     put(&from.dir.engine(), 1, 1);
     let before = to.dir.engine();
     put(&before, 7, 7);
@@ -128,7 +129,8 @@ fn only_the_installed_checkpoint_is_present_after_a_restart() {
 
 #[test]
 fn a_crash_after_the_rename_keeps_the_new_state() {
-    let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
+    let from = TestDir::on_disk();
+    let to = TestDir::on_disk();
     put(&from.dir.engine(), 1, 1);
     put(&to.dir.engine(), 7, 7);
     let checkpoint = from.dir.create_checkpoint().expect("made");
@@ -166,7 +168,8 @@ fn a_crash_before_the_install_keeps_the_old_state_and_the_received_chunks() {
 fn a_new_transfer_deletes_the_files_of_another_checkpoint() {
     for (from, to) in TestDir::both().into_iter().zip(TestDir::both()) {
         put(&from.dir.engine(), 1, 1);
-        let (old, new) = (from.dir.create_checkpoint().expect("made"), from.dir.create_checkpoint().expect("made"));
+        let old = from.dir.create_checkpoint().expect("made");
+        let new = from.dir.create_checkpoint().expect("made");
         assert_ne!(old.id(), new.id());
         let mut incoming = to.dir.receive_checkpoint(old.id()).expect("an id");
         copy(&old, &mut incoming, usize::MAX);
@@ -193,7 +196,8 @@ fn a_checkpoint_is_deleted_on_drop_or_at_the_start_after_a_crash() {
 
 #[test]
 fn an_incomplete_checkpoint_is_not_installed_and_a_corrupt_file_is_requested_again() {
-    let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
+    let from = TestDir::on_disk();
+    let to = TestDir::on_disk();
     (0..200).for_each(|key| put(&from.dir.engine(), key, key));
     let checkpoint = from.dir.create_checkpoint().expect("made");
     let mut incoming = to.dir.receive_checkpoint(checkpoint.id()).expect("an id");
@@ -215,7 +219,8 @@ fn an_incomplete_checkpoint_is_not_installed_and_a_corrupt_file_is_requested_aga
 
 #[test]
 fn a_checkpoint_corrupted_at_its_source_is_not_installed() {
-    let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
+    let from = TestDir::on_disk();
+    let to = TestDir::on_disk();
     (0..200).for_each(|key| put(&from.dir.engine(), key, key));
     let checkpoint = from.dir.create_checkpoint().expect("made");
     let table = table(&checkpoint);
@@ -265,7 +270,8 @@ fn an_engine_dir_is_locked_by_one_process_and_is_not_itself_a_database() {
 
 #[test]
 fn a_checkpoint_of_a_newer_version_is_rejected_and_one_of_an_older_is_not() {
-    let (dir, older) = (tempfile::tempdir().expect("a temporary directory"), tempfile::tempdir().expect("another"));
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let older = tempfile::tempdir().expect("another");
     let newer =
         EngineDir::open(dir.path(), &[A, B, Keyspace::new("c")], &Options::default()).expect("a free directory");
     let older = EngineDir::open(older.path(), &[A], &Options::default()).expect("a free directory");

@@ -189,7 +189,8 @@ async fn detect_corruption(manual: &mut Commands, hosts: &mut Hosts<'_>) {
 async fn rolling_upgrade(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     let testbed = hosts.testbed;
     testbed.unset("ETCD_AS_RELEASE");
-    let (first, report) = (manual.next("meshstore server"), manual.next(REPORT));
+    let first = manual.next("meshstore server");
+    let report = manual.next(REPORT);
     let leader = leader(testbed).await;
     let mut order = [("a", 1, first.as_str()), ("member-2", 2, JOINED), ("c", 3, JOINED)];
     order.sort_by_key(|(name, ..)| *name == leader);

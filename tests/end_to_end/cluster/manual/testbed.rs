@@ -51,7 +51,8 @@ impl Testbed {
     /// Like [`new`](Self::new), for a server and clients that use their default addresses.
     pub(super) fn with_defaults() -> Self {
         let testbed = Self::new();
-        let (clients, mesh) = (testbed.address(1, CLIENT_PORT), testbed.address(1, CONTROL_PLANE_PORT));
+        let clients = testbed.address(1, CLIENT_PORT);
+        let mesh = testbed.address(1, CONTROL_PLANE_PORT);
         testbed.set("ETCD_LISTEN_CLIENT_URLS", format!("http://{clients}"));
         testbed.set("ETCD_ADVERTISE_CLIENT_URLS", format!("http://{clients}"));
         testbed.set("ETCD_LISTEN_MESH_ADDR", &mesh);

@@ -31,7 +31,7 @@ use crate::{
         endpoint,
         names::{self, server_name},
         tls::{self, Credential, SanPolicy},
-        wire::{fields, text},
+        wire::{fields, string_value},
     },
     mesh::{
         Mesh,
@@ -98,7 +98,7 @@ fn auto_mtls(mutual_tls: TransportSocket) -> Vec<TransportSocketMatch> {
         transport_socket: Some(socket),
     };
     vec![
-        entry("tlsMode-istio", fields([("tlsMode", text("istio"))]), mutual_tls),
+        entry("tlsMode-istio", fields([("tlsMode", string_value("istio"))]), mutual_tls),
         entry("tlsMode-disabled", Struct::default(), tls::plain()),
     ]
 }

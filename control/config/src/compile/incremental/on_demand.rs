@@ -11,7 +11,7 @@ use super::*;
 use crate::{
     compile::{Stage, wire},
     mesh::Read,
-    proxy::{OnDemandState, Role},
+    proxy::{NodeType, OnDemandState},
 };
 
 /// The names that workloads call.
@@ -33,7 +33,8 @@ const CALLED: &[&str] = &[
 
 /// The same proxy, after its workload has called the names whose bits are set.
 pub(super) fn calling(proxy: &Proxy, bits: u32) -> Proxy {
-    let called = CALLED.iter().enumerate().filter(|(at, _)| bits & (1 << at) != 0 && proxy.role == Role::Sidecar);
+    let called =
+        CALLED.iter().enumerate().filter(|(at, _)| bits & (1 << at) != 0 && proxy.node_type == NodeType::Sidecar);
     let on_demand = OnDemandState { preloaded_max: 1, hosts: called.map(|(_, name)| (*name).into()).collect() };
     Proxy { on_demand: Some(on_demand), uses_vhds: false, ..proxy.clone() }
 }
@@ -73,7 +74,7 @@ fn subscribes_to(base: &RouteConfiguration, name: &str) -> bool {
     settings.into_iter().any(|settings| match &settings.fields["domains"].kind {
         Some(Kind::ListValue(list)) => [name, &format!("*.{parent}"), &format!("{range}.*")]
             .iter()
-            .any(|one| list.values.contains(&wire::text(one))),
+            .any(|one| list.values.contains(&wire::string_value(one))),
         _ => false,
     })
 }

@@ -13,7 +13,7 @@ use crate::{
 pub(super) fn assert_exact(compiled: &CompiledMesh, proxy: &Proxy, config: &ProxyConfig) {
     let proxy = &*complete_proxy(&compiled.snapshot, proxy);
     let scope = SidecarScope::of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
-    let Some(candidates) = scope.candidates(compiled).filter(|_| proxy.role == Role::Sidecar) else { return };
+    let Some(candidates) = scope.candidates(compiled).filter(|_| proxy.node_type == NodeType::Sidecar) else { return };
     let table = |selection| http_proxy_routes(compiled, proxy, &selection, None).decoded().collect::<Vec<_>>();
     assert_eq!(table(Selection::Only(candidates.map(str::to_owned).collect())), table(Selection::All));
 

@@ -142,7 +142,7 @@ fn a_gateway_of_another_namespace_does_not_configure_a_managed_gateway() {
     );
     let compiled = CompiledMesh::new(mesh(&gateway), &trust_domain(), None);
     for is_managed in [false, true] {
-        let mut proxy = Proxy { role: crate::Role::Gateway, ..sidecar("db") };
+        let mut proxy = Proxy { node_type: crate::NodeType::Gateway, ..sidecar("db") };
         proxy.labels.extend(is_managed.then(|| (types::pod::MANAGED_LABEL.to_owned(), "true".to_owned())));
         let listener = get::<Listener>(&compiled.for_proxy(&proxy, None), ResourceType::Listener, "0.0.0.0_81");
         assert_eq!(listener.is_none(), is_managed);

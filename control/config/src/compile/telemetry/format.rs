@@ -13,7 +13,7 @@ use proto::{
 };
 use resources::kinds::config_map::{FileLog, LogEncoding, MeshConfig, json_format};
 
-use crate::compile::wire::text;
+use crate::compile::wire::string_value;
 
 const STDOUT: &str = "/dev/stdout";
 
@@ -93,5 +93,7 @@ fn line(format: &str) -> Format {
 }
 
 fn json(fields: &BTreeMap<String, String>) -> Format {
-    Format::JsonFormat(Struct { fields: fields.iter().map(|(name, value)| (name.clone(), text(value))).collect() })
+    Format::JsonFormat(Struct {
+        fields: fields.iter().map(|(name, value)| (name.clone(), string_value(value))).collect(),
+    })
 }

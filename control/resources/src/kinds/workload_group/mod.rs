@@ -76,7 +76,7 @@ impl ConfigKind for WorkloadGroup {
 
 impl WorkloadGroup {
     /// The service account of its workloads.
-    pub fn account(&self) -> &str {
+    pub fn service_account(&self) -> &str {
         if self.template.service_account.is_empty() { "default" } else { &self.template.service_account }
     }
 

@@ -128,7 +128,8 @@ async fn every_method_enforces_its_rule() {
     const FOREIGN: (&str, i64) = ("secret", 1);
     const OWN: (&str, i64) = ("b1", 2);
     let server = Server::start().await;
-    let (root, user) = (server.as_user("root").await, server.as_user("user").await);
+    let root = server.as_user("root").await;
+    let user = server.as_user("user").await;
     let bad = TestCredential::Token("bad.1".into());
     let denied_with = |known: (Code, &'static str)| Some(known.1);
     for (path, rule) in RULES.iter().filter(|(path, _)| !path.ends_with("/AuthDisable")) {
