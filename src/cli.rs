@@ -186,20 +186,29 @@ fn parse<T: Into<OsString> + Clone>(line: impl IntoIterator<Item = T>) -> Result
         words = server::without_empty_flags(words);
     }
     let matches = command().try_get_matches_from(&words);
-    Cli::from_arg_matches(&matches.map_err(|error| with_kubectl_hint(with_suggestion(error, &name), &words))?)
+    Cli::from_arg_matches(&matches.map_err(|error| with_kubectl_hint(with_suggestion(error, &words), &words))?)
 }
 
 /// Commands of other CLIs, and what they are called here.
-const FOREIGN_COMMANDS: [(&str, &str); 15] = [
+const FOREIGN_COMMANDS: [(&str, &str); 24] = [
     ("analyze", "mesh analyze"),
     ("apply", "mesh apply"),
     ("bug-report", "doctor --bundle"),
+    ("config", "context"),
     ("create", "mesh apply"),
     ("delete", "mesh delete"),
     ("describe", "mesh get"),
+    ("diff", "mesh plan"),
     ("graph", "mesh graph"),
     ("list", "get --prefix --keys-only"),
+    ("logs", "mesh requests"),
     ("ls", "get --prefix --keys-only"),
+    ("mesh create", "mesh apply"),
+    ("mesh describe", "mesh get -o yaml"),
+    ("mesh logs", "mesh requests"),
+    ("mesh rollout undo", "mesh rollback"),
+    ("mesh validate", "mesh analyze"),
+    ("proxy-config", "mesh explain"),
     ("proxy-status", "mesh status"),
     ("rm", "del"),
     ("set", "put"),
@@ -209,11 +218,24 @@ const FOREIGN_COMMANDS: [(&str, &str); 15] = [
 ];
 
 /// Suggests the command that has another name here, instead of the one that is spelled most alike.
-fn with_suggestion(mut error: clap::Error, name: &str) -> clap::Error {
-    let is_unknown = error.kind() == ErrorKind::InvalidSubcommand
-        && error.get(ContextKind::InvalidSubcommand) == Some(&ContextValue::String(name.to_owned()));
-    if let Some((_, here)) = FOREIGN_COMMANDS.iter().find(|(known, _)| is_unknown && *known == name) {
-        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![(*here).to_owned()]));
+fn with_suggestion(mut error: clap::Error, words: &[OsString]) -> clap::Error {
+    let words: Vec<_> = words.iter().skip(1).map(|word| word.to_string_lossy()).collect();
+    match (error.kind(), error.get(ContextKind::InvalidSubcommand)) {
+        (ErrorKind::InvalidSubcommand, Some(ContextValue::String(unknown))) => {
+            let typed = words.split_inclusive(|word| word == unknown).next().unwrap_or_default().join(" ");
+            if let Some((_, here)) = FOREIGN_COMMANDS.iter().find(|(known, _)| *known == typed) {
+                error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![(*here).to_owned()]));
+            }
+        }
+        // clap would suggest passing a flag of kubectl as a name.
+        (ErrorKind::UnknownArgument, _) if words.first().is_some_and(|word| word == "mesh") => {
+            error.remove(ContextKind::Suggested);
+            if words.get(1).is_some_and(|word| word == "diff") && words.iter().any(|word| word == "-f") {
+                let hint = "to compare files with the stored configuration, run 'meshstore mesh plan -f FILE'";
+                error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
+            }
+        }
+        _ => {}
     }
     error
 }
@@ -311,6 +333,20 @@ mod tests {
     #[test]
     fn clap_accepts_the_definition() {
         command().debug_assert();
+    }
+
+    #[test]
+    fn commands_of_kubectl_and_istioctl_get_a_hint() {
+        for (line, hint) in [
+            ("proxy-config routes web", "'mesh explain'"),
+            ("mesh describe vs reviews", "'mesh get -o yaml'"),
+            ("mesh rollout undo reviews", "'mesh rollback'"),
+            ("mesh diff -f a.yaml", "'meshstore mesh plan -f FILE'"),
+            ("mesh get vs -w", "--help"),
+        ] {
+            let error = parse(["meshstore"].into_iter().chain(line.split(' '))).unwrap_err().to_string();
+            assert!(error.contains(hint) && !error.contains("'-- -"), "{line}: {error}");
+        }
     }
 
     #[test]

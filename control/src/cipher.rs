@@ -8,7 +8,7 @@ use resources::{CipherError, Key, Record, Resource, Status, Version};
 /// Transforms a value that belongs to a key of the store.
 type Transform = dyn Fn(&str, &[u8]) -> Result<Vec<u8>, CipherError> + Send + Sync;
 
-/// Encrypts resources that clients of the store may not read, such as private keys. The default refuses to store them.
+/// Encrypts resources that clients of the store may not read, such as private keys. The default rejects them.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Cipher")]
 pub struct Cipher {
@@ -64,7 +64,7 @@ impl Cipher {
 
 impl Default for Cipher {
     fn default() -> Self {
-        let refuse = |_: &str, _: &[u8]| Err(CipherError("this control plane has no key for secrets".to_owned()));
-        Self::new(refuse, refuse)
+        let reject = |_: &str, _: &[u8]| Err(CipherError("this control plane has no key for secrets".to_owned()));
+        Self::new(reject, reject)
     }
 }

@@ -61,9 +61,9 @@ async fn commit(change: Change, client: Client, trust_domain: &TrustDomain) -> R
     let author = Attribution::unrecorded(Author::Administrator(SpiffeId::admin(trust_domain.clone()).to_string()));
     // There is no other resource to validate it against.
     let outcome = ConfigStore::new(&source, 1).commit(vec![change], author, Mode::PER_OBJECT).await?;
-    let refused = |diagnostic: &resources::Diagnostic| ClientError::Rejected {
+    let rejected = |diagnostic: &resources::Diagnostic| ClientError::Rejected {
         code: Code::Internal,
         text: diagnostic.message.clone(),
     };
-    outcome.errors.first().map(refused).map_or(Ok(()), Err)
+    outcome.errors.first().map(rejected).map_or(Ok(()), Err)
 }

@@ -105,7 +105,7 @@ types::limits! {
         pub proxy_hosts_max: usize = 4096,
         /// Maximum number of open streams per service account or joined host, and gRPC method. A proxy needs one for each method.
         pub account_streams_max: usize = 2000,
-        /// Maximum number of open streams per certificate and gRPC method. A new stream evicts the oldest. Proxyless gRPC, which opens an xDS stream for each target, gets 32 times as many, and further ones are refused.
+        /// Maximum number of open streams per certificate and gRPC method. A new stream evicts the oldest. Proxyless gRPC, which opens an xDS stream for each target, gets 32 times as many, and further ones are rejected.
         pub certificate_streams_max: usize = 8,
         /// Maximum number of new streams per minute, per certificate and gRPC method.
         pub stream_opens_max: u64 = 120,
@@ -138,7 +138,7 @@ pub struct Config {
     pub own_server: Option<OwnServer>,
     /// The CA log. Without it, which is the default, workloads may claim any labels, and there are no hosts.
     pub ca_log: Option<SharedCertificateLog>,
-    /// Encrypts secrets for the store. The default refuses them.
+    /// Encrypts secrets for the store. The default rejects them.
     pub cipher: Cipher,
     /// The mesh's trust bundle and CRLs, for all proxies. By default there are none.
     pub trust_bundle: watch::Receiver<TrustBundleSecret>,

@@ -32,7 +32,7 @@ pub(crate) const KEYS_MAX: usize = 10_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Overflow {
     EvictOldest,
-    Refuse,
+    Reject,
 }
 
 /// The certificate of a caller.
@@ -137,7 +137,7 @@ impl StreamLimiter {
             return Err(Status::resource_exhausted(text));
         }
         let streams = open.certificates.get(&certificate).map_or(0, VecDeque::len);
-        if overflow == Overflow::Refuse && streams >= limits.certificate_streams_max.max(1) {
+        if overflow == Overflow::Reject && streams >= limits.certificate_streams_max.max(1) {
             return Err(Status::resource_exhausted(format!(
                 "this certificate has {streams} open streams: close unused gRPC channels, or raise --limit certificate-streams-max"
             )));

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{admin::StatusPort, telemetry::SharedFlag};
 
-/// Runs until `stop`, and until the program has exited. `grpc_dir` gets the files that gRPC reads.
+/// Runs until `stop`, and until the application has exited. `grpc_dir` gets the files that gRPC reads.
 pub(crate) async fn run(config: Config, grpc_dir: &Path, stop: CancellationToken) -> Result<(), ProxyError> {
     let dir = StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
     let identity = Identity::load(&config, dir.clone())?;
@@ -35,10 +35,10 @@ pub(crate) async fn run(config: Config, grpc_dir: &Path, stop: CancellationToken
     } else {
         agent.stop_without_deregistering();
     }
-    if let Some(program) = &config.program {
+    if let Some(application) = &config.application {
         // Its last calls still need endpoints and certificates.
-        program.should_exit.cancel();
-        program.exited.cancelled().await;
+        application.should_exit.cancel();
+        application.exited.cancelled().await;
     }
     tasks.shutdown().await;
     outcome

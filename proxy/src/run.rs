@@ -144,7 +144,7 @@ pub async fn run_captured(
             // Such as a revocation. The error is returned below.
             _ = config.supervisor.fatal() => {}
         }
-        workers.drain(Duration::ZERO).await + workers.program_connections.len()
+        workers.drain(Duration::ZERO).await + workers.application_connections.len()
     } else {
         ready.set(false);
         // Without the control plane, stopping takes longer than a container's grace period. The last save replaces this one.
@@ -175,8 +175,8 @@ async fn finish_connections(workers: &Workers, exclusive: &TaskGroup) {
     tokio::time::sleep(HANDOVER_DELAY).await;
     exclusive.stop_token().cancel();
     workers.drain(Duration::MAX).await;
-    workers.program_connections.close();
-    workers.program_connections.wait().await;
+    workers.application_connections.close();
+    workers.application_connections.wait().await;
 }
 
 /// As [`drain`], while the processes that this one has replaced do the same.
@@ -297,28 +297,31 @@ fn delay(config: &Config) -> Duration {
     if config.has_inbound() { delay } else { delay.min(LAST_REPORT_DELAY) }
 }
 
-/// Waits for the open connections, and for the program of `meshstore run` to exit. Returns how many were aborted.
+/// Waits for the open connections, and for the application of `meshstore run` to exit. Returns how many were aborted.
 async fn drain(workers: &Workers, upload_backlogs: &TaskTracker, config: &Config) -> usize {
     let limits = &config.limits;
-    if let Some(program) = &config.program {
-        let limit =
-            if program.exited.is_cancelled() && !config.has_inbound() { BACKLOG_TIMEOUT } else { limits.drain_timeout };
+    if let Some(application) = &config.application {
+        let limit = if application.exited.is_cancelled() && !config.has_inbound() {
+            BACKLOG_TIMEOUT
+        } else {
+            limits.drain_timeout
+        };
         // Only the application closes its streams, so the application gets its signal while the streams are open.
-        program.exited.run_until_cancelled(workers.drain(limits.program_signal_delay)).await;
+        application.exited.run_until_cancelled(workers.drain(limits.application_signal_delay)).await;
         if !config.hot_restart.replaced.is_cancelled() {
-            program.should_exit.cancel();
+            application.should_exit.cancel();
         }
-        program.exited.cancelled().await;
-        workers.program_connections.close();
+        application.exited.cancelled().await;
+        workers.application_connections.close();
         upload_backlogs.close();
-        let sent = timeout(LAST_BYTES_TIMEOUT, workers.program_connections.wait());
+        let sent = timeout(LAST_BYTES_TIMEOUT, workers.application_connections.wait());
         let (_, aborted) = tokio::join!(sent, workers.drain(LAST_BYTES_TIMEOUT));
         // Without the mesh, the kernel would continue sending to a slow server.
         if !upload_backlogs.is_empty() {
-            tracing::warn!(?limit, "the program has exited, waiting until a slow server has read what it has sent");
+            tracing::warn!(?limit, "the application has exited, waiting until a slow server has read what it has sent");
         }
         if timeout(limit, upload_backlogs.wait()).await.is_err() {
-            tracing::error!("a server has not read all that the program has sent, and gets a reset");
+            tracing::error!("a server has not read all that the application has sent, and gets a reset");
         }
         aborted
     } else if config.is_in_pod() && config.role == Role::Sidecar {

@@ -97,7 +97,7 @@ pub(crate) struct Worker {
 pub(crate) struct Workers {
     pub(crate) all: Vec<Worker>,
     /// The outbound connections of an application that `meshstore run` starts. They outlast all others.
-    pub(crate) program_connections: TaskTracker,
+    pub(crate) application_connections: TaskTracker,
     stop: CancellationToken,
 }
 
@@ -106,7 +106,7 @@ impl Workers {
         let stop = CancellationToken::new();
         let threads = supervisor.group(stop.clone());
         let all = (0..count).map(|index| Worker::start(index, &threads)).collect::<io::Result<_>>()?;
-        Ok(Self { all, program_connections: TaskTracker::new(), stop })
+        Ok(Self { all, application_connections: TaskTracker::new(), stop })
     }
 
     /// Waits until all connections have finished, at most for `limit`. Returns the number of the others.

@@ -28,7 +28,7 @@ use super::{
     mesh::AdminFlags,
 };
 
-/// The timeout of each lookup, connection and program.
+/// The timeout of each lookup, connection and command.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks this host and its mesh, and says how to fix each finding
@@ -151,7 +151,7 @@ fn print(results: &[CheckResult], out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "\nErrors: {}. Warnings: {}.", count(results, Severity::Error), count(results, Severity::Warning))
 }
 
-/// The standard output of a program; `None` if it is missing, fails or hangs.
+/// The standard output of a command; `None` if it is missing, fails or hangs.
 async fn output_of(program: &str, arguments: &[&str]) -> Option<String> {
     let running = Command::new(program).args(arguments).kill_on_drop(true).output();
     let output = timeout(CHECK_TIMEOUT, running).await.ok()?.ok()?;

@@ -19,7 +19,7 @@ const LISTED_MAX: usize = 20;
 
 /// Runs a command in an instance of 'meshstore run' on this host
 ///
-/// The command shares the program's loopback, sidecar, identity and mount namespace, and runs as its user. It keeps this environment,
+/// The command shares the application's loopback, sidecar, identity and mount namespace, and runs as its user. It keeps this environment,
 /// working directory and terminal. It is terminated with the instance's network namespace. Run it as the user of 'meshstore run'.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: a tool that calls its server on loopback; a shell in one of several instances
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     /// Namespace of the service [default: any]
     #[arg(short, long, value_parser = Namespace::parse)]
     namespace: Option<Namespace>,
-    /// User as whom the command runs, with its groups and HOME; needs root [default: that of the program]
+    /// User as whom the command runs, with its groups and HOME; needs root [default: that of the application]
     #[arg(long, value_name = "USER")]
     user: Option<String>,
     /// Time to wait for the instance to start

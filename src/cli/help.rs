@@ -12,7 +12,7 @@ Usage: meshstore <COMMAND>      'meshstore COMMAND --help' has examples
 Get started:
   demo                 Runs a demo mesh on this machine
   server               Runs the control plane and its store
-  run, exec            Run a program in the mesh, unchanged; a command beside it
+  run, exec            Run an application in the mesh; run a command beside it
   install, uninstall   Install the mesh in a Kubernetes cluster; remove it
   dashboard            Opens the dashboard
   doctor               Checks this host and its mesh, and suggests fixes

@@ -45,8 +45,6 @@ pub(crate) fn hint<'a>(verb: &str, words: impl IntoIterator<Item = &'a [u8]>) ->
         return format!("the mesh has no kind {unknown}: 'meshstore mesh get all -A' lists its resources{delete}");
     }
     let line = match verb {
-        // Only `mesh delete` parses KIND/NAME.
-        "get" if first.contains('/') => line.replacen('/', " ", 1),
         "delete" if line == first && !first.contains('/') => format!("{line} NAME"),
         _ => line,
     };
@@ -61,7 +59,7 @@ mod tests {
     fn a_hint_names_a_command_that_works() {
         for (verb, words, expected) in [
             ("get", "vs -n shop", "'meshstore mesh get vs -n shop'"),
-            ("get", "vs/reviews", "'meshstore mesh get vs reviews'"),
+            ("get", "vs/reviews", "'meshstore mesh get vs/reviews'"),
             ("get", "pods", "no kind pods: 'meshstore mesh get all -A'"),
             ("get", "svc,pods", "no kind pods"),
             ("delete", "svc/a vs/b", "'meshstore mesh delete svc/a vs/b'"),

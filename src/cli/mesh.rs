@@ -614,12 +614,19 @@ fn is_namespaced(resource: &Resource) -> bool {
 
 impl GetArgs {
     async fn run(mut self) -> Result<(), Failure> {
-        if let Some((kind, name)) = self.kind.split_once('/').filter(|_| self.name.is_none()) {
+        if let Some((kind, name)) = self.kind.split_once('/') {
+            if self.name.is_some() {
+                let failure = Failure::bad_args("give one KIND/NAME at a time");
+                return Err(failure.hint("or list several kinds, as in 'meshstore mesh get vs,dr'"));
+            }
             self.name = Some(name.to_owned());
             self.kind = kind.to_owned();
         }
         if self.rev != 0 && Revision::new(self.rev).is_none() {
             return Err(Failure::bad_args(format!("{} is not a revision", self.rev)));
+        }
+        if ["po", "pod", "pods"].contains(&&*self.kind) {
+            return Err(Failure::bad_args("the mesh has no kind pods").hint("run 'meshstore mesh get workloadentries'"));
         }
         let one = self.name.is_some();
         let request = GetRequest {

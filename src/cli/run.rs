@@ -1,4 +1,4 @@
-//! `run`: a program in the mesh, unchanged.
+//! `run`: an application in the mesh, unchanged.
 
 mod proxyless;
 mod reload;
@@ -20,11 +20,13 @@ use super::{
 };
 use crate::host_address;
 use capture::{
-    HotRestarter, InstanceName, NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramSpec, ProgramUser,
+    ApplicationSpec, ApplicationUser, HotRestarter, InstanceName, NamespaceSockets, NetworkNamespace, NetworkSettings,
     StopSignal, port_candidates, reserve_port,
 };
 use futures_util::future::select_ok;
-use proxy::{Config, HealthCheck, HotRestart, InboundPort, JoinToken, Limits, OutboundUser, Program, ServerAddress};
+use proxy::{
+    Application, Config, HealthCheck, HotRestart, InboundPort, JoinToken, Limits, OutboundUser, ServerAddress,
+};
 use rand::RngExt;
 use std::{
     collections::BTreeMap,
@@ -45,22 +47,22 @@ use types::{ClusterDomain, Namespace, ServiceAccount};
 
 /// How long the proxy may take to use its join token.
 const TOKEN_TTL: Duration = Duration::from_mins(10);
-/// Startup timeout for a server that was started together with the program.
+/// Startup timeout for a server that was started together with the application.
 const START_DEADLINE: Duration = Duration::from_secs(5);
 /// Each port has a listener, and a cluster in the sidecars of its callers.
 const RANGE_PORTS_MAX: usize = 50;
 const START_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs a program in the mesh, unchanged
+/// Runs an application in the mesh, unchanged
 ///
-/// The program calls services of the mesh by their names, and others reach it by the name of its service, all by mutual
+/// The application calls services of the mesh by their names, and others reach it by the name of its service, all by mutual
 /// TLS. It runs in its own network namespace, where all its traffic passes its sidecar. UDP is not encrypted. The
-/// mesh's credentials, keys and tokens are hidden from the program. 'meshstore proxy reload' upgrades the sidecar
-/// while the program runs. 'meshstore exec' runs a command in its namespace.
+/// mesh's credentials, keys and tokens are hidden from the application. 'meshstore proxy reload' upgrades the sidecar
+/// while the application runs. 'meshstore exec' runs a command in its namespace.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(
-    after_help = "Examples: a program that serves on port 9080; one that only calls others; an xDS-enabled gRPC server
+    after_help = "Examples: an application that serves on port 9080; one that only calls others; an xDS-enabled gRPC server
   meshstore run --service reviews --version v1 --port 9080 -- python3 -m http.server 9080
   meshstore run --service shop -- curl http://reviews:9080/
   meshstore run --proxyless --service greeter --port 50051 -- python3 server.py
@@ -69,43 +71,43 @@ On another host than that of the server, run 'meshstore host join' first."
 )]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent flags")]
 pub(crate) struct Args {
-    /// Service of the program, by whose name others call it; created if there is none
+    /// Service of the application, by whose name others call it; created if there is none
     #[arg(long, value_name = "NAME", value_parser = service_name)]
     service: String,
     /// Name of this instance, by which others call it as NAME.SERVICE [default: SERVICE-VERSION- and random letters]
     #[arg(long, value_parser = instance_name)]
     name: Option<String>,
-    /// Version label of the program, for subsets
+    /// Version label of the application, for subsets
     #[arg(long, value_name = "NAME")]
     version: Option<String>,
-    /// Port on which the program serves, repeatable; without one, it only calls others. FIRST-LAST for ports that it chooses at run time
+    /// Port on which the application serves, repeatable; without one, it only calls others. FIRST-LAST for ports that it chooses at run time
     #[arg(long = "port", value_name = "PORT", value_parser = served_ports)]
     ports: Vec<RangeInclusive<u16>>,
-    /// UDP port on which the program serves, repeatable; it is open to all that reach this host, without mTLS or policies
+    /// UDP port on which the application serves, repeatable; it is open to all that reach this host, without mTLS or policies
     #[arg(long = "udp-port", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     udp_ports: Vec<u16>,
     /// Ports on which the sidecar may listen for other hosts, for a firewall [default: each --port, or if that is in use, 15100-15399]
     #[arg(long, value_name = "FIRST-LAST", value_parser = port_range)]
     proxy_ports: Option<RangeInclusive<u16>>,
-    /// Let callers also reach a --port that the program binds to 127.0.0.1 only
+    /// Let callers also reach a --port that the application binds to 127.0.0.1 only
     #[arg(long)]
     publish_loopback: bool,
-    /// TCP and UDP ports on this host's 127.0.0.1 that the program may reach, such as that of a local database
+    /// TCP and UDP ports on this host's 127.0.0.1 that the application may reach, such as that of a local database
     #[arg(long, value_name = "PORT,…", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
     allow_host_loopback: Vec<u16>,
-    /// User as whom the program runs, with its groups and HOME; needs root, as whom the sidecar keeps running
+    /// User as whom the application runs, with its groups and HOME; needs root, as whom the sidecar keeps running
     #[arg(long, value_name = "USER")]
     user: Option<String>,
-    /// Run no sidecar: the program's gRPC library gets routes, certificates and policies by xDS; its other traffic is outside the mesh
+    /// Run no sidecar: the application's gRPC library gets routes, certificates and policies by xDS; its other traffic is outside the mesh
     #[arg(long, conflicts_with_all = proxyless::SIDECAR_FLAGS)]
     proxyless: bool,
     /// Run only the proxy, as the new process of a hot restart
     #[arg(long, hide = true)]
     proxy_only: bool,
-    /// If the program daemonizes, run until the daemon exits [default: only with a --port or --udp-port]
+    /// If the application daemonizes, run until the daemon exits [default: only with a --port or --udp-port]
     #[arg(long)]
     wait_for_daemon: bool,
-    /// Signal that stops the program gracefully; it gets it after its callers are drained, on SIGTERM or on this signal
+    /// Signal that stops the application gracefully; it gets it after its callers are drained, on SIGTERM or on this signal
     #[arg(long, value_name = "SIGNAL", value_enum, ignore_case = true, default_value_t = StopSignal::Term)]
     stop_signal: StopSignal,
     /// Protocol of the ports; auto uses that of the Service, or else uses protocol detection
@@ -117,17 +119,17 @@ pub(crate) struct Args {
     /// DNS domain of Services, as in the mesh config
     #[arg(long, value_name = "DOMAIN", env = "MESHSTORE_CLUSTER_DOMAIN", default_value_t)]
     cluster_domain: ClusterDomain,
-    /// Service account, the program's identity [default: the name of the service]
+    /// Service account, the application's identity [default: the name of the service]
     #[arg(long, value_parser = ServiceAccount::parse)]
     service_account: Option<ServiceAccount>,
-    /// More labels of the program, besides app and version
+    /// More labels of the application, besides app and version
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
-    /// Readiness probe of the program, which gets requests only while it is ready: none, tcp, tcp:PORT, `http:/PATH`,
+    /// Readiness probe of the application, which gets requests only while it is ready: none, tcp, tcp:PORT, `http:/PATH`,
     /// `http:PORT/PATH`, grpc or grpc:PORT/SERVICE [default: the port is listening]
     #[arg(long, value_name = "CHECK")]
     health: Option<HealthCheck>,
-    /// How the program's connections reach its proxy
+    /// How the application's connections reach its proxy
     #[arg(long, value_enum, default_value_t = CaptureMode::Auto)]
     capture: CaptureMode,
     /// File with a join token, where there are no administrator's credentials
@@ -145,13 +147,13 @@ pub(crate) struct Args {
     /// Directory for the proxy's certificate and last configuration, to start without the control plane [default: in memory]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Time for the sidecar to get its certificate and configuration, before the program starts; 0s for no limit
+    /// Time for the sidecar to get its certificate and configuration, before the application starts; 0s for no limit
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = types::parse_duration)]
     start_timeout: Duration,
-    /// Do not serve the program its X.509-SVID by the SPIFFE Workload API
+    /// Do not serve the application its X.509-SVID by the SPIFFE Workload API
     #[arg(long)]
     no_workload_api: bool,
-    /// Another file or directory that appears empty to the program, repeatable
+    /// Another file or directory that appears empty to the application, repeatable
     #[arg(long, value_name = "PATH")]
     hide: Vec<PathBuf>,
     /// Changes a limit of the proxy, repeatable; docs/reference/limits.md lists them
@@ -168,14 +170,14 @@ pub(crate) struct Args {
     command: Vec<OsString>,
 }
 
-/// How a program's connections reach its proxy.
+/// How an application's connections reach its proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum CaptureMode {
     /// By a network namespace, or by proxy variables where this system allows none
     Auto,
     /// By a network namespace
     Namespace,
-    /// By the `http_proxy` environment variables, which the program has to honor
+    /// By the `http_proxy` environment variables, which the application has to honor
     ProxyVariables,
 }
 
@@ -194,13 +196,13 @@ impl Args {
         // administrator.
         self.admin.ignores_current_context = true;
         self.logging.start()?;
-        let restarter = HotRestarter::open_for_program(self.proxy_only_arguments()).await?;
+        let restarter = HotRestarter::open_for_application(self.proxy_only_arguments()).await?;
         if self.proxy_only {
             return Box::pin(self.run_proxy_only(restarter)).await.inspect_err(report_failure);
         }
         let hot_restart = restarter.hot_restart.clone();
         let workers = self.limits()?.worker_count();
-        let user = self.user.as_deref().map(ProgramUser::find).transpose();
+        let user = self.user.as_deref().map(ApplicationUser::find).transpose();
         let user = user.map_err(|error| Failure::bad_args(format!("--user: {error:#}")))?;
         let needs_host = self.trust_bundle.is_none() && !self.admin.has_credentials();
         let host = if needs_host { self.host.joined().await? } else { None };
@@ -228,7 +230,7 @@ impl Args {
             servers: servers.iter().map(ToString::to_string).collect(),
             inbound: inbound.collect::<Result<_, _>>()?,
             http_outbound,
-            uid: user.as_ref().map(ProgramUser::uid),
+            uid: user.as_ref().map(ApplicationUser::uid),
             temporary_dir: temporary.as_ref().map(|directory| directory.path().to_owned()),
             uses_host: host.is_some(),
         };
@@ -238,7 +240,7 @@ impl Args {
         let mut variables = if has_namespace { Vec::new() } else { proxy_variables(http_outbound) };
         variables.extend(with_api.map(|network| ("SPIFFE_ENDPOINT_SOCKET", network.workload_api_endpoint())));
         let start_timeout = Some(self.start_timeout).filter(|limit| !limit.is_zero());
-        let launch = ProgramSpec {
+        let launch = ApplicationSpec {
             name: self.instance_name(&config),
             command: &self.command,
             variables: &variables,
@@ -257,7 +259,7 @@ impl Args {
         InstanceName { namespace: self.namespace.to_string(), service: self.service.clone(), name: config.name.clone() }
     }
 
-    /// The servers of `--server`, else those with which the program joins.
+    /// The servers of `--server`, else those with which the application joins.
     fn servers(&self, join_config: &Config) -> Result<Vec<ServerAddress>, Failure> {
         let named = self.admin.server_flag().addresses()?;
         Ok(if named.is_empty() { join_config.servers.clone() } else { named })
@@ -298,7 +300,7 @@ impl Args {
             http_outbound: Some(chosen.http_outbound),
             outbound_users: chosen.uid.map(OutboundUser::Uid).into_iter().collect(),
             app_route: Some(app_route),
-            program: Some(Program { uid: chosen.uid, ..Program::default() }),
+            application: Some(Application { uid: chosen.uid, ..Application::default() }),
             state_dir: self.state_dir.clone().or(in_memory).or(chosen.temporary_dir).unwrap_or_default(),
             admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             metrics: self.metrics_address(),
@@ -315,13 +317,14 @@ impl Args {
         has_namespace: bool,
         hot_restart: &HotRestart,
     ) -> Result<InboundPort, Failure> {
-        // Without a network namespace, the program itself binds its port.
+        // Without a network namespace, the application itself binds its port.
         let preferred = has_namespace.then_some(port.number);
         let own = if let Some(range) = &self.proxy_ports {
             let candidates = preferred.filter(|port| range.contains(port)).into_iter().chain(range.clone());
             reserve_port(hot_restart, bind, candidates).map_err(|error| {
                 let message = format!("no port from {} to {} is free: {error}", range.start(), range.end());
-                Failure::error(message).hint("give --proxy-ports one port for each --port of each program on this host")
+                Failure::error(message)
+                    .hint("give --proxy-ports one port for each --port of each application on this host")
             })?
         } else if let Some((state_dir, preferred_port)) = self.state_dir.as_ref().zip(preferred) {
             capture::default_port(
@@ -363,7 +366,7 @@ impl Args {
         named.map_err(|error| Failure::bad_args(format!("--service: {error}")))
     }
 
-    /// The trust bundle and the credentials with which the program joins the mesh, and its ports as its Service names them.
+    /// The trust bundle and the credentials with which the application joins the mesh, and its ports as its Service names them.
     async fn join_config(&self, host: Option<&JoinedHost>) -> Result<(Config, Vec<Port>), Failure> {
         let join_config = match (&self.trust_bundle, host) {
             (Some(roots), _) => {
@@ -400,7 +403,7 @@ impl Args {
         let created =
             client.create_join_token(&self.namespace, &self.service_account()?, &labels, Some(TOKEN_TTL)).await;
         let token = JoinToken::new(&created.map_err(super::mesh::failed)?.token);
-        // The program registers the address by which it reaches the control plane. Other hosts cannot use loopback.
+        // The application registers the address by which it reaches the control plane. Other hosts cannot use loopback.
         let servers = self.admin.external_servers().await?;
         let token_source =
             Some(token_source(admin.clone(), self.namespace.clone(), self.service_account()?, labels.clone()));
@@ -423,7 +426,7 @@ impl Args {
         let _started = timeout(START_DEADLINE, started).await;
     }
 
-    /// The program's network namespace, unless it uses proxy variables.
+    /// The application's network namespace, unless it uses proxy variables.
     async fn network(
         &self,
         workers: usize,
@@ -453,13 +456,13 @@ impl Args {
                 let reason = types::printable(&format!("{error:#}")).to_string();
                 writeln!(
                     io::stderr(),
-                    "The program has no network namespace, so only its HTTP requests reach the mesh, if it honors http_proxy. \
+                    "The application has no network namespace, so only its HTTP requests reach the mesh, if it honors http_proxy. \
                      It can read this user's credentials, and reach this host's loopback: {reason}"
                 )?;
                 Ok(None)
             }
             Err(error) => {
-                let failure = Failure::error(format!("the program cannot have a network namespace: {error:#}"));
+                let failure = Failure::error(format!("the application cannot have a network namespace: {error:#}"));
                 Err(failure.hint("or give --capture proxy-variables"))
             }
         }
@@ -477,7 +480,7 @@ impl Args {
     }
 }
 
-/// Exits as the program has.
+/// Exits as the application has.
 fn exit_as(status: anyhow::Result<Option<ExitStatus>>) -> Result<(), Failure> {
     match status.map_err(|error| Failure::error(types::error_chain(error.as_ref())))? {
         Some(status) if status.success() => Ok(()),
@@ -489,11 +492,11 @@ fn exit_as(status: anyhow::Result<Option<ExitStatus>>) -> Result<(), Failure> {
             };
             Err(Failure::already_printed(exit))
         }
-        None => Err(Failure::new(Exit::Interrupted, "stopped before the program was started")),
+        None => Err(Failure::new(Exit::Interrupted, "stopped before the application was started")),
     }
 }
 
-/// The failure of a process that this command has started. If the program cannot be run, the exit code is a shell's.
+/// The failure of a process that this command has started. If the application cannot be run, the exit code is a shell's.
 pub(super) fn helper_failed(error: anyhow::Error) -> Failure {
     let code = match error.downcast_ref().map(io::Error::kind) {
         Some(io::ErrorKind::NotFound) => 127,

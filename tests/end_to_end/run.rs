@@ -43,11 +43,11 @@ async fn two_unmodified_applications_communicate_over_mutual_tls() {
             lines.any(|line| ["shop", "reviews", "mutual"].iter().all(|word| line.contains(word))).then_some(())
         };
         eventually("an edge with mutual TLS", graph).await;
-        // A program's exit status is that of the command.
+        // An application's exit status is that of the command.
         let failed = host.run("meshstore run --service shop -- sh -c 'exit 7'; echo status $?").await.unwrap();
         assert!(failed.contains("status 7"), "{failed}");
         let whoami = host.run("meshstore run --service shop -- id -u").await.unwrap();
-        assert_eq!(whoami.trim(), user.id(), "the program keeps its user");
+        assert_eq!(whoami.trim(), user.id(), "the application keeps its user");
         host.terminate("reviews").await;
         host.assert_no_leftover_processes().await;
     }

@@ -49,7 +49,7 @@ async fn start_proxy(mesh: &mut Mesh, service_account: &str) -> String {
     socket
 }
 
-/// Runs a program in Python with the SPIFFE client.
+/// Runs an application in Python with the SPIFFE client.
 async fn python(program: &str, socket: &str, service_account: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/workload_api").join(program);
     let python = PathBuf::from(env::var("HOME").unwrap()).join(".cache/meshstore/venv/spiffe/bin/python");

@@ -35,7 +35,7 @@ enum ReplicationError {
     #[error("the member {0}")]
     Member(#[from] MemberQueryError),
     #[error("cannot get {0}: {problem}", problem = call_error(.1))]
-    Refused(SegmentName, Box<Status>),
+    Rejected(SegmentName, Box<Status>),
     #[error("cannot store {0}: {1}")]
     Disk(SegmentName, #[source] io::Error),
 }
@@ -120,7 +120,7 @@ impl ObserveState {
                 Err(status) if status.code() == Code::NotFound => {}
                 // One unreadable or oversized file must not block the others.
                 Err(status) if matches!(status.code(), Code::DataLoss | Code::OutOfRange) => {
-                    result = Err(ReplicationError::Refused(name, Box::new(status)));
+                    result = Err(ReplicationError::Rejected(name, Box::new(status)));
                 }
                 Err(status) => return Err(MemberQueryError::Status(Box::new(status)).into()),
             }

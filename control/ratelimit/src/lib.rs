@@ -247,8 +247,8 @@ impl rate_limits_server::RateLimits for RateLimitService {
         let mut granted = granted.into_iter();
         let error =
             "this proxy does not enforce the limit, or is a gateway that the product's namespace does not trust";
-        let refused = || TokenLease { error: error.to_owned(), ..TokenLease::default() };
-        let lease = |is_allowed: bool| is_allowed.then(|| granted.next()).flatten().unwrap_or_else(refused);
+        let rejected = || TokenLease { error: error.to_owned(), ..TokenLease::default() };
+        let lease = |is_allowed: bool| is_allowed.then(|| granted.next()).flatten().unwrap_or_else(rejected);
         Ok(Response::new(LeaseTokensResponse { leases: is_allowed.into_iter().map(lease).collect() }))
     }
 

@@ -115,9 +115,9 @@ impl Reservations {
         let mut before = limit.buckets.get(&key).map_or(worst_case, |known| known.at(rate, now));
         let returned = if request.refill_at == before.refill_at { request.returned.min(before.used) } else { 0 };
         before.used -= returned;
-        let is_refused = request.all_or_nothing && request.needed > before.available(rate);
-        let needed = if is_refused { 0 } else { request.needed.min(before.available(rate)) };
-        let prefetch = if is_refused { 0 } else { request.prefetch };
+        let is_rejected = request.all_or_nothing && request.needed > before.available(rate);
+        let needed = if is_rejected { 0 } else { request.needed.min(before.available(rate)) };
+        let prefetch = if is_rejected { 0 } else { request.prefetch };
         // What a proxy does not use of a quota is lost until the end of the day or month.
         let prefetch = if rate.is_quota() { prefetch.min((rate.burst() / QUOTA_STEPS).max(1)) } else { prefetch };
         let tokens = needed + prefetch.min((before.available(rate) - needed) / PREFETCH_DIVISOR);

@@ -87,7 +87,7 @@ impl Ads {
         let open = match F::PROTOCOL {
             Protocol::Delta => self.streams.open(&request)?,
             // gRPC would reopen an evicted stream immediately, and so evict the next.
-            Protocol::StateOfTheWorld => self.sotw_streams.open_with(&request, Overflow::Refuse)?,
+            Protocol::StateOfTheWorld => self.sotw_streams.open_with(&request, Overflow::Reject)?,
         };
         self.admission.admit().await;
         Ok(Box::pin(stream::responses::<F>(request.into_inner(), open, self.config.clone())))

@@ -137,8 +137,8 @@ async fn kubernetes_takes_over_but_deletes_only_its_own() {
     assert_eq!(config_store.commit(deletion(), controller(), Mode::PER_OBJECT).await.unwrap().revision, None);
     assert_eq!(put(&config_store, &route, controller(), Mode::PER_OBJECT).await.taken_over, [Key::from(&route.id)]);
     assert_eq!(config_store.owned_by(&controller().owner()).await.unwrap().len(), 1);
-    let refused = config_store.commit(deletion(), administrator(), Mode::ALL_OR_NOTHING).await.unwrap();
-    assert!(refused.errors[0].suggestion.contains("`kubectl delete virtualservice.networking.istio.io a -n "));
+    let rejected = config_store.commit(deletion(), administrator(), Mode::ALL_OR_NOTHING).await.unwrap();
+    assert!(rejected.errors[0].suggestion.contains("`kubectl delete virtualservice.networking.istio.io a -n "));
 }
 
 #[tokio::test]

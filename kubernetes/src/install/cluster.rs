@@ -31,9 +31,9 @@ pub enum InstallError {
         /// The message of the API server.
         reason: String,
     },
-    /// The cluster has resources that the mesh refuses.
-    #[error("nothing was changed, since the mesh would refuse these resources. Fix or delete them:\n{}", .0.join("\n"))]
-    Refused(Vec<String>),
+    /// The cluster has resources that the mesh rejects.
+    #[error("nothing was changed, since the mesh would reject these resources. Fix or delete them:\n{}", .0.join("\n"))]
+    Rejected(Vec<String>),
     /// The flag of mTLS differs from that of the first installation.
     #[error(
         "--mtls applies only to a new mesh. Leave it out, and apply a PeerAuthentication in the namespace istio-system"

@@ -88,10 +88,10 @@ impl Plan {
         let is_new = installed.is_none();
         let options = if let Some(installed) = installed { installed } else { first_options(cluster, &flags).await? };
         let mut plan = Self { options: flags.over(options)?, is_new, has_gateway_api: false, missing_crds: Vec::new() };
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         for kind in syncer::custom_kinds() {
-            if let Some(refusals) = refusals(cluster, kind).await? {
-                refused.extend(refusals);
+            if let Some(rejections) = rejections(cluster, kind).await? {
+                rejected.extend(rejections);
                 plan.has_gateway_api |= kind == Kind::GatewayClass;
             } else if let Some(crd) = manifests::crd(kind)
                 // It may exist with other versions.
@@ -100,7 +100,7 @@ impl Plan {
                 plan.missing_crds.push(crd);
             }
         }
-        if refused.is_empty() { Ok(plan) } else { Err(InstallError::Refused(refused)) }
+        if rejected.is_empty() { Ok(plan) } else { Err(InstallError::Rejected(rejected)) }
     }
 
     /// All objects, in the order in which they are applied.
@@ -143,15 +143,15 @@ fn is_workload(pod: &Value) -> bool {
     !namespace.starts_with("kube-") && namespace != SYSTEM_NAMESPACE
 }
 
-/// Why the syncer would refuse objects of a kind. `None` if the cluster serves no version of it that we read.
-async fn refusals(cluster: &Cluster, kind: Kind) -> Result<Option<Vec<String>>, InstallError> {
-    let refusal = |object: &Value| {
+/// Why the syncer would reject objects of a kind. `None` if the cluster serves no version of it that we read.
+async fn rejections(cluster: &Cluster, kind: Kind) -> Result<Option<Vec<String>>, InstallError> {
+    let rejection = |object: &Value| {
         let errors = syncer::review(object).errors;
         (!errors.is_empty()).then(|| format!("  {}: {}", title(object), errors.join("; ")))
     };
     for resource in versions(kind) {
-        if let Some(refusals) = cluster.list(&resource, refusal).await? {
-            return Ok(Some(refusals));
+        if let Some(rejections) = cluster.list(&resource, rejection).await? {
+            return Ok(Some(rejections));
         }
     }
     Ok(None)

@@ -1,4 +1,4 @@
-//! Converts Kubernetes' built-in kinds. Only known fields are taken, so that those of a newer Kubernetes refuse nothing.
+//! Converts Kubernetes' built-in kinds. Only known fields are taken, so that those of a newer Kubernetes reject nothing.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The Events about refused objects, and about resources that Kubernetes has taken over.
+//! The Events about rejected objects, and about resources that Kubernetes has adopted.
 //!
 //! - The name of an Event follows from its object, its generation and its note. So a new leader repeats none that the API server still has.
 
@@ -35,10 +35,10 @@ impl Event {
     /// The Events that an object needs.
     pub(super) fn all_of(name: &ObjectKey, entry: &Entry) -> Vec<Self> {
         let generation = if let ObjectDetails::Custom(custom) = &entry.object.details { custom.generation } else { 0 };
-        let refused = entry.refusal().map(|refusal| Self::new(name, entry, generation, "Refused", &refusal));
-        refused
+        let rejected = entry.rejection().map(|rejection| Self::new(name, entry, generation, "Rejected", &rejection));
+        rejected
             .into_iter()
-            .chain(entry.has_taken_over.then(|| Self::new(name, entry, 0, "TakenOver", TAKEN_OVER)))
+            .chain(entry.has_taken_over.then(|| Self::new(name, entry, 0, "Adopted", TAKEN_OVER)))
             .collect()
     }
 
@@ -67,7 +67,7 @@ impl Event {
         Self { name: format!("{uid}.{:x}", hasher.finish()), namespace: namespace.to_owned(), fields }
     }
 
-    /// Creates it. A refusal is no error: the Event exists already, or its namespace is terminating.
+    /// Creates it. A rejection is no error: the Event exists already, or its namespace is terminating.
     pub(super) async fn create(mut self, client: Client) -> Result<(), kube::Error> {
         self.fields["eventTime"] = Utc::now().to_rfc3339_opts(SecondsFormat::Micros, true).into();
         let resource = api_resource("events.k8s.io", "v1", "Event", "events");

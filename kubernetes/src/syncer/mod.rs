@@ -46,14 +46,14 @@ use crate::context::{Context, DeployFailures};
 const UPDATES_MAX: usize = 1024;
 /// The changes of one commit. They fit one transaction, and their reads do not delay other clients.
 const COMMIT_CHANGES_MAX: usize = 100;
-/// How often a valid object that the store has refused is tried again. The other owner or the older member may have
+/// How often a valid object that the store has rejected is tried again. The other owner or the older member may have
 /// been removed.
 const REFUSAL_RETRY: Duration = Duration::from_secs(30);
 
 /// What is wrong with one object by itself.
 #[derive(Debug, Default)]
 pub(crate) struct ValidationResult {
-    /// Why the syncer would refuse it.
+    /// Why the syncer would reject it.
     pub(crate) errors: Vec<String>,
     /// What has no effect, or an unexpected one.
     pub(crate) warnings: Vec<String>,
@@ -125,7 +125,7 @@ async fn commit(
     loop {
         tokio::select! {
             _ = updates.recv_many(&mut received, UPDATES_MAX) => {}
-            _ = retry.tick() => state.lock().retry_refused(),
+            _ = retry.tick() => state.lock().retry_rejected(),
         }
         for update in received.drain(..) {
             state.lock().apply(update);

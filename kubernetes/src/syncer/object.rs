@@ -135,13 +135,13 @@ pub(super) fn parse(kind: Kind, object: &Value) -> ParsedObject {
     let id = id(kind, object);
     if access(kind) == Access::RootNamespace && id.namespace != ROOT_NAMESPACE {
         let message = format!("a {} affects the whole mesh, so it is valid only in {ROOT_NAMESPACE}", kind.name());
-        return refusal("metadata.namespace", message, "move it there, or use `meshstore mesh apply`");
+        return rejection("metadata.namespace", message, "move it there, or use `meshstore mesh apply`");
     }
     let source = SourceText { name: String::new(), text: document(kind, object).to_string() };
     let Documents { mut parsed, errors, .. } = Documents::parse(&[source], &id.namespace);
     let parsed = parsed.pop();
     if let Some(label) = parsed.as_ref().and_then(|parsed| pod_label(&parsed.resource)) {
-        return refusal("spec.labels", format!("only a pod has the label {label}"), "remove it");
+        return rejection("spec.labels", format!("only a pod has the label {label}"), "remove it");
     }
     match parsed {
         Some(parsed) if errors.is_empty() => {
@@ -165,7 +165,7 @@ pub(super) fn parse(kind: Kind, object: &Value) -> ParsedObject {
     }
 }
 
-fn refusal(field: &str, message: String, suggestion: &str) -> ParsedObject {
+fn rejection(field: &str, message: String, suggestion: &str) -> ParsedObject {
     let error =
         Diagnostic { field: field.to_owned(), message, suggestion: suggestion.to_owned(), ..Diagnostic::default() };
     ParsedObject { errors: vec![error], ..ParsedObject::default() }

@@ -42,16 +42,16 @@ pub(super) enum Update {
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) object: Arc<Object>,
-    refusal: Option<String>,
+    rejection: Option<String>,
     /// Whether it has replaced a resource of another owner.
     pub(super) has_taken_over: bool,
 }
 
 impl Entry {
     /// Why this version of the object is not in effect.
-    pub(super) fn refusal(&self) -> Option<String> {
+    pub(super) fn rejection(&self) -> Option<String> {
         let errors: Vec<_> = self.object.errors.iter().map(describe).collect();
-        if errors.is_empty() { self.refusal.clone() } else { Some(errors.join("; ")) }
+        if errors.is_empty() { self.rejection.clone() } else { Some(errors.join("; ")) }
     }
 }
 
@@ -151,8 +151,8 @@ impl State {
         }
         if let Some(object) = object {
             let has_taken_over = earlier.as_ref().is_some_and(|one| one.has_taken_over && one.object.uid == object.uid);
-            let refusal = earlier.filter(|_| is_same).and_then(|entry| entry.refusal);
-            self.entries.insert(name, Entry { object, refusal, has_taken_over });
+            let rejection = earlier.filter(|_| is_same).and_then(|entry| entry.rejection);
+            self.entries.insert(name, Entry { object, rejection, has_taken_over });
         }
     }
 
@@ -163,10 +163,11 @@ impl State {
         self.dirty.extend(pods.filter_map(|pod| Some(pod.resource.as_ref()?.id.clone())));
     }
 
-    /// Lets the next commit have the valid objects that the last one has refused.
-    pub(super) fn retry_refused(&mut self) {
-        let refused = self.entries.values().filter(|entry| entry.refusal.is_some() && entry.object.errors.is_empty());
-        self.dirty.extend(refused.filter_map(|entry| Some(entry.object.resource.as_ref()?.id.clone())));
+    /// Lets the next commit have the valid objects that the last one has rejected.
+    pub(super) fn retry_rejected(&mut self) {
+        let rejected =
+            self.entries.values().filter(|entry| entry.rejection.is_some() && entry.object.errors.is_empty());
+        self.dirty.extend(rejected.filter_map(|entry| Some(entry.object.resource.as_ref()?.id.clone())));
     }
 
     /// The resources to commit, in order.
@@ -244,7 +245,7 @@ impl State {
             let errors: Vec<_> = outcome.errors.iter().filter(|error| error.resource == label).map(describe).collect();
             for name in self.claims.get(id).into_iter().flatten() {
                 let Some(entry) = self.entries.get_mut(name) else { continue };
-                let refusal = if self.over_quota.contains(id) {
+                let rejection = if self.over_quota.contains(id) {
                     Some(format!(
                         "the Services and ServiceEntries of this namespace would have more than {PORTS_MAX} ports: use fewer, or give \
                          the namespace the label {TRUSTED_LABEL}=true"
@@ -255,9 +256,9 @@ impl State {
                     Some(format!("{id} belongs to the {} {}: use another name", winner.source.name(), winner.name))
                 };
                 let has_taken_over = *name == winner && outcome.taken_over.contains(&Key::from(id));
-                self.has_status_change |= has_taken_over || refusal != entry.refusal;
+                self.has_status_change |= has_taken_over || rejection != entry.rejection;
                 entry.has_taken_over |= has_taken_over;
-                entry.refusal = refusal;
+                entry.rejection = rejection;
             }
         }
     }
@@ -287,7 +288,7 @@ impl State {
                 view.proxies.insert(format!("{}.{}", name.name, name.namespace));
             }
             if matches!(entry.object.details, ObjectDetails::Custom(_))
-                || entry.refusal.is_some()
+                || entry.rejection.is_some()
                 || entry.has_taken_over
             {
                 view.entries.push((name.clone(), entry.clone()));

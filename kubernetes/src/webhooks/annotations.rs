@@ -1,4 +1,4 @@
-//! Istio's annotations of a pod. Each is honoured, refused for its value, or named in a warning.
+//! Istio's annotations of a pod. Each is honoured, rejected for its value, or named in a warning.
 
 use std::{collections::BTreeMap, num::NonZeroU16};
 
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_value_is_refused_with_its_annotation() {
+    fn an_invalid_value_is_rejected_with_its_annotation() {
         for (key, value) in [
             ("traffic.sidecar.istio.io/excludeInboundPorts", "*"),
             ("traffic.sidecar.istio.io/excludeInboundPorts", "0"),

@@ -64,7 +64,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
 #[derive(Clone)]
 struct Webhooks {
     context: Arc<Context>,
-    /// If it lags, Pod Security admission still refuses an injected pod, only with its own message.
+    /// If it lags, Pod Security admission still rejects an injected pod, only with its own message.
     enforcing: Store<Namespace>,
     budget: Option<Arc<ConnectionBudget>>,
 }

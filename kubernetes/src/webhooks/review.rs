@@ -33,7 +33,7 @@ impl AdmissionResponse {
     }
 }
 
-/// Denies a resource that the syncer would refuse. One that exists already can still get a status, lose its finalizers and be deleted.
+/// Denies a resource that the syncer would reject. One that exists already can still get a status, lose its finalizers and be deleted.
 pub(super) fn validate(request: &Value) -> AdmissionResponse {
     let object = &request["object"];
     let is_new_spec = match request["operation"].as_str() {
@@ -57,7 +57,7 @@ pub(super) fn inject(request: &Value, injector: &Injector<'_>) -> AdmissionRespo
             let patch = (injected.pod != *pod).then(|| json!(json_patch::diff(pod, &injected.pod)));
             AdmissionResponse { denial: None, warnings: injected.warnings, patch }
         }
-        Err(refusal) => AdmissionResponse { denial: Some(refusal.to_string()), ..AdmissionResponse::default() },
+        Err(rejection) => AdmissionResponse { denial: Some(rejection.to_string()), ..AdmissionResponse::default() },
     }
 }
 
@@ -67,7 +67,7 @@ pub(super) fn warn_of_template(request: &Value, injector: &Injector<'_>) -> Admi
     let template = spec.pointer("/jobTemplate/spec/template").unwrap_or(&spec["template"]);
     let warnings = match injector.inject(template) {
         Ok(injected) => injected.warnings,
-        Err(refusal) => vec![format!("meshstore will refuse the pods of this workload: {refusal}")],
+        Err(rejection) => vec![format!("meshstore will reject the pods of this workload: {rejection}")],
     };
     AdmissionResponse { warnings, ..AdmissionResponse::default() }
 }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_gets_the_refusal_of_its_pods_as_a_warning() {
+    fn a_workload_gets_the_rejection_of_its_pods_as_a_warning() {
         let injector = Injector { settings: &settings(), standard: Some("baseline") };
         let spec = json!({"template": {"spec": {"containers": [{"name": "web"}]}}});
         for spec in [json!({"jobTemplate": {"spec": spec}}), spec] {

@@ -88,7 +88,7 @@ impl HealthChecker {
             healthy,
             problems,
             app,
-            is_starting: config.program.is_some(),
+            is_starting: config.application.is_some(),
         }
     }
 

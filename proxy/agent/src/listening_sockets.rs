@@ -64,13 +64,12 @@ impl ListenerCache {
     }
 
     /// The addresses with a listener on this port, other than the wildcard, loopback and IPv6 link-local ones.
-    pub(crate) fn specific_addresses(&self, proc_net: &Path, port: u16) -> Vec<IpAddr> {
-        let mut latest = self.latest.lock();
-        if latest.as_ref().is_none_or(|(read_at, _)| read_at.elapsed() >= CACHE_TTL) {
-            let read_at = Instant::now();
-            // A sandbox may hide the tables.
-            *latest = read(proc_net).ok().map(|sockets| (read_at, sockets));
+    pub(crate) async fn specific_addresses(&self, proc_net: &Path, port: u16) -> Vec<IpAddr> {
+        // A sandbox may hide the tables.
+        if !self.any(proc_net, |socket| socket.port() == port).await.unwrap_or(false) {
+            return Vec::new();
         }
+        let latest = self.latest.lock();
         let sockets = latest.iter().flat_map(|(_, sockets)| sockets);
         let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
         let addresses = sockets.filter(|socket| socket.port() == port).map(SocketAddr::ip);

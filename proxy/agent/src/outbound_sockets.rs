@@ -1,6 +1,6 @@
 //! The sockets that carry a workload's outbound traffic.
 //!
-//! With `meshstore run --user` the proxy is root, but these sockets belong to the program's user. Otherwise the program would pass a
+//! With `meshstore run --user` the proxy is root, but these sockets belong to the application's user. Otherwise the application would pass a
 //! firewall rule that admits only root, such as the usual one for a cloud's metadata service.
 
 use std::{
@@ -12,7 +12,7 @@ use std::{
 use nix::unistd::{Uid, setfsuid};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
-/// A process runs at most one program.
+/// A process runs at most one application.
 static OWNER: OnceLock<Uid> = OnceLock::new();
 
 /// From now on, these sockets belong to this user.

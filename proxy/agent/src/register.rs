@@ -41,7 +41,7 @@ use crate::{
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 /// A new workload waits this long for the name of one that has stopped. Then the name is in use, and the proxy exits.
 const NAME_WAIT: Duration = Duration::from_secs(30);
-/// A ready program counts as started after this time, also without a registration. Otherwise systemd's start timeout would kill it
+/// A ready application counts as started after this time, also without a registration. Otherwise systemd's start timeout would kill it
 /// while the control plane is down, or while its host is drained.
 const START_WAIT: Duration = Duration::from_secs(20);
 /// Keep-alive messages per registration TTL.
@@ -151,8 +151,8 @@ impl Registration {
     }
 
     fn report_started(&self) {
-        if let Some(program) = &self.config.program {
-            program.registered.cancel();
+        if let Some(application) = &self.config.application {
+            application.registered.cancel();
         }
     }
 

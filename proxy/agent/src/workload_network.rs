@@ -2,6 +2,7 @@
 //!
 //! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, an application sees the original source address
 //!   of its caller.
+//! - There, a caller outside the mesh reaches only a listener for the address that it has called. One in the mesh has called a workload, on any of its addresses.
 //! - With an [`AppRoute`], a port that the application has bound to loopback is refused, unless it is published.
 
 use std::{
@@ -30,6 +31,14 @@ use crate::{
     "port {0} is bound to loopback only, so it is not published: let the application listen on 0.0.0.0, or give --publish-loopback"
 )]
 pub(crate) struct LoopbackOnly(pub(crate) u16);
+
+/// The addresses of a caller's connection that the workload sees. Only callers with equal ones may share a connection to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OriginalAddresses {
+    source: Ipv4Addr,
+    /// `None` if any address of the workload will do.
+    destination: Option<Ipv4Addr>,
+}
 
 /// The network path to an endpoint. By default it is not the workload, and the connection is an ordinary one.
 #[derive(Clone, Debug, Default)]
@@ -72,23 +81,28 @@ impl WorkloadNetwork {
         address.ip().is_loopback() && workload.listeners.any(proc_net, is_reached).await.is_ok_and(|found| !found)
     }
 
-    /// The original source address that the workload sees, if it can be preserved. A caller on the same host has that of the host.
-    pub fn source_for(&self, caller: IpAddr) -> Option<Ipv4Addr> {
+    /// The addresses of a connection from `caller` to `local`, if they can be preserved. A caller on the same host has that of the host.
+    pub fn original_addresses(&self, caller: IpAddr, local: IpAddr, is_in_mesh: bool) -> Option<OriginalAddresses> {
         let route = self.0.as_ref().filter(|workload| workload.sockets.is_some())?.route.as_ref()?;
-        match caller.to_canonical() {
-            caller if caller.is_loopback() => Some(route.destination),
-            IpAddr::V4(caller) => Some(caller),
-            IpAddr::V6(_) => None,
-        }
+        let source = match caller.to_canonical() {
+            caller if caller.is_loopback() => route.destination,
+            IpAddr::V4(caller) => caller,
+            IpAddr::V6(_) => return None,
+        };
+        let destination = match local.to_canonical() {
+            IpAddr::V4(local) if !is_in_mesh && !local.is_loopback() => Some(local),
+            _ => None,
+        };
+        Some(OriginalAddresses { source, destination })
     }
 
-    /// Connects for a caller, from what [`Self::source_for`] has returned. A loopback `address` means the workload.
+    /// Connects for a caller, with what [`Self::original_addresses`] has returned. A loopback `address` means the workload.
     ///
     /// # Errors
     /// The OS error. That of a refused connection says if the port is bound to loopback only.
-    pub async fn connect(&self, address: SocketAddr, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
+    pub async fn connect(&self, address: SocketAddr, original: Option<OriginalAddresses>) -> io::Result<TcpStream> {
         let Some(workload) = &self.0 else { return outbound_sockets::connect(address).await };
-        workload.connect(address, source, false).await
+        workload.connect(address, original, false).await
     }
 
     /// Connects for a health check of the proxy itself, which may also use a port on loopback.
@@ -109,7 +123,12 @@ impl Workload {
         self.route.as_ref().filter(|route| !route.explicit_ports.contains(&port))
     }
 
-    async fn connect(&self, address: SocketAddr, source: Option<Ipv4Addr>, is_probe: bool) -> io::Result<TcpStream> {
+    async fn connect(
+        &self,
+        address: SocketAddr,
+        original: Option<OriginalAddresses>,
+        is_probe: bool,
+    ) -> io::Result<TcpStream> {
         let port = address.port();
         let route = match self.route_to(port) {
             Some(route) if address.ip().is_loopback() => route,
@@ -122,18 +141,23 @@ impl Workload {
                 return self.socket(source, None).await?.connect(address).await;
             }
         };
-        let source = IpAddr::from(source.unwrap_or(route.source));
+        let source = IpAddr::from(original.map_or(route.source, |original| original.source));
+        let called = original.and_then(|original| original.destination);
         let with_source = |destination: IpAddr| {
             Some((if destination.is_ipv4() { source } else { route.ipv6?.source.into() }, destination))
         };
-        let public = [route.destination.into()].into_iter().chain(route.other_destinations.iter().copied());
+        // An IPv6 wildcard listener may accept no IPv4.
+        let public = [called.unwrap_or(route.destination).into()].into_iter();
         let public: Vec<_> = public.chain(route.ipv6.map(|v6| v6.destination.into())).filter_map(with_source).collect();
         match self.connect_to_any(&public, port, route.mark).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
             connected => return connected,
         }
-        let bound = route.proc_net.iter().flat_map(|proc_net| self.listeners.specific_addresses(proc_net, port));
-        let bound: Vec<_> = bound.filter_map(with_source).filter(|pair| !public.contains(pair)).collect();
+        let bound = match &route.proc_net {
+            Some(proc_net) if called.is_none() => self.listeners.specific_addresses(proc_net, port).await,
+            _ => Vec::new(),
+        };
+        let bound: Vec<_> = bound.into_iter().filter_map(with_source).filter(|pair| !public.contains(pair)).collect();
         match self.connect_to_any(&bound, port, route.mark).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
             connected => return connected,
@@ -196,7 +220,6 @@ mod tests {
         let route = |publishes_loopback| AppRoute {
             source: Ipv4Addr::new(127, 0, 0, 8),
             destination: Ipv4Addr::new(127, 0, 0, 9),
-            other_destinations: Vec::new(),
             proc_net: None,
             ipv6: None,
             mark: None,

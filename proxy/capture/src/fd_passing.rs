@@ -19,7 +19,7 @@ use tokio::{io::Interest, net::UnixDatagram};
 /// Maximum number of file descriptors in a message. Linux allows 253.
 const FDS_MAX: usize = 128;
 /// Bytes of a message; longer ones are truncated.
-const MESSAGE_BYTES_MAX: usize = 4_096;
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// The message after the last of [`NamedFds`].
 const END: &str = "end";
 

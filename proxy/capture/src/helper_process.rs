@@ -2,16 +2,16 @@
 
 use crate::{
     hot_restart::launcher,
-    run::{namespace_holder, program},
+    run::{application, namespace_holder},
 };
 
 /// A helper process, parsed from [`HELPER_COMMAND`](crate::HELPER_COMMAND) and the arguments after it.
 #[derive(Debug, clap::Parser)]
 pub enum HelperProcess {
-    /// Holds the network namespace of a program
+    /// Holds the network namespace of an application
     NamespaceHolder(namespace_holder::Args),
-    /// Executes the program
-    Program(program::Args),
+    /// Executes the application
+    Application(application::Args),
     /// Starts the new process of a hot restart
     Launcher(launcher::Args),
 }
@@ -23,7 +23,7 @@ impl HelperProcess {
         let _cosmetic = rustix::thread::set_name(c"meshstore");
         match self {
             Self::NamespaceHolder(args) => namespace_holder::run(&args),
-            Self::Program(args) => Err(program::run(&args)),
+            Self::Application(args) => Err(application::run(&args)),
             Self::Launcher(args) => Ok(launcher::run(&args)?),
         }
     }

@@ -18,7 +18,6 @@ pub fn host_route(candidates: impl IntoIterator<Item = IpAddr>, publishes_loopba
     AppRoute {
         source: address,
         destination: address,
-        other_destinations: Vec::new(),
         proc_net: None,
         ipv6: None,
         mark: None,

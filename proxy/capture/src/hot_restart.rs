@@ -64,7 +64,7 @@ impl HotRestarter {
     }
 
     /// As [`Self::open`], for `meshstore run`. With `arguments`, the binary runs only the proxy.
-    pub async fn open_for_program(arguments: Vec<OsString>) -> anyhow::Result<Self> {
+    pub async fn open_for_application(arguments: Vec<OsString>) -> anyhow::Result<Self> {
         Self::new(arguments, None).await
     }
 

@@ -24,7 +24,7 @@ pub(crate) fn initial() -> Option<u64> {
     INITIAL.get().copied().flatten()
 }
 
-/// Closes the descriptors that this process has inherited for a program, other than the standard streams. When the program closes one,
+/// Closes the descriptors that this process has inherited for an application, other than the standard streams. When the application closes one,
 /// a pipe's reader then gets EOF and a lock is released. One that a flag names as `/dev/fd/N` stays open, since a hot restart opens it again.
 pub(crate) fn close_inherited() {
     let entries = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();

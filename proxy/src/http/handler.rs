@@ -7,7 +7,7 @@ use http::{
     uri::Scheme,
 };
 use http_body::Body;
-use types::names::BLOCK_ALL_ROUTE;
+use types::names::{BLOCK_ALL_ROUTE, ClusterName};
 use xds::{
     Action, ClusterEntry, DirectResponse, Direction, Forward, GrpcWebCall, Malformed, OriginalPath, Protocol, Redirect,
     RequestView, ResponseFlags, Route, Routes, is_grpc, normalize,
@@ -363,7 +363,12 @@ fn choose_cluster<'a>(
         .as_ref()
         .map_or(&cluster_entry.cluster, |to| to.cluster(&cluster_entry.cluster));
     let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.cluster_not_found_status);
-    let service = cluster.as_ref().map(|cluster| cluster.labels).unwrap_or_default();
+    // As in Istio, a request for a missing subset counts for its service.
+    let of_service = || match ClusterName::parse(name)? {
+        ClusterName::Outbound { port, host, .. } => Some(snapshot.services().port(host, port)?.cluster.labels),
+        ClusterName::Inbound(_) => None,
+    };
+    let service = cluster.as_ref().ok().map(|cluster| cluster.labels).or_else(of_service).unwrap_or_default();
     report.routed(route, name, service);
     Some(Destination { forward, cluster_entry, cluster })
 }

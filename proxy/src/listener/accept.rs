@@ -58,7 +58,7 @@ pub(crate) struct AcceptLoop {
     /// How long its connections may drain after that.
     pub(super) removal_grace: Duration,
     /// Whether the proxy runs under `meshstore run`.
-    pub(super) has_program: bool,
+    pub(super) has_application: bool,
     /// Only if the kernel redirects an application's connections to this listener.
     pub(crate) captured: Option<Arc<CaptureState>>,
     /// Only if the listener is for some users of this host.
@@ -290,13 +290,13 @@ impl AcceptLoop {
         }
     }
 
-    /// Waits for the drain timeout. On shutdown, a program's connections stay open until it exits, as long as they get new policies.
+    /// Waits for the drain timeout. On shutdown, an application's connections stay open until it exits, as long as they get new policies.
     async fn drain_timeout(&self) {
         // Boxed, so that the future of every connection does not grow by it.
         let drained = Box::pin(self.removed.run_until_cancelled(sleep(self.shared.limits.drain_timeout)));
         if drained.await.is_none() {
             sleep(self.removal_grace).await;
-        } else if self.has_program && self.closed.is_cancelled() {
+        } else if self.has_application && self.closed.is_cancelled() {
             self.removed.cancelled().await;
         }
     }

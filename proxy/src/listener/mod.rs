@@ -167,7 +167,7 @@ pub(crate) struct Listeners {
     hot_restart: HotRestart,
     /// The listener of the workload's outgoing connections.
     outbound: Option<SocketAddr>,
-    has_program: bool,
+    has_application: bool,
     /// `None` for a gateway, whose listeners accept all users.
     users: Option<LocalUsers>,
     open: HashMap<Arc<str>, OpenListener>,
@@ -183,7 +183,7 @@ impl Listeners {
             captured,
             hot_restart: config.hot_restart.clone(),
             outbound: config.outbound_listener(),
-            has_program: config.program.is_some(),
+            has_application: config.application.is_some(),
             users: (config.role == Role::Sidecar).then(|| LocalUsers::named(config)),
             open: HashMap::new(),
             failed: HashMap::new(),
@@ -270,7 +270,7 @@ impl Listeners {
 
     fn open(&self, workers: &Workers, config: &Arc<ListenerConfig>) -> io::Result<OpenListener> {
         let is_outbound = self.outbound == Some(config.address);
-        let outlives_drain = is_outbound && self.has_program;
+        let outlives_drain = is_outbound && self.has_application;
         let captured = self.captured.as_ref().filter(|_| is_outbound);
         let sockets = match captured {
             Some(captured) => captured.listeners()?,
@@ -304,7 +304,7 @@ impl Listeners {
                 worker: index,
                 current: listener.current.clone(),
                 connections: if outlives_drain {
-                    workers.program_connections.clone()
+                    workers.application_connections.clone()
                 } else {
                     worker.connections.clone()
                 },
@@ -312,7 +312,7 @@ impl Listeners {
                 closed: listener.stop.clone(),
                 removed: removed.clone(),
                 removal_grace,
-                has_program: self.has_program,
+                has_application: self.has_application,
                 captured: captured.cloned(),
                 users: self.users_of(config, captured),
                 rejections: RejectionReporter::default(),

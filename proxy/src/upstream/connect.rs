@@ -225,7 +225,7 @@ impl Connector {
         http: Option<HttpVersion>,
         client: Option<ClientAddresses>,
     ) -> io::Result<TcpStream> {
-        let mut tcp = self.network.connect(address, self.source_for(client)).await?;
+        let mut tcp = self.network.connect(address, self.original_addresses(client)).await?;
         tcp.set_nodelay(true)?;
         let settings = &self.settings;
         let default = match (http, &settings.transport) {

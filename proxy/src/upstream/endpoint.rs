@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    net::{Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::WorkloadNetwork;
+use agent::{OriginalAddresses, WorkloadNetwork};
 use net::http2::{WindowBudget, Windows};
 use tls::{Credentials, SessionCache};
 use tokio_rustls::{
@@ -63,9 +63,10 @@ pub(crate) struct ConnectionSettings {
 }
 
 impl Connector {
-    /// The source address of a connection for this client, if that depends on the client. Only such clients share it.
-    pub(super) fn source_for(&self, client: Option<ClientAddresses>) -> Option<Ipv4Addr> {
-        self.network.source_for(client?.source.ip())
+    /// The addresses of a connection for this client, if they depend on the client. Only such clients share it.
+    pub(super) fn original_addresses(&self, client: Option<ClientAddresses>) -> Option<OriginalAddresses> {
+        let ClientAddresses { source, destination, is_in_mesh } = client?;
+        self.network.original_addresses(source.ip(), destination.ip(), is_in_mesh)
     }
 
     /// Whether the cluster's settings drain connections, which can be as often as clients send requests.

@@ -11,7 +11,7 @@
 use std::{
     collections::HashMap,
     io,
-    net::{Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     sync::{
         Arc, Weak,
         atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
@@ -19,6 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent::OriginalAddresses;
 use http1::BufferedSocket;
 use net::http2::ActiveUpstreamGuard;
 use parking_lot::Mutex;
@@ -89,8 +90,8 @@ pub(crate) struct H1 {
     pub(crate) address: SocketAddr,
     /// The client that has authenticated on it. It never returns to the pool.
     pub(super) owner: Option<Weak<PinnedConnections>>,
-    /// See [`Connector::source_for`].
-    source: Option<Ipv4Addr>,
+    /// See [`Connector::original_addresses`].
+    original: Option<OriginalAddresses>,
     certificates: Option<CertificateExpiry>,
     served: u32,
     opened: Instant,
@@ -105,8 +106,8 @@ pub(crate) struct H2 {
     pub(super) client: http2_client::Client,
     pub(crate) labels: PeerLabelsId,
     pub(crate) address: SocketAddr,
-    /// See [`Connector::source_for`].
-    source: Option<Ipv4Addr>,
+    /// See [`Connector::original_addresses`].
+    original: Option<OriginalAddresses>,
     certificates: Option<CertificateExpiry>,
     served: AtomicU32,
     /// The streams that upload a body, and the [`DownstreamId`] of their client if there are any.
@@ -223,12 +224,12 @@ impl Pool {
     fn reuse(
         &self,
         version: HttpVersion,
-        source: Option<Ipv4Addr>,
+        original: Option<OriginalAddresses>,
         downstream_id: Option<DownstreamId>,
         connector: &Connector,
     ) -> Option<Checkout> {
-        let shared = || self.share_h2(source, downstream_id, connector).map(Checkout::H2);
-        let idle = || self.take_idle(source, connector).map(Checkout::H1);
+        let shared = || self.share_h2(original, downstream_id, connector).map(Checkout::H2);
+        let idle = || self.take_idle(original, connector).map(Checkout::H1);
         match version {
             HttpVersion::H1 => idle(),
             HttpVersion::H2 => shared(),
@@ -237,10 +238,10 @@ impl Pool {
     }
 
     /// Takes the most recently used connection (LIFO). It is the least likely to be closed soon.
-    fn take_idle(&self, source: Option<Ipv4Addr>, connector: &Connector) -> Option<Box<H1>> {
+    fn take_idle(&self, original: Option<OriginalAddresses>, connector: &Connector) -> Option<Box<H1>> {
         let idle = &mut self.state.lock().idle;
         loop {
-            let position = idle.iter().rposition(|connection| connection.source == source)?;
+            let position = idle.iter().rposition(|connection| connection.original == original)?;
             let mut connection = idle.remove(position);
             if connection.is_usable(connector) {
                 return Some(connection);
@@ -250,7 +251,7 @@ impl Pool {
 
     fn share_h2(
         &self,
-        source: Option<Ipv4Addr>,
+        original: Option<OriginalAddresses>,
         downstream_id: Option<DownstreamId>,
         connector: &Connector,
     ) -> Option<Stream> {
@@ -258,7 +259,7 @@ impl Pool {
         loop {
             let position = |is_allowed: &dyn Fn(&H2) -> bool| {
                 all.iter().position(|one| {
-                    one.source == source
+                    one.original == original
                         && is_allowed(one)
                         && one.client.has_capacity(connector.settings.h2_streams_max)
                 })
@@ -309,8 +310,8 @@ impl Endpoint {
         let DownstreamContext { addresses: client, mut downstream_id, .. } = *downstream;
         let pool = &self.pools[worker];
         let connector = &*self.connector;
-        let source = connector.source_for(client);
-        if let Some(open) = pool.reuse(version, source, downstream_id, connector) {
+        let original = connector.original_addresses(client);
+        if let Some(open) = pool.reuse(version, original, downstream_id, connector) {
             return Ok(open);
         }
         // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
@@ -325,7 +326,7 @@ impl Endpoint {
         };
         loop {
             // A connection may have been opened or returned while this request waited.
-            if let Some(open) = pool.reuse(version, source, downstream_id, connector) {
+            if let Some(open) = pool.reuse(version, original, downstream_id, connector) {
                 return Ok(open);
             }
             // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
@@ -339,7 +340,8 @@ impl Endpoint {
             // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
             // An HTTP/2 connection that a certificate or a GOAWAY has draining does not count: its streams may last for hours.
             // Nor does one whose grown windows allow only a few streams.
-            let counts = |one: &Arc<H2>| one.source == source && one.is_usable(connector) && one.client.has_window();
+            let counts =
+                |one: &Arc<H2>| one.original == original && one.is_usable(connector) && one.client.has_window();
             let has_h2 = || pool.state.lock().h2.iter().any(counts);
             let first =
                 pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !connector.limits_reuse() && !has_h2());
@@ -415,7 +417,7 @@ impl Endpoint {
         let settings = &self.connector.settings;
         let connected = self.connect(Some(version), client).await?;
         let address = self.address;
-        let source = self.connector.source_for(client);
+        let original = self.connector.original_addresses(client);
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let h2 = version == HttpVersion::H2 || (version == HttpVersion::Negotiated && connected.io.negotiated_h2());
         if h2 {
@@ -427,7 +429,7 @@ impl Endpoint {
                 client,
                 labels,
                 address,
-                source,
+                original,
                 certificates: connected.certificates,
                 served: AtomicU32::new(0),
                 uploads: AtomicU32::new(0),
@@ -447,7 +449,7 @@ impl Endpoint {
             labels,
             address,
             owner: None,
-            source,
+            original,
             certificates: connected.certificates,
             served: 0,
             opened: Instant::now(),

@@ -13,12 +13,17 @@ use xds::{ConnectionInfo, ProxyProtocol};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientAddresses {
     pub(super) source: SocketAddr,
-    destination: SocketAddr,
+    pub(super) destination: SocketAddr,
+    pub(super) is_in_mesh: bool,
 }
 
 impl From<&ConnectionInfo> for ClientAddresses {
     fn from(client: &ConnectionInfo) -> Self {
-        Self { source: client.peer_address, destination: client.local_address }
+        Self {
+            source: client.peer_address,
+            destination: client.local_address,
+            is_in_mesh: client.peer_identity.is_some(),
+        }
     }
 }
 
@@ -28,7 +33,7 @@ pub(super) async fn write(
     version: ProxyProtocol,
     client: Option<ClientAddresses>,
 ) -> io::Result<()> {
-    let header = client.map_or_else(ProxyHeader::with_local, |ClientAddresses { source, destination }| {
+    let header = client.map_or_else(ProxyHeader::with_local, |ClientAddresses { source, destination, .. }| {
         // Both addresses have to be of one family.
         let alike = |address: SocketAddr| match address.ip() {
             IpAddr::V4(ip) if source.is_ipv6() || destination.is_ipv6() => (ip.to_ipv6_mapped(), address.port()).into(),

@@ -9,7 +9,7 @@ use crate::cli::{document::Output, failure::Failure, output::table};
 
 /// Hot-restarts proxies of this host with the installed binary
 ///
-/// Works for 'meshstore run', sidecars and gateways. No program restarts and no request fails: a new process takes over the sockets, and
+/// Works for 'meshstore run', sidecars and gateways. No application restarts and no request fails: a new process takes over the sockets, and
 /// the old one keeps its connections until they close. If the new one fails, the old one continues. Needs root, or the proxy's user.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: all proxies after an upgrade; one of them

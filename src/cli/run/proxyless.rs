@@ -1,8 +1,8 @@
-//! `run --proxyless`: a gRPC program that gets its configuration by xDS, without a sidecar.
+//! `run --proxyless`: a gRPC application that gets its configuration by xDS, without a sidecar.
 
 use std::net::Ipv4Addr;
 
-use capture::{HotRestarter, ProgramSpec, ProgramUser};
+use capture::{ApplicationSpec, ApplicationUser, HotRestarter};
 use proxy::{Config, GRPC_BOOTSTRAP_FILE, HealthCheck, InboundPort};
 
 use super::{Args, exit_as, reload::ResolvedRunSettings, service::Port};
@@ -29,13 +29,13 @@ pub(super) const SIDECAR_FLAGS: [&str; 11] = [
 impl Args {
     pub(super) async fn run_proxyless(
         mut self,
-        user: Option<ProgramUser>,
+        user: Option<ApplicationUser>,
         host: Option<JoinedHost>,
         restarter: HotRestarter,
     ) -> Result<(), Failure> {
         self.check_proxyless()?;
         "grpc".clone_into(&mut self.protocol);
-        // For the health check only: callers reach the program directly.
+        // For the health check only: callers reach the application directly.
         self.publish_loopback = true;
         let (join_config, ports) = self.join_config(host.as_ref()).await?;
         let temporary = tempfile::Builder::new().prefix("meshstore-grpc-").tempdir()?;
@@ -51,7 +51,7 @@ impl Args {
             servers: self.servers(&join_config)?.iter().map(ToString::to_string).collect(),
             inbound: ports.into_iter().map(inbound).collect(),
             http_outbound: 0,
-            uid: user.as_ref().map(ProgramUser::uid),
+            uid: user.as_ref().map(ApplicationUser::uid),
             temporary_dir: Some(temporary.path().join("agent")),
             uses_host: host.is_some(),
         };
@@ -61,7 +61,7 @@ impl Args {
             hot_restart: restarter.hot_restart.clone(),
             ..self.config(chosen, None, join_config)?
         };
-        let launch = ProgramSpec {
+        let launch = ApplicationSpec {
             name: self.instance_name(&config),
             command: &self.command,
             variables: &[("GRPC_XDS_BOOTSTRAP", temporary.path().join(GRPC_BOOTSTRAP_FILE).display().to_string())],

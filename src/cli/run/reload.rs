@@ -1,4 +1,4 @@
-//! The command line and the settings with which a hot restart starts the new proxy process of a running program.
+//! The command line and the settings with which a hot restart starts the new proxy process of a running application.
 
 use std::{collections::BTreeMap, env, ffi::OsString, path::PathBuf};
 
@@ -33,7 +33,7 @@ impl ResolvedRunSettings {
 }
 
 impl Args {
-    /// The arguments of the new process. Release 0.2 would ignore an environment variable, and start the program a
+    /// The arguments of the new process. Release 0.2 would ignore an environment variable, and start the application a
     /// second time. It rejects the flag.
     pub(super) fn proxy_only_arguments(&self) -> Vec<OsString> {
         let mut arguments: Vec<_> = env::args_os().skip(1).collect();

@@ -1,4 +1,4 @@
-//! The files with which a program could impersonate another identity, or administer the mesh.
+//! The files with which an application could impersonate another identity, or administer the mesh.
 //!
 //! Directories are hidden as a whole, because a renewed key is a new file, which a mount over the old one would not cover.
 
@@ -24,10 +24,10 @@ const DATA_DIRS: [&str; 2] = ["/var/lib/meshstore", server_unit::DATA_DIR];
 const ENTRIES_MAX: usize = 4_096;
 
 impl Args {
-    /// The absolute paths to hide from the program.
+    /// The absolute paths to hide from the application.
     ///
     /// # Errors
-    /// The program would start in a hidden directory, or a path of `--hide` does not exist.
+    /// The application would start in a hidden directory, or a path of `--hide` does not exist.
     pub(super) fn hidden_paths(&self) -> Result<Vec<PathBuf>, Failure> {
         if let Some(missing) = self.hide.iter().find(|path| !path.exists()) {
             return Err(Failure::bad_args(format!("--hide: {} does not exist", missing.display())));
@@ -56,14 +56,14 @@ impl Args {
             .chain(STATE_DIRS.map(Into::into))
             .chain(BACKUP_PATHS.map(Into::into))
             .chain(self.hide.clone());
-        // What this user cannot reach, the program cannot either.
+        // What this user cannot reach, the application cannot either.
         let mut hidden: Vec<_> = all.filter_map(|path| path.canonicalize().ok()).collect();
         hidden.sort();
         hidden.dedup();
         let current = env::current_dir().unwrap_or_default();
         if let Some(parent) = hidden.iter().find(|path| current.starts_with(path)) {
             let text = format!(
-                "the program cannot start in {}, which has keys of the mesh and is hidden from it",
+                "the application cannot start in {}, which has keys of the mesh and is hidden from it",
                 parent.display()
             );
             return Err(

@@ -11,7 +11,7 @@ use crate::cli::{
     mesh::{CREATED_BY, apply_one, failed},
 };
 
-/// A port of the program, as its Service names it.
+/// A port of the application, as its Service names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Port {
     pub(super) number: u16,
@@ -57,7 +57,7 @@ pub(super) fn default_ports(numbers: &[u16], protocol: &str) -> Vec<Port> {
     numbers.iter().map(port).collect()
 }
 
-/// The ports of a program, as the Service `name` names them. Creates the Service if there is none.
+/// The ports of an application, as the Service `name` names them. Creates the Service if there is none.
 ///
 /// # Errors
 /// The Service selects other workloads or ports.
@@ -104,7 +104,7 @@ impl Spec {
             return Err(failure.hint(format!("give --labels {key}={value}, or another --service")));
         }
         let named = |number: &u16| {
-            // A named target port matches any port of a program.
+            // A named target port matches any port of an application.
             let by_name = || self.ports.iter().find(|port| matches!(port.target_port, Some(TargetPort::Name(_))));
             let port = self.ports.iter().find(|port| port.targets(*number)).or_else(by_name);
             Ok(port.ok_or_else(|| self.no_port(service, *number))?.as_port(*number, protocol))
@@ -124,7 +124,7 @@ impl Spec {
 }
 
 impl ServicePort {
-    /// Whether its requests go to this port of a program, by the port numbers alone.
+    /// Whether its requests go to this port of an application, by the port numbers alone.
     fn targets(&self, number: u16) -> bool {
         match &self.target_port {
             None | Some(TargetPort::Name(_)) => self.port == number,

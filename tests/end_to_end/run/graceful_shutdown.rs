@@ -1,4 +1,4 @@
-//! Graceful shutdown of a program: it deregisters, drains its requests, and then gets the signal.
+//! Graceful shutdown of an application: it deregisters, drains its requests, and then gets the signal.
 
 use super::host::{Host, User, signal};
 use harness::eventually;
@@ -21,7 +21,7 @@ http.server.ThreadingHTTPServer(('', 8000), Slow).serve_forever()
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_is_drained_and_may_call_others_until_it_exits() {
+async fn an_application_is_drained_and_may_call_others_until_it_exits() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("slow.py", SLOW);
     host.start("server", "meshstore server");
@@ -43,7 +43,7 @@ async fn a_program_is_drained_and_may_call_others_until_it_exits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_join_token_authenticates_a_program_without_admin_credentials() {
+async fn a_join_token_authenticates_an_application_without_admin_credentials() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     let create = "meshstore cluster token create default/shop --labels app=shop > shop.token";
@@ -134,7 +134,7 @@ signal.pause()
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_watchdog_of_a_program_reaches_systemd() {
+async fn the_watchdog_of_an_application_reaches_systemd() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("systemd.py", SYSTEMD);
     host.write("watchdog.py", WATCHDOG);
@@ -149,7 +149,7 @@ async fn the_watchdog_of_a_program_reaches_systemd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_inherits_an_ignored_sighup() {
+async fn an_application_inherits_an_ignored_sighup() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.expect("nohup meshstore run --service shop -- sh -c 'kill -HUP $$; echo alive'", "alive").await;
@@ -166,7 +166,7 @@ while not os.path.exists('stop'):
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn signals_to_the_process_group_reach_the_program_once() {
+async fn signals_to_the_process_group_reach_the_application_once() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("signals.py", SIGNALS);
     host.start("server", "meshstore server");
@@ -183,7 +183,7 @@ async fn signals_to_the_process_group_reach_the_program_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_children_of_a_program_may_finish() {
+async fn the_children_of_an_application_may_finish() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     let run = "meshstore run --service shop -- sh -c";
@@ -207,7 +207,7 @@ client.sendall(b'goodbye')
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_gets_no_probe_and_its_connections_outlast_the_drain_timeout() {
+async fn an_application_gets_no_probe_and_its_connections_outlast_the_drain_timeout() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("single.py", SINGLE_CONNECTION);
     host.start("server", "meshstore server");
@@ -240,7 +240,7 @@ signal.pause()
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_successor_of_a_program_gets_the_stop_signal_and_its_grace_period() {
+async fn the_successor_of_an_application_gets_the_stop_signal_and_its_grace_period() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("successor.py", SUCCESSOR);
     host.start("server", "meshstore server");

@@ -3,7 +3,7 @@
 use super::host::{Host, USERS, kill};
 use harness::eventually;
 
-/// A program that starts child processes.
+/// An application that starts child processes.
 const PROGRAM: &str = "sh -c 'sleep 1000 & python3 -m http.server 9080'";
 
 #[tokio::test(flavor = "multi_thread")]

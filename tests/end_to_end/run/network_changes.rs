@@ -1,4 +1,4 @@
-//! A program sees network outages and changes of its host's addresses as it does without the mesh.
+//! An application sees network outages and changes of its host's addresses as it does without the mesh.
 
 use super::{
     host::{Host, User},
@@ -10,7 +10,7 @@ const OUTAGE: &str = "nft 'table inet outage { chain input { type filter hook in
                       tcp dport 7001-7003 drop; tcp sport 7001-7003 drop; }; }'";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_its_own_keepalive_closes_a_programs_connection_in_an_outage() {
+async fn only_its_own_keepalive_closes_an_applications_connection_in_an_outage() {
     let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
     first.start("outside", "python3 outage.py serve 7002");
     first.serve("db", "--port 7001 -- python3 outage.py serve 7001").await;
@@ -51,7 +51,7 @@ exec python3 -m http.server --bind 10.0.0.99 8001";
 const CALL: &str = "meshstore run --service shop -- curl --silent http://web:8001/";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_follows_the_addresses_of_its_host() {
+async fn an_application_follows_the_addresses_of_its_host() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     let has_ipv6 = host.run_as_root("ip address add fd00::1/64 dev eth0 nodad").await.is_ok();
     host.start("server", "meshstore server");
@@ -81,7 +81,7 @@ async fn a_program_follows_the_addresses_of_its_host() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_sees_the_netmask_mac_address_and_gateway_of_its_host() {
+async fn an_application_sees_the_netmask_mac_address_and_gateway_of_its_host() {
     let Some([mut host, mut other]) = Host::several(User::Nobody) else { return };
     host.run_as_root("ip route replace default via 10.0.0.254").await.unwrap();
     host.start("server", "meshstore server");
@@ -108,7 +108,67 @@ async fn each_interface_has_its_source_address_and_loops_back_multicast_and_broa
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_gets_connections_on_a_standby_virtual_ip() {
+async fn an_application_follows_the_state_of_many_interfaces() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    let add = "for n in $(seq 20); do ip link add br$n up type veth peer port$n && ip address add 172.$n.0.1/16 dev br$n; done";
+    host.run_as_root(add).await.unwrap();
+    host.start("server", "meshstore server");
+    host.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
+    host.write("links.sh", r"ip -o link | sed -nE 's/^([0-9]+: br[0-9]+)@[^ ]* (<[^>]*>).*/\1 \2/p' | sed s/,M-DOWN//; ip -o -4 address | wc -l");
+    host.start(
+        "shop",
+        "meshstore run --service shop -- sh -c 'while sleep 0.1; do sh links.sh > next; mv next seen; done'",
+    );
+    for change in ["true", "ip link set port1 up", "ip link set br1 down", "ip link set br1 up", "ip link del br2"] {
+        host.run_as_root(change).await.unwrap();
+        host.expect("sh links.sh | diff - seen && grep -c br20 seen", "1").await;
+    }
+    assert!(!host.log("shop").contains("new addresses"), "{}", host.log("shop"));
+}
+
+/// Responds on 10.0.0.99 only, by TCP and UDP, with the address that the client has called.
+const PRIVATE_SERVER: &str = "import socket, threading
+udp = socket.socket(type=socket.SOCK_DGRAM)
+udp.bind(('10.0.0.99', 8001))
+def echo():
+    while True:
+        udp.sendto(b'udp', udp.recvfrom(9)[1])
+threading.Thread(target=echo).start()
+listener = socket.create_server(('10.0.0.99', 8001))
+while True:
+    with listener.accept()[0] as connection:
+        connection.sendall(connection.getsockname()[0].encode())
+";
+const PRIVATE_CLIENT: &str = "import socket, sys
+for kind in socket.SOCK_STREAM, socket.SOCK_DGRAM:
+    with socket.socket(type=kind) as client:
+        client.settimeout(3)
+        try:
+            client.connect((sys.argv[1], 8001))
+            if kind == socket.SOCK_DGRAM:
+                client.send(b'?')
+            print(client.recv(99).decode(), end=';')
+        except OSError:
+            print(end=';')
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_outside_the_mesh_reaches_a_server_only_at_the_address_that_it_binds() {
+    let Some([mut host, other]) = Host::several(User::Nobody) else { return };
+    host.run_as_root("ip address add 10.0.0.99/24 dev eth0").await.unwrap();
+    host.start("server", "meshstore server --mtls permissive --listen-mesh-addr 0.0.0.0:15012");
+    host.write("server.py", PRIVATE_SERVER);
+    host.serve("db", "--address 10.0.0.1 --protocol tcp --port 8001 --udp-port 8001 -- python3 server.py").await;
+    for one in [&host, &other] {
+        one.write("client.py", PRIVATE_CLIENT);
+    }
+    other.expect("python3 client.py 10.0.0.99", "10.0.0.99;udp;").await;
+    assert_eq!(other.run("python3 client.py 10.0.0.1").await.unwrap(), ";;");
+    host.expect("meshstore run --service shop -- python3 client.py db | cut -d';' -f1", "10.0.0.99").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_application_gets_connections_on_a_standby_virtual_ip() {
     let Some([mut host, other]) = Host::several(User::Nobody) else { return };
     // In a container, `/proc/sys` may be read-only.
     if let Err(error) = host.run_as_root("echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind").await {

@@ -133,7 +133,7 @@ async fn a_mesh_is_upgraded_from_the_previous_release_without_a_failed_request()
     assert_eq!(reloaded.matches("newVersion").count(), 2, "{reloaded}");
     mesh.served().await;
 
-    // A sidecar and a gateway can be rolled back. `meshstore run` cannot, and must not start its program again.
+    // A sidecar and a gateway can be rolled back. `meshstore run` cannot, and must not start its application again.
     for host in [&mesh.old, &mesh.new] {
         host.run("ln meshstore current").await.unwrap();
         host.upgrade(&previous);

@@ -46,7 +46,7 @@ async fn server_first_protocols_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_network_namespace_a_program_gets_proxy_variables() {
+async fn without_a_network_namespace_an_application_gets_proxy_variables() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.start(
@@ -56,6 +56,21 @@ async fn without_a_network_namespace_a_program_gets_proxy_variables() {
     let call = "meshstore run --capture proxy-variables --service shop -- curl --fail --silent http://reviews:9080/";
     let page = eventually("the page of reviews", || async { host.run(call).await.ok() }).await;
     assert!(page.contains("Directory listing"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_to_a_missing_subset_is_reported_for_its_service() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    host.apply(
+        "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: web},
+          spec: {hosts: [web], http: [{route: [{destination: {host: web, subset: v9}}]}]}}",
+    )
+    .await;
+    let calls = "meshstore run --service shop -- curl -s 'http://web:8080/?[1-20]'";
+    host.expect(&format!("{calls}; meshstore mesh top | grep -c 'web is failing.*missing service or subset'"), "1")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

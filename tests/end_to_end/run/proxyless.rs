@@ -1,4 +1,4 @@
-//! Proxyless gRPC, with grpc-go and grpcio as clients and as servers. `programs/grpc_echo.py` describes both programs.
+//! Proxyless gRPC, with grpc-go and grpcio as clients and as servers. `programs/grpc_echo.py` describes both applications.
 
 use harness::{eventually, quick_or_long, tools};
 use serde_json::{Value, json};
@@ -84,7 +84,7 @@ async fn with_server(user: User) -> Option<Host> {
 }
 
 /// A mesh with a server of `echo` and a client in each language.
-async fn with_programs() -> Option<Host> {
+async fn with_applications() -> Option<Host> {
     let mut host = with_server(User::Root).await?;
     host.apply(SERVICE).await;
     for (name, program, port, client) in [("go", GO, 7001, CLIENTS[0]), ("python", &python(), 7002, CLIENTS[1])] {
@@ -109,7 +109,7 @@ fn policy(kind: &str, spec: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn open_channels_follow_routes_and_endpoints() {
-    let Some(mut host) = with_programs().await else { return };
+    let Some(mut host) = with_applications().await else { return };
     expect(&host, "echo:80/Flaky", "go python unavailable").await;
     host.apply(ROUTES).await;
     for (call, outcomes) in [
@@ -152,7 +152,7 @@ async fn open_channels_follow_routes_and_endpoints() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_follow_policies_and_deny_what_grpc_cannot_enforce() {
-    let Some(host) = with_programs().await else { return };
+    let Some(host) = with_applications().await else { return };
     let plaintext = "echo $(grpc-echo call 127.0.0.1:7001 Name) $(grpc-echo call 127.0.0.1:7002 Name)";
     host.expect(plaintext, "unavailable unavailable").await;
     host.run("meshstore identity issue default/shop --out tls && head -c 5 /dev/zero > message").await.unwrap();
@@ -208,8 +208,8 @@ async fn servers_follow_policies_and_deny_what_grpc_cannot_enforce() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_follow_a_rotation_of_the_ca() {
-    let Some(mut host) = with_programs().await else { return };
+async fn applications_follow_a_rotation_of_the_ca() {
+    let Some(mut host) = with_applications().await else { return };
     let followed = host.run("meshstore identity rotate --follow=90").await.unwrap();
     assert!(followed.contains("is removed: it is no longer trusted"), "{followed}");
     // These workloads have only the new root, and a certificate of it.
@@ -225,7 +225,7 @@ async fn programs_follow_a_rotation_of_the_ca() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxyless_workloads_and_proxies_call_each_other() {
-    let Some(mut host) = with_programs().await else { return };
+    let Some(mut host) = with_applications().await else { return };
     host.serve("ours", "--port 7003 -- grpc-echo serve 7003 ours").await;
     expect(&host, "ours:7003/Name", "ours").await;
     let both = |target| format!("for call in 1 2 3 4 5 6 7 8; do grpc-echo call {target} Name; done | sort -u");

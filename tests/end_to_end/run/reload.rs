@@ -1,4 +1,4 @@
-//! `meshstore proxy reload` restarts no program, and closes no connection.
+//! `meshstore proxy reload` restarts no application, and closes no connection.
 
 use harness::{Requirement, eventually, meshstore, skip};
 use rustix::process::Signal;
@@ -69,7 +69,7 @@ async fn a_sql_session_and_http_requests_survive_reloads_of_both_sides() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_without_root_keeps_its_virtual_ips_and_leaves_nothing_when_killed() {
+async fn an_application_without_root_keeps_its_virtual_ips_and_leaves_nothing_when_killed() {
     let Some([mut host, mut outside]) = Host::several(User::Nobody) else { return };
     outside.start("echo", "python3 session.py serve");
     host.start("server", "meshstore server");

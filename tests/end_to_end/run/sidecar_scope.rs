@@ -1,4 +1,4 @@
-//! The names that a program can resolve while a `Sidecar` resource scopes it.
+//! The names that an application can resolve while a `Sidecar` resource scopes it.
 
 use super::host::{Host, User};
 
@@ -9,7 +9,7 @@ const SCOPE: &str = "
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scoped_program_resolves_its_imports_and_its_own_instance() {
+async fn a_scoped_application_resolves_its_imports_and_its_own_instance() {
     let Some(mut host) = Host::new(User::Root) else { return };
     host.start("server", "meshstore server");
     host.write("index.html", "web");

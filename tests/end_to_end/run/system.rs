@@ -1,4 +1,4 @@
-//! What proxies need of their host: programs, users, ports and address families.
+//! What proxies need of their host: applications, users, ports and address families.
 
 use harness::eventually;
 
@@ -27,7 +27,7 @@ async fn run_needs_no_other_program_than_nft() {
     assert!(error.contains("set the sysctl user.max_net_namespaces"), "{error}");
 }
 
-/// Root changes an included file, in place and then by a rename, each time that the program has seen the last port.
+/// Root changes an included file, in place and then by a rename, each time that the application has seen the last port.
 const SSH_FOLLOWS_ITS_CONFIG: &str = r#"mount -t tmpfs tmpfs /etc/ssh && mkdir /etc/ssh/ssh_config.d
 echo 'Include ssh_config.d/*.conf' > /etc/ssh/ssh_config
 config=/etc/ssh/ssh_config.d/port.conf
@@ -43,7 +43,7 @@ AS_DAEMON meshstore run --service shop -- sh -c '
 }"#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_root_a_program_keeps_only_its_network_capabilities_and_its_ssh_config() {
+async fn without_root_an_application_keeps_only_its_network_capabilities_and_its_ssh_config() {
     let Some(mut host) = Host::new(User::Root) else { return };
     host.start("server", "meshstore server");
     host.expect("meshstore mesh get services >/dev/null && chown -R daemon . && echo up", "up").await;
@@ -63,7 +63,7 @@ async fn without_root_a_program_keeps_only_its_network_capabilities_and_its_ssh_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_runs_as_another_user_without_the_hosts_key() {
+async fn an_application_runs_as_another_user_without_the_hosts_key() {
     let Some([mut first, mut second]) = Host::several(User::Root) else { return };
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     first.serve("web", "--port 8080 -- python3 web.py").await;
@@ -83,7 +83,7 @@ async fn a_program_runs_as_another_user_without_the_hosts_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_firewall_sees_the_user_of_the_program() {
+async fn the_firewall_sees_the_user_of_the_application() {
     let Some([mut first, mut second]) = Host::several(User::Root) else { return };
     first.start("server", "meshstore server");
     second.start("metadata", "python3 -m http.server 80");

@@ -219,7 +219,7 @@ for port in itertools.cycle(range(7100, 7103)):
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_opens_the_ports_of_a_range_at_run_time() {
+async fn an_application_opens_the_ports_of_a_range_at_run_time() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.write("passive.py", PASSIVE);
@@ -502,7 +502,7 @@ async fn a_service_sees_the_client_certificate_from_a_gateway_but_not_from_a_wor
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_keeps_the_transparent_huge_pages_that_its_sidecar_disables() {
+async fn an_application_keeps_the_transparent_huge_pages_that_its_sidecar_disables() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     let read = "grep THP_enabled /proc/self/status";
@@ -522,7 +522,7 @@ print(own)
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_has_the_address_of_its_host_and_all_ports() {
+async fn an_application_has_the_address_of_its_host_and_all_ports() {
     let Some(mut host) = Host::new(User::Root) else { return };
     host.start("server", "meshstore server");
     host.write("own_ports.py", OWN_PORTS);
@@ -537,7 +537,7 @@ async fn a_program_has_the_address_of_its_host_and_all_ports() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_binds_and_pings_ipv4_and_ipv6_addresses() {
+async fn an_application_binds_and_pings_ipv4_and_ipv6_addresses() {
     let Some([mut host, other]) = Host::several(User::Root) else { return };
     host.start("server", "meshstore server");
     let add =
@@ -562,7 +562,7 @@ async fn a_program_binds_and_pings_ipv4_and_ipv6_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_reaches_only_the_allowed_ports_of_its_hosts_loopback() {
+async fn an_application_reaches_only_the_allowed_ports_of_its_hosts_loopback() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.start("outside", "python3 transparency.py serve");
@@ -580,7 +580,7 @@ async fn a_program_reaches_only_the_allowed_ports_of_its_hosts_loopback() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_restarts_with_the_control_plane_addresses_in_its_state_directory() {
+async fn an_application_restarts_with_the_control_plane_addresses_in_its_state_directory() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     let run = "meshstore run --service shop --state-dir state --server 10.0.0.1";
@@ -599,7 +599,7 @@ print(child.wait(), notifications.recv(99, socket.MSG_DONTWAIT).decode())
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_supervisor_sees_the_signal_and_the_daemon_of_a_program() {
+async fn a_supervisor_sees_the_signal_and_the_daemon_of_an_application() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.write("parent.py", PARENT);
@@ -610,7 +610,7 @@ async fn a_supervisor_sees_the_signal_and_the_daemon_of_a_program() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_reader_of_a_pipe_gets_eof_when_the_program_closes_it() {
+async fn the_reader_of_a_pipe_gets_eof_when_the_application_closes_it() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     let program = "sh -c 'echo ready; exec >&-; until test -e eof; do sleep 0.1; done'";
@@ -659,7 +659,7 @@ while 'cluster.local corp.example' not in open('/etc/resolv.conf').read():
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_follows_a_change_of_the_hosts_dns_server() {
+async fn an_application_follows_a_change_of_the_hosts_dns_server() {
     let Some(mut hosts) = Host::several::<2>(User::Root) else { return };
     for (host, address) in hosts.iter_mut().zip(["10.0.0.1", "10.0.0.2"]) {
         host.write("name_server.py", NAME_SERVER);

@@ -38,10 +38,10 @@ injected_containers() { k run new --image "$TOOLS_IMAGE" --dry-run=server -o jso
 last_valid_version() {
   apply < <(responding valid)
   expect valid call client http://web/
-  apply_unvalidated 'did you mean "timeout"' "$(responding refused "timeuot: 1s")"
+  apply_unvalidated 'did you mean "timeout"' "$(responding rejected "timeuot: 1s")"
   wait_for Accepted=False virtualservice/web
   check timeuot field virtualservice/web '.status.conditions[?(@.type=="Accepted")].message'
-  expect timeuot k get events --field-selector reason=Refused,involvedObject.kind=VirtualService
+  expect timeuot k get events --field-selector reason=Rejected,involvedObject.kind=VirtualService
   check valid call client http://web/
 
   apply < <(responding repaired)

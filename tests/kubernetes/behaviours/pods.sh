@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The behaviours of pods and their traffic. behaviours.sh sources this file.
 
-# Without a node agent, injection there is refused with the reason.
+# Without a node agent, injection there is rejected with the reason.
 restricted_namespace() {
   local NAMESPACE=$NAMESPACE-restricted
   defer kubectl delete namespace "$NAMESPACE" --wait=false

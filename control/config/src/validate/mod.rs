@@ -13,6 +13,7 @@ mod empty_subsets;
 mod proxyless;
 mod references;
 mod shared_proxies;
+mod unmatched_selectors;
 mod unprotected_hosts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,6 +102,8 @@ fn run_checks(
         result.errors.extend(conflicts.into_iter().map(|error| parsed.origin.locate(error)));
         let unenforceable = proxyless::warnings(&parsed.resource.id, &after.snapshot);
         result.warnings.extend(unenforceable.into_iter().map(|warning| parsed.origin.locate(warning)));
+        let unmatched = unmatched_selectors::warning(&parsed.resource, &after.snapshot);
+        result.warnings.extend(unmatched.map(|warning| parsed.origin.locate(warning)));
         let empty_subsets = empty_subsets::warnings(&parsed.resource, after);
         result.warnings.extend(empty_subsets.into_iter().map(|warning| parsed.origin.locate(warning)));
     }

@@ -8,7 +8,7 @@ const FLAGS: [(&str, &str); 20] = [
     ("UF", "cannot connect to the endpoint"),
     ("UO", "a circuit breaker is open"),
     ("NR", "no route matches"),
-    ("NC", "the route's destination is not a known service"),
+    ("NC", "the route names a missing service or subset"),
     ("NFCF", "the service is not known yet"),
     ("FI", "a VirtualService injects this fault"),
     ("DI", "a VirtualService injects a delay"),

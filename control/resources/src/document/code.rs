@@ -22,6 +22,8 @@ pub enum Code {
     PortRequired = 112,
     /// `PortNameIsNotUnderNamingConvention`.
     UndeclaredProtocol = 118,
+    /// `NoMatchingWorkloadsFound`.
+    NoMatchingWorkloads = 127,
     /// `NoServerCertificateVerificationDestinationLevel`.
     NoCaCertificates = 128,
     /// `NoServerCertificateVerificationPortLevel`.

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_envoy_would_reject_in_a_route_is_refused() {
+    fn what_envoy_would_reject_in_a_route_is_rejected() {
         let long_name = format!("headers: {{request: {{set: {{? {} : a}}}}}}", "a".repeat(16_385));
         let long_parameter = format!("match: [{{queryParams: {{? {} : {{}}}}}}]", "a".repeat(1_025));
         for (settings, field) in [
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_envoy_would_reject_in_a_cluster_is_refused() {
+    fn what_envoy_would_reject_in_a_cluster_is_rejected() {
         let long_sni = format!("tls: {{mode: ISTIO_MUTUAL, sni: {}}}", "a".repeat(256));
         for (policy, field) in [
             (long_sni.as_str(), "tls.sni"),

@@ -69,8 +69,8 @@ impl Plan {
             if kind == Kind::ReferenceGrant || !(is_ours || is_route(kind)) {
                 continue;
             }
-            let ours = if let Some(refusal) = entry.refusal() {
-                let mut ours = custom_resource.refused(truncated(&refusal));
+            let ours = if let Some(rejection) = entry.rejection() {
+                let mut ours = custom_resource.rejected(truncated(&rejection));
                 custom_resource.complete(&mut ours, view);
                 ours
             } else if let Some(revision) = custom_resource.compiled_revision() {
@@ -149,7 +149,7 @@ impl CustomResource<'_> {
             .filter(|_| is_same)
     }
 
-    fn refused(&self, message: &str) -> Value {
+    fn rejected(&self, message: &str) -> Value {
         let entries = |references: &str, field: &str, reason: &str| -> Vec<Value> {
             let conditions = [self.failed(ACCEPTED, reason, message)];
             let entry =

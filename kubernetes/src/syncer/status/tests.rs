@@ -93,7 +93,7 @@ fn a_gateway_is_programmed_with_its_address_and_a_ready_pod() {
 }
 
 #[test]
-fn a_refusal_is_a_condition_and_an_event() {
+fn a_rejection_is_a_condition_and_an_event() {
     let plan = reconcile(&[(Source::Kind(Kind::DestinationRule), &object("a", &json!({"hots": "a"})))], 0, "");
     let accepted = condition(&plan.writes[0].merged, "Accepted");
     assert!(accepted["message"].as_str().unwrap().contains("hots"), "{accepted}");

@@ -135,7 +135,7 @@ fn what_will_not_work_gets_a_warning() {
 }
 
 #[test]
-fn a_refusal_says_why() {
+fn a_rejection_says_why() {
     let as_proxy = json!({"runAsUser": PROXY_UID});
     let in_group = json!({"name": "migrate", "securityContext": {"runAsGroup": PROXY_UID}});
     for (pod, reason) in [
@@ -147,11 +147,11 @@ fn a_refusal_says_why() {
         (json!({"spec": []}), "no pod"),
         (Value::Null, "no pod"),
     ] {
-        let refusal = inject_under(None, &pod).unwrap_err().to_string();
-        assert!(refusal.contains(reason), "{refusal}");
+        let rejection = inject_under(None, &pod).unwrap_err().to_string();
+        assert!(rejection.contains(reason), "{rejection}");
     }
-    let refusal = inject_under(Some("baseline"), &with_metadata(&json!({}))).unwrap_err().to_string();
-    assert!(refusal.contains("baseline") && refusal.contains("NET_ADMIN"), "{refusal}");
+    let rejection = inject_under(Some("baseline"), &with_metadata(&json!({}))).unwrap_err().to_string();
+    assert!(rejection.contains("baseline") && rejection.contains("NET_ADMIN"), "{rejection}");
     let own_user = json!({"name": "web", "securityContext": {"runAsUser": 1000}});
     injected(&json!({"spec": {"securityContext": as_proxy, "containers": [own_user]}}));
 }

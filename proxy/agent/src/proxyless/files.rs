@@ -65,7 +65,7 @@ impl GrpcFiles {
         let files = Self {
             dir: dir.to_owned(),
             credentials,
-            owner: config.program.as_ref().and_then(|program| program.uid),
+            owner: config.application.as_ref().and_then(|application| application.uid),
             mode: if config.is_in_pod() { 0o644 } else { 0o600 },
             chain: String::new(),
             roots: String::new(),

@@ -43,8 +43,10 @@ pub(super) struct Relay {
 
 impl Relay {
     pub(super) async fn serve(self, socket: Socket, config: Config) {
-        let users =
-            [Some(rustix::process::geteuid().as_raw()), config.program.as_ref().and_then(|program| program.uid)];
+        let users = [
+            Some(rustix::process::geteuid().as_raw()),
+            config.application.as_ref().and_then(|application| application.uid),
+        ];
         let connections = socket
             .connections(CONNECTIONS_MAX)
             .try_filter(move |connection| ready(config.is_in_pod() || users.contains(&Some(connection.uid()))));

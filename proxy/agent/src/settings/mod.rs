@@ -128,16 +128,16 @@ pub enum AccessLogTarget {
     File(PathBuf),
 }
 
-/// The program that `meshstore run` starts. They signal each other by cancellation tokens.
+/// The application that `meshstore run` starts. They signal each other by cancellation tokens.
 #[derive(Clone, Debug, Default)]
-pub struct Program {
+pub struct Application {
     /// Its user, if that is not the proxy's.
     pub uid: Option<u32>,
-    /// The program is registered for service discovery, or is ready and has waited for that long enough.
+    /// The application is registered for service discovery, or is ready and has waited for that long enough.
     pub registered: CancellationToken,
-    /// The program gets no new requests: it should exit. Its own connections still work.
+    /// The application gets no new requests: it should exit. Its own connections still work.
     pub should_exit: CancellationToken,
-    /// The program has exited. `meshstore run` cancels it.
+    /// The application has exited. `meshstore run` cancels it.
     pub exited: CancellationToken,
 }
 
@@ -173,9 +173,7 @@ pub struct AppRoute {
     pub source: Ipv4Addr,
     /// An address of the application's network namespace, other than 127.0.0.1.
     pub destination: Ipv4Addr,
-    /// More addresses on which the application may listen instead.
-    pub other_destinations: Vec<IpAddr>,
-    /// `/proc/PID/net` of its own network namespace, which shows if it listens on yet another address, such as a virtual IP.
+    /// `/proc/PID/net` of its own network namespace, which shows if it listens on another address, such as a virtual IP.
     pub proc_net: Option<PathBuf>,
     /// For an application that listens on IPv6 only.
     pub ipv6: Option<AppRouteV6>,
@@ -261,7 +259,7 @@ pub struct Config {
     /// The sockets to which the kernel redirects the workload's connections. Default none.
     pub capture: Option<Arc<Capture>>,
     /// The workload, if `meshstore run` starts it together with the proxy. Default none.
-    pub program: Option<Program>,
+    pub application: Option<Application>,
     /// The proxy cancels it as soon as it is ready.
     pub ready: CancellationToken,
     /// Watches the proxy's long-running tasks. The caller may add its own: they count for `/ready` and the metrics, and a fatal
@@ -320,7 +318,7 @@ impl Default for Config {
             outbound_users: Vec::new(),
             app_route: None,
             capture: None,
-            program: None,
+            application: None,
             ready: CancellationToken::new(),
             supervisor: Supervisor::default(),
             hot_restart: HotRestart::default(),
@@ -518,9 +516,9 @@ types::limits! {
         pub deregister_timeout: Duration = Duration::from_secs(5),
         /// After deregistration, the proxy still accepts connections for this time, until its callers have the change.
         pub drain_delay: Duration = Duration::from_secs(1),
-        /// After `drain-delay`, the program of `meshstore run` gets SIGTERM when its requests have finished, or after this time.
-        pub program_signal_delay: Duration = Duration::from_secs(3),
-        /// After `drain-delay`, and when a listener closes, requests in flight have this time to finish. On shutdown, `meshstore run` waits for its program instead.
+        /// After `drain-delay`, the application of `meshstore run` gets SIGTERM when its requests have finished, or after this time.
+        pub application_signal_delay: Duration = Duration::from_secs(3),
+        /// After `drain-delay`, and when a listener closes, requests in flight have this time to finish. On shutdown, `meshstore run` waits for its application instead.
         pub drain_timeout: Duration = Duration::from_secs(30),
     }
 }

@@ -62,12 +62,12 @@ impl CurrentIdentities {
 impl Identities {
     pub(super) fn new(
         own: Credentials,
-        program_uid: Option<u32>,
+        application_uid: Option<u32>,
         entries: watch::Receiver<KnownEntries>,
         issued: Arc<SvidCache>,
         stop: CancellationToken,
     ) -> Self {
-        let uid = program_uid.unwrap_or_else(|| rustix::process::geteuid().as_raw());
+        let uid = application_uid.unwrap_or_else(|| rustix::process::geteuid().as_raw());
         let log = Mutex::new(RateLimiter::new(1, LOG_INTERVAL, USERS_MAX));
         Self { own, uid, entries, issued, log, stop }
     }

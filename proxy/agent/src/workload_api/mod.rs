@@ -74,8 +74,8 @@ impl WorkloadApiTasks {
         tracing::info!(socket = %path.display(), "the Workload API is listening");
         let issued = Arc::new(SvidCache::new(servers.clone(), config.supervisor.clone()));
         let stop = tasks.stop_token();
-        let program_uid = config.program.as_ref().and_then(|program| program.uid);
-        let identities = Arc::new(Identities::new(own.clone(), program_uid, entries.known(), issued, stop.clone()));
+        let application_uid = config.application.as_ref().and_then(|application| application.uid);
+        let identities = Arc::new(Identities::new(own.clone(), application_uid, entries.known(), issued, stop.clone()));
         let jwt_svids = Arc::new(JwtSvids::new(counters));
         let service = WorkloadApi { identities, jwt_svids: jwt_svids.clone() };
         tasks.spawn_graceful(

@@ -2,7 +2,7 @@
 //! without the mesh, and advertise an address that others can reach.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, Read},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -10,6 +10,7 @@ use std::{
 
 use nix::{
     ifaddrs::getifaddrs,
+    net::if_::InterfaceFlags,
     sys::socket::{SockaddrIn6, SockaddrStorage},
 };
 use serde::{Deserialize, Serialize};
@@ -22,8 +23,8 @@ pub(super) const CALLER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 2);
 /// The addresses of the application and of such a caller in IPv6.
 pub(super) const OWN_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 1);
 pub(super) const CALLER_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 2);
-/// A connection to the application may have to try each address.
-const ADDRESSES_MAX: usize = 16;
+/// Of each family. All have to fit into one message to the namespace holder.
+const ADDRESSES_MAX: usize = 128;
 /// The kernel lists default routes first, and a router may have a million others.
 const ROUTE_BYTES_MAX: u64 = 4_096;
 
@@ -35,17 +36,28 @@ pub(super) struct HostAddresses {
     /// The addresses of global scope. With one, the host reaches at least its own networks, also without a default
     /// route.
     pub(super) ipv6: Vec<Ipv6Addr>,
+    /// The interfaces of the IPv4 addresses, by name.
+    pub(super) interfaces: BTreeMap<String, Interface>,
     pub(super) default_route: Option<DefaultRoute>,
 }
 
-/// An IPv4 address of the host, with what applications read about its interface.
+/// What applications read about an interface of the host, to choose the address that they announce.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Interface {
+    pub(super) index: u32,
+    /// `None` for loopback and tunnels.
+    pub(super) mac: Option<[u8; 6]>,
+    pub(super) is_up: bool,
+    /// An idle `docker0` has none.
+    pub(super) has_carrier: bool,
+}
+
+/// An IPv4 address of the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct InterfaceAddress {
     pub(super) ip: Ipv4Addr,
     pub(super) prefix_length: u8,
     pub(super) interface: String,
-    /// `None` for loopback and tunnels.
-    pub(super) mac: Option<[u8; 6]>,
 }
 
 impl InterfaceAddress {
@@ -87,26 +99,26 @@ impl DefaultRoute {
 impl HostAddresses {
     /// The application's own address is the first of `preferred` that the host has.
     pub(super) fn read(preferred: &[IpAddr]) -> io::Result<Self> {
-        let entries: Vec<_> = getifaddrs()?.collect();
-        let mac_of = |name: &str| {
-            let of_interface = entries.iter().filter(|entry| entry.interface_name == name);
-            of_interface.filter_map(|entry| entry.address?.as_link_addr()?.addr()).find(|mac| *mac != [0; 6])
-        };
         let as_ipv4 = |address: Option<SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip());
         let mut ipv4 = Vec::new();
         let mut ipv6 = BTreeSet::new();
-        for entry in &entries {
+        let mut interfaces = BTreeMap::new();
+        for entry in getifaddrs()? {
+            if let Some(link) = entry.address.as_ref().and_then(|address| address.as_link_addr()) {
+                let interface = Interface {
+                    index: link.ifindex().try_into().unwrap_or_default(),
+                    mac: link.addr().filter(|mac| link.halen() == mac.len() && *mac != [0; 6]),
+                    is_up: entry.flags.contains(InterfaceFlags::IFF_UP),
+                    has_carrier: entry.flags.contains(InterfaceFlags::IFF_RUNNING),
+                };
+                interfaces.insert(entry.interface_name.clone(), interface);
+            }
             ipv6.extend(entry.address.and_then(|address| address.as_sockaddr_in6().map(SockaddrIn6::ip)));
             let Some(ip) = as_ipv4(entry.address).filter(|ip| !ip.is_loopback()) else { continue };
             // An alias has a label such as `eth0:1`.
             let name = entry.interface_name.split(':').next().unwrap_or(FALLBACK_INTERFACE);
             let prefix_length = as_ipv4(entry.netmask).and_then(|mask| mask.to_bits().count_ones().try_into().ok());
-            ipv4.push(InterfaceAddress {
-                ip,
-                prefix_length: prefix_length.unwrap_or(32),
-                interface: name.to_owned(),
-                mac: mac_of(name),
-            });
+            ipv4.push(InterfaceAddress { ip, prefix_length: prefix_length.unwrap_or(32), interface: name.to_owned() });
         }
         ipv4.sort_by_key(|address| {
             (preferred.iter().position(|one| *one == address.ip).unwrap_or(usize::MAX), address.ip)
@@ -114,27 +126,31 @@ impl HostAddresses {
         ipv4.dedup_by_key(|address| address.ip);
         ipv4.truncate(ADDRESSES_MAX);
         if ipv4.is_empty() {
-            ipv4.push(InterfaceAddress {
-                ip: FALLBACK,
-                prefix_length: 32,
-                interface: FALLBACK_INTERFACE.to_owned(),
-                mac: None,
-            });
+            ipv4.push(InterfaceAddress { ip: FALLBACK, prefix_length: 32, interface: FALLBACK_INTERFACE.to_owned() });
+            interfaces.insert(
+                FALLBACK_INTERFACE.to_owned(),
+                Interface { index: 0, mac: None, is_up: true, has_carrier: true },
+            );
         }
+        interfaces.retain(|name, _| ipv4.iter().any(|address| address.interface == *name));
         ipv6.retain(|address| !address.is_loopback() && !address.is_unicast_link_local() && *address != OWN_V6);
         // A sandbox may hide the table.
         let routes =
             File::open("/proc/self/net/route").and_then(|table| io::read_to_string(table.take(ROUTE_BYTES_MAX)));
         let default_route = DefaultRoute::parse(&routes.unwrap_or_default());
-        Ok(Self { ipv4, ipv6: ipv6.into_iter().take(ADDRESSES_MAX).collect(), default_route })
+        Ok(Self { ipv4, ipv6: ipv6.into_iter().take(ADDRESSES_MAX).collect(), interfaces, default_route })
     }
 
-    /// The current addresses. The application keeps its own, and keeps or lacks IPv6: the proxy's sockets depend on both.
+    /// The current addresses. The application keeps its own with its interface, and keeps or lacks IPv6: the proxy's sockets depend on both.
     pub(super) fn read_again(&self) -> io::Result<Self> {
         let known: Vec<_> = self.ipv4_addresses().into_iter().map(IpAddr::V4).collect();
         let mut current = Self::read(&known)?;
         current.ipv4.retain(|address| ![self.own(), FALLBACK].contains(&address.ip));
         current.ipv4.insert(0, self.ipv4[0].clone());
+        if let Some((name, interface)) = self.interfaces.get_key_value(&self.ipv4[0].interface) {
+            current.interfaces.entry(name.clone()).or_insert(*interface);
+        }
+        current.interfaces.retain(|name, _| current.ipv4.iter().any(|address| address.interface == *name));
         if self.ipv6.is_empty() || current.ipv6.is_empty() {
             current.ipv6.clone_from(&self.ipv6);
         }

@@ -2,7 +2,7 @@
 //!
 //! - `meshstore run` describes its instance on an [abstract socket](abstract_socket). The command's process then enters the
 //!   namespaces itself. So it keeps its PID, its terminal and its supervisor, and the kernel checks its permission.
-//! - Both sides must be the same user. Root is no exception: another user could describe a mount namespace with other programs in it.
+//! - Both sides must be the same user. Root is no exception: another user could describe a mount namespace with other applications in it.
 
 use std::{
     collections::BTreeSet, convert::Infallible, ffi::OsString, io, os::unix::process::CommandExt, time::Duration,
@@ -19,10 +19,10 @@ use tokio::{
 };
 
 use super::{
-    ProgramUser,
+    ApplicationUser,
+    application::ApplicationContext,
     namespace_sockets::spawn,
     processes::{EXEC_VARIABLE, netns_of},
-    program::ProgramContext,
 };
 use crate::abstract_socket;
 
@@ -41,14 +41,14 @@ pub struct InstanceName {
     pub name: String,
 }
 
-/// A `meshstore run` of this user, whose program has started. Other releases read this.
+/// A `meshstore run` of this user, whose application has started. Other releases read this.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RunningInstance {
     /// What it is called.
     pub name: InstanceName,
     /// The PID of `meshstore run`.
     pub pid: u32,
-    context: ProgramContext,
+    context: ApplicationContext,
 }
 
 /// The instances of this host.
@@ -63,7 +63,7 @@ pub struct RunningInstances {
 }
 
 /// Starts the task that describes this instance to its user.
-pub(super) fn serve(name: InstanceName, context: ProgramContext, tasks: &TaskGroup) -> io::Result<()> {
+pub(super) fn serve(name: InstanceName, context: ApplicationContext, tasks: &TaskGroup) -> io::Result<()> {
     let listener = UnixListener::from_std(abstract_socket::bind(NAME_PREFIX)?)?;
     let description = serde_json::to_vec(&RunningInstance { name, pid: std::process::id(), context })?;
     spawn(tasks, "exec", async move {
@@ -108,7 +108,7 @@ impl RunningInstances {
 }
 
 impl RunningInstance {
-    /// Replaces this process by `command`, in the instance's namespaces. It runs as `user`, or else as the program's user.
+    /// Replaces this process by `command`, in the instance's namespaces. It runs as `user`, or else as the application's user.
     ///
     /// # Errors
     /// It returns only if it has failed: the user is unknown, or the instance has stopped.
@@ -124,7 +124,7 @@ impl RunningInstance {
                 self.name.name
             );
         }
-        let user = user.or(self.context.user.as_deref()).map(ProgramUser::find).transpose()?;
+        let user = user.or(self.context.user.as_deref()).map(ApplicationUser::find).transpose()?;
         let mut helper = self.context.helper(user.as_ref());
         helper.arg("--").args(command).env(EXEC_VARIABLE, &self.name.name);
         Err(helper.as_std_mut().exec()).context("cannot start the command")

@@ -1,6 +1,6 @@
-//! Explains why a program's connection to a server on the host's loopback was refused.
+//! Explains why an application's connection to a server on the host's loopback was refused.
 //!
-//! That loopback is closed to a program, since the store and many databases trust it. The program itself only gets `ECONNREFUSED`.
+//! That loopback is closed to an application, since the store and many databases trust it. The application itself only gets `ECONNREFUSED`.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -15,17 +15,17 @@ use tokio::{sync::mpsc, task::spawn_blocking};
 
 /// Refused connections that wait for their check. More are not explained.
 const QUEUE_MAX: usize = 32;
-/// A program may poll a closed port, and reading the host's sockets can take milliseconds.
+/// An application may poll a closed port, and reading the host's sockets can take milliseconds.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Takes the SYNs that the kernel has refused on the program's loopback, and has only copied to the proxy.
+/// Takes the SYNs that the kernel has refused on the application's loopback, and has only copied to the proxy.
 pub(super) struct LoopbackRefusals {
     allowed_ports: Vec<u16>,
     refused_ports: mpsc::Sender<u16>,
 }
 
 impl LoopbackRefusals {
-    /// Also returns the task that logs a warning, once for each port. It skips `own_ports`, on which the program's own sidecar listens.
+    /// Also returns the task that logs a warning, once for each port. It skips `own_ports`, on which the application's own sidecar listens.
     pub(super) fn new(
         allowed_ports: Vec<u16>,
         own_ports: HashSet<u16>,
@@ -52,7 +52,7 @@ async fn explain(mut queue: mpsc::Receiver<u16>, mut skipped: HashSet<u16>) -> i
             continue;
         }
         checked_at.insert(port, Instant::now());
-        // The blocking task also logs, so the warning appears even if the program exits on the refusal and this task is stopped.
+        // The blocking task also logs, so the warning appears even if the application exits on the refusal and this task is stopped.
         if spawn_blocking(move || warn_if_open_on_host(port)).await? {
             skipped.insert(port);
         }
@@ -67,7 +67,7 @@ fn warn_if_open_on_host(port: u16) -> bool {
     let is_open = listening_sockets::read(Path::new("/proc/self/net")).is_ok_and(|all| all.iter().any(serves_loopback));
     if is_open {
         tracing::warn!(
-            "the program's connection to 127.0.0.1:{port} was refused, since that server is on the host's loopback: \
+            "the application's connection to 127.0.0.1:{port} was refused, since that server is on the host's loopback: \
              give --allow-host-loopback {port}, or if the server is in the mesh, call it by the name of its service"
         );
     }

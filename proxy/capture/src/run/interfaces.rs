@@ -8,16 +8,20 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use nix::{libc::RT_TABLE_LOCAL, net::if_::if_nametoindex};
+use nix::{
+    libc::RT_TABLE_LOCAL,
+    net::if_::{self, if_nameindex, if_nametoindex},
+};
 use rtnetlink::{
     AddressAddRequest, Handle, LinkUnspec, LinkVeth, RouteMessageBuilder,
     packet_route::{
         address::{AddressAttribute, AddressFlags, AddressHeaderFlags},
+        link::{InfoData, InfoVeth},
         route::{RouteMessage, RouteScope, RouteType},
     },
 };
 
-use super::addresses::{CALLER_V6, DefaultRoute, HostAddresses, InterfaceAddress, OWN_V6};
+use super::addresses::{CALLER_V6, DefaultRoute, HostAddresses, Interface, InterfaceAddress, OWN_V6};
 
 /// The index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
@@ -55,15 +59,18 @@ pub(super) async fn update(old: &HostAddresses, new: &HostAddresses) -> anyhow::
             netlink.route().add(route.build()).replace().execute().await?;
             remove_address(netlink, ipv4_request(netlink, address)).await?;
         }
-        for InterfaceAddress { interface, .. } in &old.ipv4 {
-            if device_of(interface) != LOOPBACK && new.ipv4.iter().all(|used| used.interface != *interface) {
-                netlink.link().del(device_of(interface)).execute().await?;
+        for name in old.interfaces.keys().filter(|name| !new.interfaces.contains_key(*name)) {
+            if device_of(name) != LOOPBACK {
+                netlink.link().del(device_of(name)).execute().await?;
             }
         }
-        for address in new.ipv4.iter().filter(|one| !old.ipv4.contains(one)) {
-            add_to_interface(netlink, address).await?;
+        for (name, interface) in new.interfaces.iter().filter(|(name, new)| old.interfaces.get(*name) != Some(new)) {
+            set_interface(netlink, name, *interface).await?;
         }
-        add_routes(netlink, new).await?;
+        for address in new.ipv4.iter().filter(|one| !old.ipv4.contains(one)) {
+            ipv4_request(netlink, address).execute().await?;
+        }
+        add_routes(netlink, new).await;
         for &address in old.ipv6.iter().filter(|one| !new.ipv6.contains(one)) {
             remove_address(netlink, ipv6_request(netlink, address)).await?;
         }
@@ -88,30 +95,55 @@ async fn add_ipv4(netlink: &Handle, addresses: &HostAddresses) -> Result<(), rtn
         // In a container, `/proc/sys` may be read-only.
         let _default = fs::write(format!("/proc/sys/net/{name}"), value);
     }
-    set_up(netlink, "lo", None).await?;
-    for address in &addresses.ipv4 {
-        add_to_interface(netlink, address).await?;
+    set_state(netlink, "lo", true).await?;
+    for (name, interface) in &addresses.interfaces {
+        set_interface(netlink, name, *interface).await?;
     }
-    add_routes(netlink, addresses).await?;
+    for address in &addresses.ipv4 {
+        ipv4_request(netlink, address).execute().await?;
+    }
+    add_routes(netlink, addresses).await;
     netlink.route().add(outbound_route(addresses.own()).build()).execute().await
 }
 
-/// Adds an address to an interface with the name and the MAC address of the host's. Applications look for their address there. It carries no packets.
-async fn add_to_interface(netlink: &Handle, address: &InterfaceAddress) -> Result<(), rtnetlink::Error> {
-    let name = address.interface.as_str();
-    let mut peers = (0..u8::MAX).map(|at| format!("mesh-peer{at}"));
-    // The kernel gives the second name the lower index, so applications that take the first interface find the host's.
-    if if_nametoindex(name).is_err()
-        && let Some(peer) = peers.find(|peer| if_nametoindex(peer.as_str()).is_err())
-        && netlink.link().add(LinkVeth::new(&peer, name).build()).execute().await.is_ok()
-    {
-        // The hardware address of another link type may be invalid for Ethernet.
-        if set_up(netlink, name, address.mac).await.is_err() {
-            set_up(netlink, name, None).await?;
-        }
-        set_up(netlink, &peer, None).await?;
+/// Creates or updates a veth interface that looks like one of the host. Applications look for their address there. It carries no packets.
+async fn set_interface(netlink: &Handle, name: &str, interface: Interface) -> Result<(), rtnetlink::Error> {
+    if if_nametoindex(name).is_err() {
+        // Its addresses are then on loopback.
+        let _unsupported = add_veth(netlink, name, interface.index).await;
     }
-    ipv4_request(netlink, address).execute().await
+    let device = device_of(name);
+    if device == LOOPBACK {
+        return Ok(());
+    }
+    if let Some(mac) = interface.mac {
+        // The hardware address of another link type may be invalid for Ethernet.
+        let _random =
+            netlink.link().set(LinkUnspec::new_with_index(device).address(mac.to_vec()).build()).execute().await;
+    }
+    set_state(netlink, name, interface.is_up).await?;
+    // A veth has a carrier while its peer is up.
+    let _cosmetic = set_state(netlink, &peer_name(device), interface.has_carrier).await;
+    Ok(())
+}
+
+/// An `index` that is 0 or in use becomes the first free one.
+async fn add_veth(netlink: &Handle, name: &str, index: u32) -> Result<(), rtnetlink::Error> {
+    let used: Vec<_> = if_nameindex().iter().flatten().map(if_::Interface::index).collect();
+    let is_free = |index: &u32| *index != 0 && !used.contains(index);
+    let index = [index].into_iter().chain(LOOPBACK..u16::MAX.into()).find(is_free).unwrap_or_default();
+    let name_of_peer = peer_name(index);
+    // Peers come last in the list of interfaces.
+    let peer = LinkUnspec::new_with_name(&name_of_peer).index(i32::MAX.cast_unsigned() - index).build();
+    let veth = LinkVeth::new(name, &name_of_peer).index(index).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
+    netlink.link().add(veth.build()).execute().await?;
+    // Java and Node.js list only the interfaces that have an address.
+    let _listed = fs::write(format!("/proc/sys/net/ipv6/conf/{name_of_peer}/disable_ipv6"), "1");
+    Ok(())
+}
+
+fn peer_name(index: u32) -> String {
+    format!("peer-{index}")
 }
 
 /// Puts the host's default route into the main table, where applications look for their gateway and their primary interface.
@@ -136,16 +168,18 @@ fn address_routes(addresses: &HostAddresses) -> Vec<RouteMessage> {
         let multicast = unicast_route(device, address.ip).destination_prefix(MULTICAST.0, MULTICAST.1);
         [of_device, multicast].into_iter().chain(subnet_route(address)).map(move |route| route.priority(metric).build())
     };
-    (1..).zip(&addresses.ipv4).flat_map(of_address).collect()
+    // The kernel accepts no route by an interface that is down.
+    let is_up = |address: &&InterfaceAddress| addresses.interfaces.get(&address.interface).is_none_or(|one| one.is_up);
+    (1..).zip(addresses.ipv4.iter().filter(is_up)).flat_map(of_address).collect()
 }
 
-async fn add_routes(netlink: &Handle, addresses: &HostAddresses) -> Result<(), rtnetlink::Error> {
+/// Captured traffic needs none of them, so one that the kernel rejects is no reason to run an application without a network namespace.
+async fn add_routes(netlink: &Handle, addresses: &HostAddresses) {
     // First, since the kernel rejects a gateway that has a local route.
     show_default_route(netlink, addresses).await;
     for route in address_routes(addresses) {
-        netlink.route().add(route).replace().execute().await?;
+        let _optional = netlink.route().add(route).replace().execute().await;
     }
-    Ok(())
 }
 
 /// Gives connections to an address's subnet that source address, as the host does.
@@ -170,12 +204,9 @@ fn device_of(interface: &str) -> u32 {
     if_nametoindex(interface).unwrap_or(LOOPBACK)
 }
 
-async fn set_up(netlink: &Handle, name: &str, mac: Option<[u8; 6]>) -> Result<(), rtnetlink::Error> {
-    let mut link = LinkUnspec::new_with_name(name).up();
-    if let Some(mac) = mac {
-        link = link.address(mac.to_vec());
-    }
-    netlink.link().set(link.build()).execute().await
+async fn set_state(netlink: &Handle, name: &str, is_up: bool) -> Result<(), rtnetlink::Error> {
+    let link = LinkUnspec::new_with_name(name);
+    netlink.link().set(if is_up { link.up() } else { link.down() }.build()).execute().await
 }
 
 fn local_route(device: u32, source: Ipv4Addr) -> RouteMessageBuilder<Ipv4Addr> {

@@ -1,17 +1,18 @@
-//! `meshstore run`: an unmodified program with its sidecar.
+//! `meshstore run`: an unmodified application with its sidecar.
 //!
-//! Owns: the program, its network namespace, and the process that holds that namespace.
-//! In:   the proxy's configuration, the program's command line, signals.
-//! Out:  the program's exit status.
+//! Owns: the application, its network namespace, and the process that holds that namespace.
+//! In:   the proxy's configuration, the application's command line, signals.
+//! Out:  the application's exit status.
 //!
-//! - The program runs in its own network namespace, with the host's addresses but without a link. All its traffic is
+//! - The application runs in its own network namespace, with the host's addresses but without a link. All its traffic is
 //!   passed to the proxy, which runs in this process, in the host's namespace. The kernel removes the namespace with its last
 //!   process.
-//! - There are three processes: this one, the program, and the [`namespace_holder`]. When one exits, for any reason, so
+//! - There are three processes: this one, the application, and the [`namespace_holder`]. When one exits, for any reason, so
 //!   do the others. A hot restart moves the proxy to a fourth, for which the same holds: see [`sidecar`].
-//! - Where network namespaces are unavailable, environment variables point the program to its proxy.
+//! - Where network namespaces are unavailable, environment variables point the application to its proxy.
 
 mod addresses;
+pub(crate) mod application;
 mod datagrams;
 mod echo;
 mod exec;
@@ -26,7 +27,6 @@ mod network;
 mod notifications;
 mod packets;
 mod processes;
-pub(crate) mod program;
 mod published;
 mod rules;
 mod sidecar;
@@ -36,25 +36,25 @@ mod user;
 use std::{ffi::OsString, net::SocketAddr, path::Path, process::ExitStatus, sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow};
-use proxy::{Config, Program, listening_sockets};
+use proxy::{Application, Config, listening_sockets};
 use tasks::systemd::{self, NotifyState};
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::{
+    application::ApplicationContext,
+    processes::{ApplicationProcess, DaemonPolicy},
+    sidecar::Sidecar,
+    signals::Signals,
+};
 pub use self::{
+    application::SOCKET_ACTIVATION_WARNING,
     exec::{InstanceName, RunningInstance, RunningInstances},
     namespace_sockets::NamespaceSockets,
     network::{NetworkNamespace, NetworkSettings, check_support},
-    program::SOCKET_ACTIVATION_WARNING,
     sidecar::run_proxy_only,
     signals::StopSignal,
-    user::ProgramUser,
-};
-use self::{
-    processes::{DaemonPolicy, ProgramProcess},
-    program::ProgramContext,
-    sidecar::Sidecar,
-    signals::Signals,
+    user::ApplicationUser,
 };
 use crate::hot_restart::HotRestarter;
 
@@ -63,7 +63,7 @@ const ABORT_DELAY: Duration = Duration::from_secs(3);
 
 /// What to run.
 #[derive(Debug)]
-pub struct ProgramSpec<'a> {
+pub struct ApplicationSpec<'a> {
     /// The names by which `meshstore exec` finds it.
     pub name: InstanceName,
     /// The program and its arguments.
@@ -71,28 +71,28 @@ pub struct ProgramSpec<'a> {
     /// They are added to its environment.
     pub variables: &'a [(&'a str, String)],
     /// Its user. `None` for that of this process.
-    pub user: Option<&'a ProgramUser>,
+    pub user: Option<&'a ApplicationUser>,
     /// How long the proxy may take to get its certificate and its configuration. `None` for no limit.
     pub start_timeout: Option<Duration>,
-    /// Whether a daemon that it forks counts as the program, although it has no port.
+    /// Whether a daemon that it forks counts as the application, although it has no port.
     pub waits_for_daemon: bool,
     /// What it gets when its callers have been drained.
     pub stop_signal: StopSignal,
 }
 
-/// Runs the program with its proxy, until the program exits. With a `network`, the program runs in that namespace, and the proxy uses
-/// its `sockets`. Returns `None` if a signal came before the program was started.
+/// Runs the application with its proxy, until the application exits. With a `network`, the application runs in that namespace, and the proxy uses
+/// its `sockets`. Returns `None` if a signal came before the application was started.
 ///
 /// # Errors
-/// The proxy or the program cannot run, or the proxy has exited before the program.
+/// The proxy or the application cannot run, or the proxy has exited before the application.
 pub async fn run(
     mut config: Config,
-    launch: ProgramSpec<'_>,
+    launch: ApplicationSpec<'_>,
     mut network: Option<NetworkNamespace>,
     sockets: Option<NamespaceSockets>,
     restarter: HotRestarter,
 ) -> anyhow::Result<Option<ExitStatus>> {
-    let program = config.program.get_or_insert_default().clone();
+    let application = config.application.get_or_insert_default().clone();
     let sockets = sockets.map(Arc::new);
     let is_server = !config.inbound.is_empty();
     let checked_ports = config.checked_ports();
@@ -105,24 +105,24 @@ pub async fn run(
     let mut signals = Signals::install()?;
     let started = CancellationToken::new();
     let sidecar = Sidecar { config, sockets: sockets.clone(), restarter, stop: stop.clone(), started: started.clone() };
-    let mut proxy = tokio::spawn(sidecar.run_first(program.clone()));
+    let mut proxy = tokio::spawn(sidecar.run_first(application.clone()));
     let start = async {
         ready.cancelled().await;
         let notifying = network.as_ref().zip(sockets.as_ref()).filter(|_| std::env::var_os("NOTIFY_SOCKET").is_some());
         let notify_socket =
             notifying.map(|(network, sockets)| notifications::start(network, sockets, &tasks)).transpose()?;
-        let context = ProgramContext::new(&launch, network.as_ref())?;
+        let context = ApplicationContext::new(&launch, network.as_ref())?;
         exec::serve(launch.name.clone(), context.clone(), &tasks)
             .context("cannot open the socket for 'meshstore exec'")?;
-        program::start(&launch, &context, notify_socket)
+        application::start(&launch, &context, notify_socket)
     };
     let limit = launch.start_timeout.unwrap_or(Duration::MAX);
     let child = tokio::select! {
         child = timeout(limit, start) => child.unwrap_or_else(|_| Err(not_ready(limit))).map(Some),
         result = &mut proxy => Err(early_exit(result)),
-        // The proxy has failed, and returns its error only when it has no program to wait for.
-        () = program.should_exit.cancelled() => {
-            program.exited.cancel();
+        // The proxy has failed, and returns its error only when it has no application to wait for.
+        () = application.should_exit.cancelled() => {
+            application.exited.cancel();
             Err(early_exit((&mut proxy).await))
         }
         () = signals.terminated(launch.stop_signal) => Ok(None),
@@ -132,7 +132,7 @@ pub async fn run(
             started.cancel();
             signals.handle_remaining();
             if !is_server {
-                program.registered.cancel();
+                application.registered.cancel();
             }
             // A client may leave a helper behind, such as a build daemon, that no process waits for.
             let has_ports = is_server || sockets.as_deref().is_some_and(NamespaceSockets::has_udp_ports);
@@ -141,7 +141,7 @@ pub async fn run(
             let daemons = match &sockets {
                 _ if launch.waits_for_daemon => DaemonPolicy::Await,
                 Some(sockets) if has_ports => {
-                    let registered = program.registered.clone();
+                    let registered = application.registered.clone();
                     let proc_net = sockets.proc_net();
                     DaemonPolicy::AwaitUnless(Box::new(move || {
                         is_server && registered.is_cancelled() && are_closed(&checked_ports, &proc_net)
@@ -149,20 +149,20 @@ pub async fn run(
                 }
                 _ => DaemonPolicy::Ignore,
             };
-            let process = ProgramProcess::new(child, netns, holder, daemons, launch.stop_signal);
-            supervise(process, &mut signals, &mut proxy, network.as_mut(), (&program, &stop)).await.map(Some)
+            let process = ApplicationProcess::new(child, netns, holder, daemons, launch.stop_signal);
+            supervise(process, &mut signals, &mut proxy, network.as_mut(), (&application, &stop)).await.map(Some)
         }
         Ok(None) => Ok(None),
         Err(error) => Err(error),
     };
-    program.exited.cancel();
+    application.exited.cancel();
     stop.cancel();
     if !proxy.is_finished() {
-        // The program has exited, so a later failure of its proxy no longer matters.
+        // The application has exited, so a later failure of its proxy no longer matters.
         tokio::select! {
             _exited = &mut proxy => {}
             () = signals.terminated(launch.stop_signal) => {
-                // It may be the signal that has terminated the program: a terminal sends it to both.
+                // It may be the signal that has terminated the application: a terminal sends it to both.
                 let _exited = timeout(ABORT_DELAY, &mut proxy).await;
                 proxy.abort();
             }
@@ -183,18 +183,18 @@ fn are_closed(ports: &[u16], proc_net: &Path) -> bool {
 
 fn not_ready(limit: Duration) -> anyhow::Error {
     anyhow!(
-        "the program was not started, because its sidecar lacks its certificate, its configuration or a port after {limit:?}: \
+        "the application was not started, because its sidecar lacks its certificate, its configuration or a port after {limit:?}: \
          check its log, 'meshstore mesh status' and --server, or raise --start-timeout"
     )
 }
 
-/// Waits for the program to exit. After the first SIGTERM or stop signal, the workload is deregistered before the program is stopped.
+/// Waits for the application to exit. After the first SIGTERM or stop signal, the workload is deregistered before the application is stopped.
 async fn supervise(
-    mut process: ProgramProcess,
+    mut process: ApplicationProcess,
     signals: &mut Signals,
     proxy: &mut JoinHandle<anyhow::Result<()>>,
     mut network: Option<&mut NetworkNamespace>,
-    (program, stop): (&Program, &CancellationToken),
+    (application, stop): (&Application, &CancellationToken),
 ) -> anyhow::Result<ExitStatus> {
     let mut is_ready_notified = false;
     let mut is_signalled = false;
@@ -202,10 +202,10 @@ async fn supervise(
     loop {
         tokio::select! {
             status = process.wait() => {
-                let status = status.context("cannot wait for the program")?;
+                let status = status.context("cannot wait for the application")?;
                 return failure.map_or(Ok(status), Err);
             }
-            () = program.registered.cancelled(), if !is_ready_notified => {
+            () = application.registered.cancelled(), if !is_ready_notified => {
                 is_ready_notified = true;
                 systemd::notify(NotifyState::Ready);
             }
@@ -216,7 +216,7 @@ async fn supervise(
                 }
                 signal => process.signal(signal),
             },
-            () = program.should_exit.cancelled(), if !is_signalled => {
+            () = application.should_exit.cancelled(), if !is_signalled => {
                 is_signalled = true;
                 process.terminate();
             }
@@ -229,7 +229,7 @@ async fn supervise(
     }
 }
 
-/// Why the proxy has exited before the program.
+/// Why the proxy has exited before the application.
 fn early_exit(result: Result<anyhow::Result<()>, tokio::task::JoinError>) -> anyhow::Error {
     match result {
         Ok(Err(error)) => error,

@@ -157,8 +157,10 @@ async fn hold(args: &Args) -> anyhow::Result<()> {
             let current = serde_json::from_str(current)?;
             let loaded = load_rules(args, &current, &name_servers);
             if let Err(error) = loaded.and(interfaces::update(&addresses, &current).await) {
-                let _closed =
-                    writeln!(io::stderr(), "meshstore: cannot give the program the host's new addresses: {error:#}");
+                let _closed = writeln!(
+                    io::stderr(),
+                    "meshstore: cannot give the application the host's new addresses: {error:#}"
+                );
             }
             addresses = current;
             continue;

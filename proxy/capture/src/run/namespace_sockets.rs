@@ -5,7 +5,7 @@
 use std::{
     collections::HashSet,
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::Ipv4Addr,
     os::fd::{AsFd, AsRawFd, OwnedFd},
     path::PathBuf,
     sync::Arc,
@@ -42,7 +42,6 @@ pub(super) struct NamespaceLayout {
     pub(super) holder_pid: u32,
     /// At least one.
     pub(super) addresses: Vec<Ipv4Addr>,
-    pub(super) ipv6_addresses: Vec<Ipv6Addr>,
     pub(super) has_ipv6: bool,
     pub(super) host_loopback_ports: Vec<u16>,
 }
@@ -86,12 +85,10 @@ impl NamespaceSockets {
 
     /// The route from the proxy to the application.
     pub fn route(&self, publishes_loopback: bool) -> AppRoute {
-        let NamespaceLayout { addresses, ipv6_addresses, has_ipv6, .. } = &self.layout;
-        let other_ipv4 = addresses[1..].iter().copied().map(IpAddr::V4);
+        let NamespaceLayout { addresses, has_ipv6, .. } = &self.layout;
         AppRoute {
             source: CALLER,
             destination: addresses[0],
-            other_destinations: other_ipv4.chain(ipv6_addresses.iter().copied().map(IpAddr::V6)).collect(),
             proc_net: Some(self.proc_net()),
             ipv6: has_ipv6.then_some(AppRouteV6 { source: CALLER_V6, destination: OWN_V6 }),
             mark: Some(INBOUND_MARK),
@@ -122,7 +119,7 @@ impl NamespaceSockets {
     /// The sockets for the data plane. Starts the task that gets more of them from the namespace holder.
     pub(super) fn capture(&self, tasks: &TaskGroup) -> io::Result<Arc<Capture>> {
         let (sockets, requests) = mpsc::channel(REQUESTS_MAX);
-        tasks.spawn("program-sockets", forward_sockets(self.hot_restart.require(HOLDER_SOCKET)?, requests));
+        tasks.spawn("application-sockets", forward_sockets(self.hot_restart.require(HOLDER_SOCKET)?, requests));
         Ok(Arc::new(Capture {
             connections: self.hot_restart.get(fd::CONNECTIONS)?,
             dns_udp: None,
@@ -176,7 +173,7 @@ async fn forward_sockets(holder: OwnedFd, mut requests: mpsc::Receiver<SocketReq
         if sockets.is_empty() {
             match request_sockets(&holder, request.is_ipv6).await {
                 Ok(more) => *sockets = more,
-                Err(error) => tracing::debug!(%error, "cannot get sockets of the program's network namespace"),
+                Err(error) => tracing::debug!(%error, "cannot get sockets of the application's network namespace"),
             }
         }
         if let Some(socket) = sockets.pop() {

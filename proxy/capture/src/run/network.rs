@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR};
+use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR, RTMGRP_LINK};
 use proxy::HotRestart;
 use rustix::{
     io::Errno,
@@ -149,13 +149,8 @@ impl NetworkNamespace {
         let holder_pid = holder.id().context("the namespace holder has exited")?;
         let netns_id = processes::netns_of(&holder_pid.to_string())?;
         let host_loopback_ports = host_loopback_ports.to_vec();
-        let layout = NamespaceLayout {
-            holder_pid,
-            addresses: addresses.ipv4_addresses(),
-            ipv6_addresses: addresses.ipv6.clone(),
-            has_ipv6,
-            host_loopback_ports,
-        };
+        let layout =
+            NamespaceLayout { holder_pid, addresses: addresses.ipv4_addresses(), has_ipv6, host_loopback_ports };
         hot_restart.save(LAYOUT, &layout)?;
         hot_restart.keep(files);
         Ok(Self { holder, socket: Arc::new(socket), addresses, netns_id, has_user_namespace, api_mount_point })
@@ -171,7 +166,7 @@ impl NetworkNamespace {
         let sent = send_address_changes(self.socket.clone(), self.addresses.clone());
         spawn(tasks, "host-addresses", async {
             let Err(error) = sent.await;
-            tracing::warn!(%error, "the program no longer sees changes of the host's addresses");
+            tracing::warn!(%error, "the application no longer sees changes of the host's addresses");
             std::future::pending().await
         });
     }
@@ -200,7 +195,7 @@ impl NetworkNamespace {
 async fn send_address_changes(holder: Arc<UnixDatagram>, mut sent: HostAddresses) -> io::Result<Infallible> {
     let events =
         socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
-    bind(&events, &SocketAddrNetlink::new(0, (RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR).cast_unsigned()))?;
+    bind(&events, &SocketAddrNetlink::new(0, (RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR).cast_unsigned()))?;
     // Tokio has no type for netlink, whose datagrams are read in the same way.
     let events = UdpSocket::from_std(events.into())?;
     loop {
@@ -224,5 +219,5 @@ pub(super) async fn lost(network: Option<&mut NetworkNamespace>) -> anyhow::Erro
     let _status = network.holder.wait().await;
     let netns_id = network.netns_id.clone();
     drop(tokio::task::spawn_blocking(move || processes::terminate_all(&netns_id)));
-    anyhow!("the process that holds the program's network namespace was killed")
+    anyhow!("the process that holds the application's network namespace was killed")
 }

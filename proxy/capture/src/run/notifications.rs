@@ -1,4 +1,4 @@
-//! Relays a program's `sd_notify` messages. systemd accepts them only from the main process of a unit, which is `meshstore run`.
+//! Relays an application's `sd_notify` messages. systemd accepts them only from the main process of a unit, which is `meshstore run`.
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf};
 
@@ -17,11 +17,11 @@ const RELAYED: [&str; 4] = ["WATCHDOG=", "WATCHDOG_USEC=", "STATUS=", "EXTEND_TI
 /// Source: systemd's `NOTIFY_BUFFER_MAX`.
 const MESSAGE_BYTES_MAX: usize = 4_096;
 
-/// Starts the task that relays the messages. Returns the path of its socket, for the program.
+/// Starts the task that relays the messages. Returns the path of its socket, for the application.
 pub(super) fn start(network: &NetworkNamespace, sockets: &NamespaceSockets, tasks: &TaskGroup) -> io::Result<PathBuf> {
     let path = sockets.workload_api().with_file_name(SOCKET);
     let socket = UnixDatagram::bind(&path)?;
-    // The program may run as another user.
+    // The application may run as another user.
     fs::set_permissions(path, fs::Permissions::from_mode(0o666))?;
     spawn(tasks, "notifications", relay(socket));
     Ok(network.api_mount_point.path().join(SOCKET))

@@ -1,4 +1,4 @@
-//! The processes in a program's network namespace.
+//! The processes in an application's network namespace.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -15,16 +15,16 @@ use tokio::{process::Child, time::sleep};
 
 use super::signals::{StopSignal, is_from_terminal};
 
-/// In the environment of a command of `meshstore exec` and of its descendants, which do not count as the program.
+/// In the environment of a command of `meshstore exec` and of its descendants, which do not count as the application.
 pub(super) const EXEC_VARIABLE: &str = "MESHSTORE_EXEC";
 /// How long processes may take to exit after SIGTERM. Then they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// How long killed processes may take to exit.
 const KILL_DEADLINE: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_millis(20);
-/// How often the orphans of a program are checked. They are no children of this process.
+/// How often the orphans of an application are checked. They are no children of this process.
 const ORPHAN_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the processes in the program's session may take to finish, after its failure or after SIGTERM.
+/// How long the processes in the application's session may take to finish, after its failure or after SIGTERM.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// The ID of a process's network namespace (`net:[INODE]`). `process`: its PID, or `self`.
@@ -65,17 +65,17 @@ fn members(netns: &Path) -> Vec<Pid> {
         .collect()
 }
 
-/// Whether the daemons that a program leaves count as the program.
+/// Whether the daemons that an application leaves count as the application.
 pub(super) enum DaemonPolicy {
     Ignore,
     Await,
-    /// Unless the function still holds after the grace period: the program has served in the foreground, and its ports are closed.
+    /// Unless the function still holds after the grace period: the application has served in the foreground, and its ports are closed.
     /// Its daemons are then helpers, such as Erlang's `epmd`.
     AwaitUnless(Box<dyn Fn() -> bool + Send + Sync>),
 }
 
-/// The program: the process that was started, and after that has exited, the rest of its session and the daemon that it has forked.
-pub(super) struct ProgramProcess {
+/// The application: the process that was started, and after that has exited, the rest of its session and the daemon that it has forked.
+pub(super) struct ApplicationProcess {
     child: Child,
     /// The network namespace, while the other processes there matter.
     netns: Option<PathBuf>,
@@ -84,7 +84,7 @@ pub(super) struct ProgramProcess {
     daemons: DaemonPolicy,
     pub(super) stop_signal: StopSignal,
     awaited: Vec<Pid>,
-    /// When the daemons that are left get the stop signal. `None` until the program is stopped.
+    /// When the daemons that are left get the stop signal. `None` until the application is stopped.
     next_stop: Option<Instant>,
     /// The processes that were signalled to stop, and whether each handles the stop signal.
     signalled: HashMap<Pid, bool>,
@@ -94,8 +94,8 @@ pub(super) struct ProgramProcess {
     has_warned: bool,
 }
 
-impl ProgramProcess {
-    /// `netns`: where to look for the program's orphans.
+impl ApplicationProcess {
+    /// `netns`: where to look for the application's orphans.
     pub(super) fn new(
         child: Child,
         netns: Option<PathBuf>,
@@ -118,7 +118,7 @@ impl ProgramProcess {
         }
     }
 
-    /// Waits until the program has exited. The status is that of the process that was started. Cancel-safe.
+    /// Waits until the application has exited. The status is that of the process that was started. Cancel-safe.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
         let Some(netns) = &self.netns.clone() else { return Ok(status) };
@@ -139,14 +139,16 @@ impl ProgramProcess {
             if !self.has_warned && self.deadline.is_none() && Instant::now() > grace_end {
                 self.has_warned = true;
                 if !self.awaited.iter().copied().all(is_detached) {
-                    tracing::warn!("the program has exited, waiting for its child processes: SIGTERM terminates them");
+                    tracing::warn!(
+                        "the application has exited, waiting for its child processes: SIGTERM terminates them"
+                    );
                 }
             }
             sleep(ORPHAN_INTERVAL).await;
         }
     }
 
-    /// Whether the daemons of a program that has succeeded count as the program. Decides [`DaemonPolicy::AwaitUnless`], by `grace_end` at the latest.
+    /// Whether the daemons of an application that has succeeded count as the application. Decides [`DaemonPolicy::AwaitUnless`], by `grace_end` at the latest.
     async fn awaits_daemons(&mut self, netns: &Path, grace_end: Instant) -> bool {
         if let DaemonPolicy::AwaitUnless(has_served) = &self.daemons {
             // A successor may be about to open the ports again.
@@ -171,10 +173,10 @@ impl ProgramProcess {
         }
     }
 
-    /// Finds the orphans that still count as the program. It scans all processes only when the known ones have exited.
+    /// Finds the orphans that still count as the application. It scans all processes only when the known ones have exited.
     fn update_awaited(&mut self, netns: &Path, awaits_daemons: bool) {
         let awaits_session = self.deadline.is_none_or(|deadline| Instant::now() < deadline);
-        // A successor in the session, such as gunicorn's new master after SIGUSR2, may take as long as the program to stop.
+        // A successor in the session, such as gunicorn's new master after SIGUSR2, may take as long as the application to stop.
         let is_successor = |process: &Pid| awaits_daemons && self.signalled.get(process) == Some(&true);
         let is_awaited = |process: &Pid| {
             if is_detached(*process) { awaits_daemons } else { awaits_session || is_successor(process) }
@@ -188,14 +190,16 @@ impl ProgramProcess {
     /// Warns of the processes that are terminated with the namespace, and that the user may have expected to continue.
     fn warn_of_remaining(&self, netns: &Path, status: ExitStatus) {
         if status.success() && orphans(netns, self.holder).into_iter().any(is_detached) {
-            tracing::warn!("the program has exited, so its daemon is terminated: --wait-for-daemon keeps it running");
+            tracing::warn!(
+                "the application has exited, so its daemon is terminated: --wait-for-daemon keeps it running"
+            );
         }
         if members(netns).into_iter().any(|process| is_from_exec(process, netns)) {
-            tracing::warn!("the program has exited, so the processes of 'meshstore exec' are terminated");
+            tracing::warn!("the application has exited, so the processes of 'meshstore exec' are terminated");
         }
     }
 
-    /// Forwards a signal to the program, or to its orphans. Skips those that have received it from the terminal.
+    /// Forwards a signal to the application, or to its orphans. Skips those that have received it from the terminal.
     pub(super) fn signal(&self, signal: Signal) {
         for process in self.recipients(!is_from_terminal(signal)) {
             // An error means that it has just exited.
@@ -223,7 +227,7 @@ impl ProgramProcess {
         }
     }
 
-    /// Stops the program. The orphans of a foreground program then do not count as the program.
+    /// Stops the application. The orphans of a foreground application then do not count as the application.
     pub(super) fn terminate(&mut self) {
         self.stop(self.recipients(true));
         self.deadline = self.deadline.or(Some(Instant::now() + GRACE_PERIOD));
@@ -233,7 +237,7 @@ impl ProgramProcess {
     }
 }
 
-/// The processes that the program has left in its network namespace.
+/// The processes that the application has left in its network namespace.
 fn orphans(netns: &Path, holder: Option<Pid>) -> Vec<Pid> {
     members(netns).into_iter().filter(|process| Some(*process) != holder && !is_from_exec(*process, netns)).collect()
 }

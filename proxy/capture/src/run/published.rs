@@ -1,6 +1,7 @@
 //! The UDP ports of an application that `--udp-port` opens on its host. Their datagrams are neither encrypted nor authenticated.
 //!
 //! - The application sees each client's own address. A client on the host's loopback has the host's address, as with TCP.
+//! - A datagram arrives at the address that its client has called, so a socket that is bound to another one does not get it.
 //! - A response to a recent client leaves from the address and port that it has called, whatever the egress policy says.
 
 use std::{
@@ -35,7 +36,7 @@ const CLIENTS_MAX: usize = 16 << 10;
 #[derive(Debug)]
 pub(super) struct PublishedPort {
     socket: UdpSocket,
-    /// The address of the port in the application's network namespace.
+    /// The application's own address, with the port. It stands in for the host's loopback.
     application: SocketAddr,
     /// By the address that the application sees.
     clients: Cache<SocketAddr, Client>,
@@ -80,7 +81,11 @@ impl PublishedPort {
                 visible.set_ip(self.application.ip());
             }
             self.clients.insert(visible, client);
-            packets.udp(visible, self.application, &buffer[..length]);
+            let mut called = SocketAddr::from((client.local, self.application.port()));
+            if called.ip().is_loopback() {
+                called = self.application;
+            }
+            packets.udp(visible, called, &buffer[..length]);
         }
     }
 

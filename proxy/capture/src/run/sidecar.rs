@@ -1,15 +1,15 @@
-//! The proxy of a program: at first in the process of `meshstore run`, and after a hot restart in a process of its own.
+//! The proxy of an application: at first in the process of `meshstore run`, and after a hot restart in a process of its own.
 //!
-//! The cancellation tokens of [`Program`] then cross processes. `meshstore run` is never replaced, so later releases have to understand this:
+//! The cancellation tokens of [`Application`] then cross processes. `meshstore run` is never replaced, so later releases have to understand this:
 //!
-//! - `meshstore run` closes one pipe when the workload has to stop, and one when the program has exited. Unlike a message, that
+//! - `meshstore run` closes one pipe when the workload has to stop, and one when the application has exited. Unlike a message, that
 //!   reaches every process of the proxy.
 //! - The current process of the proxy sends its events over a socket. When either end is closed, the other side stops.
 
 use std::{convert::Infallible, future::pending, io, os::fd::OwnedFd, sync::Arc};
 
 use anyhow::{Context, bail};
-use proxy::{Config, HotRestart, Program};
+use proxy::{Application, Config, HotRestart};
 use tokio::{io::AsyncReadExt, net::unix::pipe, sync::oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -19,7 +19,7 @@ use crate::{
     hot_restart::HotRestarter,
 };
 
-/// The names of the pipes and of the socket.
+/// The names of the pipes and of the socket. A hot restart passes them between releases, so they cannot change.
 const STOP_PIPE: &str = "program stop";
 const EXITED_PIPE: &str = "program exited";
 const EVENT_SOCKET: &str = "program events";
@@ -27,23 +27,23 @@ const EVENT_SOCKET: &str = "program events";
 const REGISTERED: &str = "registered";
 const SHOULD_EXIT: &str = "should exit";
 
-/// One process's part of the proxy of a program.
+/// One process's part of the proxy of an application.
 pub(super) struct Sidecar {
     pub(super) config: Config,
     pub(super) sockets: Option<Arc<NamespaceSockets>>,
     pub(super) restarter: HotRestarter,
     /// Cancelled when the workload has to stop.
     pub(super) stop: CancellationToken,
-    /// Cancelled when the program runs. A new process that started earlier would inherit its stdout.
+    /// Cancelled when the application runs. A new process that started earlier would inherit its stdout.
     pub(super) started: CancellationToken,
 }
 
 impl Sidecar {
     /// In `meshstore run`: returns when the proxy has stopped, in whichever process it runs by then.
-    pub(super) async fn run_first(self, program: Program) -> anyhow::Result<()> {
+    pub(super) async fn run_first(self, application: Application) -> anyhow::Result<()> {
         let hot_restart = self.config.hot_restart.clone();
         let stop = close_when_cancelled(&hot_restart, STOP_PIPE, self.stop.clone())?;
-        let exited = close_when_cancelled(&hot_restart, EXITED_PIPE, program.exited.clone())?;
+        let exited = close_when_cancelled(&hot_restart, EXITED_PIPE, application.exited.clone())?;
         let (events, theirs) = pair()?;
         let events = into_async(events)?;
         hot_restart.keep([(EVENT_SOCKET.to_owned(), vec![theirs])].into());
@@ -63,8 +63,8 @@ impl Sidecar {
             loop {
                 match receive(&events).await?.0.as_str() {
                     "" => return Ok(()),
-                    REGISTERED => program.registered.cancel(),
-                    SHOULD_EXIT => program.should_exit.cancel(),
+                    REGISTERED => application.registered.cancel(),
+                    SHOULD_EXIT => application.should_exit.cancel(),
                     _ => {}
                 }
             }
@@ -79,7 +79,7 @@ impl Sidecar {
     /// Runs the proxy in this process, until it has stopped, or is replaced and has no more connections.
     async fn serve(self) -> anyhow::Result<()> {
         let Self { mut config, sockets, restarter, stop, started } = self;
-        if let Some(uid) = config.program.as_ref().and_then(|program| program.uid) {
+        if let Some(uid) = config.application.as_ref().and_then(|application| application.uid) {
             proxy::outbound_sockets::set_owner(uid);
         }
         let tasks = config.supervisor.group(CancellationToken::new());
@@ -93,13 +93,13 @@ impl Sidecar {
         let is_proxyless = config.proxyless.is_some();
         let when_ready = async {
             if is_proxyless {
-                restarter.refuse("the agent of a proxyless program has no hot restart").await;
+                restarter.refuse("the agent of a proxyless application has no hot restart").await;
                 return Ok(());
             }
             ready.cancelled().await;
             let egress = egress.await.ok();
             if let Some((sockets, egress)) = sockets.as_ref().zip(egress.as_ref()) {
-                sockets.serve_packets(egress, own_ports, &tasks).context("cannot read the program's packets")?;
+                sockets.serve_packets(egress, own_ports, &tasks).context("cannot read the application's packets")?;
             }
             started.cancelled().await;
             stop.run_until_cancelled(restarter.run(egress.as_ref())).await;
@@ -112,7 +112,7 @@ impl Sidecar {
     }
 }
 
-/// In the new process of a hot restart: runs the proxy of a program that `meshstore run` has started.
+/// In the new process of a hot restart: runs the proxy of an application that `meshstore run` has started.
 ///
 /// # Errors
 /// The proxy has failed, or `meshstore run` was killed.
@@ -124,33 +124,33 @@ pub async fn run_proxy_only(
     // Only `meshstore run` acts on the signals of the terminal and of the service manager.
     let _ignored = Signals::install()?;
     rustix::process::setsid().context("cannot leave the terminal's session")?;
-    let program = config.program.get_or_insert_default().clone();
+    let application = config.application.get_or_insert_default().clone();
     let hot_restart = config.hot_restart.clone();
     let stop = CancellationToken::new();
     let stopped = cancel_when_closed(hot_restart.require(STOP_PIPE)?, stop.clone())?;
-    let exited = cancel_when_closed(hot_restart.require(EXITED_PIPE)?, program.exited.clone())?;
+    let exited = cancel_when_closed(hot_restart.require(EXITED_PIPE)?, application.exited.clone())?;
     let started = CancellationToken::new();
     started.cancel();
     let sidecar = Sidecar { config, sockets: sockets.map(Arc::new), restarter, stop, started };
     tokio::select! {
         served = Box::pin(sidecar.serve()) => served,
-        Some(Err(error)) = hot_restart.replaced.run_until_cancelled(send_events(&hot_restart, &program)) => Err(error),
+        Some(Err(error)) = hot_restart.replaced.run_until_cancelled(send_events(&hot_restart, &application)) => Err(error),
         never = stopped => match never {},
         never = exited => match never {},
     }
 }
 
-async fn send_events(hot_restart: &HotRestart, program: &Program) -> anyhow::Result<Infallible> {
+async fn send_events(hot_restart: &HotRestart, application: &Application) -> anyhow::Result<Infallible> {
     let socket = into_async(hot_restart.require(EVENT_SOCKET)?)?;
     let registered = async {
-        program.registered.cancelled().await;
+        application.registered.cancelled().await;
         send(&socket, REGISTERED, &[])
     };
     let should_exit = async {
-        program.should_exit.cancelled().await;
+        application.should_exit.cancelled().await;
         if hot_restart.is_taking_over() {
-            // This process has failed, and the old one continues with the program. The proxy returns its error once it stops waiting for that.
-            program.exited.cancel();
+            // This process has failed, and the old one continues with the application. The proxy returns its error once it stops waiting for that.
+            application.exited.cancel();
             return Ok(());
         }
         send(&socket, SHOULD_EXIT, &[])

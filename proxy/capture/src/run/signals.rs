@@ -1,4 +1,4 @@
-//! The signals that reach `meshstore run`, and which of them it forwards to the program.
+//! The signals that reach `meshstore run`, and which of them it forwards to the application.
 
 use std::{future::poll_fn, io, task::Poll};
 
@@ -36,12 +36,12 @@ const FORWARDED: [Signal; 20] = [
     Signal::STKFLT,
 ];
 
-/// The signal by which a program is stopped gracefully, as Docker's `STOPSIGNAL`.
+/// The signal by which an application is stopped gracefully, as Docker's `STOPSIGNAL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "UPPER")]
 #[expect(clippy::doc_markdown, reason = "the comments are help texts")]
 pub enum StopSignal {
-    /// For most programs
+    /// For most applications
     #[value(alias = "SIGTERM")]
     Term,
     /// For nginx and PHP-FPM
@@ -77,23 +77,23 @@ impl From<StopSignal> for Signal {
     }
 }
 
-/// The real-time signals that the C library leaves to programs. systemd in a container stops on `SIGRTMIN+3`.
+/// The real-time signals that the C library leaves to applications. systemd in a container stops on `SIGRTMIN+3`.
 fn real_time() -> impl Iterator<Item = Signal> {
     (0..).map_while(Signal::rt)
 }
 
-/// The signals that are forwarded to the program.
+/// The signals that are forwarded to the application.
 pub(super) struct Signals(Vec<(Signal, Source)>);
 
 impl Signals {
-    /// An ignored SIGHUP, as under `nohup`, stays so until [`Self::handle_remaining`], so that the program inherits that.
+    /// An ignored SIGHUP, as under `nohup`, stays so until [`Self::handle_remaining`], so that the application inherits that.
     pub(super) fn install() -> io::Result<Self> {
         let ignores_hangup = has_signal(getpid(), "SigIgn:", Signal::HUP);
         let handled = FORWARDED.into_iter().filter(|signal| *signal != Signal::HUP || !ignores_hangup);
         handled.chain(real_time()).map(install_handler).collect::<io::Result<_>>().map(Self)
     }
 
-    /// Handles all signals, once the program runs. It may have a handler for one that it has inherited as ignored.
+    /// Handles all signals, once the application runs. It may have a handler for one that it has inherited as ignored.
     pub(super) fn handle_remaining(&mut self) {
         let has_handler = self.0.iter().any(|(signal, _)| *signal == Signal::HUP);
         self.0.extend((!has_handler).then(|| install_handler(Signal::HUP).ok()).flatten());
@@ -109,7 +109,7 @@ impl Signals {
         }
     }
 
-    /// The next signal for the program.
+    /// The next signal for the application.
     pub(super) async fn next(&mut self) -> Signal {
         poll_fn(|cx| {
             let arrived =

@@ -5,14 +5,14 @@ use std::ffi::{CString, OsStr};
 use anyhow::{Context, ensure};
 use nix::unistd::{Gid, Uid, User, geteuid, getgrouplist, setgid, setgroups, setuid};
 
-/// A user of this host, as whom a program runs.
+/// A user of this host, as whom an application runs.
 #[derive(Debug)]
-pub struct ProgramUser {
+pub struct ApplicationUser {
     user: User,
     groups: Vec<Gid>,
 }
 
-impl ProgramUser {
+impl ApplicationUser {
     /// Finds a user by name or UID.
     ///
     /// # Errors
@@ -21,7 +21,7 @@ impl ProgramUser {
         let found = name.parse().map_or_else(|_| User::from_name(name), |uid| User::from_uid(Uid::from_raw(uid)));
         let found = found.with_context(|| format!("cannot look up the user {name:?}"))?;
         let user = found.with_context(|| format!("this host has no user {name:?}: create it with useradd"))?;
-        ensure!(geteuid().is_root() || geteuid() == user.uid, "only root can run a program as {name}: use sudo");
+        ensure!(geteuid().is_root() || geteuid() == user.uid, "only root can run an application as {name}: use sudo");
         let groups = getgrouplist(&CString::new(user.name.as_str())?, user.gid);
         Ok(Self { groups: groups.with_context(|| format!("cannot look up the groups of {name}"))?, user })
     }

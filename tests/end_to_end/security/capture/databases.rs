@@ -7,7 +7,7 @@ use super::{AS_SERVICE, expect_unpublished, host_and_external_client, start_side
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_stays_in_protected_mode() {
     let Some([mut host, outside]) = host_and_external_client().await else { return };
-    // The server and its tools are one program, which selects its mode by its name.
+    // The server and its tools are one binary, which selects its mode by its name.
     if let Err(error) = host.run("ln -s $(command -v redis-check-rdb) redis-server && redis-cli --version").await {
         return skip(Requirement::REDIS, &error);
     }

@@ -3,7 +3,7 @@
 use super::{AS_SERVICE, expect_unpublished, get, host_and_external_client, start_sidecar};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_under_run_sees_no_local_caller_and_keeps_its_loopback_ports() {
+async fn an_application_under_run_sees_no_local_caller_and_keeps_its_loopback_ports() {
     let Some([mut host, outside]) = host_and_external_client().await else { return };
     host.serve("open", "--port 8001 -- python3 peer.py 0.0.0.0 8001").await;
     outside.expect(&get("http://10.0.0.1:8001/"), "10.0.0.2").await;

@@ -260,13 +260,13 @@ impl ServerTlsSettings {
     /// Istio accepts settings that the mode has no use for.
     fn warn_of_unused(&self, check: &mut ResourceCheck, field: &str) {
         let is_mutual = self.verifies_clients();
-        let is_of_mesh = self.mode == TlsMode::IstioMutual;
-        let terminates_tls = self.has_certificate() || is_of_mesh;
+        let is_istio_mutual = self.mode == TlsMode::IstioMutual;
+        let terminates_tls = self.has_certificate() || is_istio_mutual;
         for (name, is_set, is_used) in [
             ("caCertCredentialName", !self.ca_cert_credential_name.is_empty(), is_mutual),
             ("caCertificates", self.ca_file().is_some(), is_mutual),
             ("caCrl", !self.ca_crl.is_empty(), is_mutual),
-            ("subjectAltNames", !self.subject_alt_names.is_empty(), is_mutual || is_of_mesh),
+            ("subjectAltNames", !self.subject_alt_names.is_empty(), is_mutual || is_istio_mutual),
             ("verifyCertificateSpki", !self.verify_certificate_spki.is_empty(), is_mutual),
             ("verifyCertificateHash", !self.verify_certificate_hash.is_empty(), is_mutual),
             ("insecureSkipVerify", self.insecure_skip_verify, is_mutual),

@@ -1,4 +1,4 @@
-//! Starts the program with the environment, working directory, user and standard streams of this process, unless `--user` names another user.
+//! Starts the application with the environment, working directory, user and standard streams of this process, unless `--user` names another user.
 
 use std::{
     ffi::OsString,
@@ -18,17 +18,17 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
-use super::{NetworkNamespace, ProgramSpec, ProgramUser, namespaces, processes::EXEC_VARIABLE};
+use super::{ApplicationSpec, ApplicationUser, NetworkNamespace, namespaces, processes::EXEC_VARIABLE};
 use crate::{huge_pages, open_files, subprocess};
 
-/// For a program or a command that inherits `LISTEN_FDS`.
+/// For an application or a command that inherits `LISTEN_FDS`.
 pub const SOCKET_ACTIVATION_WARNING: &str = "connections to the sockets that systemd has passed bypass the sidecar: they have no mTLS and no policies. \
-     Callers in the mesh reach only a port that the program binds itself";
+     Callers in the mesh reach only a port that the application binds itself";
 
-/// The arguments of the helper process that executes the program.
+/// The arguments of the helper process that executes the application.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The program's working directory
+    /// The application's working directory
     #[arg(long)]
     directory: Option<PathBuf>,
     /// Its limit of open files (`RLIMIT_NOFILE`)
@@ -54,9 +54,9 @@ pub struct Args {
     command: Vec<OsString>,
 }
 
-/// What the program of an instance shares with the commands of `meshstore exec`.
+/// What the application of an instance shares with the commands of `meshstore exec`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct ProgramContext {
+pub(super) struct ApplicationContext {
     /// `None` for that of `meshstore run`.
     pub(super) user: Option<String>,
     /// `None` without a network namespace.
@@ -65,7 +65,7 @@ pub(super) struct ProgramContext {
     variables: Vec<(String, String)>,
 }
 
-/// The namespace holder of a program.
+/// The namespace holder of an application.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct HolderProcess {
     pub(super) pid: i32,
@@ -74,8 +74,8 @@ pub(super) struct HolderProcess {
     pub(super) has_user_namespace: bool,
 }
 
-impl ProgramContext {
-    pub(super) fn new(launch: &ProgramSpec<'_>, network: Option<&NetworkNamespace>) -> anyhow::Result<Self> {
+impl ApplicationContext {
+    pub(super) fn new(launch: &ApplicationSpec<'_>, network: Option<&NetworkNamespace>) -> anyhow::Result<Self> {
         let holder = network.map(|network| {
             let pid = network.holder_pid().context("the namespace holder has exited")?.as_raw_pid();
             anyhow::Ok(HolderProcess { pid, netns: network.netns_id(), has_user_namespace: network.has_user_namespace })
@@ -88,8 +88,8 @@ impl ProgramContext {
     }
 
     /// The helper process that executes a command in this context. The caller appends `--` and the command.
-    pub(super) fn helper(&self, user: Option<&ProgramUser>) -> Command {
-        let mut helper = subprocess::helper("program");
+    pub(super) fn helper(&self, user: Option<&ApplicationUser>) -> Command {
+        let mut helper = subprocess::helper("application");
         if let Some(user) = user {
             helper.arg("--user").arg(user.name()).envs(user.variables());
         }
@@ -109,14 +109,14 @@ impl ProgramContext {
     }
 }
 
-/// Starts the program.
+/// Starts the application.
 pub(super) fn start(
-    launch: &ProgramSpec<'_>,
-    context: &ProgramContext,
+    launch: &ApplicationSpec<'_>,
+    context: &ApplicationContext,
     notify_socket: Option<PathBuf>,
 ) -> anyhow::Result<Child> {
     let mut helper = context.helper(launch.user);
-    // Otherwise a signal to this process's group would reach the program twice, and before it has deregistered. Under a
+    // Otherwise a signal to this process's group would reach the application twice, and before it has deregistered. Under a
     // terminal it stays in the group, for job control.
     if context.holder.is_some() && File::open("/dev/tty").is_err() {
         helper.process_group(0);
@@ -125,25 +125,25 @@ pub(super) fn start(
     if std::env::var_os("LISTEN_FDS").is_some() {
         tracing::warn!("{SOCKET_ACTIVATION_WARNING}");
     }
-    // This process notifies systemd when the program is registered.
+    // This process notifies systemd when the application is registered.
     helper.env_remove("NOTIFY_SOCKET");
     if let Some(socket) = notify_socket {
         helper.env("NOTIFY_SOCKET", socket);
     }
-    let child = helper.spawn().context("cannot start the program")?;
-    // From now on, stdout is the program's alone: its reader gets EOF when the program closes it, and no access log of the proxy.
+    let child = helper.spawn().context("cannot start the application")?;
+    // From now on, stdout is the application's alone: its reader gets EOF when the application closes it, and no access log of the proxy.
     if let Err(error) = dup2_stdout(io::stderr()) {
-        tracing::warn!(%error, "cannot leave stdout to the program");
+        tracing::warn!(%error, "cannot leave stdout to the application");
     }
     open_files::close_inherited();
     Ok(child)
 }
 
-/// Executes the program. Returns only if that fails.
+/// Executes the application. Returns only if that fails.
 pub(crate) fn run(args: &Args) -> anyhow::Error {
     let Some((program, arguments)) = args.command.split_first() else { return anyhow!("no program is given") };
     if let Err(error) = prepare(args) {
-        return error.context("cannot prepare the program");
+        return error.context("cannot prepare the application");
     }
     // systemd passes sockets and a watchdog to one PID, which is that of `meshstore run`.
     let parent = parent_id().to_string();
@@ -156,7 +156,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Error {
 
 fn prepare(args: &Args) -> anyhow::Result<()> {
     // In the host's namespaces, where a directory service is reachable.
-    let user = args.user.as_deref().map(ProgramUser::find).transpose()?;
+    let user = args.user.as_deref().map(ApplicationUser::find).transpose()?;
     if let Some(holder) = args.holder {
         namespaces::enter(holder, args.user_namespace).context("cannot enter its namespaces")?;
         // With this capability, root would find the hidden files below /proc/PID/root.
@@ -169,7 +169,7 @@ fn prepare(args: &Args) -> anyhow::Result<()> {
         })?;
     }
     if let Some(files) = args.open_files {
-        // This process has raised its own limit, which the program must not inherit.
+        // This process has raised its own limit, which the application must not inherit.
         let _kept = setrlimit(Resource::Nofile, Rlimit { current: Some(files), ..getrlimit(Resource::Nofile) });
     }
     if args.huge_pages {
@@ -178,6 +178,6 @@ fn prepare(args: &Args) -> anyhow::Result<()> {
     if let Some(user) = user {
         user.assume()?;
     }
-    // When `meshstore run` is killed, the program is killed as well. This comes last, since a change of credentials resets it.
+    // When `meshstore run` is killed, the application is killed as well. This comes last, since a change of credentials resets it.
     Ok(set_parent_process_death_signal(args.supervised.then_some(Signal::TERM))?)
 }

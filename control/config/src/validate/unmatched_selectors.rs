@@ -1,0 +1,78 @@
+//! Warns of a security policy whose selector matches no workload, since a typo there leaves a workload unprotected.
+//!
+//! Source: Istio's `NoMatchingWorkloadsFound`. Like [`empty_subsets`](super::empty_subsets), it runs only for the resources of a change.
+
+use std::collections::BTreeSet;
+
+use resources::{
+    Code, FieldError, ROOT_NAMESPACE, Resource, Spec,
+    kinds::{service::Service, workload_entry::WorkloadEntry},
+    selects,
+};
+
+use crate::mesh::Snapshot;
+
+/// Maximum number of labels that a warning suggests.
+const SUGGESTED_MAX: usize = 5;
+
+/// A policy may precede its workloads. So there is no warning if a Service has its labels, or if no workload has their keys.
+pub(super) fn warning(resource: &Resource, snapshot: &Snapshot) -> Option<FieldError> {
+    let selector = match &resource.spec {
+        Spec::AuthorizationPolicy(policy) => policy.scope().selector,
+        Spec::RequestAuthentication(policy) => policy.scope().selector,
+        Spec::PeerAuthentication(policy) => policy.selector.as_ref(),
+        _ => None,
+    };
+    let wanted = &selector?.match_labels;
+    let namespace = &resource.id.namespace;
+    // It may select a gateway, or a workload of any namespace.
+    if namespace == ROOT_NAMESPACE {
+        return None;
+    }
+    let workloads = || snapshot.all_in::<WorkloadEntry>(namespace).filter_map(|stored| stored.spec::<WorkloadEntry>());
+    let mut services = snapshot.all_in::<Service>(namespace).filter_map(|stored| stored.spec::<Service>());
+    if services.any(|service| selects(wanted, &service.selector)) || workloads().any(|one| selects(wanted, &one.labels))
+    {
+        return None;
+    }
+    let present: BTreeSet<_> =
+        workloads().flat_map(|one| &one.labels).filter(|(key, _)| wanted.contains_key(*key)).collect();
+    let present: Vec<_> = present.iter().take(SUGGESTED_MAX).map(|(key, value)| format!("{key}={value}")).collect();
+    (!present.is_empty()).then(|| {
+        let message =
+            format!("no registered workload of the namespace {namespace} matches, so the policy protects none yet");
+        let suggestion = format!("its workloads have {}", present.join(", "));
+        let warning = FieldError::new(&resource.id, "spec.selector.matchLabels", message, suggestion);
+        FieldError { code: Some(Code::NoMatchingWorkloads), ..warning }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{istio, mesh, warnings, with};
+
+    #[test]
+    fn a_selector_without_workloads_or_a_service_is_reported() {
+        let idle = mesh(
+            "{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, ports: [{port: 80}]}}",
+        );
+        let running = with(&idle, &istio("WorkloadEntry", "a", "address: 10.0.0.1, labels: {app: reviews}"));
+        for kind in ["AuthorizationPolicy", "RequestAuthentication", "PeerAuthentication"] {
+            let policy = |labels| {
+                format!(
+                    "{{apiVersion: security.istio.io/v1, kind: {kind}, metadata: {{name: a}}, spec: {{selector: {{matchLabels: {{{labels}}}}}}}}}"
+                )
+            };
+            let suggestions = |snapshot, labels| {
+                let found = warnings(snapshot, &policy(labels)).into_iter();
+                let found = found.filter(|warning| warning.field == "spec.selector.matchLabels");
+                found.map(|warning| warning.suggestion).collect::<String>()
+            };
+            assert_eq!(suggestions(&running, "app: review"), "its workloads have app=reviews", "{kind}");
+            for labels in ["app: reviews", "app: db", "istio: ingressgateway"] {
+                assert_eq!(suggestions(&running, labels), "", "{kind}: {labels}");
+            }
+            assert_eq!(suggestions(&idle, "app: review"), "", "{kind}");
+        }
+    }
+}
