@@ -7,8 +7,8 @@ use crate::{
     transport::{Retry, rpc},
 };
 pub use proto::mesh::{
-    ApplyRequest, ApplyResponse, Change, DeleteRequest, DeleteResponse, Diagnostic, DiffRequest, Edge, FieldChange,
-    GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse, Incident, LoggedRequest, LoggedRequests,
+    AccessLogEntries, AccessLogEntry, ApplyRequest, ApplyResponse, Change, DeleteRequest, DeleteResponse, Diagnostic,
+    DiffRequest, Edge, FieldChange, GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse, Incident,
     ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState,
     RecordedRequestsRequest, Resource, ResourceDiff, ResourceName, RollbackRequest, RollbackResponse, RolloutStatus,
     RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState, ServicesResponse, SignInRequest, SignInResponse,
@@ -107,7 +107,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::mesh_proxies`]. The stream ends with the server's status when the connection is lost.
-    pub async fn mesh_tap(&self, request: TapRequest) -> Result<Streaming<LoggedRequests>, ClientError> {
+    pub async fn mesh_tap(&self, request: TapRequest) -> Result<Streaming<AccessLogEntries>, ClientError> {
         rpc!(self, Retry::Always, ObserveClient::tap(request))
     }
 
@@ -115,7 +115,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::mesh_proxies`].
-    pub async fn mesh_requests(&self, request: RecordedRequestsRequest) -> Result<Vec<LoggedRequest>, ClientError> {
+    pub async fn mesh_requests(&self, request: RecordedRequestsRequest) -> Result<Vec<AccessLogEntry>, ClientError> {
         rpc!(self, Retry::Always, ObserveClient::recorded_requests(request)).map(|response| response.requests)
     }
 

@@ -13,7 +13,7 @@ use proto::{
     },
     federation::WatchUpdatesRequest,
     mesh::{
-        ApplyRequest, DeleteRequest, LoggedRequest, LoggedRequests, PlanRequest, ProxyReport, ReportedEdge,
+        AccessLogEntries, AccessLogEntry, ApplyRequest, DeleteRequest, PlanRequest, ProxyReport, ReportedEdge,
         ResourceName,
     },
     opentelemetry::{collector::trace::v1::ExportTraceServiceRequest, trace::v1::Span},
@@ -49,7 +49,7 @@ pub fn decode_limit(path: &str, bytes_max: usize) -> DecodeLimit {
         "StreamAggregatedResources" => DecodeLimit::of::<DiscoveryRequest, Extension>,
         "StreamAccessLogs" => DecodeLimit::of_batch::<StreamAccessLogsMessage, HttpAccessLogEntry, AccessLogsEnvelope>,
         "Export" => DecodeLimit::of_batch::<ExportTraceServiceRequest, Span, ExportEnvelope>,
-        "LogRequests" => DecodeLimit::of_batch::<LoggedRequests, LoggedRequest, ()>,
+        "LogRequests" => DecodeLimit::of_batch::<AccessLogEntries, AccessLogEntry, ()>,
         "Report" => DecodeLimit::of_batch::<ProxyReport, ReportedEdge, ()>,
         "Apply" => DecodeLimit::of::<ApplyRequest, ResourceName>,
         "Plan" => DecodeLimit::of::<PlanRequest, ResourceName>,

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 
 use hdrhistogram::Histogram;
 
-use crate::mesh::{LoggedRequest, ReportedCall, TapFilter, Traffic, TrafficPeer};
+use crate::mesh::{AccessLogEntry, ReportedCall, TapFilter, Traffic, TrafficPeer};
 
 /// Longer requests count as this long: about 38 hours.
 const LATENCY_MICROS_MAX: u64 = 1 << 37;
@@ -108,7 +108,7 @@ impl ReportedCall {
 
 impl TapFilter {
     /// Whether all given fields of the filter match.
-    pub fn matches(&self, request: &LoggedRequest) -> bool {
+    pub fn matches(&self, request: &AccessLogEntry) -> bool {
         let Self { service, workload, method, path_prefix, failed } = self;
         let is_of = |peer: &Option<TrafficPeer>| {
             peer.as_ref().is_some_and(|peer| peer.workload == *workload || peer.app == *workload)
@@ -122,7 +122,7 @@ impl TapFilter {
     }
 }
 
-impl LoggedRequest {
+impl AccessLogEntry {
     /// Without a complete response, with a status from 400, or with a gRPC status other than OK. A TCP connection has no status: its
     /// flags say whether it failed.
     pub fn has_failed(&self) -> bool {
@@ -202,7 +202,7 @@ mod tests {
             ("/a://b", "/a://b"),
         ] {
             let mut request =
-                LoggedRequest { path: path.into(), authority: "me:secret@shop".into(), ..Default::default() };
+                AccessLogEntry { path: path.into(), authority: "me:secret@shop".into(), ..Default::default() };
             request.redact();
             assert_eq!((&*request.path, &*request.authority), (expected, "shop"));
         }
@@ -231,13 +231,13 @@ mod tests {
         let peer = |workload: &str, service: &str| {
             Some(TrafficPeer { workload: workload.into(), service: service.into(), ..TrafficPeer::default() })
         };
-        let request = LoggedRequest {
+        let request = AccessLogEntry {
             source: peer("shop-v1", ""),
             destination: peer("orders-v2", "orders.default.svc.cluster.local"),
             method: "GET".into(),
             path: "/orders/7".into(),
             response_code: 200,
-            ..LoggedRequest::default()
+            ..AccessLogEntry::default()
         };
         let all = TapFilter::default();
         let cases = [
@@ -257,16 +257,16 @@ mod tests {
 
     #[test]
     fn a_request_without_success_has_failed() {
-        let request = |response_code, grpc_status| LoggedRequest { response_code, grpc_status, ..Default::default() };
+        let request = |response_code, grpc_status| AccessLogEntry { response_code, grpc_status, ..Default::default() };
         let cases =
             [(200, None, false), (0, None, true), (403, None, true), (200, Some(0), false), (200, Some(7), true)];
         for (code, grpc_status, expected) in cases {
             assert_eq!(request(code, grpc_status).has_failed(), expected, "{code} {grpc_status:?}");
         }
-        let connection = |flags: &str| LoggedRequest {
+        let connection = |flags: &str| AccessLogEntry {
             protocol: "TCP".into(),
             response_flags: flags.into(),
-            ..LoggedRequest::default()
+            ..AccessLogEntry::default()
         };
         assert_eq!([connection("-").has_failed(), connection("UF").has_failed()], [false, true]);
     }

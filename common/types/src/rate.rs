@@ -1,7 +1,7 @@
 //! The token buckets of rate limits and quotas. Times are microseconds of Unix time.
 //!
 //! - A bucket is refilled in steps, as with Envoy's `fill_interval`. So the 21st request within a minute of the first exceeds a limit of 20 a minute.
-//! - The steps of a day or a month follow the calendar, in UTC. Shorter ones begin with a bucket's first request.
+//! - The fill intervals of a day or a month follow the calendar, in UTC. Shorter ones begin with a bucket's first request.
 //! - A bucket counts what was used, not what is left. So another [`Rate`] does not refill it.
 
 use std::{

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use prost::Message;
 use proto::{
     envoy::service::accesslog::v3::StreamAccessLogsMessage,
-    mesh::{LoggedRequests, ProxyReport, TrafficPeer},
+    mesh::{AccessLogEntries, ProxyReport, TrafficPeer},
 };
 use types::SpiffeId;
 
@@ -26,8 +26,8 @@ use crate::{
 pub fn telemetry(bytes: &[u8]) -> usize {
     let identity = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/a").expect("valid");
     let own = reporter_workload(&identity, TrafficPeer::default());
-    let mut requests = LoggedRequests::decode(bytes).unwrap_or_default().requests;
-    requests.extend(envoy::logged_requests(
+    let mut requests = AccessLogEntries::decode(bytes).unwrap_or_default().requests;
+    requests.extend(envoy::access_log_entries(
         StreamAccessLogsMessage::decode(bytes).unwrap_or_default(),
         &identity,
         &own,
@@ -48,7 +48,7 @@ pub fn telemetry(bytes: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use proptest::{collection::vec, prelude::*};
-    use proto::mesh::{LoggedRequest, ReportedEdge, Traffic};
+    use proto::mesh::{AccessLogEntry, ReportedEdge, Traffic};
 
     use super::*;
 
@@ -65,8 +65,8 @@ mod tests {
             };
             let edges = vec![ReportedEdge { traffic: Some(traffic), ..ReportedEdge::default() }];
             telemetry(&ProxyReport { edges, ..ProxyReport::default() }.encode_to_vec());
-            let request = LoggedRequest { duration_micros: counts[0], request_bytes: counts[1], ..Default::default() };
-            let logged = LoggedRequests { requests: vec![request], ..LoggedRequests::default() };
+            let request = AccessLogEntry { duration_micros: counts[0], request_bytes: counts[1], ..Default::default() };
+            let logged = AccessLogEntries { requests: vec![request], ..AccessLogEntries::default() };
             prop_assert!(telemetry(&logged.encode_to_vec()) > 0);
         }
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::stream::BoxStream;
 use proto::mesh::{
-    CallsResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest, ListSegmentsResponse, LoggedRequests,
+    AccessLogEntries, CallsResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest, ListSegmentsResponse,
     ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport, RecordedRequestsRequest,
     ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig,
     TapRequest, TraceRequest, TraceResponse, TrafficResponse,
@@ -25,11 +25,11 @@ const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(50);
 #[tonic::async_trait]
 impl Observe for ObserveService {
     type LogRequestsStream = BoxStream<'static, Result<TapConfig, Status>>;
-    type TapStream = BoxStream<'static, Result<LoggedRequests, Status>>;
+    type TapStream = BoxStream<'static, Result<AccessLogEntries, Status>>;
 
     async fn log_requests(
         &self,
-        request: Request<Streaming<LoggedRequests>>,
+        request: Request<Streaming<AccessLogEntries>>,
     ) -> Result<Response<Self::LogRequestsStream>, Status> {
         requests::log_requests(&self.0, request).map(Response::new)
     }
@@ -42,10 +42,10 @@ impl Observe for ObserveService {
     async fn recorded_requests(
         &self,
         request: Request<RecordedRequestsRequest>,
-    ) -> Result<Response<LoggedRequests>, Status> {
+    ) -> Result<Response<AccessLogEntries>, Status> {
         let user = control::caller(&request)?;
         let requests = self.0.recorded_requests(request.into_inner(), Some(&user)).await?;
-        Ok(Response::new(LoggedRequests { requests, dropped: 0 }))
+        Ok(Response::new(AccessLogEntries { requests, dropped: 0 }))
     }
 
     async fn trace(&self, request: Request<TraceRequest>) -> Result<Response<TraceResponse>, Status> {

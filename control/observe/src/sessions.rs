@@ -32,7 +32,7 @@ const LINK_TTL: Duration = Duration::from_mins(10);
 pub(crate) const SESSION_TTL: Duration = Duration::from_hours(12);
 /// Domain separation: no other ciphertext decrypts as a session.
 const PURPOSE: &str = "dashboard session";
-const WRITE_PURPOSE: &str = "dashboard write token";
+const CSRF_PURPOSE: &str = "dashboard CSRF token";
 const SIGN_OUTS_PREFIX: &str = "/mesh/sign-outs/";
 /// Unexpired sessions of one user that are recorded one by one as signed out.
 const SIGN_OUTS_MAX: usize = 100;
@@ -160,13 +160,13 @@ impl Sessions {
 
     /// The token with which a session may make the changes that the role of its user allows.
     pub(crate) fn csrf_token(&self, session: &str) -> Option<String> {
-        Some(BASE64_URL_SAFE_NO_PAD.encode(self.cipher.encrypt(WRITE_PURPOSE, session.as_bytes()).ok()?))
+        Some(BASE64_URL_SAFE_NO_PAD.encode(self.cipher.encrypt(CSRF_PURPOSE, session.as_bytes()).ok()?))
     }
 
     /// Whether `token` is the CSRF token of this session.
     pub(crate) fn may_write(&self, session: &str, token: &[u8]) -> bool {
         let encrypted = BASE64_URL_SAFE_NO_PAD.decode(token).unwrap_or_default();
-        self.cipher.decrypt(WRITE_PURPOSE, &encrypted).is_ok_and(|of| of == session.as_bytes())
+        self.cipher.decrypt(CSRF_PURPOSE, &encrypted).is_ok_and(|of| of == session.as_bytes())
     }
 
     /// Invalidates a session on all members.

@@ -87,7 +87,7 @@ pub struct Outcome {
     /// What is stored, but has no effect, or an unexpected one.
     pub warnings: Vec<Diagnostic>,
     /// The resources that a per-object commit has taken from another owner.
-    pub taken_over: Vec<Key>,
+    pub adopted: Vec<Key>,
 }
 
 /// Validates and stores changes of the configuration. Clones share one queue of all-or-nothing commits.

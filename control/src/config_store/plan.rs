@@ -38,7 +38,7 @@ pub(super) struct Plan {
     actions: Vec<(Key, Action, Option<Version>)>,
     errors: Vec<Diagnostic>,
     warnings: Vec<Diagnostic>,
-    taken_over: Vec<Key>,
+    adopted: Vec<Key>,
 }
 
 impl Planner {
@@ -99,7 +99,7 @@ impl Planner {
             };
             let is_written = plan.writes.last().is_some_and(|write| write.key == change.key);
             if is_written && current.as_ref().is_some_and(|record| record.owner() != self.attribution.author.owner()) {
-                plan.taken_over.push(change.key.clone());
+                plan.adopted.push(change.key.clone());
             }
             plan.errors.extend(errors.into_iter().chain(planned.err().map(|diagnostic| *diagnostic)));
             plan.warnings.extend(warnings);
@@ -249,7 +249,7 @@ impl Plan {
             changes,
             errors: self.errors.clone(),
             warnings,
-            taken_over: self.taken_over.clone(),
+            adopted: self.adopted.clone(),
         }
     }
 }

@@ -135,7 +135,7 @@ async fn kubernetes_takes_over_but_deletes_only_its_own() {
     put(&config_store, &route, administrator(), Mode::ALL_OR_NOTHING).await;
     let deletion = || vec![Change::delete(&route.id)];
     assert_eq!(config_store.commit(deletion(), controller(), Mode::PER_OBJECT).await.unwrap().revision, None);
-    assert_eq!(put(&config_store, &route, controller(), Mode::PER_OBJECT).await.taken_over, [Key::from(&route.id)]);
+    assert_eq!(put(&config_store, &route, controller(), Mode::PER_OBJECT).await.adopted, [Key::from(&route.id)]);
     assert_eq!(config_store.owned_by(&controller().owner()).await.unwrap().len(), 1);
     let rejected = config_store.commit(deletion(), administrator(), Mode::ALL_OR_NOTHING).await.unwrap();
     assert!(rejected.errors[0].suggestion.contains("`kubectl delete virtualservice.networking.istio.io a -n "));

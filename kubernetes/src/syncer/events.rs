@@ -20,7 +20,7 @@ use crate::names::FIELD_MANAGER;
 
 /// The longest note that the API server accepts.
 const NOTE_BYTES_MAX: usize = 1024;
-const TAKEN_OVER: &str = "the mesh had a resource of this name, which this object has replaced and now owns";
+const ADOPTED: &str = "the mesh had a resource of this name, which this object has replaced and now owns";
 
 /// An Event of type `Warning`.
 #[derive(Debug)]
@@ -36,10 +36,7 @@ impl Event {
     pub(super) fn all_of(name: &ObjectKey, entry: &Entry) -> Vec<Self> {
         let generation = if let ObjectDetails::Custom(custom) = &entry.object.details { custom.generation } else { 0 };
         let rejected = entry.rejection().map(|rejection| Self::new(name, entry, generation, "Rejected", &rejection));
-        rejected
-            .into_iter()
-            .chain(entry.has_taken_over.then(|| Self::new(name, entry, 0, "Adopted", TAKEN_OVER)))
-            .collect()
+        rejected.into_iter().chain(entry.is_adopted.then(|| Self::new(name, entry, 0, "Adopted", ADOPTED))).collect()
     }
 
     fn new(name: &ObjectKey, entry: &Entry, generation: i64, reason: &str, note: &str) -> Self {

@@ -44,7 +44,7 @@ pub(super) struct Entry {
     pub(super) object: Arc<Object>,
     rejection: Option<String>,
     /// Whether it has replaced a resource of another owner.
-    pub(super) has_taken_over: bool,
+    pub(super) is_adopted: bool,
 }
 
 impl Entry {
@@ -150,9 +150,9 @@ impl State {
             }
         }
         if let Some(object) = object {
-            let has_taken_over = earlier.as_ref().is_some_and(|one| one.has_taken_over && one.object.uid == object.uid);
+            let is_adopted = earlier.as_ref().is_some_and(|one| one.is_adopted && one.object.uid == object.uid);
             let rejection = earlier.filter(|_| is_same).and_then(|entry| entry.rejection);
-            self.entries.insert(name, Entry { object, rejection, has_taken_over });
+            self.entries.insert(name, Entry { object, rejection, is_adopted });
         }
     }
 
@@ -255,9 +255,9 @@ impl State {
                 } else {
                     Some(format!("{id} belongs to the {} {}: use another name", winner.source.name(), winner.name))
                 };
-                let has_taken_over = *name == winner && outcome.taken_over.contains(&Key::from(id));
-                self.has_status_change |= has_taken_over || rejection != entry.rejection;
-                entry.has_taken_over |= has_taken_over;
+                let is_adopted = *name == winner && outcome.adopted.contains(&Key::from(id));
+                self.has_status_change |= is_adopted || rejection != entry.rejection;
+                entry.is_adopted |= is_adopted;
                 entry.rejection = rejection;
             }
         }
@@ -287,9 +287,7 @@ impl State {
             if matches!(entry.object.details, ObjectDetails::Pod { has_ready_proxy: true, .. }) {
                 view.proxies.insert(format!("{}.{}", name.name, name.namespace));
             }
-            if matches!(entry.object.details, ObjectDetails::Custom(_))
-                || entry.rejection.is_some()
-                || entry.has_taken_over
+            if matches!(entry.object.details, ObjectDetails::Custom(_)) || entry.rejection.is_some() || entry.is_adopted
             {
                 view.entries.push((name.clone(), entry.clone()));
             }

@@ -3012,7 +3012,7 @@ pub mod explain_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Follows one call from its name to the callee's policies. Callers need the role viewer.
+        /// Follows one call from name resolution to the callee's policies. Callers need the role viewer.
         pub async fn explain(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainRequest>,
@@ -3099,7 +3099,7 @@ pub mod explain_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ExplainServer.
     #[async_trait]
     pub trait Explain: std::marker::Send + std::marker::Sync + 'static {
-        /// Follows one call from its name to the callee's policies. Callers need the role viewer.
+        /// Follows one call from name resolution to the callee's policies. Callers need the role viewer.
         async fn explain(
             &self,
             request: tonic::Request<super::ExplainRequest>,
@@ -3394,7 +3394,7 @@ pub struct ProxyReport {
     pub dropped_calls: u64,
     /// For the flight recorder: failed requests and connections, and the slowest requests.
     #[prost(message, repeated, tag = "11")]
-    pub recorded: ::prost::alloc::vec::Vec<LoggedRequest>,
+    pub recorded: ::prost::alloc::vec::Vec<AccessLogEntry>,
     /// A further message of the same report.
     #[prost(bool, tag = "12")]
     pub continued: bool,
@@ -3801,16 +3801,16 @@ pub struct ServiceState {
     pub traffic: ::core::option::Option<Traffic>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct LoggedRequests {
+pub struct AccessLogEntries {
     #[prost(message, repeated, tag = "1")]
-    pub requests: ::prost::alloc::vec::Vec<LoggedRequest>,
+    pub requests: ::prost::alloc::vec::Vec<AccessLogEntry>,
     /// Requests that were dropped by the rate limit.
     #[prost(uint64, tag = "2")]
     pub dropped: u64,
 }
 /// One request, or one TCP connection, as the access log has it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LoggedRequest {
+pub struct AccessLogEntry {
     /// When it arrived, in microseconds of Unix time.
     #[prost(int64, tag = "1")]
     pub time: i64,
@@ -4346,7 +4346,7 @@ pub mod observe_client {
         /// matches. The responses carry the tap filters. Callers need their X.509-SVID.
         pub async fn log_requests(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::LoggedRequests>,
+            request: impl tonic::IntoStreamingRequest<Message = super::AccessLogEntries>,
         ) -> std::result::Result<
             tonic::Response<tonic::codec::Streaming<super::TapConfig>>,
             tonic::Status,
@@ -4374,7 +4374,7 @@ pub mod observe_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TapRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::LoggedRequests>>,
+            tonic::Response<tonic::codec::Streaming<super::AccessLogEntries>>,
             tonic::Status,
         > {
             self.inner
@@ -4398,7 +4398,10 @@ pub mod observe_client {
         pub async fn recorded_requests(
             &mut self,
             request: impl tonic::IntoRequest<super::RecordedRequestsRequest>,
-        ) -> std::result::Result<tonic::Response<super::LoggedRequests>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::AccessLogEntries>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -4418,7 +4421,7 @@ pub mod observe_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the spans of a trace, as far as the members still have them. Callers need the same certificates.
+        /// Returns the spans of a trace, as far as the control plane retains them. Callers need the same certificates.
         pub async fn trace(
             &mut self,
             request: impl tonic::IntoRequest<super::TraceRequest>,
@@ -4581,14 +4584,14 @@ pub mod observe_server {
         /// matches. The responses carry the tap filters. Callers need their X.509-SVID.
         async fn log_requests(
             &self,
-            request: tonic::Request<tonic::Streaming<super::LoggedRequests>>,
+            request: tonic::Request<tonic::Streaming<super::AccessLogEntries>>,
         ) -> std::result::Result<
             tonic::Response<Self::LogRequestsStream>,
             tonic::Status,
         >;
         /// Server streaming response type for the Tap method.
         type TapStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::LoggedRequests, tonic::Status>,
+                Item = std::result::Result<super::AccessLogEntries, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
@@ -4602,8 +4605,11 @@ pub mod observe_server {
         async fn recorded_requests(
             &self,
             request: tonic::Request<super::RecordedRequestsRequest>,
-        ) -> std::result::Result<tonic::Response<super::LoggedRequests>, tonic::Status>;
-        /// Returns the spans of a trace, as far as the members still have them. Callers need the same certificates.
+        ) -> std::result::Result<
+            tonic::Response<super::AccessLogEntries>,
+            tonic::Status,
+        >;
+        /// Returns the spans of a trace, as far as the control plane retains them. Callers need the same certificates.
         async fn trace(
             &self,
             request: tonic::Request<super::TraceRequest>,
@@ -5018,7 +5024,7 @@ pub mod observe_server {
                     struct LogRequestsSvc<T: Observe>(pub Arc<T>);
                     impl<
                         T: Observe,
-                    > tonic::server::StreamingService<super::LoggedRequests>
+                    > tonic::server::StreamingService<super::AccessLogEntries>
                     for LogRequestsSvc<T> {
                         type Response = super::TapConfig;
                         type ResponseStream = T::LogRequestsStream;
@@ -5029,7 +5035,7 @@ pub mod observe_server {
                         fn call(
                             &mut self,
                             request: tonic::Request<
-                                tonic::Streaming<super::LoggedRequests>,
+                                tonic::Streaming<super::AccessLogEntries>,
                             >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
@@ -5068,7 +5074,7 @@ pub mod observe_server {
                         T: Observe,
                     > tonic::server::ServerStreamingService<super::TapRequest>
                     for TapSvc<T> {
-                        type Response = super::LoggedRequests;
+                        type Response = super::AccessLogEntries;
                         type ResponseStream = T::TapStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
@@ -5114,7 +5120,7 @@ pub mod observe_server {
                         T: Observe,
                     > tonic::server::UnaryService<super::RecordedRequestsRequest>
                     for RecordedRequestsSvc<T> {
-                        type Response = super::LoggedRequests;
+                        type Response = super::AccessLogEntries;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,

@@ -93,7 +93,7 @@ impl Agent {
         if !config.is_in_pod() {
             let denied = watch_probes(config.clone(), connections.clone(), publish);
             let cause = cause.clone();
-            tasks.spawn("admission", async move {
+            tasks.spawn("probe-watch", async move {
                 let status = denied.await;
                 cause.lock().get_or_insert(ProxyError::NotAuthorized(Box::new(status)));
             });

@@ -37,7 +37,7 @@ pub(crate) struct LoopbackOnly(pub(crate) u16);
 pub struct OriginalAddresses {
     source: Ipv4Addr,
     /// `None` if any address of the workload will do.
-    destination: Option<Ipv4Addr>,
+    destination: Option<IpAddr>,
 }
 
 /// The network path to an endpoint. By default it is not the workload, and the connection is an ordinary one.
@@ -87,12 +87,9 @@ impl WorkloadNetwork {
         let source = match caller.to_canonical() {
             caller if caller.is_loopback() => route.destination,
             IpAddr::V4(caller) => caller,
-            IpAddr::V6(_) => return None,
+            IpAddr::V6(_) => route.source,
         };
-        let destination = match local.to_canonical() {
-            IpAddr::V4(local) if !is_in_mesh && !local.is_loopback() => Some(local),
-            _ => None,
-        };
+        let destination = Some(local.to_canonical()).filter(|local| !is_in_mesh && !local.is_loopback());
         Some(OriginalAddresses { source, destination })
     }
 
@@ -141,43 +138,61 @@ impl Workload {
                 return self.socket(source, None).await?.connect(address).await;
             }
         };
-        let source = IpAddr::from(original.map_or(route.source, |original| original.source));
+        let source = original.map_or(route.source, |original| original.source);
+        let connect_to = async |destinations: &[IpAddr]| self.connect_to_any(route, source, destinations, port).await;
         let called = original.and_then(|original| original.destination);
-        let with_source = |destination: IpAddr| {
-            Some((if destination.is_ipv4() { source } else { route.ipv6?.source.into() }, destination))
+        let public: Vec<IpAddr> = match called {
+            Some(called) => self.address_for(route, called, port).await?.into_iter().collect(),
+            None => [route.destination.into()].into_iter().chain(route.ipv6.map(|v6| v6.destination.into())).collect(),
         };
-        // An IPv6 wildcard listener may accept no IPv4.
-        let public = [called.unwrap_or(route.destination).into()].into_iter();
-        let public: Vec<_> = public.chain(route.ipv6.map(|v6| v6.destination.into())).filter_map(with_source).collect();
-        match self.connect_to_any(&public, port, route.mark).await {
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
+        let may_try_more = called.is_none() || route.publishes_loopback;
+        match connect_to(&public).await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && may_try_more => {}
             connected => return connected,
         }
-        let bound = match &route.proc_net {
-            Some(proc_net) if called.is_none() => self.listeners.specific_addresses(proc_net, port).await,
-            _ => Vec::new(),
-        };
-        let bound: Vec<_> = bound.into_iter().filter_map(with_source).filter(|pair| !public.contains(pair)).collect();
-        match self.connect_to_any(&bound, port, route.mark).await {
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
-            connected => return connected,
+        if let Some(proc_net) = route.proc_net.as_ref().filter(|_| called.is_none()) {
+            match connect_to(&self.listeners.specific_addresses(proc_net, port).await).await {
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
+                connected => return connected,
+            }
         }
-        let loopback_v6 = route.ipv6.map(|v6| (v6.source.into(), Ipv6Addr::LOCALHOST.into()));
-        let loopback: Vec<_> = [(source, Ipv4Addr::LOCALHOST.into())].into_iter().chain(loopback_v6).collect();
-        let on_loopback = self.connect_to_any(&loopback, port, route.mark).await?;
+        let on_loopback = connect_to(&[Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]).await?;
         if route.publishes_loopback || is_probe {
             return Ok(on_loopback);
         }
         // The application may have opened its port between the two attempts.
-        let connected = self.connect_to_any(&public, port, route.mark).await;
-        connected.map_err(|error| io::Error::new(error.kind(), LoopbackOnly(port)))
+        connect_to(&public).await.map_err(|error| io::Error::new(error.kind(), LoopbackOnly(port)))
     }
 
-    /// Connects by the first of these pairs of a source and a destination that is not refused.
-    async fn connect_to_any(&self, pairs: &[(IpAddr, IpAddr)], port: u16, mark: Option<u32>) -> io::Result<TcpStream> {
+    /// Where the application gets a connection to the host's address `called`. It could not respond from an address that only a
+    /// local route gives the host, so a wildcard listener gets that at the application's own.
+    async fn address_for(&self, route: &AppRoute, called: IpAddr, port: u16) -> io::Result<Option<IpAddr>> {
+        let Some(proc_net) = route.proc_net.as_ref().filter(|_| called.is_ipv4() && called != route.destination) else {
+            return Ok(Some(called));
+        };
+        let socket = self.unbound_socket(false).await?;
+        SockRef::from(&socket).set_ip_transparent_v4(false)?;
+        if socket.bind((called, 0).into()).is_ok() {
+            return Ok(Some(called));
+        }
+        let is_wildcard = |listener: &SocketAddr| listener.port() == port && listener.ip().is_unspecified();
+        Ok(self.listeners.any(proc_net, is_wildcard).await?.then_some(route.destination.into()))
+    }
+
+    /// Connects to the first of these destinations that does not refuse. It skips those of IPv6 if the route lacks that.
+    async fn connect_to_any(
+        &self,
+        route: &AppRoute,
+        source: Ipv4Addr,
+        destinations: &[IpAddr],
+        port: u16,
+    ) -> io::Result<TcpStream> {
         let mut refused = io::ErrorKind::ConnectionRefused.into();
-        for (source, destination) in pairs {
-            match self.socket(*source, mark).await?.connect((*destination, port).into()).await {
+        for destination in destinations {
+            let source =
+                if destination.is_ipv4() { Some(source.into()) } else { route.ipv6.map(|v6| v6.source.into()) };
+            let Some(source) = source else { continue };
+            match self.socket(source, route.mark).await?.connect((*destination, port).into()).await {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => refused = error,
                 connected => return connected,
             }
@@ -186,19 +201,20 @@ impl Workload {
     }
 
     /// A socket in the workload's network namespace.
-    async fn socket(&self, source: IpAddr, mark: Option<u32>) -> io::Result<TcpSocket> {
-        let socket = if let Some(sockets) = &self.sockets {
-            let closed =
-                || io::Error::new(io::ErrorKind::NotConnected, "the application's network namespace no longer exists");
-            let (response, socket) = oneshot::channel();
-            sockets.send(SocketRequest { is_ipv6: source.is_ipv6(), response }).await.map_err(|_| closed())?;
-            // A socket belongs to the network namespace in which it was created. It can have any source address there.
-            TcpSocket::from_std_stream(socket.await.map_err(|_| closed())?.into())
-        } else if source.is_ipv6() {
-            TcpSocket::new_v6()?
-        } else {
-            TcpSocket::new_v4()?
+    async fn unbound_socket(&self, is_ipv6: bool) -> io::Result<TcpSocket> {
+        let Some(sockets) = &self.sockets else {
+            return if is_ipv6 { TcpSocket::new_v6() } else { TcpSocket::new_v4() };
         };
+        let closed =
+            || io::Error::new(io::ErrorKind::NotConnected, "the application's network namespace no longer exists");
+        let (response, socket) = oneshot::channel();
+        sockets.send(SocketRequest { is_ipv6, response }).await.map_err(|_| closed())?;
+        // A socket belongs to the network namespace in which it was created. It can have any source address there.
+        Ok(TcpSocket::from_std_stream(socket.await.map_err(|_| closed())?.into()))
+    }
+
+    async fn socket(&self, source: IpAddr, mark: Option<u32>) -> io::Result<TcpSocket> {
+        let socket = self.unbound_socket(source.is_ipv6()).await?;
         if let Some(mark) = mark {
             SockRef::from(&socket).set_mark(mark)?;
         }

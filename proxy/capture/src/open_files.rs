@@ -29,7 +29,8 @@ pub(crate) fn initial() -> Option<u64> {
 pub(crate) fn close_inherited() {
     let entries = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let descriptors = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
-    let flags: Vec<_> = env::args_os().take_while(|argument| argument != "--").collect();
+    let variables = env::var_os("ETCD_LOG_OUTPUTS");
+    let flags: Vec<_> = env::args_os().take_while(|argument| argument != "--").chain(variables).collect();
     let is_in_flags = |descriptor: RawFd| {
         let suffix = format!("/fd/{descriptor}");
         flags.iter().any(|flag| flag.to_string_lossy().split(',').any(|path| path.ends_with(&suffix)))

@@ -364,11 +364,11 @@ fn choose_cluster<'a>(
         .map_or(&cluster_entry.cluster, |to| to.cluster(&cluster_entry.cluster));
     let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.cluster_not_found_status);
     // As in Istio, a request for a missing subset counts for its service.
-    let of_service = || match ClusterName::parse(name)? {
-        ClusterName::Outbound { port, host, .. } => Some(snapshot.services().port(host, port)?.cluster.labels),
-        ClusterName::Inbound(_) => None,
+    let of_service = || {
+        let ClusterName::Outbound { port, host, .. } = ClusterName::parse(name)? else { return None };
+        snapshot.clusters.get(&*ClusterName::Outbound { port, subset: "", host }.to_string())
     };
-    let service = cluster.as_ref().ok().map(|cluster| cluster.labels).or_else(of_service).unwrap_or_default();
+    let service = cluster.as_ref().ok().or_else(of_service).map(|cluster| cluster.labels).unwrap_or_default();
     report.routed(route, name, service);
     Some(Destination { forward, cluster_entry, cluster })
 }

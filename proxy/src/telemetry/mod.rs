@@ -38,7 +38,7 @@ use http::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use proto::{
-    mesh::{LoggedRequest, ReportedCall},
+    mesh::{AccessLogEntry, ReportedCall},
     opentelemetry::trace::v1::Span,
 };
 use tasks::Supervisor;
@@ -73,13 +73,13 @@ pub(crate) struct Telemetry {
     logs: LogFiles,
     taps: Taps,
     /// For the control plane.
-    log_entries: ExportQueue<LoggedRequest>,
+    log_entries: ExportQueue<AccessLogEntry>,
     /// For the control plane.
     spans: ExportQueue<(Arc<SpanTarget>, Span)>,
 
     pub(crate) dns_failures: DnsFailures,
     /// For the flight recorder, until the next report.
-    recorded: Mutex<Vec<LoggedRequest>>,
+    recorded: Mutex<Vec<AccessLogEntry>>,
     pub(crate) problems: Problems,
     pub(crate) proxy_stats: Arc<ProxyStats>,
     /// The state of its tasks is a part of the metrics, of readiness and of the reports.
@@ -100,7 +100,7 @@ impl Telemetry {
             calls: (0..limits.worker_count()).map(|_| CallTable::default()).collect(),
             logs: LogFiles::open(config)?,
             taps: Taps::default(),
-            log_entries: ExportQueue::new(limits.logged_requests_queue, LoggedRequest::encoded_len),
+            log_entries: ExportQueue::new(limits.logged_requests_queue, AccessLogEntry::encoded_len),
             spans: ExportQueue::new(limits.spans_queue, |(_, span)| span.encoded_len()),
             dns_failures: DnsFailures::default(),
             recorded: Mutex::default(),

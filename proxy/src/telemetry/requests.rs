@@ -7,7 +7,9 @@ use std::{
 
 use agent::{Config, ServerConnection, ServerConnections, node};
 use futures_util::{Stream, stream};
-use proto::mesh::{LoggedRequest, LoggedRequests, ReportedCall, TapConfig, TrafficPeer, observe_client::ObserveClient};
+use proto::mesh::{
+    AccessLogEntries, AccessLogEntry, ReportedCall, TapConfig, TrafficPeer, observe_client::ObserveClient,
+};
 use tonic::{Request, Status, metadata::MetadataValue};
 use xds::{Direction, HttpInfo, PeerLabels, StreamInfo};
 
@@ -68,7 +70,7 @@ impl Telemetry {
     }
 
     /// The entries for the flight recorder since the last call.
-    pub(crate) fn recorded_since_last(&self) -> Vec<LoggedRequest> {
+    pub(crate) fn recorded_since_last(&self) -> Vec<AccessLogEntry> {
         std::mem::take(&mut self.recorded.lock())
     }
 
@@ -86,19 +88,19 @@ impl Telemetry {
     }
 }
 
-fn batches(telemetry: Arc<Telemetry>) -> impl Stream<Item = LoggedRequests> + Send {
+fn batches(telemetry: Arc<Telemetry>) -> impl Stream<Item = AccessLogEntries> + Send {
     let before = telemetry.log_entries.dropped();
     stream::unfold((telemetry, before), |(telemetry, before)| async move {
         let requests = telemetry.log_entries.next().await;
         let dropped = telemetry.log_entries.dropped();
-        Some((LoggedRequests { requests, dropped: dropped - before }, (telemetry, dropped)))
+        Some((AccessLogEntries { requests, dropped: dropped - before }, (telemetry, dropped)))
     })
 }
 
-fn log_entry(record: &StreamInfo) -> LoggedRequest {
+fn log_entry(record: &StreamInfo) -> AccessLogEntry {
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     let time = record.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let connection = LoggedRequest {
+    let connection = AccessLogEntry {
         time: i64::try_from(time.as_micros()).unwrap_or(i64::MAX),
         source: Some(traffic_peer(&record.source)),
         destination: Some(destination_peer(&record.destination)),
@@ -112,7 +114,7 @@ fn log_entry(record: &StreamInfo) -> LoggedRequest {
         upstream: record.upstream.map(|address| address.to_string()).unwrap_or_default(),
         attempts: record.attempts,
         details: record.rejection.clone().unwrap_or_default(),
-        ..LoggedRequest::default()
+        ..AccessLogEntry::default()
     };
     match &record.http {
         Some(http) => with_http(connection, http),
@@ -120,8 +122,8 @@ fn log_entry(record: &StreamInfo) -> LoggedRequest {
     }
 }
 
-fn with_http(connection: LoggedRequest, http: &HttpInfo) -> LoggedRequest {
-    LoggedRequest {
+fn with_http(connection: AccessLogEntry, http: &HttpInfo) -> AccessLogEntry {
+    AccessLogEntry {
         method: http.method.clone(),
         authority: http.authority.clone(),
         path: http.path.clone(),

@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use proto::mesh::{LoggedRequest, TapConfig, TapFilter};
+use proto::mesh::{AccessLogEntry, TapConfig, TapFilter};
 
 /// The last tap configuration from the control plane. Without one, a request costs one read of a flag.
 #[derive(Default)]
@@ -37,7 +37,7 @@ impl Taps {
     }
 
     /// Whether an access log entry is sent: `None` if no filter matches, `Some(false)` if it is rate-limited.
-    pub(super) fn admits(&self, request: &LoggedRequest) -> Option<bool> {
+    pub(super) fn admits(&self, request: &AccessLogEntry) -> Option<bool> {
         let mut config = self.config.lock();
         if !config.filters.iter().any(|filter| filter.matches(request)) {
             return None;
@@ -57,18 +57,18 @@ mod tests {
 
     use super::*;
 
-    fn request(path: &str, response_code: u32) -> LoggedRequest {
+    fn request(path: &str, response_code: u32) -> AccessLogEntry {
         let destination = TrafficPeer {
             service: "reviews.default.svc.cluster.local".to_owned(),
             workload: "reviews-v1".to_owned(),
             ..TrafficPeer::default()
         };
-        LoggedRequest {
+        AccessLogEntry {
             method: "GET".to_owned(),
             path: path.to_owned(),
             response_code,
             destination: Some(destination),
-            ..LoggedRequest::default()
+            ..AccessLogEntry::default()
         }
     }
 

@@ -5,8 +5,8 @@ use std::{pin::Pin, sync::Mutex};
 use futures_util::{Stream, StreamExt};
 use proto::{
     mesh::{
-        CallsResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest, ListSegmentsResponse, LoggedRequest,
-        LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
+        AccessLogEntries, AccessLogEntry, CallsResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest,
+        ListSegmentsResponse, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
         RecordedRequestsRequest, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest,
         SignInResponse, TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse, observe_server::Observe,
     },
@@ -28,7 +28,7 @@ use crate::mesh::FakeControlPlane;
 #[derive(Default)]
 pub(crate) struct Observed {
     pub(crate) reports: Mutex<Vec<ProxyReport>>,
-    pub(crate) requests: Mutex<Vec<LoggedRequest>>,
+    pub(crate) requests: Mutex<Vec<AccessLogEntry>>,
     /// With the name of the service that sent it, and the metadata of the call.
     pub(crate) spans: Mutex<Vec<(String, MetadataMap, Span)>>,
     /// The tap configuration that is sent to proxies.
@@ -76,7 +76,7 @@ impl Observe for FakeControlPlane {
 
     async fn log_requests(
         &self,
-        request: Request<Streaming<LoggedRequests>>,
+        request: Request<Streaming<AccessLogEntries>>,
     ) -> Result<Response<Self::LogRequestsStream>, Status> {
         let state = self.0.clone();
         let mut batches = request.into_inner();
@@ -113,13 +113,16 @@ impl Observe for FakeControlPlane {
         Err(Status::unimplemented("no proxy calls this"))
     }
 
-    type TapStream = Pin<Box<dyn Stream<Item = Result<LoggedRequests, Status>> + Send>>;
+    type TapStream = Pin<Box<dyn Stream<Item = Result<AccessLogEntries, Status>> + Send>>;
 
     async fn tap(&self, _: Request<TapRequest>) -> Result<Response<Self::TapStream>, Status> {
         Err(Status::unimplemented("no proxy calls this"))
     }
 
-    async fn recorded_requests(&self, _: Request<RecordedRequestsRequest>) -> Result<Response<LoggedRequests>, Status> {
+    async fn recorded_requests(
+        &self,
+        _: Request<RecordedRequestsRequest>,
+    ) -> Result<Response<AccessLogEntries>, Status> {
         Err(Status::unimplemented("no proxy calls this"))
     }
 

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use client::mesh::{LoggedRequest, RecordedRequestsRequest, TraceSpan};
+use client::mesh::{AccessLogEntry, RecordedRequestsRequest, TraceSpan};
 use serde_json::json;
 use types::printable;
 
@@ -63,7 +63,7 @@ impl RequestsArgs {
     }
 }
 
-fn print_requests(requests: &[LoggedRequest], wide: bool, out: &mut dyn Write) -> io::Result<()> {
+fn print_requests(requests: &[AccessLogEntry], wide: bool, out: &mut dyn Write) -> io::Result<()> {
     if requests.is_empty() {
         writeln!(out, "No such request is recorded. 'meshstore mesh tap' shows all requests from now on.")?;
     }

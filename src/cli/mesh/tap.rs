@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use chrono::DateTime;
-use client::mesh::{LoggedRequest, TapFilter, TapRequest, TrafficPeer};
+use client::mesh::{AccessLogEntry, TapFilter, TapRequest, TrafficPeer};
 use serde_json::{Value, json};
 
 use super::{AdminFlags, failed};
@@ -106,8 +106,8 @@ fn host(service: &str, cluster_domain: &str) -> String {
 }
 
 /// For example `06:31:02.120 productpage → reviews v3 GET /reviews/1 200 3.2 ms`.
-pub(super) fn line(request: &LoggedRequest) -> String {
-    let LoggedRequest { method, path, protocol, response_flags, details, .. } = request;
+pub(super) fn line(request: &AccessLogEntry) -> String {
+    let AccessLogEntry { method, path, protocol, response_flags, details, .. } = request;
     let what = if method.is_empty() { protocol.clone() } else { format!("{method} {path}") };
     let milliseconds = millis(request.duration_micros);
     let outcome = match (request.response_code, request.grpc_status) {
@@ -149,7 +149,7 @@ fn peer(peer: Option<&TrafficPeer>) -> String {
     if version.is_empty() { name } else { format!("{name} {version}") }
 }
 
-pub(super) fn document(request: &LoggedRequest) -> Value {
+pub(super) fn document(request: &AccessLogEntry) -> Value {
     let side = |peer: Option<&TrafficPeer>| {
         let TrafficPeer { namespace, service_account, app, version, service, workload, cluster } =
             peer.cloned().unwrap_or_default();
@@ -196,7 +196,7 @@ mod tests {
         let peer = |app: &str, version: &str| {
             Some(TrafficPeer { app: app.into(), version: version.into(), ..TrafficPeer::default() })
         };
-        let request = LoggedRequest {
+        let request = AccessLogEntry {
             time: 1_800_000_062_120_000,
             source: peer("reviews", "v3"),
             destination: peer("ratings", ""),
@@ -206,7 +206,7 @@ mod tests {
             response_flags: "-".into(),
             details: "rbac_access_denied".into(),
             duration_micros: 1250,
-            ..LoggedRequest::default()
+            ..AccessLogEntry::default()
         };
         let expected = r"08:01:02.120 reviews v3 → ratings GET /ratings/1\n 403 1.2 ms (rbac_access_denied)";
         assert_eq!(line(&request), expected);

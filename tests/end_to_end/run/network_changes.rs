@@ -156,6 +156,9 @@ for kind in socket.SOCK_STREAM, socket.SOCK_DGRAM:
 async fn a_client_outside_the_mesh_reaches_a_server_only_at_the_address_that_it_binds() {
     let Some([mut host, other]) = Host::several(User::Nobody) else { return };
     host.run_as_root("ip address add 10.0.0.99/24 dev eth0").await.unwrap();
+    host.run_as_root("ip route add local 10.0.0.128/25 dev lo").await.unwrap();
+    let add_ipv6 = |last: u8| format!("ip address add fd00::{last}/64 dev eth0 nodad");
+    let has_ipv6 = host.run_as_root(&add_ipv6(1)).await.is_ok() && other.run_as_root(&add_ipv6(2)).await.is_ok();
     host.start("server", "meshstore server --mtls permissive --listen-mesh-addr 0.0.0.0:15012");
     host.write("server.py", PRIVATE_SERVER);
     host.serve("db", "--address 10.0.0.1 --protocol tcp --port 8001 --udp-port 8001 -- python3 server.py").await;
@@ -165,6 +168,33 @@ async fn a_client_outside_the_mesh_reaches_a_server_only_at_the_address_that_it_
     other.expect("python3 client.py 10.0.0.99", "10.0.0.99;udp;").await;
     assert_eq!(other.run("python3 client.py 10.0.0.1").await.unwrap(), ";;");
     host.expect("meshstore run --service shop -- python3 client.py db | cut -d';' -f1", "10.0.0.99").await;
+
+    // Only a local route gives the host this address.
+    let status = |url: &str| format!("curl -so /dev/null -w '%{{http_code}}' {url}");
+    host.serve("web", "--address 10.0.0.1 --port 8002 -- python3 -m http.server 8002").await;
+    other.expect(&status("10.0.0.200:8002"), "200").await;
+    assert!(other.run("python3 client.py 10.0.0.200").await.unwrap().starts_with(';'));
+    if has_ipv6 {
+        host.serve("six", "--address fd00::1 --port 8003 -- python3 -m http.server --bind 10.0.0.99 8003").await;
+        other.expect(&status("10.0.0.99:8003"), "200").await;
+        assert_eq!(other.run(&status("[fd00::1]:8003")).await.unwrap(), "503");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tunnel_a_multicast_address_and_a_stub_resolver_do_not_disturb_an_application() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    // A container may lack /dev/net/tun.
+    host.run_as_root("ip tuntap add tun0 mode tun || ip link add tun0 type veth").await.unwrap();
+    host.run_as_root("ip address add 10.8.0.6/24 dev tun0 && ip address add 239.1.1.1/32 dev eth0 autojoin")
+        .await
+        .unwrap();
+    host.start("server", "meshstore server");
+    host.write("stub.py", "import socket, time\nudp = socket.socket(type=socket.SOCK_DGRAM)\nudp.bind(('127.0.0.53', 5300))\nprint('bound', flush=True)\ntime.sleep(600)");
+    host.start("stub", "python3 stub.py");
+    host.printed("stub", "bound").await;
+    let run = "meshstore run --service dns --capture namespace --udp-port 5300";
+    host.expect(&format!("{run} -- ip -o -4 address show tun0 | grep -o '10[^ ]*/24'"), "10.8.0.6/24").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

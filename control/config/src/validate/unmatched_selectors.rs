@@ -35,8 +35,11 @@ pub(super) fn warning(resource: &Resource, snapshot: &Snapshot) -> Option<FieldE
     {
         return None;
     }
-    let present: BTreeSet<_> =
+    let mut present: BTreeSet<_> =
         workloads().flat_map(|one| &one.labels).filter(|(key, _)| wanted.contains_key(*key)).collect();
+    // The typo is in a label that no workload has, if there is one.
+    let unknown: Vec<_> = wanted.iter().filter(|label| !present.contains(label)).map(|(key, _)| key).collect();
+    present.retain(|(key, _)| unknown.is_empty() || unknown.contains(key));
     let present: Vec<_> = present.iter().take(SUGGESTED_MAX).map(|(key, value)| format!("{key}={value}")).collect();
     (!present.is_empty()).then(|| {
         let message =
@@ -56,7 +59,8 @@ mod tests {
         let idle = mesh(
             "{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, ports: [{port: 80}]}}",
         );
-        let running = with(&idle, &istio("WorkloadEntry", "a", "address: 10.0.0.1, labels: {app: reviews}"));
+        let running =
+            with(&idle, &istio("WorkloadEntry", "a", "address: 10.0.0.1, labels: {app: reviews, version: v1}"));
         for kind in ["AuthorizationPolicy", "RequestAuthentication", "PeerAuthentication"] {
             let policy = |labels| {
                 format!(
@@ -69,6 +73,7 @@ mod tests {
                 found.map(|warning| warning.suggestion).collect::<String>()
             };
             assert_eq!(suggestions(&running, "app: review"), "its workloads have app=reviews", "{kind}");
+            assert_eq!(suggestions(&running, "app: reviews, version: v9"), "its workloads have version=v1", "{kind}");
             for labels in ["app: reviews", "app: db", "istio: ingressgateway"] {
                 assert_eq!(suggestions(&running, labels), "", "{kind}: {labels}");
             }

@@ -9,7 +9,7 @@ use axum::{
 };
 use futures_util::{Stream, StreamExt, stream};
 use proto::mesh::{
-    LoggedRequest, LoggedRequests, RecordedRequestsRequest, TapFilter, TapRequest, TraceRequest, TrafficPeer,
+    AccessLogEntries, AccessLogEntry, RecordedRequestsRequest, TapFilter, TapRequest, TraceRequest, TrafficPeer,
 };
 use serde::Deserialize;
 
@@ -37,7 +37,7 @@ pub(super) async fn tap(
     let request = TapRequest { filter: Some(filter), ..TapRequest::default() };
     let tapped = requests::tap_as(&shared, request, user, session).await?;
     let batches = tapped.take_while(|batch| std::future::ready(batch.is_ok())).filter_map(async |batch| batch.ok());
-    let events = batches.flat_map(|LoggedRequests { requests, .. }| stream::iter(requests)).map(event);
+    let events = batches.flat_map(|AccessLogEntries { requests, .. }| stream::iter(requests)).map(event);
     Ok(Sse::new(events.map(Ok)).keep_alive(KeepAlive::default()))
 }
 
@@ -90,12 +90,12 @@ pub(super) async fn trace(
     Ok(Json(spans.into_iter().map(span).collect()))
 }
 
-fn event(request: LoggedRequest) -> Event {
+fn event(request: AccessLogEntry) -> Event {
     Event::default().json_data(tapped(request)).unwrap_or_default()
 }
 
 #[expect(clippy::cast_precision_loss, reason = "times of this century and of requests")]
-fn tapped(request: LoggedRequest) -> TappedRequest {
+fn tapped(request: AccessLogEntry) -> TappedRequest {
     let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     TappedRequest {
         time: request.time as f64 / 1e6,
@@ -132,8 +132,11 @@ mod tests {
     fn requests_are_named_by_their_workloads() {
         let traffic_peer =
             TrafficPeer { workload: "reviews-v2".to_owned(), app: "reviews".to_owned(), ..TrafficPeer::default() };
-        let request =
-            LoggedRequest { time: 1_800_000_000_500_000, destination: Some(traffic_peer), ..LoggedRequest::default() };
+        let request = AccessLogEntry {
+            time: 1_800_000_000_500_000,
+            destination: Some(traffic_peer),
+            ..AccessLogEntry::default()
+        };
         let shown = serde_json::to_value(tapped(request)).expect("it is JSON");
         assert_eq!(shown["time"], 1_800_000_000.5);
         assert_eq!((&shown["source"], &shown["destination"]), (&"client".into(), &"reviews-v2".into()));

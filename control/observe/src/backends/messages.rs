@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::SystemTime};
 
 use proto::{
-    mesh::{HistoryEntry, LoggedRequest, TrafficPeer},
+    mesh::{AccessLogEntry, HistoryEntry, TrafficPeer},
     opentelemetry::{
         collector::{logs::v1::ExportLogsServiceRequest, metrics::v1::ExportMetricsServiceRequest},
         common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
@@ -35,7 +35,7 @@ fn scope() -> InstrumentationScope {
 }
 
 /// Access log entries as log records, by the workload whose proxy logged them.
-pub(crate) fn logs(requests: &[&LoggedRequest]) -> ExportLogsServiceRequest {
+pub(crate) fn logs(requests: &[&AccessLogEntry]) -> ExportLogsServiceRequest {
     let mut by_workload = BTreeMap::<_, Vec<_>>::new();
     for request in requests {
         let own = if request.inbound { &request.destination } else { &request.source };
@@ -61,7 +61,7 @@ pub(crate) fn logs(requests: &[&LoggedRequest]) -> ExportLogsServiceRequest {
     ExportLogsServiceRequest { resource_logs: resource_logs.collect() }
 }
 
-fn record(request: &LoggedRequest) -> LogRecord {
+fn record(request: &AccessLogEntry) -> LogRecord {
     let time = u64::try_from(request.time).unwrap_or(0).saturating_mul(1000);
     let has_failed = request.response_code >= 500 || !matches!(request.response_flags.as_str(), "" | "-");
     let severity = if has_failed { SeverityNumber::Error } else { SeverityNumber::Info };
@@ -79,14 +79,14 @@ fn record(request: &LoggedRequest) -> LogRecord {
 }
 
 /// A one-line summary of an access log entry, for example `GET /reviews/1 200`.
-fn line(request: &LoggedRequest) -> String {
-    let LoggedRequest { method, path, protocol, response_code, details, .. } = request;
+fn line(request: &AccessLogEntry) -> String {
+    let AccessLogEntry { method, path, protocol, response_code, details, .. } = request;
     let what = if method.is_empty() { protocol.clone() } else { format!("{method} {path} {response_code}") };
     if details.is_empty() { what } else { format!("{what} {details}") }
 }
 
 /// The fields of an access log entry, named by OpenTelemetry's semantic conventions where they apply.
-fn attributes(request: &LoggedRequest) -> Vec<KeyValue> {
+fn attributes(request: &AccessLogEntry) -> Vec<KeyValue> {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
     let source = traffic_peer(&request.source);
     let destination = traffic_peer(&request.destination);
@@ -267,7 +267,7 @@ mod tests {
         let traffic_peer = |workload: &str| {
             Some(TrafficPeer { namespace: "default".into(), workload: workload.into(), ..TrafficPeer::default() })
         };
-        let request = LoggedRequest {
+        let request = AccessLogEntry {
             source: traffic_peer("shop"),
             destination: traffic_peer("orders"),
             inbound: true,
@@ -276,7 +276,7 @@ mod tests {
             response_code: 403,
             details: "rbac_access_denied".into(),
             trace_id: format!("{:032x}", 258),
-            ..LoggedRequest::default()
+            ..AccessLogEntry::default()
         };
         let found = logs(&[&request]);
         let resource = found.resource_logs[0].resource.as_ref().expect("set");

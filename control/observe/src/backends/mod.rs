@@ -34,7 +34,7 @@ use std::{
 use config::TelemetrySettings;
 use parking_lot::RwLock;
 use proto::{
-    mesh::{BackendState, LoggedRequest},
+    mesh::{AccessLogEntry, BackendState},
     opentelemetry::collector::trace::v1::ExportTraceServiceRequest,
 };
 use resources::kinds::telemetry_backend::{BackendSettings, BackendTarget};
@@ -107,7 +107,7 @@ impl Backends {
     }
 
     /// Sends access log entries to the backends that they name. Returns the most bytes that one of them gets.
-    pub(crate) fn log(&self, requests: &[LoggedRequest]) -> usize {
+    pub(crate) fn log(&self, requests: &[AccessLogEntry]) -> usize {
         let mut bytes = 0;
         for (name, backend) in self.current().iter().filter(|(_, backend)| backend.settings.logs) {
             let named = requests.iter().filter(|request| request.providers.contains(name));

@@ -157,8 +157,8 @@ async fn a_file_has_a_message_in_each_line() {
     assert!(running.state().error.contains("is not a path below"), "{}", running.state().error);
 
     running.set("file", target("logs/requests.json")).await;
-    let request = LoggedRequest { path: "/a".into(), providers: vec!["file".into()], ..LoggedRequest::default() };
-    running.backends.log(&[request.clone(), LoggedRequest { providers: vec!["other".into()], ..request }]);
+    let request = AccessLogEntry { path: "/a".into(), providers: vec!["file".into()], ..AccessLogEntry::default() };
+    running.backends.log(&[request.clone(), AccessLogEntry { providers: vec!["other".into()], ..request }]);
     running.backends.trace(None, &span("first"));
     running.backends.flush(Duration::from_secs(30)).await;
     let text = std::fs::read_to_string(running.directory.path().join("logs/requests.json")).expect("written");

@@ -6,7 +6,7 @@ use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use proto::mesh::{LoggedRequests, TapRequest};
+use proto::mesh::{AccessLogEntries, TapRequest};
 use resources::{Id, Kind};
 use tokio::time::sleep;
 use tonic::Status;
@@ -25,7 +25,7 @@ pub(crate) async fn tap_as(
     request: TapRequest,
     user: Option<SpiffeId>,
     session: Option<String>,
-) -> Result<BoxStream<'static, Result<LoggedRequests, Status>>, Status> {
+) -> Result<BoxStream<'static, Result<AccessLogEntries, Status>>, Status> {
     let service = request.filter.as_ref().map(|filter| filter.service.clone()).unwrap_or_default();
     let limited = user.clone().filter(|user| matches!(user.user(), Some((UserRole::Viewer | UserRole::Editor, _))));
     let access = TapAccess { shared: Arc::clone(shared), service, user, session };

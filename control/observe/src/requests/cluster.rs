@@ -10,7 +10,7 @@ use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use proto::mesh::{LoggedRequests, TapFilter, TapRequest};
+use proto::mesh::{AccessLogEntries, TapFilter, TapRequest};
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
@@ -33,7 +33,7 @@ pub(super) fn tap(
     shared: &Arc<ObserveState>,
     request: TapRequest,
     user: Option<SpiffeId>,
-) -> Result<BoxStream<'static, Result<LoggedRequests, Status>>, Status> {
+) -> Result<BoxStream<'static, Result<AccessLogEntries, Status>>, Status> {
     let rate = shared.requests.taps.rate(request.rate_max);
     let filter = request.filter.unwrap_or_default();
     // Two proxies log most requests.
@@ -57,13 +57,13 @@ pub(super) fn tap(
 
 /// What a tap needs while it is open.
 struct TapSession {
-    receiver: mpsc::Receiver<LoggedRequests>,
+    receiver: mpsc::Receiver<AccessLogEntries>,
     _own: OpenTap,
     _tasks: JoinSet<()>,
 }
 
 /// Reads the access log entries of all other members.
-async fn read_others(shared: Arc<ObserveState>, filter: TapFilter, rate: u32, sender: mpsc::Sender<LoggedRequests>) {
+async fn read_others(shared: Arc<ObserveState>, filter: TapFilter, rate: u32, sender: mpsc::Sender<AccessLogEntries>) {
     let request = TapRequest { filter: Some(filter), rate_max: rate, local_only: true };
     let mut reading = HashMap::<String, AbortHandle>::new();
     let mut tasks = JoinSet::new();
@@ -85,7 +85,7 @@ async fn read_member(
     shared: Arc<ObserveState>,
     address: String,
     request: TapRequest,
-    sender: mpsc::Sender<LoggedRequests>,
+    sender: mpsc::Sender<AccessLogEntries>,
 ) {
     let Ok(mut client) = shared.others.client(&address) else { return };
     match client.tap(request).await {
@@ -104,7 +104,7 @@ async fn read_member(
 }
 
 /// Merges the two proxies' log entries of each request, and enforces the tap's cluster-wide rate limit.
-async fn correlate(mut receiver: mpsc::Receiver<LoggedRequests>, sender: mpsc::Sender<LoggedRequests>, rate: u32) {
+async fn correlate(mut receiver: mpsc::Receiver<AccessLogEntries>, sender: mpsc::Sender<AccessLogEntries>, rate: u32) {
     let mut pairs = RequestCorrelator::default();
     let mut limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);
     let mut dropped = 0;
@@ -127,7 +127,7 @@ async fn correlate(mut receiver: mpsc::Receiver<LoggedRequests>, sender: mpsc::S
         let requests: Vec<_> = taken.map(explained).collect();
         dropped += (all - requests.len()) as u64;
         if !requests.is_empty()
-            && sender.send(LoggedRequests { requests, dropped: std::mem::take(&mut dropped) }).await.is_err()
+            && sender.send(AccessLogEntries { requests, dropped: std::mem::take(&mut dropped) }).await.is_err()
         {
             return;
         }

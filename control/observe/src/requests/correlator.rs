@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use proto::mesh::{LoggedRequest, TrafficPeer};
+use proto::mesh::{AccessLogEntry, TrafficPeer};
 
 /// Proxies send their entries every 100 ms.
 const WAIT: Duration = Duration::from_millis(700);
@@ -24,14 +24,14 @@ pub(super) struct RequestCorrelator {
 
 struct UnpairedRequest {
     since: Instant,
-    request: LoggedRequest,
+    request: AccessLogEntry,
     /// The other side is known too. It stays for further attempts of the caller's proxy.
     is_paired: bool,
 }
 
 impl RequestCorrelator {
     /// Adds one proxy's entry. Returns an entry that is ready to be sent.
-    pub(super) fn add(&mut self, request: LoggedRequest, now: Instant) -> Option<LoggedRequest> {
+    pub(super) fn add(&mut self, request: AccessLogEntry, now: Instant) -> Option<AccessLogEntry> {
         // Without mutual TLS there is no other proxy.
         if !request.mutual_tls || request.request_id.is_empty() {
             return Some(request);
@@ -57,14 +57,14 @@ impl RequestCorrelator {
     }
 
     /// The entries whose deadline has passed.
-    pub(super) fn due(&mut self, now: Instant) -> Vec<LoggedRequest> {
+    pub(super) fn due(&mut self, now: Instant) -> Vec<AccessLogEntry> {
         let count = self.waiting.iter().take_while(|waiting| waiting.since + WAIT <= now).count();
         self.waiting.drain(..count).filter(|waiting| !waiting.is_paired).map(|waiting| waiting.request).collect()
     }
 }
 
 /// Merges the entries of each request that both its proxies have logged.
-pub(super) fn paired(entries: Vec<LoggedRequest>) -> Vec<LoggedRequest> {
+pub(super) fn paired(entries: Vec<AccessLogEntry>) -> Vec<AccessLogEntry> {
     let now = Instant::now();
     let mut correlator = RequestCorrelator::default();
     let mut all: Vec<_> = entries.into_iter().filter_map(|entry| correlator.add(entry, now)).collect();
@@ -73,16 +73,16 @@ pub(super) fn paired(entries: Vec<LoggedRequest>) -> Vec<LoggedRequest> {
 }
 
 /// Whether both entries belong to one request. An application propagates its request's ID, so the called service has to be the same.
-fn is_same(one: &LoggedRequest, other: &LoggedRequest) -> bool {
+fn is_same(one: &AccessLogEntry, other: &AccessLogEntry) -> bool {
     let service =
-        |request: &LoggedRequest| request.destination.as_ref().map(|traffic_peer| traffic_peer.service.clone());
+        |request: &AccessLogEntry| request.destination.as_ref().map(|traffic_peer| traffic_peer.service.clone());
     one.inbound != other.inbound && one.request_id == other.request_id && service(one) == service(other)
 }
 
 /// The entry of the caller's proxy, merged with that of the destination's proxy.
-fn merged_entry(sent: LoggedRequest, received: LoggedRequest) -> LoggedRequest {
+fn merged_entry(sent: AccessLogEntry, received: AccessLogEntry) -> AccessLogEntry {
     let rejected = received.response_code >= 400 && !received.details.is_empty();
-    LoggedRequest {
+    AccessLogEntry {
         source: merged_peer(sent.source, received.source),
         destination: merged_peer(received.destination, sent.destination),
         details: if rejected { received.details } else { sent.details },
@@ -114,17 +114,17 @@ fn merged_peer(own: Option<TrafficPeer>, other: Option<TrafficPeer>) -> Option<T
 mod tests {
     use super::*;
 
-    fn request(id: &str, service: &str, inbound: bool) -> LoggedRequest {
+    fn request(id: &str, service: &str, inbound: bool) -> AccessLogEntry {
         let destination = Some(TrafficPeer { service: service.into(), ..TrafficPeer::default() });
-        LoggedRequest { request_id: id.into(), destination, inbound, mutual_tls: true, ..LoggedRequest::default() }
+        AccessLogEntry { request_id: id.into(), destination, inbound, mutual_tls: true, ..AccessLogEntry::default() }
     }
 
     #[test]
     fn both_sides_of_a_request_become_one() {
         let mut pairs = RequestCorrelator::default();
         let now = Instant::now();
-        let sent = LoggedRequest { duration_micros: 900, response_code: 403, ..request("1", "ratings", false) };
-        let received = LoggedRequest {
+        let sent = AccessLogEntry { duration_micros: 900, response_code: 403, ..request("1", "ratings", false) };
+        let received = AccessLogEntry {
             duration_micros: 100,
             response_code: 403,
             details: "rbac_access_denied".into(),
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(pairs.add(request("1", "ratings", true), now), None, "the same ID, and another service");
         assert_eq!(pairs.due(now), []);
         assert_eq!(pairs.due(now + WAIT).len(), 2);
-        let plain = LoggedRequest { mutual_tls: false, ..request("2", "ratings", true) };
+        let plain = AccessLogEntry { mutual_tls: false, ..request("2", "ratings", true) };
         assert_eq!(pairs.add(plain.clone(), now), Some(plain));
     }
 }

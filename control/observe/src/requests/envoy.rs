@@ -13,7 +13,7 @@ use proto::{
         access_log_service_server::{AccessLogService, AccessLogServiceServer},
         stream_access_logs_message::{Identifier, LogEntries},
     },
-    mesh::{LoggedRequest, ReportedEdge, Responses, Traffic, TrafficPeer},
+    mesh::{AccessLogEntry, ReportedEdge, Responses, Traffic, TrafficPeer},
 };
 use tonic::{Request, Response, Status, Streaming};
 use types::{DurationHistogram, SpiffeId};
@@ -68,7 +68,7 @@ impl AccessLogService for ObserveService {
 impl ObserveState {
     fn receive_log(&self, stream: &OpenStream, own: &TrafficPeer, log: &str, message: StreamAccessLogsMessage) {
         let identity = stream.spiffe_id();
-        let mut requests = logged_requests(message, identity, own);
+        let mut requests = access_log_entries(message, identity, own);
         if log == MESH_LOG {
             self.add_edges(
                 stream.quota_identity(),
@@ -91,11 +91,11 @@ fn log_and_workload(Identifier { node, log_name }: Identifier) -> (String, Traff
 }
 
 /// The entries of an access log, as far as the certificate of `identity` confirms them.
-pub(crate) fn logged_requests(
+pub(crate) fn access_log_entries(
     message: StreamAccessLogsMessage,
     identity: &SpiffeId,
     own: &TrafficPeer,
-) -> Vec<LoggedRequest> {
+) -> Vec<AccessLogEntry> {
     let requests: Vec<_> = match message.log_entries {
         Some(LogEntries::HttpLogs(logs)) => {
             logs.log_entry.into_iter().take(ENTRIES_MAX).map(|entry| envoy_entry::http(entry, own)).collect()
@@ -109,7 +109,7 @@ pub(crate) fn logged_requests(
 }
 
 /// The edge of an entry, and those of its retries and of its gRPC method.
-fn edges(request: &LoggedRequest) -> impl Iterator<Item = ReportedEdge> {
+fn edges(request: &AccessLogEntry) -> impl Iterator<Item = ReportedEdge> {
     let exists = request.grpc_status.is_some_and(proto::method_exists) && !request.upstream.is_empty();
     let route = || request.path.split('?').next().unwrap_or_default().to_owned();
     // Envoy logs only the last endpoint, so the attempts before count for the service.
@@ -123,7 +123,7 @@ fn edges(request: &LoggedRequest) -> impl Iterator<Item = ReportedEdge> {
 }
 
 /// Converts one access log entry to traffic counters.
-pub(crate) fn edge(request: &LoggedRequest) -> ReportedEdge {
+pub(crate) fn edge(request: &AccessLogEntry) -> ReportedEdge {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
     let source = traffic_peer(&request.source);
     let destination = traffic_peer(&request.destination);
@@ -139,7 +139,7 @@ pub(crate) fn edge(request: &LoggedRequest) -> ReportedEdge {
     }
 }
 
-fn traffic(request: &LoggedRequest) -> Traffic {
+fn traffic(request: &AccessLogEntry) -> Traffic {
     let request_bytes = request.request_bytes;
     let response_bytes = request.response_bytes;
     let denied = u64::from(request.is_denied());
@@ -177,7 +177,7 @@ fn single_count(bucket: usize) -> Vec<u64> {
     counts
 }
 
-fn responses(request: &LoggedRequest) -> Option<Responses> {
+fn responses(request: &AccessLogEntry) -> Option<Responses> {
     (request.protocol != "TCP").then(|| Responses {
         code: request.response_code,
         grpc: request.grpc_status.is_some(),
@@ -229,12 +229,12 @@ mod tests {
 
     #[test]
     fn a_request_is_counted_by_its_outcome_and_duration() {
-        let request = |response_code, grpc_status| LoggedRequest {
+        let request = |response_code, grpc_status| AccessLogEntry {
             response_code,
             grpc_status,
             duration_micros: 3000,
             response_bytes: 700,
-            ..LoggedRequest::default()
+            ..AccessLogEntry::default()
         };
         let counts = |request| {
             let Traffic { succeeded, client_errors, server_errors, no_response, .. } = traffic(&request);

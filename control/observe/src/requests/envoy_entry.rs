@@ -16,7 +16,7 @@ use proto::{
         },
     },
     google::protobuf::{self as pb, value::Kind},
-    mesh::{LoggedRequest, TrafficPeer},
+    mesh::{AccessLogEntry, TrafficPeer},
 };
 use types::{SpiffeId, names::ClusterName};
 
@@ -45,7 +45,7 @@ pub(super) fn workload(node: &Node) -> TrafficPeer {
 }
 
 /// An HTTP request. `own`: the workload of the Envoy.
-pub(super) fn http(entry: HttpAccessLogEntry, own: &TrafficPeer) -> LoggedRequest {
+pub(super) fn http(entry: HttpAccessLogEntry, own: &TrafficPeer) -> AccessLogEntry {
     let HttpAccessLogEntry { common_properties, protocol_version, request, response } = entry;
     let request = request.unwrap_or_default();
     let response = response.unwrap_or_default();
@@ -56,7 +56,7 @@ pub(super) fn http(entry: HttpAccessLogEntry, own: &TrafficPeer) -> LoggedReques
         HttpVersion::Http3 => "HTTP/3",
         HttpVersion::Http11 | HttpVersion::ProtocolUnspecified => "HTTP/1.1",
     };
-    LoggedRequest {
+    AccessLogEntry {
         method: if method == RequestMethod::MethodUnspecified { "" } else { method.as_str_name() }.to_owned(),
         protocol: protocol.to_owned(),
         response_code: response.response_code.as_ref().map_or(0, |code| code.value),
@@ -74,7 +74,7 @@ pub(super) fn http(entry: HttpAccessLogEntry, own: &TrafficPeer) -> LoggedReques
 }
 
 /// A TCP connection. `None` for the entries that Envoy logs while it is still open.
-pub(super) fn tcp(entry: TcpAccessLogEntry, own: &TrafficPeer) -> Option<LoggedRequest> {
+pub(super) fn tcp(entry: TcpAccessLogEntry, own: &TrafficPeer) -> Option<AccessLogEntry> {
     let properties = entry.common_properties.unwrap_or_default();
     let kind = AccessLogType::try_from(properties.access_log_type).unwrap_or_default();
     if !matches!(kind, AccessLogType::NotSet | AccessLogType::TcpConnectionEnd) {
@@ -82,7 +82,7 @@ pub(super) fn tcp(entry: TcpAccessLogEntry, own: &TrafficPeer) -> Option<LoggedR
     }
     let ConnectionProperties { received_bytes, sent_bytes } = entry.connection_properties.unwrap_or_default();
     let details = reason(properties.connection_termination_details.clone());
-    Some(LoggedRequest {
+    Some(AccessLogEntry {
         protocol: "TCP".to_owned(),
         request_bytes: received_bytes,
         response_bytes: sent_bytes,
@@ -92,7 +92,7 @@ pub(super) fn tcp(entry: TcpAccessLogEntry, own: &TrafficPeer) -> Option<LoggedR
 }
 
 /// The fields that HTTP and TCP entries share.
-fn common(properties: AccessLogCommon, own: &TrafficPeer) -> LoggedRequest {
+fn common(properties: AccessLogCommon, own: &TrafficPeer) -> AccessLogEntry {
     let tag = |name: &str| properties.custom_tags.get(name).cloned().unwrap_or_default();
     let cluster = ClusterName::parse(&properties.upstream_cluster);
     let inbound = tag(DIRECTION) == "inbound" || matches!(cluster, Some(ClusterName::Inbound(_)));
@@ -113,7 +113,7 @@ fn common(properties: AccessLogCommon, own: &TrafficPeer) -> LoggedRequest {
     };
     let time = properties.start_time.map_or(0, |time| time.seconds * 1_000_000 + i64::from(time.nanos) / 1000);
     let duration = properties.duration.or(properties.time_to_last_downstream_tx_byte).unwrap_or_default();
-    LoggedRequest {
+    AccessLogEntry {
         time,
         source: Some(source),
         destination: Some(TrafficPeer { service, ..destination }),
@@ -124,7 +124,7 @@ fn common(properties: AccessLogCommon, own: &TrafficPeer) -> LoggedRequest {
         route: properties.route_name,
         upstream: properties.upstream_remote_address.and_then(socket).unwrap_or_default(),
         attempts: properties.upstream_request_attempt_count,
-        ..LoggedRequest::default()
+        ..AccessLogEntry::default()
     }
 }
 

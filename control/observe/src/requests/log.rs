@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use control::OpenStream;
 use futures_util::stream::{self, BoxStream};
-use proto::mesh::{LoggedRequest, LoggedRequests, TapConfig, TrafficPeer};
+use proto::mesh::{AccessLogEntries, AccessLogEntry, TapConfig, TrafficPeer};
 use tokio::sync::watch;
 use tonic::{Request, Status, Streaming};
 use types::SpiffeId;
@@ -22,7 +22,7 @@ pub(super) const ENTRIES_MAX: usize = 4096;
 /// Receives the access log entries of a proxy, and sends it the tap filters.
 pub(crate) fn log_requests(
     shared: &Arc<ObserveState>,
-    request: Request<Streaming<LoggedRequests>>,
+    request: Request<Streaming<AccessLogEntries>>,
 ) -> Result<BoxStream<'static, Result<TapConfig, Status>>, Status> {
     let open = shared.requests.log_streams.open(&request)?;
     let mut tap_configs = shared.requests.taps.tap_configs();
@@ -37,7 +37,7 @@ pub(crate) fn log_requests(
 struct LogStream {
     shared: Arc<ObserveState>,
     open: OpenStream,
-    requests: Streaming<LoggedRequests>,
+    requests: Streaming<AccessLogEntries>,
     tap_configs: watch::Receiver<TapConfig>,
 }
 
@@ -65,7 +65,7 @@ impl LogStream {
 
 impl ObserveState {
     /// Forwards entries to the open taps, and to the backends that they name.
-    pub(super) fn receive_requests(&self, quota_identity: &SpiffeId, requests: Vec<LoggedRequest>) {
+    pub(super) fn receive_requests(&self, quota_identity: &SpiffeId, requests: Vec<AccessLogEntry>) {
         self.requests.taps.publish(&requests);
         let logged: Vec<_> = requests.into_iter().filter(|request| !request.providers.is_empty()).collect();
         if !logged.is_empty() {
@@ -75,7 +75,7 @@ impl ObserveState {
 }
 
 /// The entry with the proxy's own identity taken from its certificate, and its strings truncated.
-pub(super) fn sanitized(mut request: LoggedRequest, reporter: &SpiffeId) -> LoggedRequest {
+pub(super) fn sanitized(mut request: AccessLogEntry, reporter: &SpiffeId) -> AccessLogEntry {
     let source = &mut request.source;
     let destination = &mut request.destination;
     let (own, peer) = if request.inbound { (destination, source) } else { (source, destination) };
@@ -121,9 +121,9 @@ mod tests {
                 ..TrafficPeer::default()
             })
         };
-        let request = LoggedRequest { source: claimed("shop"), destination: claimed("orders"), ..Default::default() };
+        let request = AccessLogEntry { source: claimed("shop"), destination: claimed("orders"), ..Default::default() };
         for (inbound, expected) in [(true, ["admin", "orders"]), (false, ["orders", "admin"])] {
-            let found = sanitized(LoggedRequest { inbound, ..request.clone() }, &identity);
+            let found = sanitized(AccessLogEntry { inbound, ..request.clone() }, &identity);
             let traffic_peers = [found.source, found.destination].map(|traffic_peer| traffic_peer.expect("set"));
             assert_eq!(traffic_peers.each_ref().map(|traffic_peer| traffic_peer.service_account.as_str()), expected);
             assert_eq!(traffic_peers.map(|traffic_peer| traffic_peer.service), ["shop", "orders"]);

@@ -1,6 +1,6 @@
 //! Descriptions of Envoy's response flags.
 
-use proto::mesh::LoggedRequest;
+use proto::mesh::AccessLogEntry;
 
 /// Source: Envoy's documentation of `%RESPONSE_FLAGS%`.
 const FLAGS: [(&str, &str); 20] = [
@@ -27,7 +27,7 @@ const FLAGS: [(&str, &str); 20] = [
 ];
 
 /// Fills in the details of an access log entry from its response flags, if its proxy gave none.
-pub(super) fn explained(mut request: LoggedRequest) -> LoggedRequest {
+pub(super) fn explained(mut request: AccessLogEntry) -> AccessLogEntry {
     if request.details.is_empty() {
         let descriptions =
             request.response_flags.split(',').filter_map(|flag| FLAGS.iter().find(|(name, _)| *name == flag));
@@ -37,7 +37,7 @@ pub(super) fn explained(mut request: LoggedRequest) -> LoggedRequest {
 }
 
 /// Why a request or connection has failed, in words. `None` if the workload itself has responded with an error.
-pub(super) fn reason(request: &LoggedRequest) -> Option<String> {
+pub(super) fn reason(request: &AccessLogEntry) -> Option<String> {
     let Some(rule) = request.details.strip_prefix("rbac_access_denied_matched_policy[") else {
         return Some(explained(request.clone()).details).filter(|details| !details.is_empty());
     };
@@ -59,7 +59,7 @@ mod tests {
         let reason = |flags: &str, details: &str| {
             let response_flags = flags.to_owned();
             let details = details.to_owned();
-            explained(LoggedRequest { response_flags, details, ..LoggedRequest::default() }).details
+            explained(AccessLogEntry { response_flags, details, ..AccessLogEntry::default() }).details
         };
         assert_eq!(reason("UH,URX", ""), "no healthy endpoint, upstream retry limit exceeded");
         assert_eq!(reason("UAEX", "denied by default/opa"), "denied by default/opa");

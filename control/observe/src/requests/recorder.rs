@@ -13,7 +13,7 @@ use std::{
 use control::OpenStream;
 use prost::Message;
 use proto::mesh::{
-    Edge, LoggedRequest, ObserveRequest, RecordedRequestsRequest, TrafficPeer, observe_client::ObserveClient,
+    AccessLogEntry, Edge, ObserveRequest, RecordedRequestsRequest, TrafficPeer, observe_client::ObserveClient,
 };
 use tonic::Status;
 use types::{SpiffeId, names::workload_name};
@@ -55,24 +55,24 @@ fn key(source: Option<&TrafficPeer>, destination: Option<&TrafficPeer>, inbound:
 #[derive(Default)]
 struct EdgeRequests {
     /// The oldest first.
-    failed: VecDeque<LoggedRequest>,
-    slowest: Vec<LoggedRequest>,
+    failed: VecDeque<AccessLogEntry>,
+    slowest: Vec<AccessLogEntry>,
 }
 
 impl EdgeRequests {
-    fn all(&self) -> impl Iterator<Item = &LoggedRequest> {
+    fn all(&self) -> impl Iterator<Item = &AccessLogEntry> {
         self.failed.iter().chain(&self.slowest)
     }
 
     fn bytes(&self) -> usize {
-        self.all().map(|request| size_of::<LoggedRequest>() + request.encoded_len()).sum()
+        self.all().map(|request| size_of::<AccessLogEntry>() + request.encoded_len()).sum()
     }
 
     /// When it is full, the oldest of the larger class is evicted. So 404s do not evict the few 500s.
-    fn add_failed(&mut self, request: LoggedRequest) {
+    fn add_failed(&mut self, request: AccessLogEntry) {
         self.failed.push_back(request);
         if self.failed.len() > FAILED_MAX {
-            let is_4xx = LoggedRequest::is_client_error;
+            let is_4xx = AccessLogEntry::is_client_error;
             let are_most_4xx = self.failed.iter().filter(|request| is_4xx(request)).count() > FAILED_MAX / 2;
             let oldest = self.failed.iter().position(|request| is_4xx(request) == are_most_4xx);
             self.failed.remove(oldest.unwrap_or_default());
@@ -80,11 +80,11 @@ impl EdgeRequests {
     }
 
     /// Whether a successful request is among the slowest.
-    fn admits(&mut self, request: &LoggedRequest, now: i64) -> bool {
+    fn admits(&mut self, request: &AccessLogEntry, now: i64) -> bool {
         if self.slowest.len() < SLOWEST_MAX {
             return true;
         }
-        let is_recent = |kept: &LoggedRequest| kept.time >= now - micros(SLOWEST_RETENTION);
+        let is_recent = |kept: &AccessLogEntry| kept.time >= now - micros(SLOWEST_RETENTION);
         let rank = |at: &usize| (is_recent(&self.slowest[*at]), self.slowest[*at].duration_micros);
         let least = (0..SLOWEST_MAX).min_by_key(rank).filter(|at| rank(at) < (true, request.duration_micros));
         least.map(|at| self.slowest.swap_remove(at)).is_some()
@@ -125,7 +125,7 @@ impl Recorder {
     }
 
     /// Returns whether it keeps the request. `now`: microseconds of Unix time.
-    fn add(&mut self, quota_identity: &SpiffeId, request: &LoggedRequest, now: i64) -> bool {
+    fn add(&mut self, quota_identity: &SpiffeId, request: &AccessLogEntry, now: i64) -> bool {
         let has_failed = request.has_failed() || request.is_denied();
         // The source's proxy reports the same reset, and a connection has no ID to pair them by.
         let is_duplicate = request.inbound && request.mutual_tls && request.response_flags == "UC";
@@ -185,14 +185,14 @@ impl Recorder {
         }
     }
 
-    fn find(&self, query: &RecordedRequestsRequest, now: Duration) -> Vec<LoggedRequest> {
+    fn find(&self, query: &RecordedRequestsRequest, now: Duration) -> Vec<AccessLogEntry> {
         let until = u64::try_from(query.until).ok().filter(|until| *until > 0).map_or(now, Duration::from_secs);
         let from = if query.seconds == 0 {
             Duration::ZERO
         } else {
             until.saturating_sub(Duration::from_secs(query.seconds.into()))
         };
-        let matches = |request: &&LoggedRequest| {
+        let matches = |request: &&AccessLogEntry| {
             request.time <= micros(until)
                 && end(request) >= micros(from)
                 && (query.id.is_empty() || query.id == request.request_id || query.id == request.trace_id)
@@ -206,10 +206,10 @@ impl Recorder {
 }
 
 /// A request as it is stored. A proxy's clock may be ahead, and its strings are untrusted.
-fn kept(request: &LoggedRequest, now: i64) -> LoggedRequest {
-    let mut request = LoggedRequest { time: request.time.min(now), providers: Vec::new(), ..request.clone() };
+fn kept(request: &AccessLogEntry, now: i64) -> AccessLogEntry {
+    let mut request = AccessLogEntry { time: request.time.min(now), providers: Vec::new(), ..request.clone() };
     request.redact();
-    let LoggedRequest { method, authority, path, details, route, request_id, .. } = &mut request;
+    let AccessLogEntry { method, authority, path, details, route, request_id, .. } = &mut request;
     for text in [method, authority, path, details, route, request_id] {
         *text = truncate(text);
     }
@@ -220,11 +220,11 @@ fn micros(time: Duration) -> i64 {
     i64::try_from(time.as_micros()).unwrap_or(i64::MAX)
 }
 
-fn end(request: &LoggedRequest) -> i64 {
+fn end(request: &AccessLogEntry) -> i64 {
     request.time.saturating_add_unsigned(request.duration_micros)
 }
 
-fn order(query: &RecordedRequestsRequest, request: &LoggedRequest) -> Reverse<(u64, i64)> {
+fn order(query: &RecordedRequestsRequest, request: &AccessLogEntry) -> Reverse<(u64, i64)> {
     Reverse((if query.slowest { request.duration_micros } else { 0 }, request.time))
 }
 
@@ -234,13 +234,13 @@ fn limit(query: &RecordedRequestsRequest) -> usize {
 
 impl ObserveState {
     /// Records the entries of a proxy's report.
-    pub(crate) fn record_reported(&self, stream: &OpenStream, requests: Vec<LoggedRequest>) {
+    pub(crate) fn record_reported(&self, stream: &OpenStream, requests: Vec<AccessLogEntry>) {
         let requests = requests.into_iter().take(REPORTED_MAX).map(|request| sanitized(request, stream.spiffe_id()));
         self.record(stream.quota_identity(), &requests.collect::<Vec<_>>());
     }
 
     /// Keeps those requests that have failed or are slow, and their traces.
-    pub(super) fn record(&self, quota_identity: &SpiffeId, requests: &[LoggedRequest]) {
+    pub(super) fn record(&self, quota_identity: &SpiffeId, requests: &[AccessLogEntry]) {
         let now = micros(unix_time());
         let mut served = HashMap::new();
         for request in requests {
@@ -260,7 +260,7 @@ impl ObserveState {
         &self,
         query: RecordedRequestsRequest,
         user: Option<&SpiffeId>,
-    ) -> Result<Vec<LoggedRequest>, Status> {
+    ) -> Result<Vec<AccessLogEntry>, Status> {
         check_service(self, user, query.filter.as_ref().map_or("", |filter| &filter.service)).await?;
         let mut all = self.requests.recorder.lock().find(&query, unix_time());
         if query.local_only {
@@ -288,14 +288,14 @@ mod tests {
         SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{name}")).expect("valid")
     }
 
-    fn request(service: &str, response_code: u32, duration_micros: u64, age: Duration) -> LoggedRequest {
-        LoggedRequest {
+    fn request(service: &str, response_code: u32, duration_micros: u64, age: Duration) -> AccessLogEntry {
+        AccessLogEntry {
             time: micros(NOW.saturating_sub(age)),
             destination: Some(TrafficPeer { service: service.to_owned(), ..TrafficPeer::default() }),
             path: "/pay?card=4111".to_owned(),
             response_code,
             duration_micros,
-            ..LoggedRequest::default()
+            ..AccessLogEntry::default()
         }
     }
 
@@ -319,7 +319,7 @@ mod tests {
     fn client_errors_do_not_evict_server_errors() {
         let mut edge = EdgeRequests::default();
         for (status, grpc_status) in [(500, None)].into_iter().chain([(404, None), (200, Some(5))].repeat(50)) {
-            edge.add_failed(LoggedRequest { grpc_status, ..request("pay", status, 0, Duration::ZERO) });
+            edge.add_failed(AccessLogEntry { grpc_status, ..request("pay", status, 0, Duration::ZERO) });
         }
         assert_eq!((edge.failed.len(), edge.failed[0].response_code), (FAILED_MAX, 500));
     }
@@ -339,7 +339,7 @@ mod tests {
     fn a_denied_edge_names_its_policy() {
         let mut recorder = Recorder::new(1 << 20);
         let details = "rbac_access_denied_matched_policy[ns[bank]-policy[no-shop]-rule[0]]".to_owned();
-        let denied = LoggedRequest { inbound: true, details, ..request("pay", 403, 0, Duration::from_secs(5)) };
+        let denied = AccessLogEntry { inbound: true, details, ..request("pay", 403, 0, Duration::from_secs(5)) };
         recorder.add(&account("pay"), &denied, micros(NOW));
         let traffic = Some(Traffic { denied_requests: 1, ..Traffic::default() });
         let mut edges = [Edge { inbound: true, destination: denied.destination, traffic, ..Edge::default() }];

@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use proto::mesh::{LoggedRequest, LoggedRequests, TapConfig, TapFilter};
+use proto::mesh::{AccessLogEntries, AccessLogEntry, TapConfig, TapFilter};
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use types::{RateLimiter, SpiffeId};
@@ -36,7 +36,7 @@ struct Subscriber {
     filter: TapFilter,
     rate: u32,
     limiter: RateLimiter<()>,
-    sender: mpsc::Sender<LoggedRequests>,
+    sender: mpsc::Sender<AccessLogEntries>,
     /// Entries that were dropped since the last message.
     dropped: u64,
 }
@@ -69,7 +69,7 @@ impl Taps {
         user: Option<SpiffeId>,
         filter: TapFilter,
         rate: u32,
-        sender: mpsc::Sender<LoggedRequests>,
+        sender: mpsc::Sender<AccessLogEntries>,
     ) -> Result<OpenTap, Status> {
         let mut subscribers = self.subscribers.lock();
         if subscribers.open.len() >= self.subscribers_max {
@@ -97,7 +97,7 @@ impl Taps {
     }
 
     /// Passes access log entries to the matching taps.
-    pub(super) fn publish(&self, requests: &[LoggedRequest]) {
+    pub(super) fn publish(&self, requests: &[AccessLogEntry]) {
         if self.tap_config.borrow().filters.is_empty() {
             return;
         }
@@ -109,7 +109,7 @@ impl Taps {
 }
 
 impl Subscriber {
-    fn receive(&mut self, requests: &[LoggedRequest], now: Instant) {
+    fn receive(&mut self, requests: &[AccessLogEntry], now: Instant) {
         let matching: Vec<_> = requests.iter().filter(|request| self.filter.matches(request)).collect();
         let all = matching.len() as u64;
         let allowed: Vec<_> =
@@ -119,7 +119,7 @@ impl Subscriber {
             self.dropped += all;
             return;
         }
-        let message = LoggedRequests { requests: allowed, dropped: self.dropped + all - sent };
+        let message = AccessLogEntries { requests: allowed, dropped: self.dropped + all - sent };
         match self.sender.try_send(message) {
             Ok(()) => self.dropped = 0,
             Err(_) => self.dropped += all,
@@ -159,8 +159,8 @@ impl Drop for OpenTap {
 mod tests {
     use super::*;
 
-    fn requests(count: usize) -> Vec<LoggedRequest> {
-        vec![LoggedRequest { response_code: 503, ..LoggedRequest::default() }; count]
+    fn requests(count: usize) -> Vec<AccessLogEntry> {
+        vec![AccessLogEntry { response_code: 503, ..AccessLogEntry::default() }; count]
     }
 
     #[test]

@@ -239,7 +239,7 @@ spec:
     app.kubernetes.io/name: meshstore
     app.kubernetes.io/component: server
   ports:
-  - name: tls-control plane
+  - name: tls-mesh
     port: 15012
     targetPort: 15012
     protocol: TCP

@@ -10,7 +10,7 @@ use std::{
 
 use nix::{
     ifaddrs::getifaddrs,
-    net::if_::InterfaceFlags,
+    net::if_::{InterfaceFlags, if_nametoindex},
     sys::socket::{SockaddrIn6, SockaddrStorage},
 };
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,10 @@ pub(super) struct InterfaceAddress {
 }
 
 impl InterfaceAddress {
+    pub(super) fn is_on_loopback(&self) -> bool {
+        self.interface == "lo"
+    }
+
     /// The first address of its subnet.
     pub(super) fn network(&self) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.ip.to_bits() & !self.host_mask())
@@ -104,26 +108,29 @@ impl HostAddresses {
         let mut ipv6 = BTreeSet::new();
         let mut interfaces = BTreeMap::new();
         for entry in getifaddrs()? {
-            if let Some(link) = entry.address.as_ref().and_then(|address| address.as_link_addr()) {
-                let interface = Interface {
-                    index: link.ifindex().try_into().unwrap_or_default(),
-                    mac: link.addr().filter(|mac| link.halen() == mac.len() && *mac != [0; 6]),
-                    is_up: entry.flags.contains(InterfaceFlags::IFF_UP),
-                    has_carrier: entry.flags.contains(InterfaceFlags::IFF_RUNNING),
-                };
-                interfaces.insert(entry.interface_name.clone(), interface);
-            }
+            // The entry of a link comes first. That of a tunnel has no address.
+            let link = entry.address.as_ref().and_then(|address| address.as_link_addr());
+            interfaces.entry(entry.interface_name.clone()).or_insert_with(|| Interface {
+                index: if_nametoindex(entry.interface_name.as_str()).unwrap_or_default(),
+                mac: link.and_then(|link| link.addr().filter(|mac| link.halen() == mac.len() && *mac != [0; 6])),
+                is_up: entry.flags.contains(InterfaceFlags::IFF_UP),
+                has_carrier: entry.flags.contains(InterfaceFlags::IFF_RUNNING),
+            });
             ipv6.extend(entry.address.and_then(|address| address.as_sockaddr_in6().map(SockaddrIn6::ip)));
-            let Some(ip) = as_ipv4(entry.address).filter(|ip| !ip.is_loopback()) else { continue };
+            let Some(ip) = as_ipv4(entry.address).filter(|ip| !ip.is_loopback() && !ip.is_multicast()) else {
+                continue;
+            };
             // An alias has a label such as `eth0:1`.
             let name = entry.interface_name.split(':').next().unwrap_or(FALLBACK_INTERFACE);
             let prefix_length = as_ipv4(entry.netmask).and_then(|mask| mask.to_bits().count_ones().try_into().ok());
             ipv4.push(InterfaceAddress { ip, prefix_length: prefix_length.unwrap_or(32), interface: name.to_owned() });
         }
+        // Stable, so that the primary address of a subnet stays before its virtual IPs.
         ipv4.sort_by_key(|address| {
-            (preferred.iter().position(|one| *one == address.ip).unwrap_or(usize::MAX), address.ip)
+            (preferred.iter().position(|one| *one == address.ip).unwrap_or(usize::MAX), address.is_on_loopback())
         });
-        ipv4.dedup_by_key(|address| address.ip);
+        let mut seen = BTreeSet::new();
+        ipv4.retain(|address| seen.insert(address.ip));
         ipv4.truncate(ADDRESSES_MAX);
         if ipv4.is_empty() {
             ipv4.push(InterfaceAddress { ip: FALLBACK, prefix_length: 32, interface: FALLBACK_INTERFACE.to_owned() });
@@ -133,7 +140,9 @@ impl HostAddresses {
             );
         }
         interfaces.retain(|name, _| ipv4.iter().any(|address| address.interface == *name));
-        ipv6.retain(|address| !address.is_loopback() && !address.is_unicast_link_local() && *address != OWN_V6);
+        ipv6.retain(|address| {
+            !address.is_loopback() && !address.is_multicast() && !address.is_unicast_link_local() && *address != OWN_V6
+        });
         // A sandbox may hide the table.
         let routes =
             File::open("/proc/self/net/route").and_then(|table| io::read_to_string(table.take(ROUTE_BYTES_MAX)));

@@ -216,9 +216,12 @@ fn local_route(device: u32, source: Ipv4Addr) -> RouteMessageBuilder<Ipv4Addr> {
 
 fn ipv4_request(netlink: &Handle, address: &InterfaceAddress) -> AddressAddRequest {
     let device = device_of(&address.interface);
-    // On loopback, the whole subnet would be local.
-    let prefix_length = if device == LOOPBACK { 32 } else { address.prefix_length };
-    let mut request = netlink.address().add(device, address.ip.into(), prefix_length);
+    if device == LOOPBACK {
+        // There the whole subnet is local, which is right only if it is so on the host.
+        let prefix_length = if address.is_on_loopback() { address.prefix_length } else { 32 };
+        return netlink.address().add(device, address.ip.into(), prefix_length);
+    }
+    let mut request = netlink.address().add(device, address.ip.into(), address.prefix_length);
     // A route to the subnet would take precedence over the default route.
     request.message_mut().attributes.push(AddressAttribute::Flags(AddressFlags::Noprefixroute));
     request

@@ -7,7 +7,7 @@
 use std::{
     collections::HashMap,
     fs,
-    io::{self, Seek},
+    io::{self, Read, Seek},
     net::Ipv4Addr,
     os::unix::fs::{FileExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
@@ -84,7 +84,7 @@ impl FileMounts {
         let is_foreign = |file: fs::Metadata| file.is_file() && file.uid() != geteuid().as_raw();
         for path in OWNER_CHECKED.iter().flat_map(files_in).filter(|path| fs::metadata(path).is_ok_and(is_foreign)) {
             // The user may not be allowed to read it.
-            let copy = fs::read_to_string(&path).and_then(|content| replace(&path, &content, PRIVATE));
+            let copy = fs::read(&path).and_then(|content| replace(&path, &String::from_utf8_lossy(&content), PRIVATE));
             copies.extend(copy.ok().map(|copy| (path, copy)));
         }
         for copy in copies.values_mut() {
@@ -132,7 +132,10 @@ impl MountedFile {
     /// Derives the content from that of the host's file again.
     fn refresh(&mut self, derive: impl FnOnce(&str) -> String) -> io::Result<()> {
         self.host.rewind()?;
-        let content = derive(&io::read_to_string(&self.host)?);
+        let mut bytes = Vec::new();
+        self.host.read_to_end(&mut bytes)?;
+        // A comment may be in another encoding.
+        let content = derive(&String::from_utf8_lossy(&bytes));
         if content != self.content {
             // In this order, no reader finds it empty.
             self.own.write_all_at(content.as_bytes(), 0)?;

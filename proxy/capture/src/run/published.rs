@@ -52,9 +52,17 @@ struct Client {
 }
 
 impl PublishedPort {
-    /// Opens `port` on all IPv4 addresses of the host. `app_address`: the application's address.
+    /// Opens `port` on all IPv4 addresses of the host, or else on `app_address`, the application's own.
     pub(super) fn open(hot_restart: &HotRestart, app_address: Ipv4Addr, port: u16) -> io::Result<Self> {
-        let bind = || std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port));
+        let bind = || match std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)) {
+            // As by systemd-resolved, on 127.0.0.53.
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                let socket = std::net::UdpSocket::bind((app_address, port))?;
+                tracing::warn!("UDP port {port} is in use on another address, so it is open only on {app_address}");
+                Ok(socket)
+            }
+            bound => bound,
+        };
         let socket = hot_restart.open(&format!("UDP port {port}"), bind)?;
         socket.set_nonblocking(true)?;
         let socket = UdpSocket::from_std(socket)?;
