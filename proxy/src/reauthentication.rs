@@ -35,7 +35,7 @@ use tokio_rustls::{
 };
 use types::SpiffeId;
 
-use crate::generations::{ParentProcesses, Secret};
+use crate::hot_restart::{ParentProcesses, Secret};
 
 /// The ALPN protocol of the second connection.
 pub(crate) const ALPN: &[u8] = b"meshstore-reauth/1";

@@ -26,7 +26,7 @@ use crate::{
     body::MirrorBudget,
     capture::{self, CaptureState, Egress},
     envoy,
-    generations::{ParentProcesses, serve_successor},
+    hot_restart::{ParentProcesses, serve_successor},
     listener::Listeners,
     proxyless, rate_limits,
     reauthentication::InboundBindings,

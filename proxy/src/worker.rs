@@ -21,7 +21,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     authz_cache::AuthzCache,
     body::MirrorBudget,
-    generations::ParentProcesses,
+    hot_restart::ParentProcesses,
     reauthentication::InboundBindings,
     resolve::{DynamicForwardProxy, HostFailure},
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},

@@ -42,7 +42,7 @@ pub enum InstallError {
     /// The flag has fewer servers than the mesh.
     #[error("the mesh has {0} servers, and cannot have fewer: the rest would lose their quorum. Leave out --servers")]
     FewerServers(u8),
-    /// The servers belong to a release of Helm.
+    /// The servers belong to a Helm release.
     #[error("Helm has installed this mesh: change it with 'helm upgrade'")]
     ManagedByHelm,
     /// The timeout has expired.

@@ -297,7 +297,7 @@ fn unfold(value: &[u8]) -> Result<HeaderValue, Malformed> {
 }
 
 /// Whether a message keeps its connection alive.
-fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
+pub fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
     let has = |option| has_connection_option(headers, option);
     !has("close") && (version == Version::HTTP_11 || has("keep-alive"))
 }
@@ -319,6 +319,17 @@ impl OriginCloses {
     pub fn of(headers: &HeaderMap, is_from_proxy: bool) -> Option<Self> {
         has_connection_option(headers, if is_from_proxy { Self::OPTION } else { "close" }).then_some(Self)
     }
+}
+
+/// The connection option of a request that its client has sent as HTTP/1.0. Sidecars use HTTP/1.1 with each other, and other
+/// proxies drop the option.
+pub(crate) const HTTP_10_OPTION: &str = "meshstore-http-1.0";
+
+/// The version in which a request's client has sent it. Servers depend on it: nginx compresses no response to HTTP/1.0, which is why
+/// another nginx in front of it can filter and cache them.
+pub fn client_version(head: &request::Parts) -> Version {
+    let is_relayed = head.version == Version::HTTP_11 && has_connection_option(&head.headers, HTTP_10_OPTION);
+    if is_relayed { Version::HTTP_10 } else { head.version }
 }
 
 /// What can be parsed of a malformed request, for the access log: its method and target.

@@ -19,7 +19,7 @@ use tokio::io::AsyncWrite;
 
 use super::{
     framing::BodyLength,
-    head::OriginCloses,
+    head::{HTTP_10_OPTION, OriginCloses},
     preserved_case::{OriginalHead, PreservedCase},
 };
 use net::Io;
@@ -52,8 +52,12 @@ pub struct OutgoingMessage {
 }
 
 impl OutgoingMessage {
-    /// Begins a request.
-    pub fn request(&mut self, head: &request::Parts, length: BodyLength) {
+    /// Begins a request, and returns the version that it has written. `is_to_proxy`: the endpoint is a proxy of the mesh.
+    pub fn request(&mut self, head: &request::Parts, length: BodyLength, is_to_proxy: bool) -> Version {
+        let is_http_10 = head.version == Version::HTTP_10
+            && head.method != Method::CONNECT
+            && matches!(length, BodyLength::Exact(_));
+        let version = if is_http_10 && !is_to_proxy { Version::HTTP_10 } else { Version::HTTP_11 };
         self.begin(length);
         self.preserved_case.load(&head.extensions);
         put(&mut self.head, &[head.method.as_str().as_bytes(), b" "]);
@@ -69,11 +73,14 @@ impl OutgoingMessage {
         if let Some(query) = head.uri.query() {
             put(&mut self.head, &[b"?", self.preserved_case.query(query)]);
         }
-        self.head.put_slice(b" HTTP/1.1\r\n");
+        self.head.put_slice(if version == Version::HTTP_10 { b" HTTP/1.0\r\n" } else { b" HTTP/1.1\r\n" });
         if let Some(host) = head.headers.get(HOST) {
             self.header(&HOST, host.as_bytes());
         }
         self.headers(&head.headers, &[&HOST]);
+        if is_http_10 {
+            self.header(&CONNECTION, if is_to_proxy { HTTP_10_OPTION } else { "keep-alive" }.as_bytes());
+        }
         let has_length = head.headers.contains_key(CONTENT_LENGTH);
         // Some servers require a length for these methods. A client of HTTP/1.1 has made that choice itself.
         let usual = matches!(head.method, Method::POST | Method::PUT | Method::PATCH)
@@ -82,6 +89,7 @@ impl OutgoingMessage {
             self.length(length);
         }
         self.end_head();
+        version
     }
 
     /// The whole of an interim response (1xx).
@@ -322,7 +330,7 @@ mod tests {
         let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
         change(&mut head.parts);
         let mut outgoing = OutgoingMessage::default();
-        outgoing.request(&head.parts, head.length);
+        outgoing.request(&head.parts, head.length, false);
         outgoing.head
     }
 

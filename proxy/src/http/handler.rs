@@ -194,6 +194,7 @@ fn receive(
     normalized.map_err(Failure::Malformed)?;
     let metadata = peer_metadata::take(&mut head.headers);
     report.sent_by(connection.downstream.labels_of(metadata, &connection.shared.telemetry));
+    head.version = http1::client_version(&head);
     let upgrade = upgrade(&head.headers).filter(|_| head.version != Version::HTTP_10);
     strip_hop_by_hop(&mut head.headers);
     if connection.config.upgrades.connect
@@ -417,6 +418,10 @@ async fn forward(
         return Err(Failure::UpgradeRejected);
     }
     let mut request = Request::from_parts(head, body);
+    // As Envoy does at a gateway.
+    if connection.config.is_edge_proxy && request.version() == Version::HTTP_10 {
+        *request.version_mut() = Version::HTTP_11;
+    }
     let envoy_headers = connection.config.filters.envoy_headers;
     let captured = connection.downstream.destination.as_ref();
     Rewrite { route, forward, cluster_entry, envoy_headers }.apply(&mut request, report)?;

@@ -32,6 +32,7 @@ const CLOSE_MARGIN: Duration = Duration::from_millis(500);
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// A connection to an endpoint, which carries one request at a time.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Client {
     socket: BufferedSocket,
     limits: HeadLimits,
@@ -47,6 +48,7 @@ pub(crate) struct Client {
     closes_at: Option<Instant>,
     /// Whether it has carried a request before.
     reused: bool,
+    is_to_proxy: bool,
 }
 
 /// Why there is no response.
@@ -61,7 +63,7 @@ pub(crate) enum ExchangeFailure {
 }
 
 impl Client {
-    pub(crate) fn new(io: Io, head_bytes_max: usize) -> Self {
+    pub(crate) fn new(io: Io, head_bytes_max: usize, is_to_proxy: bool) -> Self {
         let limits = HeadLimits { bytes: head_bytes_max, headers: usize::MAX, target_bytes: 0, requires_crlf: false };
         Self {
             socket: BufferedSocket::new(io),
@@ -74,6 +76,7 @@ impl Client {
             keep_alive: true,
             closes_at: None,
             reused: false,
+            is_to_proxy,
         }
     }
 
@@ -107,7 +110,7 @@ impl Client {
     ) -> Result<response::Parts, ExchangeFailure> {
         let (head, body) = request.into_parts();
         let length = length_of(&body);
-        self.outgoing.request(&head, length);
+        let version = self.outgoing.request(&head, length, self.is_to_proxy);
         yield_before_write().await;
         // The endpoint may just have closed, or sent stray bytes, which would be mistaken for this request's response.
         if self.reused && self.socket.is_readable() {
@@ -135,7 +138,8 @@ impl Client {
         match read {
             Ok(response) => {
                 self.has_responded_early |= self.is_uploading();
-                (self.decoder, self.keep_alive) = (response.length.into(), response.keep_alive);
+                self.decoder = response.length.into();
+                self.keep_alive = response.keep_alive && http1::keeps_alive(version, &response.parts.headers);
                 self.closes_at = keep_alive_timeout(&response.parts.headers)
                     .map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
                 Ok(response.parts)
@@ -321,7 +325,7 @@ mod tests {
     async fn used(headers: &str) -> (Client, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
-        let mut client = Client::new(Io::Plain(stream), 1024);
+        let mut client = Client::new(Io::Plain(stream), 1024, false);
         let (mut endpoint, _) = listener.accept().await.expect("accepted");
         endpoint.write_all(format!("HTTP/1.1 204 No Content\r\n{headers}\r\n").as_bytes()).await.expect("written");
         assert!(client.exchange(Request::new(RequestBody::Empty), None).await.is_ok());

@@ -254,6 +254,9 @@ class Cases:
     def post_without_length(host):
         return response(send(host, HTTP, b"POST / HTTP/1.1\r\nHost: a\r\n\r\n"))
 
+    def http_10(host):
+        return [response(send(host, HTTP, b"GET /%d HTTP/1.0\r\nHost: a\r\n\r\n" % number)) for number in range(3)]
+
     def invalid_hosts(host):
         headers = b"", b"Host: \r\n", b"Host: /var/run/docker.sock\r\n"
         return [response(send(host, HTTP, b"GET / HTTP/1.1\r\n%s\r\n" % header))[0][0] for header in headers]
