@@ -19,6 +19,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use agent::parent_processes::{ParentProcesses, Secret};
 use net::{ReadAhead, expiry};
 use parking_lot::Mutex;
 use tls::{Credentials, PeerSvid, RevocationWatch, RootId};
@@ -34,8 +35,6 @@ use tokio_rustls::{
     server,
 };
 use types::SpiffeId;
-
-use crate::hot_restart::{ParentProcesses, Secret};
 
 /// The ALPN protocol of the second connection.
 pub(crate) const ALPN: &[u8] = b"meshstore-reauth/1";

@@ -7,7 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::{Agent, Config, Identity, ProxyError, Role, StateDir, WorkloadNetwork, cannot};
+use agent::{
+    Agent, Config, Identity, ProxyError, Role, StateDir, WorkloadNetwork, cannot,
+    parent_processes::{ParentProcesses, serve_successor},
+};
 use arc_swap::ArcSwap;
 use futures_util::{FutureExt, future::OptionFuture};
 use limiter::{Limiter, UsageCounters};
@@ -26,7 +29,6 @@ use crate::{
     body::MirrorBudget,
     capture::{self, CaptureState, Egress},
     envoy,
-    hot_restart::{ParentProcesses, serve_successor},
     listener::Listeners,
     proxyless, rate_limits,
     reauthentication::InboundBindings,

@@ -5,7 +5,7 @@
 
 use std::{io, sync::Arc, thread, time::Duration};
 
-use agent::Limits;
+use agent::{Limits, parent_processes::ParentProcesses};
 use arc_swap::ArcSwap;
 use limiter::{Limiter, UsageCounters};
 use net::http2::WindowBudget;
@@ -21,7 +21,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     authz_cache::AuthzCache,
     body::MirrorBudget,
-    hot_restart::ParentProcesses,
     reauthentication::InboundBindings,
     resolve::{DynamicForwardProxy, HostFailure},
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},

@@ -17,6 +17,7 @@ mod identity;
 pub mod listening_sockets;
 mod node;
 pub mod outbound_sockets;
+pub mod parent_processes;
 pub mod probe;
 mod problems;
 mod proxyless;

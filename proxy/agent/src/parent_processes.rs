@@ -7,11 +7,12 @@
 
 use std::{io, time::Duration};
 
-use agent::HotRestart;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::{net::UnixDatagram, sync::Mutex, time::timeout};
 use tokio_util::sync::CancellationToken;
+
+use crate::HotRestart;
 
 /// Enough for a certificate chain.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
@@ -19,7 +20,7 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One half of a connection's channel binding.
-pub(crate) type Secret = [u8; 32];
+pub type Secret = [u8; 32];
 
 #[derive(Serialize, Deserialize)]
 enum Message {
@@ -32,19 +33,21 @@ enum Message {
 }
 
 /// The processes that hot restarts have replaced, as the current one sees them.
-pub(crate) struct ParentProcesses {
+#[derive(Debug)]
+pub struct ParentProcesses {
     hot_restart: HotRestart,
     /// One request at a time, so that none reads the response to another.
     request_lock: Mutex<()>,
 }
 
 impl ParentProcesses {
-    pub(crate) fn new(hot_restart: HotRestart) -> Self {
+    /// Reaches them by the sockets that `hot_restart` has from them.
+    pub fn new(hot_restart: HotRestart) -> Self {
         Self { hot_restart, request_lock: Mutex::default() }
     }
 
     /// The response of the process that has the connection with the binding `key`.
-    pub(crate) async fn reauthenticate(&self, key: Secret, chain: Vec<Vec<u8>>) -> Option<Secret> {
+    pub async fn reauthenticate(&self, key: Secret, chain: Vec<Vec<u8>>) -> Option<Secret> {
         let request = &Message::Reauthenticate { key, chain };
         let exchange = |socket: UnixDatagram| async move {
             send(&socket, request).await.ok()?;
@@ -62,7 +65,7 @@ impl ParentProcesses {
     }
 
     /// Makes them drain, and waits until they have stopped.
-    pub(crate) async fn drain(&self) {
+    pub async fn drain(&self) {
         if !self.hot_restart.is_current() {
             return;
         }
@@ -85,7 +88,7 @@ impl ParentProcesses {
 }
 
 /// In a parent process: serves the current one until that closes the socket. Cancels `drain` when the workload stops.
-pub(crate) async fn serve_successor(
+pub async fn serve_successor(
     socket: &UnixDatagram,
     drain: &CancellationToken,
     reauthenticate: impl Fn(&Secret, Vec<Vec<u8>>) -> Option<Secret>,
