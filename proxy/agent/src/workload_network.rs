@@ -142,7 +142,7 @@ impl Workload {
         let connect_to = async |destinations: &[IpAddr]| self.connect_to_any(route, source, destinations, port).await;
         let called = original.and_then(|original| original.destination);
         let public: Vec<IpAddr> = match called {
-            Some(called) => self.address_for(route, called, port).await?.into_iter().collect(),
+            Some(called) => self.addresses_for(route, called).await?,
             None => [route.destination.into()].into_iter().chain(route.ipv6.map(|v6| v6.destination.into())).collect(),
         };
         let may_try_more = called.is_none() || route.publishes_loopback;
@@ -164,19 +164,21 @@ impl Workload {
         connect_to(&public).await.map_err(|error| io::Error::new(error.kind(), LoopbackOnly(port)))
     }
 
-    /// Where the application gets a connection to the host's address `called`. It could not respond from an address that only a
-    /// local route gives the host, so a wildcard listener gets that at the application's own.
-    async fn address_for(&self, route: &AppRoute, called: IpAddr, port: u16) -> io::Result<Option<IpAddr>> {
-        let Some(proc_net) = route.proc_net.as_ref().filter(|_| called.is_ipv4() && called != route.destination) else {
-            return Ok(Some(called));
-        };
-        let socket = self.unbound_socket(false).await?;
-        SockRef::from(&socket).set_ip_transparent_v4(false)?;
-        if socket.bind((called, 0).into()).is_ok() {
-            return Ok(Some(called));
+    /// Where the application may get a connection to the host's address `called`: there, or on a wildcard listener of the other family.
+    async fn addresses_for(&self, route: &AppRoute, called: IpAddr) -> io::Result<Vec<IpAddr>> {
+        // No application binds it, so only a wildcard listener accepts there.
+        let wildcard = IpAddr::from(INBOUND_SOURCE);
+        if called.is_ipv6() {
+            return Ok(vec![called, wildcard]);
         }
-        let is_wildcard = |listener: &SocketAddr| listener.port() == port && listener.ip().is_unspecified();
-        Ok(self.listeners.any(proc_net, is_wildcard).await?.then_some(route.destination.into()))
+        // The application could not respond from an address that only a local route gives the host.
+        let is_assigned = called == route.destination || {
+            let socket = self.unbound_socket(false).await?;
+            SockRef::from(&socket).set_ip_transparent_v4(false)?;
+            socket.bind((called, 0).into()).is_ok()
+        };
+        let ipv4 = if is_assigned { called } else { wildcard };
+        Ok([ipv4].into_iter().chain(route.ipv6.map(|v6| v6.destination.into())).collect())
     }
 
     /// Connects to the first of these destinations that does not refuse. It skips those of IPv6 if the route lacks that.

@@ -332,6 +332,21 @@ pub fn client_version(head: &request::Parts) -> Version {
     if is_relayed { Version::HTTP_10 } else { head.version }
 }
 
+/// The extension of a request after whose response the client closes its connection. A server may rely on that to end a body. Between
+/// sidecars it is a connection option of its own, as for [`OriginCloses`].
+#[derive(Clone, Copy, Debug)]
+pub struct ClientCloses;
+
+impl ClientCloses {
+    pub(crate) const OPTION: &str = "meshstore-client-close";
+
+    /// Reads it from a request as received.
+    pub fn of(head: &request::Parts) -> Option<Self> {
+        let closes = || !keeps_alive(head.version, &head.headers) || has_connection_option(&head.headers, Self::OPTION);
+        (head.version != Version::HTTP_2 && closes()).then_some(Self)
+    }
+}
+
 /// What can be parsed of a malformed request, for the access log: its method and target.
 pub fn request_line(input: &[u8]) -> (String, String) {
     const SHOWN_MAX: usize = 1 << 10;

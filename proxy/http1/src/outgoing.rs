@@ -19,7 +19,7 @@ use tokio::io::AsyncWrite;
 
 use super::{
     framing::BodyLength,
-    head::{HTTP_10_OPTION, OriginCloses},
+    head::{ClientCloses, HTTP_10_OPTION, OriginCloses},
     preserved_case::{OriginalHead, PreservedCase},
 };
 use net::Io;
@@ -52,12 +52,14 @@ pub struct OutgoingMessage {
 }
 
 impl OutgoingMessage {
-    /// Begins a request, and returns the version that it has written. `is_to_proxy`: the endpoint is a proxy of the mesh.
-    pub fn request(&mut self, head: &request::Parts, length: BodyLength, is_to_proxy: bool) -> Version {
+    /// Begins a request. Returns its version, or `None` if the connection closes after its response. `is_direct`: the endpoint is the server
+    /// that the client would talk to without the mesh, so it gets the client's version and `Connection: close`.
+    pub fn request(&mut self, head: &request::Parts, length: BodyLength, is_direct: bool) -> Option<Version> {
+        let closes = head.method != Method::CONNECT && head.extensions.get::<ClientCloses>().is_some();
         let is_http_10 = head.version == Version::HTTP_10
             && head.method != Method::CONNECT
             && matches!(length, BodyLength::Exact(_));
-        let version = if is_http_10 && !is_to_proxy { Version::HTTP_10 } else { Version::HTTP_11 };
+        let version = if is_http_10 && is_direct { Version::HTTP_10 } else { Version::HTTP_11 };
         self.begin(length);
         self.preserved_case.load(&head.extensions);
         put(&mut self.head, &[head.method.as_str().as_bytes(), b" "]);
@@ -78,8 +80,13 @@ impl OutgoingMessage {
             self.header(&HOST, host.as_bytes());
         }
         self.headers(&head.headers, &[&HOST]);
-        if is_http_10 {
-            self.header(&CONNECTION, if is_to_proxy { HTTP_10_OPTION } else { "keep-alive" }.as_bytes());
+        let options = if is_direct {
+            [closes.then_some("close"), (is_http_10 && !closes).then_some("keep-alive")]
+        } else {
+            [closes.then_some(ClientCloses::OPTION), is_http_10.then_some(HTTP_10_OPTION)]
+        };
+        for option in options.into_iter().flatten() {
+            self.header(&CONNECTION, option.as_bytes());
         }
         let has_length = head.headers.contains_key(CONTENT_LENGTH);
         // Some servers require a length for these methods. A client of HTTP/1.1 has made that choice itself.
@@ -89,7 +96,7 @@ impl OutgoingMessage {
             self.length(length);
         }
         self.end_head();
-        version
+        (!closes || !is_direct).then_some(version)
     }
 
     /// The whole of an interim response (1xx).
@@ -330,7 +337,7 @@ mod tests {
         let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
         change(&mut head.parts);
         let mut outgoing = OutgoingMessage::default();
-        outgoing.request(&head.parts, head.length, false);
+        outgoing.request(&head.parts, head.length, true);
         outgoing.head
     }
 

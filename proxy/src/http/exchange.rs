@@ -7,7 +7,7 @@ use std::{
 };
 
 use http::{Request, Response, StatusCode, request::Parts};
-use http1::{AbsoluteForm, OriginalHead};
+use http1::{AbsoluteForm, ClientCloses, OriginalHead};
 use xds::{EndpointId, ResponseFlags, RetryPolicy};
 
 use super::{reply::Failure, response_body::ResponseBody};
@@ -164,6 +164,9 @@ pub(super) fn head_of(request: &Request<RequestBody>) -> Parts {
     parts.headers = request.headers().clone();
     if let Some(original) = request.extensions().get::<OriginalHead>() {
         parts.extensions.insert(original.clone());
+    }
+    if let Some(closes) = request.extensions().get::<ClientCloses>() {
+        parts.extensions.insert(*closes);
     }
     if let Some(form) = request.extensions().get::<AbsoluteForm>() {
         parts.extensions.insert(form.clone());

@@ -194,8 +194,12 @@ fn receive(
     normalized.map_err(Failure::Malformed)?;
     let metadata = peer_metadata::take(&mut head.headers);
     report.sent_by(connection.downstream.labels_of(metadata, &connection.shared.telemetry));
+    let is_sidecar = !connection.config.is_edge_proxy;
+    let upgrade = upgrade(&head.headers).filter(|_| is_sidecar || head.version != Version::HTTP_10);
+    if let Some(closes) = http1::ClientCloses::of(&head).filter(|_| is_sidecar && upgrade.is_none()) {
+        head.extensions.insert(closes);
+    }
     head.version = http1::client_version(&head);
-    let upgrade = upgrade(&head.headers).filter(|_| head.version != Version::HTTP_10);
     strip_hop_by_hop(&mut head.headers);
     if connection.config.upgrades.connect
         && !connection.config.is_inbound_or_gateway()
@@ -418,8 +422,8 @@ async fn forward(
         return Err(Failure::UpgradeRejected);
     }
     let mut request = Request::from_parts(head, body);
-    // As Envoy does at a gateway.
-    if connection.config.is_edge_proxy && request.version() == Version::HTTP_10 {
+    // As Envoy does at a gateway. Only HTTP/1.1 has upgrades, but nginx also relays them by HTTP/1.0.
+    if (connection.config.is_edge_proxy || upgrade.is_some()) && request.version() == Version::HTTP_10 {
         *request.version_mut() = Version::HTTP_11;
     }
     let envoy_headers = connection.config.filters.envoy_headers;

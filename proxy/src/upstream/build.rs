@@ -264,6 +264,7 @@ impl ClusterBuilder {
         }
         ConnectionSettings {
             is_proxy: endpoint.is_proxy() && !endpoint.is_proxyless() && matches!(transport, Transport::Tls(_)),
+            is_direct: !endpoint.is_proxy() && transport == Transport::Plain,
             protocol: config.http.protocol,
             connect_timeout: config.connect_timeout,
             keepalive: config.keepalive,

@@ -48,7 +48,7 @@ pub(crate) struct Client {
     closes_at: Option<Instant>,
     /// Whether it has carried a request before.
     reused: bool,
-    is_to_proxy: bool,
+    is_direct: bool,
 }
 
 /// Why there is no response.
@@ -63,7 +63,7 @@ pub(crate) enum ExchangeFailure {
 }
 
 impl Client {
-    pub(crate) fn new(io: Io, head_bytes_max: usize, is_to_proxy: bool) -> Self {
+    pub(crate) fn new(io: Io, head_bytes_max: usize, is_direct: bool) -> Self {
         let limits = HeadLimits { bytes: head_bytes_max, headers: usize::MAX, target_bytes: 0, requires_crlf: false };
         Self {
             socket: BufferedSocket::new(io),
@@ -76,7 +76,7 @@ impl Client {
             keep_alive: true,
             closes_at: None,
             reused: false,
-            is_to_proxy,
+            is_direct,
         }
     }
 
@@ -110,7 +110,7 @@ impl Client {
     ) -> Result<response::Parts, ExchangeFailure> {
         let (head, body) = request.into_parts();
         let length = length_of(&body);
-        let version = self.outgoing.request(&head, length, self.is_to_proxy);
+        let version = self.outgoing.request(&head, length, self.is_direct);
         yield_before_write().await;
         // The endpoint may just have closed, or sent stray bytes, which would be mistaken for this request's response.
         if self.reused && self.socket.is_readable() {
@@ -139,7 +139,8 @@ impl Client {
             Ok(response) => {
                 self.has_responded_early |= self.is_uploading();
                 self.decoder = response.length.into();
-                self.keep_alive = response.keep_alive && http1::keeps_alive(version, &response.parts.headers);
+                self.keep_alive = response.keep_alive
+                    && version.is_some_and(|version| http1::keeps_alive(version, &response.parts.headers));
                 self.closes_at = keep_alive_timeout(&response.parts.headers)
                     .map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
                 Ok(response.parts)
@@ -325,7 +326,7 @@ mod tests {
     async fn used(headers: &str) -> (Client, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
-        let mut client = Client::new(Io::Plain(stream), 1024, false);
+        let mut client = Client::new(Io::Plain(stream), 1024, true);
         let (mut endpoint, _) = listener.accept().await.expect("accepted");
         endpoint.write_all(format!("HTTP/1.1 204 No Content\r\n{headers}\r\n").as_bytes()).await.expect("written");
         assert!(client.exchange(Request::new(RequestBody::Empty), None).await.is_ok());

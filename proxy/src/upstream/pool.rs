@@ -443,7 +443,7 @@ impl Endpoint {
             self.pools[worker].freed.notify_one();
             return Ok(Checkout::H2(stream));
         }
-        let client = Client::new(connected.io, settings.head_bytes_max, settings.is_proxy);
+        let client = Client::new(connected.io, settings.head_bytes_max, settings.is_direct);
         Ok(Checkout::H1(Box::new(H1 {
             client,
             labels,

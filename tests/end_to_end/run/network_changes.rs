@@ -195,6 +195,18 @@ async fn a_tunnel_a_multicast_address_and_a_stub_resolver_do_not_disturb_an_appl
     host.printed("stub", "bound").await;
     let run = "meshstore run --service dns --capture namespace --udp-port 5300";
     host.expect(&format!("{run} -- ip -o -4 address show tun0 | grep -o '10[^ ]*/24'"), "10.8.0.6/24").await;
+
+    // Its own socket does not get its queries to the stub resolver.
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    host.write("resolv.conf", "nameserver 127.0.0.53\n");
+    host.write(
+        "dns.py",
+        "import socket\nudp = socket.socket(type=socket.SOCK_DGRAM)\nudp.bind(('', 53))\nprint(socket.gethostbyname('web') != '')",
+    );
+    let own = "mount --bind resolv.conf /etc/resolv.conf && ./meshstore run --service dns -- python3 dns.py";
+    let directory = host.run("pwd").await.unwrap();
+    let resolved = host.run_as_root(&format!("cd {} && unshare --mount sh -c '{own}'", directory.trim())).await;
+    assert_eq!(resolved.unwrap().trim(), "True");
 }
 
 #[tokio::test(flavor = "multi_thread")]

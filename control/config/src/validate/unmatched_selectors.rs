@@ -39,7 +39,9 @@ pub(super) fn warning(resource: &Resource, snapshot: &Snapshot) -> Option<FieldE
         workloads().flat_map(|one| &one.labels).filter(|(key, _)| wanted.contains_key(*key)).collect();
     // The typo is in a label that no workload has, if there is one.
     let unknown: Vec<_> = wanted.iter().filter(|label| !present.contains(label)).map(|(key, _)| key).collect();
-    present.retain(|(key, _)| unknown.is_empty() || unknown.contains(key));
+    if present.iter().any(|(key, _)| unknown.contains(key)) {
+        present.retain(|(key, _)| unknown.contains(key));
+    }
     let present: Vec<_> = present.iter().take(SUGGESTED_MAX).map(|(key, value)| format!("{key}={value}")).collect();
     (!present.is_empty()).then(|| {
         let message =
@@ -74,6 +76,7 @@ mod tests {
             };
             assert_eq!(suggestions(&running, "app: review"), "its workloads have app=reviews", "{kind}");
             assert_eq!(suggestions(&running, "app: reviews, version: v9"), "its workloads have version=v1", "{kind}");
+            assert_eq!(suggestions(&running, "app: reviews, verison: v1"), "its workloads have app=reviews", "{kind}");
             for labels in ["app: reviews", "app: db", "istio: ingressgateway"] {
                 assert_eq!(suggestions(&running, labels), "", "{kind}: {labels}");
             }

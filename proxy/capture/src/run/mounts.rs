@@ -84,7 +84,7 @@ impl FileMounts {
         let is_foreign = |file: fs::Metadata| file.is_file() && file.uid() != geteuid().as_raw();
         for path in OWNER_CHECKED.iter().flat_map(files_in).filter(|path| fs::metadata(path).is_ok_and(is_foreign)) {
             // The user may not be allowed to read it.
-            let copy = fs::read(&path).and_then(|content| replace(&path, &String::from_utf8_lossy(&content), PRIVATE));
+            let copy = read_text(&path).and_then(|content| replace(&path, &content, PRIVATE));
             copies.extend(copy.ok().map(|copy| (path, copy)));
         }
         for copy in copies.values_mut() {
@@ -98,7 +98,7 @@ impl FileMounts {
         loop {
             thread::sleep(REMOUNT_INTERVAL);
             let own_resolv_conf = |host: &str| resolv_conf(host, &self.name_servers, &self.namespace, &self.domain);
-            if let Some(host) = fs::read_to_string(RESOLV_CONF).ok().filter(|text| !text.contains(&search)) {
+            if let Some(host) = read_text(RESOLV_CONF).ok().filter(|text| !text.contains(&search)) {
                 self.resolv_conf = replace(Path::new(RESOLV_CONF), &own_resolv_conf(&host), PUBLIC).ok();
             }
             if let Some(file) = &mut self.resolv_conf {
@@ -134,7 +134,6 @@ impl MountedFile {
         self.host.rewind()?;
         let mut bytes = Vec::new();
         self.host.read_to_end(&mut bytes)?;
-        // A comment may be in another encoding.
         let content = derive(&String::from_utf8_lossy(&bytes));
         if content != self.content {
             // In this order, no reader finds it empty.
@@ -159,12 +158,12 @@ fn hide(path: &Path) -> io::Result<()> {
 /// Redirects the application's DNS queries to the proxy, and returns its servers and its resolv.conf. Only processes in its mount namespace see these files.
 fn use_own_dns(namespace: &str, domain: &str) -> io::Result<(Vec<Ipv4Addr>, Option<MountedFile>)> {
     let resolv = Path::new(RESOLV_CONF);
-    let host = fs::read_to_string(resolv).ok();
+    let host = read_text(resolv).ok();
     let servers = name_servers(host.as_deref().unwrap_or_default());
     let mounted =
         host.map(|host| replace(resolv, &resolv_conf(&host, &servers, namespace, domain), PUBLIC)).transpose()?;
     let switch = Path::new("/etc/nsswitch.conf");
-    if let Some(own) = fs::read_to_string(switch).ok().and_then(|host| nsswitch_conf(&host)) {
+    if let Some(own) = read_text(switch).ok().and_then(|host| nsswitch_conf(&host)) {
         replace(switch, &own, PUBLIC)?;
     }
     // nscd would respond with the host's view of DNS.
@@ -177,13 +176,18 @@ fn use_own_dns(namespace: &str, domain: &str) -> io::Result<(Vec<Ipv4Addr>, Opti
 
 fn use_own_hostname(own: Ipv4Addr) -> io::Result<Option<MountedFile>> {
     let path = Path::new("/etc/hosts");
-    let hosts = fs::read_to_string(path).unwrap_or_default();
+    let hosts = read_text(path).unwrap_or_default();
     own_hosts(&hosts, own).map(|hosts| replace(path, &hosts, PUBLIC)).transpose()
 }
 
 /// The application's `/etc/hosts`, if it differs from the host's.
 fn own_hosts(hosts: &str, own: Ipv4Addr) -> Option<String> {
     addresses::hosts_file(hosts, &gethostname().ok()?.to_string_lossy(), own)
+}
+
+/// A comment may be in another encoding than UTF-8.
+fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
 }
 
 /// Bind-mounts other content over a file.

@@ -17,6 +17,8 @@ pub(super) const INBOUND_MARK: u32 = 1;
 pub(super) const INJECTED_MARK: u32 = 2;
 /// The NFLOG group that gets the SYN of each connection, and ICMP echo requests.
 pub(super) const LOG_GROUP: u16 = 1;
+/// The address of systemd-resolved. An application that listens on `0.0.0.0:53` must not get its own queries to it.
+const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 
 /// What the nftables rules depend on.
 pub(super) struct Table<'a> {
@@ -76,7 +78,7 @@ impl Table<'_> {
                  icmpv6 type echo-request ip6 daddr != {{ ::1, fe80::/10, ff00::/8, {own_v6} }} goto echo
                  meta l4proto != {{ tcp, udp }} accept
                  meta l4proto udp meta mark {INJECTED_MARK} accept
-                 ip daddr {{ 127.0.0.0/8, {own} }} socket transparent 0 accept
+                 ip daddr != {STUB_RESOLVER} ip daddr {{ 127.0.0.0/8, {own} }} socket transparent 0 accept
                  ip6 daddr {{ {own_v6} }} socket transparent 0 accept
                  ip daddr {{ {name_servers} }} tcp dport 53 tproxy ip to 127.0.0.1:{DNS_LISTENER_PORT} accept
                  udp dport 53 tproxy ip to 127.0.0.1:{PROXY_PORT} accept

@@ -64,6 +64,7 @@ def serve_tcp(connection):
 def serve_http(connection):
     used = time.monotonic()
     while connection.recv(1, socket.MSG_PEEK):
+        is_closing = b"connection: close" in connection.recv(4096, socket.MSG_PEEK).lower()
         request = head(connection)
         # As if its keep-alive timeout had expired just now.
         if b"/expiring" in request[0] and time.monotonic() - used > 2:
@@ -79,6 +80,8 @@ def serve_http(connection):
             framing = b"Content-Length: 0\r\n" if b"no-proxy" in request[0] else b""
             connection.sendall(b"HTTP/1.1 200 Established\r\n%s\r\n" % framing)
             return connection.sendall(repr((request, read_until(connection, b"\n"))).encode())
+        if b"/if-closing" in request[0]:
+            return connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n%d" % is_closing)
         if b"/slow" in request[0]:
             time.sleep(6)
         if b"/hints" in request[0]:
@@ -347,6 +350,20 @@ class Cases:
         switched = head(connection)
         connection.sendall(b"abort\n")
         return switched, abort(connection)
+
+    def http_10_upgrade(host):
+        connection = send(host, HTTP, b"GET /upgrade HTTP/1.0\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n")
+        switched = head(connection)
+        connection.sendall(b"abort\n")
+        return switched, abort(connection)
+
+    def client_closes(host):
+        def is_seen(header):
+            connection = request(host, b"/if-closing", header)
+            head(connection)
+            return connection.recv(1)
+
+        return is_seen(b"Connection: close\r\n"), is_seen(b"")
 
     def held_upgrade(host):
         connection = request(host, b"/%61dmin/../upgrade", b"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n")
