@@ -2,7 +2,8 @@
 //!
 //! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, an application sees the original source address
 //!   of its caller.
-//! - There, a caller outside the mesh reaches only a listener for the address that it has called. One in the mesh has called a workload, on any of its addresses.
+//! - There, a caller outside the mesh reaches only a listener for the address that it has called, or a wildcard one.
+//!   One in the mesh has called a workload, on any of its addresses.
 //! - With an [`AppRoute`], a port that the application has bound to loopback is refused, unless it is published.
 
 use std::{

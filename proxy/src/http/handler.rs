@@ -368,7 +368,7 @@ fn choose_cluster<'a>(
         .as_ref()
         .map_or(&cluster_entry.cluster, |to| to.cluster(&cluster_entry.cluster));
     let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.cluster_not_found_status);
-    // As in Istio, a request for a missing subset counts for its service.
+    // A request for a missing subset counts for its service, so that `mesh top` names that.
     let of_service = || {
         let ClusterName::Outbound { port, host, .. } = ClusterName::parse(name)? else { return None };
         snapshot.clusters.get(&*ClusterName::Outbound { port, subset: "", host }.to_string())
