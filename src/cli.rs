@@ -503,7 +503,7 @@ mod tests {
     fn flags_of_kubectl_get_a_hint() {
         let error = parse("meshstore get services -n shop".split(' ')).unwrap_err().to_string();
         assert!(error.contains("'meshstore mesh get services -n shop'"), "{error}");
-        let error = parse("meshstore get vs -o name".split(' ')).unwrap_err().to_string();
+        let error = parse("meshstore get vs --show-labels".split(' ')).unwrap_err().to_string();
         assert!(error.contains("'meshstore mesh get --help'"), "{error}");
     }
 

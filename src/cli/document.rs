@@ -24,6 +24,9 @@ pub(crate) enum Output {
     /// Comma-separated values, offered in the same way.
     #[value(skip)]
     Csv,
+    /// `KIND/NAME` on each line, offered in the same way.
+    #[value(skip)]
+    Name,
 }
 
 impl Output {
@@ -44,7 +47,7 @@ impl Output {
         match self {
             Self::Json => pretty(document, out),
             Self::Yaml => yaml(std::slice::from_ref(document), out),
-            Self::Table | Self::Wide | Self::Dot | Self::Csv => Ok(text(out)?),
+            Self::Table | Self::Wide | Self::Dot | Self::Csv | Self::Name => Ok(text(out)?),
         }
     }
 }

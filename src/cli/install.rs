@@ -127,7 +127,7 @@ impl InstallArgs {
         let mut out = io::stdout();
         writeln!(out, "\nThe mesh is ready.")?;
         if plan.is_new && plan.options.strict_mtls {
-            writeln!(out, "mTLS is STRICT: a pod with a sidecar refuses plaintext.")?;
+            writeln!(out, "mTLS is STRICT: a pod with a sidecar rejects plaintext.")?;
         } else if plan.is_new {
             writeln!(out, "mTLS is PERMISSIVE. Once all callers have sidecars, apply a STRICT PeerAuthentication.")?;
         }

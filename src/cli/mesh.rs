@@ -8,6 +8,7 @@ mod files;
 mod graph;
 mod history;
 mod kubeconfig;
+mod labels;
 mod outcome;
 mod plaintext;
 mod plan;
@@ -27,7 +28,7 @@ mod watch;
 pub(crate) use resources::kinds::CREATED_BY;
 pub(crate) use status::{document as status_document, proxy_name};
 
-use self::{kubeconfig::KubernetesMesh, outcome::ChangeResult, wait::WaitFlags};
+use self::{kubeconfig::KubernetesMesh, labels::Label, outcome::ChangeResult, wait::WaitFlags};
 use super::{
     cluster::credential,
     context::{self, ConfigFile, MeshContext},
@@ -62,6 +63,13 @@ pub(super) const CREDENTIALS: &str = "credentials";
 const DEPRECATED_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
 /// A port-forward first connects to the API server, and that to the kubelet.
 const FORWARD_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const GET_FORMATS: [(&str, Output); 5] = [
+    ("table", Output::Table),
+    ("wide", Output::Wide),
+    ("yaml", Output::Yaml),
+    ("json", Output::Json),
+    ("name", Output::Name),
+];
 const CREDENTIALS_HINT: &str = "run 'meshstore context import FILE', or give its directory by --credentials or MESHSTORE_CREDENTIALS; 'meshstore cluster \
      bootstrap' writes it for the user who runs it";
 
@@ -372,6 +380,7 @@ pub(crate) enum Mesh {
   meshstore mesh get virtualservices
   meshstore mesh get services,virtualservices
   meshstore mesh get vs reviews -o yaml
+  meshstore mesh get vs -l team=shop -o name
   meshstore mesh get all -A -o wide")]
     Get(GetArgs),
     /// Deletes resources, all of them or none
@@ -446,8 +455,11 @@ pub(crate) struct GetArgs {
     /// Revision to read; 0 for the latest
     #[arg(long = "revision", alias = "rev", value_name = "REVISION", default_value_t = 0)]
     rev: i64,
+    /// Only resources with these labels
+    #[arg(short = 'l', long, value_name = "NAME=VALUE,…", value_delimiter = ',', value_parser = labels::parse, conflicts_with = "name")]
+    selector: Vec<Label>,
     /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[arg(short, long, default_value = "table", value_parser = Output::one_of(&GET_FORMATS))]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,
@@ -639,6 +651,7 @@ impl GetArgs {
         let scope = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
         let mut response = self.admin.reader().await?.mesh_get(request).await.map_err(failed)?;
         print_warnings(&response.unreadable)?;
+        response.resources.retain(|resource| labels::selects(&self.selector, resource));
         if response.resources.is_empty() {
             if one {
                 let failure = Failure::error(format!("{name} not found{scope}"));

@@ -47,6 +47,8 @@ async fn pruning_deletes_what_left_the_files_in_the_same_change() {
     assert!(output.starts_with("virtualservice/new created\nvirtualservice/old deleted\nrevision"), "{output}");
     let output = mesh.mesh(&["apply", "-R", "-f", &dir, "--prune", "-l", "team=a"]).await.unwrap();
     assert_eq!(output.trim(), "virtualservice/new unchanged");
+    let selected = mesh.mesh(&["get", "vs,svc", "-l", "team=a", "-o", "name"]).await.unwrap();
+    assert_eq!(selected.trim(), "virtualservice/new");
 
     let grant =
         "{apiVersion: meshstore.io/v1, kind: HostGrant, metadata: {name: vm-1}, spec: {serviceAccounts: [web]}}";

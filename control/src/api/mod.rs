@@ -63,14 +63,7 @@ impl Mesh for MeshApi {
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
-        let user = peer::require_role(&request, UserRole::Viewer)?;
-        let request = request.into_inner();
-        if request.revision == 0 {
-            return get::get(self, request).await.map(Response::new);
-        }
-        // It may have to read the whole history.
-        let api = self.clone();
-        self.history_admission.run(&user, async move { get::get(&api, request).await }).await.map(Response::new)
+        self.get_for(&peer::caller(&request)?, request.into_inner()).await.map(Response::new)
     }
 
     async fn history(&self, request: Request<HistoryRequest>) -> Result<Response<HistoryResponse>, Status> {

@@ -1,4 +1,4 @@
-//! Serves `mesh history`, `mesh diff` and `mesh rollback`.
+//! Serves `mesh get`, `mesh history`, `mesh diff` and `mesh rollback`.
 //!
 //! - A rollback is an ordinary all-or-nothing commit of its user: validated, restricted to an editor's namespaces, and itself in the history.
 //! - It never restores or removes credentials and grants. Otherwise undoing a route could revive a revoked API key or a removed host.
@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use client::{ClientError, Get, KeyValue};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proto::mesh::{
-    ApplyResponse, DiffRequest, DiffResponse, HistoryEntry, HistoryRequest, HistoryResponse, ResourceDiff,
-    ResourceName, RollbackRequest, RollbackResponse,
+    ApplyResponse, DiffRequest, DiffResponse, GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse,
+    ResourceDiff, ResourceName, RollbackRequest, RollbackResponse,
 };
 use resources::{
     Diagnostic, KUBERNETES_CONTROLLER, Key, Kind, KindFilter, Owner, Record, Spec,
@@ -18,7 +18,7 @@ use resources::{
 use tonic::Status;
 use types::{Revision, SpiffeId, UserRole};
 
-use super::{MeshApi, attribution, wire};
+use super::{MeshApi, attribution, get::get, wire};
 use crate::{
     config_store::{CONCURRENT_READS, Change, Outcome, blocking},
     history::{Index, Undo, key_of},
@@ -43,6 +43,20 @@ const ACCESS_KINDS: [Kind; 7] = [
 ];
 
 impl MeshApi {
+    /// Resources as they are now, or as they were at a revision.
+    ///
+    /// # Errors
+    /// As [`Self::diff_for`].
+    pub async fn get_for(&self, user: &SpiffeId, request: GetRequest) -> Result<GetResponse, Status> {
+        require_user(user, UserRole::Viewer)?;
+        if request.revision == 0 {
+            return get(self, request).await;
+        }
+        // It may have to read the whole history.
+        let api = self.clone();
+        self.history_admission.run(user, async move { get(&api, request).await }).await
+    }
+
     /// The newest entries of the history. Only an administrator gets audit events.
     ///
     /// # Errors

@@ -404,7 +404,8 @@ fn text_response(route: &Route, direct: &DirectResponse, head: &Parts) -> bytes:
         return direct.body.clone();
     }
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    format!("no service {host:?} in the mesh: add a Service or ServiceEntry, or check the name").into()
+    format!("no service {host:?} in the mesh: check the name, or add a Service or, under REGISTRY_ONLY, a ServiceEntry")
+        .into()
 }
 
 /// Sends a request to its cluster.

@@ -80,8 +80,8 @@ pub(super) enum CloseReason {
     #[error("the client's certificate has expired")]
     Expired,
     #[error(
-        "plaintext from {0} is refused, because mTLS is STRICT: start the caller with `meshstore run`, or apply a \
-         PeerAuthentication with mode PERMISSIVE to this workload"
+        "plaintext from {0} was rejected, because mTLS was STRICT: give the caller a sidecar, remove the tls of its \
+         DestinationRule, or apply a PERMISSIVE PeerAuthentication"
     )]
     PlainText(std::net::IpAddr),
     #[error("the listener's new configuration does not accept the connection")]

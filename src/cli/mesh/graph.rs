@@ -16,6 +16,11 @@ use types::{
 use super::{AdminFlags, failed, status::member_problem, watch::WatchFlags};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
+/// The name of a caller without an identity.
+pub(super) const NO_PROXY: &str = "(no proxy)";
+/// The name of the destination of a call that matched no service.
+pub(super) const NO_SERVICE: &str = "(no service)";
+
 const FORMATS: [(&str, Output); 5] = [
     ("table", Output::Table),
     ("wide", Output::Wide),
@@ -118,7 +123,7 @@ fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
 fn caller(peer: &TrafficPeer) -> String {
     match [&peer.app, &peer.service_account].into_iter().find(|name| !name.is_empty()) {
         Some(name) => in_cluster(in_namespace(name, &peer.namespace), peer),
-        None => "(no proxy)".to_owned(),
+        None => NO_PROXY.to_owned(),
     }
 }
 
@@ -129,7 +134,7 @@ pub(super) fn callee(peer: &TrafficPeer) -> String {
         None if peer.service == PASSTHROUGH_CLUSTER => "(outside the mesh)".to_owned(),
         None if !peer.service.is_empty() => peer.service.clone(),
         None if !peer.app.is_empty() => in_namespace(&peer.app, &peer.namespace),
-        None => "(no service)".to_owned(),
+        None => NO_SERVICE.to_owned(),
     };
     in_cluster(if peer.version.is_empty() { name } else { format!("{name} {}", peer.version) }, peer)
 }

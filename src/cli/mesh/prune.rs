@@ -15,7 +15,10 @@ use client::{
 use resources::{Owner, ROOT_NAMESPACE};
 use serde_json::{Value, json};
 
-use super::{CREATED_BY, failed, is_namespaced};
+use super::{
+    CREATED_BY, failed, is_namespaced,
+    labels::{self, Label},
+};
 use crate::cli::failure::Failure;
 
 /// Kinds that other commands create. They are pruned only by files that manage the kind themselves.
@@ -27,8 +30,8 @@ pub(super) struct PruneArgs {
     #[arg(long, requires = "pruned")]
     prune: bool,
     /// Prune only resources with these labels
-    #[arg(short = 'l', long, value_name = "NAME=VALUE,…", value_delimiter = ',', value_parser = label, group = "pruned", requires = "prune")]
-    selector: Vec<(String, String)>,
+    #[arg(short = 'l', long, value_name = "NAME=VALUE,…", value_delimiter = ',', value_parser = labels::parse, group = "pruned", requires = "prune")]
+    selector: Vec<Label>,
     /// Prune resources with any labels
     #[arg(long, group = "pruned", requires = "prune")]
     all: bool,
@@ -81,7 +84,7 @@ impl PruneArgs {
     fn deletion(&self, resource: &Resource) -> Option<String> {
         let Resource { kind, namespace, name, json, mod_revision, .. } = resource;
         let stored: Value = serde_json::from_str(json).ok()?;
-        let has_labels = self.selector.iter().all(|(label, value)| stored["metadata"]["labels"][label] == **value);
+        let has_labels = labels::selects(&self.selector, resource);
         // No file has what workloads register, what a controller syncs, or what a command has created.
         let is_applied = stored["status"]["owner"] == Owner::User.to_string()
             && stored["metadata"]["annotations"][CREATED_BY].is_null();
@@ -101,10 +104,4 @@ fn is_default_policy(resource: &Resource) -> bool {
 
 fn name(resource: &Resource) -> [&str; 4] {
     [&resource.group, &resource.kind, &resource.namespace, &resource.name]
-}
-
-fn label(text: &str) -> Result<(String, String), &'static str> {
-    let pair = text.split_once("==").or_else(|| text.split_once('='));
-    let (name, value) = pair.filter(|(name, _)| !name.is_empty() && !name.ends_with('!')).ok_or("use NAME=VALUE")?;
-    Ok((name.to_owned(), value.to_owned()))
 }

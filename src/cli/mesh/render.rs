@@ -71,6 +71,7 @@ pub(super) fn resources(
             };
             pretty(&value, out)
         }
+        Output::Name => Ok(resources.iter().try_for_each(|resource| writeln!(out, "{}", name(resource)))?),
         _ if resources.is_empty() => Ok(()),
         _ => {
             let mut header = vec!["NAMESPACE", "NAME", "HOSTS", "REVISION"];

@@ -91,7 +91,7 @@ fn backend_problem(BackendState { name, member, state, error, dropped, .. }: &Ba
 }
 
 fn print_table(status: &ProxiesResponse, wide: bool, now: Time, out: &mut dyn Write) -> io::Result<()> {
-    let mut header = vec!["NAME", "ACCOUNT", "KIND", "MEMBER", "CONFIG", "CERTIFICATE"];
+    let mut header = vec!["NAME", "SERVICE ACCOUNT", "TYPE", "MEMBER", "CONFIG", "CERTIFICATE"];
     if wide {
         header.extend(["REVISION", "ADDRESS", "IDENTITY", "PROXY"]);
     }
@@ -254,11 +254,11 @@ mod tests {
     #[test]
     fn proxies_are_printed_with_their_problems() {
         let expected = "\
-NAME              ACCOUNT   KIND      MEMBER   CONFIG         CERTIFICATE   PROBLEM
-default/ingress   -         gateway   a        synced         23 h left     cannot listen on 0.0.0.0:80: in use by another process
-prod/v1.web       -         sidecar   a        2 behind       -             -
-default/b         -         sidecar   a        rejected       -             rejected routes of revision 42: VirtualService default/a: no
-default/c         -         sidecar   a        disconnected   -             disconnected for 12 s
+NAME              SERVICE ACCOUNT   TYPE      MEMBER   CONFIG         CERTIFICATE   PROBLEM
+default/ingress   -                 gateway   a        synced         23 h left     cannot listen on 0.0.0.0:80: in use by another process
+prod/v1.web       -                 sidecar   a        2 behind       -             -
+default/b         -                 sidecar   a        rejected       -             rejected routes of revision 42: VirtualService default/a: no
+default/c         -                 sidecar   a        disconnected   -             disconnected for 12 s
 Member b does not respond within 1s
 ";
         assert_eq!(printed(&status(), Output::Table), expected);

@@ -6,7 +6,10 @@ use chrono::DateTime;
 use client::mesh::{AccessLogEntry, TapFilter, TapRequest, TrafficPeer};
 use serde_json::{Value, json};
 
-use super::{AdminFlags, failed};
+use super::{
+    AdminFlags, failed,
+    graph::{NO_PROXY, NO_SERVICE},
+};
 use crate::cli::{
     document::{Output, yaml},
     failure::Failure,
@@ -125,8 +128,8 @@ pub(super) fn line(request: &AccessLogEntry) -> String {
     let text = format!(
         "{} {} → {} {what} {outcome} {milliseconds:.1} ms{reason}",
         clock(request.time),
-        peer(request.source.as_ref()),
-        peer(request.destination.as_ref()),
+        peer(request.source.as_ref(), NO_PROXY),
+        peer(request.destination.as_ref(), NO_SERVICE),
     );
     types::printable(&text).into_owned()
 }
@@ -141,11 +144,12 @@ pub(super) fn millis(micros: u64) -> f64 {
     micros as f64 / 1000.0
 }
 
-fn peer(peer: Option<&TrafficPeer>) -> String {
+/// `unknown`: what to call a peer without any name.
+fn peer(peer: Option<&TrafficPeer>, unknown: &str) -> String {
     let TrafficPeer { app, version, service, workload, service_account, .. } = peer.cloned().unwrap_or_default();
     let service = service.split('.').next().unwrap_or_default().to_owned();
     let name = [app, service, workload, service_account].into_iter().find(|name| !name.is_empty());
-    let name = name.unwrap_or_else(|| "(external)".to_owned());
+    let name = name.unwrap_or_else(|| unknown.to_owned());
     if version.is_empty() { name } else { format!("{name} {version}") }
 }
 

@@ -10,7 +10,7 @@ const CASES: &str = "addresses server_resets client_resets client_closes half_cl
                      half_closed_slow_requests absolute_form bare_lf single_threaded_server post_after_a_pause \
                      half_close_during_response upgrade_required bound_source post_without_length invalid_hosts \
                      server_closes padded_chunk_size no_response missing_body http_10 http_10_upgrade \
-                     client_closes";
+                     connection_close";
 
 /// Nothing serves the last port.
 const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, spec: {selector: {app: peer},

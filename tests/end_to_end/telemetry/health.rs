@@ -168,6 +168,34 @@ async fn a_slow_service_three_hops_down_is_reported_as_the_root_cause_with_its_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_incident_names_neither_an_unrelated_deletion_nor_a_later_revision() {
+    let mut mesh = start_mesh().await;
+    let (listener, address) = listen().await;
+    start_service(&mut mesh, "pay", "http", address, &[]).await;
+    serve(listener, |_| async { 200 });
+    wait_for_endpoint(&mesh, "pay").await;
+    let web = start_sidecar(&mut mesh, "web", &[]).await.outbound;
+    let rule = |host| {
+        format!(
+            "{{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {{name: {host}}}, spec: {{host: {host}}}}}"
+        )
+    };
+    mesh.apply_text("other.yaml", &rule("other")).await;
+    let abort = "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: pay}, spec: {hosts: [pay], \
+                 http: [{fault: {abort: {httpStatus: 500, percentage: {value: 100}}}, route: [{destination: {host: pay}}]}]}}";
+    mesh.apply_text("abort.yaml", abort).await;
+    let cause = mesh.mesh(&["history", "--limit", "1"]).await.unwrap();
+    mesh.mesh(&["delete", "destinationrule", "other"]).await.unwrap();
+    eventually("a request fails", || async { get(web, "pay", "/").await.filter(|(status, _)| *status == 500) }).await;
+    mesh.apply_text("later.yaml", &rule("pay")).await;
+    for _ in 0..15 {
+        get(web, "pay", "/").await.unwrap();
+    }
+    let incident = wait_for_incident(&mesh, &["It began within"]).await;
+    assert!(cause.lines().nth(1).unwrap().starts_with(&format!("{} ", incident["revision"])), "{incident}\n{cause}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn retries_and_hung_requests_are_counted() {
     static ATTEMPTS: AtomicU64 = AtomicU64::new(0);
     let mut mesh = start_mesh().await;

@@ -213,6 +213,7 @@ fn level(code: Code) -> Level {
         | Code::NoCaCertificatesForPort
         | Code::DuplicateCertificate
         | Code::ConflictingProtocols
+        | Code::MtlsConflict
         | Code::NoMatchingWorkloads
         | Code::UnreachableRule
         | Code::HostNotInGateway

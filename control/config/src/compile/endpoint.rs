@@ -137,6 +137,12 @@ pub(super) fn terminates_mtls(policies: &Policies, port: &Port, workload: &Workl
         && mode(policies, &workload.labels, &policy_ports(port, workload, number)) != MutualTlsMode::Disable
 }
 
+/// Whether a proxy rejects all but mutual TLS on the port `number` of a workload.
+pub(crate) fn requires_mtls(policies: &Policies, port: &Port, workload: &WorkloadEntry, number: u16) -> bool {
+    supports_mtls(workload)
+        && mode(policies, &workload.labels, &policy_ports(port, workload, number)) == MutualTlsMode::Strict
+}
+
 /// The numbers by which a policy may name a port: that of the workload itself, and `number`, that of its proxy. Proxies
 /// register the former as a label.
 fn policy_ports(port: &Port, workload: &WorkloadEntry, number: u16) -> [u16; 2] {

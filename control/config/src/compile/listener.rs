@@ -6,7 +6,7 @@ use proto::envoy::r#type::http::v3::PathTransformation;
 use proto::{
     envoy::{
         config::{
-            core::v3::{Http2ProtocolOptions, TrafficDirection, TransportSocket},
+            core::v3::{Http1ProtocolOptions, Http2ProtocolOptions, TrafficDirection, TransportSocket},
             endpoint::v3::{ClusterLoadAssignment, LocalityLbEndpoints},
             listener::v3::{Filter, FilterChain, FilterChainMatch, Listener, ListenerFilter, filter, listener_filter},
             route::v3::{Route, RouteConfiguration, VirtualHost},
@@ -190,6 +190,9 @@ pub(super) fn connection_manager(
         merge_slashes: decodes || normalization == Normalization::MergeSlashes,
         path_with_escaped_slashes_action: escaped_slashes.into(),
         upgrade_configs: std::iter::once("websocket").chain(tunnels.then_some("CONNECT")).map(upgrade).collect(),
+        // nginx proxies by HTTP/1.0 by default. Istio responds to that with 426, unless `PILOT_HTTP10` is set.
+        http_protocol_options: (!matches!(class, ListenerClass::Gateway { .. }))
+            .then(|| Http1ProtocolOptions { accept_http_10: true, ..Default::default() }),
         // WebSockets between proxies. At a gateway, browsers would use it too, and Envoy would forward them without a key.
         http2_protocol_options: (!matches!(class, ListenerClass::Gateway { .. }))
             .then(|| Http2ProtocolOptions { allow_connect: true, ..Default::default() }),

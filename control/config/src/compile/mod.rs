@@ -17,7 +17,7 @@ pub(crate) mod authorization;
 mod canonical;
 mod cluster;
 pub(crate) mod east_west;
-mod endpoint;
+pub(crate) mod endpoint;
 mod envoy_agent;
 mod envoy_hardening;
 mod ext_authz;

@@ -15,7 +15,7 @@ mod routes;
 use std::{collections::BTreeSet, sync::Arc};
 
 use parking_lot::Mutex;
-use resources::{Protocol, StoredResource};
+use resources::{Id, Kind, Protocol, Resource, Spec, StoredResource, covers};
 use types::{ClusterDomain, Revision};
 
 use crate::{
@@ -194,6 +194,28 @@ impl MeshDescription {
         let subject = DescribedService::new(&compiled, host);
         let effects = compiled.snapshot.iter().filter_map(|stored| Some((stored, subject.effect_of(stored)?)));
         effects.map(|(stored, effect)| resource(stored, effect)).collect()
+    }
+
+    /// Whether an earlier version of a resource, which is no longer stored, would apply to the service with this host name. True if
+    /// that cannot be told.
+    pub fn would_apply(&self, earlier: &proto::mesh::Resource, host: &str) -> bool {
+        let applies = || {
+            let compiled = self.compiled()?;
+            let id = Id::new(Kind::of_name(&earlier.group, &earlier.kind)?, &earlier.namespace, &earlier.name);
+            let (resource, _) = Resource::from_redacted(&id, &earlier.json).ok()?;
+            let stored = StoredResource::new(resource, Revision::FIRST, Revision::FIRST);
+            let stored = StoredResource { domain: compiled.snapshot.domain.clone(), ..stored };
+            Some(match &stored.resource.spec {
+                // These have an effect only while no other resource takes precedence, which is not known for the past.
+                Spec::Service(_) => stored.fqdn(&id.name) == host,
+                Spec::DestinationRule(rule) => covers(&stored.fqdn(&rule.host), host),
+                _ => {
+                    let service = DescribedService::new(&compiled, compiled.registry.first(host)?);
+                    service.effect_of(&Arc::new(stored)).is_some()
+                }
+            })
+        };
+        applies().unwrap_or(true)
     }
 
     /// At most `max` resources whose names contain `text`, in lower case.

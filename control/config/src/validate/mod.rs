@@ -10,6 +10,7 @@ mod dependents;
 #[cfg(test)]
 mod documentation;
 mod empty_subsets;
+mod mtls_conflicts;
 mod proxyless;
 mod references;
 mod shared_proxies;
@@ -87,12 +88,17 @@ fn run_checks(
     // Warnings about other resources would repeat on every apply. Their authors saw them when they applied those.
     let own_warnings = now.warnings.into_iter().filter(|warning| origins.contains_key(&warning.id));
     let unprotected_hosts = unprotected_hosts::warnings(&before.snapshot, &after.snapshot);
+    let mtls_conflicts = mtls_conflicts::warnings(changed, before, after);
     let mut result = ValidationResult {
         // Only conflicts reject a change. A missing or shadowed resource is normal while a tool applies files one by
         // one.
         errors: caused(now.conflicts, &earlier.conflicts),
         unresolved: [caused(now.unresolved, &earlier.unresolved), caused(now.shadowed, &earlier.shadowed)].concat(),
-        warnings: own_warnings.chain(unprotected_hosts).map(|warning| located(warning, &origins)).collect(),
+        warnings: own_warnings
+            .chain(unprotected_hosts)
+            .chain(mtls_conflicts)
+            .map(|warning| located(warning, &origins))
+            .collect(),
     };
     for parsed in changed {
         let [errors, warnings] = parsed.validate();

@@ -7,11 +7,10 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use proto::mesh::{self, HistoryRequest, ObserveRequest, Traffic};
+use proto::mesh::{self, ObserveRequest, Traffic};
 
 use super::{
     catalog::NodeKey,
-    changes::viewer,
     diagnosis::{Diagnosis, TrafficSums},
     health::{HealthStatus, Symptom, approximate},
     series::by_step,
@@ -225,23 +224,6 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     })
 }
 
-/// Whether a change can have affected the service to which `applied` applies. Telemetry, and the routes and policies of other services, cannot. What
-/// a deleted one has applied to is not known.
-fn may_affect(entry: &mesh::HistoryEntry, applied: &[config::ResourceDescription]) -> bool {
-    const OF_SERVICES: [&str; 7] =
-        ["Service", "VirtualService", "DestinationRule", "HTTPRoute", "GRPCRoute", "AuthorizationPolicy", "Objective"];
-    let affects = |change: &mesh::Change| {
-        let Some(mesh::Resource { kind, namespace, name, .. }) = &change.resource else { return false };
-        if kind.starts_with("Telemetry") {
-            return false;
-        }
-        change.action() == mesh::change::Action::Deleted
-            || !OF_SERVICES.contains(&kind.as_str())
-            || applied.iter().any(|one| (&one.kind, &one.namespace, &one.name) == (kind, namespace, name))
-    };
-    entry.changes_count as usize > entry.changes.len() || entry.changes.iter().any(affects)
-}
-
 impl ObserveState {
     /// The incidents of a time range that ends at `until`, in seconds of Unix time.
     pub(super) async fn incidents(&self, diagnosis: &Diagnosis, sums: &TrafficSums, until: u64) -> Vec<Incident> {
@@ -273,18 +255,10 @@ impl ObserveState {
             by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
         let since = onset(cause.status.symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
         incident.since = Some(since);
-        let micros = |seconds: u64| i64::try_from(seconds * 1_000_000).ok();
-        let request =
-            HistoryRequest { since: micros(since.saturating_sub(MINUTE))?, limit: 200, ..HistoryRequest::default() };
-        let history = self.clients.mesh_api.history_for(&viewer(self), request).await.ok()?;
-        let end = micros(since + if cause.status.symptom == Symptom::Hung { 2 * step } else { step })?;
-        let applied = self.description.resources(&host);
-        let suspects = history.entries.into_iter().filter(|entry| entry.time < end && may_affect(entry, &applied));
-        let change = suspects.max_by_key(|entry| entry.revision)?;
-        let after = (end - change.time).unsigned_abs().div_ceil(1_000_000);
-        incident.summary =
-            format!("{} It began within {after} s after revision {}.", incident.summary, change.revision);
-        incident.revision = Some(change.revision);
+        let steps = if cause.status.symptom == Symptom::Hung { 2 } else { 1 };
+        let suspects = self.suspects(&host, cause.status.symptom, since..since + steps * step).await?;
+        incident.summary = format!("{} {suspects}", incident.summary);
+        incident.revision = Some(suspects.revision());
         Some(())
     }
 }

@@ -25,6 +25,7 @@ mod series;
 mod service_page;
 mod split;
 mod status;
+mod suspects;
 mod tap;
 mod telemetry;
 mod types;

@@ -4,19 +4,19 @@ use proto::mesh::AccessLogEntry;
 
 /// Source: Envoy's documentation of `%RESPONSE_FLAGS%`.
 const FLAGS: [(&str, &str); 20] = [
-    ("UH", "no healthy endpoint"),
-    ("UF", "cannot connect to the endpoint"),
-    ("UO", "a circuit breaker is open"),
-    ("NR", "no route matches"),
+    ("UH", "no healthy upstream"),
+    ("UF", "upstream connection failure"),
+    ("UO", "upstream overflow: a circuit breaker is open"),
+    ("NR", "no route configured"),
     ("NC", "the route names a missing service or subset"),
     ("NFCF", "the service is not known yet"),
     ("FI", "a VirtualService injects this fault"),
     ("DI", "a VirtualService injects a delay"),
-    ("UT", "the request timed out"),
-    ("UC", "the endpoint closed the connection"),
-    ("UR", "the endpoint refused or reset the stream"),
+    ("UT", "upstream request timeout"),
+    ("UC", "upstream connection termination"),
+    ("UR", "upstream remote reset"),
     ("URX", "upstream retry limit exceeded"),
-    ("DC", "the client disconnected before the response"),
+    ("DC", "downstream connection termination"),
     ("DPE", "downstream protocol error"),
     ("UPE", "upstream protocol error"),
     ("DF", "DNS resolution failed"),
@@ -61,7 +61,7 @@ mod tests {
             let details = details.to_owned();
             explained(AccessLogEntry { response_flags, details, ..AccessLogEntry::default() }).details
         };
-        assert_eq!(reason("UH,URX", ""), "no healthy endpoint, upstream retry limit exceeded");
+        assert_eq!(reason("UH,URX", ""), "no healthy upstream, upstream retry limit exceeded");
         assert_eq!(reason("UAEX", "denied by default/opa"), "denied by default/opa");
         assert_eq!(reason("-", ""), "");
     }

@@ -20,6 +20,8 @@ pub enum Code {
     MultipleSidecarsWithoutSelectors = 111,
     /// `VirtualServiceDestinationPortSelectorRequired`.
     PortRequired = 112,
+    /// `MTLSPolicyConflict`.
+    MtlsConflict = 113,
     /// `PortNameIsNotUnderNamingConvention`.
     UndeclaredProtocol = 118,
     /// `NoMatchingWorkloadsFound`.

@@ -357,7 +357,7 @@ class Cases:
         connection.sendall(b"abort\n")
         return switched, abort(connection)
 
-    def client_closes(host):
+    def connection_close(host):
         def is_seen(header):
             connection = request(host, b"/if-closing", header)
             head(connection)
