@@ -9,7 +9,7 @@ use std::{
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Paths that are not in the repository: those of a data directory.
-const ELSEWHERE: [&str; 2] = ["DATA_DIR/", "state/"];
+const EXTERNAL_PATHS: [&str; 2] = ["DATA_DIR/", "state/"];
 
 #[test]
 fn every_link_points_to_a_file_and_a_heading() {
@@ -53,7 +53,7 @@ fn every_path_in_the_architecture_and_its_decisions_exists() {
     for (file, text) in documents("docs/decisions").into_iter().chain([document("ARCHITECTURE.md")]) {
         let code = text.split('`').skip(1).step_by(2).filter(|code| code.contains('/') && !code.contains([' ', '\n']));
         let in_the_repository =
-            |path: &&str| !path.starts_with('/') && !ELSEWHERE.iter().any(|out| path.starts_with(out));
+            |path: &&str| !path.starts_with('/') && !EXTERNAL_PATHS.iter().any(|out| path.starts_with(out));
         for path in code.filter(in_the_repository) {
             assert!(Path::new(ROOT).join(path).exists(), "{}: {path} does not exist", file.display());
         }
@@ -85,5 +85,5 @@ fn document(name: &str) -> (PathBuf, String) {
 fn anchor(line: &str) -> String {
     let Some(heading) = line.strip_prefix('#') else { return String::new() };
     let heading = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-    heading.chars().filter(|letter| letter.is_alphanumeric() || "-_".contains(*letter)).collect()
+    heading.chars().filter(|character| character.is_alphanumeric() || "-_".contains(*character)).collect()
 }

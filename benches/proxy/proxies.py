@@ -58,12 +58,17 @@ class Meshstore:
         sandbox.start(self.binary, "server", "--listen-mesh-addr", address, "--listen-client-urls", store)
         return address
 
-    def start_proxy(self, sandbox: Sandbox, server: str, role: str, account: str, *flags: str) -> int:
+    def start_proxy(self, sandbox: Sandbox, server: str, role: str, service_account: str, *flags: str) -> int:
         """Returns the PID of a new sidecar or gateway."""
-        labels = "istio=ingressgateway" if role == "gateway" else f"app={account}"
+        labels = "istio=ingressgateway" if role == "gateway" else f"app={service_account}"
         common = [f"--server={server}", f"--labels={labels}"]
-        sandbox.run(self.binary, "cluster", "token", "create", f"default/{account}", "--output-dir", account, *common)
-        identity = [f"--service-account={account}", f"--token-file={account}/token", f"--trust-bundle={account}/ca.crt"]
+        create_token = ["cluster", "token", "create", f"default/{service_account}", "--output-dir", service_account]
+        sandbox.run(self.binary, *create_token, *common)
+        identity = [
+            f"--service-account={service_account}",
+            f"--token-file={service_account}/token",
+            f"--trust-bundle={service_account}/ca.crt",
+        ]
         admin = f"--admin=127.0.0.1:{free_port()}"
         return sandbox.start(*self.wrapper, self.binary, "proxy", role, *common, *identity, admin, *self.limits, *flags)
 

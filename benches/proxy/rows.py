@@ -96,7 +96,7 @@ def idle_connection(subject: str, topology: Topology, upstream: Upstream, reques
 
 
 def idle_process(subject: str, field: str) -> Row:
-    """Memory after one request. Our sidecars have their default workers; the peers are gateways with one worker."""
+    """Memory after one request. Our sidecars have their default workers; the others are gateways with one worker."""
 
     def sample(deployment: Deployment) -> float:
         return workloads.settled_memory_kib(deployment, field) / 1024

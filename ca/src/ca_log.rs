@@ -45,8 +45,8 @@ pub(crate) use self::{
 };
 pub use self::{
     command::{
-        AdmitMember, AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaLogCommand, Caller, CreateMemberToken,
-        CreateToken, DeleteToken, Issue, Labels, PrepareCa, Profile, RotationStep,
+        AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaLogCommand, Caller, CreateMemberToken, CreateToken,
+        DeleteToken, Issue, Labels, PrepareCa, Profile, RotationStep, UseMemberToken,
     },
     lineage::{Delegator, Lineage},
     listing::{IssuedPage, IssuedQuery, ListedCertificate},
@@ -87,8 +87,8 @@ pub enum CaLogResponse {
     Recorded(LeafIndex),
     /// The certificate is recorded in this entry and can be signed. A retry gets the entry of the first request.
     Issued(LeafIndex),
-    /// The member token's bearer is admitted as this member. The request is idempotent.
-    MemberAdmitted(u64),
+    /// The member token's bearer joins as this member. The request is idempotent.
+    MemberTokenUsed(u64),
     /// The command has revoked this many valid certificates and unused join tokens.
     Revoked {
         /// Certificates.
@@ -162,7 +162,7 @@ impl CaLog {
             CaLogCommand::DeleteToken(deletion) => self.check_deletion(deletion).map(CheckOutcome::Record),
             CaLogCommand::Issue(issue) => self.check_issue(issue),
             CaLogCommand::CreateMemberToken(create) => self.check_create_member_token(create).map(CheckOutcome::Record),
-            CaLogCommand::AdmitMember(admit) => self.check_admission(admit),
+            CaLogCommand::UseMemberToken(token_use) => self.check_use_member_token(token_use),
             CaLogCommand::PrepareCa(new) => self.check_preparation(new).map(CheckOutcome::Record),
             CaLogCommand::AdvanceRotation(step) => self.check_step(step).map(CheckOutcome::Record),
             CaLogCommand::CreateCaCsr(pending) => self.check_csr(pending),
@@ -271,7 +271,7 @@ impl CaLog {
                 response = CaLogResponse::Issued(leaf_index);
             }
             CaLogCommand::CreateMemberToken(create) => self.put_member_token(batch, create),
-            CaLogCommand::AdmitMember(admit) => response = self.put_admission(batch, &admit)?,
+            CaLogCommand::UseMemberToken(token_use) => response = self.put_member_token_use(batch, &token_use)?,
             CaLogCommand::PrepareCa(new) => self.prepare_ca(batch, position, new)?,
             CaLogCommand::AdvanceRotation(step) => self.advance_rotation(batch, time, &step)?,
             CaLogCommand::CreateCaCsr(pending) => self.rows.put(batch, key::PENDING_CSR.to_vec(), pending.encode()),

@@ -12,9 +12,9 @@ use types::{SpiffeId, TrustDomain};
 use x509_parser::{certificate::TbsCertificate, prelude::FromDer};
 
 use crate::{
-    AdmitMember, AdvanceRotation, AttestedWorkload, CaInit, CaLog, CaLogCommand, CaLogResponse, CaLogView, Caller,
+    AdvanceRotation, AttestedWorkload, CaInit, CaLog, CaLogCommand, CaLogResponse, CaLogView, Caller,
     CreateMemberToken, CreateToken, DeleteToken, Issue, Labels, LeafIndex, PrepareCa, Profile, RevocationTarget,
-    Revoke, RotationStep, Time, TokenId, csr, der,
+    Revoke, RotationStep, Time, TokenId, UseMemberToken, csr, der,
 };
 
 /// When the CA log is created; its issuing certificate expires 30 days later.
@@ -113,7 +113,7 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<CaL
         4 => {
             let token_hash = hash(next());
             let nonce = [next() % 3; 32];
-            CaLogCommand::AdmitMember(AdmitMember { time, token_hash, nonce, member: next().into() })
+            CaLogCommand::UseMemberToken(UseMemberToken { time, token_hash, nonce, member: next().into() })
         }
         5 => CaLogCommand::PrepareCa(PrepareCa {
             time,

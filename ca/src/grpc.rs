@@ -116,9 +116,9 @@ impl IstioCertificateService for CertificateService {
             (Some(token), _, None) => match (JoinToken::parse(&token), &self.pods) {
                 (Some(token), _) => self.issuer.join(&token, connection.addr.ip(), csr, ttl).await,
                 (None, Some(pods)) => {
-                    self.issuer.admit_pod_token(connection.addr.ip()).map_err(status)?;
-                    let (namespace, account, pod) = pods.attest(&token).await?;
-                    let id = SpiffeId::new(self.issuer.trust_domain().map_err(status)?, namespace, account);
+                    self.issuer.rate_limit_pod_token(connection.addr.ip()).map_err(status)?;
+                    let (namespace, service_account, pod) = pods.attest(&token).await?;
+                    let id = SpiffeId::new(self.issuer.trust_domain().map_err(status)?, namespace, service_account);
                     self.issuer.issue_to_pod(id, pod, csr, ttl).await
                 }
                 (None, None) => Err(IssueError::Unauthenticated),

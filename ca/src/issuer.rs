@@ -100,7 +100,7 @@ pub enum IssueError {
     Unauthenticated,
     /// The join token is for another identity than the request names. The token can still be used.
     #[error(
-        "this join token is for {token}, not for {requested}: use it with the service account that it was made for"
+        "this join token is for {token}, not for {requested}: use it with the service account that it was created for"
     )]
     SpiffeIdMismatch {
         /// The token's identity.
@@ -250,7 +250,7 @@ impl Issuer {
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
-        self.rate_limits.admit_token(from)?;
+        self.rate_limits.check_token(from)?;
         let _permit = self.acquire_permit()?;
         let hash = token.hash();
         let spiffe_id = if let Some(id) = self.ca_log.token_identity(&hash, Time::now())? {
@@ -283,7 +283,7 @@ impl Issuer {
         if id.service_account().is_none() {
             return Err(Rejection::IdentityNotAllowed(id).into());
         }
-        self.rate_limits.admit_renewal(&self.quota_identity(&id, serial).await?, self.ttl_for(&id, ttl))?;
+        self.rate_limits.check_renewal(&self.quota_identity(&id, serial).await?, self.ttl_for(&id, ttl))?;
         let _permit = self.acquire_permit()?;
         let caller = match serial.filter(|_| self.log.cluster_version() >= WITH_LABELS) {
             Some(serial) => Caller::Certificate(id.clone(), serial),
@@ -303,12 +303,13 @@ impl Issuer {
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
         let _permit = self.acquire_permit()?;
-        let account = ServiceAccount::parse(&format!("{}-{name}", role.account_prefix())).map_err(|_| {
-            IssueError::Invalid(format!(
-                "{name:?} is not a valid user name: use lower-case letters, digits and hyphens"
-            ))
-        })?;
-        let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), account);
+        let service_account =
+            ServiceAccount::parse(&format!("{}-{name}", role.service_account_prefix())).map_err(|_| {
+                IssueError::Invalid(format!(
+                    "{name:?} is not a valid user name: use lower-case letters, digits and hyphens"
+                ))
+            })?;
+        let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), service_account);
         let caller =
             if self.log.cluster_version() >= WITH_LABELS { Caller::Administrator(by) } else { Caller::Internal };
         self.sign_csr(caller, id, csr, ttl).await

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_long_random_and_hidden() {
+    fn a_token_is_long_random_and_redacted() {
         let one = JoinToken::random().unwrap();
         let other = JoinToken::random().unwrap();
         assert_ne!(one.expose_secret(), other.expose_secret());

@@ -51,10 +51,10 @@ impl Client {
             ttl_seconds: ttl.map_or(0, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX)),
             labels: labels.clone().into_iter().collect(),
         };
-        let made = rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::create_join_token(request))?;
-        let spiffe_id =
-            SpiffeId::parse(&made.spiffe_id).map_err(|_| ClientError::Protocol("a join token without a SPIFFE ID"))?;
-        Ok(JoinToken { token: made.token, spiffe_id, expires_at: made.expires_at })
+        let created = rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::create_join_token(request))?;
+        let spiffe_id = SpiffeId::parse(&created.spiffe_id)
+            .map_err(|_| ClientError::Protocol("a join token without a SPIFFE ID"))?;
+        Ok(JoinToken { token: created.token, spiffe_id, expires_at: created.expires_at })
     }
 
     /// Issues a certificate to a user of the mesh API. `name`: a DNS label; `csr`: PEM. Returns the certificates, PEM:
@@ -75,13 +75,13 @@ impl Client {
             role: role.name().to_owned(),
             ttl_seconds: ttl.map_or(0, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX)),
         };
-        let made = rpc!(self, Retry::Always, CertificateAuthorityClient::create_credential(request))?;
+        let created = rpc!(self, Retry::Always, CertificateAuthorityClient::create_credential(request))?;
         // A member that does not support roles issues an administrator's certificate.
-        if SpiffeId::parse(&made.spiffe_id).ok().and_then(|id| Some(id.user()?.0)) != Some(role) {
-            let text = format!("the server issued {} instead: revoke it, and upgrade all members", made.spiffe_id);
+        if SpiffeId::parse(&created.spiffe_id).ok().and_then(|id| Some(id.user()?.0)) != Some(role) {
+            let text = format!("the server issued {} instead: revoke it, and upgrade all members", created.spiffe_id);
             return Err(ClientError::Rejected { code: tonic::Code::FailedPrecondition, text });
         }
-        Ok(made.cert_chain)
+        Ok(created.cert_chain)
     }
 
     /// Issues a new certificate to the caller, for the identity of its client certificate. `csr`: PEM. Returns the

@@ -1,7 +1,7 @@
 //! Which labels and which role a proxy may claim. One rule holds for its registration, its xDS node and its probes.
 //!
 //! - Labels decide which workload gets a Service's requests, a gateway's routes and a Secret. So a workload has only
-//!   those that an administrator has bound to it, `app=ITS_ACCOUNT`, and the
+//!   those that an administrator has bound to it, `app=SERVICE_ACCOUNT`, and the
 //!   [self-assignable ones](is_self_assignable_label).
 //! - A join token binds labels that the workload must have. A `HostGrant` binds labels that it may have.
 //! - A Kubernetes pod claims nothing. It has the labels that the API server has for it.
@@ -59,7 +59,7 @@ pub(crate) fn check_claims(
     is_router: bool,
 ) -> Result<(), Status> {
     let id = &certificate.spiffe_id;
-    let Some((namespace, account)) = id.service_account().filter(|_| !id.is_reserved()) else {
+    let Some((namespace, service_account)) = id.service_account().filter(|_| !id.is_reserved()) else {
         return Err(Status::permission_denied(format!("{id} is not the identity of a workload")));
     };
     if certificate.is_of_pod() {
@@ -69,11 +69,12 @@ pub(crate) fn check_claims(
         }
         return Ok(());
     }
-    let mut claim = Claim { namespace: namespace.as_str(), account: account.as_str(), labels, grant: None };
+    let mut claim =
+        LabelClaim { namespace: namespace.as_str(), service_account: service_account.as_str(), labels, grant: None };
     if let Some(host) = certificate.host_name().filter(|_| certificate.is_granted) {
         // Not `PermissionDenied`, after which the proxy would exit: this member may not have the grant yet.
-        let grant = grant_of(snapshot, host, claim.namespace, claim.account).ok_or_else(|| {
-            Status::failed_precondition(format!("no HostGrant lets the host {host} run {namespace}/{account}"))
+        let grant = grant_of(snapshot, host, claim.namespace, claim.service_account).ok_or_else(|| {
+            Status::failed_precondition(format!("no HostGrant lets the host {host} run {namespace}/{service_account}"))
         })?;
         claim.grant = Some((host, grant));
     }
@@ -90,8 +91,8 @@ pub(crate) fn check_claims(
 
 /// The labels and ports of a certificate's pod. `None` while the configuration lacks that pod, and for other certificates.
 pub(crate) fn pod_of(certificate: &IssuedCertificate, snapshot: &Snapshot) -> Option<(Labels, Pod)> {
-    let (namespace, account) = certificate.spiffe_id.service_account()?;
-    let name = pod::entry_name(certificate.labels.get(pod::NAME_LABEL)?, account.as_str());
+    let (namespace, service_account) = certificate.spiffe_id.service_account()?;
+    let name = pod::entry_name(certificate.labels.get(pod::NAME_LABEL)?, service_account.as_str());
     let entry = snapshot.get(&Id::new(Kind::WorkloadEntry, namespace.as_str(), &name))?.spec::<WorkloadEntry>()?;
     // A StatefulSet reuses the names of its pods.
     if entry.labels.get(pod::UID_LABEL) != Some(certificate.labels.get(pod::UID_LABEL)?) {
@@ -103,20 +104,20 @@ pub(crate) fn pod_of(certificate: &IssuedCertificate, snapshot: &Snapshot) -> Op
 }
 
 /// The labels that a workload claims.
-struct Claim<'a> {
+struct LabelClaim<'a> {
     namespace: &'a str,
-    account: &'a str,
+    service_account: &'a str,
     labels: &'a Labels,
     /// Its host, and the grant that covers it.
     grant: Option<(&'a str, &'a HostGrant)>,
 }
 
-impl Claim<'_> {
+impl LabelClaim<'_> {
     fn check(&self, token_labels: &Labels, is_router: bool) -> Result<(), String> {
-        let Self { namespace, account, labels, grant } = *self;
+        let Self { namespace, service_account, labels, grant } = *self;
         let restricted: Labels = labels
             .iter()
-            .filter(|(key, value)| !(is_self_assignable_label(key) || *key == "app" && *value == account))
+            .filter(|(key, value)| !(is_self_assignable_label(key) || *key == "app" && *value == service_account))
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
         if let Some((key, value)) = token_labels.iter().find(|(key, value)| labels.get(*key) != Some(value)) {
@@ -128,15 +129,17 @@ impl Claim<'_> {
         let bound = grant.map_or(token_labels, |(_, grant)| &grant.labels);
         if let Some((key, value)) = restricted.iter().find(|(key, value)| bound.get(*key) != Some(value)) {
             let hint = self.hint(&restricted);
-            return Err(format!("no administrator has bound the label {key}={value} to {namespace}/{account}: {hint}"));
+            return Err(format!(
+                "no administrator has bound the label {key}={value} to {namespace}/{service_account}: {hint}"
+            ));
         }
         let is_gateway = is_router || labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == GATEWAY_TLS_MODE);
         if is_gateway
             && !GATEWAY_LABELS.iter().any(|key| restricted.contains_key(*key))
-            && (namespace, account) != (GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT)
+            && (namespace, service_account) != (GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT)
         {
             return Err(format!(
-                "no administrator has made {namespace}/{account} a gateway: give the proxy a label such as --labels \
+                "no administrator has made {namespace}/{service_account} a gateway: give the proxy a label such as --labels \
                  istio=ingressgateway, and {}",
                 self.hint(&[("istio".to_owned(), "ingressgateway".to_owned())].into())
             ));
@@ -146,10 +149,10 @@ impl Claim<'_> {
 
     /// The command that binds `wanted`.
     fn hint(&self, wanted: &Labels) -> String {
-        let Self { namespace, account, grant, .. } = self;
+        let Self { namespace, service_account, grant, .. } = self;
         let Some((host, grant)) = grant else {
             return format!(
-                "start it with an empty --state-dir and the token of 'meshstore cluster token create {namespace}/{account}{}'",
+                "start it with an empty --state-dir and the token of 'meshstore cluster token create {namespace}/{service_account}{}'",
                 labels_flag(wanted)
             );
         };
@@ -210,7 +213,8 @@ mod tests {
             ("", "istio=ingressgateway", true, Some("--labels istio=ingressgateway")),
             ("istio=ingressgateway", "istio=ingressgateway", true, None),
         ] {
-            let claim = Claim { namespace: "default", account: "blog", labels: &labels(claimed), grant: None };
+            let claim =
+                LabelClaim { namespace: "default", service_account: "blog", labels: &labels(claimed), grant: None };
             match (claim.check(&labels(bound), is_router), expected_error) {
                 (Ok(()), None) => {}
                 (Err(text), Some(expected)) if text.contains(expected) => {}

@@ -8,7 +8,7 @@ use resources::{Author, ParsedResource, ROOT_NAMESPACE, SourceText};
 use tokio::sync::watch;
 use types::{SpiffeId, TrustDomain};
 
-use crate::{Attribution, Change, Cipher, ConfigStore, Metrics, Mode, source::Source};
+use crate::{Attribution, Change, Cipher, ConfigStore, Metrics, Mode, source::ConfigWatcher};
 
 const DOCUMENT: &str = "
 apiVersion: security.istio.io/v1
@@ -51,7 +51,7 @@ impl DefaultPolicy {
 }
 
 async fn commit(change: Change, client: Client, trust_domain: &TrustDomain) -> Result<(), ClientError> {
-    let source = Source {
+    let source = ConfigWatcher {
         client,
         cipher: Cipher::default(),
         trust_domain: trust_domain.clone(),

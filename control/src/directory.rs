@@ -70,13 +70,13 @@ pub(crate) fn load_resolution(stored: usize) -> usize {
 /// It is apart from the [`DirectoryState`], whose changes wake every stream.
 #[derive(Debug, Default)]
 struct Loads {
-    own: usize,
+    local: usize,
     others: Vec<MemberLoad>,
 }
 
 /// This member in the directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnServer {
+pub struct LocalServer {
     /// The ID of the member, unique in the cluster.
     pub member: String,
     /// The value of its entry.
@@ -122,7 +122,7 @@ impl Directory {
     /// Sets the number of this member's proxies, and returns those of the other members.
     pub(crate) fn exchange_load(&self, proxies: usize) -> Vec<MemberLoad> {
         let mut loads = self.loads.lock();
-        loads.own = proxies;
+        loads.local = proxies;
         loads.others.clone()
     }
 
@@ -150,14 +150,14 @@ impl Directory {
 }
 
 /// Starts the task that reads the directory each second, and keeps this member in it.
-pub(crate) fn watch(client: Client, own: Option<OwnServer>, tasks: &TaskGroup) -> Directory {
+pub(crate) fn watch(client: Client, local: Option<LocalServer>, tasks: &TaskGroup) -> Directory {
     let (publish, state) = watch::channel(DirectoryState { servers: BTreeMap::new(), has_leader: true });
     let loads = Arc::<Mutex<Loads>>::default();
     let directory = Directory { state, loads: loads.clone() };
     tasks.spawn_restarting("mesh-directory", move || {
         DirectoryTask {
             client: client.clone(),
-            own: own.clone(),
+            local: local.clone(),
             renewed: None,
             publish: publish.clone(),
             loads: loads.clone(),
@@ -172,7 +172,7 @@ type Entries = BTreeMap<String, (StoredEntry, Option<LeaseId>)>;
 
 struct DirectoryTask {
     client: Client,
-    own: Option<OwnServer>,
+    local: Option<LocalServer>,
     /// When the lease of this member's entry was last renewed.
     renewed: Option<Instant>,
     publish: watch::Sender<DirectoryState>,
@@ -206,8 +206,8 @@ impl DirectoryTask {
     }
 
     fn other_loads(&self, entries: &Entries) -> Vec<MemberLoad> {
-        let Some(own) = &self.own else { return Vec::new() };
-        let others = entries.values().filter(|(entry, _)| entry.server.address != own.server.address);
+        let Some(local) = &self.local else { return Vec::new() };
+        let others = entries.values().filter(|(entry, _)| entry.server.address != local.server.address);
         others
             .filter_map(|(entry, _)| {
                 Some(MemberLoad { address: entry.server.address.clone(), proxies: entry.proxies? })
@@ -240,16 +240,16 @@ impl DirectoryTask {
     /// Writes this member's entry if it is missing or stale, and renews its lease in time. After a restart, the entry
     /// is reused.
     async fn register_self(&mut self, entries: &Entries) -> Result<(), ClientError> {
-        let Some(own) = &self.own else { return Ok(()) };
-        let stored = entries.get(&own.member).filter(|(entry, _)| entry.server == own.server);
-        let proxies = self.loads.lock().own;
+        let Some(local) = &self.local else { return Ok(()) };
+        let stored = entries.get(&local.member).filter(|(entry, _)| entry.server == local.server);
+        let proxies = self.loads.lock().local;
         let put = |lease| {
-            let entry = StoredEntry { server: own.server.clone(), proxies: Some(proxies) };
+            let entry = StoredEntry { server: local.server.clone(), proxies: Some(proxies) };
             let value = serde_json::to_vec(&entry).expect("names are written as JSON");
-            Put { lease: Some(lease), ..Put::new(format!("{KEY_PREFIX}{}", own.member), value) }
+            Put { lease: Some(lease), ..Put::new(format!("{KEY_PREFIX}{}", local.member), value) }
         };
         // After a restart, this may be another release.
-        let schema = if self.renewed.is_none() { schemas::publish(&self.client, &own.member).await? } else { None };
+        let schema = if self.renewed.is_none() { schemas::publish(&self.client, &local.member).await? } else { None };
         if let (Some(&(ref entry, Some(lease))), None) = (stored, &schema) {
             if self.renewed.is_none_or(|renewed| renewed.elapsed() > TTL / 3) {
                 self.client.lease_keep_alive_once(lease).await?;
@@ -273,18 +273,18 @@ mod tests {
     use super::*;
     use crate::testing::Store;
 
-    fn own(member: &str, port: u16) -> OwnServer {
+    fn local(member: &str, port: u16) -> LocalServer {
         let server = ServerEntry { name: format!("member-{member}"), address: format!("10.0.0.1:{port}") };
-        OwnServer { member: member.to_owned(), server }
+        LocalServer { member: member.to_owned(), server }
     }
 
     #[tokio::test]
     async fn members_discover_one_another() {
         let store = Store::new();
         let tasks = tasks::Supervisor::default().group(tokio_util::sync::CancellationToken::new());
-        let mut first = watch(store.client(), Some(own("a", 1)), &tasks);
-        let second = watch(store.client(), Some(own("b", 2)), &tasks);
-        let expected: BTreeMap<_, _> = [own("a", 1), own("b", 2)].map(|own| (own.member, own.server)).into();
+        let mut first = watch(store.client(), Some(local("a", 1)), &tasks);
+        let second = watch(store.client(), Some(local("b", 2)), &tasks);
+        let expected: BTreeMap<_, _> = [local("a", 1), local("b", 2)].map(|local| (local.member, local.server)).into();
         while first.servers() != expected || second.servers() != expected {
             sleep(INTERVAL / 10).await;
         }

@@ -47,7 +47,8 @@ impl hosts_server::Hosts for Hosts {
         for (stored, grant) in compiled.snapshot.all::<HostGrant>() {
             let Id { namespace, name, .. } = stored.id();
             let host = hosts.entry(name).or_default();
-            host.service_accounts.extend(grant.service_accounts.iter().map(|account| format!("{namespace}/{account}")));
+            host.service_accounts
+                .extend(grant.service_accounts.iter().map(|service_account| format!("{namespace}/{service_account}")));
             host.drained |= grant.drained;
         }
         for certificate in &certificates {

@@ -60,14 +60,14 @@ pub use cipher::Cipher;
 pub use config_store::{Change, ConfigStore, Mode, Outcome};
 pub use decode_limits::decode_limit;
 pub use default_policy::DefaultPolicy;
-pub use directory::{Directory, OwnServer, ServerEntry};
+pub use directory::{Directory, LocalServer, ServerEntry};
 use federation::FederationWatch;
 pub use history::{Attribution, Audited, History};
 pub use hosts::Hosts;
 pub use metrics::Metrics;
 pub use peer::{caller, require_role};
 pub use resources::CipherError;
-use source::Source;
+use source::ConfigWatcher;
 use stream_limiter::LogLimiter;
 pub use stream_limiter::{OpenStream, StreamLimiter};
 pub use trust_bundle::TrustBundleSecret;
@@ -135,7 +135,7 @@ pub struct Config {
     /// The limits for its callers.
     pub limits: Limits,
     /// How others reach the control plane port of this member. The default is `None`: the member is not listed.
-    pub own_server: Option<OwnServer>,
+    pub local_server: Option<LocalServer>,
     /// The CA log. Without it, which is the default, workloads may claim any labels, and there are no hosts.
     pub ca_log: Option<SharedCertificateLog>,
     /// Encrypts secrets for the store. The default rejects them.
@@ -153,7 +153,7 @@ impl Config {
             trust_domain,
             txn_ops_max: 128,
             limits: Limits::default(),
-            own_server: None,
+            local_server: None,
             ca_log: None,
             cipher: Cipher::default(),
             trust_bundle: watch::channel(TrustBundleSecret::default()).1,
@@ -189,13 +189,18 @@ pub struct Control {
 impl Control {
     /// Starts to watch the store through `client`. The store need not be available yet. Must be called in a tokio runtime.
     pub fn start(client: Client, config: Config, supervisor: &Supervisor) -> Self {
-        let Config { trust_domain, txn_ops_max, limits, own_server, ca_log, cipher, trust_bundle, metrics } = config;
+        let Config { trust_domain, txn_ops_max, limits, local_server, ca_log, cipher, trust_bundle, metrics } = config;
         let stop = CancellationToken::new();
         let tasks = supervisor.group(stop.clone());
         let registry = metrics.registry.clone();
         let (publish, compiled) = watch::channel(None);
-        let source =
-            Source { client: client.clone(), cipher: cipher.clone(), trust_domain, metrics: metrics.clone(), publish };
+        let source = ConfigWatcher {
+            client: client.clone(),
+            cipher: cipher.clone(),
+            trust_domain,
+            metrics: metrics.clone(),
+            publish,
+        };
         let config_store = ConfigStore::new(&source, txn_ops_max);
         let hosts = ca_log.clone().map(|ca_log| Hosts {
             client: client.clone(),
@@ -209,7 +214,7 @@ impl Control {
             tasks.spawn_restarting("eviction", move || hosts.clone().watch(compiled.clone(), trust_bundle.clone()));
         }
         tasks.spawn_restarting("config-watch", move || source.clone().watch());
-        let directory = directory::watch(client.clone(), own_server, &tasks);
+        let directory = directory::watch(client.clone(), local_server, &tasks);
         tasks.spawn_restarting("jwks-refresh", {
             let client = client.clone();
             let compiled = compiled.clone();
@@ -248,7 +253,7 @@ impl Control {
                 metrics,
                 config_store: config_store.clone(),
                 history,
-                budgets: api::WriteBudgets::new(&limits),
+                write_limiter: api::WriteRateLimiter::new(&limits),
                 admission: api::Admission::default(),
                 history_admission: api::Admission::default(),
             },

@@ -62,7 +62,7 @@ impl Rebalancer {
 
     /// Redirects at most `rate_max` agents a second. Runs until it is dropped.
     pub(crate) async fn run(self, directory: Directory, xds_streams: StreamLimiter, rate_max: usize) {
-        let mut policy = Policy { rate_max, ..Policy::default() };
+        let mut policy = RebalancePolicy { rate_max, ..RebalancePolicy::default() };
         let mut moving = VecDeque::<(Instant, Certificate)>::new();
         loop {
             sleep(INTERVAL).await;
@@ -87,7 +87,7 @@ impl Rebalancer {
 
 /// Decides how many proxies move, and where.
 #[derive(Default)]
-struct Policy {
+struct RebalancePolicy {
     rate_max: usize,
     /// This member's number of proxies in the last rounds.
     recent: [usize; LAG_ROUNDS],
@@ -101,7 +101,7 @@ struct Redirects {
     since: Instant,
 }
 
-impl Policy {
+impl RebalancePolicy {
     /// The member that gets some of the `own` proxies now, and how many.
     fn next_round<'a>(
         &mut self,
@@ -137,7 +137,7 @@ impl Policy {
 mod tests {
     use super::*;
 
-    fn round(policy: &mut Policy, own: usize, others: &[usize], now: Instant) -> usize {
+    fn round(policy: &mut RebalancePolicy, own: usize, others: &[usize], now: Instant) -> usize {
         let others: Vec<_> = others.iter().map(|&proxies| MemberLoad { address: String::new(), proxies }).collect();
         policy.next_round(own, &others, now).map_or(0, |(_, count)| count)
     }
@@ -153,14 +153,14 @@ mod tests {
             (100, &[500, 0], 200, 0),
             (5000, &[], 200, 0),
         ] {
-            let mut policy = Policy { rate_max, recent: [own; LAG_ROUNDS], unconfirmed: None };
+            let mut policy = RebalancePolicy { rate_max, recent: [own; LAG_ROUNDS], unconfirmed: None };
             assert_eq!(round(&mut policy, own, others, Instant::now()), expected, "{own} {others:?}");
         }
     }
 
     #[test]
     fn no_proxy_moves_while_all_members_grow_alike() {
-        let mut policy = Policy { rate_max: 200, ..Policy::default() };
+        let mut policy = RebalancePolicy { rate_max: 200, ..RebalancePolicy::default() };
         for own in (0..2000_usize).step_by(100) {
             assert_eq!(round(&mut policy, own, &[own.saturating_sub(300); 2], Instant::now()), 0);
         }
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn redirects_pause_while_they_have_no_effect() {
-        let mut policy = Policy { rate_max: 10, recent: [500; LAG_ROUNDS], unconfirmed: None };
+        let mut policy = RebalancePolicy { rate_max: 10, recent: [500; LAG_ROUNDS], unconfirmed: None };
         let start = Instant::now();
         for (seconds, target, expected) in [(0, 0, 10), (1, 0, 0), (59, 0, 0), (60, 0, 10), (61, 10, 10)] {
             assert_eq!(round(&mut policy, 500, &[target], start + Duration::from_secs(seconds)), expected, "{seconds}");

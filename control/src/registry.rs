@@ -47,7 +47,7 @@ pub(crate) struct ProxyStatus {
     pub(crate) protocol: Protocol,
     pub(crate) types: BTreeMap<ResourceType, AckState>,
     /// The version of the mesh's trust bundle that the proxy has acknowledged.
-    pub(crate) roots: Option<Revision>,
+    pub(crate) trust_bundle_version: Option<Revision>,
 }
 
 /// All connected proxies. Clones share it.
@@ -91,26 +91,26 @@ struct StreamState {
 }
 
 impl StreamState {
-    /// `progress` with the revisions that have not affected the proxy.
-    fn effective(&self, progress: &AckState, newest: Option<Revision>) -> AckState {
-        let reached = self.valid_until.or(newest).max(progress.acknowledged);
-        reached.filter(|_| progress.is_up_to_date).map_or_else(|| progress.clone(), AckState::up_to_date)
+    /// `ack_state` with the revisions that have not affected the proxy.
+    fn effective(&self, ack_state: &AckState, newest: Option<Revision>) -> AckState {
+        let reached = self.valid_until.or(newest).max(ack_state.acknowledged);
+        reached.filter(|_| ack_state.is_up_to_date).map_or_else(|| ack_state.clone(), AckState::up_to_date)
     }
 }
 
 impl Registry {
     /// Adds a proxy, until the returned entry is dropped.
-    pub(crate) fn add(&self, spiffe_id: SpiffeId, protocol: Protocol) -> Entry {
+    pub(crate) fn add(&self, spiffe_id: SpiffeId, protocol: Protocol) -> ProxyHandle {
         let node = String::new();
         let client_version = String::new();
         let types = BTreeMap::new();
-        let status = ProxyStatus { node, spiffe_id, client_version, protocol, types, roots: None };
+        let status = ProxyStatus { node, spiffe_id, client_version, protocol, types, trust_bundle_version: None };
         let mut proxies = self.0.lock();
         proxies.last_key += 1;
         let key = proxies.last_key;
         let wake = Arc::new(Notify::new());
         proxies.proxies.insert(key, StreamState { status, wake: wake.clone(), valid_until: None, fan_out: 0 });
-        Entry { registry: self.clone(), key, wake }
+        ProxyHandle { registry: self.clone(), key, wake }
     }
 
     /// Wakes the streams that a new configuration affects. They must be able to read it already.
@@ -136,8 +136,8 @@ impl Registry {
     pub(crate) fn have_endpoints(&self, revision: Revision) -> bool {
         let connected = self.0.lock();
         let has_them = |stream: &StreamState| {
-            stream.status.types.get(&ResourceType::Endpoints).is_none_or(|progress| {
-                let AckState { acknowledged, rejected, .. } = stream.effective(progress, connected.revision);
+            stream.status.types.get(&ResourceType::Endpoints).is_none_or(|ack_state| {
+                let AckState { acknowledged, rejected, .. } = stream.effective(ack_state, connected.revision);
                 acknowledged.max(rejected.map(|(revision, _)| revision)) >= Some(revision)
             })
         };
@@ -167,7 +167,10 @@ impl Registry {
         let connected = self.0.lock();
         let status = |stream: &StreamState| {
             let mut status = stream.status.clone();
-            status.types.values_mut().for_each(|progress| *progress = stream.effective(progress, connected.revision));
+            status
+                .types
+                .values_mut()
+                .for_each(|ack_state| *ack_state = stream.effective(ack_state, connected.revision));
             status
         };
         let mut all: Vec<_> = connected.proxies.values().map(status).collect();
@@ -179,19 +182,19 @@ impl Registry {
 
 /// A proxy's entry in the registry. Dropping it removes the proxy.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct ProxyHandle {
     registry: Registry,
     key: u64,
     wake: Arc<Notify>,
 }
 
-impl Entry {
+impl ProxyHandle {
     fn with(&self, change: impl FnOnce(&mut ProxyStatus)) {
         let RegistryState { proxies, lagging, .. } = &mut *self.registry.0.lock();
         let Some(stream) = proxies.get_mut(&self.key) else { return };
         change(&mut stream.status);
         let endpoints = stream.status.types.get(&ResourceType::Endpoints);
-        if stream.valid_until.is_none() && endpoints.is_none_or(|progress| progress.is_up_to_date) {
+        if stream.valid_until.is_none() && endpoints.is_none_or(|ack_state| ack_state.is_up_to_date) {
             lagging.remove(&self.key);
         } else {
             lagging.insert(self.key);
@@ -205,8 +208,8 @@ impl Entry {
         let Some(stream) = connected.proxies.get_mut(&self.key) else { return 0 };
         // Until the session has compared its resources, nothing is known about this revision.
         let mut types = std::mem::take(&mut stream.status.types);
-        for progress in types.values_mut() {
-            *progress = AckState { is_up_to_date: false, ..stream.effective(progress, connected.revision) };
+        for ack_state in types.values_mut() {
+            *ack_state = AckState { is_up_to_date: false, ..stream.effective(ack_state, connected.revision) };
         }
         stream.status.types = types;
         stream.valid_until = None;
@@ -235,25 +238,25 @@ impl Entry {
 
     pub(crate) fn update<'a>(
         &self,
-        progress: impl Iterator<Item = (ResourceType, &'a AckState)>,
-        roots: Option<Revision>,
+        ack_state: impl Iterator<Item = (ResourceType, &'a AckState)>,
+        trust_bundle_version: Option<Revision>,
     ) {
         self.with(|status| {
-            status.roots = roots;
-            for (resource_type, progress) in progress {
+            status.trust_bundle_version = trust_bundle_version;
+            for (resource_type, ack_state) in ack_state {
                 // The session does not know the revisions that it has slept through.
                 let known = status.types.entry(resource_type).or_default();
                 *known = AckState {
-                    sent: known.sent.max(progress.sent),
-                    acknowledged: known.acknowledged.max(progress.acknowledged),
-                    ..progress.clone()
+                    sent: known.sent.max(ack_state.sent),
+                    acknowledged: known.acknowledged.max(ack_state.acknowledged),
+                    ..ack_state.clone()
                 };
             }
         });
     }
 }
 
-impl Drop for Entry {
+impl Drop for ProxyHandle {
     fn drop(&mut self) {
         let RegistryState { proxies, verified, affected, lagging, .. } = &mut *self.registry.0.lock();
         affected.remove(self.key);

@@ -48,7 +48,7 @@ pub(crate) async fn load(client: &Client, cipher: &Cipher) -> Result<Snapshot, C
 
 /// Where the configuration is, and what is needed to decode it.
 #[derive(Clone)]
-pub(crate) struct Source {
+pub(crate) struct ConfigWatcher {
     pub(crate) client: Client,
     pub(crate) cipher: Cipher,
     pub(crate) trust_domain: TrustDomain,
@@ -57,7 +57,7 @@ pub(crate) struct Source {
     pub(crate) publish: watch::Sender<Option<Arc<CompiledMesh>>>,
 }
 
-impl Source {
+impl ConfigWatcher {
     /// Publishes each revision of the configuration. While the store is unavailable, the last revision stays.
     pub(crate) async fn watch(self) {
         let mut backoff = RETRY;
@@ -79,7 +79,7 @@ impl Source {
 
     /// Reads the configuration and watches it until the watch is canceled or fails.
     async fn run(&self) -> Result<(), ClientError> {
-        let Source { client, cipher, metrics, .. } = self;
+        let ConfigWatcher { client, cipher, metrics, .. } = self;
         let mut snapshot = load(client, cipher).await?;
         let options = WatchOptions { start: Some(snapshot.revision.next()), ..WatchOptions::default() };
         self.compile(&snapshot).await;

@@ -66,7 +66,7 @@ struct LimiterState {
 #[derive(Debug)]
 struct OpenStreams {
     last_number: u64,
-    accounts: HashMap<SpiffeId, Usage>,
+    service_accounts: HashMap<SpiffeId, Usage>,
     /// The streams of each certificate, oldest first.
     certificates: HashMap<Certificate, VecDeque<(u64, CancellationToken)>>,
     opened: RateLimiter<Certificate>,
@@ -83,7 +83,8 @@ impl StreamLimiter {
     /// `stop` closes all its streams.
     pub(crate) fn new(limits: &Limits, stop: &CancellationToken) -> Self {
         let opened = RateLimiter::new(limits.stream_opens_max, Duration::from_mins(1), KEYS_MAX);
-        let open = OpenStreams { last_number: 0, accounts: HashMap::new(), certificates: HashMap::new(), opened };
+        let open =
+            OpenStreams { last_number: 0, service_accounts: HashMap::new(), certificates: HashMap::new(), opened };
         Self(Arc::new(LimiterState { limits: limits.clone(), stop: stop.clone(), open: Mutex::new(open) }), None)
     }
 
@@ -128,7 +129,7 @@ impl StreamLimiter {
                 wait,
             ));
         }
-        let streams = open.accounts.get(&certificate.quota_identity).map_or(0, |usage| usage.streams);
+        let streams = open.service_accounts.get(&certificate.quota_identity).map_or(0, |usage| usage.streams);
         if streams >= limits.account_streams_max {
             let text = format!(
                 "{} has {streams} open streams on this member: use another member, or raise --limit account-streams-max",
@@ -142,7 +143,7 @@ impl StreamLimiter {
                 "this certificate has {streams} open streams: close unused gRPC channels, or raise --limit certificate-streams-max"
             )));
         }
-        open.accounts.entry(certificate.quota_identity.clone()).or_default().streams += 1;
+        open.service_accounts.entry(certificate.quota_identity.clone()).or_default().streams += 1;
         open.last_number += 1;
         let number = open.last_number;
         let replaced = CancellationToken::new();
@@ -218,7 +219,7 @@ impl OpenStream {
     /// Records that the stream retains `bytes` of what the client sent.
     pub(crate) fn set_retained_bytes(&mut self, bytes: usize) -> Result<(), Status> {
         let mut open = self.limiter.0.open.lock();
-        let usage = open.accounts.entry(self.certificate.quota_identity.clone()).or_default();
+        let usage = open.service_accounts.entry(self.certificate.quota_identity.clone()).or_default();
         let others = usage.bytes - self.bytes;
         let max = self.limiter.0.limits.account_names_bytes_max;
         if bytes > self.bytes && others + bytes > max {
@@ -236,11 +237,11 @@ impl OpenStream {
 impl Drop for OpenStream {
     fn drop(&mut self) {
         let mut open = self.limiter.0.open.lock();
-        if let Some(usage) = open.accounts.get_mut(&self.certificate.quota_identity) {
+        if let Some(usage) = open.service_accounts.get_mut(&self.certificate.quota_identity) {
             usage.streams -= 1;
             usage.bytes -= self.bytes;
             if usage.streams == 0 {
-                open.accounts.remove(&self.certificate.quota_identity);
+                open.service_accounts.remove(&self.certificate.quota_identity);
             }
         }
         if let Some(streams) = open.certificates.get_mut(&self.certificate) {
@@ -254,10 +255,10 @@ impl Drop for OpenStream {
 
 /// Rate-limits log lines about callers, so that no caller fills the log. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct LogLimiter(Arc<Mutex<LogBudgets>>);
+pub(crate) struct LogLimiter(Arc<Mutex<LogRateLimiters>>);
 
 #[derive(Debug)]
-struct LogBudgets {
+struct LogRateLimiters {
     allowed: RateLimiter<SpiffeId>,
     /// The notices that log lines are suppressed.
     notices: RateLimiter<SpiffeId>,
@@ -267,7 +268,7 @@ impl LogLimiter {
     pub(crate) fn new(limits: &Limits) -> Self {
         let hour = Duration::from_hours(1);
         let allowed = RateLimiter::new(limits.account_log_lines_max, hour, KEYS_MAX);
-        Self(Arc::new(Mutex::new(LogBudgets { allowed, notices: RateLimiter::new(1, hour, KEYS_MAX) })))
+        Self(Arc::new(Mutex::new(LogRateLimiters { allowed, notices: RateLimiter::new(1, hour, KEYS_MAX) })))
     }
 
     /// Whether a line about the caller may be written now.
@@ -290,10 +291,12 @@ mod tests {
         Limits { account_streams_max: 3, certificate_streams_max: 2, account_names_bytes_max: 10, ..Limits::default() }
     }
 
-    fn request(account: &str, serial: u8) -> Request<()> {
+    fn request(service_account: &str, serial: u8) -> Request<()> {
         let mut request = Request::new(());
         request.extensions_mut().insert(PeerInfo {
-            spiffe_id: Some(SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{account}")).unwrap()),
+            spiffe_id: Some(
+                SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{service_account}")).unwrap(),
+            ),
             serial: Some([serial; 16]),
             ..PeerInfo::without_certificate(([127, 0, 0, 1], 1).into())
         });
@@ -317,17 +320,17 @@ mod tests {
     }
 
     #[test]
-    fn an_account_has_a_bounded_number_of_streams() {
+    fn a_service_account_has_a_bounded_number_of_streams() {
         let limiter = StreamLimiter::new(&limits(), &CancellationToken::new());
         let mut open: Vec<_> = (1..=3).map(|serial| limiter.open(&request("a", serial)).unwrap()).collect();
         let rejected = limiter.open(&request("a", 4)).unwrap_err();
         assert_eq!(rejected.code(), tonic::Code::ResourceExhausted);
         assert!(rejected.message().contains("account-streams-max"), "{rejected}");
-        limiter.open(&request("b", 4)).expect("another account has its own streams");
+        limiter.open(&request("b", 4)).expect("another service account has its own streams");
         open.pop();
         open.push(limiter.open(&request("a", 4)).expect("one was closed"));
         drop(open);
-        assert!(limiter.0.open.lock().accounts.is_empty() && limiter.0.open.lock().certificates.is_empty());
+        assert!(limiter.0.open.lock().service_accounts.is_empty() && limiter.0.open.lock().certificates.is_empty());
     }
 
     #[test]
@@ -342,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn the_streams_of_an_account_share_their_memory() {
+    fn the_streams_of_a_service_account_share_their_memory() {
         let limiter = StreamLimiter::new(&limits(), &CancellationToken::new());
         let mut first = limiter.open(&request("a", 1)).unwrap();
         let mut second = limiter.open(&request("a", 2)).unwrap();
@@ -355,10 +358,10 @@ mod tests {
     }
 
     #[test]
-    fn log_lines_are_bounded_by_account() {
+    fn log_lines_are_bounded_by_service_account() {
         let log = LogLimiter::new(&Limits { account_log_lines_max: 2, ..limits() });
-        let account = |name: &str| peer::caller(&request(name, 1)).unwrap();
-        assert_eq!([(); 4].map(|()| log.allows(&account("a"))), [true, true, false, false]);
-        assert!(log.allows(&account("b")));
+        let service_account = |name: &str| peer::caller(&request(name, 1)).unwrap();
+        assert_eq!([(); 4].map(|()| log.allows(&service_account("a"))), [true, true, false, false]);
+        assert!(log.allows(&service_account("b")));
     }
 }

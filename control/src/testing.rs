@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
-use crate::{Cipher, CipherError, Metrics, source::Source};
+use crate::{Cipher, CipherError, Metrics, source::ConfigWatcher};
 use bytes::Bytes;
 use client::Client;
 use config::testing::trust_domain;
@@ -63,9 +63,9 @@ impl Store {
     }
 
     /// Its configuration, once a task watches it.
-    pub(crate) fn source(&self) -> Source {
+    pub(crate) fn source(&self) -> ConfigWatcher {
         let publish = watch::Sender::new(None);
-        Source {
+        ConfigWatcher {
             client: self.client(),
             cipher: cipher(),
             trust_domain: trust_domain(),

@@ -249,8 +249,8 @@ impl workloads_server::Workloads for Workloads {
                 check_claims(certificate, &compiled.snapshot, &labels, false)
                     .map_err(|status| Status::failed_precondition(status.message()))?;
             }
-            let probe = proxy.service_account().and_then(|(namespace, account)| {
-                config::probe_of(compiled, namespace.as_str(), account.as_str(), &labels)
+            let probe = proxy.service_account().and_then(|(namespace, service_account)| {
+                config::probe_of(compiled, namespace.as_str(), service_account.as_str(), &labels)
             });
             Ok(ProbesResponse { probe })
         })))
@@ -365,8 +365,8 @@ impl Registration {
 
     async fn register(&mut self, mut workload: Workload) -> Result<Duration, Status> {
         if !self.peer().has_service_account(&workload.namespace, &workload.service_account) {
-            let account = format!("{}/{}", workload.namespace, workload.service_account);
-            let text = format!("{} cannot register a workload of service account {account}", self.peer());
+            let service_account = format!("{}/{}", workload.namespace, workload.service_account);
+            let text = format!("{} cannot register a workload of service account {service_account}", self.peer());
             return Err(Status::permission_denied(text));
         }
         if workload.address.parse::<std::net::IpAddr>().is_err() {
@@ -392,13 +392,16 @@ impl Registration {
     }
 
     /// Checks that the workload may be registered with these labels now.
-    async fn admit(&self, described: &Resource) -> Result<(), Status> {
+    async fn authorize(&self, described: &Resource) -> Result<(), Status> {
         let Some(certificate) = &self.certificate else { return Ok(()) };
         let compiled = self.shared.config.check_labels(certificate, &described.labels).await?;
-        let (Some(host), Some((namespace, account))) = (certificate.host_name(), self.peer().service_account()) else {
+        let (Some(host), Some((namespace, service_account))) = (certificate.host_name(), self.peer().service_account())
+        else {
             return Ok(());
         };
-        if grant_of(&compiled.snapshot, host, namespace.as_str(), account.as_str()).is_some_and(|grant| grant.drained) {
+        if grant_of(&compiled.snapshot, host, namespace.as_str(), service_account.as_str())
+            .is_some_and(|grant| grant.drained)
+        {
             let text = format!("the host {host} is drained: run 'meshstore host uncordon {host}'");
             return Err(Status::failed_precondition(text));
         }
@@ -429,7 +432,7 @@ impl Registration {
     /// Writes the workload with a new lease. If it is registered unchanged, by this or another member, its lease
     /// is reused.
     async fn store(&mut self, described: Resource) -> Result<Duration, Status> {
-        self.admit(&described).await?;
+        self.authorize(&described).await?;
         let resource = self.with_group(described.clone());
         let found = self.entry(&resource).await?;
         if let Some((lease, ttl)) = self.unchanged(&resource, found.as_ref()).await? {
@@ -524,7 +527,8 @@ impl Registration {
 
     /// Checks that the service account or the host may have one more workload. A member counts those that it has seen.
     fn check_count(&self, resource: &Resource) -> Result<(), Status> {
-        let (Some(account), max) = (self.peer().service_account(), self.shared.config.limits.account_workloads_max)
+        let (Some(service_account), max) =
+            (self.peer().service_account(), self.shared.config.limits.account_workloads_max)
         else {
             return Ok(());
         };
@@ -538,7 +542,7 @@ impl Registration {
                 .count()
         } else {
             let entries = snapshot.all_in::<WorkloadEntry>(&resource.id.namespace).filter_map(|stored| stored.spec());
-            entries.filter(|entry: &&WorkloadEntry| entry.service_account == account.1.as_str()).count()
+            entries.filter(|entry: &&WorkloadEntry| entry.service_account == service_account.1.as_str()).count()
         };
         if count < max {
             return Ok(());
@@ -578,7 +582,7 @@ impl Registration {
         let Some(registered) = self.registered.take() else {
             return Err(Status::internal("no workload is registered on this stream"));
         };
-        if let Err(error) = self.admit(&registered.described).await {
+        if let Err(error) = self.authorize(&registered.described).await {
             self.revoke(registered.lease).await;
             return Err(error);
         }

@@ -1,4 +1,4 @@
-//! What all parts of the crate need of their member.
+//! The context that the controllers and webhooks share.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -61,11 +61,11 @@ enum DeployError {
 pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) -> Infallible {
     let changed = Notify::new();
     let ours = || watcher::Config::default().labels(MANAGED_LABEL);
-    let (accounts, watch_accounts) = watch::<ServiceAccount>(&context.api, ours(), &changed);
+    let (service_accounts, watch_service_accounts) = watch::<ServiceAccount>(&context.api, ours(), &changed);
     let (deployments, watch_deployments) = watch::<Deployment>(&context.api, ours(), &changed);
     let (services, watch_services) = watch::<Service>(&context.api, ours(), &changed);
     let deploy = async {
-        let mut accounts = OwnedObjects::synced(context, accounts).await;
+        let mut service_accounts = OwnedObjects::synced(context, service_accounts).await;
         let mut deployments = OwnedObjects::synced(context, deployments).await;
         let mut services = OwnedObjects::synced(context, services).await;
         let mut configuration = context.configuration.clone();
@@ -83,8 +83,9 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
                     continue;
                 }
                 let applied = async {
-                    let Manifests { account, deployment, service } = Manifests::of(deployed, &context.settings)?;
-                    accounts.apply(account).await?;
+                    let Manifests { service_account, deployment, service } =
+                        Manifests::of(deployed, &context.settings)?;
+                    service_accounts.apply(service_account).await?;
                     deployments.apply(deployment).await?;
                     services.apply(service).await
                 };
@@ -99,7 +100,7 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
             }
             let has_failed = !failed.is_empty();
             failures.send_if_modified(|known| std::mem::replace(known, failed) != *known);
-            accounts.prune_deleted();
+            service_accounts.prune_deleted();
             deployments.prune_deleted();
             services.prune_deleted();
             sleep(RECONCILE_INTERVAL).await;
@@ -110,7 +111,7 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
             }
         }
     };
-    tokio::join!(deploy, watch_accounts, watch_deployments, watch_services).0
+    tokio::join!(deploy, watch_service_accounts, watch_deployments, watch_services).0
 }
 
 /// The objects of one kind that belong to Gateways.

@@ -6,7 +6,7 @@ pub(crate) const PROXYLESS_FLAG: &str = "--proxyless=";
 /// The field manager of our writes to the API server.
 pub(crate) const FIELD_MANAGER: &str = "meshstore";
 /// The name of the servers' `StatefulSet`, `Service` and `ServiceAccount` in [`types::SYSTEM_NAMESPACE`], and of both webhook configurations.
-pub(crate) const SERVER: &str = types::pod::SERVER_ACCOUNT;
+pub(crate) const SERVER: &str = types::pod::SERVER_SERVICE_ACCOUNT;
 /// The control plane port of that Service.
 pub const CONTROL_PLANE_PORT: u16 = 15_012;
 /// The port on which a server serves the admission webhooks.

@@ -58,14 +58,14 @@ fn pod(status: TokenReviewStatus) -> Result<(Namespace, ServiceAccount, Attested
         return Err(denied(&format!("its audience is not {TOKEN_AUDIENCE}")));
     }
     let user = status.user.unwrap_or_default();
-    let account =
+    let service_account =
         user.username.as_deref().and_then(|name| name.strip_prefix("system:serviceaccount:")?.split_once(':'));
-    let (namespace, account) = account.ok_or_else(|| denied("it is not that of a service account"))?;
+    let (namespace, service_account) = service_account.ok_or_else(|| denied("it is not that of a service account"))?;
     let extra = |key: &str| user.extra.as_ref()?.get(&format!("authentication.kubernetes.io/{key}"))?.first().cloned();
     let (name, uid) = extra("pod-name").zip(extra("pod-uid")).ok_or_else(|| denied("it is not bound to a pod"))?;
     let invalid = |error: types::IdentityError| denied(&error.to_string());
     let pod = AttestedPod { name, uid, node: extra("node-name").unwrap_or_default() };
-    Ok((Namespace::parse(namespace).map_err(invalid)?, ServiceAccount::parse(account).map_err(invalid)?, pod))
+    Ok((Namespace::parse(namespace).map_err(invalid)?, ServiceAccount::parse(service_account).map_err(invalid)?, pod))
 }
 
 #[cfg(test)]
@@ -81,8 +81,8 @@ mod tests {
         let user = json!({"username": "system:serviceaccount:shop:web", "extra": extra});
         let valid = json!({"authenticated": true, "audiences": [TOKEN_AUDIENCE], "user": user});
         let review = |status: Value| pod(serde_json::from_value(status).expect("a status"));
-        let (namespace, account, attested) = review(valid.clone()).expect("valid");
-        assert_eq!((namespace.as_str(), account.as_str(), &*attested.name), ("shop", "web", "web-0"));
+        let (namespace, service_account, attested) = review(valid.clone()).expect("valid");
+        assert_eq!((namespace.as_str(), service_account.as_str(), &*attested.name), ("shop", "web", "web-0"));
         for (field, value, reason) in [
             ("/authenticated", json!(false), "not valid"),
             ("/audiences", json!(["api"]), "audience"),

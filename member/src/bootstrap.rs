@@ -110,7 +110,7 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
         check_no_mesh_keys(&client, key_store.exists().then(|| policy.key())).await?;
         let trust_domain = match &settings.trust_domain {
             Some(named) => named.clone(),
-            // An interrupted run may have made the keys already.
+            // An interrupted run may have generated the keys already.
             None => key_store.trust_domain()?.unwrap_or_else(random_trust_domain),
         };
         let ca_init = key_store.create(&trust_domain, Time::now())?;
@@ -203,17 +203,19 @@ pub(crate) async fn write_admin(issuer: &Issuer, ttl: Duration, directory: &Path
     Ok(paths)
 }
 
-/// Writes each token to a file `NAMESPACE.ACCOUNT.NUMBER`, and keeps the files that exist.
+/// Writes each token to a file `NAMESPACE.SERVICE_ACCOUNT.NUMBER`, and keeps the files that exist.
 async fn write_tokens(issuer: &Issuer, settings: &Settings) -> anyhow::Result<Vec<PathBuf>> {
     let directory = settings.credentials_dir.join("tokens");
     make_dir(&directory, 0o700)?;
     let mut written = Vec::new();
-    for (namespace, account, count) in &settings.join {
-        let mut free =
-            (1..).map(|n: usize| directory.join(format!("{namespace}.{account}.{n}"))).filter(|path| !path.exists());
+    for (namespace, service_account, count) in &settings.join {
+        let mut free = (1..)
+            .map(|n: usize| directory.join(format!("{namespace}.{service_account}.{n}")))
+            .filter(|path| !path.exists());
         for path in free.by_ref().take(*count) {
-            let (token, ..) =
-                issuer.create_token(namespace.clone(), account.clone(), ca::Labels::new(), Some(TOKEN_TTL)).await?;
+            let (token, ..) = issuer
+                .create_token(namespace.clone(), service_account.clone(), ca::Labels::new(), Some(TOKEN_TTL))
+                .await?;
             write_private(&path, token.expose_secret().as_bytes())?;
             written.push(path);
         }

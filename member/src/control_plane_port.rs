@@ -14,7 +14,7 @@ use std::{
 
 use ca::{CaSigner, Issuer, KeyStore, RegistrationPolicy, ServerIdentity};
 use client::Client;
-use control::{Cipher, CipherError, Control, Directory, History, OwnServer, ServerEntry};
+use control::{Cipher, CipherError, Control, Directory, History, LocalServer, ServerEntry};
 use federation::Federation;
 use net::{HttpServer, Security};
 use observe::DashboardAccess;
@@ -52,7 +52,7 @@ const TRAFFIC: &str = "traffic";
 pub(super) struct ControlPlanePort {
     identity: ServerIdentity,
     /// The advertised address of this port.
-    own_server: OwnServer,
+    local_server: LocalServer,
     listener: TcpListener,
     client: Client,
     /// Encrypts secrets with a key that every member has.
@@ -113,7 +113,7 @@ impl ControlPlanePort {
         let membership = member.membership(Arc::clone(&identity.issuer), pods, mesh_addresses(Arc::clone(&directory)));
         let membership = History::new(client.clone()).audited(membership);
         Ok(Some(Self {
-            own_server: OwnServer { member: member.id().to_string(), server },
+            local_server: LocalServer { member: member.id().to_string(), server },
             listener: bind(settings.listen_mesh, "--listen-mesh-addr")?,
             client,
             cipher: cipher(signer),
@@ -162,7 +162,7 @@ impl ControlPlanePort {
         kubernetes: Option<KubernetesCluster>,
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
-        let Self { identity, own_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
+        let Self { identity, local_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
         let Self { key_store, dashboard, metrics, authz_cache, observed, data_dir, limits, .. } = self;
         let _stop_on_return = tasks.stop_token().clone().drop_guard();
         let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&key_store)).await else {
@@ -175,7 +175,7 @@ impl ControlPlanePort {
         let config = control::Config {
             txn_ops_max: CONTROL_PLANE_TXN_OPS_MAX,
             limits: limits.control.clone(),
-            own_server: Some(own_server.clone()),
+            local_server: Some(local_server.clone()),
             ca_log: Some(certificate_log::of(Arc::clone(&identity.issuer))),
             cipher: cipher.clone(),
             trust_bundle,
@@ -187,13 +187,13 @@ impl ControlPlanePort {
         let rate_limits = ratelimit::Config {
             store: client.clone(),
             connected: control.connected.clone(),
-            address: own_server.server.address.clone(),
+            address: local_server.server.address.clone(),
             credentials: credentials.clone(),
             limits: limits.rate_limits,
         };
         let rate_limits = ratelimit::RateLimitService::start(rate_limits, &tasks);
         let observe = observe::service(observe::Config {
-            own_server,
+            local_server,
             connected: control.connected.clone(),
             directory: control.directory.clone(),
             description: control.description.clone(),

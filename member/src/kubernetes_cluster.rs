@@ -25,12 +25,12 @@ pub struct KubernetesSettings {
     /// The address of the admission webhooks.
     pub listen_webhooks: SocketAddr,
     /// Set if this server is a pod of the servers' `StatefulSet`.
-    pub pod: Option<OwnPod>,
+    pub pod: Option<LocalPod>,
 }
 
 /// The files of a server's pod.
 #[derive(Clone, Debug)]
-pub struct OwnPod {
+pub struct LocalPod {
     /// Its service account token, for the mesh's audience.
     pub token_file: PathBuf,
     /// The administrator's credentials, for commands that `kubectl exec` runs.
@@ -41,7 +41,7 @@ pub(super) struct KubernetesCluster {
     api: ApiClient,
     webhooks: TcpListener,
     settings: kubernetes::Settings,
-    pod: Option<OwnPod>,
+    pod: Option<LocalPod>,
 }
 
 impl KubernetesCluster {

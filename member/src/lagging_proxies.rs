@@ -31,7 +31,7 @@ pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
     })
 }
 
-/// A proxy of an earlier release acknowledges the trust anchor of a plugged-in CA, but takes its certificates for revoked.
+/// A proxy of an earlier release acknowledges the trust anchor of a plugged-in CA, but treats its certificates as revoked.
 fn check_releases(all: &ProxiesResponse) -> Result<(), LaggingProxiesError> {
     let earlier = format!("meshstore-proxy/{}.", Release::WITH_PLUGGED_IN_CA.previous());
     let connected = all.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0);

@@ -41,7 +41,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub use self::kubernetes_cluster::{KubernetesSettings, OwnPod};
+pub use self::kubernetes_cluster::{KubernetesSettings, LocalPod};
 use self::{
     client_port_certificate::MeshCertificate, control_plane_port::ControlPlanePort,
     kubernetes_cluster::KubernetesCluster, raft_thread::RaftThread,
@@ -290,7 +290,7 @@ fn services_for(member: &Member, services: &GrpcService, settings: &Settings, ki
     }
 }
 
-/// SANs of a certificate that the member makes itself: all addresses of TLS listeners and of advertised URLs.
+/// SANs of a certificate that the member issues itself: all addresses of TLS listeners and of advertised URLs.
 fn certificate_hosts(settings: &Settings) -> Vec<String> {
     let secure = settings.listeners.iter().filter(|listener| listener.secure).map(|listener| listener.address.ip());
     let addresses: Vec<_> = secure.collect();

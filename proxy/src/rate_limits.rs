@@ -16,10 +16,10 @@ use crate::{saved_usage, worker::ProxyShared};
 
 /// How long a stopping proxy tries to store its usage.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a member may reach no coordinator before the proxy tries another one. A failover of the coordinator takes less.
+/// How long a member may fail to reach the rate limit coordinator before the proxy tries another member. A failover of the coordinator takes less.
 const OUTAGE_MAX: Duration = Duration::from_secs(10);
 
-/// The member that has reached no coordinator in the last calls, and the time of the first of them.
+/// The member that could not reach the rate limit coordinator in the last calls, and the time of the first of them.
 #[derive(Default)]
 struct Outage(Option<(SocketAddr, Instant)>);
 
@@ -46,7 +46,7 @@ pub(crate) fn spawn(shared: Arc<ProxyShared>, connections: ServerConnections, ta
                     let leased = RateLimitsClient::new(connection.channel).lease_tokens(request).await;
                     let is_unavailable = leased.as_ref().is_err_and(|status| status.code() == Code::Unavailable);
                     if outage.lock().record(connection.address, is_unavailable, Instant::now()) {
-                        tracing::warn!(member = %connection.address, "the member reaches no coordinator of rate limits");
+                        tracing::warn!(member = %connection.address, "the member cannot reach the rate limit coordinator");
                         connection.lost.cancel();
                     }
                     leased.map(Response::into_inner)

@@ -329,8 +329,8 @@ mod tests {
 
     use super::*;
 
-    fn identity(account: &str) -> SpiffeId {
-        SpiffeId::parse(&format!("spiffe://mesh/ns/default/sa/{account}")).expect("valid")
+    fn identity(service_account: &str) -> SpiffeId {
+        SpiffeId::parse(&format!("spiffe://mesh/ns/default/sa/{service_account}")).expect("valid")
     }
 
     fn expiring_at(seconds: u64) -> PeerCertificate {

@@ -37,7 +37,7 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// Sends to the member that the proxy is connected to. Traffic does not depend on these tasks, so they are restarted.
+    /// Sends to the control plane. Traffic does not depend on these tasks, so they are restarted.
     pub(crate) fn spawn(self, connections: ServerConnections, tasks: &TaskGroup) {
         let sender = (Arc::new(self), connections);
         let for_spans = sender.clone();
@@ -90,7 +90,7 @@ impl Reporter {
     }
 }
 
-/// The fields that are the same in each report to the same member.
+/// The fields that are the same in each report on one control plane connection.
 #[derive(Clone)]
 struct ReportHeader {
     /// The ID of its xDS node.

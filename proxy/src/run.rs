@@ -9,7 +9,7 @@ use std::{
 
 use agent::{
     Agent, Config, Identity, ProxyError, Role, StateDir, WorkloadNetwork, cannot,
-    parent_processes::{ParentProcesses, serve_successor},
+    parent_processes::{ParentProcesses, serve_child_socket},
 };
 use arc_swap::ArcSwap;
 use futures_util::{FutureExt, future::OptionFuture};
@@ -123,7 +123,7 @@ pub async fn run_captured(
         error = agent.failure() => Some(error),
     };
     // It stays open until this function returns, which the current process waits for when it stops.
-    let successor = config.hot_restart.take_successor();
+    let child_socket = config.hot_restart.take_child_socket();
     let aborted = if config.hot_restart.replaced.is_cancelled() {
         // The child process keeps the WorkloadEntry.
         agent.stop_without_deregistering();
@@ -133,7 +133,7 @@ pub async fn run_captured(
             let chain: Vec<_> = chain.into_iter().map(Into::into).collect();
             shared.bindings.reauthenticate(key, &chain, &shared.credentials)
         };
-        let released = successor.as_ref().map(|socket| serve_successor(socket, &should_drain, reauthenticate));
+        let released = child_socket.as_ref().map(|socket| serve_child_socket(socket, &should_drain, reauthenticate));
         let drained = async {
             should_drain.cancelled().await;
             draining.cancel();

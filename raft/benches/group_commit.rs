@@ -83,10 +83,10 @@ async fn measure(dir: &Path, clients: usize, duration: Duration) -> Result<(), B
     let raft = start(dir).await?;
     let entries_before = raft.status().log_index;
     let started = Instant::now();
-    let noise = noise();
+    let random_bytes = random_bytes();
     let mut tasks = JoinSet::new();
     for client in 0..clients {
-        tasks.spawn(propose_until(raft.clone(), noise.clone(), client, started + duration));
+        tasks.spawn(propose_until(raft.clone(), random_bytes.clone(), client, started + duration));
     }
     let mut latencies: Vec<Duration> = tasks.join_all().await.into_iter().flatten().collect();
     let elapsed = started.elapsed();
@@ -99,7 +99,7 @@ async fn measure(dir: &Path, clients: usize, duration: Duration) -> Result<(), B
     let restart = restarting.elapsed();
     restarted.shutdown().await?;
     let count = u32::try_from(latencies.len())?;
-    let percentile = |hundredths: usize| latencies[(latencies.len() - 1) * hundredths / 100].as_secs_f64() * 1e3;
+    let percentile = |percent: usize| latencies[(latencies.len() - 1) * percent / 100].as_secs_f64() * 1e3;
     println!(
         "{clients:>14}{:>14.0}{:>14.1}{:>14.2}{:>14.2}{:>14}{:>14}",
         f64::from(count) / elapsed.as_secs_f64(),
@@ -122,14 +122,14 @@ fn dir_bytes(dir: &Path) -> std::io::Result<u64> {
     std::fs::read_dir(dir)?.map(|file| Ok(file?.metadata()?.len())).sum()
 }
 
-/// Proposes a different part of `noise` each time.
-async fn propose_until(raft: Raft<Store>, noise: Bytes, client: usize, end: Instant) -> Vec<Duration> {
+/// Proposes a different part of `random_bytes` each time.
+async fn propose_until(raft: Raft<Store>, random_bytes: Bytes, client: usize, end: Instant) -> Vec<Duration> {
     let mut at = client * COMMAND_BYTES;
     let mut latencies = Vec::new();
     while Instant::now() < end {
-        at = (at + 4_099) % (noise.len() - COMMAND_BYTES);
+        at = (at + 4_099) % (random_bytes.len() - COMMAND_BYTES);
         let started = Instant::now();
-        if raft.propose(noise.slice(at..at + COMMAND_BYTES)).await.is_ok() {
+        if raft.propose(random_bytes.slice(at..at + COMMAND_BYTES)).await.is_ok() {
             latencies.push(started.elapsed());
         }
     }
@@ -137,7 +137,7 @@ async fn propose_until(raft: Raft<Store>, noise: Bytes, client: usize, end: Inst
 }
 
 /// A megabyte that does not compress (xorshift).
-fn noise() -> Bytes {
+fn random_bytes() -> Bytes {
     let next = |state: &u64| {
         let state = state ^ (state << 13);
         let state = state ^ (state >> 7);

@@ -127,7 +127,7 @@ pub(crate) struct ApplyThread<M: StateMachine> {
 }
 
 /// Published by the apply thread.
-pub(crate) struct Progress {
+pub(crate) struct ApplyProgress {
     /// The last applied entry.
     pub(crate) applied: watch::Receiver<Option<LogId>>,
     /// The membership as of that entry.
@@ -143,11 +143,11 @@ pub(crate) fn new_apply_thread<M: StateMachine>(
     pending: Arc<PendingProposals<M::Response>>,
     config: &Config,
     fatal: Fatal,
-) -> (ApplyHandle, ApplyThread<M>, Progress) {
+) -> (ApplyHandle, ApplyThread<M>, ApplyProgress) {
     let (sender, requests) = mpsc::channel(REQUESTS_MAX);
-    let (applied, position) = watch::channel(applied_state.applied);
-    let (member_set, members) = watch::channel(Arc::new(applied_state.member_set.clone()));
-    let (version, agreed) = watch::channel(machine.version());
+    let (applied, applied_receiver) = watch::channel(applied_state.applied);
+    let (member_set, member_set_receiver) = watch::channel(Arc::new(applied_state.member_set.clone()));
+    let (version, version_receiver) = watch::channel(machine.version());
     let transfer_lag_entries_max =
         config.snapshot_count.saturating_mul(10).saturating_add(config.snapshot_catchup_entries);
     let thread = ApplyThread {
@@ -164,7 +164,11 @@ pub(crate) fn new_apply_thread<M: StateMachine>(
         release: config.release,
         fatal,
     };
-    (ApplyHandle(sender), thread, Progress { applied: position, member_set: members, version: agreed })
+    (
+        ApplyHandle(sender),
+        thread,
+        ApplyProgress { applied: applied_receiver, member_set: member_set_receiver, version: version_receiver },
+    )
 }
 
 impl<M: StateMachine> ApplyThread<M> {
@@ -339,8 +343,8 @@ impl<M: StateMachine> ApplyThread<M> {
         self.machine.install(receiver)?;
         drop(permit);
         let applied_state = read_applied_state(&self.machine)?;
-        let holds = (applied_state.applied, applied_state.member_set.membership.log_id());
-        if holds != (meta.last_log_id, meta.last_membership.log_id()) {
+        let installed = (applied_state.applied, applied_state.member_set.membership.log_id());
+        if installed != (meta.last_log_id, meta.last_membership.log_id()) {
             let reason = format!("it ends at {:?}, but {:?} was offered", applied_state.applied, meta.last_log_id);
             return Err(RaftError::Corrupt { what: "snapshot".to_owned(), reason });
         }

@@ -99,10 +99,10 @@ pub fn log(bytes: &[u8]) {
     let mut batch = Batch::new();
     let mut rest = bytes;
     while rest.remaining() >= 2 {
-        let what = rest.get_u8();
+        let kind = rest.get_u8();
         let length = usize::from(rest.get_u8());
         let (record, after) = rest.split_at(length.min(rest.len()));
-        log::put_record(&mut batch, what, checksummed(record));
+        log::put_record(&mut batch, kind, checksummed(record));
         rest = after;
     }
     engine.write(batch, Durability::Buffered).expect("memory does not fail");
@@ -144,9 +144,9 @@ mod tests {
             (5, codec::encode_entry(&blank(4))),
             (5, codec::encode_entry(&blank(5))),
         ];
-        let one = |(what, record): (u8, Bytes)| {
+        let one = |(kind, record): (u8, Bytes)| {
             let record = &record[..record.len() - size_of::<u32>()];
-            [&[what, u8::try_from(record.len()).expect("short")], record].concat()
+            [&[kind, u8::try_from(record.len()).expect("short")], record].concat()
         };
         records.into_iter().flat_map(one).collect()
     }

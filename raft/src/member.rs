@@ -34,7 +34,7 @@ use crate::{
     membership::MemberSet,
     membership_change::{Change, MembershipChanges},
     peer::{self, KnownPeers, Network, PingResults},
-    propose::{Batcher, Queue},
+    propose::{Batcher, ProposalQueue},
     read::{LeaderCheck, ReadIndexLoop, ReadWaiter},
     service::{self, Service, SnapshotSlot},
     threads::Threads,
@@ -49,7 +49,7 @@ pub struct Raft<M: StateMachine>(Arc<Inner<M>>);
 struct Inner<M: StateMachine> {
     member: MemberId,
     openraft: Openraft,
-    commands: Queue<M::Response>,
+    commands: ProposalQueue<M::Response>,
     readers: mpsc::Sender<ReadWaiter>,
     applied: watch::Receiver<Option<LogId>>,
     member_set: watch::Receiver<Arc<MemberSet>>,
@@ -86,8 +86,8 @@ impl<M: StateMachine> Inner<M> {
         if leader != self.member.0 {
             return self.member_state.has_leader_contact(metrics.current_term, window);
         }
-        let is_alone = metrics.membership_config.voter_ids().all(|voter| voter == leader);
-        is_alone || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < window)
+        let is_sole_voter = metrics.membership_config.voter_ids().all(|voter| voter == leader);
+        is_sole_voter || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < window)
     }
 }
 
@@ -146,7 +146,7 @@ impl<M: StateMachine> Raft<M> {
             threads,
             log,
         } = components;
-        let apply::Progress { applied, member_set, version: _ } = progress;
+        let apply::ApplyProgress { applied, member_set, version: _ } = progress;
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
         let member_state = Arc::new(MemberState::new(config.member));
@@ -160,7 +160,7 @@ impl<M: StateMachine> Raft<M> {
         tasks.spawn(stop_on_fatal(openraft.clone(), fatal.clone(), stop.clone()));
 
         let (readers, queue) = mpsc::channel(config.queue_reads_max);
-        let rounds = ReadIndexLoop {
+        let read_index_loop = ReadIndexLoop {
             member: config.member,
             leader_check: LeaderCheck::new(openraft.clone(), config.member, Arc::clone(&peers)),
             leadership: leadership.clone(),
@@ -168,7 +168,7 @@ impl<M: StateMachine> Raft<M> {
             peers: Arc::clone(&peers),
             read_index_stream: None,
         };
-        tasks.spawn(fatal.clone().guard("raft-reads", rounds.run(queue, stop.clone())));
+        tasks.spawn(fatal.clone().guard("raft-reads", read_index_loop.run(queue, stop.clone())));
         let ping_results = Arc::new(PingResults::default());
         let pings =
             peer::ping_peers(Arc::clone(&peers), openraft.server_metrics(), Arc::clone(&ping_results), stop.clone());
@@ -273,8 +273,8 @@ impl<M: StateMachine> Raft<M> {
     /// # Errors
     /// If there is no leader, or the leader cannot confirm in time that it is still the leader.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
-        let is_alone = self.0.member_state.is_sole_leader() || Bug::ReadWithoutQuorum.is_injected();
-        if is_alone && !self.0.fatal.happened() {
+        let is_sole_voter = self.0.member_state.is_sole_leader() || Bug::ReadWithoutQuorum.is_injected();
+        if is_sole_voter && !self.0.fatal.happened() {
             return Ok(());
         }
         if self.0.member_state.is_stalled() {
@@ -500,9 +500,9 @@ impl<M: StateMachine> Raft<M> {
         let mut leadership = self.leadership();
         tokio::select! {
             error = fatal.wait() => Err(error),
-            led = leadership.wait_for(|leadership| leadership.is_ready_leader) => {
-                let led = led.map_err(|error| stopped(&error))?;
-                info!(%member, term = led.term, "member started as the only voter and is the leader");
+            elected = leadership.wait_for(|leadership| leadership.is_ready_leader) => {
+                let elected = elected.map_err(|error| stopped(&error))?;
+                info!(%member, term = elected.term, "member started as the only voter and is the leader");
                 Ok(())
             }
         }

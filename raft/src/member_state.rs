@@ -103,10 +103,10 @@ impl MemberState {
         VoterChange(self)
     }
 
-    fn set(&self, leadership: Leadership, is_alone: bool, is_learner: bool) {
+    fn set(&self, leadership: Leadership, is_sole_voter: bool, is_learner: bool) {
         self.is_learner.store(is_learner, Ordering::Relaxed);
         self.term.store(leadership.term, Ordering::Relaxed);
-        self.is_sole_leader.store(leadership.is_ready_leader && is_alone, Ordering::Release);
+        self.is_sole_leader.store(leadership.is_ready_leader && is_sole_voter, Ordering::Release);
     }
 }
 
@@ -127,10 +127,10 @@ pub(crate) fn watch_leadership(
             let is_new_leader = {
                 let server = server.borrow_watched();
                 let now = current_leadership(&server, *applied.borrow_and_update());
-                let is_alone = server.membership_config.voter_ids().all(|voter| voter == member.0);
+                let is_sole_voter = server.membership_config.voter_ids().all(|voter| voter == member.0);
                 let is_member = server.membership_config.nodes().any(|(id, _)| *id == member.0);
                 let is_learner = is_member && server.membership_config.voter_ids().all(|voter| voter != member.0);
-                member_state.set(now, is_alone, is_learner);
+                member_state.set(now, is_sole_voter, is_learner);
                 sender.send_if_modified(|before| std::mem::replace(before, now) != now);
                 server.state == ServerState::Leader && !now.is_ready_leader
             };

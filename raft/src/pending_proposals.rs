@@ -137,21 +137,21 @@ impl<A> PendingProposals<A> {
         if !entry.callers.iter().any(|caller| caller.has_expired(now)) {
             return None;
         }
-        let mut wanted = Vec::new();
-        let mut late = Vec::new();
+        let mut retained = Vec::new();
+        let mut expired = Vec::new();
         for (position, caller) in std::mem::take(&mut entry.callers).into_iter().enumerate() {
             if caller.has_expired(now) {
-                late.push(caller);
+                expired.push(caller);
             } else {
-                wanted.push(position);
+                retained.push(position);
                 entry.callers.push(caller);
             }
         }
         drop(entries);
-        for caller in late {
+        for caller in expired {
             caller.reply(Err(ProposeError::Expired));
         }
-        Some(wanted)
+        Some(retained)
     }
 
     /// The earliest deadline of an entry's callers.

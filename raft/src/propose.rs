@@ -56,14 +56,14 @@ struct QueuedCommand<A> {
 }
 
 /// The queue of commands, bounded in number and in bytes.
-pub(crate) struct Queue<A> {
+pub(crate) struct ProposalQueue<A> {
     commands: mpsc::Sender<QueuedCommand<A>>,
     free_bytes: Arc<Semaphore>,
     command_bytes_max: usize,
     request_timeout: Duration,
 }
 
-impl<A> Queue<A> {
+impl<A> ProposalQueue<A> {
     /// Adds a command if there is capacity, and returns the receiver of its response. The caller waits until `deadline`,
     /// and at most for `request_timeout`.
     pub(crate) fn add(
@@ -94,7 +94,7 @@ pub(crate) struct Batcher<A> {
     pending: Arc<PendingProposals<A>>,
     leadership: watch::Receiver<Leadership>,
     member_state: Arc<MemberState>,
-    limits: Limits,
+    limits: BatcherLimits,
     slots: Arc<Semaphore>,
     leader_connection: LeaderConnection,
     /// Number of the next entry.
@@ -119,7 +119,7 @@ struct WriteResult {
 }
 
 #[derive(Clone, Copy)]
-struct Limits {
+struct BatcherLimits {
     entry_commands_max: usize,
     entry_bytes_max: usize,
     entries_in_flight_max: u32,
@@ -130,7 +130,7 @@ struct Limits {
     drain: Duration,
 }
 
-impl Limits {
+impl BatcherLimits {
     fn of(config: &Config) -> Self {
         Self {
             entry_commands_max: config.entry_commands_max,
@@ -157,13 +157,13 @@ impl<A: Send + 'static> Batcher<A> {
         leadership: watch::Receiver<Leadership>,
         member_state: Arc<MemberState>,
         peers: Arc<Peers>,
-    ) -> (Queue<A>, Self) {
+    ) -> (ProposalQueue<A>, Self) {
         let (commands, queue) = mpsc::channel(config.queue_commands_max);
         let free_bytes = Arc::new(Semaphore::new(config.queue_bytes_max));
-        let limits = Limits::of(config);
+        let limits = BatcherLimits::of(config);
         let command_bytes_max = config.command_bytes_max;
         let request_timeout = limits.request_timeout;
-        let sender = Queue { commands, free_bytes, command_bytes_max, request_timeout };
+        let sender = ProposalQueue { commands, free_bytes, command_bytes_max, request_timeout };
         let batcher = Self {
             raft,
             queue,
@@ -312,9 +312,9 @@ impl<A: Send + 'static> Batcher<A> {
 
     /// Removes commands whose callers have cancelled or timed out from an entry that no leader has.
     fn drop_expired(&mut self, sequence: u64) {
-        let Some(wanted) = self.pending.drop_expired(sequence, Instant::now()) else { return };
+        let Some(retained) = self.pending.drop_expired(sequence, Instant::now()) else { return };
         if let Some((proposal, _)) = self.in_flight.get_mut(&sequence) {
-            proposal.commands = wanted.into_iter().map(|position| proposal.commands[position].clone()).collect();
+            proposal.commands = retained.into_iter().map(|position| proposal.commands[position].clone()).collect();
         }
     }
 
@@ -390,7 +390,7 @@ async fn next_entry<A>(
     first_queued: &mut Option<QueuedCommand<A>>,
     queue: &mut mpsc::Receiver<QueuedCommand<A>>,
     slots: &Arc<Semaphore>,
-    limits: Limits,
+    limits: BatcherLimits,
 ) -> Option<NextEntry<A>> {
     let slot = Arc::clone(slots).acquire_owned().await.ok()?;
     let mut next = match first_queued.take() {

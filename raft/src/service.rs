@@ -166,10 +166,10 @@ impl Inner {
 
     fn check_proposal(&self, sender: u64, proposal: &Proposal) -> Result<(), Status> {
         let is_from_sender = proposal.id.member == sender;
-        let fits = proposal.commands.len() <= self.config.entry_commands_max
+        let is_within_limits = proposal.commands.len() <= self.config.entry_commands_max
             && proposal.commands.iter().all(|command| command.len() <= self.config.command_bytes_max)
             && proposal.bytes() <= self.config.entry_bytes_max + self.config.command_bytes_max;
-        if is_from_sender && fits { Ok(()) } else { Err(invalid(InvalidMessage::Inconsistent("proposal"))) }
+        if is_from_sender && is_within_limits { Ok(()) } else { Err(invalid(InvalidMessage::Inconsistent("proposal"))) }
     }
 
     /// Appends the proposals of a stream, and reports those that were not appended and never will be.

@@ -1,4 +1,4 @@
-//! Periodic checks of this member by itself.
+//! Periodic self-checks of this member.
 //!
 //! - A leader transfers leadership if one disk write stalls for an election timeout: it cannot acknowledge
 //!   anything.

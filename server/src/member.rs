@@ -61,7 +61,7 @@ use crate::{
         watch::{WatchService, server::WatchServer},
     },
     snapshot::{self, SnapshotError, stream::SnapshotSlots},
-    startup::resources::{Resources, raft_config},
+    startup::resources::{MemberResources, raft_config},
     state_machine::StateMachine,
     storage::{
         ca_keys::member_ca_keys,
@@ -70,7 +70,7 @@ use crate::{
         quota::SpaceQuota,
         simulated_disk::SimulatedDisk,
     },
-    telemetry::{Metrics, calls::Calls, traces::Traces},
+    telemetry::{Metrics, calls::CallMetrics, traces::Traces},
 };
 
 /// How much longer a request may be than the command in it. Source: etcd `grpcOverheadBytes`.
@@ -120,14 +120,14 @@ impl Member {
 
     async fn start_on(config: Config) -> Result<Self, ServerError> {
         make_private(&config.data_dir)?;
-        let resources = Resources::of_data_dir(&config).await?;
+        let resources = MemberResources::of_data_dir(&config).await?;
         Self::run(resources, config).await
     }
 
     /// Opens the data directory of a member without contacting other members, and without background tasks. Applies the
     /// log entries that it knows to be committed. Also opens a member that was removed from its cluster.
     pub(crate) async fn open_offline(config: Config) -> Result<Self, ServerError> {
-        let resources = Resources { dialer: None, ..Resources::of_data_dir(&config).await? };
+        let resources = MemberResources { dialer: None, ..MemberResources::of_data_dir(&config).await? };
         let (member, _) = Self::open(resources, config, true).await?;
         Ok(member)
     }
@@ -144,10 +144,10 @@ impl Member {
         joined: Option<(ClusterId, MemberId)>,
         dialer: Arc<dyn Dialer>,
     ) -> Result<Self, ServerError> {
-        Self::run(Resources::simulated(&config, disk, joined, dialer), config).await
+        Self::run(MemberResources::simulated(&config, disk, joined, dialer), config).await
     }
 
-    async fn run(resources: Resources, config: Config) -> Result<Self, ServerError> {
+    async fn run(resources: MemberResources, config: Config) -> Result<Self, ServerError> {
         let (member, BackgroundTaskDeps { identity, compactor }) = Self::open(resources, config, false).await?;
         let core = &member.core;
         if core.raft.leadership().borrow().is_ready_leader {
@@ -199,11 +199,11 @@ impl Member {
     }
 
     async fn open(
-        resources: Resources,
+        resources: MemberResources,
         config: Config,
         ignore_lost_data: bool,
     ) -> Result<(Self, BackgroundTaskDeps), ServerError> {
-        let Resources { identity, initial_state, state, log, dirs, security, dialer, traffic } = resources;
+        let MemberResources { identity, initial_state, state, log, dirs, security, dialer, traffic } = resources;
         let cluster = identity.cluster();
         let member = identity.member();
         let clock = Clock::start();
@@ -215,7 +215,7 @@ impl Member {
         let auth = Authenticator::new(&config.auth, Arc::clone(&tokens), state.engine().execution_mode())?;
         let metrics = Arc::new(Metrics::new(traffic));
         let traces = config.traces.as_ref().map(Traces::new).transpose()?;
-        let calls = Arc::new(Calls::new(config.extensive_metrics, traces));
+        let calls = Arc::new(CallMetrics::new(config.extensive_metrics, traces));
         let machine = StateMachine::new(
             state.clone(),
             (store, ca_log),

@@ -61,18 +61,18 @@ struct PassphraseFlag {
 impl BackupArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.admin.client().await?;
-        let mesh = self.admin.trust_domain()?;
+        let trust_domain = self.admin.trust_domain()?;
         let passphrase = self.passphrase.read(true).await?;
-        let path = self.path(&mesh)?;
+        let path = self.path(&trust_domain)?;
         // After a signal, the dropped future deletes its partial file.
-        let saving = save(&client, &mesh, &path, &passphrase);
+        let saving = save(&client, &trust_domain, &path, &passphrase);
         let interrupted = || Err(Failure::new(Exit::Interrupted, "interrupted: no backup was written"));
         until_stopped(|stop| async move { stop.run_until_cancelled(saving).await.unwrap_or_else(interrupted) }).await?;
         let bytes = path.metadata()?.len().try_into().unwrap_or_default();
-        writeln!(io::stderr(), "Saved and verified a backup of {mesh} with the CA's keys, {}:", size(bytes))?;
+        writeln!(io::stderr(), "Saved and verified a backup of {trust_domain} with the CA's keys, {}:", size(bytes))?;
         writeln!(io::stdout(), "{}", path.display())?;
         let Some(keep) = self.keep else { return Ok(()) };
-        for old in older_backups(&path, &mesh)?.iter().skip(keep.get() - 1) {
+        for old in older_backups(&path, &trust_domain)?.iter().skip(keep.get() - 1) {
             fs::remove_file(old)
                 .map_err(|error| Failure::new(Exit::Io, format!("cannot delete {}: {error}", old.display())))?;
             writeln!(io::stderr(), "Deleted {}", old.display())?;
@@ -81,7 +81,7 @@ impl BackupArgs {
     }
 
     /// The file to write. Creates a missing directory.
-    fn path(&self, mesh: &TrustDomain) -> Result<PathBuf, Failure> {
+    fn path(&self, trust_domain: &TrustDomain) -> Result<PathBuf, Failure> {
         let target = &self.target;
         if target.exists() && !target.is_dir() {
             let failure = Failure::bad_args(format!("{} already exists", target.display()));
@@ -91,11 +91,16 @@ impl BackupArgs {
             return Ok(target.clone());
         }
         fs::DirBuilder::new().recursive(true).mode(0o700).create(target).map_err(|error| unwritable(target, &error))?;
-        Ok(target.join(format!("{mesh}{}", Utc::now().format(NAME_SUFFIX))))
+        Ok(target.join(format!("{trust_domain}{}", Utc::now().format(NAME_SUFFIX))))
     }
 }
 
-async fn save(client: &Client, mesh: &TrustDomain, path: &Path, passphrase: &SecretString) -> Result<(), Failure> {
+async fn save(
+    client: &Client,
+    trust_domain: &TrustDomain,
+    path: &Path,
+    passphrase: &SecretString,
+) -> Result<(), Failure> {
     let unwritten = |error: io::Error| unwritable(path, &error);
     let partial = tempfile::NamedTempFile::with_prefix_in(".partial-backup-", parent(path)).map_err(unwritten)?;
     let (keys, mut snapshot) = client.backup().await.map_err(|error| match error {
@@ -105,7 +110,8 @@ async fn save(client: &Client, mesh: &TrustDomain, path: &Path, passphrase: &Sec
         .hint("name an upgraded one by --server, or save a snapshot and the keys as in docs/operations/backup.md"),
         other => failed(other),
     })?;
-    let mut writer = file::encrypt(partial.as_file(), &Header::new(mesh, &keys), passphrase).map_err(unwritten)?;
+    let mut writer =
+        file::encrypt(partial.as_file(), &Header::new(trust_domain, &keys), passphrase).map_err(unwritten)?;
     while let Some(bytes) = snapshot.next().await.map_err(failed)? {
         writer.write_all(&bytes).map_err(unwritten)?;
     }
@@ -117,9 +123,9 @@ async fn save(client: &Client, mesh: &TrustDomain, path: &Path, passphrase: &Sec
 }
 
 /// The backups of this mesh in the directory of `newest` that are older than it, newest first.
-fn older_backups(newest: &Path, mesh: &TrustDomain) -> io::Result<Vec<PathBuf>> {
+fn older_backups(newest: &Path, trust_domain: &TrustDomain) -> io::Result<Vec<PathBuf>> {
     let time = |path: &Path| {
-        let suffix = path.file_name()?.to_str()?.strip_prefix(mesh.as_str())?;
+        let suffix = path.file_name()?.to_str()?.strip_prefix(trust_domain.as_str())?;
         NaiveDateTime::parse_from_str(suffix, NAME_SUFFIX).ok()
     };
     let mut found = fs::read_dir(parent(newest))?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;

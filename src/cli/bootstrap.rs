@@ -67,9 +67,9 @@ pub(crate) struct Args {
 
 fn join(text: &str) -> Result<(Namespace, ServiceAccount, usize), String> {
     let (identity, count) = text.split_once('=').unwrap_or((text, "1"));
-    let (namespace, account) = token::identity(identity)?;
+    let (namespace, service_account) = token::identity(identity)?;
     let count = count.parse().ok().filter(|count| *count > 0);
-    Ok((namespace, account, count.ok_or_else(|| format!("{text:?}: COUNT is not a number above 0"))?))
+    Ok((namespace, service_account, count.ok_or_else(|| format!("{text:?}: COUNT is not a number above 0"))?))
 }
 
 impl Args {
@@ -296,7 +296,9 @@ mod tests {
 
     #[test]
     fn a_join_token_names_an_identity_and_a_count() {
-        let read = |text| join(text).map(|(namespace, account, count)| format!("{namespace} {account} {count}")).ok();
+        let read = |text| {
+            join(text).map(|(namespace, service_account, count)| format!("{namespace} {service_account} {count}")).ok()
+        };
         let cases = [
             ("default/gateway", Some("default gateway 1")),
             ("default/gateway=3", Some("default gateway 3")),

@@ -58,7 +58,7 @@ pub(crate) struct AddArgs {
     /// Identities that its workloads may have, usually the names of their services; '*' for all of the namespace
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', required = true)]
     service_accounts: Vec<String>,
-    /// Labels that its workloads may have, besides app=ACCOUNT, version and their locality
+    /// Labels that its workloads may have, besides `app=SERVICE_ACCOUNT`, version and their locality
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
     /// Namespace of these service accounts
@@ -232,10 +232,10 @@ async fn check_unchanged(
 
 /// One line for each service account and each label of a `HostGrant`.
 fn allowed_by(grant: &Value) -> BTreeSet<String> {
-    let accounts = grant["spec"]["serviceAccounts"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let service_accounts = grant["spec"]["serviceAccounts"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let labels = grant["spec"]["labels"].as_object().into_iter().flatten();
     let labels = labels.map(|(key, value)| format!("label {key}={}", value.as_str().unwrap_or_default()));
-    accounts.map(|account| format!("service account {account}")).chain(labels).collect()
+    service_accounts.map(|service_account| format!("service account {service_account}")).chain(labels).collect()
 }
 
 impl JoinArgs {
@@ -248,11 +248,16 @@ impl JoinArgs {
         let dir = self.dir.path();
         let config =
             Config { token: Some(JoinToken::new(&token)), ..bootstrap.config(dir.clone()).ok_or_else(malformed)? };
-        let mesh = proxy::host_credentials(&config).await.map_err(identity_failure)?.trust_domain();
+        let trust_domain = proxy::host_credentials(&config).await.map_err(identity_failure)?.trust_domain();
         let file = dir.join(FILE);
         tls::write_private(&file, json!(bootstrap).to_string().as_bytes())
             .map_err(|error| unwritable(&file, &error))?;
-        writeln!(io::stdout(), "{} has joined the mesh {mesh}; its identity is in {}", bootstrap.host, dir.display())?;
+        writeln!(
+            io::stdout(),
+            "{} has joined the mesh {trust_domain}; its identity is in {}",
+            bootstrap.host,
+            dir.display()
+        )?;
         Ok(writeln!(io::stderr(), "Start a workload with: meshstore run --service NAME --port PORT -- PROGRAM")?)
     }
 }

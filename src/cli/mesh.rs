@@ -164,7 +164,7 @@ impl AdminFlags {
             return Ok(false);
         }
         if self.context.is_none() {
-            return Ok(self.named_servers()?.is_none() && self.own_directory().is_none());
+            return Ok(self.named_servers()?.is_none() && self.local_credentials_directory().is_none());
         }
         if self.mesh_endpoint.is_empty() && self.server.given()?.is_empty() {
             return Ok(true);
@@ -232,9 +232,9 @@ impl AdminFlags {
         let servers = self.servers()?;
         if let [only] = &servers[..]
             && let Ok(local) = only.to_string().parse::<SocketAddr>()
-            && let Some(own) = crate::host_address::find().filter(|_| local.ip().is_loopback())
+            && let Some(host_ip) = crate::host_address::find().filter(|_| local.ip().is_loopback())
         {
-            let external = SocketAddr::new(own, local.port());
+            let external = SocketAddr::new(host_ip, local.port());
             let connecting = tokio::net::TcpStream::connect(external);
             if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(1), connecting).await {
                 return Ok(vec![external.into()]);
@@ -245,7 +245,9 @@ impl AdminFlags {
 
     /// Whether the user has selected any credentials, usable or not.
     pub(crate) fn names_credentials(&self) -> bool {
-        self.context_name().is_some() || self.own_directory().is_some() || !matches!(self.mesh_context(), Ok(None))
+        self.context_name().is_some()
+            || self.local_credentials_directory().is_some()
+            || !matches!(self.mesh_context(), Ok(None))
     }
 
     /// Whether there are all credentials of an administrator.
@@ -333,11 +335,13 @@ impl AdminFlags {
             return Ok(context.credentials);
         }
         let cached = self.kubernetes().map(|mesh| mesh.directory.clone());
-        cached.or_else(|| self.own_directory().filter(|_| self.context.is_none())).ok_or_else(no_credentials)
+        cached
+            .or_else(|| self.local_credentials_directory().filter(|_| self.context.is_none()))
+            .ok_or_else(no_credentials)
     }
 
     /// The directory that the user has named, or the default one if it has a certificate.
-    fn own_directory(&self) -> Option<PathBuf> {
+    fn local_credentials_directory(&self) -> Option<PathBuf> {
         let default =
             || (context::has_local_credentials() && self.context_name().is_none()).then(|| CREDENTIALS.into());
         self.credentials.clone().or_else(default)
@@ -615,8 +619,10 @@ fn default_namespace(flag: Option<String>, sources: &[Source]) -> Result<String,
     let Some(namespace) = flag else { return Ok("default".to_owned()) };
     let declared = config::declared_resources(sources.to_vec(), &namespace);
     let other = declared.iter().find(|resource| is_namespaced(resource) && resource.namespace != namespace);
-    let Some(Resource { kind, namespace: own, name, .. }) = other else { return Ok(namespace) };
-    let text = format!("-n {namespace}: the files put {kind} {name} into the namespace {own}; nothing was changed");
+    let Some(Resource { kind, namespace: declared_namespace, name, .. }) = other else { return Ok(namespace) };
+    let text = format!(
+        "-n {namespace}: the files put {kind} {name} into the namespace {declared_namespace}; nothing was changed"
+    );
     Err(Failure::bad_args(text).hint("leave out -n to use the namespaces of the files"))
 }
 

@@ -13,7 +13,7 @@ use super::{
     token::label,
 };
 use crate::host_address;
-use capture::{FailClosedRules, HotRestarter, Rules, pod::Redirect};
+use capture::{FailClosedRules, HotRestarter, RedirectRules, pod::Redirect};
 use config::{GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT};
 use futures_util::future::OptionFuture;
 use proxy::{
@@ -66,7 +66,7 @@ pub(crate) enum Proxy {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CleanupArgs {
-    /// Name of the sidecar's workload, by default ACCOUNT-HOST
+    /// Name of the sidecar's workload, by default `SERVICE_ACCOUNT-HOSTNAME`
     name: String,
     /// Namespace of the workload
     #[arg(long, default_value = "default", value_parser = Namespace::parse)]
@@ -172,7 +172,7 @@ pub(crate) struct ProxyArgs {
     pod: bool,
     #[command(flatten)]
     host: HostDir,
-    /// Name of the workload, unique in its service account [default: ACCOUNT-HOST, of service account and host name]
+    /// Name of the workload, unique in its service account [default: `SERVICE_ACCOUNT-HOSTNAME`]
     #[arg(long)]
     name: Option<String>,
     /// Namespace of the workload [default: default]
@@ -241,7 +241,7 @@ pub(super) fn report_failure(failure: &Failure) {
 
 async fn serve_until_stopped(
     config: Config,
-    rules: Option<Rules>,
+    rules: Option<RedirectRules>,
     host: Option<JoinedHost>,
     restarter: HotRestarter,
 ) -> Result<(), Failure> {
@@ -252,7 +252,7 @@ async fn serve_until_stopped(
 /// Runs the proxy. As soon as it is ready, the rules redirect connections to it, and it can be replaced.
 async fn serve(
     config: Config,
-    rules: Option<Rules>,
+    rules: Option<RedirectRules>,
     restarter: HotRestarter,
     stop: CancellationToken,
 ) -> Result<(), Failure> {
@@ -314,20 +314,21 @@ impl SidecarArgs {
         let fail_closed = FailClosedRules::of(&config.namespace, &config.name)?;
         let cleanup = format!("meshstore proxy cleanup {} --namespace {}", config.name, config.namespace);
         let hot_restart = config.hot_restart.clone();
-        let route = capture::host_route(config.address.into_iter().chain(host_address::find()), self.publish_loopback);
+        let upstream =
+            capture::host_upstream(config.address.into_iter().chain(host_address::find()), self.publish_loopback);
         // A hot restart keeps the addresses, which in release 0.2 are IPv4.
-        let own = if hot_restart.is_taking_over() {
+        let local_ips = if hot_restart.is_taking_over() {
             Vec::new()
         } else {
-            own_addresses(config.address, &config.servers).await
+            local_addresses(config.address, &config.servers).await
         };
         let served = async {
-            let rules = Rules::prepare(
+            let rules = RedirectRules::prepare(
                 &mut config,
                 &self.capture,
                 self.capture_user.as_deref(),
-                wildcard_address(&own),
-                route,
+                wildcard_address(&local_ips),
+                upstream,
             )?;
             serve_until_stopped(config, Some(rules), host, restarter).await
         };
@@ -346,15 +347,15 @@ impl SidecarArgs {
 }
 
 /// The addresses that a workload may register: that of `--address`, and those of this host on its routes to the first server.
-pub(super) async fn own_addresses(given: Option<IpAddr>, servers: &[ServerAddress]) -> Vec<IpAddr> {
+pub(super) async fn local_addresses(given: Option<IpAddr>, servers: &[ServerAddress]) -> Vec<IpAddr> {
     let resolved = async { timeout(LOOKUP_TIMEOUT, lookup_host(servers.first()?.to_string())).await.ok()?.ok() };
     let routed = resolved.await.into_iter().flatten().filter_map(|server| net::source_address(server).ok());
     given.into_iter().chain(routed).collect()
 }
 
 /// Where a sidecar with these addresses listens for other hosts. The IPv6 wildcard accepts IPv4, too.
-pub(super) fn wildcard_address(own: &[IpAddr]) -> IpAddr {
-    if own.iter().any(IpAddr::is_ipv6) { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
+pub(super) fn wildcard_address(local_ips: &[IpAddr]) -> IpAddr {
+    if local_ips.iter().any(IpAddr::is_ipv6) { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
 }
 
 /// Lets the control plane create the workload's Service, if there is none.
@@ -445,10 +446,10 @@ fn access_log(path: PathBuf) -> AccessLogTarget {
     if path.as_os_str() == "-" { AccessLogTarget::Stdout } else { AccessLogTarget::File(path) }
 }
 
-/// `ACCOUNT-HOST`, or `HOST` for the service account `default`, as a DNS label.
-fn default_name(account: &ServiceAccount, host: &str) -> String {
+/// `SERVICE_ACCOUNT-HOST`, or `HOST` for the service account `default`, as a DNS label.
+fn default_name(service_account: &ServiceAccount, host: &str) -> String {
     let host = host.trim().split('.').next().unwrap_or_default().to_ascii_lowercase();
-    let name = if account.as_str() == "default" { host } else { format!("{account}-{host}") };
+    let name = if service_account.as_str() == "default" { host } else { format!("{service_account}-{host}") };
     let name: String = name.chars().map(|one| if one.is_ascii_alphanumeric() { one } else { '-' }).take(63).collect();
     let name = name.trim_matches('-');
     if name.is_empty() { "proxy".to_owned() } else { name.to_owned() }
@@ -540,16 +541,16 @@ mod tests {
     }
 
     #[test]
-    fn the_default_name_is_that_of_account_and_host() {
+    fn the_default_name_is_that_of_service_account_and_host() {
         let cases = [
             ("orders", "vm-1\n", "orders-vm-1"),
             ("orders", "VM_1.example.com", "orders-vm-1"),
             ("default", "vm-1", "vm-1"),
             ("default", "", "proxy"),
         ];
-        for (account, host, expected) in cases {
-            let account = ServiceAccount::parse(account).expect("an account");
-            assert_eq!(default_name(&account, host), expected, "{account} {host}");
+        for (service_account, host, expected) in cases {
+            let service_account = ServiceAccount::parse(service_account).expect("a service account");
+            assert_eq!(default_name(&service_account, host), expected, "{service_account} {host}");
         }
     }
 

@@ -15,7 +15,7 @@ use super::{
     limits::change_limits,
     logging::Logging,
     mesh::AdminFlags,
-    proxy::{own_addresses, report_failure, request_service, token_config, wildcard_address},
+    proxy::{local_addresses, report_failure, request_service, token_config, wildcard_address},
     token::{label, token_source},
 };
 use crate::host_address;
@@ -48,7 +48,7 @@ use types::{ClusterDomain, Namespace, ServiceAccount};
 /// How long the proxy may take to use its join token.
 const TOKEN_TTL: Duration = Duration::from_mins(10);
 /// Startup timeout for a server that was started together with the application.
-const START_DEADLINE: Duration = Duration::from_secs(5);
+const SERVER_START_TIMEOUT: Duration = Duration::from_secs(5);
 /// Each port has a listener, and a cluster in the sidecars of its callers.
 const RANGE_PORTS_MAX: usize = 50;
 const START_INTERVAL: Duration = Duration::from_millis(50);
@@ -211,8 +211,8 @@ impl Args {
         }
         let (join_config, ports) = self.join_config(host.as_ref()).await?;
         let servers = self.servers(&join_config)?;
-        let own = own_addresses(self.address, &servers).await;
-        let network = self.network(workers, &own, &hot_restart).await?;
+        let local_ips = local_addresses(self.address, &servers).await;
+        let network = self.network(workers, &local_ips, &hot_restart).await?;
         let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports)?;
         let has_namespace = network.is_some();
         let temporary = if has_namespace || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
@@ -222,9 +222,9 @@ impl Args {
             reserve_port(&hot_restart, Ipv4Addr::LOCALHOST.into(), port_candidates(None))?
         };
         let is_single_host = self.address.is_none() && servers.iter().all(ServerAddress::is_loopback);
-        let bind = if is_single_host { Ipv4Addr::LOCALHOST.into() } else { wildcard_address(&own) };
+        let bind = if is_single_host { Ipv4Addr::LOCALHOST.into() } else { wildcard_address(&local_ips) };
         let inbound = ports.into_iter().map(|port| self.inbound(port, bind, has_namespace, &hot_restart));
-        let chosen = ResolvedRunSettings {
+        let resolved = ResolvedRunSettings {
             name: self.name.clone().unwrap_or_else(|| self.random_name()),
             labels: join_config.labels.clone(),
             servers: servers.iter().map(ToString::to_string).collect(),
@@ -234,13 +234,13 @@ impl Args {
             temporary_dir: temporary.as_ref().map(|directory| directory.path().to_owned()),
             uses_host: host.is_some(),
         };
-        chosen.save(&hot_restart)?;
-        let config = self.config(chosen, sockets.as_ref(), Config { hot_restart, ..join_config })?;
+        resolved.save(&hot_restart)?;
+        let config = self.config(resolved, sockets.as_ref(), Config { hot_restart, ..join_config })?;
         let with_api = network.as_ref().filter(|_| !self.no_workload_api);
         let mut variables = if has_namespace { Vec::new() } else { proxy_variables(http_outbound) };
         variables.extend(with_api.map(|network| ("SPIFFE_ENDPOINT_SOCKET", network.workload_api_endpoint())));
         let start_timeout = Some(self.start_timeout).filter(|limit| !limit.is_zero());
-        let launch = ApplicationSpec {
+        let spec = ApplicationSpec {
             name: self.instance_name(&config),
             command: &self.command,
             variables: &variables,
@@ -250,7 +250,7 @@ impl Args {
             stop_signal: self.stop_signal,
         };
         let status =
-            Box::pin(host::with_certificate_renewal(host, capture::run(config, launch, network, sockets, restarter)))
+            Box::pin(host::with_certificate_renewal(host, capture::run(config, spec, network, sockets, restarter)))
                 .await;
         exit_as(status)
     }
@@ -274,34 +274,34 @@ impl Args {
     /// The settings of the proxy, which are the same after a hot restart.
     fn config(
         &self,
-        chosen: ResolvedRunSettings,
+        resolved: ResolvedRunSettings,
         sockets: Option<&NamespaceSockets>,
         join_config: Config,
     ) -> Result<Config, Failure> {
-        let app_route = if let Some(sockets) = sockets {
-            sockets.route(self.publish_loopback)
+        let inbound_upstream = if let Some(sockets) = sockets {
+            sockets.upstream(self.publish_loopback)
         } else {
-            capture::host_route(self.address.into_iter().chain(host_address::find()), self.publish_loopback)
+            capture::host_upstream(self.address.into_iter().chain(host_address::find()), self.publish_loopback)
         };
         let in_memory = sockets.map(NamespaceSockets::directory);
-        let servers = chosen.servers.iter().map(|server| server.parse().map_err(Failure::error));
+        let servers = resolved.servers.iter().map(|server| server.parse().map_err(Failure::error));
         Ok(Config {
             servers: servers.collect::<Result<_, _>>()?,
-            name: chosen.name,
-            labels: chosen.labels,
+            name: resolved.name,
+            labels: resolved.labels,
             workload_api: sockets.filter(|_| !self.no_workload_api).map(NamespaceSockets::workload_api),
             namespace: self.namespace.clone(),
             cluster_domain: self.cluster_domain.clone(),
             service_account: self.service_account()?,
             address: self.address,
-            inbound: chosen.inbound,
+            inbound: resolved.inbound,
             dynamic_ports: self.ports.iter().filter(|range| range.start() < range.end()).cloned().flatten().collect(),
             health: self.health.clone().unwrap_or_else(|| default_health_check(sockets)),
-            http_outbound: Some(chosen.http_outbound),
-            outbound_users: chosen.uid.map(OutboundUser::Uid).into_iter().collect(),
-            app_route: Some(app_route),
-            application: Some(Application { uid: chosen.uid, ..Application::default() }),
-            state_dir: self.state_dir.clone().or(in_memory).or(chosen.temporary_dir).unwrap_or_default(),
+            http_outbound: Some(resolved.http_outbound),
+            outbound_users: resolved.uid.map(OutboundUser::Uid).into_iter().collect(),
+            inbound_upstream: Some(inbound_upstream),
+            application: Some(Application { uid: resolved.uid, ..Application::default() }),
+            state_dir: self.state_dir.clone().or(in_memory).or(resolved.temporary_dir).unwrap_or_default(),
             admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             metrics: self.metrics_address(),
             limits: self.limits()?,
@@ -319,7 +319,7 @@ impl Args {
     ) -> Result<InboundPort, Failure> {
         // Without a network namespace, the application itself binds its port.
         let preferred = has_namespace.then_some(port.number);
-        let own = if let Some(range) = &self.proxy_ports {
+        let listener_port = if let Some(range) = &self.proxy_ports {
             let candidates = preferred.filter(|port| range.contains(port)).into_iter().chain(range.clone());
             reserve_port(hot_restart, bind, candidates).map_err(|error| {
                 let message = format!("no port from {} to {} is free: {error}", range.start(), range.end());
@@ -337,7 +337,12 @@ impl Args {
         } else {
             reserve_port(hot_restart, bind, port_candidates(preferred))?
         };
-        Ok(InboundPort { name: port.name, protocol: port.protocol, bind: (bind, own).into(), app_port: port.number })
+        Ok(InboundPort {
+            name: port.name,
+            protocol: port.protocol,
+            bind: (bind, listener_port).into(),
+            app_port: port.number,
+        })
     }
 
     fn admin_with_saved_servers(&self) -> Result<AdminFlags, Failure> {
@@ -356,9 +361,9 @@ impl Args {
     }
 
     fn labels(&self) -> BTreeMap<String, String> {
-        let own = [("app", Some(&self.service)), ("version", self.version.as_ref())];
-        let own = own.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.clone())));
-        own.chain(self.labels.iter().cloned()).collect()
+        let defaults = [("app", Some(&self.service)), ("version", self.version.as_ref())];
+        let defaults = defaults.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.clone())));
+        defaults.chain(self.labels.iter().cloned()).collect()
     }
 
     fn service_account(&self) -> Result<ServiceAccount, Failure> {
@@ -423,14 +428,14 @@ impl Args {
             }
         };
         // The next steps report what is missing.
-        let _started = timeout(START_DEADLINE, started).await;
+        let _started = timeout(SERVER_START_TIMEOUT, started).await;
     }
 
     /// The application's network namespace, unless it uses proxy variables.
     async fn network(
         &self,
         workers: usize,
-        own_addresses: &[IpAddr],
+        local_ips: &[IpAddr],
         hot_restart: &HotRestart,
     ) -> Result<Option<NetworkNamespace>, Failure> {
         if self.capture == CaptureMode::ProxyVariables {
@@ -441,7 +446,7 @@ impl Args {
         }
         let hidden = self.hidden_paths()?;
         // The address that the workload registers.
-        let preferred: Vec<_> = own_addresses.iter().copied().chain(host_address::find()).collect();
+        let preferred: Vec<_> = local_ips.iter().copied().chain(host_address::find()).collect();
         let settings = NetworkSettings {
             namespace: &self.namespace,
             domain: &self.cluster_domain,
@@ -528,7 +533,7 @@ fn instance_name(text: &str) -> Result<String, &'static str> {
 /// The standard environment variables for an HTTP proxy.
 fn proxy_variables(port: u16) -> Vec<(&'static str, String)> {
     let proxy = format!("http://127.0.0.1:{port}");
-    let own = "localhost,127.0.0.1,::1";
+    let no_proxy = "localhost,127.0.0.1,::1";
     let proxies = ["http_proxy", "HTTP_PROXY"].map(|name| (name, proxy.clone()));
-    proxies.into_iter().chain(["no_proxy", "NO_PROXY"].map(|name| (name, own.to_owned()))).collect()
+    proxies.into_iter().chain(["no_proxy", "NO_PROXY"].map(|name| (name, no_proxy.to_owned()))).collect()
 }

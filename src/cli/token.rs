@@ -37,7 +37,7 @@ pub(crate) struct CreateArgs {
     /// Time until the token expires [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
-    /// Labels that the workload must have; besides these it may have only app=ACCOUNT, version and its locality. A gateway
+    /// Labels that the workload must have; besides these it may have only `app=SERVICE_ACCOUNT`, version and its locality. A gateway
     /// needs one
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
@@ -50,10 +50,10 @@ pub(crate) struct CreateArgs {
 
 impl Token {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Self::Create(CreateArgs { identity: (namespace, account), ttl, labels, output_dir, admin }) = self;
+        let Self::Create(CreateArgs { identity: (namespace, service_account), ttl, labels, output_dir, admin }) = self;
         let labels = labels.into_iter().collect();
         let client = admin.client().await?;
-        let token = client.create_join_token(&namespace, &account, &labels, ttl).await?;
+        let token = client.create_join_token(&namespace, &service_account, &labels, ttl).await?;
         writeln!(
             io::stderr(),
             "Token for {}. It works once, until {}:",
@@ -80,16 +80,16 @@ fn write_files(directory: &Path, token: &str, roots: &[u8]) -> io::Result<PathBu
 pub(super) fn token_source(
     admin: AdminFlags,
     namespace: Namespace,
-    account: ServiceAccount,
+    service_account: ServiceAccount,
     labels: BTreeMap<String, String>,
 ) -> TokenSource {
-    let settings = std::sync::Arc::new((admin, namespace, account, labels));
+    let settings = std::sync::Arc::new((admin, namespace, service_account, labels));
     TokenSource::new(move || {
         let settings = settings.clone();
         async move {
-            let (admin, namespace, account, labels) = &*settings;
+            let (admin, namespace, service_account, labels) = &*settings;
             let client = admin.client().await.map_err(|failure| Status::unauthenticated(failure.to_string()))?;
-            match client.create_join_token(namespace, account, labels, Some(Duration::from_mins(1))).await {
+            match client.create_join_token(namespace, service_account, labels, Some(Duration::from_mins(1))).await {
                 Ok(created) => Ok(JoinToken::new(&created.token)),
                 Err(error @ ClientError::Denied { .. }) => Err(Status::permission_denied(error.to_string())),
                 Err(error) => Err(status_of(error.to_string())),
@@ -119,10 +119,10 @@ pub(crate) fn label(text: &str) -> Result<(String, String), String> {
 
 /// Parses `NAMESPACE/SERVICE_ACCOUNT`.
 pub(crate) fn identity(text: &str) -> Result<(Namespace, ServiceAccount), String> {
-    let (namespace, account) =
+    let (namespace, service_account) =
         text.split_once('/').ok_or_else(|| format!("{text:?} is not NAMESPACE/SERVICE_ACCOUNT"))?;
     let namespace = Namespace::parse(namespace).map_err(|error| error.to_string())?;
-    Ok((namespace, ServiceAccount::parse(account).map_err(|error| error.to_string())?))
+    Ok((namespace, ServiceAccount::parse(service_account).map_err(|error| error.to_string())?))
 }
 
 #[cfg(test)]

@@ -63,30 +63,30 @@ pub(crate) fn range_from_memory(
 /// history since then is incomplete.
 pub(crate) fn count(shared: &StoreState, keys: &KeyRange, at: Revision) -> Result<Option<u64>, StoreError> {
     let (start, end) = layout::bounds(keys);
-    let (now, count) = {
+    let (current_revision, count) = {
         let head = shared.head.read();
         if !head.key_index_is_exact {
             return Ok(None);
         }
         (head.published.revision, head.key_index.count(&start, end.as_deref()) as u64)
     };
-    if now == at {
+    if current_revision == at {
         return Ok(Some(count));
     }
     // Each revision has at least one write.
-    if now.get().abs_diff(at.get()) > count {
+    if current_revision.get().abs_diff(at.get()) > count {
         return Ok(None);
     }
-    let mut written = shared.engine.cursor(HISTORY)?;
+    let mut history = shared.engine.cursor(HISTORY)?;
     // Checked after the cursor was created: a physical compaction that deleted any of the rows was published before.
     if shared.published().compacted.discards(at) {
         return Ok(None);
     }
     let mut added = 0;
     let mut writes = 0;
-    written.seek(&layout::history_key(HistoryPosition { revision: at.next(), sub_revision: 0 }));
-    while let Some((position, row)) = written.entry()
-        && layout::decode_history_key(position)?.revision <= now
+    history.seek(&layout::history_key(HistoryPosition { revision: at.next(), sub_revision: 0 }));
+    while let Some((position, row)) = history.entry()
+        && layout::decode_history_key(position)?.revision <= current_revision
     {
         writes += 1;
         if writes > count {
@@ -96,9 +96,9 @@ pub(crate) fn count(shared: &StoreState, keys: &KeyRange, at: Revision) -> Resul
         if keys.contains(key) {
             added += i64::from(!deleted) - i64::from(superseded.is_some());
         }
-        written.next();
+        history.next();
     }
-    written.status()?;
+    history.status()?;
     Ok(count.checked_add_signed(-added))
 }
 

@@ -92,7 +92,7 @@ impl Lessor {
             let persisted = if remaining.is_some() { PersistedTtl::Less } else { PersistedTtl::Full };
             let left = remaining.unwrap_or(ttl).saturating_add(extension);
             let left = if Bug::LeaseShortened.is_injected() { left / 3 } else { left };
-            deadlines.set(id, self.timed(now, left, ttl, persisted));
+            deadlines.set(id, self.new_deadline(now, left, ttl, persisted));
         }
         self.leading = Some(deadlines);
     }
@@ -109,7 +109,7 @@ impl Lessor {
 
     /// Reports an applied grant.
     pub fn granted(&mut self, id: LeaseId, ttl: Duration, now: Duration) {
-        let deadline = self.timed(now, ttl, ttl, PersistedTtl::Full);
+        let deadline = self.new_deadline(now, ttl, ttl, PersistedTtl::Full);
         if let Some(deadlines) = &mut self.leading {
             deadlines.set(id, deadline);
         }
@@ -135,7 +135,7 @@ impl Lessor {
         let Some(deadlines) = &self.leading else { return Renewal::NotLeader };
         match deadlines.leases.get(&id).copied() {
             Some(Deadline { ttl, is_expired: false, persisted, .. }) => {
-                let deadline = self.timed(now, ttl, ttl, persisted);
+                let deadline = self.new_deadline(now, ttl, ttl, persisted);
                 self.leading.iter_mut().for_each(|deadlines| deadlines.set(id, deadline));
                 Renewal::Renewed(ttl)
             }
@@ -221,7 +221,7 @@ impl Lessor {
     }
 
     /// A deadline `left` after `now`.
-    fn timed(&self, now: Duration, left: Duration, ttl: Duration, persisted: PersistedTtl) -> Deadline {
+    fn new_deadline(&self, now: Duration, left: Duration, ttl: Duration, persisted: PersistedTtl) -> Deadline {
         let checkpoint_at = (left > self.checkpoint_interval).then(|| after(now, self.checkpoint_interval));
         Deadline { at: after(now, left), ttl, is_expired: false, checkpoint_at, persisted }
     }

@@ -29,12 +29,12 @@ use crate::{
 pub struct PhysicalCompactor {
     current: CurrentState,
     shared: Arc<StoreState>,
-    progress: Option<Progress>,
+    progress: Option<CompactionProgress>,
 }
 
 /// An unfinished physical compaction.
 #[derive(Clone, Copy, Debug)]
-struct Progress {
+struct CompactionProgress {
     target: CompactedRevision,
     from: HistoryPosition,
 }
@@ -96,7 +96,7 @@ impl PhysicalCompactor {
     /// [`StoreError`] if the engine fails.
     pub fn step(&mut self) -> Result<PhysicalCompaction, StoreError> {
         self.use_current_state();
-        let Some(Progress { target, from }) = self.progress.take().or_else(|| self.begin()) else {
+        let Some(CompactionProgress { target, from }) = self.progress.take().or_else(|| self.begin()) else {
             return Ok(PhysicalCompaction::Done);
         };
         let mut batch = Batch::new();
@@ -110,7 +110,7 @@ impl PhysicalCompactor {
         );
         self.shared.engine.write(batch, Durability::Buffered)?;
         self.shared.compacted_rows.fetch_add(rows, Ordering::Relaxed);
-        self.progress = rest.map(|from| Progress { target, from });
+        self.progress = rest.map(|from| CompactionProgress { target, from });
         self.shared.finished_compaction.send_replace(finished_compaction);
         Ok(if self.progress.is_some() { PhysicalCompaction::More } else { PhysicalCompaction::Done })
     }
@@ -126,7 +126,7 @@ impl PhysicalCompactor {
 
     /// Starts the next physical compaction, if there is one. It starts at the last revision of the previous one, whose tombstones were
     /// kept.
-    fn begin(&self) -> Option<Progress> {
+    fn begin(&self) -> Option<CompactionProgress> {
         let compacted = self.shared.published().compacted;
         let finished_compaction = *self.shared.finished_compaction.borrow();
         // Revisions with missing tombstones must not be skipped.
@@ -134,7 +134,7 @@ impl PhysicalCompactor {
         let target = self.shared.pinned_revisions.deletable(CompactedRevision(compacted.0.min(complete)));
         let revision = Revision::new(finished_compaction.0).unwrap_or(Revision::FIRST);
         (finished_compaction < target)
-            .then_some(Progress { target, from: HistoryPosition { revision, sub_revision: 0 } })
+            .then_some(CompactionProgress { target, from: HistoryPosition { revision, sub_revision: 0 } })
     }
 
     /// Collects deletes from `from` up to the target. Returns where to continue, if the target was not reached.

@@ -21,7 +21,7 @@ pub(crate) struct PinnedRevision {
     /// The store's revision when the read started.
     revision: Revision,
     at: Revision,
-    number: u64,
+    pin_id: u64,
 }
 
 impl View {
@@ -30,8 +30,8 @@ impl View {
         let shared = self.shared_owned();
         let revision = shared.published().revision;
         let at = at.unwrap_or(revision);
-        let number = shared.pinned_revisions.pin(at);
-        let pinned = PinnedRevision { shared, revision, at, number };
+        let pin_id = shared.pinned_revisions.pin(at);
+        let pinned = PinnedRevision { shared, revision, at, pin_id };
         // Checked after pinning, because a physical compaction may have started before.
         check_readable(at, revision, pinned.shared.published().compacted)?;
         Ok(pinned)
@@ -79,7 +79,7 @@ impl PinnedRevision {
     pub(crate) fn reader(&self) -> Result<RevisionReader<'_>, Failure> {
         let reader = self.shared.reader()?;
         // Checked after the reader was created, so that no later physical compaction matters.
-        if !self.shared.pinned_revisions.has(self.number) {
+        if !self.shared.pinned_revisions.has(self.pin_id) {
             check_readable(self.at, self.revision, self.shared.published().compacted)?;
         }
         Ok(reader)
@@ -88,6 +88,6 @@ impl PinnedRevision {
 
 impl Drop for PinnedRevision {
     fn drop(&mut self) {
-        self.shared.pinned_revisions.unpin(self.number);
+        self.shared.pinned_revisions.unpin(self.pin_id);
     }
 }

@@ -15,7 +15,7 @@ use crate::layout::CompactedRevision;
 #[derive(Debug)]
 pub(crate) struct PinnedRevisions {
     /// The TTL of a pin.
-    pinned_max: Duration,
+    ttl: Duration,
     state: Mutex<Pins>,
     /// Notified when a pin is dropped.
     released: Notify,
@@ -24,36 +24,36 @@ pub(crate) struct PinnedRevisions {
 #[derive(Debug, Default)]
 struct Pins {
     created: u64,
-    /// By number, and therefore by age.
+    /// By id, and therefore by age.
     pins: BTreeMap<u64, (Revision, Instant)>,
 }
 
 impl PinnedRevisions {
-    pub(crate) fn new(pinned_max: Duration) -> Self {
-        Self { pinned_max, state: Mutex::default(), released: Notify::new() }
+    pub(crate) fn new(ttl: Duration) -> Self {
+        Self { ttl, state: Mutex::default(), released: Notify::new() }
     }
 
     pub(crate) fn pin(&self, at: Revision) -> u64 {
         let mut state = self.state.lock();
         state.created += 1;
-        let number = state.created;
-        state.pins.insert(number, (at, Instant::now()));
-        number
+        let pin_id = state.created;
+        state.pins.insert(pin_id, (at, Instant::now()));
+        pin_id
     }
 
-    pub(crate) fn unpin(&self, number: u64) {
-        self.state.lock().pins.remove(&number);
+    pub(crate) fn unpin(&self, pin_id: u64) {
+        self.state.lock().pins.remove(&pin_id);
         self.released.notify_one();
     }
 
-    pub(crate) fn has(&self, number: u64) -> bool {
-        self.state.lock().pins.contains_key(&number)
+    pub(crate) fn has(&self, pin_id: u64) -> bool {
+        self.state.lock().pins.contains_key(&pin_id)
     }
 
     /// How far a physical compaction may go without breaking pinned revisions. Removes expired pins.
     pub(crate) fn deletable(&self, compacted: CompactedRevision) -> CompactedRevision {
         let mut state = self.state.lock();
-        state.pins.retain(|_, (_, since)| since.elapsed() < self.pinned_max);
+        state.pins.retain(|_, (_, since)| since.elapsed() < self.ttl);
         let oldest = state.pins.values().map(|(at, _)| CompactedRevision(at.get())).min();
         oldest.map_or(compacted, |oldest| oldest.min(compacted))
     }
@@ -63,7 +63,7 @@ impl PinnedRevisions {
         let oldest = self.state.lock().pins.values().map(|(_, since)| *since).next();
         let expired = async {
             match oldest {
-                Some(since) => sleep_until(since + self.pinned_max).await,
+                Some(since) => sleep_until(since + self.ttl).await,
                 None => pending().await,
             }
         };

@@ -24,7 +24,7 @@ pub fn validate(command: &Command, limits: &Limits) -> Result<(), Rejection> {
         Command::Put(put) => key(&put.key),
         Command::DeleteRange(delete) => key(delete.keys.start()),
         Command::Txn(txn) => {
-            shape(txn, limits.txn_ops_max, TXN_DEPTH_MAX)?;
+            check_txn(txn, limits.txn_ops_max, TXN_DEPTH_MAX)?;
             no_duplicate_keys(txn)
         }
         Command::Compact(_)
@@ -50,7 +50,7 @@ pub fn validate_range(range: &Range) -> Result<(), Rejection> {
 /// # Errors
 /// The [`Rejection`] of the first broken rule.
 pub fn validate_read_only(txn: &ReadOnlyTxn, limits: &Limits) -> Result<(), Rejection> {
-    within(limits.txn_ops_max, [txn.compares.len(), txn.success.len(), txn.failure.len()])?;
+    remaining_ops(limits.txn_ops_max, [txn.compares.len(), txn.success.len(), txn.failure.len()])?;
     compares(&txn.compares)?;
     txn.success.iter().chain(&txn.failure).try_for_each(validate_range)
 }
@@ -64,20 +64,20 @@ fn compares(compares: &[Compare]) -> Result<(), Rejection> {
 }
 
 /// Subtracts the length of the longest list from the budget.
-fn within(budget: usize, lists: [usize; 3]) -> Result<usize, Rejection> {
+fn remaining_ops(budget: usize, lists: [usize; 3]) -> Result<usize, Rejection> {
     budget.checked_sub(lists.into_iter().max().unwrap_or(0)).ok_or(Rejection::TooManyOps)
 }
 
 /// Checks keys, and the number of operations at each level.
-fn shape(txn: &Txn, budget: usize, depth: usize) -> Result<(), Rejection> {
-    let left = within(budget, [txn.compares.len(), txn.success.len(), txn.failure.len()])?;
+fn check_txn(txn: &Txn, budget: usize, depth: usize) -> Result<(), Rejection> {
+    let left = remaining_ops(budget, [txn.compares.len(), txn.success.len(), txn.failure.len()])?;
     let depth = depth.checked_sub(1).ok_or(Rejection::TooManyOps)?;
     compares(&txn.compares)?;
     txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
         Op::Range(range) => validate_range(range),
         Op::Put(put) => key(&put.key),
         Op::DeleteRange(delete) => key(delete.keys.start()),
-        Op::Txn(txn) => shape(txn, left, depth),
+        Op::Txn(txn) => check_txn(txn, left, depth),
     })
 }
 

@@ -77,18 +77,18 @@ impl Sources {
                 {
                     after_item(item)
                 }
-                (TokenTree::Ident(word), [TokenTree::Ident(name), body, after @ ..]) if word == "mod" => {
+                (TokenTree::Ident(keyword), [TokenTree::Ident(name), body, after @ ..]) if keyword == "mod" => {
                     self.read_module(&name.to_string(), body, dir, module);
                     after
                 }
-                (TokenTree::Ident(word), _) if word == "use" && module.is_empty() => {
+                (TokenTree::Ident(keyword), _) if keyword == "use" && module.is_empty() => {
                     let (paths, after) = paths(after);
                     for (path, name) in paths {
                         self.origins.entry(name).or_insert_with(|| from_root(module, &path).swap_remove(0));
                     }
                     after
                 }
-                (TokenTree::Ident(word), _) if word == "crate" || word == "super" => {
+                (TokenTree::Ident(keyword), _) if keyword == "crate" || keyword == "super" => {
                     let (paths, after) = paths(rest);
                     self.uses.extend(paths.iter().map(|(path, _)| (module.to_vec(), from_root(module, path))));
                     after
@@ -128,8 +128,8 @@ fn after_item(tokens: &[TokenTree]) -> &[TokenTree] {
     let last = tokens.iter().position(|token| match token {
         TokenTree::Group(group) => group.delimiter() == Delimiter::Brace,
         TokenTree::Punct(punct) => punct.as_char() == ';' || (punct.as_char() == ',' && !has_generics),
-        TokenTree::Ident(word) => {
-            has_generics |= word == "fn" || word == "impl";
+        TokenTree::Ident(keyword) => {
+            has_generics |= keyword == "fn" || keyword == "impl";
             false
         }
         TokenTree::Literal(_) => false,
@@ -156,7 +156,7 @@ fn paths(tokens: &[TokenTree]) -> (Vec<(Segments, String)>, &[TokenTree]) {
             }
             (tails, after)
         }
-        [TokenTree::Ident(last), TokenTree::Ident(word), TokenTree::Ident(name), after @ ..] if word == "as" => {
+        [TokenTree::Ident(last), TokenTree::Ident(keyword), TokenTree::Ident(name), after @ ..] if keyword == "as" => {
             (vec![(vec![last.to_string()], name.to_string())], after)
         }
         [TokenTree::Ident(last), after @ ..] => (vec![(vec![last.to_string()], last.to_string())], after),

@@ -19,8 +19,8 @@ async fn a_failed_sync_stops_only_its_member() {
     let leader = run.leader().await;
     let errors = [("EIO", "Input/output error"), ("ENOSPC", "No space left on device")];
     for (at, (error, text)) in [leader, (leader + 1) % 3].into_iter().zip(errors) {
-        let process = run.process(at);
-        let Some(fault) = SyncFault::fail(process, error).await else { return };
+        let pid = run.pid(at);
+        let Some(fault) = SyncFault::fail(pid, error).await else { return };
         let (code, log) = run.wait_for_exit(at).await;
         assert!(code.is_some_and(|code| code != 0), "the exit code after a failed sync is {code:?}");
         assert!(log.contains(text), "{log}");
@@ -38,8 +38,8 @@ async fn a_leader_whose_disk_hangs_steps_down() {
     let mut run = Run::start("a_leader_whose_disk_hangs_steps_down").await;
     for _ in 0..quick_or_long(1, 2) {
         let leader = run.leader().await;
-        let process = run.process(leader);
-        let Some(fault) = SyncFault::stall(process, STALL).await else { return };
+        let pid = run.pid(leader);
+        let Some(fault) = SyncFault::stall(pid, STALL).await else { return };
         let next = run.leader_except(&[leader]).await;
         assert_ne!(next, leader);
         run.wait_for_writes("under a leader with a working disk").await;
@@ -55,8 +55,8 @@ async fn a_leader_whose_disk_hangs_steps_down() {
 async fn a_follower_whose_disk_hangs_delays_no_other_member() {
     let mut run = Run::start("a_follower_whose_disk_hangs_delays_no_other_member").await;
     let follower = (run.leader().await + 1) % 3;
-    let process = run.process(follower);
-    let Some(fault) = SyncFault::stall(process, STALL).await else { return };
+    let pid = run.pid(follower);
+    let Some(fault) = SyncFault::stall(pid, STALL).await else { return };
     let client = run.client_of(follower);
     let rejected = || async {
         let error = client.get(Get::key("k")).await.err()?.to_string();

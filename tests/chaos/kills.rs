@@ -70,8 +70,8 @@ async fn victims(run: &mut Run) -> Vec<usize> {
 async fn start_and_kill_during_a_sync(run: &mut Run, at: usize) {
     let sync = run.rng.random_range(1..SYNCS_MAX);
     let command = strace::killed_at_sync(sync);
-    let words: Vec<_> = command.iter().map(String::as_str).collect();
-    run.spawn_with(at, &words);
+    let prefix: Vec<_> = command.iter().map(String::as_str).collect();
+    run.spawn_with(at, &prefix);
     let cell = tokio::sync::Mutex::new(run);
     let exited = || async { cell.lock().await.has_exited(at).then_some(()) };
     eventually(&format!("strace kills a member at its sync {sync}"), exited).await;

@@ -115,14 +115,14 @@ async fn remove(run: &mut Run, volumes: &[Volume], at: usize) {
 async fn inject(run: &mut Run, volumes: &[Volume], except: usize) -> (usize, Fault) {
     let others: Vec<_> = run.members().into_iter().filter(|at| *at != except).collect();
     let victim = others[run.rng.random_range(0..others.len())];
-    let process = run.process(victim);
+    let pid = run.pid(victim);
     let fault = match run.rng.random_range(0..8) {
         0 => Some(Fault::Paused),
         1 => Some(Fault::Partitioned),
         2 => Some(Fault::OutboundDropped),
         3 => Some(Fault::InboundDropped),
-        4 => SyncFault::fail(process, "EIO").await.map(Fault::SyncsFail),
-        5 => SyncFault::stall(process, STALL).await.map(Fault::SyncsHang),
+        4 => SyncFault::fail(pid, "EIO").await.map(Fault::SyncsFail),
+        5 => SyncFault::stall(pid, STALL).await.map(Fault::SyncsHang),
         6 if victim < volumes.len() => Some(Fault::PowerLoss),
         _ => None,
     };

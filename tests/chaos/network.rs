@@ -44,7 +44,7 @@ pub(crate) struct Network {
     /// By sender and receiver.
     links: Mutex<HashMap<(usize, usize), watch::Sender<Link>>>,
     /// The process IDs of the members that run.
-    processes: Mutex<HashMap<usize, u32>>,
+    pids: Mutex<HashMap<usize, u32>>,
 }
 
 impl Network {
@@ -53,17 +53,17 @@ impl Network {
     }
 
     /// Sets the process ID of a member, or `None` when it does not run.
-    pub(crate) fn set_process(&self, member: usize, process: Option<u32>) {
-        let mut processes = self.processes.lock().unwrap();
-        match process {
-            Some(process) => processes.insert(member, process),
-            None => processes.remove(&member),
+    pub(crate) fn set_pid(&self, member: usize, pid: Option<u32>) {
+        let mut pids = self.pids.lock().unwrap();
+        match pid {
+            Some(pid) => pids.insert(member, pid),
+            None => pids.remove(&member),
         };
     }
 
     /// The members that run, with their process IDs.
-    pub(crate) fn processes(&self) -> Vec<(usize, u32)> {
-        self.processes.lock().unwrap().iter().map(|(member, process)| (*member, *process)).collect()
+    pub(crate) fn pids(&self) -> Vec<(usize, u32)> {
+        self.pids.lock().unwrap().iter().map(|(member, pid)| (*member, *pid)).collect()
     }
 
     /// Subscribes to one link.

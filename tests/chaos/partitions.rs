@@ -70,16 +70,16 @@ async fn a_follower_with_a_bad_network_triggers_no_elections() {
     let client = run.client_of(leader);
     let before = client.status().await.unwrap().raft_term;
     for fault in [Fault::Isolated, Fault::OutboundDropped, Fault::InboundDropped, Fault::Slow, Fault::Flapping] {
-        let begun = Instant::now();
-        while begun.elapsed() < FAULT_DURATION {
+        let started = Instant::now();
+        while started.elapsed() < FAULT_DURATION {
             inject(&mut run, fault, (leader + 1) % 3).await;
             random_pause(&mut run.rng, FAULT_MAX).await;
         }
         run.wait_for_writes(&format!("during {fault:?}")).await;
         run.heal();
     }
-    let passed = client.status().await.unwrap().raft_term - before;
-    assert!(passed <= TERMS_MAX, "{passed} elections");
+    let elections = client.status().await.unwrap().raft_term - before;
+    assert!(elections <= TERMS_MAX, "{elections} elections");
     run.finish().await;
 }
 

@@ -71,9 +71,9 @@ enum CloseReason {
 
 async fn relay(net: Arc<Network>, to: usize, mut inbound: TcpStream, target: SocketAddr) -> io::Result<()> {
     let client = inbound.peer_addr()?;
-    let own = inbound.local_addr()?;
-    let processes = net.processes();
-    let owner = tokio::task::spawn_blocking(move || socket_owner::owner(&processes, client, own)).await??;
+    let local_address = inbound.local_addr()?;
+    let pids = net.pids();
+    let owner = tokio::task::spawn_blocking(move || socket_owner::owner(&pids, client, local_address)).await??;
     let Some(from) = owner else { return Ok(()) };
     let mut outbound = TcpStream::connect(target).await?;
     inbound.set_nodelay(true)?;
@@ -137,17 +137,17 @@ async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut link: watch:
     let mut in_transit = InTransit { chunks: VecDeque::new(), is_eof: false, forwarded_bytes: 0, rng };
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
-        let now = *link.borrow_and_update();
-        if now.was_reset_since(&initial) {
+        let current = *link.borrow_and_update();
+        if current.was_reset_since(&initial) {
             return CloseReason::Reset;
         }
-        if in_transit.is_eof && in_transit.chunks.is_empty() && !now.blocked {
+        if in_transit.is_eof && in_transit.chunks.is_empty() && !current.blocked {
             return CloseReason::Closed;
         }
         tokio::select! {
             changed = link.changed() => if changed.is_err() { return CloseReason::Closed },
-            () = in_transit.due(), if !now.blocked => {
-                let Some((chunk, whole)) = in_transit.take(&now) else { continue };
+            () = in_transit.due(), if !current.blocked => {
+                let Some((chunk, whole)) = in_transit.take(&current) else { continue };
                 if to.write_all(&chunk).await.is_err() {
                     return CloseReason::Closed;
                 }
@@ -157,7 +157,7 @@ async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut link: watch:
             }
             read = from.read(&mut buffer), if !in_transit.is_eof && in_transit.chunks.len() < CHUNKS_MAX => match read {
                 Ok(0) | Err(_) => in_transit.is_eof = true,
-                Ok(count) => in_transit.add(&buffer[..count], &now),
+                Ok(count) => in_transit.add(&buffer[..count], &current),
             }
         }
     }
@@ -173,7 +173,7 @@ mod tests {
     /// A relay between two sockets of this process, which acts as member 0 and member 1.
     async fn connected() -> (Arc<Network>, Relay, TcpStream, TcpStream) {
         let net = Network::new();
-        net.set_process(0, Some(std::process::id()));
+        net.set_pid(0, Some(std::process::id()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listen = harness::free_port();
         let relay = Relay::start(Arc::clone(&net), 1, listen, listener.local_addr().unwrap()).await.unwrap();

@@ -80,8 +80,8 @@ impl Run {
     async fn start_with(name: &'static str, dirs: &[PathBuf], namespaces: Option<Namespaces>) -> Self {
         let seed = seed();
         let certificates = tempfile::tempdir().unwrap();
-        let here = || Ipv4Addr::LOCALHOST.into();
-        let address = |at| namespaces.as_ref().map_or_else(here, |namespaces| namespaces.address(at));
+        let localhost = || Ipv4Addr::LOCALHOST.into();
+        let address = |at| namespaces.as_ref().map_or_else(localhost, |namespaces| namespaces.address(at));
         let members = [("a", address(0)), ("b", address(1)), ("c", address(2))];
         let mut flags = peer_certificates_for(&members.map(|(_, address)| address), certificates.path());
         flags.extend(FLAGS.map(str::to_owned));
@@ -122,7 +122,7 @@ impl Run {
             run.spawn(at);
         }
         let addresses: Vec<_> = (0..run.cluster.len()).map(|at| run.cluster.member(at).etcd).collect();
-        run.watchers.anywhere(&addresses);
+        run.watchers.watch_with_failover(&addresses);
         for (at, address) in addresses.into_iter().enumerate() {
             listening(address).await;
             run.add_clients(at);
@@ -166,19 +166,19 @@ impl Run {
         let namespace = self.namespaces.as_ref().map(|namespaces| namespaces.within(at));
         let namespace = namespace.iter().flatten().map(String::as_str);
         self.cluster.spawn_with(at, &namespace.chain(prefix.iter().copied()).collect::<Vec<_>>());
-        let process = self.process(at);
-        self.net.set_process(at, Some(process));
+        let pid = self.pid(at);
+        self.net.set_pid(at, Some(pid));
     }
 
     /// The process ID of a running member.
-    pub(crate) fn process(&mut self, at: usize) -> u32 {
+    pub(crate) fn pid(&mut self, at: usize) -> u32 {
         self.cluster.member_mut(at).process().unwrap().id()
     }
 
     /// SIGKILL.
     pub(crate) fn kill(&mut self, at: usize) {
         self.cluster.kill(at);
-        self.net.set_process(at, None);
+        self.net.set_pid(at, None);
     }
 
     /// SIGSTOP.
@@ -194,7 +194,7 @@ impl Run {
     /// Waits until a member exits. Returns its exit code and log.
     pub(crate) async fn wait_for_exit(&mut self, at: usize) -> (Option<i32>, String) {
         let exited = self.cluster.wait_for_exit(at).await;
-        self.net.set_process(at, None);
+        self.net.set_pid(at, None);
         exited
     }
 

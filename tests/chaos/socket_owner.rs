@@ -5,11 +5,11 @@ use std::{fs, io, net::SocketAddr};
 
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv, send, socket};
 
-/// The member among `processes` that has the socket from `local` to `remote`.
-pub(crate) fn owner(processes: &[(usize, u32)], local: SocketAddr, remote: SocketAddr) -> io::Result<Option<usize>> {
+/// The member among `pids` that has the socket from `local` to `remote`.
+pub(crate) fn owner(pids: &[(usize, u32)], local: SocketAddr, remote: SocketAddr) -> io::Result<Option<usize>> {
     let Some(inode) = inode(local, remote)? else { return Ok(None) };
     let socket = format!("socket:[{inode}]");
-    Ok(processes.iter().find(|(_, process)| has_open(*process, &socket)).map(|(member, _)| *member))
+    Ok(pids.iter().find(|(_, pid)| has_open(*pid, &socket)).map(|(member, _)| *member))
 }
 
 /// The inode of the socket between two addresses. Requests this socket only: after thousands of closed connections,
@@ -55,8 +55,8 @@ fn inode(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
     Ok(inode.ok().filter(|_| is_found))
 }
 
-fn has_open(process: u32, file: &str) -> bool {
-    let Ok(files) = fs::read_dir(format!("/proc/{process}/fd")) else { return false };
+fn has_open(pid: u32, file: &str) -> bool {
+    let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     files.flatten().any(|entry| fs::read_link(entry.path()).is_ok_and(|target| target.as_os_str() == file))
 }
 
@@ -72,9 +72,9 @@ mod tests {
         let connected = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (_accepted, from) = listener.accept().unwrap();
         let to = listener.local_addr().unwrap();
-        let own = (7, std::process::id());
+        let this_process = (7, std::process::id());
         let other = (8, u32::MAX);
-        assert_eq!(owner(&[other, own], from, to).unwrap(), Some(7));
+        assert_eq!(owner(&[other, this_process], from, to).unwrap(), Some(7));
         assert_eq!(owner(&[other], from, to).unwrap(), None);
         drop(connected);
     }

@@ -45,10 +45,10 @@ impl Volume {
         File::create(&image).unwrap().set_len(EXT4_BYTES).unwrap();
         std::fs::create_dir(&mount).unwrap();
         let device = or_skip(Requirement::LOOP, run("losetup", &["--find", "--show", text(&image)]))?;
-        let made =
+        let mounted =
             run("mkfs.ext4", &["-q", &device]).and_then(|_| run("mount", &["-o", EXT4_OPTIONS, &device, text(&mount)]));
         let volume = Self { dir, kind: Kind::Ext4 { device } };
-        or_skip(Requirement::LOOP, made).map(|_| volume)
+        or_skip(Requirement::LOOP, mounted).map(|_| volume)
     }
 
     /// The mount point.

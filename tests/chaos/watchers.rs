@@ -50,17 +50,17 @@ impl Watchers {
     }
 
     /// Watches all keys with our client, on any member.
-    pub(crate) fn anywhere(&mut self, members: &[SocketAddr]) {
+    pub(crate) fn watch_with_failover(&mut self, members: &[SocketAddr]) {
         let client = Client::connect(&Config::new(members.iter().map(SocketAddr::to_string))).unwrap();
-        let reached = self.progress("anywhere");
+        let reached = self.progress("any member");
         self.tasks.spawn(watch_with_our_client(client, Arc::clone(&self.recorder), reached));
     }
 
     /// Watches one member: all keys, and the delete events of some keys.
     pub(crate) fn of(&mut self, member: &str, address: SocketAddr) {
-        let part =
+        let filtered =
             WatchSpec { keys: Keys::Prefix("k0".to_owned()), start: 1, prev: false, filter: Some(Filter::NoPut) };
-        for (what, spec) in [("all of", WatchSpec::everything()), ("a part of", part)] {
+        for (what, spec) in [("all of", WatchSpec::everything()), ("a part of", filtered)] {
             let reached = self.progress(&format!("{what} {member}"));
             let recorder = Arc::clone(&self.recorder);
             let member = member.to_owned();
@@ -94,7 +94,7 @@ async fn watch_with_our_client(client: Client, recorder: Arc<Recorder>, reached:
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     };
-    let opened = recorder.watch(u32::MAX, "anywhere", WatchSpec::everything());
+    let opened = recorder.watch(u32::MAX, "any member", WatchSpec::everything());
     let progress = watch.progress();
     let mut progress_timer = interval(PROGRESS_INTERVAL);
     loop {

@@ -25,7 +25,7 @@ const LIFETIME_SECONDS: u32 = 45;
 const MAC_KEY: &str = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W";
 
 /// Each of these would deny the challenges of `shop.example.com`.
-const PROTECTION: &str = "
+const DENY_POLICIES: &str = "
 {apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {name: shop}, spec: {hosts: [shop.example.com]}}
 ---
 {apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: shop},
@@ -44,9 +44,9 @@ impl Pebble {
     /// It validates every host at `http`.
     async fn start(mesh: &mut Mesh, http: SocketAddr) -> Self {
         let [api, management, dns, dns_management] = std::array::from_fn(|_| free_port());
-        let own = rcgen::generate_simple_self_signed([api.ip().to_string()]).unwrap();
-        fs::write(mesh.path("pebble.crt"), own.cert.pem()).unwrap();
-        fs::write(mesh.path("pebble.key"), own.signing_key.serialize_pem()).unwrap();
+        let self_signed = rcgen::generate_simple_self_signed([api.ip().to_string()]).unwrap();
+        fs::write(mesh.path("pebble.crt"), self_signed.cert.pem()).unwrap();
+        fs::write(mesh.path("pebble.key"), self_signed.signing_key.serialize_pem()).unwrap();
         let config = json!({"pebble": {
             "listenAddress": api.to_string(),
             "managementListenAddress": management.to_string(),
@@ -71,13 +71,13 @@ impl Pebble {
         for address in [api, management, dns_management] {
             listening(address).await;
         }
-        let connector = Connector::tls(trusting(own.cert.pem().into_bytes()));
+        let connector = Connector::tls(trusting(self_signed.cert.pem().into_bytes()));
         let request = http::Request::get(format!("https://{management}/roots/0")).body(Bytes::new()).unwrap();
         let root = HttpClient::new(connector).fetch(request, 1 << 20).await.unwrap();
         let spec = json!({
             "server": format!("https://{api}/dir"),
             "email": "ops@example.com",
-            "caBundle": own.cert.pem(),
+            "caBundle": self_signed.cert.pem(),
             "externalAccountBinding": {"keyId": "shop", "secretName": "eab"},
         });
         let issuer = format!(
@@ -150,7 +150,7 @@ async fn start_gateways(mesh: &mut Mesh) -> [[SocketAddr; 2]; 2] {
         })
         .await;
     }
-    mesh.apply_text("protection.yaml", PROTECTION).await;
+    mesh.apply_text("protection.yaml", DENY_POLICIES).await;
     for address in http {
         eventually("the gateway denies what is no challenge", || async {
             let path = "/.well-known/acme-challenge/other";
@@ -161,11 +161,11 @@ async fn start_gateways(mesh: &mut Mesh) -> [[SocketAddr; 2]; 2] {
     [http, https]
 }
 
-/// Waits until an `AcmeCertificate` has all `words`, and no challenges.
-async fn state_has(mesh: &Mesh, name: &str, words: &[&str]) {
-    eventually(&format!("AcmeCertificate {name} has {words:?}"), || async {
+/// Waits until an `AcmeCertificate` has all `substrings`, and no challenges.
+async fn state_has(mesh: &Mesh, name: &str, substrings: &[&str]) {
+    eventually(&format!("AcmeCertificate {name} has {substrings:?}"), || async {
         let state = mesh.mesh(&["get", "acmecertificates", name, "-o", "yaml"]).await.ok()?;
-        (words.iter().all(|word| state.contains(word)) && !state.contains("challenges:")).then_some(())
+        (substrings.iter().all(|substring| state.contains(substring)) && !state.contains("challenges:")).then_some(())
     })
     .await;
 }

@@ -52,8 +52,8 @@ async fn no_request_body_is_read_before_authentication() {
     }
     let sent: usize = callers.iter().map(|caller| caller.sent).sum();
     assert!(sent < 200 << 20, "{} MiB were accepted", sent >> 20);
-    let rise = memory(mesh.server_pid()).saturating_sub(before);
-    assert!(rise < GROWTH_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
+    let growth = memory(mesh.server_pid()).saturating_sub(before);
+    assert!(growth < GROWTH_MAX_BYTES, "memory rose by {} MiB", growth >> 20);
     mesh.mesh(&["status"]).await.expect("the administrator is served");
 }
 
@@ -86,8 +86,8 @@ async fn unfinished_requests_of_clients_are_bounded() {
         }
         callers.push(caller);
     }
-    let rise = memory(server.id()).saturating_sub(before);
-    assert!(rise < GROWTH_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
+    let growth = memory(server.id()).saturating_sub(before);
+    assert!(growth < GROWTH_MAX_BYTES, "memory rose by {} MiB", growth >> 20);
     let channel = Endpoint::from_shared(format!("http://{}", server.endpoint())).unwrap().connect().await.unwrap();
     let put = PutRequest { key: "a".into(), value: vec![b'v'; 100_000].into(), ..PutRequest::default() };
     KvClient::new(channel).put(put).await.expect("others are served");
@@ -125,21 +125,21 @@ async fn a_stream_is_closed_when_its_certificate_expires() {
         fs::write(path(&format!("{name}.key")), key.serialize_pem()).unwrap();
     };
     issue("server", Duration::from_hours(1));
-    let secure = free_port();
-    let url = format!("https://{secure}");
+    let tls_address = free_port();
+    let url = format!("https://{tls_address}");
     let ca = path("ca.crt");
     let files = [path("server.crt"), path("server.key")];
     let certificate =
         ["--cert-file", &files[0], "--key-file", &files[1], "--trusted-ca-file", &ca, "--client-cert-auth"];
     let _server = Server::start_with(&[&["--listen-client-urls", &url][..], &certificate].concat()).await;
-    eventually("TLS", || async { TcpStream::connect(secure).await.ok() }).await;
+    eventually("TLS", || async { TcpStream::connect(tls_address).await.ok() }).await;
 
     issue("client", LIFETIME);
     let certificate = dir.path().join("client.crt");
     let key = dir.path().join("client.key");
     let config =
         tls::web::client_config(&ServerVerification::File(ca.into()), Some((&certificate, &key)), tls::H2).unwrap();
-    let endpoint = Endpoint::from_shared(format!("http://localhost:{}", secure.port())).unwrap();
+    let endpoint = Endpoint::from_shared(format!("http://localhost:{}", tls_address.port())).unwrap();
     let channel = endpoint.connect_with_connector(Connector::tls(config)).await.unwrap();
     let create = WatchCreateRequest { key: "a".into(), ..WatchCreateRequest::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };

@@ -6,7 +6,7 @@
 //! - `text` is output. `…` matches any text within a word.
 //! - All others, such as `console`, are only shown.
 //!
-//! The pages about operations are followed in `cluster/manual.rs`, and those with manual sidecars in `hosts/guide.rs`.
+//! The pages about operations are followed in `cluster/book.rs`, and those with manual sidecars in `hosts/guide.rs`.
 
 mod metrics;
 mod tasks;

@@ -1,5 +1,6 @@
 //! Clusters of real processes: forming, growing, upgrading, faults and recovery.
 
+mod book;
 mod bursts;
 mod copied_disk;
 mod corrupt_check;
@@ -12,7 +13,6 @@ mod joining;
 mod large_clusters;
 mod load;
 mod lost_quorum;
-mod manual;
 mod member_tokens;
 mod restarts;
 mod revoked_tokens;

@@ -21,7 +21,7 @@ async fn a_browser_shows_the_demo() {
     let dashboard = log.split_whitespace().find(|word| word.starts_with("http://")).unwrap();
     assert!(dashboard.contains("/dashboard/"), "the first link is {dashboard}");
 
-    let ratings = Stopped(app(demo.id(), "ratings"));
+    let ratings = StoppedProcess(app(demo.id(), "ratings"));
     let mut driver = Command::new("node");
     driver.arg("drive.mjs").args(["--dashboard", dashboard, "--stop", &ratings.0.to_string(), "--"]);
     driver.arg(meshstore()).args(suggested(&log, "reviews-90-10.yaml")).current_dir(DIR);
@@ -39,16 +39,16 @@ fn suggested<'a>(log: &'a str, text: &str) -> impl Iterator<Item = &'a str> {
 /// The process ID of one of Bookinfo's apps, from /proc.
 fn app(demo: u32, name: &str) -> u32 {
     let is_app = |id: &u32| {
-        let words = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
-        words.contains(&format!("\0app\0{name}\0"))
+        let cmdline = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
+        cmdline.contains(&format!("\0app\0{name}\0"))
     };
     children_of(demo).into_iter().find(is_app).unwrap()
 }
 
 /// A process that the test stops. It resumes when this is dropped, so that it can exit.
-struct Stopped(u32);
+struct StoppedProcess(u32);
 
-impl Drop for Stopped {
+impl Drop for StoppedProcess {
     fn drop(&mut self) {
         if let Some(id) = i32::try_from(self.0).ok().and_then(Pid::from_raw) {
             // Fails only if the process has exited.

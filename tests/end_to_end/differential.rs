@@ -112,11 +112,12 @@ async fn sequence(seed: u64, length: usize) -> KnownDifferences {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
     let numbers: Vec<u64> = (0..length).map(|_| rng.random()).collect();
     let mut known_differences = KnownDifferences::new();
-    let users = seed.is_multiple_of(USERS_EVERY) && (variable::<u8>("USERS").is_some() || has_comparable_permissions());
-    let Err(mismatch) = run(&numbers, users, &mut known_differences).await else { return known_differences };
+    let with_auth =
+        seed.is_multiple_of(USERS_EVERY) && (variable::<u8>("USERS").is_some() || has_comparable_permissions());
+    let Err(mismatch) = run(&numbers, with_auth, &mut known_differences).await else { return known_differences };
     let index = mismatch.operations.len() - 1;
     eprintln!("seed {seed}, operation {index}: {}\n{}", mismatch.operations[index], mismatch.what);
-    let Mismatch { operations, what } = shrink::shortest(numbers[..=index].to_vec(), users, mismatch).await;
+    let Mismatch { operations, what } = shrink::shortest(numbers[..=index].to_vec(), with_auth, mismatch).await;
     panic!(
         "seed {seed}, operation {index} of {length} has different responses. The shortest failing sequence found:\n\
          {}\n{what}\nrun it again: MESHSTORE_DIFFERENTIAL_SEED={seed} MESHSTORE_DIFFERENTIAL_OPERATIONS={length} \
@@ -126,11 +127,11 @@ async fn sequence(seed: u64, length: usize) -> KnownDifferences {
 }
 
 /// Sends a sequence to a new pair of servers.
-async fn run(numbers: &[u64], users: bool, known_differences: &mut KnownDifferences) -> Result<(), Mismatch> {
+async fn run(numbers: &[u64], with_auth: bool, known_differences: &mut KnownDifferences) -> Result<(), Mismatch> {
     let mut pair = ServerPair::start().await;
     let mut operations = Vec::new();
-    if users {
-        pair.users = true;
+    if with_auth {
+        pair.with_auth = true;
         for auth_op in users::setup() {
             let outcome = pair.step(&Operation::AuthOp(auth_op), Caller::Root, known_differences).await;
             outcome.unwrap_or_else(|what| panic!("creating the users: {what}"));
@@ -153,14 +154,14 @@ struct ServerPair {
     revision: i64,
     compacted: i64,
     alarm: Option<i32>,
-    users: bool,
+    with_auth: bool,
 }
 
 impl ServerPair {
     async fn start() -> Self {
         let program = etcd();
         let (etcd, ours) = tokio::join!(TestServer::etcd(program.to_str().unwrap()), TestServer::meshstore());
-        Self { etcd, ours, revision: 1, compacted: -1, alarm: None, users: false }
+        Self { etcd, ours, revision: 1, compacted: -1, alarm: None, with_auth: false }
     }
 
     fn state(&self) -> StoreState {
@@ -169,7 +170,7 @@ impl ServerPair {
             compacted: self.compacted,
             watches: self.etcd.watches.active(),
             alarm: self.alarm,
-            users: self.users,
+            with_auth: self.with_auth,
         }
     }
 

@@ -19,7 +19,7 @@ use harness::{Mesh, eventually, free_port};
 
 use self::{
     backends::Backends,
-    case::{Case, File, Via},
+    case::{Case, CaseFile, Via},
     exchange::exchange,
     outcome::Outcome,
 };
@@ -48,7 +48,7 @@ async fn requests_have_the_same_outcome() {
     let is_selected = |path: &std::path::PathBuf| {
         only.as_ref().is_none_or(|only| only.split(',').any(|name| path.file_stem().unwrap() == name))
     };
-    let mut files: Vec<_> = paths.filter(is_selected).map(|path| File::read(&path)).collect();
+    let mut files: Vec<_> = paths.filter(is_selected).map(|path| CaseFile::read(&path)).collect();
     files.sort_by(|left, right| left.name.cmp(&right.name));
     assert!(!files.is_empty(), "no file has the name {only:?}");
 
@@ -64,13 +64,13 @@ async fn requests_have_the_same_outcome() {
 }
 
 /// Runs the cases of some files in one mesh, and describes those that fail.
-async fn failures_of(files: &mut [File]) -> Vec<String> {
+async fn failures_of(files: &mut [CaseFile]) -> Vec<String> {
     let mut mesh = Mesh::start(&[]).await;
     let backends = Backends::start().await;
     for case in files.iter_mut().flat_map(|file| file.cases.iter_mut().chain(&mut file.ready)) {
         case.fill_in_ports(&backends);
     }
-    let ports: Vec<_> = files.iter().flat_map(File::gateway_ports).chain([80]).collect();
+    let ports: Vec<_> = files.iter().flat_map(CaseFile::gateway_ports).chain([80]).collect();
     let proxies = ["ours", "envoy"].map(|name| Proxy {
         name,
         sidecar: free_port(),
@@ -111,7 +111,7 @@ async fn failures_of(files: &mut [File]) -> Vec<String> {
 }
 
 /// Applies the configuration of all files in one call.
-async fn apply(mesh: &Mesh, backends: &Backends, proxies: &[Proxy], files: &[File]) {
+async fn apply(mesh: &Mesh, backends: &Backends, proxies: &[Proxy], files: &[CaseFile]) {
     let shared = include_str!("envoy_parity/shared.yaml");
     let mut args = vec!["apply".to_owned()];
     for (name, text) in files.iter().map(|file| (&*file.name, &*file.config)).chain([("shared", shared)]) {

@@ -180,11 +180,11 @@ async fn wait_outlasts_a_restart_and_names_a_port_in_use() {
     fs::write(&file, route("1s")).unwrap();
     assert!(mesh.mesh(&["apply", "-f", &file, "--wait"]).await.unwrap().contains("live on 1 of 1"));
 
-    let taken = std::net::TcpListener::bind(("0.0.0.0", free_port().port())).unwrap();
+    let port_in_use = std::net::TcpListener::bind(("0.0.0.0", free_port().port())).unwrap();
     let gateway = format!(
         "{{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {{name: edge}}, spec: {{selector: {{istio: ingressgateway}}, \
          servers: [{{hosts: ['*'], port: {{number: {}, name: http, protocol: HTTP}}}}]}}}}",
-        taken.local_addr().unwrap().port()
+        port_in_use.local_addr().unwrap().port()
     );
     fs::write(&file, gateway).unwrap();
     eventually("the failure", || async {

@@ -26,7 +26,7 @@ use tokio::{
 /// Timeout for a response.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Http {
+struct HttpClient {
     endpoint: String,
     client: Client<HttpConnector, Full<Bytes>>,
 }
@@ -37,7 +37,7 @@ struct HttpResponse {
     text: String,
 }
 
-impl Http {
+impl HttpClient {
     fn new(endpoint: String) -> Self {
         Self { endpoint, client: Client::builder(TokioExecutor::new()).build_http() }
     }
@@ -166,7 +166,9 @@ fn requests() -> Vec<(&'static str, &'static str, u16, Value)> {
 #[tokio::test]
 async fn the_gateway_responds_as_etcd_does() {
     let server = Server::start_with(&["--cors", "*"]).await;
-    for (http, prefix) in [(Http::new(server.endpoint()), "/v3/"), (Http::http2(server.endpoint()), "/v3beta/")] {
+    for (http, prefix) in
+        [(HttpClient::new(server.endpoint()), "/v3/"), (HttpClient::http2(server.endpoint()), "/v3beta/")]
+    {
         let is_first = prefix == "/v3/";
         for (path, body, status, expected) in requests() {
             // In the second round only requests without side effects have the same response, and lease 77 no longer
@@ -188,7 +190,7 @@ async fn the_gateway_responds_as_etcd_does() {
 #[tokio::test]
 async fn only_post_is_allowed() {
     let server = Server::start_with(&["--cors", "*"]).await;
-    let http = Http::new(server.endpoint());
+    let http = HttpClient::new(server.endpoint());
     let response = http.get("/v3/kv/range").await;
     assert_eq!(
         (response.status.as_u16(), response.json()),
@@ -206,7 +208,7 @@ async fn only_post_is_allowed() {
 #[tokio::test]
 async fn a_watch_sends_one_line_for_each_message() {
     let server = Server::start().await;
-    let http = Http::new(server.endpoint());
+    let http = HttpClient::new(server.endpoint());
     http.post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
     let create = r#"{"create_request":{"key":"Zm9v","start_revision":"2"}}"#;
     let mut lines = Lines(http.open(Method::POST, "/v3/watch", &[], create).await.into_body(), Vec::new());
@@ -221,7 +223,7 @@ async fn a_watch_sends_one_line_for_each_message() {
 #[tokio::test]
 async fn keep_alive_responses_arrive_in_order() {
     let server = Server::start().await;
-    let http = Http::new(server.endpoint());
+    let http = HttpClient::new(server.endpoint());
     http.post("/v3/lease/grant", r#"{"ID":"77","TTL":60}"#).await;
     let response = http.post("/v3/lease/keepalive", r#"{"ID":77}{"ID":"78"}"#).await;
     let lines: Vec<Value> = response
@@ -237,24 +239,20 @@ async fn keep_alive_responses_arrive_in_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_range_is_one_json_object() {
     let server = Server::start().await;
-    let http = Http::new(server.endpoint());
+    let http = HttpClient::new(server.endpoint());
     // Four characters of Base64 encode three zero bytes.
     let value = "AAAA".repeat(40_000);
     for key in 1000..1030 {
         http.post("/v3/kv/put", &json!({ "key": key.to_string(), "value": value }).to_string()).await;
     }
     let cases = [("", 30, Value::Null), (r#","limit":"100""#, 30, Value::Null), (r#","limit":"20""#, 20, json!(true))];
-    for (requested, keys, more) in cases {
+    for (limit, keys, more) in cases {
         let response =
-            http.post("/v3/kv/range", &format!(r#"{{"key":"AA==","range_end":"AA=="{requested}}}"#)).await.json();
-        let reported = response["kvs"].as_array().unwrap();
-        assert!(
-            reported.len() == keys && reported.iter().all(|kv| kv["value"] == value),
-            "{requested}: {} keys",
-            reported.len()
-        );
-        assert_eq!((&response["count"], &response["more"]), (&json!("30"), &more), "{requested}");
-        assert_eq!(response["header"]["revision"], "31", "{requested}");
+            http.post("/v3/kv/range", &format!(r#"{{"key":"AA==","range_end":"AA=="{limit}}}"#)).await.json();
+        let kvs = response["kvs"].as_array().unwrap();
+        assert!(kvs.len() == keys && kvs.iter().all(|kv| kv["value"] == value), "{limit}: {} keys", kvs.len());
+        assert_eq!((&response["count"], &response["more"]), (&json!("30"), &more), "{limit}");
+        assert_eq!(response["header"]["revision"], "31", "{limit}");
     }
     let newest =
         r#"{"key":"AA==","range_end":"AA==","sort_target":"MOD","sort_order":"DESCEND","min_mod_revision":"3"}"#;
@@ -269,7 +267,7 @@ async fn a_long_range_is_one_json_object() {
 #[tokio::test]
 async fn requests_before_an_invalid_one_are_served_first() {
     let server = Server::start().await;
-    let http = Http::new(server.endpoint());
+    let http = HttpClient::new(server.endpoint());
     http.post("/v3/lease/grant", r#"{"ID":"77","TTL":60}"#).await;
     let broken = json!({ "error": { "code": 3, "message": "unexpected EOF" } });
     let renewed = json!({ "result": { "header": at(1), "ID": "77", "TTL": "60" } });
@@ -317,7 +315,7 @@ impl Lines {
 #[tokio::test]
 async fn probes_respond_as_in_etcd() {
     let server = Server::start().await;
-    let http = Http::new(server.endpoint());
+    let http = HttpClient::new(server.endpoint());
     let healthy = r#"{"health":"true","reason":""}"#;
     for (path, status, text) in [
         ("/health", 200, healthy),
@@ -372,7 +370,7 @@ const DASHBOARDS: [&str; 17] = [
 #[tokio::test]
 async fn metrics_have_the_names_that_dashboards_use() {
     let server = Server::start().await;
-    let http = Http::new(server.endpoint());
+    let http = HttpClient::new(server.endpoint());
     http.post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
     http.post("/v3/kv/put", "{}").await;
     let page = http.get("/metrics").await.text;
@@ -401,8 +399,8 @@ async fn http_and_metrics_can_have_separate_ports() {
     let probe_url = format!("http://{probe_port}");
     let flags = ["--listen-client-http-urls", &http_url, "--listen-metrics-urls", &probe_url];
     let server = Server::start_with(&flags).await;
-    let http = Http::new(http_port.to_string());
-    let probes = Http::new(probe_port.to_string());
+    let http = HttpClient::new(http_port.to_string());
+    let probes = HttpClient::new(probe_port.to_string());
     assert_eq!(http.post("/v3/kv/put", r#"{"key":"Zm9v"}"#).await.status, 200);
     assert_eq!(probes.get("/health").await.status, 200);
     assert_eq!(probes.get("/metrics").await.status, 200);
@@ -414,7 +412,7 @@ async fn http_and_metrics_can_have_separate_ports() {
 async fn plaintext_requests_need_an_allowed_host() {
     let server =
         Server::start_with(&["--host-whitelist", "127.0.0.1,etcd.example", "--cors", "https://ui.example"]).await;
-    let http = Http::new(server.endpoint());
+    let http = HttpClient::new(server.endpoint());
     for (host, status) in [("etcd.example:2379", 200), ("127.0.0.1", 200), ("evil.example", 421)] {
         let response = http.send(Method::GET, "/version", &[("host", host)], "").await;
         assert_eq!(response.status.as_u16(), status, "{host}: {}", response.text);
@@ -432,7 +430,7 @@ type Headers<'a> = &'a [(&'a str, &'a str)];
 #[tokio::test]
 async fn a_web_page_cannot_use_the_store() {
     let server = Server::start().await;
-    let http = Http::new(server.endpoint());
+    let http = HttpClient::new(server.endpoint());
     let put = r#"{"key":"Zm9v","value":"YmFy"}"#;
     let page = ("origin", "https://evil.example");
     let port = server.endpoint().rsplit_once(':').unwrap().1.to_owned();
@@ -458,7 +456,7 @@ async fn a_web_page_cannot_use_the_store() {
         assert_eq!(response.status.as_u16(), status, "{what}: {}", response.text);
         assert!(!response.headers.contains_key("access-control-allow-origin"), "{what}");
     }
-    let grpc = Http::http2(server.endpoint());
+    let grpc = HttpClient::http2(server.endpoint());
     let range = ("/etcdserverpb.KV/Range", "\0\0\0\0\x03\n\x01a");
     let content = ("content-type", "application/grpc");
     let response = grpc.send(Method::POST, range.0, &[page, content], range.1).await;
@@ -477,14 +475,15 @@ async fn a_web_page_cannot_use_the_store() {
 async fn monitoring_may_use_any_host_name_on_its_own_port() {
     let probe_port = free_port();
     let _server = Server::start_with(&["--listen-metrics-urls", &format!("http://{probe_port}")]).await;
-    let response = Http::new(probe_port.to_string()).send(Method::GET, "/metrics", &[("host", "node-1")], "").await;
+    let response =
+        HttpClient::new(probe_port.to_string()).send(Method::GET, "/metrics", &[("host", "node-1")], "").await;
     assert_eq!(response.status, StatusCode::OK);
 }
 
 #[tokio::test]
 async fn graceful_shutdown_finishes_in_flight_requests() {
     let mut server = Server::start().await;
-    let http = Http::new(server.endpoint());
+    let http = HttpClient::new(server.endpoint());
     let create = r#"{"create_request":{"key":"Zm9v"}}"#;
     let mut watch = Lines(http.open(Method::POST, "/v3/watch", &[], create).await.into_body(), Vec::new());
     watch.next().await;

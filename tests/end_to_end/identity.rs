@@ -19,7 +19,7 @@ impl Sidecar {
         let (app, inbound, admin): (_, SocketAddr, _) =
             (TcpListener::bind("127.0.0.1:0").unwrap(), free_port(), free_port());
         let app_port = app.local_addr().unwrap().port();
-        let own = [
+        let defaults = [
             ("server", mesh.address().to_string()),
             ("trust-bundle", mesh.trust_bundle().to_str().unwrap().to_owned()),
             ("token-file", token.to_str().unwrap().to_owned()),
@@ -29,9 +29,9 @@ impl Sidecar {
             ("state-dir", mesh.path(&format!("{log}-state"))),
         ];
         let given = |flag: &str| flags.contains(&format!("--{flag}").as_str());
-        let own = own.into_iter().filter(|(flag, _)| !given(flag));
-        let own = own.flat_map(|(flag, value)| [format!("--{flag}"), value]);
-        let args = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(own);
+        let defaults = defaults.into_iter().filter(|(flag, _)| !given(flag));
+        let defaults = defaults.flat_map(|(flag, value)| [format!("--{flag}"), value]);
+        let args = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(defaults);
         let args = args.chain(flags.iter().map(|flag| (*flag).to_owned()));
         let dir = PathBuf::from(mesh.path(""));
         Self { process: Process::start(log, meshstore(), args, &dir), _app: app }
@@ -72,7 +72,7 @@ async fn a_workload_gets_the_identity_of_its_token() {
     let log = Sidecar::start(&mesh, "same-state-dir", "shop", &token, &flags).fails().await;
     assert!(log.contains("another proxy uses") && log.contains("give this one another --name"), "{log}");
     drop(gold);
-    let log = Sidecar::start(&mesh, "other-account", "shop", &token, &flags).fails().await;
+    let log = Sidecar::start(&mesh, "other-service-account", "shop", &token, &flags).fails().await;
     assert!(log.contains("/sa/stock, and this proxy is ") && log.contains("its own --state-dir"), "{log}");
 }
 

@@ -95,19 +95,19 @@ async fn reading_the_whole_store_takes_little_memory() {
     let channel = Endpoint::from_shared(format!("http://{}", server.endpoint())).unwrap().connect().await.unwrap();
     let kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     load(kv.clone()).await;
-    for way in ["Range", "newest first", "RangeStream", "pages", "Snapshot"] {
+    for method in ["Range", "newest first", "RangeStream", "pages", "Snapshot"] {
         let before = memory(&server, "VmRSS:");
         fs::write(format!("/proc/{}/clear_refs", server.id()), "5").unwrap();
-        let keys = match way {
+        let keys = match method {
             "Range" => whole(kv.clone(), everything()).await,
             "newest first" => whole(kv.clone(), newest_first()).await,
             "RangeStream" => streamed(kv.clone()).await,
             "pages" => paginated(kv.clone()).await,
             _ => saved(channel.clone()).await,
         };
-        assert!(keys >= KEYS, "{way}: {keys} of {KEYS} keys arrived");
+        assert!(keys >= KEYS, "{method}: {keys} of {KEYS} keys arrived");
         let rise = memory(&server, "VmHWM:").saturating_sub(before);
-        println!("{way}: {} MiB above {} MiB", rise >> 20, before >> 20);
-        assert!(rise <= GROWTH_MAX_BYTES, "{way}: memory rose by {} MiB", rise >> 20);
+        println!("{method}: {} MiB above {} MiB", rise >> 20, before >> 20);
+        assert!(rise <= GROWTH_MAX_BYTES, "{method}: memory rose by {} MiB", rise >> 20);
     }
 }

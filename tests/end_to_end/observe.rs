@@ -32,8 +32,8 @@ async fn the_graph_shows_calls_between_services() {
 async fn the_status_names_problems_of_proxies() {
     let mesh = Mesh::start(&["ingress"]).await;
     assert!(mesh.mesh(&["status"]).await.unwrap().contains("No proxy is connected"));
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = taken.local_addr().unwrap().port();
+    let port_in_use = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = port_in_use.local_addr().unwrap().port();
     mesh.apply_text("gateway.yaml", &gateway(port)).await;
     let mut ingress = start_gateway(&mesh).await;
 
@@ -41,7 +41,7 @@ async fn the_status_names_problems_of_proxies() {
     let line = line_with(&mesh, &problem).await;
     assert!(line.starts_with("default/ingress") && line.contains(" gateway ") && line.contains("h left"), "{line}");
     let failures = ingress.log().matches("cannot listen").count();
-    drop(taken);
+    drop(port_in_use);
     eventually("the gateway's port", || async {
         let status = mesh.mesh(&["status"]).await.ok()?;
         (!status.contains("cannot listen") && status.contains(" synced ")).then_some(())
@@ -70,14 +70,14 @@ async fn each_member_reports_for_the_whole_cluster() {
     // Two gateways; each chooses a member.
     let mut gateways = Vec::new();
     for name in ["one", "two"] {
-        let account = format!("default/{name}");
+        let service_account = format!("default/{name}");
         let endpoint = cluster.member(0).mesh.to_string();
         let labels = "--labels=istio=ingressgateway";
         let args = [
             "cluster",
             "token",
             "create",
-            &account,
+            &service_account,
             labels,
             "--credentials",
             &credentials,

@@ -271,7 +271,7 @@ async fn a_sidecar_limits_new_connections() {
         ];
         start_proxy(&mut mesh, "sidecar", name, binary.as_deref(), &flags).await;
         eventually(&format!("{name} serves"), || try_send(open[index], "GET app/", &[])).await;
-        eventually(&format!("{name} admits a connection"), || try_send(limited[index], "GET app/", &[])).await;
+        eventually(&format!("{name} allows a connection"), || try_send(limited[index], "GET app/", &[])).await;
         assert!(try_send(limited[index], "GET app/", &[]).await.is_some(), "{name}");
         assert!(try_send(limited[index], "GET app/", &[]).await.is_none(), "{name}");
         assert_eq!(statuses(open[index], "GET app/", &[]).await, [200; 3]);
@@ -307,15 +307,15 @@ async fn a_sidecar_trusts_the_client_address_and_the_api_client_only_from_a_gate
     let mut gateways = Gateways::start().await;
     let app = start_echo().await.port();
     let hash = const_hex::encode(<sha2::Sha256 as sha2::Digest>::digest("secret"));
-    let own = |kind: &str, spec: &str| {
+    let resource = |kind: &str, spec: &str| {
         format!("---\n{{apiVersion: meshstore.io/v1, kind: {kind}, metadata: {{name: web}}, spec: {{{spec}}}}}\n")
     };
     let web = "selector: {matchLabels: {app: web}}";
     let resources = [
-        own("ApiProduct", "hosts: ['*.web.test']"),
-        own("ApiClient", "products: [web]"),
-        own("ApiKey", &format!("client: web, sha256: '{hash}'")),
-        own("RateLimit", &format!("{web}, requests: 1, per: hour, by: [remote.ip], rules: [{{to: [{{operation: {{paths: [/once]}}}}]}}]")),
+        resource("ApiProduct", "hosts: ['*.web.test']"),
+        resource("ApiClient", "products: [web]"),
+        resource("ApiKey", &format!("client: web, sha256: '{hash}'")),
+        resource("RateLimit", &format!("{web}, requests: 1, per: hour, by: [remote.ip], rules: [{{to: [{{operation: {{paths: [/once]}}}}]}}]")),
         "---\n{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: open}, spec: {mtls: {mode: PERMISSIVE}}}\n".to_owned(),
         format!(
             "---\n{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: web}}, spec: {{{web},
@@ -356,7 +356,7 @@ async fn a_sidecar_trusts_the_client_address_and_the_api_client_only_from_a_gate
         }
         sidecars.push(inbound);
     }
-    gateways.apply(&own("ProxySettings", &format!("{web}, connection: {{numTrustedProxies: 1}}"))).await;
+    gateways.apply(&resource("ProxySettings", &format!("{web}, connection: {{numTrustedProxies: 1}}"))).await;
     for to in sidecars {
         let is_denied = || async { (try_send(to, "GET app/", &forged).await?.status == 403).then_some(()) };
         eventually(&format!("{to} trusts a proxy in front of it"), is_denied).await;

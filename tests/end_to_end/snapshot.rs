@@ -229,11 +229,11 @@ async fn a_killed_restore_leaves_no_data_directory() {
     let data = path(&dir, "data");
     large_file(&file);
     let restore = ["snapshot", "restore", &file, "--skip-hash-check", "--data-dir", &data];
-    let building = dir.path().join("data.restoring");
+    let staging_dir = dir.path().join("data.restoring");
     let mut killed = 0;
     for wait in [0, 100, 300, 600].map(Duration::from_millis) {
         let mut process = Process::start("restore", meshstore(), restore, dir.path());
-        eventually("the restore starts", || async { building.exists().then_some(()) }).await;
+        eventually("the restore starts", || async { staging_dir.exists().then_some(()) }).await;
         let started = Instant::now();
         while started.elapsed() < wait {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -241,7 +241,7 @@ async fn a_killed_restore_leaves_no_data_directory() {
         process.kill();
         if Path::new(&data).exists() {
             // The restore was faster than the kill, so it must be complete.
-            assert!(!building.exists());
+            assert!(!staging_dir.exists());
             fs::remove_dir_all(&data).unwrap();
         } else {
             killed += 1;
@@ -249,7 +249,7 @@ async fn a_killed_restore_leaves_no_data_directory() {
     }
     assert!(killed > 0, "every restore finished before it was killed");
     run(meshstore(), &restore).await;
-    assert!(!building.exists());
+    assert!(!staging_dir.exists());
     let ours = Store::meshstore(dir.path(), &data, free_port()).await;
     assert_eq!(ours.count().await, 299_998);
 }

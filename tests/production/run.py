@@ -141,7 +141,7 @@ def follow_page(hosts, package, directory):
     guide.follow("Restore", "Production checklist")
     assert not guide.sections, f"these sections were not followed: {list(guide.sections)}"
 
-    print("\n== The restored cluster has all proxies, and admits new workloads")
+    print("\n== The restored cluster has all proxies, and accepts new workloads")
     eventually(lambda: hosts["admin"].run("meshstore mesh status | grep -c synced | grep -x 4"))
     hosts["app-2"].run("meshstore run --service reviews -- curl --fail http://reviews:9080/")
     for name in ["app-1", "app-2"]:

@@ -38,7 +38,7 @@ pub enum CaLogCommand {
     /// Creates a member token.
     CreateMemberToken(CreateMemberToken),
     /// Uses a member token.
-    AdmitMember(AdmitMember),
+    UseMemberToken(UseMemberToken),
     /// Prepares the next CA.
     PrepareCa(PrepareCa),
     /// Activates a CA, or removes it.
@@ -78,7 +78,7 @@ pub struct CreateMemberToken {
 
 /// Uses a member token: its bearer becomes a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AdmitMember {
+pub struct UseMemberToken {
     /// The proposer's clock.
     pub time: Time,
     /// SHA-256 of the token.
@@ -293,7 +293,7 @@ impl CaLogCommand {
             | Self::CreateToken(_)
             | Self::Issue(_)
             | Self::CreateMemberToken(_)
-            | Self::AdmitMember(_)
+            | Self::UseMemberToken(_)
             | Self::Tick { .. } => Release::FIRST,
         }
     }
@@ -323,7 +323,7 @@ impl CaLogCommand {
             Self::CreateMemberToken(CreateMemberToken { time, token_hash, name, learner, expires }) => {
                 out.byte(4).time(*time).array(token_hash).text(name).byte((*learner).into()).time(*expires);
             }
-            Self::AdmitMember(AdmitMember { time, token_hash, nonce, member }) => {
+            Self::UseMemberToken(UseMemberToken { time, token_hash, nonce, member }) => {
                 out.byte(5).time(*time).array(token_hash).array(nonce).u64(*member);
             }
             Self::PrepareCa(new) => new.write(out.byte(if new.plugged_in.is_some() { 14 } else { 10 })),
@@ -371,7 +371,7 @@ impl CaLogCommand {
                 learner: input.flag()?,
                 expires: input.time()?,
             }),
-            5 => Self::AdmitMember(AdmitMember {
+            5 => Self::UseMemberToken(UseMemberToken {
                 time: input.time()?,
                 token_hash: input.array()?,
                 nonce: input.array()?,

@@ -57,9 +57,9 @@ impl IssuedQuery {
 
     fn matches(&self, record: &IssuedRecord) -> bool {
         let is = |requested: &str, found: &str| requested.is_empty() || requested == found;
-        let account = record.spiffe_id.service_account();
-        account.is_some_and(|(namespace, account)| {
-            is(&self.namespace, namespace.as_str()) && is(&self.service_account, account.as_str())
+        let service_account = record.spiffe_id.service_account();
+        service_account.is_some_and(|(namespace, service_account)| {
+            is(&self.namespace, namespace.as_str()) && is(&self.service_account, service_account.as_str())
         })
     }
 }

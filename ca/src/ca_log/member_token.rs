@@ -1,14 +1,14 @@
 //! Member tokens: single-use join tokens, each for one member with a given name.
 //!
 //! - A name has at most one unused token, the latest. Earlier ones are revoked: used, but without a member.
-//! - A member token admits one member. A repeated request, recognized by its nonce, gets the same member again.
+//! - A member token lets one member join. A repeated request, recognized by its nonce, gets the same member again.
 
 use bytes::Bytes;
 use engine::Batch;
 
 use super::{
-    AdmitMember, CaLog, CaLogError, CaLogResponse, CheckError, CheckOutcome, CreateMemberToken, Rejection, record::key,
-    require_valid,
+    CaLog, CaLogError, CaLogResponse, CheckError, CheckOutcome, CreateMemberToken, Rejection, UseMemberToken,
+    record::key, require_valid,
 };
 use crate::{
     codec::{DecodeError, Reader, Writer},
@@ -27,8 +27,8 @@ pub struct MemberToken {
     pub learner: bool,
     /// When the member token expires.
     pub expires: Time,
-    /// The nonce of the request that used the member token, and the ID of the admitted member.
-    pub admitted: Option<([u8; 32], u64)>,
+    /// The nonce of the request that used the member token, and the ID of the new member.
+    pub used_by: Option<([u8; 32], u64)>,
 }
 
 /// The member ID in a revoked member token. No member has it.
@@ -37,13 +37,13 @@ pub(crate) const NO_MEMBER: u64 = 0;
 impl MemberToken {
     /// Whether a later member token replaced it before it was used.
     pub fn is_revoked(&self) -> bool {
-        self.admitted.is_some_and(|(_, member)| member == NO_MEMBER)
+        self.used_by.is_some_and(|(_, member)| member == NO_MEMBER)
     }
 
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Writer::default();
         out.text(&self.name).byte(self.learner.into()).time(self.expires);
-        match &self.admitted {
+        match &self.used_by {
             None => out.byte(0),
             Some((nonce, member)) => out.byte(1).array(nonce).u64(*member),
         };
@@ -55,8 +55,8 @@ impl MemberToken {
         let name = input.text()?;
         let learner = input.flag()?;
         let expires = input.time()?;
-        let admitted = if input.flag()? { Some((input.array()?, input.u64()?)) } else { None };
-        input.finish().map(|()| Self { name, learner, expires, admitted })
+        let used_by = if input.flag()? { Some((input.array()?, input.u64()?)) } else { None };
+        input.finish().map(|()| Self { name, learner, expires, used_by })
     }
 }
 
@@ -69,14 +69,14 @@ impl CaLog {
         if exists { Err(Rejection::TokenExists.into()) } else { Ok(time) }
     }
 
-    pub(super) fn check_admission(&self, admit: &AdmitMember) -> Result<CheckOutcome, CheckError> {
-        let time = self.time_after(admit.time)?;
-        match self.member_token(&admit.token_hash)? {
+    pub(super) fn check_use_member_token(&self, token_use: &UseMemberToken) -> Result<CheckOutcome, CheckError> {
+        let time = self.time_after(token_use.time)?;
+        match self.member_token(&token_use.token_hash)? {
             None => Err(Rejection::TokenUnknown.into()),
-            Some(MemberToken { admitted: Some((nonce, member)), .. }) if nonce == admit.nonce => {
-                Ok(CheckOutcome::Duplicate(CaLogResponse::MemberAdmitted(member)))
+            Some(MemberToken { used_by: Some((nonce, member)), .. }) if nonce == token_use.nonce => {
+                Ok(CheckOutcome::Duplicate(CaLogResponse::MemberTokenUsed(member)))
             }
-            Some(MemberToken { admitted: Some(_), .. }) => Err(Rejection::TokenUsed.into()),
+            Some(MemberToken { used_by: Some(_), .. }) => Err(Rejection::TokenUsed.into()),
             Some(token) if token.expires <= time => Err(Rejection::TokenExpired.into()),
             Some(_) => Ok(CheckOutcome::Record(time)),
         }
@@ -85,20 +85,20 @@ impl CaLog {
     pub(super) fn put_member_token(&mut self, batch: &mut Batch, create: CreateMemberToken) {
         let CreateMemberToken { token_hash, name, learner, expires, time: _ } = create;
         self.rows.put(batch, key::member_token_expiry(expires, &token_hash), Bytes::new());
-        let member_token = MemberToken { name, learner, expires, admitted: None };
+        let member_token = MemberToken { name, learner, expires, used_by: None };
         self.rows.put(batch, key::member_token(&token_hash), member_token.encode());
     }
 
-    pub(super) fn put_admission(
+    pub(super) fn put_member_token_use(
         &mut self,
         batch: &mut Batch,
-        admit: &AdmitMember,
+        token_use: &UseMemberToken,
     ) -> Result<CaLogResponse, CaLogError> {
-        let AdmitMember { token_hash, nonce, member, time: _ } = admit;
+        let UseMemberToken { token_hash, nonce, member, time: _ } = token_use;
         let member_token = self.member_token(token_hash)?.expect("checked: the member token is there");
-        let admitted = Some((*nonce, *member));
-        self.rows.put(batch, key::member_token(token_hash), MemberToken { admitted, ..member_token }.encode());
-        Ok(CaLogResponse::MemberAdmitted(*member))
+        let used_by = Some((*nonce, *member));
+        self.rows.put(batch, key::member_token(token_hash), MemberToken { used_by, ..member_token }.encode());
+        Ok(CaLogResponse::MemberTokenUsed(*member))
     }
 
     fn member_token(&self, hash: &[u8; 32]) -> Result<Option<MemberToken>, CaLogError> {

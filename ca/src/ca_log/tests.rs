@@ -347,30 +347,38 @@ fn create_member_token(hash: u8, at: u64, expires: u64) -> CaLogCommand {
     })
 }
 
-fn admit_member(hash: u8, nonce: u8, member: u64, at: u64) -> CaLogCommand {
-    CaLogCommand::AdmitMember(AdmitMember { time: time(at), token_hash: [hash; 32], nonce: [nonce; 32], member })
+fn use_member_token(hash: u8, nonce: u8, member: u64, at: u64) -> CaLogCommand {
+    CaLogCommand::UseMemberToken(UseMemberToken { time: time(at), token_hash: [hash; 32], nonce: [nonce; 32], member })
 }
 
 #[test]
-fn a_member_token_admits_one_member() {
+fn a_member_token_is_single_use() {
     let (log, view) = ca_log_with_ca();
     log.apply_one(create_member_token(1, START, START + 3600)).unwrap();
     assert_eq!(log.apply_one(create_member_token(1, START, START + 3600)), Err(Rejection::TokenExists));
     assert_eq!(view.pending_member_tokens().unwrap().len(), 1);
-    assert_eq!(log.apply_one(admit_member(2, 1, 7, START)), Err(Rejection::TokenUnknown));
-    assert_eq!(log.apply_one(admit_member(1, 1, 7, START)), Ok(CaLogResponse::MemberAdmitted(7)));
-    assert_eq!(log.apply_one(admit_member(1, 1, 8, START)), Ok(CaLogResponse::MemberAdmitted(7)), "the reply was lost");
-    assert_eq!(log.apply_one(admit_member(1, 2, 8, START)), Err(Rejection::TokenUsed));
+    assert_eq!(log.apply_one(use_member_token(2, 1, 7, START)), Err(Rejection::TokenUnknown));
+    assert_eq!(log.apply_one(use_member_token(1, 1, 7, START)), Ok(CaLogResponse::MemberTokenUsed(7)));
+    assert_eq!(
+        log.apply_one(use_member_token(1, 1, 8, START)),
+        Ok(CaLogResponse::MemberTokenUsed(7)),
+        "the reply was lost"
+    );
+    assert_eq!(log.apply_one(use_member_token(1, 2, 8, START)), Err(Rejection::TokenUsed));
     assert_eq!(view.pending_member_tokens().unwrap(), []);
     wait_until(&log, START + 3601);
-    assert_eq!(log.apply_one(admit_member(1, 1, 7, START)), Err(Rejection::TokenUnknown), "pruned since it expired");
+    assert_eq!(
+        log.apply_one(use_member_token(1, 1, 7, START)),
+        Err(Rejection::TokenUnknown),
+        "pruned since it expired"
+    );
 }
 
 #[test]
 fn an_expired_or_nameless_member_token_is_rejected() {
     let (log, view) = ca_log_with_ca();
     log.apply_one(create_member_token(1, START, START + 60)).unwrap();
-    assert_eq!(log.apply_one(admit_member(1, 1, 7, START + 60)), Err(Rejection::TokenExpired));
+    assert_eq!(log.apply_one(use_member_token(1, 1, 7, START + 60)), Err(Rejection::TokenExpired));
     assert_eq!(log.apply_one(create_member_token(2, START, START)), Err(Rejection::Malformed("member token expiry")));
     let CaLogCommand::CreateMemberToken(nameless) = create_member_token(3, START, START + 60) else {
         panic!("a member token")
@@ -394,7 +402,7 @@ fn revoked_tokens_are_unknown_and_certificates_stay() {
     for command in [
         create_member_token(1, START, START + 3600),
         create_member_token(2, START, START + 3600),
-        admit_member(1, 1, 7, START),
+        use_member_token(1, 1, 7, START),
     ] {
         log.apply_one(command).unwrap();
     }
@@ -409,7 +417,7 @@ fn revoked_tokens_are_unknown_and_certificates_stay() {
         Err(Rejection::TokenUnknown)
     );
     for (hash, nonce) in [(1, 1), (2, 1)] {
-        assert_eq!(log.apply_one(admit_member(hash, nonce, 7, START)), Err(Rejection::TokenUnknown));
+        assert_eq!(log.apply_one(use_member_token(hash, nonce, 7, START)), Err(Rejection::TokenUnknown));
     }
     assert_eq!(log.apply_one(by_token(1, START)), issued(2), "a repeated request gets its certificate again");
     assert_eq!(log.apply_one(by_token(2, START)), Err(Rejection::TokenUsed));
@@ -502,10 +510,10 @@ fn any_member_token() -> impl Strategy<Value = CaLogCommand> {
     let create = create.prop_map(|(time, hash, name, learner, expires)| {
         CaLogCommand::CreateMemberToken(CreateMemberToken { time, token_hash: [hash; 32], name, learner, expires })
     });
-    let admit_member = (any_time(), 0..4_u8, 0..3_u8, any::<u64>()).prop_map(|(time, hash, nonce, member)| {
-        CaLogCommand::AdmitMember(AdmitMember { time, token_hash: [hash; 32], nonce: [nonce; 32], member })
+    let use_member_token = (any_time(), 0..4_u8, 0..3_u8, any::<u64>()).prop_map(|(time, hash, nonce, member)| {
+        CaLogCommand::UseMemberToken(UseMemberToken { time, token_hash: [hash; 32], nonce: [nonce; 32], member })
     });
-    prop_oneof![create, admit_member]
+    prop_oneof![create, use_member_token]
 }
 
 fn any_command() -> impl Strategy<Value = CaLogCommand> {

@@ -103,7 +103,7 @@ impl CaLogView {
         let mut unused = Vec::new();
         self.scan(key::MEMBER_TOKEN, |found, row| {
             let member_token = MemberToken::decode(row)?;
-            if member_token.admitted.is_none() && member_token.expires > now {
+            if member_token.used_by.is_none() && member_token.expires > now {
                 let hash = found[1..].try_into().map_err(|_| DecodeError("member token key"))?;
                 unused.push((hash, member_token));
             }

@@ -60,19 +60,20 @@ fn identity(issuer: &Issuer, text: &str) -> Result<SpiffeId, Status> {
             Err(Status::invalid_argument(format!("{id} is not an identity that this mesh issues certificates for")))
         };
     }
-    let (namespace, account) = text.split_once('/').ok_or_else(|| {
+    let (namespace, service_account) = text.split_once('/').ok_or_else(|| {
         Status::invalid_argument(format!("{text:?} is neither a SPIFFE ID nor NAMESPACE/SERVICE_ACCOUNT"))
     })?;
     let trust_domain = issuer.trust_domain().map_err(status)?;
     let namespace = Namespace::parse(namespace);
-    let account = ServiceAccount::parse(account);
-    Ok(SpiffeId::new(trust_domain, namespace.map_err(invalid)?, account.map_err(invalid)?))
+    let service_account = ServiceAccount::parse(service_account);
+    Ok(SpiffeId::new(trust_domain, namespace.map_err(invalid)?, service_account.map_err(invalid)?))
 }
 
 /// The administrator who revoked a certificate, and the reason.
 pub(super) fn note(revocation: &Revocation) -> String {
     let Revocation { administrator, reason, .. } = revocation;
     let id = SpiffeId::parse(administrator).ok();
-    let account = id.as_ref().and_then(SpiffeId::service_account).map(|(_, account)| account.to_string());
-    format!("by {}: {reason}", account.as_ref().unwrap_or(administrator))
+    let service_account =
+        id.as_ref().and_then(SpiffeId::service_account).map(|(_, service_account)| service_account.to_string());
+    format!("by {}: {reason}", service_account.as_ref().unwrap_or(administrator))
 }

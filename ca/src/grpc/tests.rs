@@ -281,12 +281,12 @@ async fn an_administrator_creates_another_and_each_renews_for_a_year() {
         csr: csr_of(&key, &CertificateParams::default()),
         ttl_seconds: 0,
     };
-    let made = server.admin().await.create_credential(request("alice")).await.unwrap().into_inner();
+    let created = server.admin().await.create_credential(request("alice")).await.unwrap().into_inner();
     let for_an_hour = CreateCredentialRequest { ttl_seconds: 3600, ..request("bob") };
     let short = server.admin().await.create_credential(for_an_hour).await.unwrap().into_inner();
-    assert!(short.expires_at + 86_400 < made.expires_at);
-    assert_eq!(made.spiffe_id, "spiffe://cluster.local/ns/meshstore-system/sa/admin-alice");
-    let alice = svid(&made.cert_chain, &key);
+    assert!(short.expires_at + 86_400 < created.expires_at);
+    assert_eq!(created.spiffe_id, "spiffe://cluster.local/ns/meshstore-system/sa/admin-alice");
+    let alice = svid(&created.cert_chain, &key);
     let year = Duration::from_hours(364 * 24);
     assert!(alice.validity().not_after > SystemTime::now() + year);
 

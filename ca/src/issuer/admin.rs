@@ -21,13 +21,13 @@ impl Issuer {
         &self,
         by: SpiffeId,
         namespace: Namespace,
-        account: ServiceAccount,
+        service_account: ServiceAccount,
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
         let _permit = self.acquire_permit()?;
         let is_system = namespace.as_str() == SYSTEM_NAMESPACE;
-        let id = SpiffeId::new(self.trust_domain()?, namespace, account);
+        let id = SpiffeId::new(self.trust_domain()?, namespace, service_account);
         if is_system {
             return Err(Rejection::IdentityNotAllowed(id).into());
         }

@@ -1,7 +1,7 @@
 //! Gives the clients of the SPIFFE bundle endpoint time to fetch a new root. They poll, and acknowledge nothing.
 //!
 //! - The CA log records that there are such clients, since any member may activate a CA.
-//! - They are not authenticated. So they cause at most one entry in a refresh hint, and cannot extend the wait.
+//! - They are not authenticated. So they cause at most one entry per refresh interval, and cannot extend the wait.
 
 use std::time::Duration;
 

@@ -42,7 +42,7 @@ impl Issuer {
         if audience.iter().any(|one| one.is_empty() || one.len() > AUDIENCE_BYTES_MAX) {
             return Err(IssueError::Invalid(format!("an audience must have 1 to {AUDIENCE_BYTES_MAX} bytes")));
         }
-        self.rate_limits.admit_request(&self.quota_identity(proxy, serial).await?)?;
+        self.rate_limits.check_request(&self.quota_identity(proxy, serial).await?)?;
         let _permit = self.acquire_permit()?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let sub = identity.to_string();

@@ -6,7 +6,7 @@ use tracing::info;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ca_log::{AdmitMember, CaLogCommand, CaLogResponse, CreateMemberToken, NO_MEMBER, Rejection},
+    ca_log::{CaLogCommand, CaLogResponse, CreateMemberToken, NO_MEMBER, Rejection, UseMemberToken},
     time::Time,
     token::JoinToken,
 };
@@ -38,12 +38,12 @@ impl Issuer {
         Ok((token, expires))
     }
 
-    /// Marks a member token as used without admitting a member, unless a member has used it meanwhile.
+    /// Marks a member token as used without adding a member, unless a member has used it meanwhile.
     async fn revoke_member_token(&self, token_hash: [u8; 32]) -> Result<(), IssueError> {
         // A nonce that no member can replay.
         let nonce = JoinToken::random()?.hash();
-        let admit = AdmitMember { time: Time::now(), token_hash, nonce, member: NO_MEMBER };
-        match self.log.propose(CaLogCommand::AdmitMember(admit)).await? {
+        let token_use = UseMemberToken { time: Time::now(), token_hash, nonce, member: NO_MEMBER };
+        match self.log.propose(CaLogCommand::UseMemberToken(token_use)).await? {
             Ok(_) | Err(Rejection::TokenUsed | Rejection::TokenExpired | Rejection::TokenUnknown) => Ok(()),
             Err(rejection) => Err(rejection.into()),
         }
@@ -53,19 +53,19 @@ impl Issuer {
     ///
     /// # Errors
     /// [`IssueError::RateLimited`] if the sender has exceeded its rate limit.
-    pub fn admit_token_from(&self, from: IpAddr) -> Result<(), IssueError> {
-        self.rate_limits.admit_token(from)
+    pub fn rate_limit_member_token(&self, from: IpAddr) -> Result<(), IssueError> {
+        self.rate_limits.check_token(from)
     }
 
-    /// Uses a member token: admits its bearer as `member`. A repeated request with the same `nonce` returns the member of
+    /// Uses a member token: its bearer joins as `member`. A repeated request with the same `nonce` returns the member of
     /// the first one.
     ///
     /// # Errors
     /// [`IssueError::Rejected`] if the member token is unknown, used or expired.
-    pub async fn admit_member(&self, token: &JoinToken, nonce: [u8; 32], member: u64) -> Result<u64, IssueError> {
-        let admit = AdmitMember { time: Time::now(), token_hash: token.hash(), nonce, member };
-        match self.log.propose(CaLogCommand::AdmitMember(admit)).await?? {
-            CaLogResponse::MemberAdmitted(member) => Ok(member),
+    pub async fn use_member_token(&self, token: &JoinToken, nonce: [u8; 32], member: u64) -> Result<u64, IssueError> {
+        let token_use = UseMemberToken { time: Time::now(), token_hash: token.hash(), nonce, member };
+        match self.log.propose(CaLogCommand::UseMemberToken(token_use)).await?? {
+            CaLogResponse::MemberTokenUsed(member) => Ok(member),
             _ => Err(IssueError::Interrupted),
         }
     }

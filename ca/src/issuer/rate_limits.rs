@@ -44,23 +44,23 @@ impl IssueRateLimits {
         }
     }
 
-    /// Admits a request with a join token from this address.
-    pub(super) fn admit_token(&self, address: IpAddr) -> Result<(), IssueError> {
+    /// Applies the rate limit to a request with a join token from this address.
+    pub(super) fn check_token(&self, address: IpAddr) -> Result<(), IssueError> {
         let network = host_prefix(address);
         let now = Instant::now();
         let taken = self.requests.lock().take(&Requester::Address(network), 1, now);
         taken.map_err(|wait| too_many(format!("{address} sends too many join tokens"), wait, "certificates-per-minute"))
     }
 
-    /// Admits a request by this identity that leaves no record.
-    pub(super) fn admit_request(&self, id: &SpiffeId) -> Result<(), IssueError> {
+    /// Applies the rate limit to a request by this identity that adds no CA log record.
+    pub(super) fn check_request(&self, id: &SpiffeId) -> Result<(), IssueError> {
         let taken = self.requests.lock().take(&Requester::Identity(id.clone()), 1, Instant::now());
         taken.map_err(|wait| too_many(format!("{id} requests too many certificates"), wait, "certificates-per-minute"))
     }
 
-    /// Admits a renewal by this identity, for a certificate with this lifetime.
-    pub(super) fn admit_renewal(&self, id: &SpiffeId, ttl: Duration) -> Result<(), IssueError> {
-        self.admit_request(id)?;
+    /// Applies the rate limits to a renewal by this identity, for a certificate with this lifetime.
+    pub(super) fn check_renewal(&self, id: &SpiffeId, ttl: Duration) -> Result<(), IssueError> {
+        self.check_request(id)?;
         if id.is_administrator() {
             return Ok(());
         }

@@ -273,7 +273,7 @@ impl Issuer {
             .filter_map(|record| record.spiffe_id.service_account());
         Ok(hosts
             .map(|host| format!("host {host}"))
-            .chain(users.map(|(_, account)| format!("user {account}")))
+            .chain(users.map(|(_, service_account)| format!("user {service_account}")))
             .collect())
     }
 

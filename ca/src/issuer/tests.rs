@@ -12,13 +12,13 @@ use crate::{
 
 const LOCALHOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-fn account(name: &str) -> (Namespace, ServiceAccount) {
+fn service_account(name: &str) -> (Namespace, ServiceAccount) {
     (Namespace::parse("default").unwrap(), ServiceAccount::parse(name).unwrap())
 }
 
 async fn token(setup: &TestCa, name: &str) -> JoinToken {
-    let (namespace, account) = account(name);
-    setup.issuer.create_token(namespace, account, Labels::new(), None).await.unwrap().0
+    let (namespace, service_account) = service_account(name);
+    setup.issuer.create_token(namespace, service_account, Labels::new(), None).await.unwrap().0
 }
 
 #[tokio::test]
@@ -83,8 +83,9 @@ async fn lifetimes_are_clamped() {
         let record = setup.issuer.renew(id("default", "a"), None, csr(), requested).await.unwrap().record;
         assert_eq!(record.not_after.since(record.not_before).as_secs(), given + 180);
     }
-    let (namespace, account) = account("a");
-    let long = setup.issuer.create_token(namespace, account, Labels::new(), Some(Duration::from_hours(1000))).await;
+    let (namespace, service_account) = service_account("a");
+    let long =
+        setup.issuer.create_token(namespace, service_account, Labels::new(), Some(Duration::from_hours(1000))).await;
     assert!(matches!(long, Err(IssueError::Invalid(_))));
 }
 
@@ -239,8 +240,8 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
 
 /// A certificate issued for a token that binds these labels.
 async fn joined(setup: &TestCa, name: &str, bound: &[(&str, &str)]) -> Certificate {
-    let (namespace, account) = account(name);
-    let (token, ..) = setup.issuer.create_token(namespace, account, labels(bound), None).await.unwrap();
+    let (namespace, service_account) = service_account(name);
+    let (token, ..) = setup.issuer.create_token(namespace, service_account, labels(bound), None).await.unwrap();
     setup.issuer.join(&token, LOCALHOST, csr(), None).await.unwrap()
 }
 
@@ -260,11 +261,16 @@ async fn the_service_accounts_of_a_host_share_its_limits() {
     let own = setup.issuer.issue_internal(host.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let serial = own.certificate().record.serial;
     let mut workloads = Vec::new();
-    for account in ["a", "b", "c"] {
+    for service_account in ["a", "b", "c"] {
         let attestation =
             crate::AttestedWorkload { proxy: host.clone(), serial, entry: String::new(), selectors: Vec::new() };
         workloads.push(
-            setup.issuer.issue_to_workload(id("default", account), attestation, csr(), None).await.unwrap().record,
+            setup
+                .issuer
+                .issue_to_workload(id("default", service_account), attestation, csr(), None)
+                .await
+                .unwrap()
+                .record,
         );
     }
     let renewed = setup.issuer.renew(id("default", "a"), Some(workloads[0].serial), csr(), None).await;
@@ -435,8 +441,8 @@ async fn openssl_reads_our_crls() {
     let setup = TestCa::new();
     let admin = SpiffeId::admin(trust_domain());
     let mut issued = Vec::new();
-    for account in ["a", "b"] {
-        let id = id("default", account);
+    for service_account in ["a", "b"] {
+        let id = id("default", service_account);
         issued.push(setup.issuer.issue_internal(id, vec![], vec![], Duration::from_hours(1)).await.unwrap());
     }
     assert_eq!(setup.issuer.trust_bundle().unwrap().crls, "");

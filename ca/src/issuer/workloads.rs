@@ -19,14 +19,14 @@ impl Issuer {
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
         let quota_identity = self.quota_identity(&attestation.proxy, Some(attestation.serial)).await?;
-        self.rate_limits.admit_renewal(&quota_identity, self.ttl_for(&identity, ttl))?;
+        self.rate_limits.check_renewal(&quota_identity, self.ttl_for(&identity, ttl))?;
         let _permit = self.acquire_permit()?;
         self.sign_csr(Caller::AttestedWorkload(attestation), identity, csr, ttl).await
     }
 
     /// Applies the rate limit of this address to a service account token, before its `TokenReview`.
-    pub(crate) fn admit_pod_token(&self, from: IpAddr) -> Result<(), IssueError> {
-        self.rate_limits.admit_token(from)
+    pub(crate) fn rate_limit_pod_token(&self, from: IpAddr) -> Result<(), IssueError> {
+        self.rate_limits.check_token(from)
     }
 
     /// Issues a certificate to a pod whose token has passed a `TokenReview`. `csr`: PEM; `ttl`: the longest allowed if `None`.
@@ -37,7 +37,7 @@ impl Issuer {
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
-        self.rate_limits.admit_renewal(&identity, self.ttl_for(&identity, ttl))?;
+        self.rate_limits.check_renewal(&identity, self.ttl_for(&identity, ttl))?;
         let _permit = self.acquire_permit()?;
         self.sign_csr(Caller::Pod(pod), identity, csr, ttl).await
     }

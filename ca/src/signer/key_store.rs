@@ -54,7 +54,7 @@ const KEK_BYTES: usize = 32;
 /// Longest file that is read, bytes.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
-/// The issuing key, the CA's certificates and the members' secret, as a new member receives them. The root key is not
+/// The issuing key, the CA's certificates and the shared secret, as a new member receives them. The root key is not
 /// included. Send it only over an authenticated and encrypted connection. The secrets are zeroed when this is dropped,
 /// and never printed.
 #[derive(Clone, derive_more::Debug)]
@@ -169,7 +169,7 @@ impl KeyStore {
         check_dir(&self.dir)?;
         let path = self.dir.join(SHARED_SECRET);
         let bytes = unseal(&self.read_kek()?, SHARED_SECRET, &path)?;
-        SharedSecret::of(&bytes).ok_or(CaError::Content { path, expected: "the members' secret" })
+        SharedSecret::of(&bytes).ok_or(CaError::Content { path, expected: "the members' shared secret" })
     }
 
     /// Decrypts the issuing key.

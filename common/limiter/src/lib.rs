@@ -83,7 +83,7 @@ impl Denial {
 /// The decision about a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RateLimitDecision {
-    /// `None` if it is admitted.
+    /// `None` if it is allowed.
     pub denial: Option<Denial>,
     /// What a limit in dry run would have decided.
     pub dry_run: Option<Denial>,
@@ -126,7 +126,7 @@ impl Limiter {
     pub async fn charge(&self, charges: &[Charge]) -> RateLimitDecision {
         let mut charges: Vec<_> = charges.iter().collect();
         self.leases.sort(&mut charges);
-        let mut verdict = RateLimitDecision::default();
+        let mut decision = RateLimitDecision::default();
         let mut taken = Vec::new();
         let began = Instant::now();
         for charge in charges {
@@ -135,9 +135,9 @@ impl Limiter {
             let (denial, status) = match outcome {
                 Outcome::Taken(status) => {
                     taken.push((charge, began + status.reset));
-                    let is_fewest = verdict.bucket_status.is_none_or(|other| status.remaining < other.remaining);
+                    let is_fewest = decision.bucket_status.is_none_or(|other| status.remaining < other.remaining);
                     if is_fewest && !enforcement.is_dry_run {
-                        verdict.bucket_status = Some(status);
+                        decision.bucket_status = Some(status);
                     }
                     continue;
                 }
@@ -146,18 +146,18 @@ impl Limiter {
                 Outcome::Exhausted(status) => (Denial::Exceeded(charge.limit.clone()), Some(status)),
             };
             if !enforcement.is_dry_run {
-                verdict = RateLimitDecision { denial: Some(denial), bucket_status: status, ..verdict };
+                decision = RateLimitDecision { denial: Some(denial), bucket_status: status, ..decision };
                 break;
             }
-            verdict.dry_run = Some(denial);
+            decision.dry_run = Some(denial);
         }
-        if verdict.denial.is_some() {
+        if decision.denial.is_some() {
             // A token from before a refill must not be added to the new ones.
             for (charge, _) in taken.into_iter().filter(|(_, refill)| Instant::now() < *refill) {
                 self.refund(charge);
             }
         }
-        verdict
+        decision
     }
 
     /// Leases tokens by `call` as requests need them. Never returns.

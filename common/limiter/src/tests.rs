@@ -42,9 +42,9 @@ async fn a_denied_request_costs_the_other_limits_nothing() {
     let both = [charge("wide", 3, false), charge("narrow", 1, false)];
     assert_eq!(limiter.charge(&both).await.bucket_status.map(|one| one.remaining), Some(0));
     for _ in 0..5 {
-        let verdict = limiter.charge(&both).await;
-        assert_eq!(verdict.denial, Some(Denial::Exceeded("narrow".into())));
-        assert!(verdict.headers().any(|(name, seconds)| name == "retry-after" && seconds > 3_000));
+        let decision = limiter.charge(&both).await;
+        assert_eq!(decision.denial, Some(Denial::Exceeded("narrow".into())));
+        assert!(decision.headers().any(|(name, seconds)| name == "retry-after" && seconds > 3_000));
     }
     assert_eq!(limiter.charge(&both[..1]).await.bucket_status.map(|one| one.remaining), Some(1));
 }

@@ -1,6 +1,6 @@
 //! Counts the requests of API clients, until the control plane has stored the counts.
 //!
-//! A report has the totals of this process, not increments. So it can be repeated, through any member, and nothing is counted twice.
+//! A report has the totals of this process, not increments. So it can be retried on any control plane member, and nothing is counted twice.
 
 use std::{
     collections::{HashMap, VecDeque},

@@ -221,9 +221,9 @@ mod tests {
         [&[0][..], &u32::try_from(message.len()).expect("short").to_be_bytes(), message].concat()
     }
 
-    fn passes(limit: DecodeLimit, stream: &[u8], piece: usize) -> bool {
+    fn passes(limit: DecodeLimit, stream: &[u8], chunk_size: usize) -> bool {
         let mut scanner = MessageScanner::new(Some(limit));
-        stream.chunks(piece).all(|piece| scanner.advance(piece).is_ok())
+        stream.chunks(chunk_size).all(|chunk| scanner.advance(chunk).is_ok())
     }
 
     #[test]
@@ -239,7 +239,7 @@ mod tests {
             (framed(&[&b"\x0a\x14"[..], &empty(10)].concat()), false),
             (framed(&overlong), false),
         ] {
-            assert_eq!([1, 3, 10_000].map(|piece| passes(LIMIT, &stream, piece)), [expected; 3], "{stream:?}");
+            assert_eq!([1, 3, 10_000].map(|size| passes(LIMIT, &stream, size)), [expected; 3], "{stream:?}");
         }
         assert!(!passes(DecodeLimit::of_any::<u8>(10), &framed(&long), 100));
     }
@@ -264,7 +264,7 @@ mod tests {
         }
 
         #[test]
-        fn messages_end_where_their_prefixes_say(lengths in prop::collection::vec(0_usize..9, 0..9), cut in 1_usize..9) {
+        fn messages_end_where_their_prefixes_say(lengths in prop::collection::vec(0_usize..9, 0..9), size in 1_usize..9) {
             let mut stream = Vec::new();
             let mut ends = vec![0];
             for length in lengths {
@@ -273,10 +273,10 @@ mod tests {
             }
             let mut scanner = MessageScanner::default();
             let mut at = 0;
-            for piece in stream.chunks(cut) {
-                at += piece.len();
+            for chunk in stream.chunks(size) {
+                at += chunk.len();
                 let begun = ends.iter().rfind(|end| **end <= at).expect("0 is an end");
-                prop_assert_eq!(scanner.advance(piece).expect("no limit"), at - begun);
+                prop_assert_eq!(scanner.advance(chunk).expect("no limit"), at - begun);
             }
         }
     }

@@ -34,7 +34,7 @@ pub struct RelayedStream<'a, S> {
 }
 
 impl<'a, S: ByteStream> RelayedStream<'a, S> {
-    /// `backlogs` counts the stream from when its peer is slower than the other side, until all is written.
+    /// `backlogs` counts the stream from when it comes under backpressure until all is written.
     pub fn new(stream: &'a Mutex<S>, backlogs: Option<&'a TaskTracker>) -> Self {
         stream.lock().reset_on_close(true);
         Self { stream, write_error: None, has_eof: false, has_read_error: false, backlogs, backlog: None }

@@ -20,8 +20,8 @@ impl TestCa {
         TrustBundle::from_pem(self.issuer.pem().as_bytes()).unwrap()
     }
 
-    pub(crate) fn credentials(&self, account: &str) -> Credentials {
-        let id = format!("spiffe://{}/ns/default/sa/{account}", self.trust_domain);
+    pub(crate) fn credentials(&self, service_account: &str) -> Credentials {
+        let id = format!("spiffe://{}/ns/default/sa/{service_account}", self.trust_domain);
         let mut params = params(&id, KeyUsagePurpose::DigitalSignature);
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.is_ca = IsCa::ExplicitNoCa;

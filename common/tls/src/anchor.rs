@@ -16,7 +16,7 @@ use crate::{CredentialsError, RootId, peer, provider};
 
 /// The extended key usage that a peer's certificate needs.
 #[derive(Clone, Copy)]
-pub(crate) enum Usage {
+pub(crate) enum ExtendedKeyUsage {
     ClientAuth,
     ServerAuth,
 }
@@ -62,13 +62,13 @@ impl Anchor {
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        usage: Usage,
+        usage: ExtendedKeyUsage,
         now: UnixTime,
     ) -> Result<(), Error> {
         let intermediates = if self.issues_only_leaves { &[] } else { intermediates };
         match usage {
-            Usage::ClientAuth => self.client_verifier.verify_client_cert(leaf, intermediates, now).map(drop),
-            Usage::ServerAuth => {
+            ExtendedKeyUsage::ClientAuth => self.client_verifier.verify_client_cert(leaf, intermediates, now).map(drop),
+            ExtendedKeyUsage::ServerAuth => {
                 let leaf = ParsedCertificate::try_from(leaf)?;
                 let algorithms = provider().signature_verification_algorithms.all;
                 verify_server_cert_signed_by_trust_anchor(&leaf, &self.store, intermediates, now, algorithms)

@@ -12,7 +12,7 @@ use types::TrustDomain;
 
 use crate::{
     CredentialsError, Revocations, RootId,
-    anchor::{Anchor, Usage},
+    anchor::{Anchor, ExtendedKeyUsage},
     peer, pem,
 };
 
@@ -58,7 +58,7 @@ impl TrustBundle {
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        usage: Usage,
+        usage: ExtendedKeyUsage,
         now: UnixTime,
     ) -> Result<(), Error> {
         let id = RootId::of_leaf(leaf, intermediates);

@@ -8,7 +8,7 @@ use rustls::{
 };
 use types::SpiffeId;
 
-use crate::{CredentialsError, TrustBundle, anchor::Usage, peer};
+use crate::{CredentialsError, TrustBundle, anchor::ExtendedKeyUsage, peer};
 
 impl TrustBundle {
     /// Verifies a certificate chain against these roots, as that of a peer. `chain`: the leaf first, then the
@@ -25,7 +25,7 @@ impl TrustBundle {
             return Err(CredentialsError::TrustDomain { found, expected });
         }
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
-        match self.verify(leaf, others, Usage::ClientAuth, UnixTime::since_unix_epoch(now)) {
+        match self.verify(leaf, others, ExtendedKeyUsage::ClientAuth, UnixTime::since_unix_epoch(now)) {
             Ok(()) if peer::serial(chain).is_some_and(|serial| self.revocations.contains(&serial)) => {
                 Err(CredentialsError::Untrusted("it was revoked".to_owned()))
             }

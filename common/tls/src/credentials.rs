@@ -245,7 +245,7 @@ impl Credentials {
         self.0.watches.add(certificate, |certificate| self.0.state.load().status(certificate))
     }
 
-    /// Records that our certificate `own` is revoked: a server of the mesh has reported it.
+    /// Records that our certificate `own` is revoked: the control plane has reported it.
     pub fn mark_revoked(&self, own: &Svid) {
         let known = self.0.state.load().revocations.clone();
         if let Some(own_serial) = own.serial().filter(|serial| !known.contains(serial)) {
@@ -260,7 +260,7 @@ impl Credentials {
         serial.is_some_and(|serial| state.revocations.contains(&serial))
     }
 
-    /// Removes the root of our certificate `own`: a server of the mesh with the chain `server` does not trust it. A server presents a
+    /// Removes the root of our certificate `own`: a control plane member with the chain `server` does not trust it. A server presents a
     /// certificate of the oldest CA that it trusts. If ours is newer, the server only lags, and nothing changes.
     pub fn mark_untrusted(&self, own: &Svid, server: &[CertificateDer<'_>]) {
         let anchors = self.bundle().anchors;

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_expected_account_of_the_pinned_ca_is_accepted() {
+    fn only_the_expected_service_account_of_the_pinned_ca_is_accepted() {
         let ours = TestCa::new("cluster.local");
         let theirs = TestCa::new("cluster.local");
         let (credentials, hash) = server(&ours, "server");

@@ -97,8 +97,8 @@ mod tests {
     impl Peers {
         fn new() -> Self {
             let ca = TestCa::new("cluster.local");
-            let [client, server] = [("client", 1), ("server", 2)].map(|(account, serial)| {
-                let issued = ca.issue(account, |leaf| leaf.serial_number = Some(vec![serial; 16].into()));
+            let [client, server] = [("client", 1), ("server", 2)].map(|(service_account, serial)| {
+                let issued = ca.issue(service_account, |leaf| leaf.serial_number = Some(vec![serial; 16].into()));
                 Credentials::new(ca.bundle(), Some(issued.svid())).unwrap()
             });
             let peers = Self {

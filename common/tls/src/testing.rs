@@ -54,15 +54,19 @@ impl TestCa {
         TrustBundle::from_pem(self.pem().as_bytes()).unwrap()
     }
 
-    pub(crate) fn id(&self, account: &str) -> SpiffeId {
-        SpiffeId::parse(&format!("spiffe://{}/ns/default/sa/{account}", self.trust_domain)).unwrap()
+    pub(crate) fn id(&self, service_account: &str) -> SpiffeId {
+        SpiffeId::parse(&format!("spiffe://{}/ns/default/sa/{service_account}", self.trust_domain)).unwrap()
     }
 
     /// A leaf of the right profile, changed by `change`.
-    pub(crate) fn issue(&self, account: &str, change: impl FnOnce(&mut CertificateParams)) -> IssuedCertificate {
+    pub(crate) fn issue(
+        &self,
+        service_account: &str,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> IssuedCertificate {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
-        params.subject_alt_names = vec![uri(&self.id(account).to_string())];
+        params.subject_alt_names = vec![uri(&self.id(service_account).to_string())];
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -73,12 +77,12 @@ impl TestCa {
         IssuedCertificate { chain: params.signed_by(&key, &self.issuer).unwrap().pem(), key: key.serialize_pem() }
     }
 
-    pub(crate) fn svid(&self, account: &str) -> Svid {
-        self.issue(account, |_| ()).svid()
+    pub(crate) fn svid(&self, service_account: &str) -> Svid {
+        self.issue(service_account, |_| ()).svid()
     }
 
-    pub(crate) fn credentials(&self, account: &str) -> Credentials {
-        Credentials::new(self.bundle(), Some(self.svid(account))).unwrap()
+    pub(crate) fn credentials(&self, service_account: &str) -> Credentials {
+        Credentials::new(self.bundle(), Some(self.svid(service_account))).unwrap()
     }
 }
 

@@ -15,7 +15,7 @@ use rustls::{
 };
 use types::{Namespace, ServiceAccount, SpiffeId};
 
-use crate::{Credentials, PeerError, RootId, TrustBundle, TrustBundles, anchor::Usage, peer};
+use crate::{Credentials, PeerError, RootId, TrustBundle, TrustBundles, anchor::ExtendedKeyUsage, peer};
 
 /// Whether clients need a certificate. If a client sends one, it is always verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,9 @@ impl ExpectedPeer {
             Self::Workloads(_) if found.is_reserved() => Err(PeerError::Unexpected(found)),
             Self::Workloads(among) | Self::OrExternal(among) => among.check(found, bundles),
             Self::OneOf(ids) if !ids.contains(&found) => Err(PeerError::Unexpected(found)),
-            Self::OwnTrustDomainOr(namespace, account) if found.service_account() == Some((namespace, account)) => {
+            Self::OwnTrustDomainOr(namespace, service_account)
+                if found.service_account() == Some((namespace, service_account)) =>
+            {
                 Ok(())
             }
             Self::OwnTrustDomain | Self::OwnTrustDomainOr(..)
@@ -85,7 +87,7 @@ impl Verifier {
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        usage: Usage,
+        usage: ExtendedKeyUsage,
         now: UnixTime,
     ) -> Result<(), Error> {
         let state = self.credentials.state();
@@ -129,7 +131,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verify(leaf, intermediates, Usage::ServerAuth, now).map(|()| ServerCertVerified::assertion())
+        self.verify(leaf, intermediates, ExtendedKeyUsage::ServerAuth, now).map(|()| ServerCertVerified::assertion())
     }
 
     crate::verify_handshake_signatures!();
@@ -155,7 +157,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(leaf, intermediates, Usage::ClientAuth, now).map(|()| ClientCertVerified::assertion())
+        self.verify(leaf, intermediates, ExtendedKeyUsage::ClientAuth, now).map(|()| ClientCertVerified::assertion())
     }
 
     crate::verify_handshake_signatures!();

@@ -28,7 +28,7 @@ pub enum Bug {
     EventLost,
     /// An unsynced watcher that is behind a compaction skips the compacted events without an error.
     CompactedEventsSkipped,
-    /// The removal of compacted versions deletes versions that must stay.
+    /// Physical compaction deletes versions that must stay.
     CompactedTooMuch,
     /// A new leader shortens the remaining time of leases.
     LeaseShortened,

@@ -1,13 +1,13 @@
 //! SPIFFE IDs, and the names that they are made of.
 //!
-//! - Every valid SPIFFE ID is an identity. The path form `/ns/NAMESPACE/sa/ACCOUNT` is Istio's; our own CA issues no
+//! - Every valid SPIFFE ID is an identity. The path form `/ns/NAMESPACE/sa/SERVICE_ACCOUNT` is Istio's; our own CA issues no
 //!   other.
 //!
 //! Source: the SPIFFE-ID standard, section 2.
 
 use std::{fmt, str::FromStr};
 
-/// The namespace of the cluster's own identities: servers, members and administrators.
+/// The namespace of the cluster's own identities: the control plane, Raft members and administrators.
 pub const SYSTEM_NAMESPACE: &str = "meshstore-system";
 /// The namespace of the identities of hosts that have joined the mesh.
 pub const HOSTS_NAMESPACE: &str = "meshstore-hosts";
@@ -127,7 +127,7 @@ impl Namespace {
 }
 
 impl ServiceAccount {
-    /// The service account of all servers, in [`SYSTEM_NAMESPACE`].
+    /// The service account of the control plane, in [`SYSTEM_NAMESPACE`].
     pub fn server() -> Self {
         Self("server".to_owned())
     }
@@ -140,11 +140,11 @@ pub struct SpiffeId {
     path: Path,
 }
 
-/// A path is an `Account` whenever it can be parsed as one, so that equal URIs are equal values.
+/// A path is a `ServiceAccount` whenever it can be parsed as one, so that equal URIs are equal values.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Path {
-    /// `/ns/NAMESPACE/sa/ACCOUNT`.
-    Account(Namespace, ServiceAccount),
+    /// `/ns/NAMESPACE/sa/SERVICE_ACCOUNT`.
+    ServiceAccount(Namespace, ServiceAccount),
     /// Any other path; without the first slash.
     Other(String),
 }
@@ -152,7 +152,7 @@ enum Path {
 impl SpiffeId {
     /// The identity of a service account; valid because its parts are.
     pub fn new(trust_domain: TrustDomain, namespace: Namespace, service_account: ServiceAccount) -> Self {
-        Self { trust_domain, path: Path::Account(namespace, service_account) }
+        Self { trust_domain, path: Path::ServiceAccount(namespace, service_account) }
     }
 
     /// Parses the URI form. An identity has one canonical form.
@@ -167,7 +167,7 @@ impl SpiffeId {
         if !path.split('/').all(is_path_segment) {
             return Err(malformed());
         }
-        let path = parse_account(path).unwrap_or_else(|| Path::Other(path.to_owned()));
+        let path = parse_service_account(path).unwrap_or_else(|| Path::Other(path.to_owned()));
         Ok(Self { trust_domain, path })
     }
 
@@ -179,7 +179,7 @@ impl SpiffeId {
     /// Namespace and service account; `None` if the path has another form.
     pub fn service_account(&self) -> Option<(&Namespace, &ServiceAccount)> {
         match &self.path {
-            Path::Account(namespace, service_account) => Some((namespace, service_account)),
+            Path::ServiceAccount(namespace, service_account) => Some((namespace, service_account)),
             Path::Other(_) => None,
         }
     }
@@ -189,7 +189,7 @@ impl SpiffeId {
         Self::new(trust_domain, Namespace::system(), ServiceAccount("admin".to_owned()))
     }
 
-    /// The identity that all servers of a mesh present to proxies and administrators.
+    /// The identity that the control plane presents to proxies and administrators.
     pub fn server(trust_domain: TrustDomain) -> Self {
         Self::new(trust_domain, Namespace::system(), ServiceAccount::server())
     }
@@ -208,9 +208,10 @@ impl SpiffeId {
     /// The role and the name of a user: the service account `ROLE-NAME` of the cluster's own namespace. The first
     /// administrator is `admin`, with an empty name.
     pub fn user(&self) -> Option<(UserRole, &str)> {
-        let (_, account) = self.service_account().filter(|(namespace, _)| namespace.as_str() == SYSTEM_NAMESPACE)?;
-        let (prefix, name) = account.as_str().split_once('-').unwrap_or((account.as_str(), ""));
-        let role = UserRole::ALL.into_iter().find(|role| role.account_prefix() == prefix)?;
+        let (_, service_account) =
+            self.service_account().filter(|(namespace, _)| namespace.as_str() == SYSTEM_NAMESPACE)?;
+        let (prefix, name) = service_account.as_str().split_once('-').unwrap_or((service_account.as_str(), ""));
+        let role = UserRole::ALL.into_iter().find(|role| role.service_account_prefix() == prefix)?;
         Some((role, name))
     }
 
@@ -221,8 +222,7 @@ impl SpiffeId {
 
     /// Whether this is the identity of a service account, in whatever trust domain.
     pub fn has_service_account(&self, namespace: &str, service_account: &str) -> bool {
-        self.service_account()
-            .is_some_and(|(ns, account)| (ns.as_str(), account.as_str()) == (namespace, service_account))
+        self.service_account().is_some_and(|(ns, sa)| (ns.as_str(), sa.as_str()) == (namespace, service_account))
     }
 }
 
@@ -248,11 +248,11 @@ impl UserRole {
 
     /// `viewer`, `editor` or `administrator`.
     pub fn name(self) -> &'static str {
-        if self == Self::Administrator { "administrator" } else { self.account_prefix() }
+        if self == Self::Administrator { "administrator" } else { self.service_account_prefix() }
     }
 
     /// The prefix of its users' service accounts.
-    pub fn account_prefix(self) -> &'static str {
+    pub fn service_account_prefix(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
             Self::Editor => "editor",
@@ -264,8 +264,8 @@ impl UserRole {
 impl fmt::Display for SpiffeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.path {
-            Path::Account(namespace, account) => {
-                write!(f, "spiffe://{}/ns/{namespace}/sa/{account}", self.trust_domain)
+            Path::ServiceAccount(namespace, service_account) => {
+                write!(f, "spiffe://{}/ns/{namespace}/sa/{service_account}", self.trust_domain)
             }
             Path::Other(path) => write!(f, "spiffe://{}/{path}", self.trust_domain),
         }
@@ -279,9 +279,9 @@ impl FromStr for SpiffeId {
     }
 }
 
-fn parse_account(path: &str) -> Option<Path> {
-    let (namespace, account) = path.strip_prefix("ns/")?.split_once("/sa/")?;
-    Some(Path::Account(Namespace::parse(namespace).ok()?, ServiceAccount::parse(account).ok()?))
+fn parse_service_account(path: &str) -> Option<Path> {
+    let (namespace, service_account) = path.strip_prefix("ns/")?.split_once("/sa/")?;
+    Some(Path::ServiceAccount(Namespace::parse(namespace).ok()?, ServiceAccount::parse(service_account).ok()?))
 }
 
 /// Source: SPIFFE-ID, section 2.2.
@@ -326,19 +326,20 @@ mod tests {
         assert!(id.has_service_account("default", "bookinfo-reviews"));
         assert!(!id.has_service_account("default", "reviews") && !id.has_service_account("other", "bookinfo-reviews"));
         assert_eq!(id.to_string(), "spiffe://cluster.local/ns/default/sa/bookinfo-reviews");
-        let (namespace, account) = id.service_account().expect("Istio's form");
-        assert_eq!(id, SpiffeId::new(id.trust_domain().clone(), namespace.clone(), account.clone()));
+        let (namespace, service_account) = id.service_account().expect("Istio's form");
+        assert_eq!(id, SpiffeId::new(id.trust_domain().clone(), namespace.clone(), service_account.clone()));
     }
 
     #[test]
-    fn administrators_have_accounts_of_their_own() {
-        let is_administrator =
-            |account: &str| SpiffeId::parse(&format!("spiffe://a/ns/{account}")).unwrap().is_administrator();
-        for account in ["meshstore-system/sa/admin", "meshstore-system/sa/admin-alice"] {
-            assert!(is_administrator(account), "{account}");
+    fn administrators_have_their_own_service_accounts() {
+        let is_administrator = |service_account: &str| {
+            SpiffeId::parse(&format!("spiffe://a/ns/{service_account}")).unwrap().is_administrator()
+        };
+        for service_account in ["meshstore-system/sa/admin", "meshstore-system/sa/admin-alice"] {
+            assert!(is_administrator(service_account), "{service_account}");
         }
-        for account in ["meshstore-system/sa/server", "meshstore-system/sa/administrator", "default/sa/admin"] {
-            assert!(!is_administrator(account), "{account}");
+        for service_account in ["meshstore-system/sa/server", "meshstore-system/sa/administrator", "default/sa/admin"] {
+            assert!(!is_administrator(service_account), "{service_account}");
         }
     }
 

@@ -1,8 +1,8 @@
-//! The labels of Istio's standard metrics, as each proxy and the metrics of the whole mesh have them.
+//! The labels of Istio's standard metrics, as each proxy and the mesh-wide metrics have them.
 
 /// `source` or `destination`: the side whose proxy reports the metric.
 pub const REPORTER: &str = "reporter";
-/// The source workload. The metrics of the whole mesh leave out the last one.
+/// The source workload. The mesh-wide metrics leave out the last one.
 pub const SOURCE: [&str; 8] = [
     "source_workload",
     "source_workload_namespace",

@@ -17,12 +17,12 @@ pub const DEFAULT_ROUTE: &str = "default";
 pub const BLOCK_ALL_ROUTE: &str = "block_all";
 /// The xDS cluster of hosts outside the service registry.
 pub const PASSTHROUGH_CLUSTER: &str = "PassthroughCluster";
-/// The xDS cluster that reports name for requests that `REGISTRY_ONLY` blocks, and that of a gateway's connections without a route.
+/// The xDS cluster in the telemetry of requests that `REGISTRY_ONLY` blocks, and that of a gateway's connections without a route.
 pub const BLACK_HOLE_CLUSTER: &str = "BlackHoleCluster";
 /// With a host, the missing xDS cluster of a TCP route's backend that the route may no longer use.
 pub const REVOKED_BACKEND_PREFIX: &str = "RevokedBackend|";
 /// The field of a route's [`DISCOVERY_METADATA`] with the index of its entry in the `http` of a `VirtualService`.
-pub const ENTRY_KEY: &str = "entry";
+pub const ROUTE_INDEX_KEY: &str = "entry";
 /// The characters of the random suffixes of instances' names. Source: `rand.String` of Kubernetes.
 pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// The field of a route's [`DISCOVERY_METADATA`] with the hosts of backends that its rule may no longer use, separated by commas.

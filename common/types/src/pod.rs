@@ -26,7 +26,7 @@ pub const PRE_STOP_PATH: &str = "/pre-stop";
 /// The audience of the service account token with which a pod gets its certificate.
 pub const TOKEN_AUDIENCE: &str = "meshstore.io";
 /// The service account of the servers' pods, in [`SYSTEM_NAMESPACE`](crate::SYSTEM_NAMESPACE). They join the cluster with its tokens.
-pub const SERVER_ACCOUNT: &str = "meshstore";
+pub const SERVER_SERVICE_ACCOUNT: &str = "meshstore";
 
 /// The label of a pod's `WorkloadEntry` and of its certificates that has its UID. Only the entry of a pod has it.
 pub const UID_LABEL: &str = "meshstore.io/pod-uid";
@@ -50,7 +50,7 @@ const NAME_LENGTH_MAX: usize = 253;
 /// The label of the pods and other objects that run a Gateway.
 pub const MANAGED_LABEL: &str = "meshstore.io/managed-gateway";
 
-/// The name of a pod's `WorkloadEntry`. As for a registered workload it is `NAME.ACCOUNT`, unless that is too long.
+/// The name of a pod's `WorkloadEntry`. As for a registered workload it is `NAME.SERVICE_ACCOUNT`, unless that is too long.
 pub fn entry_name(pod: &str, service_account: &str) -> String {
     let name = format!("{pod}.{service_account}");
     if name.len() <= NAME_LENGTH_MAX { name } else { pod.to_owned() }

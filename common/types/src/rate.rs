@@ -274,29 +274,29 @@ mod tests {
     }
 
     /// The times of those requests that get a token.
-    fn admitted(rate: Rate, times: impl IntoIterator<Item = u64>) -> Vec<u64> {
+    fn allowed(rate: Rate, times: impl IntoIterator<Item = u64>) -> Vec<u64> {
         let mut bucket = Bucket::default();
-        let admits = |now: &u64| {
+        let allows = |now: &u64| {
             bucket = bucket.at(rate, *now);
             let tokens = bucket.available(rate).min(1);
             bucket = bucket.without(tokens, rate);
             tokens > 0
         };
-        times.into_iter().filter(admits).collect()
+        times.into_iter().filter(allows).collect()
     }
 
     #[test]
     fn a_minute_begins_with_its_first_request() {
         let seconds = (50..130).map(|second| second * SECOND);
         let expected: Vec<_> = [50, 51, 52, 110, 111, 112].map(|second| second * SECOND).into();
-        assert_eq!(admitted(rate(3, Period::Minute, 0), seconds), expected);
+        assert_eq!(allowed(rate(3, Period::Minute, 0), seconds), expected);
     }
 
     #[test]
     fn the_burst_is_the_size_of_the_bucket() {
         let each_millisecond = || (0..3_000).map(|millis| millis * 1_000);
-        assert_eq!(admitted(rate(10, Period::Second, 25), each_millisecond()).len(), 25 + 2 * 10);
-        let smooth = admitted(rate(10, Period::Second, 1), each_millisecond());
+        assert_eq!(allowed(rate(10, Period::Second, 25), each_millisecond()).len(), 25 + 2 * 10);
+        let smooth = allowed(rate(10, Period::Second, 1), each_millisecond());
         assert_eq!(smooth, (0..30).map(|step| step * SECOND / 10).collect::<Vec<_>>());
     }
 
@@ -305,10 +305,10 @@ mod tests {
         let at = |text: &str| unix_micros(DateTime::parse_from_rfc3339(text).expect("a date").into());
         let times =
             ["2028-01-31T23:59:59Z", "2028-02-01T00:00:00Z", "2028-02-29T23:59:59Z", "2028-03-01T00:00:00Z"].map(at);
-        assert_eq!(admitted(rate(1, Period::Month, 0), times), [times[0], times[1], times[3]]);
-        assert_eq!(admitted(rate(1, Period::Day, 0), times), times);
+        assert_eq!(allowed(rate(1, Period::Month, 0), times), [times[0], times[1], times[3]]);
+        assert_eq!(allowed(rate(1, Period::Day, 0), times), times);
         let stepped_back = [times[1], times[0], times[1]];
-        assert_eq!(admitted(rate(1, Period::Day, 0), stepped_back), [times[1]]);
+        assert_eq!(allowed(rate(1, Period::Day, 0), stepped_back), [times[1]]);
     }
 
     #[test]
@@ -341,7 +341,7 @@ mod tests {
             requests in 1..20_u64, burst in 0..40_u64, gaps in vec(0..200_000_u64, 0..400),
         ) {
             let rate = rate(requests, Period::Second, burst);
-            let times = admitted(rate, gaps.iter().scan(0, |now, gap| { *now += gap; Some(*now) }));
+            let times = allowed(rate, gaps.iter().scan(0, |now, gap| { *now += gap; Some(*now) }));
             for (first, start) in times.iter().enumerate() {
                 for (count, end) in (1..).zip(&times[first..]) {
                     prop_assert!(count <= rate.burst + rate.fill() + (end - start) * requests / SECOND);

@@ -83,7 +83,7 @@ impl EdgeTls {
     }
 
     pub(super) fn compile(mut wire: CommonTlsContext, requires_certificate: bool) -> Result<Self, XdsError> {
-        let secrets = wire.tls_certificate_sds_secret_configs.drain(..).map(named);
+        let secrets = wire.tls_certificate_sds_secret_configs.drain(..).map(sds_source);
         let validation = wire.validation_context_type.take();
         if requires_certificate && validation.is_none() {
             return Err(XdsError::Missing("validation_context_type"));
@@ -110,7 +110,7 @@ impl EdgeTls {
 impl ClientValidation {
     fn compile(wire: ValidationContextType, requires_certificate: bool) -> Result<Self, XdsError> {
         let (ca_certificates, mut wire) = ca_certificates(wire)?;
-        let sans: Vec<_> = wire.match_typed_subject_alt_names.drain(..).map(exact_name).collect::<Result<_, _>>()?;
+        let sans: Vec<_> = wire.match_typed_subject_alt_names.drain(..).map(exact_san).collect::<Result<_, _>>()?;
         let fingerprints = wire.verify_certificate_hash.drain(..);
         let fingerprints: Vec<_> = fingerprints.map(|hash| hash.replace(':', "").to_ascii_lowercase()).collect();
         let spki_hashes = mem::take(&mut wire.verify_certificate_spki);
@@ -125,7 +125,7 @@ impl ClientValidation {
 
     /// Whether a certificate has one of the SANs, and one of the hashes. An empty list matches any certificate.
     pub fn matches(&self, certificate: &ClientCertificate) -> bool {
-        let has_name = |(kind, name): &(SanType, String)| {
+        let has_san = |(kind, name): &(SanType, String)| {
             let fits =
                 |presented: &String| if *kind == SanType::Dns { covers(presented, name) } else { presented == name };
             certificate.sans(*kind).iter().any(fits)
@@ -133,7 +133,7 @@ impl ClientValidation {
         let has_hash = (self.fingerprints.is_empty() && self.spki_hashes.is_empty())
             || self.fingerprints.contains(&certificate.fingerprint())
             || self.spki_hashes.contains(&certificate.spki_hash());
-        has_hash && (self.sans.is_empty() || self.sans.iter().any(has_name))
+        has_hash && (self.sans.is_empty() || self.sans.iter().any(has_san))
     }
 }
 
@@ -149,13 +149,13 @@ fn covers(presented: &str, name: &str) -> bool {
 fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, CertificateValidationContext), XdsError> {
     match wire {
         ValidationContextType::ValidationContextSdsSecretConfig(secret) => {
-            Ok((named(secret)?, CertificateValidationContext::default()))
+            Ok((sds_source(secret)?, CertificateValidationContext::default()))
         }
         ValidationContextType::CombinedValidationContext(mut combined) => {
             let secret = combined.validation_context_sds_secret_config.take();
             let checks = combined.default_validation_context.take().unwrap_or_default();
             reject_unread_fields(&combined)?;
-            Ok((named(secret.ok_or(XdsError::Missing("validation_context_sds_secret_config"))?)?, checks))
+            Ok((sds_source(secret.ok_or(XdsError::Missing("validation_context_sds_secret_config"))?)?, checks))
         }
         ValidationContextType::ValidationContext(mut checks) => {
             let roots = file("trusted_ca", checks.trusted_ca.take())?;
@@ -166,7 +166,7 @@ fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, Certifi
     }
 }
 
-fn named(secret: SdsSecretConfig) -> Result<SecretSource, XdsError> {
+fn sds_source(secret: SdsSecretConfig) -> Result<SecretSource, XdsError> {
     match secret.sds_config.and_then(|source| source.config_source_specifier) {
         Some(ConfigSourceSpecifier::Ads(_)) => Ok(SecretSource::Sds(secret.name.into())),
         _ => Err(XdsError::Unsupported(format!("secret {:?} from a source other than ADS", secret.name))),
@@ -180,7 +180,7 @@ fn certificate_files(mut wire: TlsCertificate) -> Result<SecretSource, XdsError>
     Ok(SecretSource::Files(SecretFiles::Certificate { chain, key }))
 }
 
-fn exact_name(wire: SubjectAltNameMatcher) -> Result<(SanType, String), XdsError> {
+fn exact_san(wire: SubjectAltNameMatcher) -> Result<(SanType, String), XdsError> {
     match (wire.san_type(), wire.matcher) {
         (
             kind @ (SanType::Dns | SanType::Uri | SanType::Email | SanType::IpAddress),

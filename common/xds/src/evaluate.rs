@@ -9,8 +9,8 @@ use http::request::Parts;
 use types::rate::Charge;
 
 use crate::{
-    Admission, AuditedRules, ConnectionInfo, Decision, DryRun, ExtAuthzCheck, FilterChain, FilterRequest, FilterState,
-    HttpConfig, LocalReply, RecordedAttributes, RequestView, ResponseFlags, Route, RouteTable,
+    AuditedRules, ConnectionDecision, ConnectionInfo, Decision, DryRun, ExtAuthzCheck, FilterChain, FilterRequest,
+    FilterState, HttpConfig, LocalReply, RecordedAttributes, RequestView, ResponseFlags, Route, RouteTable,
     http_filters::MatchedRules,
 };
 
@@ -96,11 +96,11 @@ pub fn evaluate_connection(
             result.is_indeterminate = true;
             continue;
         }
-        match filter.admits(connection, &mut filter_state) {
-            Admission::Admitted => {}
-            Admission::Charged(charges) => result.charges.extend(charges),
-            Admission::Denied => break,
-            Admission::ExtAuthz(authorizer) => {
+        match filter.check_connection(connection, &mut filter_state) {
+            ConnectionDecision::Allowed => {}
+            ConnectionDecision::Charged(charges) => result.charges.extend(charges),
+            ConnectionDecision::Denied => break,
+            ConnectionDecision::ExtAuthz(authorizer) => {
                 result.is_indeterminate |= recorded != RecordedAttributes::All;
                 result.ext_authz.push(authorizer.cluster.name.to_string());
             }

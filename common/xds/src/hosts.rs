@@ -21,24 +21,24 @@ impl HostIndex {
     /// Adds a domain of virtual host `at`. A domain can be added once.
     pub(crate) fn add(&mut self, domain: &str, at: usize) -> Result<(), XdsError> {
         let domain = domain.to_ascii_lowercase();
-        let taken = || XdsError::invalid("domains", format!("{domain:?} is listed twice"));
+        let duplicate = || XdsError::invalid("domains", format!("{domain:?} is listed twice"));
         if domain == "*" {
-            return if self.any.replace(at).is_some() { Err(taken()) } else { Ok(()) };
+            return if self.any.replace(at).is_some() { Err(duplicate()) } else { Ok(()) };
         }
         if let Some(host) = domain.strip_suffix(":*").filter(|host| !host.is_empty() && !host.contains('*')) {
             let free = self.any_port.insert(host.into(), at).is_none();
-            return if free { Ok(()) } else { Err(taken()) };
+            return if free { Ok(()) } else { Err(duplicate()) };
         }
         let (list, text) = match (domain.strip_prefix('*'), domain.strip_suffix('*')) {
             (Some(suffix), _) => (&mut self.suffixes, suffix),
             (None, Some(prefix)) => (&mut self.prefixes, prefix),
             (None, None) => {
                 let free = self.exact.insert(domain.as_str().into(), at).is_none();
-                return if free { Ok(()) } else { Err(taken()) };
+                return if free { Ok(()) } else { Err(duplicate()) };
             }
         };
         if text.is_empty() || text.contains('*') || list.iter().any(|(other, _)| **other == *text) {
-            return Err(taken());
+            return Err(duplicate());
         }
         list.push((text.into(), at));
         list.sort_by_key(|(text, _)| std::cmp::Reverse(text.len()));

@@ -87,7 +87,7 @@ pub use listener::{
 };
 pub use matcher::{RequestView, X_FORWARDED_PROTO};
 pub use metrics::{Labels, Metric, MetricOverrides};
-pub use network_filters::{Admission, FilterState};
+pub use network_filters::{ConnectionDecision, FilterState};
 pub use normalize::{EscapedSlashes, Malformed, OriginalPath, PathRules, RequestRules, URI_BYTES_MAX, normalize};
 pub use peer::{PeerLabels, Service, Workload};
 pub use proxy_headers::GatewayHeaders;

@@ -130,8 +130,8 @@ impl MetricOverrides {
     }
 
     /// The values of all expressions.
-    pub fn values(&self, record: &StreamInfo) -> Vec<String> {
-        self.expressions.iter().map(|expression| expression.text(record).unwrap_or(UNKNOWN.to_owned())).collect()
+    pub fn values(&self, stream_info: &StreamInfo) -> Vec<String> {
+        self.expressions.iter().map(|expression| expression.text(stream_info).unwrap_or(UNKNOWN.to_owned())).collect()
     }
 
     /// The placeholder values for labels above the cardinality limit.

@@ -130,10 +130,14 @@ impl Mutations {
         self.apply_with(headers, |_| None);
     }
 
-    /// Applies the mutations. Only command operators call `record`, with the headers that they are to see.
-    pub fn apply_with<'a>(&self, headers: &mut HeaderMap, record: impl FnOnce(&HeaderMap) -> Option<&'a StreamInfo>) {
+    /// Applies the mutations. Only command operators call `stream_info`, with the headers that they are to see.
+    pub fn apply_with<'a>(
+        &self,
+        headers: &mut HeaderMap,
+        stream_info: impl FnOnce(&HeaderMap) -> Option<&'a StreamInfo>,
+    ) {
         let mut budget = EXPANDED_BYTES_MAX;
-        self.apply_within(headers, &mut budget, record);
+        self.apply_within(headers, &mut budget, stream_info);
     }
 
     /// As [`Self::apply_with`], for one of several mutations of a message. `budget`: the bytes that their command
@@ -142,7 +146,7 @@ impl Mutations {
         &self,
         headers: &mut HeaderMap,
         budget: &mut usize,
-        record: impl FnOnce(&HeaderMap) -> Option<&'a StreamInfo>,
+        stream_info: impl FnOnce(&HeaderMap) -> Option<&'a StreamInfo>,
     ) {
         for name in &self.remove {
             headers.remove(name);
@@ -150,17 +154,17 @@ impl Mutations {
         for names in &self.remove_on_match {
             remove_if(headers, |name| name != "host" && names.matches(name.as_bytes()));
         }
-        let record = if *budget > 0 && self.has_operators() { record(headers) } else { None };
+        let stream_info = if *budget > 0 && self.has_operators() { stream_info(headers) } else { None };
         for (name, value, action) in &self.add {
-            let value = match (value, record) {
+            let value = match (value, stream_info) {
                 (Value::Literal(value), _) => Some(value.clone()),
                 (Value::Variable { .. }, None) if *budget == 0 => {
                     headers.remove(name);
                     continue;
                 }
                 (Value::Variable { .. }, None) => None,
-                (Value::Variable { format, keep_empty }, Some(record)) => {
-                    let text = format.text_within(record, "", budget);
+                (Value::Variable { format, keep_empty }, Some(stream_info)) => {
+                    let text = format.text_within(stream_info, "", budget);
                     if *budget == 0 {
                         headers.remove(name);
                         continue;

@@ -36,8 +36,8 @@ const RBAC_FILTER: &str = "envoy.filters.network.rbac";
 
 /// One filter with its configuration.
 pub trait NetworkFilter: Debug + Send + Sync {
-    /// Admits or denies a connection.
-    fn admits(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission;
+    /// Allows or denies a connection.
+    fn check_connection(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> ConnectionDecision;
 
     /// Whether it may deny a connection by an attribute that was not recorded.
     fn is_indeterminate(&self, _connection: &ConnectionInfo, _recorded: RecordedAttributes) -> bool {
@@ -52,14 +52,14 @@ pub trait NetworkFilter: Debug + Send + Sync {
 
 /// What a filter decides about a connection.
 #[derive(Debug)]
-pub enum Admission {
+pub enum ConnectionDecision {
     /// The next filter sees it.
-    Admitted,
+    Allowed,
     /// It is closed.
     Denied,
     /// An external authorization service decides.
     ExtAuthz(Arc<ConnectionAuthorizer>),
-    /// A new connection is admitted if rate limits have these tokens.
+    /// A new connection is allowed if rate limits have these tokens.
     Charged(Vec<Charge>),
 }
 
@@ -105,7 +105,7 @@ impl NetworkFilter for Authorization {
         self.depends_on_unrecorded(RbacInput { connection, request: None }, recorded)
     }
 
-    fn admits(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission {
+    fn check_connection(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> ConnectionDecision {
         let input = RbacInput { connection, request: None };
         let peer = connection.peer_address;
         let shadow_denial = self.shadow_rules.as_ref().and_then(|rules| rules.check(input, &mut filter_state.metadata));
@@ -113,24 +113,24 @@ impl NetworkFilter for Authorization {
             tracing::debug!(%peer, verdict = %denied, "a dry-run policy would deny this connection");
         }
         match self.enforced.as_ref().map(|rules| rules.check(input)).transpose() {
-            Ok(admitted) => {
-                let admitted = admitted.unwrap_or_default();
-                filter_state.audited.extend(admitted.audited);
-                filter_state.allowed_by = admitted.by;
-                Admission::Admitted
+            Ok(matched) => {
+                let matched = matched.unwrap_or_default();
+                filter_state.audited.extend(matched.audited);
+                filter_state.allowed_by = matched.by;
+                ConnectionDecision::Allowed
             }
             Err(denied) => {
                 tracing::debug!(%peer, verdict = %denied, "connection denied by a policy");
                 filter_state.denied = Some(denied);
-                Admission::Denied
+                ConnectionDecision::Denied
             }
         }
     }
 }
 
 impl NetworkFilter for RateLimits {
-    fn admits(&self, connection: &ConnectionInfo, _filter_state: &mut FilterState) -> Admission {
-        Admission::Charged(self.of_connection(connection))
+    fn check_connection(&self, connection: &ConnectionInfo, _filter_state: &mut FilterState) -> ConnectionDecision {
+        ConnectionDecision::Charged(self.of_connection(connection))
     }
 }
 
@@ -150,10 +150,10 @@ fn external_authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, XdsErr
 }
 
 impl NetworkFilter for ExternalAuthorization {
-    fn admits(&self, _connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission {
+    fn check_connection(&self, _connection: &ConnectionInfo, filter_state: &mut FilterState) -> ConnectionDecision {
         match &self.enabled_by {
-            Some(enabled_by) if enabled_by.find(&filter_state.metadata).is_none() => Admission::Admitted,
-            _ => Admission::ExtAuthz(self.authorizer.clone()),
+            Some(enabled_by) if enabled_by.find(&filter_state.metadata).is_none() => ConnectionDecision::Allowed,
+            _ => ConnectionDecision::ExtAuthz(self.authorizer.clone()),
         }
     }
 

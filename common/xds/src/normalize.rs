@@ -226,7 +226,7 @@ fn decode(path: &[u8], rules: PathRules) -> Result<String, Malformed> {
     let PathRules { normalize, escaped_slashes: slashes, .. } = rules;
     let mut text = String::with_capacity(path.len());
     let mut at = 0;
-    // Where the text has a percent sign that begins no escape. A decoded digit behind it would make it one.
+    // Where the text has a percent sign that begins no escape. A decoded digit after it would make it one.
     let mut bare = None;
     while let Some(&byte) = path.get(at) {
         at += 1;

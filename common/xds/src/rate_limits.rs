@@ -1,4 +1,4 @@
-//! Rate limits: which buckets a request or a connection is charged to. The proxy keeps the buckets.
+//! Rate limits: which token buckets a request or a connection is charged to. The proxy keeps the buckets.
 //!
 //! Envoy's filters cannot lease tokens, so this one has a configuration of our own.
 

@@ -1,4 +1,4 @@
-//! Envoy's role-based access control (RBAC): which requests and connections policies admit.
+//! Envoy's role-based access control (RBAC): which requests and connections policies allow.
 //!
 //! - The same rules serve HTTP requests and connections. On a connection, HTTP matchers never match.
 //! - Shadow rules have two uses, as in Istio. Those of a dry-run policy only report what they would deny. The others

@@ -23,7 +23,7 @@ use proto::envoy::config::{
         VirtualHost as WireHost, route::Action as WireAction, virtual_host::TlsRequirementType,
     },
 };
-use types::names::{ALLOW_ANY_ROUTE, DISCOVERY_METADATA, ENTRY_KEY, REVOKED_BACKENDS_KEY, route_label};
+use types::names::{ALLOW_ANY_ROUTE, DISCOVERY_METADATA, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY, route_label};
 
 use super::{
     action::{self, Action, DirectResponse},
@@ -148,20 +148,21 @@ impl RouteTable {
     /// Adds a virtual host, or its fallback if it is rejected.
     fn add(&mut self, mut wire: WireHost, content: u64, outer: &InheritedSettings, earlier: Option<&Self>) {
         let name = wire.name.clone();
-        let mut free = Ok(());
+        let mut domains_added = Ok(());
         for domain in mem::take(&mut wire.domains) {
-            free = free.and(self.hosts.add(&domain, self.virtual_hosts.len()));
+            domains_added = domains_added.and(self.hosts.add(&domain, self.virtual_hosts.len()));
         }
         let unchanged = earlier.and_then(|table| table.by_content.get(&content)).cloned();
-        let host =
-            match free.and_then(|()| unchanged.map_or_else(|| VirtualHost::compile(wire, outer).map(Arc::new), Ok)) {
-                Ok(host) => self.by_content.entry(content).or_insert(host).clone(),
-                Err(reason) => {
-                    let last = earlier.and_then(|table| table.virtual_hosts.iter().find(|host| *host.name == *name));
-                    self.rejected.push(reason.within(format!("virtual host {name:?}")));
-                    last.cloned().unwrap_or_else(|| Arc::new(VirtualHost::unavailable(name)))
-                }
-            };
+        let host = match domains_added
+            .and_then(|()| unchanged.map_or_else(|| VirtualHost::compile(wire, outer).map(Arc::new), Ok))
+        {
+            Ok(host) => self.by_content.entry(content).or_insert(host).clone(),
+            Err(reason) => {
+                let last = earlier.and_then(|table| table.virtual_hosts.iter().find(|host| *host.name == *name));
+                self.rejected.push(reason.within(format!("virtual host {name:?}")));
+                last.cloned().unwrap_or_else(|| Arc::new(VirtualHost::unavailable(name)))
+            }
+        };
         self.clusters.extend(host.routes.iter().flat_map(|(_, route)| route.action.clusters()).cloned());
         self.virtual_hosts.push(host);
     }
@@ -374,7 +375,7 @@ fn compile_route(
     let mut metadata = metadata_strings(wire.metadata.as_ref(), DISCOVERY_METADATA);
     let revoked = metadata.remove(REVOKED_BACKENDS_KEY);
     let source = source_resource(wire.metadata.as_ref());
-    let label = match (&source, metadata.remove(ENTRY_KEY)) {
+    let label = match (&source, metadata.remove(ROUTE_INDEX_KEY)) {
         (Some(source), Some(entry)) => route_label(source, entry),
         (Some(_), None) => wire.name.clone(),
         (None, _) => String::new(),

@@ -50,8 +50,8 @@ impl TlsParameters {
             (Ok(TlSv13), Ok(TlsAuto | TlSv13)) => (false, true),
             _ => return Err(XdsError::Unsupported("a range of TLS versions other than 1.2, 1.3 or both".to_owned())),
         };
-        let suites = numbers("cipher suite", &mem::take(&mut wire.cipher_suites), &SUITES)?;
-        let curves = numbers("curve", &mem::take(&mut wire.ecdh_curves), &CURVES)?;
+        let suites = code_points("cipher suite", &mem::take(&mut wire.cipher_suites), &SUITES)?;
+        let curves = code_points("curve", &mem::take(&mut wire.ecdh_curves), &CURVES)?;
         reject_unread_fields(&wire)?;
         Ok(Self { tls12, tls13, suites, curves })
     }
@@ -71,7 +71,7 @@ impl TlsParameters {
     }
 }
 
-fn numbers<T: Copy + Into<u16>>(what: &str, names: &[String], table: &[(&str, T)]) -> Result<Vec<u16>, XdsError> {
+fn code_points<T: Copy + Into<u16>>(what: &str, names: &[String], table: &[(&str, T)]) -> Result<Vec<u16>, XdsError> {
     let number = |name: &String| match table.iter().find(|(known, _)| known == name) {
         Some((_, algorithm)) => Ok((*algorithm).into()),
         None => Err(XdsError::Unsupported(format!("the {what} {name:?}"))),

@@ -92,14 +92,14 @@ impl Tracing {
     }
 
     /// The configured name of a span. `is_upstream`: whether it is the span of an upstream request.
-    pub fn operation(&self, record: &StreamInfo, is_upstream: bool) -> Option<String> {
+    pub fn operation(&self, stream_info: &StreamInfo, is_upstream: bool) -> Option<String> {
         let format = if is_upstream { &self.upstream_operation } else { &self.operation };
-        format.as_ref().map(|format| format.text(record, ""))
+        format.as_ref().map(|format| format.text(stream_info, ""))
     }
 
     /// The custom tags that have a value for this request.
-    pub fn tags(&self, record: &StreamInfo) -> impl Iterator<Item = (&str, String)> {
-        let tags = self.tags.iter().map(|(name, format)| (name.as_str(), format.text(record, "")));
+    pub fn tags(&self, stream_info: &StreamInfo) -> impl Iterator<Item = (&str, String)> {
+        let tags = self.tags.iter().map(|(name, format)| (name.as_str(), format.text(stream_info, "")));
         tags.filter(|(_, value)| !value.is_empty())
     }
 }

@@ -85,8 +85,8 @@ impl Leader<'_> {
         account_lock: &Mutex<()>,
     ) -> Result<AcmeCertificate, OrderError> {
         let namespace = &request.secret.namespace;
-        let taken = self.budgets.lock().await.take(namespace, 1, Instant::now());
-        taken.map_err(|_| OrderError::Budget(namespace.clone()))?;
+        let taken = self.rate_limiter.lock().await.take(namespace, 1, Instant::now());
+        taken.map_err(|_| OrderError::RateLimited(namespace.clone()))?;
         let ordered = timeout(ORDER_TIMEOUT, Box::pin(self.order(request, pending, account_lock))).await;
         let (chain, key) = ordered.map_err(|_| OrderError::Timeout(ORDER_TIMEOUT))??;
         tls::web::check_certificate(chain.as_bytes(), key.as_bytes())?;

@@ -16,8 +16,8 @@ pub(crate) enum OrderError {
         "no gateway proxy of the namespace {0} has accepted the challenge. Is one running, with a port for plain HTTP?"
     )]
     NoGateway(String),
-    #[error("the namespace {0} has exhausted its budget of ACME orders. The order is retried later")]
-    Budget(String),
+    #[error("the namespace {0} has reached its rate limit for ACME orders. The order is retried later")]
+    RateLimited(String),
     #[error("the order did not finish within {0:?}")]
     Timeout(Duration),
     #[error("the ACME server {0}")]

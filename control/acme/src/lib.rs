@@ -8,7 +8,7 @@
 //! - The backoff is stored before an order starts. So a crash or a new leader does not repeat the order early.
 //! - A Secret of another owner is never overwritten.
 //! - Each order has a deadline, and each response a size limit. A failing certificate does not block the others.
-//! - Each namespace has a budget of orders, and few run concurrently. So it cannot stop the renewals of another.
+//! - Each namespace has a rate limit for orders, and few run concurrently. So it cannot stop the renewals of another.
 
 mod account;
 mod certificate;
@@ -49,9 +49,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const ORDERS_MAX: usize = 16;
 const NAMESPACE_ORDERS_MAX: usize = 2;
 /// The orders of one namespace per period: a sixth of what Let's Encrypt allows an account.
-const BUDGET_ORDERS: u64 = 50;
-const BUDGET_PERIOD: Duration = Duration::from_hours(3);
-const BUDGETS_MAX: usize = 10_000;
+const RATE_LIMIT_ORDERS: u64 = 50;
+const RATE_LIMIT_PERIOD: Duration = Duration::from_hours(3);
+const RATE_LIMIT_BUCKETS_MAX: usize = 10_000;
 
 /// Lists the proxies of all members.
 pub type AllProxies = Box<dyn Fn() -> BoxFuture<'static, ProxiesResponse> + Send + Sync>;
@@ -82,8 +82,8 @@ async fn run(config: Arc<Config>) {
             sleep(INTERVAL).await;
         }
     };
-    let budgets = &Mutex::new(RateLimiter::new(BUDGET_ORDERS, BUDGET_PERIOD, BUDGETS_MAX));
-    let work = |fence| async move { Leader { config, fence, budgets }.run().await };
+    let rate_limiter = &Mutex::new(RateLimiter::new(RATE_LIMIT_ORDERS, RATE_LIMIT_PERIOD, RATE_LIMIT_BUCKETS_MAX));
+    let work = |fence| async move { Leader { config, fence, rate_limiter }.run().await };
     config.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
@@ -111,7 +111,7 @@ struct Leader<'a> {
     config: &'a Config,
     fence: Comparison,
     /// The orders that each namespace has left.
-    budgets: &'a Mutex<RateLimiter<String>>,
+    rate_limiter: &'a Mutex<RateLimiter<String>>,
 }
 
 /// What a certificate needs next.

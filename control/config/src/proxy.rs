@@ -133,7 +133,7 @@ impl Proxy {
             Some("router") => NodeType::Gateway,
             _ => return Err(error("the id must start with sidecar~ or router~")),
         };
-        let text = |name| metadata.fields.get(name).and_then(as_text);
+        let text = |name| metadata.fields.get(name).and_then(as_string);
         let http_proxy_port = metadata.fields.get("HTTP_PROXY_PORT").map(as_port);
         let mut proxy = Self {
             id: node.id.clone(),
@@ -206,7 +206,7 @@ fn labels(metadata: &Struct) -> BTreeMap<String, String> {
     let Some(Kind::StructValue(labels)) = metadata.fields.get("LABELS").and_then(|value| value.kind.as_ref()) else {
         return BTreeMap::new();
     };
-    let pairs = labels.fields.iter().filter_map(|(key, value)| Some((key.clone(), as_text(value)?.to_owned())));
+    let pairs = labels.fields.iter().filter_map(|(key, value)| Some((key.clone(), as_string(value)?.to_owned())));
     pairs.collect()
 }
 
@@ -227,7 +227,7 @@ fn listeners<T>(metadata: &Struct, name: &str, read: fn(&Struct) -> Option<T>) -
 }
 
 fn inbound(fields: &Struct) -> Option<Inbound> {
-    let text = |name: &str| fields.fields.get(name).and_then(as_text).unwrap_or_default().to_owned();
+    let text = |name: &str| fields.fields.get(name).and_then(as_string).unwrap_or_default().to_owned();
     let port = |name: &str| fields.fields.get(name).and_then(as_port);
     Some(Inbound {
         name: text("name"),
@@ -239,14 +239,14 @@ fn inbound(fields: &Struct) -> Option<Inbound> {
 }
 
 fn tcp_outbound(fields: &Struct) -> Option<TcpOutbound> {
-    let text = |name: &str| fields.fields.get(name).and_then(as_text).map(str::to_owned);
+    let text = |name: &str| fields.fields.get(name).and_then(as_string).map(str::to_owned);
     let port = |name: &str| fields.fields.get(name).and_then(as_port);
     let bind = text("bind")?.parse().ok()?;
     let host = text("host")?;
     Some(TcpOutbound { bind, port: port("port")?, host, service_port: port("service_port")? })
 }
 
-fn as_text(value: &Value) -> Option<&str> {
+fn as_string(value: &Value) -> Option<&str> {
     match &value.kind {
         Some(Kind::StringValue(text)) => Some(text),
         _ => None,

@@ -75,7 +75,7 @@ proxiesWithProblems: number, proxies: number, problems: Array<MemberProblem>, };
  */
 export type Incident = {
 /**
- * For example "fraud is slow (700 ms of its own); it delays payments and web. It began within 5 s of revision 141."
+ * For example "fraud is slow (700 ms self time); it delays payments and web. It began within 5 s of revision 141."
  */
 summary: string, cause: IncidentNode,
 /**

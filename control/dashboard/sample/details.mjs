@@ -17,12 +17,12 @@ export function splits({ namespace, name, versions }, route) {
 }
 
 export function appliedResources({ namespace, name }) {
-  const resource = (kind, group, called, effect, spec) => ({
+  const resource = (kind, group, resourceName, effect, spec) => ({
     kind,
     namespace,
-    name: called,
+    name: resourceName,
     effect,
-    yaml: `apiVersion: ${group}\nkind: ${kind}\nmetadata:\n  name: ${called}\n  namespace: ${namespace}\nspec:\n${spec}\n`,
+    yaml: `apiVersion: ${group}\nkind: ${kind}\nmetadata:\n  name: ${resourceName}\n  namespace: ${namespace}\nspec:\n${spec}\n`,
   });
   const networking = "networking.istio.io/v1";
   const security = "security.istio.io/v1";

@@ -50,7 +50,7 @@ function core() {
 const incidents = [
   {
     summary:
-      "fraud.billing is slow (700 ms of its own); it delays payments.billing, checkout.orders, web.edge and ingress.edge.",
+      "fraud.billing is slow (700 ms self time); it delays payments.billing, checkout.orders, web.edge and ingress.edge.",
     cause: "billing/fraud",
     affected: ["billing/payments", "orders/checkout", "edge/web", "edge/ingress"],
     revision: 141,

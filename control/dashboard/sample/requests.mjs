@@ -12,7 +12,7 @@ function request(mesh, call, time, hasFailed) {
   const hash = createHash("md5").update(`${call.to} ${time}`).digest("hex");
   const id = mesh.calls.indexOf(call).toString(16).padStart(4, "0") + hash.slice(4);
   const name = label(call.to).split(" ")[0];
-  const dice = Number.parseInt(hash.slice(0, 2), 16) / 256;
+  const jitter = Number.parseInt(hash.slice(0, 2), 16) / 256;
   return {
     time,
     source: label(call.from),
@@ -20,11 +20,11 @@ function request(mesh, call, time, hasFailed) {
     mutualTls: call.mutualTls === true,
     method: call.grpc ? "POST" : "GET",
     authority: `${name}:9080`,
-    path: call.grpc ?? `/${name}/${Math.floor(dice * 90)}`,
+    path: call.grpc ?? `/${name}/${Math.floor(jitter * 90)}`,
     responseCode: hasFailed ? (denied ? 403 : 503) : 200,
     responseFlags: hasFailed && !denied ? "UH" : "-",
     details: hasFailed ? why : undefined,
-    durationMs: p50 * (1 + dice / 3),
+    durationMs: p50 * (1 + jitter / 3),
     route: "default",
     upstream: hasFailed ? undefined : "10.0.3.17:9080",
     requestId: id.replace(/(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-"),

@@ -153,19 +153,19 @@ impl Walk<'_> {
 }
 
 /// The value of `KEY[VALUE]` in a rule's name, which Istio writes as `ns[default]-policy[reviews]-rule[0]`.
-fn part<'a>(rule: &'a str, key: &str) -> Option<&'a str> {
+fn bracketed_value<'a>(rule: &'a str, key: &str) -> Option<&'a str> {
     Some(rule.rsplit_once(key)?.1.split_once(']')?.0)
 }
 
 /// The policy of a rule; empty if the compiler has added the rule.
 fn policy(rule: &str) -> String {
-    let named = part(rule, "ns[").zip(part(rule, "-policy["));
+    let named = bracketed_value(rule, "ns[").zip(bracketed_value(rule, "-policy["));
     named.map(|(namespace, name)| format!("AuthorizationPolicy {namespace}/{name}")).unwrap_or_default()
 }
 
 fn rule_text(rule: &str) -> String {
-    let name = || part(rule, "matched_policy[").unwrap_or(rule).to_owned();
-    part(rule, "-rule[").map_or_else(name, |index| format!("rules[{index}]"))
+    let name = || bracketed_value(rule, "matched_policy[").unwrap_or(rule).to_owned();
+    bracketed_value(rule, "-rule[").map_or_else(name, |index| format!("rules[{index}]"))
 }
 
 /// The provider in the name that Istio gives to a rule with the action `CUSTOM`.

@@ -178,7 +178,7 @@ fn affected(proxy: &Proxy, call: &ReportedCall, (effect, reason, resource): Call
     let client = client
         .as_ref()
         .and_then(SpiffeId::service_account)
-        .map(|(namespace, account)| format!("{namespace}/{account}"));
+        .map(|(namespace, service_account)| format!("{namespace}/{service_account}"));
     let named = [&call.destination, &call.authority].into_iter().find(|name| !name.is_empty()).cloned();
     let (from, to) = if call.inbound {
         (client.unwrap_or_else(|| "(no identity)".to_owned()), own)

@@ -150,8 +150,8 @@ pub(crate) fn display_name(proxy: &Proxy) -> String {
 pub(crate) fn replica_key(proxy: &Proxy) -> impl Ord + use<> {
     let labels = proxy.labels.clone().into_iter().filter(|(label, _)| !is_internal_label(label));
     let ports = ProxyProperties::from(proxy).inbound.into_iter().map(|port| port.target_port);
-    let account = (proxy.namespace.clone(), proxy.service_account.clone());
-    (proxy.node_type, account, labels.collect::<Vec<_>>(), ports.collect::<Vec<_>>())
+    let service_account = (proxy.namespace.clone(), proxy.service_account.clone());
+    (proxy.node_type, service_account, labels.collect::<Vec<_>>(), ports.collect::<Vec<_>>())
 }
 
 /// `None` for a workload whose service account is not known.

@@ -85,9 +85,9 @@ fn reported() -> Vec<ProxyCalls> {
         cluster: format!("outbound|80||{ORDERS}"),
         ..tcp.clone()
     };
-    let inbound = |call: ReportedCall, account: &str, port, app: u16| ReportedCall {
+    let inbound = |call: ReportedCall, service_account: &str, port, app: u16| ReportedCall {
         inbound: true,
-        principal: SHOP.replace("shop", account),
+        principal: SHOP.replace("shop", service_account),
         tls: true,
         port,
         cluster: format!("inbound|{app}||"),
@@ -104,7 +104,7 @@ fn reported() -> Vec<ProxyCalls> {
         inbound(tcp.clone(), "shop", 15432, 5432),
     ];
     // The shop sends a forged report: it claims to be called as `orders`.
-    let claim = ReportedCall { principal: SHOP.replace("shop", "thief"), ..http("orders") };
+    let claim = ReportedCall { principal: SHOP.replace("shop", "attacker"), ..http("orders") };
     vec![
         proxy("shop", "app", &[], vec![claim, database]),
         proxy("ingress", "istio", &[], vec![ReportedCall { port: 8080, ..http("shop.example") }]),
@@ -175,7 +175,7 @@ fn typical_mistakes_are_named_with_their_fix() {
         "shop example.com:443",
         "outside shop.example",
         "ingress orders:80",
-        "nobody orders:7000",
+        "unknown orders:7000",
     ] {
         assert_eq!(failure("", call), "", "{call}");
     }
@@ -183,7 +183,7 @@ fn typical_mistakes_are_named_with_their_fix() {
 }
 
 #[test]
-fn each_port_gets_the_verdict_of_its_listener() {
+fn each_port_gets_the_decision_of_its_listener() {
     let deny = |rule: &str| policy(&format!("action: DENY, rules: [{rule}]"));
     let by_namespace = policy("rules: [{from: [{source: {namespaces: [default]}}]}]");
     for (change, expected) in [
@@ -267,9 +267,11 @@ fn a_plan_names_the_calls_that_a_change_affects() {
     }
     let changed = plan(&compile(""), &compile(&deny("{}")), &reported(), &|| false).changed_proxies;
     assert_eq!(changed, ["sidecar~10.0.0.7~orders-1.default~"]);
-    let late = plan(&compile(""), &compile(""), &reported(), &|| true);
+    let timed_out = plan(&compile(""), &compile(""), &reported(), &|| true);
     assert!(
-        late.replayed == 0 && !late.calls.is_empty() && late.calls.iter().all(|call| call.effect() == NotEvaluated)
+        timed_out.replayed == 0
+            && !timed_out.calls.is_empty()
+            && timed_out.calls.iter().all(|call| call.effect() == NotEvaluated)
     );
 }
 
@@ -289,7 +291,7 @@ fn suggested_policies_allow_the_observed_calls_and_no_others() {
     for paths in [false, true] {
         let yaml = suggest(&compile(""), &SuggestRequest { paths, ..Default::default() }, &reported(), &[]);
         assert_eq!(config::testing::errors(&base(), &yaml), [], "{yaml}");
-        assert!(!yaml.contains("thief"), "{yaml}");
+        assert!(!yaml.contains("attacker"), "{yaml}");
         assert_eq!(effects(&yaml, &reported()), [], "{yaml}");
         let calls = ["shop orders GET /orders/8", "shop orders POST /orders/8", "ingress orders:5432", "api orders:80"];
         assert_eq!(calls.map(|call| failure(&yaml, call).is_empty()), [true, !paths, false, false], "{yaml}");

@@ -144,7 +144,7 @@ impl<'a> Walk<'a> {
         let connection = ConnectionInfo::plaintext((self.address, 0).into(), (Ipv4Addr::LOCALHOST, 0).into());
         let view = RequestView::new(&head, &connection);
         let route = table.routes.route_to(authority, &view).cloned();
-        if !self.name(xds, &table, authority, route.as_deref()) {
+        if !self.resolve_host(xds, &table, authority, route.as_deref()) {
             return;
         }
         if routed.is_some() && self.follow_observed(xds, &table, authority, &head, &connection) {
@@ -153,8 +153,8 @@ impl<'a> Walk<'a> {
         self.route(xds, route.as_deref(), routed.map(|_| head), request);
     }
 
-    /// The step for the name that a workload calls. False if it fails.
-    fn name(&mut self, xds: &ProxyXds, table: &RdsTable, authority: &str, route: Option<&Route>) -> bool {
+    /// The step that resolves the host that a workload calls. False if it fails.
+    fn resolve_host(&mut self, xds: &ProxyXds, table: &RdsTable, authority: &str, route: Option<&Route>) -> bool {
         let compiled = self.proxies.compiled;
         let name = without_port(authority);
         let host = compiled.find_host(name, &xds.proxy.namespace);

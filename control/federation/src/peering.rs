@@ -28,21 +28,21 @@ use crate::{
 const RATE_LIMITED_PEERS_MAX: usize = 1024;
 
 pub(crate) fn routes(config: &Arc<Config>) -> Routes {
-    let calls = Arc::new(Mutex::new(RateLimiter::new(
+    let rate_limiter = Arc::new(Mutex::new(RateLimiter::new(
         config.limits.peer_requests_max,
         Duration::from_mins(1),
         RATE_LIMITED_PEERS_MAX,
     )));
-    let admit = move |request: Request<()>| {
+    let interceptor = move |request: Request<()>| {
         let caller = control::caller(&request)?;
         if caller != SpiffeId::server(caller.trust_domain().clone()) {
             return Err(Status::permission_denied(format!("{caller} is not a server")));
         }
-        let counted = calls.lock().take(&caller, 1, Instant::now());
+        let counted = rate_limiter.lock().take(&caller, 1, Instant::now());
         counted.map(|()| request).map_err(|_| Status::resource_exhausted("too many requests from this cluster"))
     };
-    Routes::new(InterceptedService::new(PeeringServer::new(PeeringService(config.clone())), admit.clone()))
-        .add_service(InterceptedService::new(ca::proof_service(config.issuer.clone()), admit))
+    Routes::new(InterceptedService::new(PeeringServer::new(PeeringService(config.clone())), interceptor.clone()))
+        .add_service(InterceptedService::new(ca::proof_service(config.issuer.clone()), interceptor))
 }
 
 struct PeeringService(Arc<Config>);

@@ -3,7 +3,7 @@
 //! - The peer sends the digests of its state, and receives a delta. That holds for any member, and after a restored
 //!   backup.
 //! - A change of one endpoint resends its service with all endpoints. So frequent changes are coalesced, or they would exhaust the peer's
-//!   write budget, and revocations would wait for it.
+//!   write rate limit, and revocations would wait for it.
 //! - A member without a leader sends nothing, so that a peer never loses a revocation to a stale state.
 
 use std::{collections::HashMap, mem, sync::Arc, time::Duration};
@@ -26,7 +26,7 @@ use crate::{Config, HEARTBEAT, digest, unavailable};
 const DIFF_SPACING: u32 = 5;
 /// The encoded services in one update. It is well within the peer's limits for a message.
 const UPDATE_BYTES_MAX: usize = 256 << 10;
-/// Changed instances that are sent without delay in [`PACING_WINDOW`], bytes. It is a fifth of a peer's default budget.
+/// Changed instances that are sent without delay in [`PACING_WINDOW`], bytes. It is a fifth of a peer's default rate limit.
 const INSTANCES_BYTES_MAX: u64 = 1 << 20;
 const PACING_WINDOW: Duration = Duration::from_mins(5);
 /// Beyond that, later changes wait for as long as the bytes take at that rate, but at most this long.
@@ -147,10 +147,10 @@ fn fitting(services: &[ExportedService]) -> usize {
 }
 
 /// Charges the instances of changed services. Returns the time until the next changes may be sent.
-fn pace(budget: &mut RateLimiter<()>, changed: &[ExportedService], now: std::time::Instant) -> Duration {
+fn pace(rate_limiter: &mut RateLimiter<()>, changed: &[ExportedService], now: std::time::Instant) -> Duration {
     let bytes: usize = changed.iter().flat_map(|service| &service.instances).map(Message::encoded_len).sum();
-    // They are sent in any case. A negative budget would slow small changes down long after the large ones.
-    if budget.take(&(), bytes as u64, now).is_ok() {
+    // They are sent in any case. A negative token count would slow small changes down long after the large ones.
+    if rate_limiter.take(&(), bytes as u64, now).is_ok() {
         return Duration::ZERO;
     }
     Duration::from_millis(PACING_WINDOW.as_secs() * 1000 * bytes as u64 / INSTANCES_BYTES_MAX).min(PACING_DELAY_MAX)
@@ -181,8 +181,8 @@ fn compare(exports: Vec<ExportedService>, mut known: HashMap<String, String>) ->
 mod tests {
     use super::*;
 
-    fn service(name: &str, account: &str) -> ExportedService {
-        let service_accounts = vec![account.to_owned()];
+    fn service(name: &str, service_account: &str) -> ExportedService {
+        let service_accounts = vec![service_account.to_owned()];
         ExportedService { namespace: "shop".to_owned(), name: name.to_owned(), service_accounts, ..Default::default() }
     }
 
@@ -197,14 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn a_flapping_instance_of_a_large_service_stays_within_the_budget_of_a_peer() {
-        let mut budget = RateLimiter::new(INSTANCES_BYTES_MAX, PACING_WINDOW, 1);
+    fn a_flapping_instance_of_a_large_service_stays_within_the_rate_limit_of_a_peer() {
+        let mut rate_limiter = RateLimiter::new(INSTANCES_BYTES_MAX, PACING_WINDOW, 1);
         let changed = [large_service()];
         let start = std::time::Instant::now();
         let mut elapsed = Duration::ZERO;
         let mut sent = 0;
         while elapsed < Duration::from_hours(1) {
-            elapsed += pace(&mut budget, &changed, start + elapsed).max(Duration::from_millis(10));
+            elapsed += pace(&mut rate_limiter, &changed, start + elapsed).max(Duration::from_millis(10));
             sent += changed[0].encoded_len() as u64;
         }
         // JSON takes up to twice as much.

@@ -32,7 +32,7 @@ impl ObserveState {
     fn this_member(&self) -> ObservedMember {
         let problem =
             if self.directory.has_leader() { "" } else { "has no leader: its proxies fail over to another member" };
-        let ServerEntry { name, address } = self.own_server.server.clone();
+        let ServerEntry { name, address } = self.local_server.server.clone();
         let starting = self.started.elapsed() < RECONNECT_TIME;
         ObservedMember {
             name,
@@ -60,7 +60,7 @@ impl ObserveState {
     }
 
     pub(crate) fn other_members(&self) -> Vec<ServerEntry> {
-        let others = self.directory.servers().into_iter().filter(|(member, _)| *member != self.own_server.member);
+        let others = self.directory.servers().into_iter().filter(|(member, _)| *member != self.local_server.member);
         others.map(|(_, server)| server).collect()
     }
 
@@ -70,7 +70,7 @@ impl ObserveState {
         let connected = self.connected.list();
         let proxies = self.reports.lock().observed_proxies(
             connected,
-            &self.own_server.server.name,
+            &self.local_server.server.name,
             self.limits.disconnected_proxy_retention,
         );
         let revisions = self.connected.revisions().into_iter().map(Revision::get).collect();
@@ -102,7 +102,7 @@ impl ObserveState {
 
     /// The traffic that the proxies of this member reported.
     pub(crate) async fn own_traffic(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
-        let mut reporting = self.reports.lock().accounts();
+        let mut reporting = self.reports.lock().service_accounts();
         let members = vec![self.this_member()];
         reporting.extend(self.requests.envoys.names());
         let now = unix_time();
@@ -110,7 +110,7 @@ impl ObserveState {
         let query = self.traffic_query(request, now);
         if is_totals {
             let mut totals = self.history.lock().totals(|edge| query.wants(edge));
-            totals.edges.iter_mut().for_each(|edge| edge.member.clone_from(&self.own_server.server.name));
+            totals.edges.iter_mut().for_each(|edge| edge.member.clone_from(&self.local_server.server.name));
             return Ok(TrafficResponse { members, reporting, ..totals });
         }
         let range = query.range;

@@ -24,9 +24,9 @@ const EDGE_CALLS_MAX: usize = 256;
 
 /// Counts by the start of their bucket.
 #[derive(Default)]
-struct Counts(VecDeque<(u64, u64)>);
+struct BucketedCounter(VecDeque<(u64, u64)>);
 
-impl Counts {
+impl BucketedCounter {
     fn add(&mut self, count: u64, now: u64) {
         match self.0.back_mut() {
             Some((start, sum)) if now < *start + BUCKET => *sum = sum.saturating_add(count),
@@ -48,12 +48,12 @@ struct Entry {
     call: ReportedCall,
     edge: u64,
     last_seen: u64,
-    counts: Counts,
+    counts: BucketedCounter,
 }
 
 /// The calls that count against one service account or joined host.
 #[derive(Default)]
-struct Account {
+struct ServiceAccountCalls {
     entries: HashMap<u64, Entry>,
     edge_sizes: HashMap<u64, usize>,
 }
@@ -61,25 +61,25 @@ struct Account {
 /// The calls of one member. Times are seconds of Unix time.
 pub(crate) struct CallHistory {
     max: usize,
-    account_max: usize,
+    service_account_max: usize,
     hasher: RandomState,
-    accounts: HashMap<SpiffeId, Account>,
+    service_accounts: HashMap<SpiffeId, ServiceAccountCalls>,
     len: usize,
-    dropped: Counts,
+    dropped: BucketedCounter,
     started: u64,
     last_expiry: u64,
 }
 
 impl CallHistory {
-    pub(crate) fn new(max: usize, account_max: usize, now: u64) -> Self {
+    pub(crate) fn new(max: usize, service_account_max: usize, now: u64) -> Self {
         let hasher = RandomState::new();
         Self {
             max,
-            account_max,
+            service_account_max,
             hasher,
-            accounts: HashMap::new(),
+            service_accounts: HashMap::new(),
             len: 0,
-            dropped: Counts::default(),
+            dropped: BucketedCounter::default(),
             started: now,
             last_expiry: now,
         }
@@ -95,7 +95,7 @@ impl CallHistory {
         self.expire(now);
         let labels: Vec<_> = proxy.labels.iter().filter(|(label, _)| !is_internal_label(label)).collect();
         let workload = self.hasher.hash_one((&proxy.namespace, &proxy.service_account, labels));
-        let account = self.accounts.entry(quota_identity.clone()).or_default();
+        let service_account = self.service_accounts.entry(quota_identity.clone()).or_default();
         for mut call in calls {
             let count = std::mem::take(&mut call.count);
             let ReportedCall { principal, server_name, cluster, destination, method, authority, path, .. } = &call;
@@ -116,8 +116,8 @@ impl CallHistory {
             ));
             let segments: Vec<_> = ReportedCall::segments(path).collect();
             let mut key = self.hasher.hash_one((edge, server_name, destination, method, authority, segments));
-            if !account.entries.contains_key(&key)
-                && account.edge_sizes.get(&edge).is_some_and(|size| *size >= EDGE_CALLS_MAX)
+            if !service_account.entries.contains_key(&key)
+                && service_account.edge_sizes.get(&edge).is_some_and(|size| *size >= EDGE_CALLS_MAX)
             {
                 key = edge;
                 for text in [
@@ -130,17 +130,19 @@ impl CallHistory {
                     *text = String::new();
                 }
             }
-            let is_new = !account.entries.contains_key(&key);
-            if is_new && (!is_short || self.len >= self.max || account.entries.len() >= self.account_max) {
+            let is_new = !service_account.entries.contains_key(&key);
+            if is_new
+                && (!is_short || self.len >= self.max || service_account.entries.len() >= self.service_account_max)
+            {
                 self.dropped.add(count.max(1), now);
                 continue;
             }
             if is_new {
                 self.len += 1;
-                *account.edge_sizes.entry(edge).or_default() += 1;
+                *service_account.edge_sizes.entry(edge).or_default() += 1;
             }
-            let new = || Entry { proxy: proxy.clone(), call, edge, last_seen: now, counts: Counts::default() };
-            let entry = account.entries.entry(key).or_insert_with(new);
+            let new = || Entry { proxy: proxy.clone(), call, edge, last_seen: now, counts: BucketedCounter::default() };
+            let entry = service_account.entries.entry(key).or_insert_with(new);
             entry.last_seen = now;
             entry.counts.add(count, now);
         }
@@ -151,7 +153,7 @@ impl CallHistory {
             return;
         }
         self.last_expiry = now;
-        self.accounts.retain(|_, Account { entries, edge_sizes }| {
+        self.service_accounts.retain(|_, ServiceAccountCalls { entries, edge_sizes }| {
             entries.retain(|_, entry| entry.last_seen + RETENTION > now);
             edge_sizes.clear();
             for entry in entries.values() {
@@ -159,7 +161,7 @@ impl CallHistory {
             }
             !entries.is_empty()
         });
-        self.len = self.accounts.values().map(|account| account.entries.len()).sum();
+        self.len = self.service_accounts.values().map(|service_account| service_account.entries.len()).sum();
     }
 
     /// The `connected` proxies, and the calls that began or were open in the last `seconds`. 0 selects none.
@@ -168,7 +170,7 @@ impl CallHistory {
         let new = |proxy: &Proxy, connected| ProxyCalls { proxy: Some(proxy.into()), connected, calls: Vec::new() };
         let mut proxies: BTreeMap<_, _> =
             connected.iter().map(|proxy| (Arc::as_ptr(proxy), new(proxy, true))).collect();
-        let entries = self.accounts.values().flat_map(|account| account.entries.values());
+        let entries = self.service_accounts.values().flat_map(|service_account| service_account.entries.values());
         for Entry { proxy, call, counts, .. } in entries.filter(|entry| seconds > 0 && entry.last_seen >= from) {
             let calls = &mut proxies.entry(Arc::as_ptr(proxy)).or_insert_with(|| new(proxy, false)).calls;
             // A connection that was opened before the time range counts, too.
@@ -185,10 +187,11 @@ mod tests {
 
     use super::*;
 
-    fn add(calls: &mut CallHistory, account: &str, paths: impl Iterator<Item = String>, now: u64) {
-        let proxy = Arc::new(ProxyProperties { service_account: account.to_owned(), ..Default::default() }.into());
+    fn add(calls: &mut CallHistory, service_account: &str, paths: impl Iterator<Item = String>, now: u64) {
+        let proxy =
+            Arc::new(ProxyProperties { service_account: service_account.to_owned(), ..Default::default() }.into());
         let call = |path| ReportedCall { http: true, method: "GET".to_owned(), path, count: 1, ..Default::default() };
-        let id = SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{account}")).unwrap();
+        let id = SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{service_account}")).unwrap();
         calls.add(&id, &proxy, paths.map(call).collect(), now);
     }
 
@@ -199,8 +202,8 @@ mod tests {
 
     #[test]
     fn a_flood_evicts_nothing_and_is_counted() {
-        for (account_max, kept, without_details, dropped) in [(10, 10, None, 290), (1000, 257, Some(44), 0)] {
-            let mut calls = CallHistory::new(2000, account_max, 0);
+        for (service_account_max, kept, without_details, dropped) in [(10, 10, None, 290), (1000, 257, Some(44), 0)] {
+            let mut calls = CallHistory::new(2000, service_account_max, 0);
             add(&mut calls, "a", ["/a/1", "/a/2"].map(str::to_owned).into_iter(), 1);
             add(&mut calls, "b", (0..300).map(|index| format!("/b{index}")), 2);
             let found = paths(&calls, 60, 3);

@@ -11,7 +11,7 @@ pub(crate) const Z: f64 = 3.0;
 
 /// The latency at a quantile from 0 to 1, within 3.2 %. `None` without requests.
 pub fn quantile(traffic: &Traffic, fraction: f64) -> Option<Duration> {
-    let rank = number(timed(traffic)) * fraction;
+    let rank = number(latency_sample_count(traffic)) * fraction;
     let mut below = 0.0;
     let (micros, _) = traffic.latencies.iter().find(|(_, count)| {
         below += number(**count);
@@ -22,11 +22,11 @@ pub fn quantile(traffic: &Traffic, fraction: f64) -> Option<Duration> {
 
 /// The mean duration of the requests; `None` without any.
 pub fn mean_latency(traffic: &Traffic) -> Option<Duration> {
-    traffic.duration_micros.checked_div(timed(traffic)).map(Duration::from_micros)
+    traffic.duration_micros.checked_div(latency_sample_count(traffic)).map(Duration::from_micros)
 }
 
 /// The requests in the histogram.
-pub(crate) fn timed(traffic: &Traffic) -> u64 {
+pub(crate) fn latency_sample_count(traffic: &Traffic) -> u64 {
     traffic.latencies.values().copied().fold(0, u64::saturating_add)
 }
 

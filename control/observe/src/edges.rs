@@ -52,13 +52,13 @@ fn sort_key(edge: &Edge) -> impl Ord + use<> {
 }
 
 /// The source service account, which is empty for plaintext traffic, and the destination service.
-type AccountAndService = (String, String);
+type ServiceAccountAndService = (String, String);
 
 /// The requests and connections that source proxies report.
-fn source_reported_counts(all: &[Edge]) -> BTreeMap<AccountAndService, u64> {
+fn source_reported_counts(all: &[Edge]) -> BTreeMap<ServiceAccountAndService, u64> {
     let mut calls = BTreeMap::new();
     for edge in all.iter().filter(|edge| !edge.inbound) {
-        *calls.entry(account_and_service(edge)).or_default() += request_and_connection_count(edge);
+        *calls.entry(service_account_and_service(edge)).or_default() += request_and_connection_count(edge);
     }
     calls
 }
@@ -68,21 +68,22 @@ fn source_reported_counts(all: &[Edge]) -> BTreeMap<AccountAndService, u64> {
 fn is_reported_by_source(
     edge: &Edge,
     reporting: &BTreeSet<String>,
-    reported: &BTreeMap<AccountAndService, u64>,
+    reported: &BTreeMap<ServiceAccountAndService, u64>,
 ) -> bool {
-    let key = account_and_service(edge);
+    let key = service_account_and_service(edge);
     reporting.contains(&key.0) || reported.get(&key).is_some_and(|calls| calls * 2 > request_and_connection_count(edge))
 }
 
-fn account_and_service(edge: &Edge) -> AccountAndService {
+fn service_account_and_service(edge: &Edge) -> ServiceAccountAndService {
     let source = edge.source.clone().filter(|_| edge.mutual_tls);
     // The same service account in another cluster reports there.
-    let account = source.map(|TrafficPeer { namespace, service_account, cluster, .. }| match cluster.as_str() {
-        "" => format!("{namespace}/{service_account}"),
-        _ => format!("{cluster}/{namespace}/{service_account}"),
-    });
+    let service_account =
+        source.map(|TrafficPeer { namespace, service_account, cluster, .. }| match cluster.as_str() {
+            "" => format!("{namespace}/{service_account}"),
+            _ => format!("{cluster}/{namespace}/{service_account}"),
+        });
     let service = edge.destination.as_ref().map(|traffic_peer| traffic_peer.service.clone());
-    (account.unwrap_or_default(), service.unwrap_or_default())
+    (service_account.unwrap_or_default(), service.unwrap_or_default())
 }
 
 /// Requests and connections, open ones too.

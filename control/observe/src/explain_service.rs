@@ -155,7 +155,7 @@ impl ObserveState {
         let request = ObserveRequest { seconds, ..ObserveRequest::default() };
         let others = Box::pin(self.others.fan_out(self.other_members(), &request, send)).await;
         let others = others.into_iter().map(|(member, response)| (member.name, response.ok_or(member.problem)));
-        let own = (self.own_server.server.name.clone(), Ok(self.own_calls(seconds)));
+        let own = (self.local_server.server.name.clone(), Ok(self.own_calls(seconds)));
         let mut all = Vec::new();
         let mut gaps = Vec::new();
         for (member, response) in others.chain([own]) {

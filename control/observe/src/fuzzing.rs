@@ -35,7 +35,7 @@ pub fn telemetry(bytes: &[u8]) -> usize {
     let _logs = messages::logs(&requests.iter().collect::<Vec<_>>());
     let mut edges = ProxyReport::decode(bytes).unwrap_or_default().edges;
     edges.extend(requests.iter().map(envoy::edge));
-    let mut history = History::new(Capacity { edges: 100, account_edges: 100, bytes: 1 << 20 });
+    let mut history = History::new(Capacity { edges: 100, service_account_edges: 100, bytes: 1 << 20 });
     for _ in 0..2 {
         count_edges(&mut history, &identity, &own, edges.clone(), &BTreeSet::new());
     }

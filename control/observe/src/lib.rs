@@ -43,7 +43,7 @@ use std::{
 };
 
 use config::{MeshDescription, TelemetrySettings};
-use control::{Cipher, ConnectedProxies, Directory, OwnServer, StreamLimiter};
+use control::{Cipher, ConnectedProxies, Directory, LocalServer, StreamLimiter};
 use parking_lot::Mutex;
 use tls::Credentials;
 use tokio::sync::{Semaphore, watch};
@@ -136,7 +136,7 @@ pub struct DashboardAccess {
 /// What a member needs to observe the mesh.
 pub struct Config {
     /// This member in the directory.
-    pub own_server: OwnServer,
+    pub local_server: LocalServer,
     /// The xDS streams of this member.
     pub connected: ConnectedProxies,
     /// All members.
@@ -180,7 +180,7 @@ pub struct ObserveService(Arc<ObserveState>);
 /// The state of one member. All handlers share it.
 struct ObserveState {
     started: Instant,
-    own_server: OwnServer,
+    local_server: LocalServer,
     connected: ConnectedProxies,
     directory: Directory,
     description: MeshDescription,
@@ -209,16 +209,19 @@ struct ObserveState {
 
 /// The service `Observe` of a member.
 pub fn service(config: Config) -> ObserveService {
-    let Config { own_server, connected, directory, description, settings, streams, credentials, .. } = config;
+    let Config { local_server, connected, directory, description, settings, streams, credentials, .. } = config;
     let Config { dashboard, peers, limits, stop, .. } = config;
     let Config { log_streams, envoy_streams, clients, telemetry_directory, .. } = config;
-    let capacity =
-        Capacity { edges: limits.edges_max, account_edges: limits.account_edges_max, bytes: limits.history_bytes_max };
+    let capacity = Capacity {
+        edges: limits.edges_max,
+        service_account_edges: limits.account_edges_max,
+        bytes: limits.history_bytes_max,
+    };
     let now = report::unix_time().as_secs();
     let archive =
-        Archive::open(config.traffic_directory, &own_server.member, capacity, limits.history_disk_bytes_max, now);
+        Archive::open(config.traffic_directory, &local_server.member, capacity, limits.history_disk_bytes_max, now);
     let backends = backends::ExportSettings {
-        member: own_server.server.name.clone(),
+        member: local_server.server.name.clone(),
         directory: telemetry_directory,
         backoff_max: limits.backend_backoff_max,
     };
@@ -231,7 +234,7 @@ pub fn service(config: Config) -> ObserveService {
         trust_domain: credentials.trust_domain(),
         credentials: credentials.clone(),
         svid_ttl: config.svid_ttl,
-        own_server,
+        local_server,
         connected,
         directory,
         description,

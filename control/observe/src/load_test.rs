@@ -10,7 +10,7 @@ use prost::Message;
 use proto::mesh::{ObserveRequest, ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer};
 
 use crate::{
-    api::{Catalog, Diagnosis, Selection, draw},
+    api::{Catalog, Diagnosis, GraphFilter, draw},
     history::{Archive, Capacity, EdgeKey, HOUR, History, MINUTE, TrafficQuery},
 };
 
@@ -18,7 +18,7 @@ const PROXIES: usize = 200;
 const EDGES: usize = 50;
 const SECONDS: u32 = 20 * 60;
 const START: Duration = Duration::from_hours(500_016);
-const CAPACITY: Capacity = Capacity { edges: 20_000, account_edges: 5000, bytes: 64 << 20 };
+const CAPACITY: Capacity = Capacity { edges: 20_000, service_account_edges: 5000, bytes: 64 << 20 };
 /// The days on disk. Without optimization, 30 take too long.
 const DAYS: u64 = if cfg!(debug_assertions) { 1 } else { 30 };
 
@@ -134,7 +134,7 @@ fn two_hundred_proxies_with_ten_thousand_edges() {
         &catalog,
         &Diagnosis::of_edges(&catalog, &traffic.edges),
         &traffic.edges,
-        &Selection::default(),
+        &GraphFilter::default(),
         traffic.seconds,
     );
     let json = serde_json::to_vec(&graph).expect("it is JSON").len();

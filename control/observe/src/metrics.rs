@@ -23,14 +23,14 @@ impl ObserveState {
     pub(crate) fn series(&self) -> Vec<Series> {
         let mut edges = self.history.lock().totals(|_| true).edges;
         for edge in &mut edges {
-            edge.member.clone_from(&self.own_server.server.name);
+            edge.member.clone_from(&self.local_server.server.name);
         }
         series(&edges, &self.trust_domain)
     }
 
     /// This member's version, as in its own metrics.
     pub(crate) fn build_series(&self) -> Series {
-        let member = &*self.own_server.server.name;
+        let member = &*self.local_server.server.name;
         let labels = [("component", "pilot"), ("tag", env!("CARGO_PKG_VERSION")), ("member", member)];
         let labels = labels.map(|(name, value)| (name, value.to_owned())).into();
         Series {
@@ -148,7 +148,7 @@ fn peer_labels(labels: &mut Labels, names: [&'static str; 8], peer: &TrafficPeer
     let cluster = if cluster.is_empty() && is_known { domain.as_str() } else { cluster };
     let principal = match service_account.as_str() {
         "" => UNKNOWN.to_owned(),
-        account => format!("spiffe://{cluster}/ns/{namespace}/sa/{account}"),
+        name => format!("spiffe://{cluster}/ns/{namespace}/sa/{name}"),
     };
     let revision = if version.is_empty() && !workload.is_empty() { "latest".to_owned() } else { or_unknown(version) };
     let values = [

@@ -219,9 +219,9 @@ pub(crate) fn unix_time() -> Duration {
 
 /// A proxy's own workload. Its service account is that of the certificate, whatever the report claims.
 pub(crate) fn reporter_workload(spiffe_id: &SpiffeId, workload: TrafficPeer) -> TrafficPeer {
-    let account = spiffe_id.service_account();
+    let namespace_and_name = spiffe_id.service_account();
     let (namespace, service_account) =
-        account.map(|(namespace, account)| (namespace.to_string(), account.to_string())).unwrap_or_default();
+        namespace_and_name.map(|(namespace, name)| (namespace.to_string(), name.to_string())).unwrap_or_default();
     TrafficPeer { namespace, service_account, service: String::new(), cluster: String::new(), ..truncated(workload) }
 }
 
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn hosts_have_their_own_edges_only_where_a_rollback_depends_on_them() {
-        let mut history = History::new(Capacity { edges: 10, account_edges: 10, bytes: 1 << 20 });
+        let mut history = History::new(Capacity { edges: 10, service_account_edges: 10, bytes: 1 << 20 });
         let traffic = Some(Traffic { succeeded: 1, ..Traffic::default() });
         let edges = ["pay", "web"].map(|service| ReportedEdge {
             service: service.into(),

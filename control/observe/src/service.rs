@@ -178,6 +178,6 @@ async fn export_audit_log(shared: Arc<ObserveState>) {
 async fn export(shared: Arc<ObserveState>) {
     let source = Arc::clone(&shared);
     let metrics =
-        MetricsSource { member: shared.own_server.server.name.clone(), read: Arc::new(move || source.own_series()) };
+        MetricsSource { member: shared.local_server.server.name.clone(), read: Arc::new(move || source.own_series()) };
     shared.backends.run(shared.settings.clone(), metrics).await;
 }

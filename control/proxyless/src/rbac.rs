@@ -57,7 +57,7 @@ pub(crate) fn translate(sidecar: Rbac, unsupported: &mut BTreeSet<String>) -> Rb
         if policy.condition.is_some() || policy.checked_condition.is_some() {
             policy.permissions = vec![Permission::default()];
         }
-        let mut conditions = Conditions::default();
+        let mut conditions = ConditionTranslator::default();
         let permissions = conditions.permissions(policy.permissions, assumed);
         let principals = conditions.principals(policy.principals, assumed);
         unsupported.extend(conditions.has_unsupported.then(|| name.clone()));
@@ -68,11 +68,11 @@ pub(crate) fn translate(sidecar: Rbac, unsupported: &mut BTreeSet<String>) -> Rb
 
 /// Translates the conditions of one rule. `assumed` is the value of an unsupported one.
 #[derive(Default)]
-struct Conditions {
+struct ConditionTranslator {
     has_unsupported: bool,
 }
 
-impl Conditions {
+impl ConditionTranslator {
     fn permissions(&mut self, all: Vec<Permission>, assumed: bool) -> Vec<Permission> {
         all.into_iter().map(|one| self.permission(one, assumed)).collect()
     }

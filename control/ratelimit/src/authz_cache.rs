@@ -146,8 +146,8 @@ mod tests {
 
     const KEY: CacheKey = CacheKey([0; 32]);
 
-    fn identity(account: &str) -> SpiffeId {
-        SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{account}")).expect("a SPIFFE ID")
+    fn identity(service_account: &str) -> SpiffeId {
+        SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{service_account}")).expect("a SPIFFE ID")
     }
 
     /// Fresh for a second.
@@ -173,11 +173,11 @@ mod tests {
         let now = Instant::now();
         let mut cache = Partitions::new(25_000, 10_000);
         cache.replace(&identity("web"), KEY, Some(entry(now)));
-        for account in ["a", "b", "c", "d"].map(identity) {
+        for id in ["a", "b", "c", "d"].map(identity) {
             for byte in 0..=u8::MAX {
-                cache.replace(&account, CacheKey([byte; 32]), Some(entry(now)));
+                cache.replace(&id, CacheKey([byte; 32]), Some(entry(now)));
             }
-            assert!(cache.by_identity[&account].bytes() <= 10_000);
+            assert!(cache.by_identity[&id].bytes() <= 10_000);
         }
         assert!((20_000..=25_000).contains(&cache.bytes), "{}", cache.bytes);
         assert!(cache.share(&identity("web"), KEY, now).is_some());

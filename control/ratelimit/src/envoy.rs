@@ -151,8 +151,8 @@ impl MemberState {
             _ => source.map_or("", |source| &source.principal),
         };
         let charge = self.charge(caller, rule.split_once(' ').unwrap_or_default(), value, &*self.compiled()?)?;
-        let verdict = self.limiter.charge(charge.as_slice()).await;
-        Ok(decision(if verdict.denial.is_some() { Code::ResourceExhausted } else { Code::Ok }, None))
+        let decision = self.limiter.charge(charge.as_slice()).await;
+        Ok(new_check_response(if decision.denial.is_some() { Code::ResourceExhausted } else { Code::Ok }, None))
     }
 
     async fn check_request(
@@ -194,17 +194,17 @@ impl MemberState {
             }
             Ok(mut charges) => {
                 charges.extend(self.charges(caller, deferred_descriptors(attributes), &compiled)?);
-                let verdict = self.limiter.charge(&charges).await;
-                let headers = header_values(&verdict).map(overwrite).collect();
-                match verdict.denial.as_ref().map(Denial::response) {
+                let decision = self.limiter.charge(&charges).await;
+                let headers = header_values(&decision).map(overwrite).collect();
+                match decision.denial.as_ref().map(Denial::response) {
                     Some((status, body)) => (status, denial(status, body, headers, &head)),
                     None => (0, ok_response(&original, &head, headers, call.as_ref())),
                 }
             }
-            Err(reply) => {
-                let status = reply.status.as_u16();
-                let headers = added(&HeaderMap::new(), &reply.headers);
-                (status, denial(status, &String::from_utf8_lossy(&reply.body), headers, &head))
+            Err(local_reply) => {
+                let status = local_reply.status.as_u16();
+                let headers = added(&HeaderMap::new(), &local_reply.headers);
+                (status, denial(status, &String::from_utf8_lossy(&local_reply.body), headers, &head))
             }
         };
         if let Some(call) = call {
@@ -260,8 +260,8 @@ fn text(text: impl Into<String>) -> Value {
     Value { kind: Some(Kind::StringValue(text.into())) }
 }
 
-fn header_values(verdict: &RateLimitDecision) -> impl Iterator<Item = HeaderValue> {
-    verdict.headers().map(|(name, number)| header(name, number.to_string()))
+fn header_values(decision: &RateLimitDecision) -> impl Iterator<Item = HeaderValue> {
+    decision.headers().map(|(name, number)| header(name, number.to_string()))
 }
 
 fn header(name: &str, value: String) -> HeaderValue {
@@ -281,7 +281,7 @@ fn added(before: &HeaderMap, after: &HeaderMap) -> Vec<HeaderValueOption> {
         .collect()
 }
 
-fn decision(code: Code, http_response: Option<HttpResponse>) -> CheckResponse {
+fn new_check_response(code: Code, http_response: Option<HttpResponse>) -> CheckResponse {
     let status = Some(rpc::Status { code: code.into(), ..rpc::Status::default() });
     CheckResponse { status, http_response, ..CheckResponse::default() }
 }
@@ -293,7 +293,7 @@ fn denial(status: u16, body: &str, mut headers: Vec<HeaderValueOption>, head: &P
     }
     let denied =
         DeniedHttpResponse { status: Some(HttpStatus { code: status.into() }), headers, body: body.to_owned() };
-    decision(Code::PermissionDenied, Some(HttpResponse::DeniedResponse(denied)))
+    new_check_response(Code::PermissionDenied, Some(HttpResponse::DeniedResponse(denied)))
 }
 
 /// The response with the mutations that turn `original` into `head`.
@@ -321,7 +321,7 @@ fn ok_response(
     let field = |(name, value): (&str, String)| (name.to_owned(), text(value));
     CheckResponse {
         dynamic_metadata: Some(Struct { fields: client.into_iter().chain(keys).map(field).collect() }),
-        ..decision(Code::Ok, Some(HttpResponse::OkResponse(changes)))
+        ..new_check_response(Code::Ok, Some(HttpResponse::OkResponse(changes)))
     }
 }
 
@@ -356,15 +356,15 @@ impl rate_limit_service_server::RateLimitService for RateLimitService {
             }));
         }
         let charges = self.0.charges(&caller, descriptors.iter(), &*self.0.compiled()?)?;
-        let verdict = self.0.limiter.charge(&charges).await;
-        let (code, body) = match &verdict.denial {
+        let decision = self.0.limiter.charge(&charges).await;
+        let (code, body) = match &decision.denial {
             None => (rate_limit_response::Code::Ok, ""),
             Some(denial @ Denial::Exceeded(_)) => (rate_limit_response::Code::OverLimit, denial.response().1),
             Some(denial @ Denial::Unavailable(_)) => return Err(Status::unavailable(denial.details())),
         };
         Ok(Response::new(RateLimitResponse {
             overall_code: code.into(),
-            response_headers_to_add: header_values(&verdict).collect(),
+            response_headers_to_add: header_values(&decision).collect(),
             raw_body: body.into(),
             ..RateLimitResponse::default()
         }))

@@ -51,8 +51,8 @@ mod tests {
     #[test]
     fn an_identity_returns_only_what_it_was_granted() {
         let granted = GrantedTokens::new(10);
-        let returns = |account: &str, limit: &str, returned, refill_at| {
-            let caller = format!("spiffe://test/ns/shop/sa/{account}").parse().expect("a SPIFFE ID");
+        let returns = |service_account: &str, limit: &str, returned, refill_at| {
+            let caller = format!("spiffe://test/ns/shop/sa/{service_account}").parse().expect("a SPIFFE ID");
             let mut request = TokenRequest { limit: limit.to_owned(), returned, refill_at, ..TokenRequest::default() };
             (granted.cap_return(&caller, &mut request), request.returned)
         };

@@ -99,7 +99,7 @@ struct MemberState {
     configuration: watch::Receiver<Option<Arc<CompiledMesh>>>,
     limits: Limits,
     coordinator: Coordinator,
-    report_budgets: Mutex<RateLimiter<SpiffeId>>,
+    report_rate_limiter: Mutex<RateLimiter<SpiffeId>>,
     call_slots: Mutex<HashMap<SpiffeId, Weak<Semaphore>>>,
     granted: GrantedTokens,
     /// These three are for Envoys.
@@ -113,14 +113,14 @@ impl RateLimitService {
     pub fn start(config: Config, tasks: &TaskGroup) -> Self {
         let Config { store, connected, address, credentials, limits } = config;
         let configuration = connected.configuration();
-        let budgets = RateLimiter::new(limits.account_usage_bytes_max, Duration::from_hours(1), REPORTERS_MAX);
+        let rate_limiter = RateLimiter::new(limits.account_usage_bytes_max, Duration::from_hours(1), REPORTERS_MAX);
         let state = Arc::new(MemberState {
             coordinator: Coordinator::new(store.clone(), configuration.clone(), address, &credentials, limits),
             store,
             connected,
             configuration,
             limits,
-            report_budgets: Mutex::new(budgets),
+            report_rate_limiter: Mutex::new(rate_limiter),
             call_slots: Mutex::default(),
             granted: GrantedTokens::new(limits.buckets_max),
             limiter: Limiter::new(limits.buckets_max),
@@ -267,8 +267,9 @@ impl rate_limits_server::RateLimits for RateLimitService {
         let compiled = self.0.compiled()?;
         report.usage.retain(|row| is_trusted(&caller, &row.namespace, &compiled));
         let cost = if has_editors(&caller, &compiled) { bytes * EDITOR_COST } else { bytes };
-        let budget = self.0.report_budgets.lock().take(&caller, cost, Instant::now());
-        budget.map_err(|_| Status::resource_exhausted("the server's limit account-usage-bytes-max is reached"))?;
+        let within_limit = self.0.report_rate_limiter.lock().take(&caller, cost, Instant::now());
+        within_limit
+            .map_err(|_| Status::resource_exhausted("the server's limit account-usage-bytes-max is reached"))?;
         usage::write(&self.0.store, report).await?;
         Ok(Response::new(ReportUsageResponse {}))
     }

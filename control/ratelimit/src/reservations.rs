@@ -427,7 +427,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_denied_request_leases_nothing() {
-        for (costs, admitted) in [(&[600, 600, 1][..], 601), (&[2_000], 0), (&[300, 600, 600, 300], 900)] {
+        for (costs, allowed) in [(&[600, 600, 1][..], 601), (&[2_000], 0), (&[300, 600, 600, 300], 900)] {
             let quota = bucket(0, 1_000, Period::Month, false);
             let cluster = Mutex::new(Cluster::new());
             let control_plane = |request: LeaseTokensRequest| {
@@ -436,7 +436,7 @@ mod tests {
                 ready(Ok(LeaseTokensResponse { leases: request.buckets.iter().map(grant).collect() }))
             };
             let limiter = Limiter::new(10);
-            let pay = async |cost: &u64| {
+            let consume = async |cost: &u64| {
                 let enforcement = Enforcement { is_global: true, is_dry_run: false, fails_open: false };
                 let limit = "ratelimit/a/b".into();
                 let charge = Charge { limit, key: quota.key, client: None, rate: quota.rate, cost: *cost, enforcement };
@@ -444,12 +444,12 @@ mod tests {
                 assert!(!matches!(denial, Some(limiter::Denial::Unavailable(_))));
                 if denial.is_none() { *cost } else { 0 }
             };
-            let paid = tokio::select! {
+            let consumed = tokio::select! {
                 () = limiter.run(control_plane) => unreachable!("it never returns"),
-                paid = futures_util::future::join_all(costs.iter().map(pay)) => paid,
+                consumed = futures_util::future::join_all(costs.iter().map(consume)) => consumed,
             };
-            assert_eq!(paid.iter().sum::<u64>(), admitted, "{costs:?}");
-            let stranded = 1_000 - admitted - cluster.lock().grant(quota, u64::MAX, 0, 1);
+            assert_eq!(consumed.iter().sum::<u64>(), allowed, "{costs:?}");
+            let stranded = 1_000 - allowed - cluster.lock().grant(quota, u64::MAX, 0, 1);
             assert!(stranded <= 2, "{stranded} for {costs:?}");
         }
     }
@@ -479,8 +479,8 @@ mod tests {
         });
         let limiter = Limiter::new(10);
         let traffic = async {
-            let verdicts = futures_util::future::join_all((0..60).map(|_| limiter.charge(&charges))).await;
-            assert!(verdicts.iter().all(|verdict| verdict.denial.is_some()));
+            let decisions = futures_util::future::join_all((0..60).map(|_| limiter.charge(&charges))).await;
+            assert!(decisions.iter().all(|decision| decision.denial.is_some()));
             sleep(Duration::from_millis(1)).await;
             assert!(used(shared) <= Some(2), "{:?}", used(shared));
             for _ in 0..3 {

@@ -248,8 +248,8 @@ impl Parser<'_> {
         let (mut warnings, mut errors): (Vec<_>, Vec<_>) = issues.into_iter().partition(|issue| issue.is_warning);
         // Without the value that is dropped, a policy may allow more than its author meant. Our own kinds have no files
         // that were written for a more lenient parser.
-        let verdict = if [SECURITY, OWN_GROUP].contains(&kind.group()) { &mut errors } else { &mut warnings };
-        verdict.extend(duplicates);
+        let list = if [SECURITY, OWN_GROUP].contains(&kind.group()) { &mut errors } else { &mut warnings };
+        list.extend(duplicates);
         for issue in errors {
             self.reject(source, &display_name, issue);
         }

@@ -33,8 +33,8 @@ impl SchemaSkew {
         let mut paths = paths.map(|(_, path)| path).peekable();
         paths.peek()?;
         let mut document: Value = serde_json::from_str(&resource.to_json()).ok()?;
-        if let Some(settings) = config_map::mesh_config(resource) {
-            document["data"] = json!({config_map::MESH: settings});
+        if let Some(mesh_config) = config_map::mesh_config(resource) {
+            document["data"] = json!({config_map::MESH: mesh_config});
         }
         paths.find(|path| {
             let (field, value) = path.split_once('=').map_or((*path, None), |(field, value)| (field, Some(value)));
@@ -61,7 +61,7 @@ mod tests {
     fn only_a_resource_that_uses_what_a_member_lacks_is_found() {
         let route = "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: a}, \
                      spec: {http: [{}, {timeout: 1s, redirect: {derivePort: FROM_REQUEST_PORT}}]}}";
-        let settings = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system}, \
+        let mesh_config = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system}, \
                         data: {mesh: 'trust_domain_aliases: [old]'}}";
         for (text, lacking, expected) in [
             (route, "VirtualService", Some("kind")),
@@ -70,7 +70,7 @@ mod tests {
             (route, "derivePort=FROM_PROTOCOL_DEFAULT", None),
             (route, "VirtualService spec.http.*.retries", None),
             (route, "DestinationRule", None),
-            (settings, "data.mesh.trustDomainAliases", Some("data.mesh.trustDomainAliases")),
+            (mesh_config, "data.mesh.trustDomainAliases", Some("data.mesh.trustDomainAliases")),
         ] {
             let older: Vec<_> = SCHEMA.lines().filter(|line| !line.ends_with(lacking)).collect();
             assert!(older.len() < SCHEMA.lines().count(), "the schema has {lacking}");

@@ -129,7 +129,7 @@ struct Subscription {
     nacked: Vec<Arc<EncodedResource>>,
     /// The names that the same response removed.
     nacked_removals: Vec<String>,
-    progress: AckState,
+    ack_state: AckState,
     /// `None` if all resources have to be compared.
     compared: Option<DiffBase>,
 }
@@ -170,13 +170,13 @@ impl Session {
 
     pub(super) fn set_config(&mut self, config: Arc<ProxyConfig>) {
         self.config = config;
-        self.subscriptions.values_mut().for_each(|subscription| subscription.progress.is_up_to_date = false);
+        self.subscriptions.values_mut().for_each(|subscription| subscription.ack_state.is_up_to_date = false);
     }
 
     /// The sync status of each type that the client subscribed to.
-    pub(super) fn progress(&self) -> impl Iterator<Item = (ResourceType, &AckState)> {
+    pub(super) fn ack_state(&self) -> impl Iterator<Item = (ResourceType, &AckState)> {
         let open = self.subscriptions.iter().filter(|(_, subscription)| subscription.is_open);
-        open.map(|(resource_type, subscription)| (*resource_type, &subscription.progress))
+        open.map(|(resource_type, subscription)| (*resource_type, &subscription.ack_state))
     }
 
     /// The version of the trust bundle that the client has acknowledged.
@@ -194,7 +194,7 @@ impl Session {
         let resources = self.config.resources(resource_type);
         let subscription = self.subscriptions.get_mut(&resource_type).expect("every type has a subscription");
         subscription.handle_ack(&request);
-        subscription.progress.is_up_to_date = false;
+        subscription.ack_state.is_up_to_date = false;
         let first = !std::mem::replace(&mut subscription.is_open, true);
         match request.names {
             ResourceNames::All(names) => subscription.replace(first, resource_type, names, resources),
@@ -219,7 +219,7 @@ impl Session {
     /// Whether the client uses old listeners or routes, since it has rejected the current ones.
     pub(super) fn has_rejected_referrers(&self) -> bool {
         ResourceType::of_stage(Stage::Referring)
-            .any(|resource_type| self.subscriptions[&resource_type].progress.rejected.is_some())
+            .any(|resource_type| self.subscriptions[&resource_type].ack_state.rejected.is_some())
     }
 
     /// The hosts of the clusters that the client has.
@@ -288,7 +288,7 @@ impl Session {
             return None;
         }
         if is_atomic {
-            if subscription.progress.rejected.is_some() {
+            if subscription.ack_state.rejected.is_some() {
                 changed = resources.iter().cloned().collect();
                 let removed = subscription.nacked_removals.iter().filter(|name| resources.get(name).is_none());
                 missing.extend(removed.map(|name| name.as_str().into()));
@@ -389,8 +389,8 @@ impl Session {
             resources: resources.clone(),
             removed: removed.clone(),
         });
-        subscription.progress.is_up_to_date = false;
-        subscription.progress.sent = Some(revision);
+        subscription.ack_state.is_up_to_date = false;
+        subscription.ack_state.sent = Some(revision);
         Response { resource_type, nonce, revision, resources, removed }
     }
 
@@ -404,8 +404,8 @@ impl Session {
                 continue;
             }
             subscription.compared = Some(DiffBase { resources: resources.clone(), dirty: BTreeSet::new() });
-            if subscription.unacked.is_empty() && subscription.progress.rejected.is_none() {
-                subscription.progress = AckState::up_to_date(config.revision);
+            if subscription.unacked.is_empty() && subscription.ack_state.rejected.is_none() {
+                subscription.ack_state = AckState::up_to_date(config.revision);
             }
         }
     }
@@ -493,11 +493,11 @@ impl Subscription {
         // An ACK or NACK also covers earlier responses, which clients may leave unacknowledged.
         let Some(Unacked { revision, resources, removed, .. }) = self.unacked.drain(..=at).next_back() else { return };
         if let Some(reason) = &request.error {
-            self.progress.rejected = Some((revision, reason.clone()));
+            self.ack_state.rejected = Some((revision, reason.clone()));
             (self.nacked, self.nacked_removals) = (resources, removed);
             return;
         }
-        self.progress.acknowledged = Some(revision);
+        self.ack_state.acknowledged = Some(revision);
         // A NACK does not say which resource is bad, so a change of any of them may be the fix. The ACK of other resources is not.
         let is_unchanged = |nacked: &Arc<EncodedResource>| {
             self.client_resources
@@ -507,7 +507,7 @@ impl Subscription {
         };
         let is_retried = |nacked: &Arc<EncodedResource>| resources.iter().any(|acked| acked.name == nacked.name);
         if self.nacked.is_empty() || self.nacked.iter().any(|nacked| !is_unchanged(nacked) || is_retried(nacked)) {
-            self.progress.rejected = None;
+            self.ack_state.rejected = None;
             (self.nacked, self.nacked_removals) = (Vec::new(), Vec::new());
         }
     }

@@ -28,7 +28,7 @@ use crate::{
     bindings::{certificate_of, check_claims, pod_of},
     certificates::IssuedCertificate,
     directory::NO_LEADER,
-    registry::{Entry, Protocol},
+    registry::{Protocol, ProxyHandle},
     stream_limiter::{OpenStream, stopping},
     trust_bundle::TrustBundleSecret,
 };
@@ -105,7 +105,7 @@ struct Connection<F: XdsVariant> {
     /// When the next change is compiled.
     next_push: Instant,
     open: OpenStream,
-    entry: Entry,
+    entry: ProxyHandle,
     config: Arc<Config>,
     compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     trust_bundle: watch::Receiver<TrustBundleSecret>,
@@ -170,7 +170,7 @@ impl<F: XdsVariant> Connection<F> {
         let response = session.next();
         self.warming_deadline =
             session.is_warming().then(|| self.warming_deadline.unwrap_or_else(|| Instant::now() + WARMING_TIMEOUT));
-        self.entry.update(session.progress(), session.roots());
+        self.entry.update(session.ack_state(), session.roots());
         let mut response = response?;
         if let Some(directory) = &proxy.secrets_dir {
             for resource in &mut response.resources {
@@ -245,7 +245,7 @@ impl<F: XdsVariant> Connection<F> {
         Ok(())
     }
 
-    /// Turns VHDS off for an Envoy that reconnects with another route table, as after an upgrade of the server. It would use the
+    /// Turns VHDS off for an Envoy that reconnects with another route table, as after an upgrade of the control plane. It would use the
     /// new table before it has the virtual hosts, and respond with 404.
     fn keep_inline_virtual_hosts(&mut self, tables: &ResourceNames) -> Result<(), Status> {
         let (ResourceNames::Change { client_resources, .. }, Some((proxy, session))) = (tables, &mut self.state) else {
@@ -303,8 +303,8 @@ impl<F: XdsVariant> Connection<F> {
         }
         let mut proxy = Proxy::of_node(node).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !self.peer().has_service_account(&proxy.namespace, &proxy.service_account) {
-            let account = format!("{}/{}", proxy.namespace, proxy.service_account);
-            let text = format!("the node claims {account}, but the certificate belongs to {}", self.peer());
+            let service_account = format!("{}/{}", proxy.namespace, proxy.service_account);
+            let text = format!("the node claims {service_account}, but the certificate belongs to {}", self.peer());
             return Err(Status::permission_denied(text));
         }
         check_name(&proxy)?;

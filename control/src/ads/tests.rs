@@ -112,10 +112,10 @@ impl Fixture {
 
     fn is_up_to_date(&self, wanted: Revision) -> bool {
         let proxies = self.registry.list();
-        for (resource_type, progress) in proxies.iter().flat_map(|proxy| &proxy.types) {
-            assert_eq!(progress.rejected, None, "{resource_type:?}");
+        for (resource_type, ack_state) in proxies.iter().flat_map(|proxy| &proxy.types) {
+            assert_eq!(ack_state.rejected, None, "{resource_type:?}");
         }
-        let done = |proxy: &ProxyStatus| proxy.types.values().all(|progress| progress.acknowledged == Some(wanted));
+        let done = |proxy: &ProxyStatus| proxy.types.values().all(|ack_state| ack_state.acknowledged == Some(wanted));
         // No gateway has a certificate here, so no proxy subscribes to secrets. Only an Envoy uses ECDS.
         let is_subscribed = |proxy: &ProxyStatus| {
             let mut types = ResourceType::all()
@@ -134,9 +134,12 @@ fn text(text: &str) -> Value {
     Value { kind: Some(Kind::StringValue(text.to_owned())) }
 }
 
-fn node(account: &str) -> Node {
-    let fields =
-        [("NAMESPACE", text("default")), ("SERVICE_ACCOUNT", text(account)), ("HTTP_PROXY_PORT", text("15001"))];
+fn node(service_account: &str) -> Node {
+    let fields = [
+        ("NAMESPACE", text("default")),
+        ("SERVICE_ACCOUNT", text(service_account)),
+        ("HTTP_PROXY_PORT", text("15001")),
+    ];
     let fields = fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
     let id = "sidecar~127.0.0.1~ratings.default~default.svc.cluster.local".to_owned();
     Node { id, metadata: Some(Struct { fields }), ..Default::default() }
@@ -238,7 +241,7 @@ async fn a_proxy_that_subscribes_to_too_many_missing_resources_is_rejected() {
 }
 
 #[tokio::test]
-async fn the_ports_of_a_proxy_count_against_its_account() {
+async fn the_ports_of_a_proxy_count_against_its_service_account() {
     let fixture = Fixture::with_limits(RATINGS, Limits { account_names_bytes_max: 100_000, ..Limits::default() }).await;
     for (ports, is_served) in [(20, true), (21, false)] {
         let inbound = |port| {

@@ -64,8 +64,8 @@ mod tests {
 
     use super::*;
 
-    fn user(account: &str) -> SpiffeId {
-        SpiffeId::parse(&format!("spiffe://cluster.local/ns/meshstore-system/sa/{account}")).expect("valid")
+    fn user(service_account: &str) -> SpiffeId {
+        SpiffeId::parse(&format!("spiffe://cluster.local/ns/meshstore-system/sa/{service_account}")).expect("valid")
     }
 
     #[tokio::test]

@@ -35,7 +35,7 @@ use crate::{
 pub(crate) use admission::Admission;
 pub use connected::ConnectedProxies;
 pub use preview::Preview;
-pub(crate) use scope::WriteBudgets;
+pub(crate) use scope::WriteRateLimiter;
 
 /// The namespace of resources if neither they nor the caller name one.
 const DEFAULT_NAMESPACE: &str = "default";
@@ -48,7 +48,7 @@ pub struct MeshApi {
     pub(crate) metrics: Metrics,
     pub(crate) config_store: ConfigStore,
     pub(crate) history: History,
-    pub(crate) budgets: WriteBudgets,
+    pub(crate) write_limiter: WriteRateLimiter,
     pub(crate) admission: Admission,
     /// For reads of the history, which may be long and must not delay changes.
     pub(crate) history_admission: Admission,
@@ -178,7 +178,7 @@ impl MeshApi {
             }
             Ok(outcome)
         };
-        self.budgets.within(&author, bytes_max, commit).await
+        self.write_limiter.within(&author, bytes_max, commit).await
     }
 
     /// The resource that a call to delete names.

@@ -26,7 +26,7 @@ impl MeshApi {
     ) -> Result<UpdateRolloutResponse, Status> {
         let action = action(request.action())?;
         let id = Id::new(Kind::Rollout, namespace(&request.namespace), &request.name);
-        let name = user.service_account().map(|(_, account)| account.to_string()).unwrap_or_default();
+        let name = user.service_account().map(|(_, service_account)| service_account.to_string()).unwrap_or_default();
         let separator = if request.message.is_empty() { "" } else { ": " };
         let reason = format!("{action} by {name}{separator}{}", request.message);
         for _ in 0..ATTEMPTS {

@@ -26,14 +26,14 @@ use crate::{
 
 /// The bytes that each editor may still write. Clones share them.
 #[derive(Clone, Debug)]
-pub(crate) struct WriteBudgets {
+pub(crate) struct WriteRateLimiter {
     bytes: Arc<Mutex<RateLimiter<SpiffeId>>>,
     /// A commit's cost is known only afterwards, so editors commit one at a time.
     commit_lock: Arc<Semaphore>,
     jwks_bytes_max: usize,
 }
 
-impl WriteBudgets {
+impl WriteRateLimiter {
     pub(crate) fn new(limits: &Limits) -> Self {
         let bytes = RateLimiter::new(limits.editor_written_bytes_max, Duration::from_hours(1), KEYS_MAX);
         Self {
@@ -43,7 +43,7 @@ impl WriteBudgets {
         }
     }
 
-    /// Runs a commit with `bytes_max` [chargeable bytes](chargeable_bytes), unless its author has exhausted its budget.
+    /// Runs a commit with `bytes_max` [chargeable bytes](chargeable_bytes), unless its author has exceeded its rate limit.
     pub(super) async fn within(
         &self,
         author: &SpiffeId,
@@ -56,25 +56,25 @@ impl WriteBudgets {
         let _commit_lock = self.commit_lock.acquire().await;
         let allowed = self.bytes.lock().take(author, 0, Instant::now());
         allowed.map_err(|wait| rate_limited(author, "has reached the limit editor-written-bytes-max", wait))?;
-        let mut charge = Charge { budgets: self, author, bytes: bytes_max };
+        let mut charge = Charge { write_limiter: self, author, bytes: bytes_max };
         commit.await.inspect(|outcome| charge.bytes = outcome.written_bytes)
     }
 }
 
-/// Debits the budget when dropped, since a commit that fails or is cancelled may have written.
+/// Charges the rate limiter when dropped, since a commit that fails or is cancelled may have written.
 struct Charge<'a> {
-    budgets: &'a WriteBudgets,
+    write_limiter: &'a WriteRateLimiter,
     author: &'a SpiffeId,
     bytes: usize,
 }
 
 impl Drop for Charge<'_> {
     fn drop(&mut self) {
-        self.budgets.bytes.lock().charge(self.author, self.bytes as u64, Instant::now());
+        self.write_limiter.bytes.lock().charge(self.author, self.bytes as u64, Instant::now());
     }
 }
 
-/// Maximum number of bytes that count against the budget of `author`. Deletions are free, so that an editor can always revoke access.
+/// Maximum number of bytes that count against the rate limit of `author`. Deletions are free, so that an editor can always revoke access.
 pub(super) fn chargeable_bytes(author: &SpiffeId, changes: &[Change]) -> usize {
     let Some((UserRole::Editor, _)) = author.user() else { return 0 };
     changes.iter().map(Change::bytes).sum()
@@ -88,7 +88,7 @@ impl MeshApi {
             let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
             urls.retain(|url| !compiled.snapshot.jwks.contains_key(url));
         }
-        Ok(urls.len() * self.budgets.jwks_bytes_max)
+        Ok(urls.len() * self.write_limiter.jwks_bytes_max)
     }
 
     /// The changes that `author` may not make.

@@ -367,11 +367,12 @@ async fn an_unreadable_policy_denies_and_can_be_listed_replaced_and_deleted() {
 
 #[tokio::test]
 async fn what_policies_depend_on_denies_too_if_it_is_unreadable() {
-    let settings = r#"{"metadata": {"name": "istio", "namespace": "istio-system"}, "data": {"mesh": "laterField: 1"}}"#;
+    let mesh_config =
+        r#"{"metadata": {"name": "istio", "namespace": "istio-system"}, "data": {"mesh": "laterField: 1"}}"#;
     for (key, value, kind) in [
         ("security.istio.io/RequestAuthentication/default/x", "{}", "requestauthentication"),
         ("security.istio.io/LaterPolicy/default/x", "{}", "laterpolicy"),
-        ("core/ConfigMap/istio-system/istio", settings, "configmap"),
+        ("core/ConfigMap/istio-system/istio", mesh_config, "configmap"),
         ("networking.istio.io/WorkloadGroup/default/x", "{}", "workloadgroup"),
     ] {
         let fixture = Fixture::new();

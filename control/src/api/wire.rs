@@ -25,16 +25,16 @@ pub(super) fn proxy(status: ProxyStatus) -> ProxyState {
         client_version: status.client_version,
         protocol: protocol.to_owned(),
         types: status.types.into_iter().map(type_status).collect(),
-        trust_bundle_version: status.roots.map_or(0, Revision::get),
+        trust_bundle_version: status.trust_bundle_version.map_or(0, Revision::get),
     }
 }
 
-fn type_status((resource_type, progress): (ResourceType, AckState)) -> TypeStatus {
-    let (rejected, reject_reason) = progress.rejected.map_or((0, String::new()), |(at, why)| (at.get(), why));
+fn type_status((resource_type, ack_state): (ResourceType, AckState)) -> TypeStatus {
+    let (rejected, reject_reason) = ack_state.rejected.map_or((0, String::new()), |(at, why)| (at.get(), why));
     TypeStatus {
         type_url: resource_type.type_url().to_owned(),
-        sent: progress.sent.map_or(0, Revision::get),
-        acknowledged: progress.acknowledged.map_or(0, Revision::get),
+        sent: ack_state.sent.map_or(0, Revision::get),
+        acknowledged: ack_state.acknowledged.map_or(0, Revision::get),
         rejected,
         reject_reason,
     }

@@ -103,7 +103,7 @@ pub struct ConfigStore {
 }
 
 impl ConfigStore {
-    pub(crate) fn new(source: &source::Source, txn_ops_max: usize) -> Self {
+    pub(crate) fn new(source: &source::ConfigWatcher, txn_ops_max: usize) -> Self {
         Self {
             client: source.client.clone(),
             cipher: source.cipher.clone(),

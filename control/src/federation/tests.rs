@@ -36,12 +36,12 @@ fn a_trust_domain_belongs_to_one_cluster() {
 #[test]
 fn a_peer_declares_only_hosts_below_its_own_name() {
     let west = Peer::named(&mesh(&peer("west", "west", "west")), "west").unwrap();
-    let host = |[namespace, name, account, server_name]: [&str; 4]| {
+    let host = |[namespace, name, service_account, server_name]: [&str; 4]| {
         let subsets = vec![ExportedSubset { server_name: server_name.to_owned(), ..Default::default() }];
         let service = ExportedService {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
-            service_accounts: vec![account.to_owned()],
+            service_accounts: vec![service_account.to_owned()],
             ports: vec![ExportedPort { number: 80, subsets, ..Default::default() }],
             ..Default::default()
         };
@@ -50,9 +50,9 @@ fn a_peer_declares_only_hosts_below_its_own_name() {
     assert_eq!(host(["shop", "cart", "cart", "a.peer"]).as_deref(), Some("cart.shop.west.mesh"));
     for position in 0..4 {
         for wrong in ["", "*", "a/b", "..", "a\n"] {
-            let mut words = ["shop", "cart", "cart", "a.peer"];
-            words[position] = wrong;
-            assert_eq!(host(words), None, "{words:?}");
+            let mut fields = ["shop", "cart", "cart", "a.peer"];
+            fields[position] = wrong;
+            assert_eq!(host(fields), None, "{fields:?}");
         }
     }
     assert_eq!(host(["shop", "cart.north", "cart", "a.peer"]), None);

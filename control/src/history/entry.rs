@@ -102,8 +102,8 @@ impl Attribution {
     fn author_name(&self) -> String {
         match &self.author {
             Author::Administrator(id) | Author::Workload(id) => {
-                let account = SpiffeId::parse(id).ok().and_then(|id| Some(id.service_account()?.1.to_string()));
-                account.unwrap_or_else(|| id.clone())
+                let service_account = SpiffeId::parse(id).ok().and_then(|id| Some(id.service_account()?.1.to_string()));
+                service_account.unwrap_or_else(|| id.clone())
             }
             Author::Rollout(rollout) => format!("rollout/{rollout}"),
             Author::Peering(name) | Author::Peer(name) => format!("peer/{name}"),

@@ -135,11 +135,11 @@ impl Hosts {
 
 /// A revocation cannot be undone, so a grant that this member cannot decode counts as covering.
 fn may_cover(grant: &Record, host: &str, identity: &SpiffeId) -> bool {
-    let Some((namespace, account)) = identity.service_account() else { return false };
+    let Some((namespace, service_account)) = identity.service_account() else { return false };
     let spec = grant.content.as_ref().ok().and_then(|resource| HostGrant::of(&resource.spec));
     grant.key.name == host
         && grant.key.namespace == namespace.as_str()
-        && spec.is_none_or(|spec| spec.covers(account.as_str()))
+        && spec.is_none_or(|spec| spec.covers(service_account.as_str()))
 }
 
 /// The hosts of the grants that were changed or deleted.

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_with_a_dot_gets_no_service() {
+    fn a_service_account_with_a_dot_gets_no_service() {
         let labels = [("app", "pay.bank"), (LABEL, "true"), ("app-port.meshstore.io/http", "80")];
         let entry = WorkloadEntry {
             service_account: "pay.bank".to_owned(),
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_gets_no_name_but_that_of_its_account() {
+    fn a_workload_gets_no_name_but_that_of_its_service_account() {
         for (app, label, expected) in [("shop", LABEL, Some("shop")), ("bank", LABEL, None), ("shop", "other", None)] {
             let labels = [("app", app), (label, "true"), ("app-port.meshstore.io/http", "80")];
             let entry = WorkloadEntry {

@@ -19,8 +19,8 @@ pub(super) async fn revision(
     certificate: Option<IssuedCertificate>,
 ) -> Result<Revision, Status> {
     let pod = certificate.as_ref().and_then(|certificate| {
-        let (namespace, account) = certificate.spiffe_id.service_account()?;
-        let name = entry_name(certificate.labels.get(NAME_LABEL)?, account.as_str());
+        let (namespace, service_account) = certificate.spiffe_id.service_account()?;
+        let name = entry_name(certificate.labels.get(NAME_LABEL)?, service_account.as_str());
         Some((Id::new(Kind::WorkloadEntry, namespace.as_str(), &name), certificate.labels.get(UID_LABEL)?))
     });
     let (id, uid) = pod.ok_or_else(|| Status::failed_precondition("the certificate is not that of a pod"))?;

@@ -197,7 +197,7 @@ async fn a_proxy_cannot_register_workloads_of_others() {
 }
 
 #[tokio::test]
-async fn an_account_cannot_take_a_name_from_another() {
+async fn a_service_account_cannot_take_a_name_from_another() {
     let store = Store::new();
     let stop = CancellationToken::new();
     let same_name = Workload { service_account: "ratings".to_owned(), instance: "two".to_owned(), ..workload() };
@@ -208,14 +208,14 @@ async fn an_account_cannot_take_a_name_from_another() {
     // A dot in the name does not make it the name of another service account's workload.
     let dotted = Workload { name: "a.reviews".to_owned(), ..workload() };
     outcome(&serve(&store, REVIEWS, &stop).await, register(dotted)).await.expect("registered");
-    let account = "reviews.reviews".to_owned();
-    let other = Workload { name: "a".to_owned(), service_account: account, instance: "two".to_owned(), ..workload() };
+    let service_account = "reviews.reviews".to_owned();
+    let other = Workload { name: "a".to_owned(), service_account, instance: "two".to_owned(), ..workload() };
     let server = serve(&store, "spiffe://cluster.local/ns/default/sa/reviews.reviews", &stop).await;
     outcome(&server, register(other)).await.expect("registered");
 }
 
 #[tokio::test]
-async fn an_account_writes_a_bounded_amount() {
+async fn a_service_account_writes_a_bounded_amount() {
     let store = Store::new();
     let stop = CancellationToken::new();
     let limits = Limits { account_registration_bytes_max: 8000, workload_bytes_max: 4000, ..Limits::default() };
@@ -239,7 +239,7 @@ async fn an_account_writes_a_bounded_amount() {
 }
 
 #[tokio::test]
-async fn an_account_has_a_bounded_number_of_workloads() {
+async fn a_service_account_has_a_bounded_number_of_workloads() {
     let store = Store::new();
     let stop = CancellationToken::new();
     let server = serve_with(&store, REVIEWS, &stop, Limits { account_workloads_max: 2, ..Limits::default() }).await;
@@ -257,7 +257,7 @@ async fn an_account_has_a_bounded_number_of_workloads() {
     assert!((3..20).contains(&number), "rejected at {number}");
     outcome(&server, named(1)).await.expect("it is registered already");
     let ratings = Workload { service_account: "ratings".to_owned(), ..workload() };
-    outcome(&serve(&store, RATINGS, &stop).await, register(ratings)).await.expect("another account");
+    outcome(&serve(&store, RATINGS, &stop).await, register(ratings)).await.expect("another service account");
 }
 
 #[tokio::test]

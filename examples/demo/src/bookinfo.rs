@@ -54,8 +54,8 @@ impl Bookinfo {
     pub(crate) async fn prepare(root: &Path, page: SocketAddr, cluster: Option<&'static str>) -> anyhow::Result<Self> {
         let mut ports = net::FreePorts::default();
         let page = if page.port() == 0 { ports.pick()? } else { page };
-        let taken = || format!("{page} is in use by another process: stop it, or give another --port");
-        TcpListener::bind(page).await.with_context(taken)?;
+        let address_in_use = || format!("{page} is in use by another process: stop it, or give another --port");
+        TcpListener::bind(page).await.with_context(address_in_use)?;
         let topology = Topology::pick(cluster, page, &mut ports)?;
         let dir = DemoDir::create(root)?;
         let examples = ExamplesDir::write(&dir.examples(), page)?;

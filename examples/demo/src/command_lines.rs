@@ -70,8 +70,8 @@ pub(crate) fn bootstrap(dir: &DemoDir, topology: &Topology) -> CommandLine {
 
 /// For each proxy, the file of its join token, and the command that prints a token which binds its labels.
 pub(crate) fn tokens(dir: &DemoDir, topology: &Topology) -> Vec<(PathBuf, CommandLine)> {
-    let create = |name: &str, account: &str, labels: &str| {
-        let args = ["cluster", "token", "create", &format!("{NAMESPACE}/{account}"), "--labels", labels];
+    let create = |name: &str, service_account: &str, labels: &str| {
+        let args = ["cluster", "token", "create", &format!("{NAMESPACE}/{service_account}"), "--labels", labels];
         (dir.token(name), administration(dir, topology, &args))
     };
     let of_pod = |pod: &Pod| create(&pod.workload.name(), &pod.workload.service_account(), &labels(pod));

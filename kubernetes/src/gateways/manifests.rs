@@ -67,7 +67,7 @@ pub(super) struct InvalidParameters {
 }
 
 pub(super) struct Manifests {
-    pub(super) account: ServiceAccount,
+    pub(super) service_account: ServiceAccount,
     pub(super) deployment: Deployment,
     pub(super) service: Service,
 }
@@ -116,7 +116,7 @@ impl Manifests {
         let patches = deployed.parameters.as_ref().and_then(|stored| stored.spec::<ConfigMap>());
         let patch = |key| (key, patches.and_then(|patches| patches.data.get(key)));
         Ok(Self {
-            account: patched(json!({"metadata": metadata}), patch("serviceAccount"))?,
+            service_account: patched(json!({"metadata": metadata}), patch("serviceAccount"))?,
             deployment: patched(deployment, patch("deployment"))?,
             service: patched(service, patch("service"))?,
         })

@@ -37,16 +37,16 @@ pub(super) async fn wait<F: Future<Output = Result<Option<String>, InstallError>
 
 /// Why the servers of the current template are not all ready.
 pub(super) async fn of_servers(cluster: &Cluster, servers: u8) -> Result<Option<String>, InstallError> {
-    let set = cluster.get(&own("apps/v1", "StatefulSet", SERVER)).await?;
+    let set = cluster.get(&object_ref("apps/v1", "StatefulSet", SERVER)).await?;
     let mut missing = None;
     // An update waits for the pod that it has replaced last, so a current pod is reported first.
     for name in (0..servers).map(server_name) {
-        let pod = cluster.get(&own("v1", "Pod", &name)).await?;
+        let pod = cluster.get(&object_ref("v1", "Pod", &name)).await?;
         if !is_current(&set, &pod) {
             missing = Some(format!("the StatefulSet has not created the pod {name}"));
             continue;
         }
-        let claim = cluster.get(&own("v1", "PersistentVolumeClaim", &format!("data-{name}"))).await?;
+        let claim = cluster.get(&object_ref("v1", "PersistentVolumeClaim", &format!("data-{name}"))).await?;
         if let Some(unready_reason) = server_unready_reason(&pod, &claim) {
             return Ok(Some(format!("{name}: {unready_reason}")));
         }
@@ -94,7 +94,7 @@ pub(super) async fn of_webhooks(cluster: &Cluster, configurations: &[Value]) -> 
         }
     }
     // Validation fails open, so only a denial shows that the Service, the network and the certificate work.
-    let mut invalid = own("meshstore.io/v1", "RateLimit", "install-check");
+    let mut invalid = object_ref("meshstore.io/v1", "RateLimit", "install-check");
     invalid["spec"] = json!({"unknownField": true});
     match cluster.apply(&invalid, true).await {
         Err(error) if error.to_string().contains(VALIDATING_WEBHOOK) => Ok(None),
@@ -105,7 +105,7 @@ pub(super) async fn of_webhooks(cluster: &Cluster, configurations: &[Value]) -> 
     }
 }
 
-fn own(api_version: &str, kind: &str, name: &str) -> Value {
+fn object_ref(api_version: &str, kind: &str, name: &str) -> Value {
     json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "namespace": SYSTEM_NAMESPACE}})
 }
 

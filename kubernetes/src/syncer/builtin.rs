@@ -114,16 +114,20 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
 
     let is_gateway = tls_mode == Some(GATEWAY_TLS_MODE);
     let ready_gateway = labels.get(GATEWAY_LABEL).filter(|_| is_gateway && state.is_none()).cloned();
-    let account = spec["serviceAccountName"].as_str().unwrap_or("default");
+    let service_account = spec["serviceAccountName"].as_str().unwrap_or("default");
     let entry = WorkloadEntry {
         address: address.to_owned(),
         // Sidecars know the entry of a gateway by its lack of ports.
         ports: if is_gateway { BTreeMap::new() } else { named_ports(spec) },
         labels,
-        service_account: account.to_owned(),
+        service_account: service_account.to_owned(),
         ..WorkloadEntry::default()
     };
-    let id = Id::new(Kind::WorkloadEntry, text(&metadata["namespace"]), &entry_name(text(&metadata["name"]), account));
+    let id = Id::new(
+        Kind::WorkloadEntry,
+        text(&metadata["namespace"]),
+        &entry_name(text(&metadata["name"]), service_account),
+    );
     let details = ObjectDetails::Pod {
         node: text(&spec["nodeName"]).to_owned(),
         has_ready_proxy: tls_mode.is_some() && state.is_none(),

@@ -48,7 +48,7 @@ const UPDATES_MAX: usize = 1024;
 const COMMIT_CHANGES_MAX: usize = 100;
 /// How often a valid object that the store has rejected is tried again. The other owner or the older member may have
 /// been removed.
-const REFUSAL_RETRY: Duration = Duration::from_secs(30);
+const REJECTED_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What is wrong with one object by itself.
 #[derive(Debug, Default)]
@@ -120,7 +120,7 @@ async fn commit(
     changed: &Notify,
 ) -> Result<Infallible, ClientError> {
     let mode = Mode::PerObject { fence: vec![fence] };
-    let mut retry = interval(REFUSAL_RETRY);
+    let mut retry = interval(REJECTED_RETRY_INTERVAL);
     let mut received = Vec::new();
     loop {
         tokio::select! {

@@ -3767,7 +3767,7 @@ pub struct ServicesResponse {
 /// An unhealthy service that is the root cause, and those that it affects.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Incident {
-    /// For example "fraud is slow (700 ms of its own); it delays payments and web."
+    /// For example "fraud is slow (700 ms self time); it delays payments and web."
     #[prost(string, tag = "1")]
     pub summary: ::prost::alloc::string::String,
     /// The names of the cause and of the affected services, nearest first.

@@ -183,7 +183,7 @@ pub struct Product {
     pub dry_run: bool,
     #[prost(bool, tag = "12")]
     pub fail_open: bool,
-    /// The `hosts` that no EditorGrant names, if the namespace has editors. There the product admits no client while a product of
+    /// The `hosts` that no EditorGrant names, if the namespace has editors. There the product allows no client while a product of
     /// another namespace protects the host.
     #[prost(string, repeated, tag = "13")]
     pub ungranted_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

@@ -36,7 +36,7 @@ const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Agent {
     config: Config,
     dir: StateDir,
-    /// The members of the control plane.
+    /// The servers of the control plane.
     pub servers: Servers,
     /// The current connection to one of them.
     pub connections: ServerConnections,

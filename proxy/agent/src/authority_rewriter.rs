@@ -211,11 +211,11 @@ mod tests {
         [&[0, 0, length, kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// The bytes after they arrived in pieces of `size`.
+    /// The bytes after they arrived in chunks of `size`.
     fn rewritten(bytes: &[u8], size: usize) -> Vec<u8> {
         let mut rewriter = AuthorityRewriter::default();
         let mut bytes = bytes.to_vec();
-        bytes.chunks_mut(size).for_each(|piece| rewriter.rewrite(piece));
+        bytes.chunks_mut(size).for_each(|chunk| rewriter.rewrite(chunk));
         bytes
     }
 

@@ -30,7 +30,7 @@ pub type NamedFds = BTreeMap<String, Vec<OwnedFd>>;
 pub struct HotRestart {
     files: Option<Arc<Mutex<NamedFds>>>,
     is_taking_over: Arc<AtomicBool>,
-    successor: Arc<Mutex<Option<UnixDatagram>>>,
+    child_socket: Arc<Mutex<Option<UnixDatagram>>>,
     /// Cancelled when a child process is ready. The proxy then stops accepting, and exits after its last connection.
     pub replaced: CancellationToken,
 }
@@ -61,16 +61,16 @@ impl HotRestart {
         !self.is_taking_over() && !self.replaced.is_cancelled()
     }
 
-    /// Hands all file descriptors over to the child process, to which `successor` is connected.
-    pub fn mark_replaced(&self, successor: UnixDatagram) {
-        *self.successor.lock() = Some(successor);
+    /// Hands all file descriptors over to the child process, to which `child_socket` is connected.
+    pub fn mark_replaced(&self, child_socket: UnixDatagram) {
+        *self.child_socket.lock() = Some(child_socket);
         self.replaced.cancel();
         self.close(|_| true);
     }
 
     /// The socket of a replaced proxy to the current process.
-    pub fn take_successor(&self) -> Option<UnixDatagram> {
-        self.successor.lock().take()
+    pub fn take_child_socket(&self) -> Option<UnixDatagram> {
+        self.child_socket.lock().take()
     }
 
     /// Duplicates of the file descriptors of this name, if there are any.

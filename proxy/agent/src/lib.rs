@@ -46,9 +46,9 @@ pub use proxyless::{GRPC_BOOTSTRAP_FILE, serve_proxyless};
 pub use roots::{accept_roots, watch_roots};
 pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable, keep_connected, saved_servers};
 pub use settings::{
-    AccessLogTarget, AppRoute, AppRouteV6, Application, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck,
-    InvalidPodProbe, InvalidServerAddress, JoinToken, Limits, OutboundUser, PodProbe, Role, ServerAddress,
-    SocketRequest, TcpOutbound, TokenSource,
+    AccessLogTarget, Application, Capture, Config, HealthCheck, InboundPort, InboundUpstream, InboundUpstreamV6,
+    InvalidHealthCheck, InvalidPodProbe, InvalidServerAddress, JoinToken, Limits, OutboundUser, PodProbe, Role,
+    ServerAddress, SocketRequest, TcpOutbound, TokenSource,
 };
 pub use state_dir::StateDir;
 pub use workload_network::{OriginalAddresses, WorkloadNetwork};

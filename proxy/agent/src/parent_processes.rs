@@ -88,7 +88,7 @@ impl ParentProcesses {
 }
 
 /// In a parent process: serves the current one until that closes the socket. Cancels `drain` when the workload stops.
-pub async fn serve_successor(
+pub async fn serve_child_socket(
     socket: &UnixDatagram,
     drain: &CancellationToken,
     reauthenticate: impl Fn(&Secret, Vec<Vec<u8>>) -> Option<Secret>,

@@ -5,7 +5,7 @@
 //! Out:  the workload's entry in the mesh.
 //!
 //! - The workload is registered while it is ready: its inbound listeners are open, it is healthy, and its group's probe passes.
-//! - The registration belongs to the workload. It fails over to another member without a gap.
+//! - The registration belongs to the workload. It fails over to another control plane server without a gap.
 //! - A workload that stops being ready is deregistered immediately. Its entry does not have to expire.
 //! - A gateway registers too, so that a Service can select it. If the control plane rejects that, the gateway serves traffic
 //!   anyway.
@@ -65,7 +65,7 @@ pub(crate) struct Registration {
 enum StreamOutcome {
     /// The workload has no entry any more, since this revision of the store; 0 if unknown.
     Deregistered(i64),
-    /// The registration fails over to another member.
+    /// The registration fails over to another control plane server.
     FailedOver,
 }
 

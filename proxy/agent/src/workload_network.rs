@@ -2,9 +2,9 @@
 //!
 //! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, an application sees the original source address
 //!   of its caller.
-//! - There, a caller outside the mesh reaches only a listener for the address that it has called, or a wildcard one.
-//!   One in the mesh has called a workload, on any of its addresses.
-//! - With an [`AppRoute`], a port that the application has bound to loopback is refused, unless it is published.
+//! - There, a caller outside the mesh reaches only a listener for its original destination, or a wildcard one.
+//!   One in the mesh reaches the workload on any of its addresses.
+//! - With an [`InboundUpstream`], a port that the application has bound to loopback is refused, unless it is published.
 
 use std::{
     io,
@@ -23,7 +23,7 @@ use types::names::INBOUND_SOURCE;
 use crate::{
     listening_sockets::ListenerCache,
     outbound_sockets,
-    settings::{AppRoute, Config, SocketRequest},
+    settings::{Config, InboundUpstream, SocketRequest},
 };
 
 /// A port is open, but the application has bound it to loopback only.
@@ -49,7 +49,7 @@ pub struct WorkloadNetwork(Option<Arc<Workload>>);
 struct Workload {
     /// Only if the workload has a network namespace of its own.
     sockets: Option<mpsc::Sender<SocketRequest>>,
-    route: Option<AppRoute>,
+    upstream: Option<InboundUpstream>,
     listeners: ListenerCache,
     /// The workload is registered only while these are open.
     checked_ports: Vec<u16>,
@@ -61,7 +61,7 @@ impl WorkloadNetwork {
         let sockets = config.capture.as_ref().and_then(|capture| capture.sockets.clone());
         Self(Some(Arc::new(Workload {
             sockets,
-            route: config.app_route.clone(),
+            upstream: config.inbound_upstream.clone(),
             listeners: ListenerCache::new(),
             checked_ports: config.checked_ports(),
         })))
@@ -74,7 +74,8 @@ impl WorkloadNetwork {
         let Some(workload) = self.0.as_ref().filter(|workload| !workload.checked_ports.contains(&port)) else {
             return false;
         };
-        let Some(AppRoute { proc_net: Some(proc_net), publishes_loopback, .. }) = workload.route_to(port) else {
+        let Some(InboundUpstream { proc_net: Some(proc_net), publishes_loopback, .. }) = workload.upstream_for(port)
+        else {
             return false;
         };
         let is_reached =
@@ -84,11 +85,11 @@ impl WorkloadNetwork {
 
     /// The addresses of a connection from `caller` to `local`, if they can be preserved. A caller on the same host has that of the host.
     pub fn original_addresses(&self, caller: IpAddr, local: IpAddr, is_in_mesh: bool) -> Option<OriginalAddresses> {
-        let route = self.0.as_ref().filter(|workload| workload.sockets.is_some())?.route.as_ref()?;
+        let upstream = self.0.as_ref().filter(|workload| workload.sockets.is_some())?.upstream.as_ref()?;
         let source = match caller.to_canonical() {
-            caller if caller.is_loopback() => route.destination,
+            caller if caller.is_loopback() => upstream.destination,
             IpAddr::V4(caller) => caller,
-            IpAddr::V6(_) => route.source,
+            IpAddr::V6(_) => upstream.source,
         };
         let destination = Some(local.to_canonical()).filter(|local| !is_in_mesh && !local.is_loopback());
         Some(OriginalAddresses { source, destination })
@@ -111,14 +112,14 @@ impl WorkloadNetwork {
 
     /// Whether this port would be refused if the application bound it to loopback.
     pub(crate) fn blocks_loopback_port(&self, port: u16) -> bool {
-        let route = self.0.as_ref().and_then(|workload| workload.route_to(port));
-        route.is_some_and(|route| !route.publishes_loopback)
+        let upstream = self.0.as_ref().and_then(|workload| workload.upstream_for(port));
+        upstream.is_some_and(|upstream| !upstream.publishes_loopback)
     }
 }
 
 impl Workload {
-    fn route_to(&self, port: u16) -> Option<&AppRoute> {
-        self.route.as_ref().filter(|route| !route.explicit_ports.contains(&port))
+    fn upstream_for(&self, port: u16) -> Option<&InboundUpstream> {
+        self.upstream.as_ref().filter(|upstream| !upstream.explicit_ports.contains(&port))
     }
 
     async fn connect(
@@ -128,8 +129,8 @@ impl Workload {
         is_probe: bool,
     ) -> io::Result<TcpStream> {
         let port = address.port();
-        let route = match self.route_to(port) {
-            Some(route) if address.ip().is_loopback() => route,
+        let upstream = match self.upstream_for(port) {
+            Some(upstream) if address.ip().is_loopback() => upstream,
             _ => {
                 let source: IpAddr = match address.ip() {
                     IpAddr::V4(ip) if ip.is_loopback() => INBOUND_SOURCE.into(),
@@ -139,53 +140,56 @@ impl Workload {
                 return self.socket(source, None).await?.connect(address).await;
             }
         };
-        let source = original.map_or(route.source, |original| original.source);
-        let connect_to = async |destinations: &[IpAddr]| self.connect_to_any(route, source, destinations, port).await;
-        let called = original.and_then(|original| original.destination);
-        let public: Vec<IpAddr> = match called {
-            Some(called) => self.addresses_for(route, called).await?,
-            None => [route.destination.into()].into_iter().chain(route.ipv6.map(|v6| v6.destination.into())).collect(),
+        let source = original.map_or(upstream.source, |original| original.source);
+        let connect_to =
+            async |destinations: &[IpAddr]| self.connect_to_any(upstream, source, destinations, port).await;
+        let original_dst = original.and_then(|original| original.destination);
+        let public: Vec<IpAddr> = match original_dst {
+            Some(original_dst) => self.addresses_for(upstream, original_dst).await?,
+            None => {
+                [upstream.destination.into()].into_iter().chain(upstream.ipv6.map(|v6| v6.destination.into())).collect()
+            }
         };
-        let may_try_more = called.is_none() || route.publishes_loopback;
+        let may_try_more = original_dst.is_none() || upstream.publishes_loopback;
         match connect_to(&public).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && may_try_more => {}
             connected => return connected,
         }
-        if let Some(proc_net) = route.proc_net.as_ref().filter(|_| called.is_none()) {
+        if let Some(proc_net) = upstream.proc_net.as_ref().filter(|_| original_dst.is_none()) {
             match connect_to(&self.listeners.specific_addresses(proc_net, port).await).await {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
                 connected => return connected,
             }
         }
         let on_loopback = connect_to(&[Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]).await?;
-        if route.publishes_loopback || is_probe {
+        if upstream.publishes_loopback || is_probe {
             return Ok(on_loopback);
         }
         // The application may have opened its port between the two attempts.
         connect_to(&public).await.map_err(|error| io::Error::new(error.kind(), LoopbackOnly(port)))
     }
 
-    /// Where the application may get a connection to the host's address `called`: there, or on a wildcard listener of the other family.
-    async fn addresses_for(&self, route: &AppRoute, called: IpAddr) -> io::Result<Vec<IpAddr>> {
+    /// Where the application may get a connection to the host's address `original_dst`: there, or on a wildcard listener of the other family.
+    async fn addresses_for(&self, upstream: &InboundUpstream, original_dst: IpAddr) -> io::Result<Vec<IpAddr>> {
         // No application binds it, so only a wildcard listener accepts there.
         let wildcard = IpAddr::from(INBOUND_SOURCE);
-        if called.is_ipv6() {
-            return Ok(vec![called, wildcard]);
+        if original_dst.is_ipv6() {
+            return Ok(vec![original_dst, wildcard]);
         }
         // The application could not respond from an address that only a local route gives the host.
-        let is_assigned = called == route.destination || {
+        let is_assigned = original_dst == upstream.destination || {
             let socket = self.unbound_socket(false).await?;
             SockRef::from(&socket).set_ip_transparent_v4(false)?;
-            socket.bind((called, 0).into()).is_ok()
+            socket.bind((original_dst, 0).into()).is_ok()
         };
-        let ipv4 = if is_assigned { called } else { wildcard };
-        Ok([ipv4].into_iter().chain(route.ipv6.map(|v6| v6.destination.into())).collect())
+        let ipv4 = if is_assigned { original_dst } else { wildcard };
+        Ok([ipv4].into_iter().chain(upstream.ipv6.map(|v6| v6.destination.into())).collect())
     }
 
-    /// Connects to the first of these destinations that does not refuse. It skips those of IPv6 if the route lacks that.
+    /// Connects to the first of these destinations that does not refuse. It skips those of IPv6 if the upstream lacks that.
     async fn connect_to_any(
         &self,
-        route: &AppRoute,
+        upstream: &InboundUpstream,
         source: Ipv4Addr,
         destinations: &[IpAddr],
         port: u16,
@@ -193,9 +197,9 @@ impl Workload {
         let mut refused = io::ErrorKind::ConnectionRefused.into();
         for destination in destinations {
             let source =
-                if destination.is_ipv4() { Some(source.into()) } else { route.ipv6.map(|v6| v6.source.into()) };
+                if destination.is_ipv4() { Some(source.into()) } else { upstream.ipv6.map(|v6| v6.source.into()) };
             let Some(source) = source else { continue };
-            match self.socket(source, route.mark).await?.connect((*destination, port).into()).await {
+            match self.socket(source, upstream.mark).await?.connect((*destination, port).into()).await {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => refused = error,
                 connected => return connected,
             }
@@ -236,7 +240,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_workload_never_sees_localhost_and_keeps_its_loopback_ports() {
-        let route = |publishes_loopback| AppRoute {
+        let upstream = |publishes_loopback| InboundUpstream {
             source: Ipv4Addr::new(127, 0, 0, 8),
             destination: Ipv4Addr::new(127, 0, 0, 9),
             proc_net: None,
@@ -247,14 +251,14 @@ mod tests {
         };
         let cases = [
             ("127.0.0.1:0", None, Ok("127.0.0.6")),
-            ("0.0.0.0:0", Some(route(false)), Ok("127.0.0.8")),
-            ("127.0.0.1:0", Some(route(true)), Ok("127.0.0.8")),
-            ("127.0.0.1:0", Some(route(false)), Err(true)),
+            ("0.0.0.0:0", Some(upstream(false)), Ok("127.0.0.8")),
+            ("127.0.0.1:0", Some(upstream(true)), Ok("127.0.0.8")),
+            ("127.0.0.1:0", Some(upstream(false)), Err(true)),
         ];
-        for (bind, app_route, expected) in cases {
+        for (bind, inbound_upstream, expected) in cases {
             let listener = TcpListener::bind(bind).await.expect("a port");
             let address = (Ipv4Addr::LOCALHOST, listener.local_addr().expect("bound").port()).into();
-            let app = WorkloadNetwork::new(&Config { app_route, ..Config::default() });
+            let app = WorkloadNetwork::new(&Config { inbound_upstream, ..Config::default() });
             let source =
                 app.connect(address, None).await.map(|stream| stream.local_addr().expect("bound").ip().to_string());
             let source = source.map_err(|error| error.downcast::<LoopbackOnly>().is_ok());

@@ -37,9 +37,9 @@ pub(crate) fn into_async(socket: OwnedFd) -> io::Result<UnixDatagram> {
 /// Sends file descriptors with their names.
 pub(crate) async fn send_named(socket: &UnixDatagram, all: &NamedFds) -> io::Result<()> {
     for (name, files) in all {
-        for some in files.chunks(FDS_MAX) {
-            let some: Vec<_> = some.iter().map(AsFd::as_fd).collect();
-            socket.async_io(Interest::WRITABLE, || send(socket, name, &some)).await?;
+        for chunk in files.chunks(FDS_MAX) {
+            let chunk: Vec<_> = chunk.iter().map(AsFd::as_fd).collect();
+            socket.async_io(Interest::WRITABLE, || send(socket, name, &chunk)).await?;
         }
     }
     socket.async_io(Interest::WRITABLE, || send(socket, END, &[])).await
@@ -58,14 +58,14 @@ pub(crate) async fn receive_named(socket: &UnixDatagram) -> io::Result<NamedFds>
 }
 
 /// Sends a non-empty message and file descriptors.
-pub(crate) fn send(socket: impl AsFd, text: &str, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
+pub(crate) fn send(socket: impl AsFd, payload: &str, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !fds.is_empty() && !control.push(SendAncillaryMessage::ScmRights(fds)) {
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    let text = [IoSlice::new(&text.as_bytes()[..text.len().min(MESSAGE_BYTES_MAX)])];
-    sendmsg(socket, &text, &mut control, SendFlags::NOSIGNAL)?;
+    let payload = [IoSlice::new(&payload.as_bytes()[..payload.len().min(MESSAGE_BYTES_MAX)])];
+    sendmsg(socket, &payload, &mut control, SendFlags::NOSIGNAL)?;
     Ok(())
 }
 
@@ -88,14 +88,14 @@ pub(crate) fn parent_socket() -> io::Result<UnixDatagram> {
 fn try_receive(socket: impl AsFd) -> io::Result<(String, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
-    let mut text = vec![0; MESSAGE_BYTES_MAX];
+    let mut payload = vec![0; MESSAGE_BYTES_MAX];
     let received = retry_on_intr(|| {
-        recvmsg(socket.as_fd(), &mut [IoSliceMut::new(&mut text)], &mut control, RecvFlags::CMSG_CLOEXEC)
+        recvmsg(socket.as_fd(), &mut [IoSliceMut::new(&mut payload)], &mut control, RecvFlags::CMSG_CLOEXEC)
     })?;
-    text.truncate(received.bytes);
+    payload.truncate(received.bytes);
     let fds = control.drain().filter_map(|message| match message {
         RecvAncillaryMessage::ScmRights(fds) => Some(fds),
         _ => None,
     });
-    Ok((String::from_utf8_lossy(&text).into_owned(), fds.flatten().collect()))
+    Ok((String::from_utf8_lossy(&payload).into_owned(), fds.flatten().collect()))
 }

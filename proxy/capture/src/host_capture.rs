@@ -17,7 +17,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use proxy::{AppRoute, Capture, Config, HotRestart, InboundPort, OutboundUser};
+use proxy::{Capture, Config, HotRestart, InboundPort, InboundUpstream, OutboundUser};
 use tokio::{io::Interest, net::unix::pipe};
 
 pub use self::fail_closed::FailClosedRules;
@@ -45,15 +45,15 @@ struct Outbound {
 }
 
 /// The nftables rules that redirect a service's connections to its proxy.
-pub struct Rules {
+pub struct RedirectRules {
     table: String,
     /// A command of `nft`, in one line.
     command: String,
 }
 
-impl Rules {
+impl RedirectRules {
     /// Prepares a proxy for the connections to `ports`, and for those of `user`. They are rejected from now on, and not redirected
-    /// yet. The proxy listens on `bind`, and `route` is the route to the service.
+    /// yet. The proxy listens on `bind`, and `upstream` is how it connects to the service.
     ///
     /// # Errors
     /// The user is unknown, a port is in use, or the system would not accept the rules.
@@ -62,15 +62,15 @@ impl Rules {
         ports: &[u16],
         user: Option<&str>,
         bind: IpAddr,
-        mut route: AppRoute,
+        mut upstream: InboundUpstream,
     ) -> anyhow::Result<Self> {
         let uid = user.map(captured_uid).transpose()?;
         // First, so that a sidecar that cannot start does not let its service fail open.
         FailClosedRules::of(&config.namespace, &config.name)?.install(ports, uid).context(REQUIREMENTS)?;
-        route.mark = Some(MARK);
-        route.explicit_ports =
+        upstream.mark = Some(MARK);
+        upstream.explicit_ports =
             config.inbound.iter().map(|port| port.app_port).filter(|port| !ports.contains(port)).collect();
-        config.app_route = Some(route);
+        config.inbound_upstream = Some(upstream);
         let inbound = ports.iter().map(|port| Ok((*port, inbound_port(config, bind, *port)?)));
         let inbound = inbound.collect::<anyhow::Result<Vec<_>>>()?;
         let outbound = uid.map(|uid| open_outbound(config, uid)).transpose()?;

@@ -149,8 +149,8 @@ impl HotRestarter {
         let mut files = self.hot_restart.files()?;
         let parents = files.entry(HotRestart::PARENTS.to_owned()).or_default();
         parents.retain(is_connected);
-        let (successor, own) = pair()?;
-        let successor = into_async(successor)?;
+        let (child_socket, own) = pair()?;
+        let child_socket = into_async(child_socket)?;
         ioctl_fionbio(&own, true)?;
         parents.push(own);
         let evicted = parents.drain(..parents.len().saturating_sub(PARENTS_MAX)).count();
@@ -163,7 +163,7 @@ impl HotRestarter {
         child.orphan().await?;
         // Again, for the names that the application has resolved meanwhile.
         save_names()?;
-        self.hot_restart.mark_replaced(successor);
+        self.hot_restart.mark_replaced(child_socket);
         let pid = child.release();
         self.notify(NotifyState::MainPid(pid));
         tracing::info!(pid, "replaced by a new process, keeping open connections until they close");

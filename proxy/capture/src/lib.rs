@@ -4,7 +4,7 @@
 //! In:   the proxy's configuration, and an application or the ports of a running service.
 //! Out:  listening sockets for the proxy.
 //!
-//! - [`run()`] starts an application in a network namespace. [`Rules`] captures a service in the host's network namespace.
+//! - [`run()`] starts an application in a network namespace. [`RedirectRules`] captures a service in the host's network namespace.
 //! - [`pod`] captures a Kubernetes pod, whose rules do not depend on a process.
 //! - [`HotRestarter`] hands the sockets of a running proxy over to its child process.
 //! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. The [`FailClosedRules`] stay,
@@ -25,8 +25,8 @@ mod run;
 mod subprocess;
 
 pub use helper_process::HelperProcess;
-pub use host_capture::{FailClosedRules, Rules};
-pub use host_network::{host_route, uid_of};
+pub use host_capture::{FailClosedRules, RedirectRules};
+pub use host_network::{host_upstream, uid_of};
 pub use hot_restart::{
     HotRestarter,
     reload::{ReloadSummary, RunningProxy},

@@ -13,13 +13,13 @@ use std::{
 
 use anyhow::{Context, bail};
 use ipnet::IpNet;
-use proxy::{AppRoute, Config};
+use proxy::{Config, InboundUpstream};
 use types::{
     names::INBOUND_SOURCE,
     pod::{DNS_PORT, INBOUND_PORT, OUTBOUND_PORT, PROXY_UID, REDIRECT_PROBE_ADDRESS, STATUS_PORT},
 };
 
-use crate::{host_capture::open_sockets, host_network::host_route, subprocess::nft};
+use crate::{host_capture::open_sockets, host_network::host_upstream, subprocess::nft};
 
 /// The virtual IPs that the sidecar's DNS proxy gives to names of the mesh.
 const VIRTUAL_IPS: &str = "240.0.0.0/4";
@@ -151,11 +151,11 @@ fn name_servers(resolv_conf: &str) -> Vec<Ipv4Addr> {
 
 /// Prepares the sidecar of a pod for the connections that the rules redirect.
 pub fn prepare(config: &mut Config) -> anyhow::Result<()> {
-    let route = host_route(config.address, false);
-    if config.address != Some(IpAddr::V4(route.destination)) {
+    let upstream = host_upstream(config.address, false);
+    if config.address != Some(IpAddr::V4(upstream.destination)) {
         bail!("--address is not an IPv4 address of this pod: give its status.podIP");
     }
-    config.app_route = Some(AppRoute { source: INBOUND_SOURCE, ..route });
+    config.inbound_upstream = Some(InboundUpstream { source: INBOUND_SOURCE, ..upstream });
     config.http_outbound = Some(OUTBOUND_PORT);
     open_sockets(config, DNS_PORT).map(drop)
 }

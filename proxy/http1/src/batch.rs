@@ -1,4 +1,4 @@
-//! Groups the writes of a busy worker.
+//! Batches the writes of a busy worker.
 
 use std::{future::poll_fn, mem, task::Poll};
 

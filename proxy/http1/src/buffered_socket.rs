@@ -114,7 +114,7 @@ impl BufferedSocket {
         }
     }
 
-    /// Closes the connection. With `sending`, the peer has not sent its whole request. What it still sends is discarded
+    /// A lingering close. With `sending`, the peer has not sent its whole request. What it still sends is discarded
     /// for `limit` at most: closing immediately would make the kernel reset the connection, and the peer could lose our
     /// response.
     pub async fn close(mut self, sending: bool, limit: Duration) -> io::Result<()> {

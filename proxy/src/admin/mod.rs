@@ -209,12 +209,12 @@ impl AdminState {
 fn metrics(telemetry: &Telemetry, headers: &HeaderMap) -> Reply {
     let is_open_metrics =
         |accepted: &HeaderValue| memchr::memmem::find(accepted.as_bytes(), b"application/openmetrics-text").is_some();
-    let (exposition, kind) = if headers.get(ACCEPT).is_none_or(is_open_metrics) {
+    let (exposition, content_type) = if headers.get(ACCEPT).is_none_or(is_open_metrics) {
         (Exposition::open_metrics(), "application/openmetrics-text; version=1.0.0; charset=utf-8")
     } else {
         (Exposition::default(), "text/plain; version=0.0.4; charset=utf-8")
     };
-    text(StatusCode::OK, kind, telemetry.render(exposition))
+    text(StatusCode::OK, content_type, telemetry.render(exposition))
 }
 
 fn unix(time: SystemTime) -> u64 {
@@ -225,9 +225,9 @@ fn json_reply(value: &Value) -> Reply {
     text(StatusCode::OK, "application/json", format!("{value:#}\n"))
 }
 
-fn text(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Reply {
+fn text(status: StatusCode, content_type: &'static str, text: impl Into<Bytes>) -> Reply {
     let mut response = Response::new(Full::new(text.into()));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

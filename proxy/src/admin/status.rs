@@ -154,8 +154,8 @@ impl StatusPort {
         };
         let authority = authority.parse::<Authority>().map_err(http::Error::from)?;
         // Applications recognize probes by it, and omit them from their logs.
-        let agent = headers.get(USER_AGENT).filter(|agent| is_kubelet(agent.as_bytes()));
-        let defaults: HeaderMap = agent.map(|agent| (USER_AGENT, agent.clone())).into_iter().collect();
+        let user_agent = headers.get(USER_AGENT).filter(|value| is_kubelet(value.as_bytes()));
+        let defaults: HeaderMap = user_agent.map(|value| (USER_AGENT, value.clone())).into_iter().collect();
         probe::run_on_workload(&probe.method(authority, defaults), tcp, probe.is_https).await
     }
 
@@ -189,8 +189,8 @@ impl StatusPort {
 }
 
 /// Whether a `User-Agent` is `kube-probe/1.34`, of any version. No other text of a client reaches the application.
-fn is_kubelet(agent: &[u8]) -> bool {
-    let version = agent.strip_prefix(b"kube-probe/");
+fn is_kubelet(user_agent: &[u8]) -> bool {
+    let version = user_agent.strip_prefix(b"kube-probe/");
     version.is_some_and(|version| version.iter().all(|byte| byte.is_ascii_digit() || b".+".contains(byte)))
 }
 

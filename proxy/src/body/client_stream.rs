@@ -30,7 +30,7 @@ pub(crate) struct SharedSocketState {
     /// The unwritten bytes of interim responses.
     interim: BytesMut,
     /// Wakes the connection's task when the request was read completely.
-    watcher: Option<Waker>,
+    connection_waker: Option<Waker>,
 }
 
 impl SharedSocketState {
@@ -67,7 +67,7 @@ impl SharedSocket {
             decoder: Decoder::Exact(0),
             request: 0,
             interim: BytesMut::new(),
-            watcher: None,
+            connection_waker: None,
         };
         Arc::new(Self(Mutex::new(state)))
     }
@@ -93,8 +93,8 @@ impl SharedSocket {
     pub(crate) fn poll_disconnected(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
         if !state.decoder.is_done() {
-            if !state.watcher.as_ref().is_some_and(|watcher| watcher.will_wake(cx.waker())) {
-                state.watcher = Some(cx.waker().clone());
+            if !state.connection_waker.as_ref().is_some_and(|connection_waker| connection_waker.will_wake(cx.waker())) {
+                state.connection_waker = Some(cx.waker().clone());
             }
             return Poll::Pending;
         }
@@ -145,7 +145,7 @@ impl Body for ClientStream {
         if state.request != self.request {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         }
-        let SharedSocketState { socket: Some(socket), decoder, watcher, .. } = &mut *state else {
+        let SharedSocketState { socket: Some(socket), decoder, connection_waker, .. } = &mut *state else {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         };
         let frame = loop {
@@ -161,10 +161,10 @@ impl Body for ClientStream {
             }
         };
         if decoder.is_done()
-            && let Some(watcher) = watcher.take()
-            && !watcher.will_wake(cx.waker())
+            && let Some(connection_waker) = connection_waker.take()
+            && !connection_waker.will_wake(cx.waker())
         {
-            watcher.wake();
+            connection_waker.wake();
         }
         Poll::Ready(frame)
     }

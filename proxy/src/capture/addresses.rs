@@ -19,11 +19,11 @@ const RANGE: u32 = 0x0fff_fffe;
 /// Gives each host an address. If there are too many hosts, the table evicts the oldest.
 pub(super) struct AddressAllocator {
     hosts_max: usize,
-    table: Mutex<Table>,
+    table: Mutex<AllocationTable>,
 }
 
 #[derive(Default)]
-struct Table {
+struct AllocationTable {
     hosts: HashMap<u32, Arc<str>>,
     oldest_first: VecDeque<u32>,
 }

@@ -112,15 +112,15 @@ pub(super) async fn respond(
         return respond_in_pod(egress, &message, forward(egress, bytes, server, transport), transport).await;
     }
     let name = name_of(query);
-    let own = |code, records| local_response(&message, code, records, transport);
+    let respond_locally = |code, records| local_response(&message, code, records, transport);
     for host in possible_hosts(&name) {
         if shared.load_host(host).await.is_err() {
-            return own(ResponseCode::ServFail, Vec::new());
+            return respond_locally(ResponseCode::ServFail, Vec::new());
         }
     }
     let records = records::find(&state.names, &shared.snapshot.load(), query);
     let without_server = match records {
-        MeshRecords::Complete(records) => return own(ResponseCode::NoError, records),
+        MeshRecords::Complete(records) => return respond_locally(ResponseCode::NoError, records),
         MeshRecords::NameOnly => Some(ResponseCode::NoError),
         MeshRecords::Unknown => is_subdomain(&name, state.names.domain.as_str()).then_some(ResponseCode::NXDomain),
     };
@@ -131,12 +131,12 @@ pub(super) async fn respond(
         (Ok(Ok(response)), Some(_)) if is_success(&response) => Some(response),
         // glibc reports the result of the last search domain. NXDOMAIN would turn an outage into a name that does not exist.
         (Ok(Err(_)), Some(ResponseCode::NXDomain)) if is_external_with_suffix(&name, state.names.domain.as_str()) => {
-            own(ResponseCode::ServFail, Vec::new())
+            respond_locally(ResponseCode::ServFail, Vec::new())
         }
-        (_, Some(code)) => own(code, Vec::new()),
+        (_, Some(code)) => respond_locally(code, Vec::new()),
         (Ok(Err(error)), None) => {
             tracing::debug!(?server, %error, "cannot query a DNS server");
-            own(ResponseCode::ServFail, Vec::new())
+            respond_locally(ResponseCode::ServFail, Vec::new())
         }
         (Err(_), None) => None,
     }
@@ -218,7 +218,7 @@ fn local_response(
     response.to_vec().ok()
 }
 
-/// Sends a query to `server`. Without one, for an address of the application's own namespace, and for a server that resolv.conf no longer
+/// Sends a query to `server`. Without one, for an address of the application's network namespace, and for a server that resolv.conf no longer
 /// names, to the system's servers.
 async fn forward(
     egress: &Egress,

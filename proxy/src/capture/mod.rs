@@ -98,7 +98,7 @@ pub(crate) struct CaptureState {
 impl CaptureState {
     /// `None` if the workload is not captured.
     pub(crate) fn new(config: &Config, resolver: &Resolver) -> Option<Arc<Self>> {
-        let host_address = config.app_route.as_ref().map(|route| IpAddr::from(route.destination));
+        let host_address = config.inbound_upstream.as_ref().map(|upstream| IpAddr::from(upstream.destination));
         let own_ports = config.inbound.iter().filter_map(|port| Some(SocketAddr::new(host_address?, port.app_port)));
         Some(Arc::new(Self {
             sockets: config.capture.clone()?,

@@ -62,7 +62,7 @@ impl MeshNames {
             namespace: config.namespace.clone(),
             domain: config.cluster_domain.clone(),
             own_name: config.name.clone(),
-            own_address: config.app_route.as_ref().map(|route| route.destination),
+            own_address: config.inbound_upstream.as_ref().map(|upstream| upstream.destination),
             addresses: AddressAllocator::new(config.limits.captured_hosts_max),
         }
     }
@@ -79,17 +79,17 @@ impl MeshNames {
             let exists = || instance_names(services.ports(&name.host)).contains(instance);
             (name.is_service && (self.is_own_instance(services, &name) || exists())).then_some(name)
         };
-        // The resolver has added a search domain of the host to a full name. It has to continue its search with that
+        // The resolver has added a search domain of the host to an FQDN. It has to continue its search with that
         // name.
         if name.contains(&format!(".svc.{}.", self.domain)) {
             return None;
         }
-        let below_wildcard = || {
+        let wildcard_match = || {
             let has_endpoints = services.wildcard_ports(name).iter().any(|port| !port.cluster.endpoints.is_empty());
             has_endpoints.then(|| self.of_host(name))
         };
         // As in Kubernetes' search order, `INSTANCE.SERVICE` comes before `SERVICE.NAMESPACE`.
-        instance().or_else(|| self.host(snapshot, name, false)).or_else(below_wildcard)
+        instance().or_else(|| self.host(snapshot, name, false)).or_else(wildcard_match)
     }
 
     /// `or_own`: the application's own Services count even if its `Sidecar` does not import them.

@@ -1,5 +1,5 @@
 //! Passes the names that an application has resolved to the new process of a hot restart. The application keeps
-//! their addresses, and the configuration alone does not say which name below a wildcard, or which external host, an
+//! their addresses, and the configuration alone does not say which name matching a wildcard, or which external host, an
 //! address belongs to.
 
 use std::{io, net::IpAddr};

@@ -100,7 +100,7 @@ impl Bootstrap<'_> {
 
     /// The control plane, by mutual TLS. Envoy checks its SPIFFE ID, and reconnects if it is unresponsive.
     fn control_plane_cluster(&self) -> Value {
-        let names = [json!({ "san_type": "URI", "matcher": { "exact": self.server_id.to_string() } })];
+        let sans = [json!({ "san_type": "URI", "matcher": { "exact": self.server_id.to_string() } })];
         json!({
             "name": "mesh",
             "type": "EDS",
@@ -121,7 +121,7 @@ impl Bootstrap<'_> {
                         "tls_params": { "tls_maximum_protocol_version": "TLSv1_3" },
                         "tls_certificate_sds_secret_configs": [self.secret(CERTIFICATE)],
                         "combined_validation_context": {
-                            "default_validation_context": { "match_typed_subject_alt_names": names },
+                            "default_validation_context": { "match_typed_subject_alt_names": sans },
                             "validation_context_sds_secret_config": self.secret(ROOTS_SECRET),
                         },
                     },

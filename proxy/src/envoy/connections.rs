@@ -45,7 +45,7 @@ use crate::listener::local_users::{LocalUsers, UserRejected};
 
 /// The socket for checks, in the state directory.
 pub(super) const SOCKET_FILE: &str = "agent.sock";
-/// Admitted connections that wait to be watched. Beyond that, checks wait.
+/// Allowed connections that wait to be watched. Beyond that, checks wait.
 const QUEUE_MAX: usize = 1_024;
 /// Envoy does not report when a connection closes. Most are short, so they are not tracked for long.
 const LIVENESS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
@@ -61,10 +61,10 @@ pub(super) fn start(config: &Config, dir: &Path, credentials: Credentials, tasks
     // If an earlier one cannot be removed, binding reports that.
     let _removed = fs::remove_file(&path);
     let listener = UnixListener::bind(path)?;
-    let (admitted, connections) = mpsc::channel(QUEUE_MAX);
+    let (allowed, connections) = mpsc::channel(QUEUE_MAX);
     let users = LocalUsers::named(config).with_root_and_own_user();
     let warnings = RateLimiter::new(1, Duration::from_mins(1), 1).into();
-    tasks.spawn("envoy-checks", serve(listener, ConnectionChecks { credentials, users, admitted, warnings }));
+    tasks.spawn("envoy-checks", serve(listener, ConnectionChecks { credentials, users, allowed, warnings }));
     tasks.spawn("envoy-connections", enforce(connections));
     Ok(())
 }
@@ -82,7 +82,7 @@ async fn serve(listener: UnixListener, checks: ConnectionChecks) {
     }
 }
 
-/// Why a connection is not admitted.
+/// Why a connection is denied.
 #[derive(Debug, thiserror::Error)]
 enum Denial {
     #[error("Envoy has sent no address, or a malformed certificate")]
@@ -98,7 +98,7 @@ enum Denial {
 struct ConnectionChecks {
     credentials: Credentials,
     users: LocalUsers,
-    admitted: mpsc::Sender<AdmittedConnection>,
+    allowed: mpsc::Sender<AllowedConnection>,
     warnings: parking_lot::Mutex<RateLimiter<()>>,
 }
 
@@ -106,9 +106,9 @@ struct ConnectionChecks {
 impl Authorization for ConnectionChecks {
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
         let sender = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred?.pid());
-        let code = match self.admit(request.get_ref(), sender.and_then(Pid::from_raw)) {
+        let code = match self.authorize(request.get_ref(), sender.and_then(Pid::from_raw)) {
             Ok(None) => Code::Ok,
-            Ok(Some(connection)) => self.admitted.send(connection).await.map_or(Code::Unavailable, |()| Code::Ok),
+            Ok(Some(connection)) => self.allowed.send(connection).await.map_or(Code::Unavailable, |()| Code::Ok),
             Err(error) => {
                 if self.warnings.lock().take(&(), 1, std::time::Instant::now()).is_ok() {
                     tracing::warn!(%error, "connection rejected, further ones are logged once a minute");
@@ -123,7 +123,7 @@ impl Authorization for ConnectionChecks {
 
 impl ConnectionChecks {
     /// Returns the connection if it has to be watched.
-    fn admit(&self, request: &CheckRequest, envoy: Option<Pid>) -> Result<Option<AdmittedConnection>, Denial> {
+    fn authorize(&self, request: &CheckRequest, envoy: Option<Pid>) -> Result<Option<AllowedConnection>, Denial> {
         let attributes = request.attributes.as_ref().ok_or(Denial::Malformed)?;
         let source = attributes.source.as_ref().ok_or(Denial::Malformed)?;
         let peer = address(source).ok_or(Denial::Malformed)?;
@@ -136,8 +136,9 @@ impl ConnectionChecks {
         let chain = [CertificateDer::from_pem_slice(&pem).map_err(|_| Denial::Malformed)?];
         let not_after = tls::not_after(&chain).ok_or(Denial::Malformed)?;
         // Only Envoy has the CRLs of federated clusters.
-        let is_own = tls::peer_id(&chain).is_ok_and(|id| *id.trust_domain() == self.credentials.trust_domain());
-        let revocation = is_own.then(|| self.credentials.watch_revocation_of_leaf(&chain[0])).flatten();
+        let is_local_trust_domain =
+            tls::peer_id(&chain).is_ok_and(|id| *id.trust_domain() == self.credentials.trust_domain());
+        let revocation = is_local_trust_domain.then(|| self.credentials.watch_revocation_of_leaf(&chain[0])).flatten();
         // The client may have been idle since its handshake.
         if not_after <= SystemTime::now() || revocation.as_ref().is_some_and(RevocationWatch::is_revoked) {
             return Err(Denial::Certificate);
@@ -148,7 +149,7 @@ impl ConnectionChecks {
             found => found.map_err(Denial::Lookup)?,
         };
         let Some((process, inode)) = envoy.zip(found.map(|socket| socket.inode)) else { return Ok(None) };
-        Ok(Some(AdmittedConnection { socket: ProcessSocket { process, inode }, local, peer, not_after, revocation }))
+        Ok(Some(AllowedConnection { socket: ProcessSocket { process, inode }, local, peer, not_after, revocation }))
     }
 }
 
@@ -159,7 +160,7 @@ fn address(peer: &Peer) -> Option<SocketAddr> {
 }
 
 /// A connection whose client has a certificate of the mesh.
-struct AdmittedConnection {
+struct AllowedConnection {
     socket: ProcessSocket,
     local: SocketAddr,
     peer: SocketAddr,
@@ -167,7 +168,7 @@ struct AdmittedConnection {
     revocation: Option<RevocationWatch>,
 }
 
-impl AdmittedConnection {
+impl AllowedConnection {
     /// Waits until the certificate is no longer valid, and returns the socket. `None` if the connection closes first.
     async fn invalidated(self) -> Option<ProcessSocket> {
         tokio::select! {
@@ -192,11 +193,11 @@ impl AdmittedConnection {
 }
 
 /// Resets each connection when its certificate is no longer valid.
-async fn enforce(mut admitted: mpsc::Receiver<AdmittedConnection>) {
+async fn enforce(mut allowed: mpsc::Receiver<AllowedConnection>) {
     let mut watches = JoinSet::new();
     loop {
         tokio::select! {
-            connection = admitted.recv() => {
+            connection = allowed.recv() => {
                 let Some(connection) = connection else { return };
                 watches.spawn(connection.invalidated());
             }

@@ -49,14 +49,14 @@ struct Field {
     value: Value,
 }
 
-/// Mutates resources as `edits` say.
-pub(super) fn apply(resources: &mut [Resource], edits: &[u8]) {
-    for edit in edits.chunks_exact(MUTATION_BYTES) {
-        let index = usize::from(edit[0]) % resources.len().max(1);
+/// Mutates resources as `mutations` say.
+pub(super) fn apply(resources: &mut [Resource], mutations: &[u8]) {
+    for mutation in mutations.chunks_exact(MUTATION_BYTES) {
+        let index = usize::from(mutation[0]) % resources.len().max(1);
         let Some(any) = resources.get_mut(index).and_then(|resource| resource.resource.as_mut()) else { continue };
         let Some(mut message) = decode(&any.value) else { continue };
-        let mut field = usize::from(u16::from_be_bytes([edit[1], edit[2]])) % count(&message).max(1);
-        mutate(&mut message, &mut field, (edit[3], edit[4]));
+        let mut field = usize::from(u16::from_be_bytes([mutation[1], mutation[2]])) % count(&message).max(1);
+        mutate(&mut message, &mut field, (mutation[3], mutation[4]));
         any.value = encode(&message);
     }
 }
@@ -67,25 +67,25 @@ fn count(message: &[Field]) -> usize {
 }
 
 /// Mutates field number `at`, counted depth first.
-fn mutate(message: &mut Vec<Field>, at: &mut usize, (what, number): (u8, u8)) {
+fn mutate(message: &mut Vec<Field>, at: &mut usize, (mutation_kind, number): (u8, u8)) {
     for index in 0..message.len() {
         if *at == 0 {
-            return mutate_field(message, index, what, number.into());
+            return mutate_field(message, index, mutation_kind, number.into());
         }
         *at -= 1;
         if let Value::Message(fields) = &mut message[index].value {
             let inside = count(fields);
             if *at < inside {
-                return mutate(fields, at, (what, number));
+                return mutate(fields, at, (mutation_kind, number));
             }
             *at -= inside;
         }
     }
 }
 
-fn mutate_field(message: &mut Vec<Field>, index: usize, what: u8, number: usize) {
+fn mutate_field(message: &mut Vec<Field>, index: usize, mutation_kind: u8, number: usize) {
     let text = || STRINGS[number % STRINGS.len()].as_bytes().to_vec();
-    match what % 7 {
+    match mutation_kind % 7 {
         0 => drop(message.remove(index)),
         1 => message.insert(index, message[index].clone()),
         2 => message[index].value = Value::Number(NUMBERS[number % NUMBERS.len()]),
@@ -101,11 +101,11 @@ fn mutate_field(message: &mut Vec<Field>, index: usize, what: u8, number: usize)
 fn decode(mut from: &[u8]) -> Option<Vec<Field>> {
     let mut message = Vec::new();
     while !from.is_empty() {
-        let (number, kind) = decode_key(&mut from).ok()?;
-        let value = match kind {
+        let (number, wire_type) = decode_key(&mut from).ok()?;
+        let value = match wire_type {
             WireType::Varint => Value::Number(decode_varint(&mut from).ok()?),
-            WireType::SixtyFourBit => Value::Fixed(kind, take(&mut from, 8)?),
-            WireType::ThirtyTwoBit => Value::Fixed(kind, take(&mut from, 4)?),
+            WireType::SixtyFourBit => Value::Fixed(wire_type, take(&mut from, 8)?),
+            WireType::ThirtyTwoBit => Value::Fixed(wire_type, take(&mut from, 4)?),
             WireType::LengthDelimited => {
                 let length = usize::try_from(decode_varint(&mut from).ok()?).ok()?;
                 let bytes = take(&mut from, length)?;
@@ -140,8 +140,8 @@ fn encode(message: &[Field]) -> Vec<u8> {
                 encode_key(*number, WireType::Varint, &mut out);
                 encode_varint(*value, &mut out);
             }
-            Value::Fixed(kind, bytes) => {
-                encode_key(*number, *kind, &mut out);
+            Value::Fixed(wire_type, bytes) => {
+                encode_key(*number, *wire_type, &mut out);
                 out.extend_from_slice(bytes);
             }
             Value::Bytes(bytes) => delimited(*number, bytes, &mut out),
@@ -161,11 +161,11 @@ mod tests {
         let message = decode(&bytes).expect("a message");
         assert_eq!((encode(&message), count(&message)), (bytes, 4));
         for field in 0..4 {
-            for what in 0..7 {
+            for mutation_kind in 0..7 {
                 let mut message = message.clone();
                 let mut field = field;
-                mutate(&mut message, &mut field, (what, 4));
-                assert_eq!(decode(&encode(&message)), Some(message), "{field} {what}");
+                mutate(&mut message, &mut field, (mutation_kind, 4));
+                assert_eq!(decode(&encode(&message)), Some(message), "{field} {mutation_kind}");
             }
         }
     }

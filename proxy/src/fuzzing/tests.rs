@@ -63,7 +63,7 @@ fn the_samples_are_accepted() {
 
 proptest! {
     #[test]
-    fn mutated_resources_are_accepted_or_rejected(edits in vec(any::<[u8; edit::MUTATION_BYTES]>(), 0..20)) {
-        configuration(&samples(), &edits.concat());
+    fn mutated_resources_are_accepted_or_rejected(mutations in vec(any::<[u8; edit::MUTATION_BYTES]>(), 0..20)) {
+        configuration(&samples(), &mutations.concat());
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct AuthorizedRequest {
 /// The response of an external authorization service. Later filters may depend on the headers that it sets.
 pub(super) struct ExtAuthzResult {
     pub(super) authorizer: Arc<Authorizer>,
-    pub(super) reply: Result<AuthzResponse, AuthzError>,
+    pub(super) response: Result<AuthzResponse, AuthzError>,
 }
 
 /// What an outbound request was forwarded by, and where to.
@@ -185,15 +185,15 @@ impl AuthorizedRequest {
             let mut decision = filter.request(&mut request);
             if let Decision::ExtAuthz(authz_check) = &decision {
                 let authorizer = authz_check.authorizer.clone();
-                let reply = if let Some(check) = earlier.iter().find(|check| check.authorizer == authorizer) {
-                    check.reply.clone()
+                let response = if let Some(check) = earlier.iter().find(|check| check.authorizer == authorizer) {
+                    check.response.clone()
                 } else {
                     let is_missing = self.has_body && authorizer.body.is_some();
                     let body = is_missing.then(|| BufferedBody { bytes: Bytes::new(), received: 0, is_partial: true });
                     check_request(connection, &authorizer, &request, body).await
                 };
-                decision = authz_check.decide(&mut request, reply.clone());
-                self.checks.push(ExtAuthzResult { authorizer, reply });
+                decision = authz_check.decide(&mut request, response.clone());
+                self.checks.push(ExtAuthzResult { authorizer, response });
             }
             if let Decision::ApiProducts(products) = &decision {
                 products

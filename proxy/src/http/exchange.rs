@@ -58,7 +58,7 @@ pub(crate) struct AttemptStats {
     pub(crate) upstream: Option<SocketAddr>,
     pub(crate) labels: Option<PeerLabelsId>,
     /// The request among those in flight, so that a hung or abandoned one counts for its endpoint.
-    pub(crate) open: Option<InFlightId>,
+    pub(crate) in_flight: Option<InFlightId>,
     /// The endpoints of the attempts before the last.
     pub(crate) retried: Vec<PeerLabelsId>,
     /// From the start of the last attempt to its response's head.
@@ -144,8 +144,8 @@ impl Exchange {
     pub(crate) fn begin_attempt(&mut self, endpoint: &Endpoint) -> Instant {
         let labels = endpoint.expected_labels();
         self.stats.retried.extend(self.stats.labels.replace(labels));
-        if let Some(open) = self.stats.open {
-            endpoint.telemetry.shard(self.worker).attempt_began(open, labels);
+        if let Some(in_flight) = self.stats.in_flight {
+            endpoint.telemetry.shard(self.worker).attempt_began(in_flight, labels);
         }
         let endpoint = endpoint.id();
         self.stats.attempts += 1;

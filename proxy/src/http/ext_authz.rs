@@ -51,14 +51,14 @@ async fn check_with_cache(
     }
     proxy_stats.authz_misses.add();
     let sent = std::time::Instant::now();
-    let reply = check_authorization(&connection.shared, connection.worker, &authorizer.cluster, authz_check).await;
-    if let Some(entry) = reply.as_ref().ok().and_then(|response| authorizer.cache_entry(request, response, sent)) {
+    let result = check_authorization(&connection.shared, connection.worker, &authorizer.cluster, authz_check).await;
+    if let Some(entry) = result.as_ref().ok().and_then(|response| authorizer.cache_entry(request, response, sent)) {
         cache.insert(key, entry);
     } else if let Some(response) = cache.get_stale(key) {
         proxy_stats.authz_masked_failures.add();
         return Ok(response);
     }
-    reply
+    result
 }
 
 /// Sends a check request and reads the whole response. A check has no side effects, so it is retried if its connection

@@ -121,8 +121,8 @@ pub(super) fn respond(
     response: &mut Response<ResponseBody>,
 ) {
     apply_response_mutations(filter_state, response.headers_mut());
-    if let Some(verdict) = filter_state.get() {
-        limits::add_headers(verdict, response.headers_mut());
+    if let Some(decision) = filter_state.get() {
+        limits::add_headers(decision, response.headers_mut());
     }
     for filter in connection.config.filters.of_route(route.map(|route| &route.filters)).rev() {
         filter.response(filter_state, response.headers_mut());
@@ -171,7 +171,7 @@ async fn decide(
         }
         _ => None,
     };
-    let reply = check_request(connection, authorizer, request, buffered).await;
-    checks.push(ExtAuthzResult { authorizer: authorizer.clone(), reply: reply.clone() });
-    Ok(authz_check.decide(request, reply))
+    let response = check_request(connection, authorizer, request, buffered).await;
+    checks.push(ExtAuthzResult { authorizer: authorizer.clone(), response: response.clone() });
+    Ok(authz_check.decide(request, response))
 }

@@ -537,8 +537,8 @@ async fn dynamic_forward_proxy_cluster(
             .map_err(Failure::Host);
     }
     let authority = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let own = connection.downstream.info.local_address;
-    let resolved = connection.shared.dynamic_forward_proxy.cluster(&cluster.config, family, authority, own);
+    let local_address = connection.downstream.info.local_address;
+    let resolved = connection.shared.dynamic_forward_proxy.cluster(&cluster.config, family, authority, local_address);
     Box::pin(resolved).await.map_err(Failure::Host)
 }
 

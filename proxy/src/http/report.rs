@@ -59,13 +59,13 @@ pub(crate) struct RequestReporter {
     api_call: Option<Box<ApiCall>>,
     call: Option<OpenCall>,
     /// Set once it has a destination.
-    open: Option<InFlightId>,
-    summary: Summary,
+    in_flight: Option<InFlightId>,
+    summary: RequestSummary,
 }
 
 /// What the flight recorder needs of a request. Unlike a [`StreamInfo`], it allocates nothing.
 #[derive(Default)]
-struct Summary {
+struct RequestSummary {
     method: Method,
     uri: Uri,
     version: Version,
@@ -104,8 +104,8 @@ impl RequestReporter {
             client_spans: None,
             api_call: None,
             call: None,
-            open: None,
-            summary: Summary::default(),
+            in_flight: None,
+            summary: RequestSummary::default(),
         });
         if connection.config.records_requests() || report.telemetry().records_all_requests() {
             report.record(request.method(), request.uri(), request.version(), request.headers());
@@ -152,7 +152,7 @@ impl RequestReporter {
     /// Records the request after normalization, when it has an ID, and begins or continues its trace.
     pub(crate) fn accepted(&mut self, head: &mut Parts, body_stats: Option<&Arc<BodyStats>>) {
         self.body_stats = body_stats.cloned();
-        let Summary { method, uri, version, request_id, .. } = &mut self.summary;
+        let RequestSummary { method, uri, version, request_id, .. } = &mut self.summary;
         (*method, *uri, *version) = (head.method.clone(), head.uri.clone(), head.version);
         *request_id = head.headers.get(&X_REQUEST_ID).cloned();
         self.trace = Trace::begin(&self.connection.config, &mut head.headers).map(Box::new);
@@ -197,14 +197,14 @@ impl RequestReporter {
             return;
         }
         let client = client_address(&head.headers, &self.connection.config, &self.connection.downstream);
-        let own = self.trace.as_ref().map(|trace| (trace.id, trace.server_span_id));
+        let local_context = self.trace.as_ref().map(|trace| (trace.id, trace.server_span_id));
         let Some(http) = self.http() else { return };
         http.headers = head.headers.clone();
         http.client = client;
         let id = head.headers.get(&X_REQUEST_ID).and_then(|id| id.to_str().ok());
         http.request_id = id.map(str::to_owned).unwrap_or_default();
-        let named = own.or_else(|| trace_of(&head.headers).map(|(trace, span)| (trace, Some(span))));
-        if let Some((trace, span)) = named {
+        let trace_context = local_context.or_else(|| trace_of(&head.headers).map(|(trace, span)| (trace, Some(span))));
+        if let Some((trace, span)) = trace_context {
             http.trace_id = format!("{trace:032x}");
             http.span_id = span.map(|span| format!("{span:016x}")).unwrap_or_default();
         }
@@ -213,7 +213,7 @@ impl RequestReporter {
     /// What the attempts begin with.
     pub(crate) fn initial_attempt_stats(&self) -> AttemptStats {
         let spans = self.trace.as_ref().and_then(|trace| trace.client_spans());
-        AttemptStats { spans, open: self.open, ..AttemptStats::default() }
+        AttemptStats { spans, in_flight: self.in_flight, ..AttemptStats::default() }
     }
 
     /// Records what could be parsed of a malformed request: its method and target.
@@ -227,10 +227,10 @@ impl RequestReporter {
     pub(crate) fn routed(&mut self, route: &Route, cluster: &str, destination: PeerLabelsId) {
         self.destination = destination;
         self.summary.route = (!route.label.is_empty()).then(|| route.label.clone());
-        if self.open.is_none() {
+        if self.in_flight.is_none() {
             let active = ActiveRequest::new(self.stream_key(), self.started, self.body_stats.clone());
-            let open = self.telemetry().shard(self.connection.worker).request_began(active);
-            self.open = Some(open);
+            let in_flight = self.telemetry().shard(self.connection.worker).request_began(active);
+            self.in_flight = Some(in_flight);
         }
         if let Some(record) = &mut self.record {
             cluster.clone_into(&mut record.cluster);
@@ -247,10 +247,10 @@ impl RequestReporter {
 
     /// Shows scrapes and reports that the response has begun, and its gRPC messages so far.
     fn update_active(&self) {
-        if let Some(open) = self.open {
+        if let Some(in_flight) = self.in_flight {
             let messages = self.grpc.then(|| self.messages_sent.count());
             let mut shard = self.telemetry().shard(self.connection.worker);
-            shard.response_began(open, self.stream_key(), messages, self.stalled);
+            shard.response_began(in_flight, self.stream_key(), messages, self.stalled);
         }
     }
 
@@ -419,8 +419,8 @@ impl Drop for RequestReporter {
         let route = self.summary.route.as_deref().unwrap_or_default();
         let exists = self.grpc_status.is_some_and(proto::method_exists) && self.summary.attempts > 0;
         let method = if exists { self.summary.uri.path() } else { "" };
-        let open = self.open.take();
-        if self.telemetry().shard(self.connection.worker).request(open, key, [route, method], &request_stats) {
+        let in_flight = self.in_flight.take();
+        if self.telemetry().shard(self.connection.worker).request(in_flight, key, [route, method], &request_stats) {
             match &record {
                 Some(record) => self.telemetry().record(record),
                 None => self.telemetry().record(&self.finish(self.summarized(), &request_stats)),
@@ -435,7 +435,7 @@ impl Drop for RequestReporter {
 impl RequestReporter {
     /// A record from the summary.
     fn summarized(&self) -> StreamInfo {
-        let Summary { method, uri, version, request_id, route, upstream, attempts, details } = &self.summary;
+        let RequestSummary { method, uri, version, request_id, route, upstream, attempts, details } = &self.summary;
         let http = HttpInfo {
             method: method.to_string(),
             path: uri.path().to_owned(),

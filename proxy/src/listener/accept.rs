@@ -177,7 +177,7 @@ impl AcceptLoop {
             .as_ref()
             .and_then(|captured| Some(captured.destination(&self.shared, captured.original_dst(&stream)?)));
         // Boxed, so that the future of every connection does not grow by the handshake.
-        let secured = Box::pin(self.secure(&generation, &chain, stream)).await?;
+        let secured = Box::pin(self.tls_handshake(&generation, &chain, stream)).await?;
         let Some(SecuredConnection { io, identity, certificate, binding, server_name, metadata }) = secured else {
             return Ok(());
         };
@@ -302,7 +302,7 @@ impl AcceptLoop {
     }
 
     /// Performs the chain's TLS handshake. `None` if the connection only served to reauthenticate another one.
-    async fn secure(
+    async fn tls_handshake(
         &self,
         generation: &ListenerGeneration,
         chain: &FilterChain,
@@ -360,9 +360,9 @@ impl AcceptLoop {
             return;
         };
         let bundle = self.shared.credentials.bundle();
-        let own = format!("spiffe://{}/", bundle.trust_domain());
+        let trust_domain_prefix = format!("spiffe://{}/", bundle.trust_domain());
         let is_in_mesh = || bundle.verify_chain(io.peer_certificates(), SystemTime::now()).is_ok();
-        certificate.set_verified(|name| !name.starts_with(&own) || is_in_mesh());
+        certificate.set_verified(|name| !name.starts_with(&trust_domain_prefix) || is_in_mesh());
     }
 
     /// `addresses` are those of the peer and of the proxy.

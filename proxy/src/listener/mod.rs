@@ -103,7 +103,7 @@ impl ListenerGeneration {
         Some(Self { policy_version: self.policy_version + 1, ..next })
     }
 
-    /// Whether `config` and the current secrets admit the same connections.
+    /// Whether `config` and the current secrets allow the same connections.
     fn is_current(&self, config: &Arc<ListenerConfig>, shared: &ProxyShared) -> bool {
         let now = access_secrets(config, &self.tls, shared);
         let is_same = |pair: (&SecretContent, &SecretContent)| match pair {

@@ -55,12 +55,12 @@ impl RejectionReporter {
         }
         let (source, destination) = telemetry.source_and_destination(direction, client.labels, destination);
         let begun = StreamInfo::begin(direction, client.info.clone(), None);
-        let record = StreamInfo { source, destination, flags, rejection: Some(reason), ..begun };
+        let stream_info = StreamInfo { source, destination, flags, rejection: Some(reason), ..begun };
         if is_recorded {
-            telemetry.record(&record);
+            telemetry.record(&stream_info);
         }
         if is_shown {
-            telemetry.log(&record, &[]);
+            telemetry.log(&stream_info, &[]);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Serves a connection, through all changes of its listener.
 //!
-//! - After a change, the connection is matched and admitted again. It pauses meanwhile.
+//! - After a change, the connection is matched to a filter chain and authorized again. It pauses meanwhile.
 //! - A connection that the new configuration would reject is closed immediately, whatever its client does.
 //! - A connection that is still allowed continues, and its requests get the new configuration. It drains only if it would now
 //!   be served in another way.
@@ -20,7 +20,7 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::sync::CancellationToken;
 use types::SpiffeId;
 use xds::{
-    Admission, ConnectionAuthorizer, Direction, DownstreamTls, FilterChain, FilterState, HttpConfig,
+    ConnectionAuthorizer, ConnectionDecision, Direction, DownstreamTls, FilterChain, FilterState, HttpConfig,
     InspectedConnection, ListenerConfig, TcpConfig, TerminalFilter,
 };
 
@@ -47,11 +47,11 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) downstream: Downstream,
     pub(super) identity: Option<SpiffeId>,
     pub(super) handshake: UnixTime,
-    /// The last one that has admitted the connection.
+    /// The last one that has allowed the connection.
     pub(super) generation: Arc<ListenerGeneration>,
     /// The chain by which the connection is served.
     pub(super) chain: Arc<FilterChain>,
-    /// The external authorization services that have admitted it.
+    /// The external authorization services that have allowed it.
     pub(super) authorizers: Vec<Arc<ConnectionAuthorizer>>,
     /// Whether it is no longer new, so that no rate limit counts it again.
     pub(super) is_charged: bool,
@@ -70,10 +70,10 @@ pub(super) struct ActiveConnection<'a> {
 }
 
 impl ActiveConnection<'_> {
-    /// Admits the connection, and serves it until it closes.
+    /// Runs the network filters on the connection, and serves it until it closes.
     pub(super) async fn serve(&mut self, io: Io) -> Result<(), CloseReason> {
         let chain = self.chain.clone();
-        self.admit(&chain).await?;
+        self.run_network_filters(&chain).await?;
         let AcceptLoop { shared, captured, .. } = self.listener;
         let socket = match (&chain.terminal, captured.as_ref().zip(self.downstream.destination.as_ref()), &io) {
             (TerminalFilter::Http(config), Some((state, original_destination)), Io::Plain(stream)) => {
@@ -147,7 +147,7 @@ impl ActiveConnection<'_> {
     async fn switch_to_http(&mut self) -> Result<(), CloseReason> {
         self.start = as_http(&self.start);
         let chain = self.matching_chain()?;
-        self.admit(&chain).await?;
+        self.run_network_filters(&chain).await?;
         self.chain = chain;
         Ok(())
     }
@@ -208,7 +208,7 @@ impl ActiveConnection<'_> {
         self.watch(served.as_mut()).await
     }
 
-    /// Runs `work` for as long as the listener admits the connection.
+    /// Runs `work` for as long as the listener allows the connection.
     async fn watch<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> Result<T, CloseReason> {
         loop {
             let replaced = pin!(self.generation.replaced.clone().cancelled_owned());
@@ -217,12 +217,12 @@ impl ActiveConnection<'_> {
                 () = PollOnWake::new(replaced) => {}
                 done = work.as_mut() => return Ok(done),
             }
-            Box::pin(self.readmit()).await?;
+            Box::pin(self.apply_listener_update()).await?;
         }
     }
 
     /// Moves the connection to the listener's current configuration.
-    async fn readmit(&mut self) -> Result<(), CloseReason> {
+    async fn apply_listener_update(&mut self) -> Result<(), CloseReason> {
         let policy_version = self.generation.policy_version;
         self.generation = self.listener.current.load_full();
         self.is_charged = true;
@@ -231,13 +231,13 @@ impl ActiveConnection<'_> {
             self.config().chain(&self.start).ok_or(CloseReason::NoChain)?.clone()
         } else {
             let chain = self.matching_chain()?;
-            self.admit(&chain).await?;
+            self.run_network_filters(&chain).await?;
             chain
         };
         match (self.chain.http(), chain.http()) {
             // The policies of requests cannot be enforced on opaque TCP.
             (None, Some(_)) => return Err(CloseReason::Changed),
-            // The new chain admits any bytes of this client, so its requests may finish under the old one.
+            // The new chain allows any bytes of this client, so its requests may finish under the old one.
             (Some(_), None) => self.drain.cancel(),
             (Some(_), Some(config)) => {
                 if let Some(versions) = &self.versions {
@@ -297,8 +297,8 @@ impl ActiveConnection<'_> {
         if is_accepted { Ok(chain.clone()) } else { Err(CloseReason::Changed) }
     }
 
-    /// Runs a chain's network filters. An external authorization service that has admitted the connection is not called again.
-    async fn admit(&mut self, chain: &FilterChain) -> Result<(), CloseReason> {
+    /// Runs a chain's network filters. An external authorization service that has allowed the connection is not called again.
+    async fn run_network_filters(&mut self, chain: &FilterChain) -> Result<(), CloseReason> {
         let AcceptLoop { shared, worker, rejections, .. } = self.listener;
         // It remains a gateway: a gateway deregisters before it drains.
         self.downstream.is_gateway |= self.generation.config.is_gateway(&self.downstream.info);
@@ -307,26 +307,26 @@ impl ActiveConnection<'_> {
         let mut filter_state = FilterState::default();
         for filter in &chain.filters {
             let mut limited = None;
-            let is_admitted = match filter.admits(connection, &mut filter_state) {
-                Admission::Admitted => true,
-                Admission::Denied => false,
-                Admission::Charged(_) if std::mem::replace(&mut self.is_charged, true) => true,
-                Admission::Charged(charges) => {
+            let is_allowed = match filter.check_connection(connection, &mut filter_state) {
+                ConnectionDecision::Allowed => true,
+                ConnectionDecision::Denied => false,
+                ConnectionDecision::Charged(_) if std::mem::replace(&mut self.is_charged, true) => true,
+                ConnectionDecision::Charged(charges) => {
                     limited = Box::pin(shared.limiter.charge(&charges)).await.denial;
                     limited.is_none()
                 }
-                Admission::ExtAuthz(authorizer) => {
+                ConnectionDecision::ExtAuthz(authorizer) => {
                     self.authorizers.push(authorizer.clone());
                     earlier.contains(&authorizer) || {
                         let authz_check = authorizer.check_request(connection, &shared.own_id);
                         // Boxed, so that the future of every connection does not grow by it.
-                        let reply =
+                        let authz_response =
                             Box::pin(http::check_authorization(shared, *worker, &authorizer.cluster, authz_check));
-                        authorizer.admits(reply.await)
+                        authorizer.allows(authz_response.await)
                     }
                 }
             };
-            if !is_admitted {
+            if !is_allowed {
                 let reason = limited.map(|denial| denial.details()).or_else(|| filter_state.denial());
                 let reason = reason.unwrap_or_else(|| "ext_authz_denied".to_owned());
                 rejections.report(shared, *worker, self.config(), &self.downstream, reason);

@@ -37,10 +37,10 @@ pub(super) struct TlsServer {
 
 impl TlsServer {
     pub(super) fn new(context: &DownstreamTls, shared: &Arc<ProxyShared>) -> Self {
-        let rules = if let DownstreamTls::Edge(edge) = context { edge.clients.as_ref() } else { None };
-        let clients = rules.map(|rules| {
-            let ca_certificates = CurrentSecret::new(&rules.ca_certificates, shared);
-            Arc::new(EdgeClientVerifier { ca_certificates, rules: rules.clone() })
+        let validation = if let DownstreamTls::Edge(edge) = context { edge.clients.as_ref() } else { None };
+        let clients = validation.map(|validation| {
+            let ca_certificates = CurrentSecret::new(&validation.ca_certificates, shared);
+            Arc::new(EdgeClientVerifier { ca_certificates, validation: validation.clone() })
         });
         let sessions = SessionCache::default();
         match context {
@@ -99,7 +99,7 @@ impl TlsServer {
     pub(super) fn accepts_edge_client(&self, certificate: Option<&ClientCertificate>, handshake: UnixTime) -> bool {
         self.clients.as_ref().is_none_or(|verifier| match certificate.map(ClientCertificate::chain) {
             Some((leaf, intermediates)) => verifier.verify_client_cert(leaf, intermediates, handshake).is_ok(),
-            None => !verifier.rules.is_required,
+            None => !verifier.validation.is_required,
         })
     }
 }
@@ -155,12 +155,12 @@ fn is_valid_for(certificate: &CertifiedKey, name: &str) -> bool {
 #[derive(Debug)]
 struct EdgeClientVerifier {
     ca_certificates: CurrentSecret,
-    rules: ClientValidation,
+    validation: ClientValidation,
 }
 
 impl ClientCertVerifier for EdgeClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        self.rules.is_required
+        self.validation.is_required
     }
 
     /// The handshake names no CAs, since these can change.
@@ -174,11 +174,11 @@ impl ClientCertVerifier for EdgeClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if self.rules.accepts_untrusted {
+        if self.validation.accepts_untrusted {
             return Ok(ClientCertVerified::assertion());
         }
         if !ClientCertificate::new(&[end_entity.clone().into_owned()])
-            .is_some_and(|presented| self.rules.matches(&presented))
+            .is_some_and(|presented| self.validation.matches(&presented))
         {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }

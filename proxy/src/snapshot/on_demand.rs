@@ -27,7 +27,7 @@ use super::Snapshot;
 /// The size of the negative cache: names for which the mesh has no host. An application may request any number of them.
 const UNKNOWN_NAMES_MAX: usize = 32;
 
-/// The host whose routes a table has, if it is loaded on demand.
+/// The host whose routes a table has, if the table belongs to on-demand xDS.
 pub(crate) fn host_of_table(table: &str) -> Option<&str> {
     table.strip_prefix(HTTP_PROXY_ROUTES)?.strip_prefix('/')
 }

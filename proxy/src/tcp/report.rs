@@ -85,7 +85,7 @@ impl<'a> ConnectionReporter<'a> {
         }
         let telemetry = &self.shared.telemetry;
         if let Some(overrides) = &self.config.metrics {
-            self.key.tags = telemetry.tags(overrides, Some(&self.record()));
+            self.key.tags = telemetry.tags(overrides, Some(&self.stream_info()));
         }
         self.open = Some(telemetry.shard(self.worker).tcp_opened(self.key, self.counters.clone()));
         self.call = telemetry.calls[self.worker].begin(Call {
@@ -116,7 +116,7 @@ impl<'a> ConnectionReporter<'a> {
         self.shared.telemetry.shard(self.worker).request(None, key, [""; 2], &RequestStats::default());
     }
 
-    fn record(&self) -> StreamInfo {
+    fn stream_info(&self) -> StreamInfo {
         let TcpKey { direction, source, destination, flags, .. } = self.key;
         let (source, destination) = self.shared.telemetry.source_and_destination(direction, source, destination);
         let (bytes_received, bytes_sent) = self.counters.bytes();
@@ -144,10 +144,10 @@ impl Drop for ConnectionReporter<'_> {
             self.key.flags.add(ResponseFlags::UPSTREAM_CONNECTION_TERMINATION);
         }
         if self.open.take().is_some_and(|open| telemetry.shard(self.worker).tcp_closed(open, self.is_reset)) {
-            telemetry.record(&self.record());
+            telemetry.record(&self.stream_info());
         }
         if !self.config.logs.is_empty() || telemetry.records_all_requests() {
-            telemetry.log(&self.record(), &self.config.logs);
+            telemetry.log(&self.stream_info(), &self.config.logs);
         }
     }
 }

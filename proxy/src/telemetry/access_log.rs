@@ -64,35 +64,35 @@ struct AccessLine<'a> {
 }
 
 impl<'a> AccessLine<'a> {
-    fn new(record: &'a StreamInfo, http: &'a HttpInfo) -> Self {
+    fn new(stream_info: &'a StreamInfo, http: &'a HttpInfo) -> Self {
         let forwarded = http.headers.get("x-forwarded-for").and_then(|value| value.to_str().ok());
-        let peer = record.connection.peer_address;
+        let peer = stream_info.connection.peer_address;
         Self {
-            start_time: record.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis(),
+            start_time: stream_info.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis(),
             method: &http.method,
             path: &http.path,
             protocol: format!("{:?}", http.version),
             authority: &http.authority,
             response_code: http.status,
             grpc_status: http.grpc_status,
-            response_flags: record.flags.text(),
+            response_flags: stream_info.flags.text(),
             response_code_details: http.details.as_deref(),
             authorization_dry_run: http.dry_run.as_deref(),
             authorization_audit: http.audit.as_deref(),
-            bytes_received: record.bytes_received,
-            bytes_sent: record.bytes_sent,
-            duration: record.duration.as_millis(),
+            bytes_received: stream_info.bytes_received,
+            bytes_sent: stream_info.bytes_sent,
+            duration: stream_info.duration.as_millis(),
             upstream_service_time: http.upstream_time.map(|time| time.as_millis()),
             x_forwarded_for: forwarded.map_or_else(|| peer.ip().to_string(), str::to_owned),
             user_agent: &http.user_agent,
             request_id: &http.request_id,
             trace_id: &http.trace_id,
             route_name: &http.route,
-            upstream_cluster: &record.cluster,
-            upstream_host: record.upstream.map(|address| address.to_string()),
-            attempts: record.attempts,
+            upstream_cluster: &stream_info.cluster,
+            upstream_host: stream_info.upstream.map(|address| address.to_string()),
+            attempts: stream_info.attempts,
             downstream_remote_address: peer.to_string(),
-            downstream_peer_id: record.connection.peer_identity.as_deref(),
+            downstream_peer_id: stream_info.connection.peer_identity.as_deref(),
         }
     }
 }
@@ -143,9 +143,9 @@ impl LogFiles {
     }
 
     /// Writes an entry to the default log.
-    pub(super) fn write_default_log(&self, record: &StreamInfo) {
-        let (Some(writer), Some(http)) = (&self.default_log, &record.http) else { return };
-        if let Ok(mut line) = serde_json::to_vec(&AccessLine::new(record, http)) {
+    pub(super) fn write_default_log(&self, stream_info: &StreamInfo) {
+        let (Some(writer), Some(http)) = (&self.default_log, &stream_info.http) else { return };
+        if let Ok(mut line) = serde_json::to_vec(&AccessLine::new(stream_info, http)) {
             line.push(b'\n');
             writer.write(line);
         }

@@ -81,10 +81,10 @@ impl Telemetry {
 pub(super) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
     let workload = &labels.workload;
     let spiffe_id = types::SpiffeId::parse(&labels.principal).ok();
-    let account = spiffe_id.as_ref().and_then(|id| id.service_account());
+    let service_account = spiffe_id.as_ref().and_then(|id| id.service_account());
     TrafficPeer {
-        namespace: account.map_or_else(|| workload.namespace.clone(), |(namespace, _)| namespace.to_string()),
-        service_account: account.map(|(_, account)| account.to_string()).unwrap_or_default(),
+        namespace: service_account.map_or_else(|| workload.namespace.clone(), |(namespace, _)| namespace.to_string()),
+        service_account: service_account.map(|(_, service_account)| service_account.to_string()).unwrap_or_default(),
         app: if workload.app.is_empty() { workload.workload_name().to_owned() } else { workload.app.clone() },
         version: workload.version.clone(),
         service: String::new(),

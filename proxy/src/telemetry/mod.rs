@@ -1,7 +1,7 @@
 //! Metrics, access logs and traces.
 //!
 //! Owns: counters, their labels, log lines, and spans.
-//! In:   one record for each request and connection, from the worker that served it.
+//! In:   one `StreamInfo` for each request and connection, from the worker that served it.
 //! Out:  Istio's metrics in Prometheus' text format and log lines; to the control plane a report a second, spans, and
 //! access log entries for backends and taps.
 //!
@@ -147,17 +147,17 @@ impl Telemetry {
     }
 
     /// Logs a request or connection that has completed, in its listener's logs and for open taps.
-    pub(crate) fn log(&self, record: &StreamInfo, logs: &[LogConfig]) {
-        self.logs.write_default_log(record);
+    pub(crate) fn log(&self, stream_info: &StreamInfo, logs: &[LogConfig]) {
+        self.logs.write_default_log(stream_info);
         let mut backends = Vec::new();
-        for log in logs.iter().filter(|log| log.accepts(record)) {
+        for log in logs.iter().filter(|log| log.accepts(stream_info)) {
             match &log.sink {
-                LogSink::File(path, format) => self.logs.write(path, format.line(record)),
+                LogSink::File(path, format) => self.logs.write(path, format.line(stream_info)),
                 LogSink::Backend(name) => backends.push(name.to_string()),
             }
         }
         if self.taps.is_active() || !backends.is_empty() {
-            self.send(record, backends);
+            self.send(stream_info, backends);
         }
     }
 }

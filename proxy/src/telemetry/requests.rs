@@ -43,11 +43,12 @@ impl Telemetry {
     }
 
     async fn exchange(self: &Arc<Self>, connection: &ServerConnection, node: &str) -> Result<(), Status> {
-        let mut request = Request::new(batches(self.clone()));
+        let mut grpc_request = Request::new(batches(self.clone()));
         if let Ok(node) = MetadataValue::try_from(node) {
-            request.metadata_mut().insert("x-meshstore-node", node);
+            grpc_request.metadata_mut().insert("x-meshstore-node", node);
         }
-        let mut tap_configs = ObserveClient::new(connection.channel.clone()).log_requests(request).await?.into_inner();
+        let mut tap_configs =
+            ObserveClient::new(connection.channel.clone()).log_requests(grpc_request).await?.into_inner();
         while let Some(config) = tap_configs.message().await? {
             self.taps.set(config);
         }
@@ -55,10 +56,10 @@ impl Telemetry {
     }
 
     /// Keeps a request or connection for the flight recorder.
-    pub(crate) fn record(&self, record: &StreamInfo) {
-        let mut request = log_entry(record);
-        request.redact();
-        for text in [&mut request.method, &mut request.authority, &mut request.path, &mut request.request_id] {
+    pub(crate) fn record(&self, stream_info: &StreamInfo) {
+        let mut entry = log_entry(stream_info);
+        entry.redact();
+        for text in [&mut entry.method, &mut entry.authority, &mut entry.path, &mut entry.request_id] {
             text.truncate(text.floor_char_boundary(ReportedCall::TEXT_BYTES_MAX));
         }
         let mut recorded = self.recorded.lock();
@@ -66,7 +67,7 @@ impl Telemetry {
         if recorded.len() == RECORDED_MAX {
             recorded.drain(..RECORDED_MAX / 2);
         }
-        recorded.push(request);
+        recorded.push(entry);
     }
 
     /// The entries for the flight recorder since the last call.
@@ -75,15 +76,15 @@ impl Telemetry {
     }
 
     /// Queues an access log entry for those backends, and for open taps.
-    pub(super) fn send(&self, record: &StreamInfo, backends: Vec<String>) {
-        let mut request = log_entry(record);
-        let is_tapped = self.taps.is_active().then(|| self.taps.admits(&request)).flatten();
+    pub(super) fn send(&self, stream_info: &StreamInfo, backends: Vec<String>) {
+        let mut entry = log_entry(stream_info);
+        let is_tapped = self.taps.is_active().then(|| self.taps.should_send(&entry)).flatten();
         if is_tapped == Some(false) {
             self.log_entries.count_dropped(1);
         }
         if is_tapped == Some(true) || !backends.is_empty() {
-            request.providers = backends;
-            self.log_entries.push(request);
+            entry.providers = backends;
+            self.log_entries.push(entry);
         }
     }
 }
@@ -97,26 +98,26 @@ fn batches(telemetry: Arc<Telemetry>) -> impl Stream<Item = AccessLogEntries> + 
     })
 }
 
-fn log_entry(record: &StreamInfo) -> AccessLogEntry {
+fn log_entry(stream_info: &StreamInfo) -> AccessLogEntry {
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-    let time = record.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let time = stream_info.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let connection = AccessLogEntry {
         time: i64::try_from(time.as_micros()).unwrap_or(i64::MAX),
-        source: Some(traffic_peer(&record.source)),
-        destination: Some(destination_peer(&record.destination)),
-        mutual_tls: record.mutual_tls(),
-        inbound: record.direction == Direction::Inbound,
-        protocol: record.protocol().unwrap_or("TCP").to_owned(),
-        response_flags: record.flags.text(),
-        duration_micros: micros(record.duration),
-        request_bytes: record.bytes_received,
-        response_bytes: record.bytes_sent,
-        upstream: record.upstream.map(|address| address.to_string()).unwrap_or_default(),
-        attempts: record.attempts,
-        details: record.rejection.clone().unwrap_or_default(),
+        source: Some(traffic_peer(&stream_info.source)),
+        destination: Some(destination_peer(&stream_info.destination)),
+        mutual_tls: stream_info.mutual_tls(),
+        inbound: stream_info.direction == Direction::Inbound,
+        protocol: stream_info.protocol().unwrap_or("TCP").to_owned(),
+        response_flags: stream_info.flags.text(),
+        duration_micros: micros(stream_info.duration),
+        request_bytes: stream_info.bytes_received,
+        response_bytes: stream_info.bytes_sent,
+        upstream: stream_info.upstream.map(|address| address.to_string()).unwrap_or_default(),
+        attempts: stream_info.attempts,
+        details: stream_info.rejection.clone().unwrap_or_default(),
         ..AccessLogEntry::default()
     };
-    match &record.http {
+    match &stream_info.http {
         Some(http) => with_http(connection, http),
         None => connection,
     }

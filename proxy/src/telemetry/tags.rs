@@ -18,14 +18,15 @@ pub(super) struct Tags {
 pub(crate) struct TagsId(u32);
 
 impl Telemetry {
-    /// The labels that a listener adds to metrics. `record`: the request, if they depend on it.
-    pub(crate) fn tags(&self, overrides: &Arc<MetricOverrides>, record: Option<&StreamInfo>) -> TagsId {
-        let values = record.map_or_else(|| overrides.unknown_values(), |record| overrides.values(record));
+    /// The labels that a listener adds to metrics. `stream_info`: the request, if they depend on it.
+    pub(crate) fn tags(&self, overrides: &Arc<MetricOverrides>, stream_info: Option<&StreamInfo>) -> TagsId {
+        let values =
+            stream_info.map_or_else(|| overrides.unknown_values(), |stream_info| overrides.values(stream_info));
         let mut tags = self.tags.lock();
-        let number = tags.intern(Tags { overrides: overrides.clone(), values });
+        let id = tags.intern(Tags { overrides: overrides.clone(), values });
         // Beyond the cardinality limit, new values are not distinguished.
         let unknown = || Tags { overrides: overrides.clone(), values: overrides.unknown_values() };
-        TagsId(number.unwrap_or_else(|| tags.intern_unbounded(unknown())))
+        TagsId(id.unwrap_or_else(|| tags.intern_unbounded(unknown())))
     }
 
     pub(super) fn tags_with(&self, id: TagsId) -> Option<Arc<Tags>> {

@@ -20,7 +20,7 @@ struct ActiveTaps {
     filters: Vec<TapFilter>,
     rate_max: u32,
     /// The start of the current rate limit window, and the access log entries that were sent in it.
-    second: Option<Instant>,
+    window_start: Option<Instant>,
     sent: u32,
 }
 
@@ -37,14 +37,14 @@ impl Taps {
     }
 
     /// Whether an access log entry is sent: `None` if no filter matches, `Some(false)` if it is rate-limited.
-    pub(super) fn admits(&self, request: &AccessLogEntry) -> Option<bool> {
+    pub(super) fn should_send(&self, entry: &AccessLogEntry) -> Option<bool> {
         let mut config = self.config.lock();
-        if !config.filters.iter().any(|filter| filter.matches(request)) {
+        if !config.filters.iter().any(|filter| filter.matches(entry)) {
             return None;
         }
         let now = Instant::now();
-        if config.second.is_none_or(|second| now.duration_since(second) >= Duration::from_secs(1)) {
-            (config.second, config.sent) = (Some(now), 0);
+        if config.window_start.is_none_or(|window_start| now.duration_since(window_start) >= Duration::from_secs(1)) {
+            (config.window_start, config.sent) = (Some(now), 0);
         }
         config.sent = config.sent.saturating_add(1);
         Some(config.sent <= config.rate_max)
@@ -57,7 +57,7 @@ mod tests {
 
     use super::*;
 
-    fn request(path: &str, response_code: u32) -> AccessLogEntry {
+    fn entry(path: &str, response_code: u32) -> AccessLogEntry {
         let destination = TrafficPeer {
             service: "reviews.default.svc.cluster.local".to_owned(),
             workload: "reviews-v1".to_owned(),
@@ -87,7 +87,7 @@ mod tests {
             ("/a", 0, Some(true)),
             ("/a", 404, Some(false)),
         ] {
-            assert_eq!(taps.admits(&request(path, status)), expected, "{path} {status}");
+            assert_eq!(taps.should_send(&entry(path, status)), expected, "{path} {status}");
         }
         taps.set(TapConfig::default());
         assert!(!taps.is_active());

@@ -40,8 +40,8 @@ pub(crate) struct Client {
     /// The request's body, until it is fully sent.
     upload: Option<RequestBody>,
     has_responded_early: bool,
-    /// The last part of the request's body that was sent, until the response begins. Most bodies have only one.
-    last_part: Bytes,
+    /// The last chunk of the request's body that was sent, until the response begins. Most bodies have only one.
+    last_chunk: Bytes,
     decoder: Decoder,
     keep_alive: bool,
     /// From then on, the endpoint may be closing the connection.
@@ -72,7 +72,7 @@ impl Client {
             upload: None,
             has_responded_early: false,
             decoder: Decoder::Exact(0),
-            last_part: Bytes::new(),
+            last_chunk: Bytes::new(),
             keep_alive: true,
             closes_at: None,
             reused: false,
@@ -88,7 +88,7 @@ impl Client {
 
     /// Releases buffers before the connection is idle.
     pub(crate) fn release_buffers(&mut self) {
-        self.last_part = Bytes::new();
+        self.last_chunk = Bytes::new();
         self.socket.shrink();
     }
 
@@ -134,7 +134,7 @@ impl Client {
         });
         let read = read.await;
         let first = !std::mem::replace(&mut self.reused, true);
-        let last_part = std::mem::take(&mut self.last_part);
+        let last_chunk = std::mem::take(&mut self.last_chunk);
         match read {
             Ok(response) => {
                 self.has_responded_early |= self.is_uploading();
@@ -149,8 +149,8 @@ impl Client {
                 // The endpoint may close a persistent connection at any time (RFC 9112, section 9.3.1).
                 let nothing_received = !has_interim && self.socket.input.is_empty();
                 let unsent = !self.outgoing.begun || (!first && nothing_received && head.method.is_idempotent());
-                if unsent && length == BodyLength::Exact(last_part.len() as u64) {
-                    return Err(ExchangeFailure::Unsent(Request::from_parts(head, RequestBody::Full(last_part))));
+                if unsent && length == BodyLength::Exact(last_chunk.len() as u64) {
+                    return Err(ExchangeFailure::Unsent(Request::from_parts(head, RequestBody::Full(last_chunk))));
                 }
                 Err(ExchangeFailure::Io(error))
             }
@@ -208,9 +208,9 @@ impl Client {
     fn add(&mut self, frame: Option<Frame<Bytes>>) -> Result<(), BodyError> {
         let trailers: Option<HeaderMap> = match frame.map(Frame::into_data) {
             Some(Ok(data)) => {
-                self.last_part = data.clone();
+                self.last_chunk = data.clone();
                 self.outgoing.data(data)?;
-                // Without a pause between them, the end is written with the last part.
+                // Without a pause between them, the end is written with the last chunk.
                 if self.upload.as_ref().is_some_and(|body| !body.is_end_stream()) {
                     return Ok(());
                 }
@@ -224,7 +224,7 @@ impl Client {
         Ok(())
     }
 
-    /// Reads the next part of the response's body, and continues sending the request's.
+    /// Reads the next frame of the response's body, and continues sending the request's.
     pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         self.poll_progress(cx)?;
         loop {

@@ -9,14 +9,14 @@ use http::{
 };
 use parking_lot::Mutex;
 
-use super::{Cluster, Endpoint, pool::H1};
+use super::{Cluster, Endpoint, pool::Http1Connection};
 
 /// Idle connections that one client's connection keeps. Beyond that, the oldest is closed.
 const CONNECTIONS_MAX: usize = 8;
 
 /// The idle connections to endpoints on which one client's connection has authenticated. They close with it.
 #[derive(Default)]
-pub(crate) struct PinnedConnections(Mutex<Vec<(Arc<Endpoint>, Box<H1>)>>);
+pub(crate) struct PinnedConnections(Mutex<Vec<(Arc<Endpoint>, Box<Http1Connection>)>>);
 
 impl PinnedConnections {
     /// The endpoint of `cluster` at which the client has authenticated.
@@ -25,14 +25,14 @@ impl PinnedConnections {
         self.0.lock().iter().map(|(endpoint, _)| endpoint).find(is_in_cluster).cloned()
     }
 
-    pub(super) fn take(&self, endpoint: &Arc<Endpoint>) -> Option<Box<H1>> {
+    pub(super) fn take(&self, endpoint: &Arc<Endpoint>) -> Option<Box<Http1Connection>> {
         let mut all = self.0.lock();
         let position = all.iter().position(|(own, _)| Arc::ptr_eq(own, endpoint))?;
         let (_, mut connection) = all.remove(position);
         connection.is_usable(&endpoint.connector).then_some(connection)
     }
 
-    pub(super) fn put(&self, endpoint: Arc<Endpoint>, connection: Box<H1>) {
+    pub(super) fn put(&self, endpoint: Arc<Endpoint>, connection: Box<Http1Connection>) {
         let mut all = self.0.lock();
         if all.len() == CONNECTIONS_MAX {
             all.remove(0);

@@ -76,14 +76,14 @@ struct FailedAttempt {
 #[derive(Default)]
 struct PoolState {
     #[expect(clippy::vec_box, reason = "a pooled connection takes the box as it is")]
-    idle: Vec<Box<H1>>,
-    h2: Vec<Arc<H2>>,
+    idle: Vec<Box<Http1Connection>>,
+    h2: Vec<Arc<Http2Connection>>,
     /// Downstream connections with uploads need an upstream connection each, and connect in parallel.
     connect_locks: HashMap<Option<DownstreamId>, Weak<ConnectLock>>,
 }
 
 /// An HTTP/1.1 connection.
-pub(crate) struct H1 {
+pub(crate) struct Http1Connection {
     pub(crate) client: Client,
     pub(crate) labels: PeerLabelsId,
     /// The address at the time of connecting. The endpoint's address may have changed since.
@@ -102,7 +102,7 @@ pub(crate) struct H1 {
 }
 
 /// An HTTP/2 connection, shared by its streams.
-pub(crate) struct H2 {
+pub(crate) struct Http2Connection {
     pub(super) client: http2_client::Client,
     pub(crate) labels: PeerLabelsId,
     pub(crate) address: SocketAddr,
@@ -120,7 +120,7 @@ pub(crate) struct H2 {
     freed: Arc<Notify>,
 }
 
-impl H1 {
+impl Http1Connection {
     pub(super) fn is_usable(&mut self, connector: &Connector) -> bool {
         !connector.should_drain(self.served, self.opened, self.certificates.as_ref()) && self.client.is_reusable()
     }
@@ -131,7 +131,7 @@ impl H1 {
     }
 }
 
-impl H2 {
+impl Http2Connection {
     fn is_usable(&self, connector: &Connector) -> bool {
         !connector.should_drain(self.served.load(Relaxed), self.opened, self.certificates.as_ref())
             && self.client.is_reusable()
@@ -160,13 +160,13 @@ impl H2 {
 
 /// A connection that a request may use.
 pub(crate) enum Checkout {
-    H1(Box<H1>),
+    H1(Box<Http1Connection>),
     H2(Stream),
 }
 
 /// Guard of one stream of a shared connection.
 pub(crate) struct Stream {
-    pub(crate) connection: Arc<H2>,
+    pub(crate) connection: Arc<Http2Connection>,
     is_upload: bool,
 }
 
@@ -201,7 +201,7 @@ impl Pool {
     pub(crate) fn sweep(&self, now: Instant, connector: &Connector) {
         let mut state = self.state.lock();
         let idle = connector.settings.idle_timeout;
-        let expired = |connection: &H1| now.saturating_duration_since(connection.since) >= idle;
+        let expired = |connection: &Http1Connection| now.saturating_duration_since(connection.since) >= idle;
         // Health checks and TCP connections wait in the same accept queue, and evict nothing.
         let may_be_single_threaded = connector.accept_queue.as_deref().is_some_and(AcceptQueue::may_be_single_threaded);
         state.idle.retain_mut(|connection| {
@@ -238,7 +238,7 @@ impl Pool {
     }
 
     /// Takes the most recently used connection (LIFO). It is the least likely to be closed soon.
-    fn take_idle(&self, original: Option<OriginalAddresses>, connector: &Connector) -> Option<Box<H1>> {
+    fn take_idle(&self, original: Option<OriginalAddresses>, connector: &Connector) -> Option<Box<Http1Connection>> {
         let idle = &mut self.state.lock().idle;
         loop {
             let position = idle.iter().rposition(|connection| connection.original == original)?;
@@ -257,7 +257,7 @@ impl Pool {
     ) -> Option<Stream> {
         let all = &mut self.state.lock().h2;
         loop {
-            let position = |is_allowed: &dyn Fn(&H2) -> bool| {
+            let position = |is_allowed: &dyn Fn(&Http2Connection) -> bool| {
                 all.iter().position(|one| {
                     one.original == original
                         && is_allowed(one)
@@ -340,8 +340,9 @@ impl Endpoint {
             // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
             // An HTTP/2 connection that a certificate or a GOAWAY has draining does not count: its streams may last for hours.
             // Nor does one whose grown windows allow only a few streams.
-            let counts =
-                |one: &Arc<H2>| one.original == original && one.is_usable(connector) && one.client.has_window();
+            let counts = |one: &Arc<Http2Connection>| {
+                one.original == original && one.is_usable(connector) && one.client.has_window()
+            };
             let has_h2 = || pool.state.lock().h2.iter().any(counts);
             let first =
                 pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !connector.limits_reuse() && !has_h2());
@@ -390,14 +391,14 @@ impl Endpoint {
     ) -> Result<(BufferedSocket, PooledConnection, PeerLabelsId), CheckoutFailure> {
         let permit = cluster.breakers.acquire(BreakerResource::Connections, cluster.config.thresholds.connections);
         let open = OpenConnectionGuard::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
-        let busy = self.track_in_flight();
+        let in_flight = self.track_in_flight();
         let connected =
             cluster.open_stream(self, client).await.map_err(|failure| CheckoutFailure::Connect(failure.into()))?;
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let pooled = PooledConnection {
             held: None,
             worker,
-            busy,
+            in_flight,
             _request: request,
             _active: None,
             tunnel: Some(Box::new((open, cluster.config.tcp.timeouts))),
@@ -425,7 +426,7 @@ impl Endpoint {
             let handshake = timeout(settings.connect_timeout, handshake).await.map_err(|_| ConnectFailure::Timeout)?;
             let (client, connection) = handshake.map_err(ConnectFailure::Http)?;
             drive(open, address, connection);
-            let connection = Arc::new(H2 {
+            let connection = Arc::new(Http2Connection {
                 client,
                 labels,
                 address,
@@ -444,7 +445,7 @@ impl Endpoint {
             return Ok(Checkout::H2(stream));
         }
         let client = Client::new(connected.io, settings.head_bytes_max, settings.is_direct);
-        Ok(Checkout::H1(Box::new(H1 {
+        Ok(Checkout::H1(Box::new(Http1Connection {
             client,
             labels,
             address,
@@ -519,7 +520,7 @@ impl Drop for OpenConnectionGuard {
 pub(crate) struct PooledConnection {
     held: Option<Checkout>,
     worker: usize,
-    busy: InFlightGuard,
+    in_flight: InFlightGuard,
     _request: Permit,
     _active: Option<ActiveUpstreamGuard>,
     /// Counts a connection that has become a tunnel.
@@ -530,11 +531,11 @@ impl PooledConnection {
     pub(crate) fn new(
         held: Checkout,
         worker: usize,
-        busy: InFlightGuard,
+        in_flight: InFlightGuard,
         request: Permit,
         active: Option<ActiveUpstreamGuard>,
     ) -> Self {
-        Self { held: Some(held), worker, busy, _request: request, _active: active, tunnel: None }
+        Self { held: Some(held), worker, in_flight, _request: request, _active: active, tunnel: None }
     }
 
     /// The timeouts of a tunnel. The cluster's TCP settings apply to CONNECT, not to an upgraded request.
@@ -563,7 +564,7 @@ impl PooledConnection {
         let Some(Checkout::H1(connection)) = self.held.take_if(|held| matches!(held, Checkout::H1(_))) else {
             return None;
         };
-        let H1 { client, open, .. } = *connection;
+        let Http1Connection { client, open, .. } = *connection;
         self.tunnel = Some(Box::new((open, TcpTimeouts::default())));
         Some(client.into_socket())
     }
@@ -576,7 +577,7 @@ impl PooledConnection {
         let Some(Checkout::H1(mut connection)) = self.held.take_if(|held| matches!(held, Checkout::H1(_))) else {
             return;
         };
-        let endpoint = &self.busy.0;
+        let endpoint = &self.in_flight.0;
         let connector = &endpoint.connector;
         connection.served += 1;
         connection.since = Instant::now();

@@ -64,7 +64,7 @@ pub(crate) async fn send(
     if is_connect && !downstream.forwards_connect {
         return Box::pin(connect(cluster, endpoint, worker, request, permit, client)).await;
     }
-    let busy = endpoint.track_in_flight();
+    let in_flight = endpoint.track_in_flight();
     let version = match endpoint.connector.settings.protocol {
         _ if is_connect => HttpVersion::H1,
         Protocol::Http2 => HttpVersion::H2,
@@ -119,7 +119,7 @@ pub(crate) async fn send(
                 {
                     return Err(SendFailure::Malformed(Malformed::ContentLength));
                 }
-                let mut pooled = PooledConnection::new(held, worker, busy, permit, active);
+                let mut pooled = PooledConnection::new(held, worker, in_flight, permit, active);
                 let switched = (is_tunnel || parts.status == StatusCode::SWITCHING_PROTOCOLS)
                     .then(|| pooled.take_socket())
                     .flatten();

@@ -77,8 +77,8 @@ pub(super) fn connector(
 
 fn verification(context: &TlsOrigination) -> Result<ServerVerification, TlsOriginationError> {
     Ok(match (&context.verification, &context.crls) {
-        (ServerVerification::File(roots), Some(lists)) => {
-            ServerVerification::Pem { ca_certificates: tls::read_pem_file(roots)?, crls: tls::read_pem_file(lists)? }
+        (ServerVerification::File(roots), Some(crl_file)) => {
+            ServerVerification::Pem { ca_certificates: tls::read_pem_file(roots)?, crls: tls::read_pem_file(crl_file)? }
         }
         (verification, _) => verification.clone(),
     })

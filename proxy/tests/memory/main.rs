@@ -55,15 +55,15 @@ async fn endpoint(sent: Arc<AtomicU64>) -> SocketAddr {
 }
 
 async fn serve_requests(mut stream: BufReader<TcpStream>, sent: Arc<AtomicU64>) -> std::io::Result<()> {
-    static PART: [u8; 64 << 10] = [b'x'; 64 << 10];
+    static CHUNK: [u8; 64 << 10] = [b'x'; 64 << 10];
     let mut line = String::new();
     while stream.read_line(&mut line).await? > 0 {
         if line == "\r\n" {
             let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {BODY}\r\n\r\n");
             stream.get_mut().write_all(head.as_bytes()).await?;
-            for _ in 0..BODY / PART.len() {
-                stream.get_mut().write_all(&PART).await?;
-                sent.fetch_add(PART.len() as u64, Relaxed);
+            for _ in 0..BODY / CHUNK.len() {
+                stream.get_mut().write_all(&CHUNK).await?;
+                sent.fetch_add(CHUNK.len() as u64, Relaxed);
             }
         }
         line.clear();
@@ -121,8 +121,10 @@ async fn clients_that_do_not_read_cost_little() {
     mesh.state.put("http", &http_listener("http", port, &manager("routes")));
     mesh.state.put("routes", &table("routes", vec![route_to("a")]));
     let proxy = Proxy::ready(mesh.config("client", &dir)).await;
-    eventually("the route is active", async || get(local(port), "/", &[]).await.is_ok_and(|reply| reply.status == 200))
-        .await;
+    eventually("the route is active", async || {
+        get(local(port), "/", &[]).await.is_ok_and(|response| response.status == 200)
+    })
+    .await;
     let before = rss();
 
     // One connection that requests 40 responses.

@@ -184,9 +184,9 @@ pub(crate) async fn send(
         request = request.header(*name, *value);
     }
     let response = sender.send_request(request.body(Full::new(body))?).await?;
-    let reply = read(response).await;
+    let response = read(response).await;
     driver.abort();
-    reply
+    response
 }
 
 pub(crate) async fn read(response: Response<Incoming>) -> Result<BufferedResponse, Error> {

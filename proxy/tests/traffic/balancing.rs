@@ -72,9 +72,9 @@ async fn requests_follow_the_health_checks_from_the_first_one_on() {
 async fn a_slow_or_broken_upload_ejects_no_endpoint() {
     let near = App::echo("near").await;
     let far = App::echo("far").await;
-    let outliers =
+    let outlier_detection =
         OutlierDetection { consecutive_5xx: number(1), always_eject_one_host: bool_true(), ..Default::default() };
-    let ejecting = Cluster { outlier_detection: Some(outliers), ..cluster("c") };
+    let ejecting = Cluster { outlier_detection: Some(outlier_detection), ..cluster("c") };
     let fixture = Fixture::of_cluster(&ejecting, &failover(&near, &far)).await;
     let short_timeout = on_prefix("/upload", RouteAction { timeout: millis(100), ..forward("c") });
     fixture

@@ -79,8 +79,8 @@ async fn no_request_fails_while_routes_and_clusters_change() {
     let traffic = tokio::spawn(async move {
         let mut requests = 0;
         while !stopping.load(SeqCst) {
-            let reply = get(local(port), "/", &[]).await;
-            if !reply.is_ok_and(|reply| reply.status == 200) {
+            let response = get(local(port), "/", &[]).await;
+            if !response.is_ok_and(|response| response.status == 200) {
                 failed.fetch_add(1, SeqCst);
             }
             requests += 1;
@@ -170,8 +170,8 @@ async fn a_stopping_proxy_finishes_its_requests() {
     let call = tokio::spawn(async move { get(local(port), "/", &[]).await });
     eventually("the request is in flight", async || fixture.a.hits() == 1).await;
     fixture.proxy.stop().await;
-    let reply = call.await.unwrap().unwrap();
-    assert_eq!((reply.status, reply.body.as_str()), (200, "done"));
+    let response = call.await.unwrap().unwrap();
+    assert_eq!((response.status, response.body.as_str()), (200, "done"));
     assert!(get(local(port), "/", &[]).await.is_err());
 }
 

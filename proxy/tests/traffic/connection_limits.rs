@@ -32,9 +32,9 @@ async fn get_from_elsewhere(to: SocketAddr) -> Option<String> {
     socket.bind(SocketAddr::from(([127, 0, 0, 2], 0))).unwrap();
     let mut stream = socket.connect(to).await.ok()?;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: app\r\nconnection: close\r\n\r\n").await.ok()?;
-    let mut reply = String::new();
-    timeout(Duration::from_secs(5), stream.read_to_string(&mut reply)).await.ok()?.ok()?;
-    reply.lines().next().map(str::to_owned)
+    let mut response = String::new();
+    timeout(Duration::from_secs(5), stream.read_to_string(&mut response)).await.ok()?.ok()?;
+    response.lines().next().map(str::to_owned)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -44,7 +44,7 @@ const TWO: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 struct DnsFixture {
     mesh: Mesh,
     proxy: Proxy,
-    names: NameServer,
+    name_server: NameServer,
     one: App,
     two: App,
     port: u16,
@@ -54,24 +54,24 @@ struct DnsFixture {
 impl DnsFixture {
     async fn start(kind: DiscoveryType, change: impl FnOnce(Cluster) -> Cluster, entry: ZoneEntry) -> Self {
         let mesh = Mesh::start();
-        let names = NameServer::start().await;
+        let name_server = NameServer::start().await;
         let dir = tempdir().unwrap();
         let port = free_port();
         let app_port = free_port();
         let one = App::echo_at("one", SocketAddr::from((ONE, app_port))).await;
         let two = App::echo_at("two", SocketAddr::from((TWO, app_port))).await;
-        names.set_entry(NAME, entry);
+        name_server.set_entry(NAME, entry);
         mesh.state.put("books", &change(dns_cluster("books", kind, NAME, app_port)));
         mesh.state.put("http", &http_listener("http", port, &manager("routes")));
         mesh.state.put("routes", &table("routes", vec![route_to("books")]));
         let mut config = mesh.config("client", &dir);
-        config.dns_resolver = Some(names.address);
+        config.dns_resolver = Some(name_server.address);
         // One worker, so that all idle connections are in one pool.
         config.limits.workers = 1;
         // A proxy with a port is ready when it listens.
         config.http_outbound = Some(port);
         let proxy = Proxy::ready(config).await;
-        Self { mesh, proxy, names, one, two, port, _dir: dir }
+        Self { mesh, proxy, name_server, one, two, port, _dir: dir }
     }
 
     async fn strict(entry: ZoneEntry) -> Self {
@@ -80,8 +80,8 @@ impl DnsFixture {
 
     /// The application that responds, or the status without one.
     async fn call(&self) -> String {
-        let reply = get(local(self.port), "/", &[]).await.unwrap();
-        if reply.status == 200 { reply.app().to_owned() } else { reply.status.to_string() }
+        let response = get(local(self.port), "/", &[]).await.unwrap();
+        if response.status == 200 { response.app().to_owned() } else { response.status.to_string() }
     }
 
     /// Waits until exactly these applications respond.
@@ -104,8 +104,8 @@ impl DnsFixture {
 
     /// Waits until the proxy has seen the current responses of the DNS server.
     async fn await_refresh(&self) {
-        let query_count = self.names.query_count();
-        eventually("further queries", async || self.names.query_count() > query_count + 2).await;
+        let query_count = self.name_server.query_count();
+        eventually("further queries", async || self.name_server.query_count() > query_count + 2).await;
     }
 }
 
@@ -127,16 +127,16 @@ fn forward_proxy(base: Cluster) -> Cluster {
 async fn a_dynamic_forward_proxy_resolves_the_authority() {
     let fixture = DnsFixture::start(DiscoveryType::StrictDns, forward_proxy, addresses(&[ONE])).await;
     let app_port = fixture.one.address.port();
-    let own = local(fixture.port);
-    let request = async |host: String| get(own, "/", &[("host", &host)]).await.unwrap();
+    let listener_address = local(fixture.port);
+    let request = async |host: String| get(listener_address, "/", &[("host", &host)]).await.unwrap();
     assert_eq!(request(format!("{NAME}:{app_port}")).await.app(), "one");
     assert_eq!(request(format!("{TWO}:{app_port}")).await.app(), "two");
     for (host, text) in [
         ("nosuch.example.com".to_owned(), "no service \"nosuch.example.com\" in the mesh"),
-        (own.to_string(), "own address"),
+        (listener_address.to_string(), "own address"),
     ] {
-        let reply = request(host).await;
-        assert!(reply.status == 503 && reply.body.contains(text), "{reply:?}");
+        let response = request(host).await;
+        assert!(response.status == 503 && response.body.contains(text), "{response:?}");
     }
     fixture.proxy.stop().await;
 }
@@ -149,9 +149,9 @@ fn addresses(addresses: &[Ipv4Addr]) -> ZoneEntry {
 async fn all_addresses_of_a_name_get_requests_and_follow_dns() {
     let fixture = DnsFixture::strict(addresses(&[ONE, TWO])).await;
     fixture.responses_come_from(&["one", "two"]).await;
-    fixture.names.set_addresses(NAME, &[TWO]);
+    fixture.name_server.set_addresses(NAME, &[TWO]);
     fixture.responses_come_from(&["two"]).await;
-    fixture.names.set_addresses(NAME, &[TWO, ONE]);
+    fixture.name_server.set_addresses(NAME, &[TWO, ONE]);
     fixture.responses_come_from(&["one", "two"]).await;
     assert!(fixture.one.hits() > 0 && fixture.two.hits() > 0);
     assert_eq!(*fixture.mesh.state.nacks.lock().unwrap(), Vec::<String>::new());
@@ -164,7 +164,7 @@ async fn a_failing_dns_server_removes_no_endpoint_and_is_shown() {
     fixture.responses_come_from(&["one"]).await;
     assert_eq!(fixture.unresolved().await, serde_json::json!([]));
 
-    fixture.names.set_entry(NAME, ZoneEntry::ServFail);
+    fixture.name_server.set_entry(NAME, ZoneEntry::ServFail);
     eventually("the failure is shown", async || fixture.unresolved().await[0]["name"] == NAME).await;
     assert_eq!(fixture.unresolved().await[0]["cluster"], "books");
     let metrics = fixture.proxy.metrics().await;
@@ -173,12 +173,12 @@ async fn a_failing_dns_server_removes_no_endpoint_and_is_shown() {
     fixture.await_refresh().await;
     assert_eq!(fixture.call().await, "one");
 
-    fixture.names.set_addresses(NAME, &[TWO]);
+    fixture.name_server.set_addresses(NAME, &[TWO]);
     fixture.responses_come_from(&["two"]).await;
     eventually("the failure is cleared", async || fixture.unresolved().await == serde_json::json!([])).await;
 
     // NXDOMAIN removes the endpoints.
-    fixture.names.remove(NAME);
+    fixture.name_server.remove(NAME);
     fixture.responses_come_from(&["503"]).await;
     fixture.proxy.stop().await;
 }
@@ -188,7 +188,7 @@ async fn a_name_that_fails_at_first_gets_requests_after_it_resolves() {
     // The proxy is ready without it.
     let fixture = DnsFixture::strict(ZoneEntry::ServFail).await;
     assert_eq!(fixture.call().await, "503");
-    fixture.names.set_addresses(NAME, &[ONE]);
+    fixture.name_server.set_addresses(NAME, &[ONE]);
     fixture.responses_come_from(&["one"]).await;
     fixture.proxy.stop().await;
 }
@@ -203,12 +203,12 @@ async fn a_response_is_cached_for_its_ttl() {
     };
     let fixture = DnsFixture::start(DiscoveryType::StrictDns, with_ttl, ZoneEntry::Addresses(vec![ONE], 1)).await;
     fixture.responses_come_from(&["one"]).await;
-    fixture.names.set_entry(NAME, ZoneEntry::Addresses(vec![TWO], 3_600));
+    fixture.name_server.set_entry(NAME, ZoneEntry::Addresses(vec![TWO], 3_600));
     fixture.responses_come_from(&["two"]).await;
     // The new response has a TTL of one hour.
-    let query_count = fixture.names.query_count();
+    let query_count = fixture.name_server.query_count();
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    assert_eq!(fixture.names.query_count(), query_count);
+    assert_eq!(fixture.name_server.query_count(), query_count);
     fixture.proxy.stop().await;
 }
 
@@ -216,11 +216,11 @@ async fn a_response_is_cached_for_its_ttl() {
 async fn a_logical_dns_endpoint_changes_its_address_and_keeps_its_connections() {
     let fixture = DnsFixture::start(DiscoveryType::LogicalDns, |cluster| cluster, addresses(&[ONE, TWO])).await;
     fixture.responses_come_from(&["one"]).await;
-    fixture.names.set_addresses(NAME, &[TWO, ONE]);
+    fixture.name_server.set_addresses(NAME, &[TWO, ONE]);
     fixture.await_refresh().await;
     assert_eq!(fixture.call().await, "one");
     // They stay even if the name does not exist any more.
-    fixture.names.remove(NAME);
+    fixture.name_server.remove(NAME);
     fixture.await_refresh().await;
     assert_eq!(fixture.call().await, "one");
     let DnsFixture { one, proxy, port, .. } = fixture;
@@ -270,7 +270,7 @@ async fn new_tcp_connections_of_a_logical_dns_endpoint_use_the_current_address()
     eventually("the listener is there", async || TcpStream::connect(local(port)).await.is_ok()).await;
     let (mut old, name) = greeted(port).await;
     assert_eq!(&name, b"one");
-    fixture.names.set_addresses(NAME, &[TWO]);
+    fixture.name_server.set_addresses(NAME, &[TWO]);
     eventually("a new connection goes to the new address", async || &greeted(port).await.1 == b"two").await;
     old.write_all(b"still").await.unwrap();
     let mut echoed = [0; 5];
@@ -283,7 +283,7 @@ async fn new_tcp_connections_of_a_logical_dns_endpoint_use_the_current_address()
 #[tokio::test(flavor = "multi_thread")]
 async fn routes_wait_for_an_unresolved_name_only_until_the_warming_timeout() {
     let fixture = DnsFixture::strict(addresses(&[ONE])).await;
-    fixture.names.set_entry("silent.example.com", ZoneEntry::NoResponse);
+    fixture.name_server.set_entry("silent.example.com", ZoneEntry::NoResponse);
     fixture.mesh.state.put("silent", &dns_cluster("silent", DiscoveryType::StrictDns, "silent.example.com", 80));
     fixture.mesh.state.put("two", &cluster("two"));
     fixture.mesh.state.put("two", &assignment("two", &[fixture.two.address]));
@@ -297,7 +297,7 @@ async fn routes_wait_for_an_unresolved_name_only_until_the_warming_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lookups_stop_when_their_cluster_is_removed() {
     let fixture = DnsFixture::strict(addresses(&[ONE])).await;
-    fixture.names.set_addresses(NAME, &[TWO]);
+    fixture.name_server.set_addresses(NAME, &[TWO]);
     fixture.responses_come_from(&["two"]).await;
     fixture.mesh.state.put("other", &cluster("other"));
     fixture.mesh.state.put("other", &assignment("other", &[fixture.one.address]));
@@ -305,9 +305,9 @@ async fn lookups_stop_when_their_cluster_is_removed() {
     fixture.responses_come_from(&["one"]).await;
     fixture.mesh.state.delete::<Cluster>("books");
     eventually("no more queries", async || {
-        let query_count = fixture.names.query_count();
+        let query_count = fixture.name_server.query_count();
         tokio::time::sleep(Duration::from_millis(300)).await;
-        fixture.names.query_count() == query_count
+        fixture.name_server.query_count() == query_count
     })
     .await;
     fixture.proxy.stop().await;
@@ -317,7 +317,7 @@ async fn lookups_stop_when_their_cluster_is_removed() {
 async fn clusters_as_the_control_plane_compiles_them_are_accepted() {
     let fixture = DnsFixture::strict(addresses(&[ONE])).await;
     for (name, count) in [("named", 2), ("a", 1), ("b", 1), ("c", 2)] {
-        fixture.names.set_addresses(&format!("{name}.example.com"), &[ONE, TWO][..count]);
+        fixture.name_server.set_addresses(&format!("{name}.example.com"), &[ONE, TWO][..count]);
     }
     let compiled = concat!(env!("CARGO_MANIFEST_DIR"), "/../control/config/testdata/dns-clusters.binpb");
     let compiled = std::fs::read(compiled).unwrap();

@@ -119,15 +119,15 @@ async fn slow_link(
         let (mut from_downstream, mut to_downstream) = downstream.split();
         let (mut from_upstream, mut to_upstream) = upstream.split();
         let back = async {
-            let mut held = Vec::new();
+            let mut buffered = Vec::new();
             loop {
-                let collect = async { while from_upstream.read_buf(&mut held).await.is_ok_and(|read| read > 0) {} };
+                let collect = async { while from_upstream.read_buf(&mut buffered).await.is_ok_and(|read| read > 0) {} };
                 if timeout(Duration::from_millis(40), collect).await.is_ok() {
                     return Ok(());
                 }
-                rounds.fetch_add(u32::from(!held.is_empty()), Relaxed);
-                to_downstream.write_all(&held).await?;
-                held.clear();
+                rounds.fetch_add(u32::from(!buffered.is_empty()), Relaxed);
+                to_downstream.write_all(&buffered).await?;
+                buffered.clear();
             }
         };
         tokio::try_join!(tokio::io::copy(&mut from_downstream, &mut to_upstream), back).map(drop)

@@ -66,7 +66,7 @@ async fn next_error(stream: &mut (impl AsyncRead + Unpin)) -> Option<(u8, u8)> {
 async fn a_protocol_violation_is_a_stream_error_or_a_connection_error() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let mut wrong = Vec::new();
-    let most = [0x7f, 0xff, 0xff, 0xff];
+    let increment_max = [0x7f, 0xff, 0xff, 0xff];
     for (what, frames, expected) in [
         ("data on stream 0", vec![frame(DATA, 0, 0, b"x")], (GOAWAY, PROTOCOL_ERROR)),
         ("data on an idle stream", vec![frame(DATA, 0, 1, b"x")], (GOAWAY, PROTOCOL_ERROR)),
@@ -77,7 +77,7 @@ async fn a_protocol_violation_is_a_stream_error_or_a_connection_error() {
         ("a ping of 7 bytes", vec![frame(PING, 0, 0, &[0; 7])], (GOAWAY, FRAME_SIZE_ERROR)),
         ("a window above the limit", vec![frame(SETTINGS, 0, 0, &[0, 4, 0x80, 0, 0, 0])], (GOAWAY, FLOW_CONTROL_ERROR)),
         ("a WINDOW_UPDATE of 0", vec![frame(WINDOW_UPDATE, 0, 0, &[0; 4])], (GOAWAY, PROTOCOL_ERROR)),
-        ("a window that overflows", vec![frame(WINDOW_UPDATE, 0, 0, &most)], (GOAWAY, FLOW_CONTROL_ERROR)),
+        ("a window that overflows", vec![frame(WINDOW_UPDATE, 0, 0, &increment_max)], (GOAWAY, FLOW_CONTROL_ERROR)),
         ("an invalid HPACK index", vec![frame(HEADERS, 5, 1, &[0xff, 0x7f])], (GOAWAY, COMPRESSION_ERROR)),
         ("no path", vec![frame(HEADERS, 5, 1, &[0x82, 0x86, 0x41, 1, b'a'])], (RST_STREAM, PROTOCOL_ERROR)),
         ("two paths", vec![frame(HEADERS, 5, 1, &[GET, &[0x84]].concat())], (RST_STREAM, PROTOCOL_ERROR)),

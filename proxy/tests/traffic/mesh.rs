@@ -65,16 +65,16 @@ const ORDER: [&str; 5] = [
 ];
 
 /// By type and name: version, the proxy that gets the resource (`None` is all), and content.
-type Stored = BTreeMap<String, BTreeMap<String, (u64, Option<String>, Any)>>;
+type ResourcesByType = BTreeMap<String, BTreeMap<String, (u64, Option<String>, Any)>>;
 
 /// The CA and the state of the control plane.
-pub(crate) struct State {
+pub(crate) struct ControlPlaneState {
     issuer: CertifiedIssuer<'static, KeyPair>,
     /// Issues the certificates of workloads after a rotation.
     successor: OnceLock<CertifiedIssuer<'static, KeyPair>>,
     lifetime: Duration,
     tokens: Mutex<HashMap<String, SpiffeId>>,
-    resources: Mutex<Stored>,
+    resources: Mutex<ResourcesByType>,
     revision: watch::Sender<u64>,
     pub(crate) nacks: Mutex<Vec<String>>,
     pub(crate) registered: Mutex<Vec<Workload>>,
@@ -90,7 +90,7 @@ pub(crate) struct State {
 
 /// A running server.
 pub(crate) struct Mesh {
-    pub(crate) state: Arc<State>,
+    pub(crate) state: Arc<ControlPlaneState>,
     pub(crate) address: SocketAddr,
     /// The control plane's own runtime. Its shutdown closes all connections.
     runtime: Option<Runtime>,
@@ -102,7 +102,7 @@ impl Drop for Mesh {
     }
 }
 
-impl State {
+impl ControlPlaneState {
     fn new_ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -195,7 +195,7 @@ impl State {
         });
     }
 
-    fn change(&self, change: impl FnOnce(&mut Stored, u64)) {
+    fn change(&self, change: impl FnOnce(&mut ResourcesByType, u64)) {
         self.revision.send_modify(|revision| {
             *revision += 1;
             change(&mut self.resources.lock().unwrap(), *revision);
@@ -219,7 +219,7 @@ impl Mesh {
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .try_init();
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-        let mut mesh = Self { state: Arc::new(State::new(lifetime)), address, runtime: None };
+        let mut mesh = Self { state: Arc::new(ControlPlaneState::new(lifetime)), address, runtime: None };
         mesh.resume();
         mesh
     }
@@ -340,7 +340,7 @@ pub(crate) async fn eventually(what: &str, check: impl AsyncFn() -> bool) {
     }
 }
 
-pub(crate) struct FakeControlPlane(pub(crate) Arc<State>);
+pub(crate) struct FakeControlPlane(pub(crate) Arc<ControlPlaneState>);
 
 type Responses = Pin<Box<dyn Stream<Item = Result<DeltaDiscoveryResponse, Status>> + Send>>;
 
@@ -378,7 +378,7 @@ struct Subscription {
 }
 
 async fn serve_stream(
-    state: Arc<State>,
+    state: Arc<ControlPlaneState>,
     mut requests: Streaming<DeltaDiscoveryRequest>,
     responses: mpsc::Sender<Result<DeltaDiscoveryResponse, Status>>,
 ) {
@@ -410,7 +410,11 @@ async fn serve_stream(
     }
 }
 
-fn handle_request(state: &State, subscriptions: &mut BTreeMap<String, Subscription>, request: DeltaDiscoveryRequest) {
+fn handle_request(
+    state: &ControlPlaneState,
+    subscriptions: &mut BTreeMap<String, Subscription>,
+    request: DeltaDiscoveryRequest,
+) {
     if let Some(error) = request.error_detail {
         state.nacks.lock().unwrap().push(error.message);
     }
@@ -430,7 +434,7 @@ fn handle_request(state: &State, subscriptions: &mut BTreeMap<String, Subscripti
 }
 
 fn next_response(
-    state: &State,
+    state: &ControlPlaneState,
     proxy: &str,
     type_url: &str,
     subscription: &mut Subscription,

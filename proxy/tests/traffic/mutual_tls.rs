@@ -17,7 +17,7 @@ use crate::{
 
 const SERVER: &str = "spiffe://cluster.local/ns/default/sa/server";
 
-struct Pair {
+struct ProxyPair {
     mesh: Mesh,
     client: Proxy,
     server: Proxy,
@@ -28,11 +28,11 @@ struct Pair {
 }
 
 /// A client's proxy, and the proxy of an application that accepts clients in `mode`.
-async fn pair(mode: Mode, peers: &[&str], h2: bool) -> Pair {
+async fn pair(mode: Mode, peers: &[&str], h2: bool) -> ProxyPair {
     pair_in(Mesh::start(), mode, peers, h2).await
 }
 
-async fn pair_in(mesh: Mesh, mode: Mode, peers: &[&str], h2: bool) -> Pair {
+async fn pair_in(mesh: Mesh, mode: Mode, peers: &[&str], h2: bool) -> ProxyPair {
     let dir = tempdir().unwrap();
     let app = App::echo("app").await;
     let outbound = free_port();
@@ -48,10 +48,10 @@ async fn pair_in(mesh: Mesh, mode: Mode, peers: &[&str], h2: bool) -> Pair {
     mesh.state.put_for("client", "outbound", &http_listener("outbound", outbound, &manager("out")));
     let server = Proxy::ready(mesh.config("server", &dir)).await;
     let client = Proxy::ready(mesh.config("client", &dir)).await;
-    Pair { mesh, client, server, outbound, inbound, _app: app, dir }
+    ProxyPair { mesh, client, server, outbound, inbound, _app: app, dir }
 }
 
-impl Pair {
+impl ProxyPair {
     async fn stop(self) {
         self.client.stop().await;
         self.server.stop().await;
@@ -62,12 +62,12 @@ impl Pair {
 async fn both_sides_get_the_peer_identity() {
     for h2 in [false, true] {
         let pair = pair(Mode::Strict, &[SERVER], h2).await;
-        let reply = get(local(pair.outbound), "/", &[("x-forwarded-client-cert", "By=forged")]).await.unwrap();
+        let response = get(local(pair.outbound), "/", &[("x-forwarded-client-cert", "By=forged")]).await.unwrap();
         let by = format!("x-forwarded-client-cert: By={SERVER};Hash=");
         let uri = ";URI=spiffe://cluster.local/ns/default/sa/client";
-        let has_header = reply.body.lines().any(|line| line.starts_with(&by) && line.ends_with(uri));
-        assert!(reply.status == 200 && has_header, "{reply:?}");
-        assert!(!reply.body.contains("x-envoy-peer-metadata"), "{reply:?}");
+        let has_header = response.body.lines().any(|line| line.starts_with(&by) && line.ends_with(uri));
+        assert!(response.status == 200 && has_header, "{response:?}");
+        assert!(!response.body.contains("x-envoy-peer-metadata"), "{response:?}");
 
         let inbound = pair.server.metrics().await;
         let sample = inbound.lines().find(|line| line.starts_with("istio_requests_total")).unwrap();
@@ -108,8 +108,8 @@ async fn strict_rejects_plaintext_and_permissive_accepts_it() {
     assert!(get(local(strict.inbound), "/", &[]).await.is_err());
     strict.stop().await;
     let permissive = pair(Mode::Permissive, &[SERVER], false).await;
-    let reply = get(local(permissive.inbound), "/", &[("x-forwarded-client-cert", "By=forged")]).await.unwrap();
-    assert!(reply.status == 200 && !reply.body.contains("x-forwarded-client-cert"), "{reply:?}");
+    let response = get(local(permissive.inbound), "/", &[("x-forwarded-client-cert", "By=forged")]).await.unwrap();
+    assert!(response.status == 200 && !response.body.contains("x-forwarded-client-cert"), "{response:?}");
     assert_eq!(get(local(permissive.outbound), "/", &[]).await.unwrap().status, 200);
     permissive.stop().await;
 }
@@ -117,8 +117,8 @@ async fn strict_rejects_plaintext_and_permissive_accepts_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_with_another_identity_gets_no_request() {
     let pair = pair(Mode::Strict, &["spiffe://cluster.local/ns/default/sa/other"], false).await;
-    let reply = get(local(pair.outbound), "/", &[]).await.unwrap();
-    assert_eq!(reply.status, 503);
+    let response = get(local(pair.outbound), "/", &[]).await.unwrap();
+    assert_eq!(response.status, 503);
     assert!(pair.client.metrics().await.contains("response_flags=\"UF\""));
     pair.stop().await;
 }
@@ -139,8 +139,8 @@ async fn no_request_fails_while_certificates_expire() {
     let call_through_three_renewals = async |h2| {
         let pair = pair_in(Mesh::with_lifetime(Duration::from_secs(12)), Mode::Strict, &[SERVER], h2).await;
         while *pair.mesh.state.issued.borrow() < 8 {
-            let reply = send(local(pair.outbound), http::Method::POST, "/", &[], "order".into()).await.unwrap();
-            assert_eq!(reply.status, 200, "{reply:?}");
+            let response = send(local(pair.outbound), http::Method::POST, "/", &[], "order".into()).await.unwrap();
+            assert_eq!(response.status, 200, "{response:?}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         pair.stop().await;
@@ -157,7 +157,7 @@ async fn an_idle_stream_outlives_the_certificates_of_its_handshake() {
         eventually("the endpoint is replaced", async || {
             get(local(pair.outbound), "/", &[])
                 .await
-                .is_ok_and(|reply| reply.status == 200 && !reply.body.contains("x-forwarded"))
+                .is_ok_and(|response| response.status == 200 && !response.body.contains("x-forwarded"))
         })
         .await;
         let mut upload = TcpStream::connect(local(pair.outbound)).await.unwrap();
@@ -187,7 +187,7 @@ async fn a_stream_outlives_a_ca_rotation() {
         eventually("the endpoint is replaced", async || {
             get(local(pair.outbound), "/", &[])
                 .await
-                .is_ok_and(|reply| reply.status == 200 && !reply.body.contains("x-forwarded"))
+                .is_ok_and(|response| response.status == 200 && !response.body.contains("x-forwarded"))
         })
         .await;
         let mut upload = TcpStream::connect(local(pair.outbound)).await.unwrap();

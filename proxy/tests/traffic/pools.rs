@@ -92,8 +92,9 @@ async fn assert_one_request_for_each_worker(http2: Http2ProtocolOptions, common:
         ..http_cluster("c", &options)
     };
     let fixture = Fixture::of_cluster(&limited, &assignment("c", &[app.address])).await;
-    let replies = timeout(Duration::from_secs(20), join_all((0..8).map(|_| get(local(fixture.port), "/", &[])))).await;
-    assert_eq!(replies.unwrap().into_iter().map(|reply| reply.unwrap().status).collect::<Vec<_>>(), [200; 8]);
+    let responses =
+        timeout(Duration::from_secs(20), join_all((0..8).map(|_| get(local(fixture.port), "/", &[])))).await;
+    assert_eq!(responses.unwrap().into_iter().map(|response| response.unwrap().status).collect::<Vec<_>>(), [200; 8]);
     fixture.proxy.stop().await;
 }
 
@@ -139,8 +140,8 @@ async fn with_unresponsive_endpoint(connect_timeout_ms: i64) -> (Fixture, Arc<At
 async fn http2_requests_share_a_connection_attempt_and_its_failure() {
     const REQUESTS: usize = 20;
     let (fixture, attempts) = with_unresponsive_endpoint(1_000).await;
-    for reply in join_all((0..REQUESTS).map(|_| get(local(fixture.port), "/", &[]))).await {
-        assert!(reply.unwrap().body.ends_with("connection timeout"));
+    for response in join_all((0..REQUESTS).map(|_| get(local(fixture.port), "/", &[]))).await {
+        assert!(response.unwrap().body.ends_with("connection timeout"));
     }
     // On a busy machine, some requests arrive after the first attempt has failed.
     let shared = attempts.load(SeqCst);
@@ -159,7 +160,7 @@ async fn an_http2_connection_attempt_outlives_the_request_that_began_it() {
     let status = async || {
         timeout(Duration::from_secs(1), get(local(fixture.port), "/short", &[]))
             .await
-            .map(|reply| reply.unwrap().status)
+            .map(|response| response.unwrap().status)
     };
     eventually("requests time out", async || status().await == Ok(504)).await;
     for _ in 0..5 * WORKERS {

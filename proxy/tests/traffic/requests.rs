@@ -55,8 +55,8 @@ async fn a_failed_attempt_is_retried_with_its_body() {
     let action = RouteAction { retry_policy: Some(retry("5xx", 3)), ..forward("a") };
     let fixture = Fixture::with(vec![on_prefix("/", action)], flaky(2).await, flaky(0).await).await;
     let body = Bytes::from(vec![b'x'; 40_000]);
-    let reply = send(local(fixture.port), Method::POST, "/", &[], body.clone()).await.unwrap();
-    assert_eq!((reply.status, reply.body.len(), fixture.a.hits()), (200, 40_000, 3));
+    let response = send(local(fixture.port), Method::POST, "/", &[], body.clone()).await.unwrap();
+    assert_eq!((response.status, response.body.len(), fixture.a.hits()), (200, 40_000, 3));
     fixture.proxy.stop().await;
 }
 
@@ -65,8 +65,8 @@ async fn requests_that_may_have_been_processed_are_not_retried_by_default() {
     let policy = retry("connect-failure,refused-stream,reset-before-request", 2);
     let action = RouteAction { retry_policy: Some(policy), ..forward("a") };
     let fixture = Fixture::with(vec![on_prefix("/", action)], flaky(1).await, flaky(0).await).await;
-    let reply = send(local(fixture.port), Method::POST, "/", &[], Bytes::from_static(b"pay")).await.unwrap();
-    assert_eq!((reply.status, fixture.a.hits()), (503, 1));
+    let response = send(local(fixture.port), Method::POST, "/", &[], Bytes::from_static(b"pay")).await.unwrap();
+    assert_eq!((response.status, fixture.a.hits()), (503, 1));
 
     // After a refused connection, the other endpoint gets the request.
     let endpoints = [local(free_port()), fixture.a.address];
@@ -76,8 +76,8 @@ async fn requests_that_may_have_been_processed_are_not_retried_by_default() {
     })
     .await;
     for _ in 0..20 {
-        let reply = send(local(fixture.port), Method::POST, "/", &[], Bytes::from_static(b"pay")).await.unwrap();
-        assert_eq!((reply.status, reply.body.as_str()), (200, "pay"));
+        let response = send(local(fixture.port), Method::POST, "/", &[], Bytes::from_static(b"pay")).await.unwrap();
+        assert_eq!((response.status, response.body.as_str()), (200, "pay"));
     }
     fixture.proxy.stop().await;
 }
@@ -87,8 +87,8 @@ async fn a_body_too_long_to_buffer_is_sent_once() {
     let action = RouteAction { retry_policy: Some(retry("5xx", 3)), ..forward("a") };
     let fixture = Fixture::with(vec![on_prefix("/", action)], flaky(1).await, flaky(0).await).await;
     let body = Bytes::from(vec![b'x'; 200_000]);
-    let reply = send(local(fixture.port), Method::POST, "/", &[], body).await.unwrap();
-    assert_eq!((reply.status, fixture.a.hits()), (503, 1));
+    let response = send(local(fixture.port), Method::POST, "/", &[], body).await.unwrap();
+    assert_eq!((response.status, fixture.a.hits()), (503, 1));
     fixture.proxy.stop().await;
 }
 
@@ -114,12 +114,12 @@ async fn per_try_and_route_timeouts_apply() {
     let routes = vec![on_prefix("/whole", route_timeout), on_prefix("/each", per_try)];
     let fixture = Fixture::with(routes, slow(Duration::from_secs(30)).await, App::echo("b").await).await;
     let begun = Instant::now();
-    let reply = get(local(fixture.port), "/whole", &[]).await.unwrap();
-    assert_eq!((reply.status, reply.body.as_str()), (504, "upstream request timeout"));
+    let response = get(local(fixture.port), "/whole", &[]).await.unwrap();
+    assert_eq!((response.status, response.body.as_str()), (504, "upstream request timeout"));
     assert!(begun.elapsed() >= Duration::from_millis(200) && begun.elapsed() < Duration::from_secs(5));
     let before = fixture.a.hits();
-    let reply = get(local(fixture.port), "/each", &[]).await.unwrap();
-    assert_eq!((reply.status, fixture.a.hits() - before), (504, 3));
+    let response = get(local(fixture.port), "/each", &[]).await.unwrap();
+    assert_eq!((response.status, fixture.a.hits() - before), (504, 3));
     let metrics = fixture.proxy.metrics().await;
     assert!(metrics.contains("response_flags=\"UT\"") && metrics.contains("response_flags=\"UT,URX\""), "{metrics}");
     fixture.proxy.stop().await;
@@ -154,10 +154,10 @@ async fn faults_delay_and_abort() {
     let begun = Instant::now();
     assert_eq!(get(local(fixture.port), "/delay", &[]).await.unwrap().status, 200);
     assert!(begun.elapsed() >= Duration::from_millis(300));
-    let reply = get(local(fixture.port), "/abort", &[]).await.unwrap();
-    assert_eq!((reply.status, reply.body.as_str(), fixture.a.hits()), (555, "fault filter abort", 1));
-    let reply = get(local(fixture.port), "/abort", &[("content-type", "application/grpc")]).await.unwrap();
-    assert_eq!((reply.status, reply.headers["grpc-status"].to_str().unwrap()), (200, "2"));
+    let response = get(local(fixture.port), "/abort", &[]).await.unwrap();
+    assert_eq!((response.status, response.body.as_str(), fixture.a.hits()), (555, "fault filter abort", 1));
+    let response = get(local(fixture.port), "/abort", &[("content-type", "application/grpc")]).await.unwrap();
+    assert_eq!((response.status, response.headers["grpc-status"].to_str().unwrap()), (200, "2"));
     let metrics = fixture.proxy.metrics().await;
     assert!(metrics.contains("response_flags=\"DI\"") && metrics.contains("response_flags=\"FI\""), "{metrics}");
     fixture.proxy.stop().await;
@@ -230,12 +230,12 @@ async fn an_open_circuit_breaker_rejects() {
     let port = fixture.port;
     let calls: Vec<_> =
         (0..6).map(|_| tokio::spawn(async move { get(local(port), "/", &[]).await.unwrap() })).collect();
-    let mut replies = Vec::new();
+    let mut responses = Vec::new();
     for call in calls {
-        replies.push(call.await.unwrap());
+        responses.push(call.await.unwrap());
     }
-    let rejected: Vec<_> = replies.iter().filter(|reply| reply.status == 503).collect();
-    assert_eq!((rejected.len(), running.load(SeqCst)), (4, 2), "{replies:?}");
+    let rejected: Vec<_> = responses.iter().filter(|response| response.status == 503).collect();
+    assert_eq!((rejected.len(), running.load(SeqCst)), (4, 2), "{responses:?}");
     assert!(rejected[0].body.ends_with("reset reason: overflow"));
     fixture.proxy.stop().await;
 }
@@ -284,8 +284,8 @@ async fn without_endpoints_there_is_no_healthy_upstream() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     fixture.mesh.state.put("a", &assignment("a", &[]));
     eventually("the endpoints are removed", async || {
-        let reply = get(local(fixture.port), "/", &[]).await.unwrap();
-        (reply.status, reply.body.as_str()) == (503, "no healthy upstream")
+        let response = get(local(fixture.port), "/", &[]).await.unwrap();
+        (response.status, response.body.as_str()) == (503, "no healthy upstream")
     })
     .await;
     fixture.proxy.stop().await;

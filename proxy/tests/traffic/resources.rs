@@ -360,7 +360,7 @@ pub(crate) fn inbound_with(name: &str, port: u16, filters: Vec<Filter>, mode: Mo
         require_client_certificate: bool_true(),
         ..Default::default()
     };
-    let secured = FilterChain {
+    let mtls_chain = FilterChain {
         filters: filters.clone(),
         transport_socket: Some(transport("envoy.transport_sockets.tls", any(&context))),
         ..Default::default()
@@ -370,9 +370,9 @@ pub(crate) fn inbound_with(name: &str, port: u16, filters: Vec<Filter>, mode: Mo
         ..chain
     };
     let chains = match mode {
-        Mode::Strict => vec![secured],
+        Mode::Strict => vec![mtls_chain],
         Mode::Permissive => {
-            vec![matched("tls", secured), matched("raw_buffer", FilterChain { filters, ..Default::default() })]
+            vec![matched("tls", mtls_chain), matched("raw_buffer", FilterChain { filters, ..Default::default() })]
         }
     };
     listener(name, port, chains, TrafficDirection::Inbound)
@@ -408,11 +408,11 @@ pub(crate) fn mesh_cluster(name: &str, peers: &[&str], base: Cluster, alpn: &[&s
     Cluster { name: name.to_owned(), transport_socket_matches: matches, ..base }
 }
 
-fn tls_context(names: Vec<SubjectAltNameMatcher>, alpn: &[&str]) -> CommonTlsContext {
+fn tls_context(san_matchers: Vec<SubjectAltNameMatcher>, alpn: &[&str]) -> CommonTlsContext {
     let secret = |name: &str| SdsSecretConfig { name: name.to_owned(), sds_config: None };
     let combined = CombinedCertificateValidationContext {
         default_validation_context: Some(CertificateValidationContext {
-            match_typed_subject_alt_names: names,
+            match_typed_subject_alt_names: san_matchers,
             ..Default::default()
         }),
         validation_context_sds_secret_config: Some(secret("ROOTCA")),

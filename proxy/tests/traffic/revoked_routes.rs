@@ -60,7 +60,7 @@ impl Streams {
 
 /// The status of a new request; 0 without a response.
 async fn status(port: u16) -> u16 {
-    get(local(port), "/a", &[]).await.map_or(0, |reply| reply.status)
+    get(local(port), "/a", &[]).await.map_or(0, |response| response.status)
 }
 
 /// A sidecar that routes all requests to [`EXTERNAL`].

@@ -99,12 +99,12 @@ async fn requests_are_matched_by_header_query_path_and_host() {
         ("/%62/x", vec![], "b"),
         ("http://any.host/b/x", vec![], "b"),
     ] {
-        let reply = get(proxy, target, &headers).await.unwrap();
-        assert_eq!((reply.status, reply.app()), (200, expected), "{target} {headers:?}");
+        let response = get(proxy, target, &headers).await.unwrap();
+        assert_eq!((response.status, response.app()), (200, expected), "{target} {headers:?}");
     }
     for target in ["/a%2fb", "/a//b"] {
-        let reply = get(proxy, target, &[]).await.unwrap();
-        assert!(reply.body.starts_with(&format!("a GET {target}\n")), "{reply:?}");
+        let response = get(proxy, target, &[]).await.unwrap();
+        assert!(response.body.starts_with(&format!("a GET {target}\n")), "{response:?}");
     }
 
     let hosts = hosts_table("routes", vec![("details:9080", vec![route_to("b")]), ("*.local", vec![route_to("a")])]);
@@ -129,8 +129,8 @@ async fn weights_split_traffic() {
     let fixture = Fixture::start(vec![on_prefix("/", action)]).await;
     let mut apps = BTreeMap::new();
     for _ in 0..1_000 {
-        let reply = get(local(fixture.port), "/", &[]).await.unwrap();
-        *apps.entry(reply.app().to_owned()).or_insert(0) += 1;
+        let response = get(local(fixture.port), "/", &[]).await.unwrap();
+        *apps.entry(response.app().to_owned()).or_insert(0) += 1;
     }
     // Four standard deviations of 1,000 draws at 10 %: 38.
     assert!((62..=138).contains(&apps["b"]), "{apps:?}");
@@ -174,17 +174,21 @@ async fn routes_apply_rewrites_redirects_direct_responses_and_header_mutations()
 
     let behind_tls = get(proxy, "/old/x", &[("x-forwarded-ssl", "on")]).await.unwrap();
     assert!(behind_tls.has_line("x-forwarded-ssl: on") && !behind_tls.body.contains("x-forwarded-proto"));
-    let reply = get(proxy, "/old/x?y=1", &[("x-secret", "s"), ("x-forwarded-client-cert", "By=me")]).await.unwrap();
-    assert!(reply.body.starts_with("a GET /new/x?y=1\n"), "{reply:?}");
-    assert!(reply.has_line("host: inner") && reply.has_line("x-added: 1") && reply.has_line("x-forwarded-proto: http"));
-    assert!(!reply.body.contains("x-secret") && !reply.body.contains("x-forwarded-client-cert"));
-    assert!(reply.body.contains("x-request-id: "));
-    assert_eq!(reply.headers["x-response"], "2");
-    assert!(!reply.headers.contains_key("x-app") && !reply.headers.contains_key("keep-alive"));
-    assert!(reply.headers.contains_key("x-envoy-upstream-service-time"));
+    let response = get(proxy, "/old/x?y=1", &[("x-secret", "s"), ("x-forwarded-client-cert", "By=me")]).await.unwrap();
+    assert!(response.body.starts_with("a GET /new/x?y=1\n"), "{response:?}");
+    assert!(
+        response.has_line("host: inner")
+            && response.has_line("x-added: 1")
+            && response.has_line("x-forwarded-proto: http")
+    );
+    assert!(!response.body.contains("x-secret") && !response.body.contains("x-forwarded-client-cert"));
+    assert!(response.body.contains("x-request-id: "));
+    assert_eq!(response.headers["x-response"], "2");
+    assert!(!response.headers.contains_key("x-app") && !response.headers.contains_key("keep-alive"));
+    assert!(response.headers.contains_key("x-envoy-upstream-service-time"));
 
-    let reply = get(proxy, "/here/now?z", &[("host", "h:1")]).await.unwrap();
-    assert_eq!((reply.status, reply.headers["location"].to_str().unwrap()), (301, "https://h/there/now?z"));
+    let response = get(proxy, "/here/now?z", &[("host", "h:1")]).await.unwrap();
+    assert_eq!((response.status, response.headers["location"].to_str().unwrap()), (301, "https://h/there/now?z"));
     assert_eq!(get(proxy, "/tea", &[]).await.unwrap().status, 418);
     assert_eq!(get(proxy, "/missing", &[]).await.unwrap().status, 503);
     assert_eq!(get(proxy, "/none", &[]).await.unwrap().status, 404);
@@ -217,8 +221,8 @@ async fn an_endpoint_with_a_closed_port_is_deprioritized() {
 async fn an_endpoint_gets_the_original_path_unless_a_route_reads_it() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let gets = async |expected: &str| {
-        let reply = get(local(fixture.port), "//x/../%7Ey?q", &[]).await.unwrap();
-        reply.has_line(&format!("a GET {expected}?q"))
+        let response = get(local(fixture.port), "//x/../%7Ey?q", &[]).await.unwrap();
+        response.has_line(&format!("a GET {expected}?q"))
     };
     assert!(gets("/~y").await);
     fixture.mesh.state.put("http", &http_listener("http", fixture.port, &normalizing_internally(manager("routes"))));

@@ -173,13 +173,13 @@ async fn idle_http2_connections_close() {
     // The endpoint's connections pass here, so that the test sees them close.
     let relay = TcpListener::bind(local(0)).await.unwrap();
     let endpoint = relay.local_addr().unwrap();
-    let (ended, mut ends) = tokio::sync::mpsc::channel(8);
+    let (closed_sender, mut closed) = tokio::sync::mpsc::channel(8);
     let relayed = tokio::spawn(async move {
         loop {
             let (mut client, _) = relay.accept().await.unwrap();
             let mut server = TcpStream::connect(app.address).await.unwrap();
             let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
-            ended.send(()).await.unwrap();
+            closed_sender.send(()).await.unwrap();
         }
     });
     mesh.state.put("a", &h2_cluster("a"));
@@ -204,7 +204,7 @@ async fn idle_http2_connections_close() {
         .expect("the client's connection closes")
         .unwrap()
         .unwrap();
-    tokio::time::timeout(Duration::from_secs(20), ends.recv()).await.expect("the endpoint's connection closes");
+    tokio::time::timeout(Duration::from_secs(20), closed.recv()).await.expect("the endpoint's connection closes");
     relayed.abort();
     proxy.stop().await;
 }

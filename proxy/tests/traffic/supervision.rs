@@ -60,8 +60,8 @@ async fn the_proxy_is_not_ready_while_a_task_is_down() {
     let (proxy, tasks) = start(&mesh, &dir).await;
     tasks.spawn_restarting("flaky", || async {});
     eventually("readiness names the task", async || {
-        let reply = get(proxy.admin, "/ready", &[]).await.unwrap();
-        reply.status == 503 && reply.body == "tasks are down: flaky\n"
+        let response = get(proxy.admin, "/ready", &[]).await.unwrap();
+        response.status == 503 && response.body == "tasks are down: flaky\n"
     })
     .await;
     assert!(!proxy.metrics().await.contains("meshstore_task_failures_total{task=\"flaky\"} 0\n"));

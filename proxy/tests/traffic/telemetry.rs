@@ -67,8 +67,8 @@ async fn forwarding(header: &'static str, port: u16) -> App {
         Box::pin(async move {
             let value = request.headers().get(header).map(|value| value.to_str().unwrap().to_owned());
             let headers: Vec<_> = value.iter().map(|value| (header, value.as_str())).collect();
-            let reply = get(local(port), "/leaf", &headers).await.unwrap();
-            Response::builder().status(reply.status).body(full(reply.body)).unwrap()
+            let response = get(local(port), "/leaf", &headers).await.unwrap();
+            Response::builder().status(response.status).body(full(response.body)).unwrap()
         })
     })
     .await
@@ -94,9 +94,9 @@ async fn a_request_through_several_services_is_one_trace() {
         }
         state.put_for("client", "out", &http_listener("out", first, &traced("middle", 100.0)));
         // Only the first proxy makes the sampling decision.
-        let received = http_listener("in", inbound, &traced("local", 0.0));
-        let received = Listener { traffic_direction: TrafficDirection::Inbound.into(), ..received };
-        state.put_for("server", "in", &received);
+        let inbound_listener = http_listener("in", inbound, &traced("local", 0.0));
+        let inbound_listener = Listener { traffic_direction: TrafficDirection::Inbound.into(), ..inbound_listener };
+        state.put_for("server", "in", &inbound_listener);
         state.put_for("server", "out-2", &http_listener("out-2", second, &traced("leaf", 0.0)));
         let proxies =
             [Proxy::ready(mesh.config("client", &dir)).await, Proxy::ready(mesh.config("server", &dir)).await];
@@ -160,8 +160,8 @@ async fn the_unsampled_flag_is_propagated_and_other_requests_keep_their_headers(
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let state = &fixture.mesh.state;
     let sent = async |name: &str| {
-        let reply = get(local(fixture.port), "/", &[]).await.unwrap();
-        reply.body.lines().find_map(|line| Some(line.strip_prefix(&format!("{name}: "))?.to_owned()))
+        let response = get(local(fixture.port), "/", &[]).await.unwrap();
+        response.body.lines().find_map(|line| Some(line.strip_prefix(&format!("{name}: "))?.to_owned()))
     };
     assert_eq!(sent("traceparent").await, None, "without tracing, headers pass as they are");
     state.put("http", &http_listener("http", fixture.port, &traced("routes", 0.0)));
@@ -258,8 +258,8 @@ async fn a_listener_applies_metric_and_tag_overrides() {
     size.fields.insert("disabled".to_owned(), Value { kind: Some(Kind::BoolValue(true)) });
     let values = [count, size].map(|fields| Value { kind: Some(Kind::StructValue(fields)) }).to_vec();
     let metrics = Value { kind: Some(Kind::ListValue(ListValue { values })) };
-    let own = Struct { fields: [("metrics".to_owned(), metrics)].into() };
-    let metadata = Metadata { filter_metadata: [("meshstore".to_owned(), own)].into(), ..Default::default() };
+    let stats_config = Struct { fields: [("metrics".to_owned(), metrics)].into() };
+    let metadata = Metadata { filter_metadata: [("meshstore".to_owned(), stats_config)].into(), ..Default::default() };
     let listener = http_listener("http", fixture.port, &manager("routes"));
     fixture.mesh.state.put("http", &Listener { metadata: Some(metadata), ..listener });
 

@@ -159,13 +159,13 @@ fn a_count_beyond_the_record_allocates_nothing() {
 
 #[test]
 fn out_of_range_numbers_are_rejected() {
-    for far in [COUNT_MAX + 1, u64::MAX] {
-        assert_eq!(decode_log_id(encode_log_id(&log_id(far, 1))), Err(DecodeError::Value("term")));
-        assert_eq!(decode_log_id(encode_log_id(&log_id(1, far))), Err(DecodeError::Value("index")));
-        assert_eq!(decode_vote(encode_vote(&Vote::new(far, 1))), Err(DecodeError::Value("term")));
-        let identity = Identity { cluster: 1, member: 1, disk: Disk { incarnation: 1, boot_count: far } };
+    for out_of_range in [COUNT_MAX + 1, u64::MAX] {
+        assert_eq!(decode_log_id(encode_log_id(&log_id(out_of_range, 1))), Err(DecodeError::Value("term")));
+        assert_eq!(decode_log_id(encode_log_id(&log_id(1, out_of_range))), Err(DecodeError::Value("index")));
+        assert_eq!(decode_vote(encode_vote(&Vote::new(out_of_range, 1))), Err(DecodeError::Value("term")));
+        let identity = Identity { cluster: 1, member: 1, disk: Disk { incarnation: 1, boot_count: out_of_range } };
         assert_eq!(decode_identity(encode_identity(&identity)), Err(DecodeError::Value("boot count")));
-        let applied = AppliedState { applied: Some(log_id(1, far)), ..AppliedState::default() };
+        let applied = AppliedState { applied: Some(log_id(1, out_of_range)), ..AppliedState::default() };
         assert_eq!(decode_applied_state(encode_applied_state(&applied)), Err(DecodeError::Value("index")));
     }
 }

@@ -253,11 +253,11 @@ pub(super) fn corrupt(what: &str, reason: impl Into<String>) -> RaftError {
     RaftError::Corrupt { what: what.to_owned(), reason: reason.into() }
 }
 
-/// Stores a record of the kind that `what` numbers. An entry goes to the index that it names, or near it.
+/// Stores a record of the type with the tag `kind`. An entry goes to the index that it names, or near it.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn put_record(batch: &mut Batch, what: u8, record: Bytes) {
+pub(crate) fn put_record(batch: &mut Batch, kind: u8, record: Bytes) {
     let index = record.get(9..17).and_then(|index| index.try_into().ok()).map_or(0, u64::from_be_bytes);
-    match what {
+    match kind {
         0 => batch.put(META, IDENTITY.as_bytes(), record),
         1 => batch.put(META, VOTE.as_bytes(), record),
         2 => batch.put(META, COMMITTED.as_bytes(), record),

@@ -40,13 +40,13 @@ pub(crate) fn force_new_cluster(
     if config.force_new_cluster {
         let member = config.member;
         let before = latest(recovered, applied_state);
-        let own = before.get_node(&member.0).cloned().ok_or_else(|| rejected(NOT_A_MEMBER))?;
+        let local_node = before.get_node(&member.0).cloned().ok_or_else(|| rejected(NOT_A_MEMBER))?;
         if !is_single_member(&before, member) {
             if was_forced {
                 return Err(rejected(ALREADY_FORCED));
             }
             close_log_gap(&mut batch, config, applied_state, recovered)?;
-            remove_others(&mut batch, member, own, recovered)?;
+            remove_others(&mut batch, member, local_node, recovered)?;
             engine.write(batch, Durability::Synced)?;
             log_removed(member, &before, applied_state, recovered);
             return Ok(());
@@ -101,13 +101,13 @@ fn close_log_gap(
 fn remove_others(
     batch: &mut Batch,
     member: MemberId,
-    own: Node,
+    local_node: Node,
     recovered: &mut RecoveredLog,
 ) -> Result<(), RaftError> {
     let voted = recovered.vote.map_or(0, |vote| vote.leader_id.term);
     let term = voted.max(recovered.last.map_or(0, |last| last.leader_id.term)) + 1;
-    let own = Node { auto_promote: false, ..own };
-    let single_member = Membership::new(vec![BTreeSet::from([member.0])], BTreeMap::from([(member.0, own)]));
+    let local_node = Node { auto_promote: false, ..local_node };
+    let single_member = Membership::new(vec![BTreeSet::from([member.0])], BTreeMap::from([(member.0, local_node)]));
     let single_member = single_member.map_err(|error| disk::corrupt("membership", error.to_string()))?;
     let index = recovered.last.next_index();
     let entry = Entry { log_id: log_id(term, index), payload: EntryPayload::Membership(single_member) };
@@ -149,7 +149,7 @@ mod tests {
         membership::MemberSet,
     };
 
-    const ME: u64 = 1;
+    const LOCAL_ID: u64 = 1;
     const SECTOR_BYTES: usize = 512;
 
     fn forced() -> Config {
@@ -170,8 +170,8 @@ mod tests {
     }
 
     fn single_member() -> Membership {
-        let own = Node { auto_promote: false, ..node(ME) };
-        Membership::new(vec![BTreeSet::from([ME])], BTreeMap::from([(ME, own)])).unwrap()
+        let local_node = Node { auto_promote: false, ..node(LOCAL_ID) };
+        Membership::new(vec![BTreeSet::from([LOCAL_ID])], BTreeMap::from([(LOCAL_ID, local_node)])).unwrap()
     }
 
     fn applied(log_id: LogId, membership: StoredMembership) -> AppliedState {
@@ -198,8 +198,8 @@ mod tests {
         let mut recovered = recover(engine, config, applied_state.applied.as_ref())?;
         force_new_cluster(engine, config, applied_state, &mut recovered)?;
         let again = recover(engine, config, applied_state.applied.as_ref())?;
-        let ends = |recovered: &RecoveredLog| (recovered.purged, recovered.last, recovered.vote);
-        assert_eq!(ends(&recovered), ends(&again), "memory and disk agree");
+        let log_state = |recovered: &RecoveredLog| (recovered.purged, recovered.last, recovered.vote);
+        assert_eq!(log_state(&recovered), log_state(&again), "memory and disk agree");
         let entries = disk::read(engine, super::super::cache::IndexRange { start: 0, end: u64::MAX }, usize::MAX)?;
         Ok((entries, latest(&again, applied_state).membership().clone(), recovered.vote.unwrap()))
     }
@@ -221,7 +221,7 @@ mod tests {
     proptest! {
         #[test]
         fn the_log_is_kept_and_all_others_are_removed(
-            changes in any_changes(), voted in 0..20_u64, applied_part in 0..=100_u64, purges: bool,
+            changes in any_changes(), voted in 0..20_u64, applied_percent in 0..=100_u64, purges: bool,
         ) {
             let mut entries = Vec::new();
             let mut term = 1;
@@ -234,7 +234,7 @@ mod tests {
             }
             let engine = Engine::in_memory(KEYSPACES);
             write(&engine, &entries, &Vote::new(voted.max(term), 2));
-            let at = usize::try_from(applied_part * (entries.len() as u64 - 1) / 100).unwrap();
+            let at = usize::try_from(applied_percent * (entries.len() as u64 - 1) / 100).unwrap();
             let in_effect = entries[..=at].iter().rev().find_map(|entry| match &entry.payload {
                 EntryPayload::Membership(one) => Some(StoredMembership::new(Some(entry.log_id), one.clone())),
                 _ => None,
@@ -253,8 +253,8 @@ mod tests {
             prop_assert_eq!(&now[..kept.len()], &kept[..]);
             prop_assert_eq!(now.len(), kept.len() + 1);
             prop_assert_eq!(&members, &single_member());
-            let led = now.last().unwrap().log_id.leader_id.term;
-            prop_assert!(led > term && led > voted && vote == Vote::new_committed(led, ME));
+            let new_term = now.last().unwrap().log_id.leader_id.term;
+            prop_assert!(new_term > term && new_term > voted && vote == Vote::new_committed(new_term, LOCAL_ID));
             let again = started(&engine, &forced(), &applied_state).unwrap();
             prop_assert_eq!(&again.0, &now, "it is done once");
             prop_assert_eq!(&started(&engine, &tests::config(), &applied_state).unwrap().0, &now);

@@ -183,21 +183,21 @@ async fn a_read_that_starts_at_a_purged_entry_returns_nothing() {
 #[test]
 fn out_of_range_numbers_in_the_log_are_corruption() {
     let disk = Disk { incarnation: 1, boot_count: u64::MAX };
-    let far = log_id(1, u64::MAX);
+    let out_of_range = log_id(1, u64::MAX);
     let records: [(u8, Bytes); 5] = [
         (0, codec::encode_identity(&Identity { cluster: 1, member: 1, disk })),
         (1, codec::encode_vote(&Vote::new(u64::MAX, 1))),
-        (2, codec::encode_log_id(&far)),
-        (3, codec::encode_log_id(&far)),
+        (2, codec::encode_log_id(&out_of_range)),
+        (3, codec::encode_log_id(&out_of_range)),
         (5, codec::encode_entry(&entry(1, u64::MAX))),
     ];
-    for (what, record) in records {
+    for (kind, record) in records {
         let engine = Engine::in_memory(KEYSPACES);
         let mut batch = Batch::new();
-        put_record(&mut batch, what, record);
+        put_record(&mut batch, kind, record);
         engine.write(batch, Durability::Buffered).unwrap();
         let recovered = recover(&engine, &config(), None);
-        assert!(matches!(recovered, Err(RaftError::Corrupt { .. })), "{what}: {recovered:?}");
+        assert!(matches!(recovered, Err(RaftError::Corrupt { .. })), "{kind}: {recovered:?}");
     }
 }
 

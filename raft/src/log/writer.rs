@@ -65,7 +65,7 @@ pub(crate) struct Writer {
 
 /// Operations that are written together.
 #[derive(Default)]
-struct Group {
+struct WriteGroup {
     batch: Batch,
     /// The index after the last appended entry.
     end: Option<u64>,
@@ -128,8 +128,8 @@ impl Writer {
     }
 
     /// `first`, and the operations that are queued behind it.
-    fn group_queued(&mut self, first: Operation) -> Group {
-        let mut group = Group::default();
+    fn group_queued(&mut self, first: Operation) -> WriteGroup {
+        let mut group = WriteGroup::default();
         group.add(first);
         while group.batch.bytes() < BATCH_BYTES_MAX {
             let Ok(operation) = self.operations.try_recv() else { break };
@@ -157,7 +157,7 @@ impl Writer {
     }
 }
 
-impl Group {
+impl WriteGroup {
     fn add(&mut self, operation: Operation) {
         match operation {
             Operation::Append { entries, flushed } => {

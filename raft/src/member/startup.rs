@@ -25,7 +25,7 @@ pub(super) struct MemberComponents<A> {
     pub(super) fatal: Fatal,
     pub(super) pending: Arc<PendingProposals<A>>,
     pub(super) apply_handle: ApplyHandle,
-    pub(super) progress: apply::Progress,
+    pub(super) progress: apply::ApplyProgress,
     pub(super) peers: Arc<Peers>,
     pub(super) stall: DiskStall,
     pub(super) last_vote: LastVote,

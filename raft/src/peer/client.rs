@@ -250,9 +250,9 @@ impl Peers {
         deadline: Duration,
     ) -> Result<u64, ReadError> {
         let request = pb::ReadIndexRequest { header: None, term: term.unwrap_or(0) };
-        let left = open.take().filter(|stream| stream.leader == leader);
+        let reusable_stream = open.take().filter(|stream| stream.leader == leader);
         let call = async {
-            let result = match left {
+            let result = match reusable_stream {
                 Some(stream) => stream.request(request.clone()).await,
                 None => Err(stream_ended()),
             };
@@ -268,8 +268,8 @@ impl Peers {
             }
         };
         let result = self.await_response(leader.0, deadline, call).await.map_err(|_| ReadError::NoLeader)?;
-        let (index, left) = result.ok_or(ReadError::NoQuorum)?;
-        *open = left;
+        let (index, reusable_stream) = result.ok_or(ReadError::NoQuorum)?;
+        *open = reusable_stream;
         Ok(index)
     }
 

@@ -231,16 +231,16 @@ async fn a_leader_does_not_append_after_the_deadline() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_status_names_no_leader() {
+async fn without_a_quorum_status_reports_no_leader() {
     let cluster = Cluster::with_members(3).await;
-    let named = || [1, 2, 3].map(|member| cluster.raft(member).status().leader);
-    // The leader may change until all members name the same one.
-    let one = || named()[0].filter(|first| named() == [Some(*first); 3]);
+    let leaders = || [1, 2, 3].map(|member| cluster.raft(member).status().leader);
+    // The leader may change until all members report the same one.
+    let one = || leaders()[0].filter(|first| leaders() == [Some(*first); 3]);
     cluster.until("agreed leader", one).await;
     for member in 1..=3 {
         cluster.net.isolate(member, 1..=3);
     }
-    cluster.until("loss of the leader", || (named() == [None; 3]).then_some(())).await;
+    cluster.until("loss of the leader", || (leaders() == [None; 3]).then_some(())).await;
     cluster.net.heal();
     cluster.until("agreed leader", one).await;
     cluster.shutdown().await;

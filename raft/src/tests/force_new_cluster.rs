@@ -50,16 +50,16 @@ async fn the_remaining_member_keeps_all_data_and_rejects_the_others() {
         cluster.raft(1).propose(command(number)).await.unwrap();
     }
     cluster.wait_for_agreement(&[1, 2, 3], 30).await;
-    let left = cluster.follower().await;
+    let survivor = cluster.follower().await;
     stop_all(&mut cluster).await;
-    force(&mut cluster, left).await;
-    cluster.raft(left).propose(command(30)).await.unwrap();
-    cluster.raft(left).read_barrier().await.unwrap();
-    assert_eq!(cluster.applied_commands(left), (0..31).map(command).collect::<Vec<_>>());
+    force(&mut cluster, survivor).await;
+    cluster.raft(survivor).propose(command(30)).await.unwrap();
+    cluster.raft(survivor).read_barrier().await.unwrap();
+    assert_eq!(cluster.applied_commands(survivor), (0..31).map(command).collect::<Vec<_>>());
 
     // The other two are a quorum of the old cluster, until they reach the remaining member.
-    let others: Vec<u64> = (1..=3).filter(|member| *member != left).collect();
-    cluster.net.isolate(left, 1..=3);
+    let others: Vec<u64> = (1..=3).filter(|member| *member != survivor).collect();
+    cluster.net.isolate(survivor, 1..=3);
     for other in &others {
         cluster.start(*other).await;
     }
@@ -70,21 +70,21 @@ async fn the_remaining_member_keeps_all_data_and_rejects_the_others() {
         assert!(matches!(fatal, RaftError::Removed), "{fatal}");
         drop(cluster.stop(other).await);
     }
-    assert!(cluster.raft(left).leadership().borrow().is_ready_leader, "nothing has disturbed it");
+    assert!(cluster.raft(survivor).leadership().borrow().is_ready_leader, "nothing has disturbed it");
 
-    add_voter(&mut cluster, left, 4).await;
-    let all = cluster.wait_for_agreement(&[left, 4], 31).await;
+    add_voter(&mut cluster, survivor, 4).await;
+    let all = cluster.wait_for_agreement(&[survivor, 4], 31).await;
     assert_eq!(all, (0..31).map(command).collect::<Vec<_>>());
 
     // The next boot still has the flag.
-    cluster.stop(left).await.unwrap();
+    cluster.stop(survivor).await.unwrap();
     cluster.config.force_new_cluster = true;
-    let rejected = cluster.try_start(left, cluster.new_cluster()).await;
+    let rejected = cluster.try_start(survivor, cluster.new_cluster()).await;
     assert!(matches!(rejected, Err(RaftError::ForceNewCluster { .. })), "{rejected:?}");
     cluster.config.force_new_cluster = false;
-    cluster.start(left).await;
+    cluster.start(survivor).await;
     with_timeout("response", cluster.raft(4).propose(command(31))).await.unwrap();
-    assert_eq!(cluster.raft(left).members().len(), 2);
+    assert_eq!(cluster.raft(survivor).members().len(), 2);
     cluster.shutdown().await;
 }
 

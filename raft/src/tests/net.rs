@@ -30,7 +30,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// The faults that the network injects.
 #[derive(Clone, Debug, Default)]
-struct Rules {
+struct Faults {
     /// Directions, from member to member, in which nothing gets through.
     partitioned: BTreeSet<(u64, u64)>,
     delay: Duration,
@@ -40,7 +40,7 @@ struct Rules {
     generation: BTreeMap<u64, u64>,
 }
 
-impl Rules {
+impl Faults {
     fn generation(&self, (from, to): (u64, u64)) -> u64 {
         [from, to].iter().filter_map(|member| self.generation.get(member)).sum()
     }
@@ -51,7 +51,7 @@ pub(super) struct Net(Arc<Inner>);
 
 struct Inner {
     listeners: Mutex<BTreeMap<u64, mpsc::Sender<DuplexStream>>>,
-    rules: watch::Sender<Rules>,
+    faults: watch::Sender<Faults>,
     refused: AtomicUsize,
 }
 
@@ -59,13 +59,13 @@ impl Net {
     pub(super) fn new() -> Self {
         Self(Arc::new(Inner {
             listeners: Mutex::default(),
-            rules: watch::Sender::new(Rules::default()),
+            faults: watch::Sender::new(Faults::default()),
             refused: AtomicUsize::new(0),
         }))
     }
 
     pub(super) fn partition(&self, from: u64, to: u64) {
-        self.0.rules.send_modify(|rules| rules.partitioned.extend([(from, to)]));
+        self.0.faults.send_modify(|faults| faults.partitioned.extend([(from, to)]));
     }
 
     /// Partitions a member from all others, in both directions.
@@ -78,19 +78,19 @@ impl Net {
 
     /// Delivers what was buffered, too.
     pub(super) fn reconnect(&self, from: u64, to: u64) {
-        self.0.rules.send_if_modified(|rules| rules.partitioned.remove(&(from, to)));
+        self.0.faults.send_if_modified(|faults| faults.partitioned.remove(&(from, to)));
     }
 
     pub(super) fn heal(&self) {
-        self.0.rules.send_modify(|rules| rules.partitioned.clear());
+        self.0.faults.send_modify(|faults| faults.partitioned.clear());
     }
 
     pub(super) fn delay(&self, delay: Duration) {
-        self.0.rules.send_modify(|rules| rules.delay = delay);
+        self.0.faults.send_modify(|faults| faults.delay = delay);
     }
 
     pub(super) fn break_snapshot_transfers_after(&self, bytes: Option<u64>) {
-        self.0.rules.send_modify(|rules| rules.snapshot_bytes_max = bytes);
+        self.0.faults.send_modify(|faults| faults.snapshot_bytes_max = bytes);
     }
 
     pub(super) fn dialer(&self, config: &Config) -> Arc<dyn Dialer> {
@@ -111,7 +111,7 @@ impl Net {
     /// Closes all connections of the member, as if its process had exited.
     pub(super) fn close(&self, member: u64) {
         self.0.listeners.lock().remove(&member);
-        self.0.rules.send_modify(|rules| *rules.generation.entry(member).or_default() += 1);
+        self.0.faults.send_modify(|faults| *faults.generation.entry(member).or_default() += 1);
     }
 
     /// How many connections could not be made.
@@ -121,15 +121,15 @@ impl Net {
 
     async fn connect(self, from: u64, to: u64, class: ConnectionClass) -> io::Result<TokioIo<DuplexStream>> {
         // Read before the listener, so that a member that stops from now on closes this connection.
-        let generation = self.0.rules.borrow().generation((from, to));
+        let generation = self.0.faults.borrow().generation((from, to));
         let refused = || {
             self.0.refused.fetch_add(1, Ordering::Relaxed);
             io::Error::from(io::ErrorKind::ConnectionRefused)
         };
         let is_partitioned =
-            |rules: &Rules| rules.partitioned.contains(&(from, to)) || rules.partitioned.contains(&(to, from));
+            |faults: &Faults| faults.partitioned.contains(&(from, to)) || faults.partitioned.contains(&(to, from));
         let listener = self.0.listeners.lock().get(&to).cloned().ok_or_else(refused)?;
-        if is_partitioned(&self.0.rules.borrow()) {
+        if is_partitioned(&self.0.faults.borrow()) {
             return Err(refused());
         }
         let (near, near_end) = duplex(BUFFER_BYTES);
@@ -157,22 +157,22 @@ impl Net {
         broken: CancellationToken,
     ) {
         let _breaks_both = broken.clone().drop_guard();
-        let mut rules = self.0.rules.subscribe();
+        let mut faults = self.0.faults.subscribe();
         let mut buffer = vec![0; BUFFER_BYTES];
         let mut carried = 0_u64;
-        let mut ending = rules.clone();
+        let mut ending = faults.clone();
         let carrying = async {
             while let Ok(bytes @ 1..) = from.read(&mut buffer).await {
-                let delay = match rules.wait_for(|rules| !rules.partitioned.contains(&direction)).await {
-                    Ok(rules) => rules.delay,
+                let delay = match faults.wait_for(|faults| !faults.partitioned.contains(&direction)).await {
+                    Ok(faults) => faults.delay,
                     Err(_) => return,
                 };
                 if !delay.is_zero() {
                     tokio::time::sleep(delay).await;
                 }
                 carried += bytes as u64;
-                let breaks =
-                    carries_snapshots && rules.borrow().snapshot_bytes_max.is_some_and(|bytes_max| carried > bytes_max);
+                let breaks = carries_snapshots
+                    && faults.borrow().snapshot_bytes_max.is_some_and(|bytes_max| carried > bytes_max);
                 if breaks || to.write_all(&buffer[..bytes]).await.is_err() {
                     return;
                 }
@@ -181,7 +181,7 @@ impl Net {
         tokio::select! {
             () = carrying => {}
             () = broken.cancelled() => {}
-            _ = ending.wait_for(|rules| rules.generation(direction) != generation) => {}
+            _ = ending.wait_for(|faults| faults.generation(direction) != generation) => {}
         }
     }
 }

@@ -67,7 +67,7 @@ async fn commands_that_wait_become_one_entry() {
     for waiting in &mut proposals[1..] {
         assert!(poll!(waiting).is_pending());
     }
-    drop(gate_control.passes);
+    drop(gate_control.permits);
     assert!(join_all(proposals).await.iter().all(Result::is_ok));
     assert_eq!(raft.status().log_index, before + 2);
     raft.shutdown().await.unwrap();
@@ -88,7 +88,7 @@ async fn a_full_queue_rejects_new_commands() {
     }
     assert_eq!(proposals.pop().unwrap().await, Err(ProposeError::Busy));
 
-    drop(gate_control.passes);
+    drop(gate_control.permits);
     for (number, response) in join_all(proposals).await.into_iter().enumerate() {
         assert_eq!(response, Ok((number as u64, command(number))));
     }
@@ -110,7 +110,7 @@ async fn the_queue_is_bounded_in_bytes_too() {
     let mut queued = Box::pin(raft.propose(long.clone()));
     assert!(poll!(&mut queued).is_pending());
     assert_eq!(raft.propose(long.clone()).await, Err(ProposeError::Busy));
-    drop(gate_control.passes);
+    drop(gate_control.permits);
     assert_eq!(in_flight.await, Ok((0, long.clone())));
     assert_eq!(queued.await, Ok((1, long.clone())));
     assert_eq!(raft.propose(long.clone()).await, Ok((2, long)));
@@ -130,7 +130,7 @@ async fn dropped_callers_free_their_slots() {
     let mut queued = Box::pin(raft.propose(command(1)));
     assert!(poll!(&mut queued).is_pending());
     drop((batched, queued));
-    drop(gate_control.passes);
+    drop(gate_control.permits);
 
     // The batched command is applied all the same. The queued one is dropped.
     assert_eq!(raft.propose(command(2)).await, Ok((1, command(2))));
@@ -154,7 +154,7 @@ async fn an_expired_command_is_not_batched() {
     let mut no_deadline = Box::pin(raft.propose(command(2)));
     assert!(poll!(&mut no_deadline).is_pending());
     tokio::time::sleep_until(deadline).await;
-    drop(gate_control.passes);
+    drop(gate_control.permits);
 
     assert_eq!(late.await, Err(ProposeError::Expired));
     assert_eq!((batched.await, no_deadline.await), (Ok((0, command(0))), Ok((1, command(2)))));
@@ -209,7 +209,7 @@ async fn a_confirmed_read_waits_for_committed_entries_to_be_applied() {
     tokio::pin!(barrier);
     assert!(tokio::time::timeout(Duration::from_millis(50), &mut barrier).await.is_err());
     assert!(state_machine::read(&disk.state).is_empty());
-    gate_control.passes.send(()).unwrap();
+    gate_control.permits.send(()).unwrap();
     barrier.await.unwrap();
     assert_eq!(state_machine::read(&disk.state), [command(0)]);
     assert_eq!(proposal.await.unwrap(), Ok((0, command(0))));
@@ -231,7 +231,7 @@ async fn shutdown_finishes_entries_in_flight_and_rejects_the_rest() {
     let mut shutdown = Box::pin(raft.shutdown());
     assert!(poll!(&mut shutdown).is_pending());
     assert_eq!(queued.await, Err(ProposeError::Stopped));
-    drop(gate_control.passes);
+    drop(gate_control.permits);
     assert_eq!(in_flight.await, Ok((0, command(0))));
     shutdown.await.unwrap();
 

@@ -62,7 +62,7 @@ async fn a_member_on_an_older_copy_of_its_disk_is_rejected_permanently() {
             restart(&mut cluster, member).await;
         }
         cluster.stop(member).await.unwrap();
-        let right = cluster.disks[&member].clone();
+        let current_disk = cluster.disks[&member].clone();
         let first = rejected(&mut cluster, member, copy.clone()).await;
         assert!(first.contains(expected), "{boot_count}: {first}");
         // Both others reject it, so either of them may be the first to report.
@@ -70,7 +70,7 @@ async fn a_member_on_an_older_copy_of_its_disk_is_rejected_permanently() {
         assert!(again.contains(expected), "it does not start again: {again}");
         with_timeout("response", cluster.raft(left).propose(command(boot_count))).await.unwrap();
 
-        cluster.disks.insert(member, right);
+        cluster.disks.insert(member, current_disk);
         start_and_wait_until_known(&mut cluster, member).await;
         with_timeout("read", cluster.raft(member).read_barrier()).await.unwrap();
     }
@@ -112,7 +112,7 @@ async fn a_copy_made_while_the_member_ran_is_rejected() {
     }
     cluster.wait_for_agreement(&[1, 2, 3], 20).await;
     cluster.stop(member).await.unwrap();
-    let right = cluster.disks[&member].clone();
+    let current_disk = cluster.disks[&member].clone();
     // The third member would take the copy for the member, and then the member for a copy.
     cluster.net.isolate(member, [6 - leader - member]);
     let reason = rejected(&mut cluster, member, copy).await;
@@ -120,7 +120,7 @@ async fn a_copy_made_while_the_member_ran_is_rejected() {
     with_timeout("response", cluster.raft(leader).propose(command(20))).await.unwrap();
     cluster.net.heal();
 
-    cluster.disks.insert(member, right);
+    cluster.disks.insert(member, current_disk);
     cluster.start(member).await;
     cluster.wait_for_agreement(&[1, 2, 3], 21).await;
     cluster.shutdown().await;

@@ -40,13 +40,13 @@ pub(crate) struct TestStateMachine {
 /// Pauses the state machine before each entry with commands.
 struct Gate {
     entered: mpsc::Sender<()>,
-    passes: Receiver<()>,
+    permits: Receiver<()>,
 }
 
-/// The test's side of a gate. When `passes` is dropped, the gate stays open.
+/// The test's side of a gate. When `permits` is dropped, the gate stays open.
 pub(crate) struct GateControl {
     pub(crate) entered: mpsc::Receiver<()>,
-    pub(crate) passes: SyncSender<()>,
+    pub(crate) permits: SyncSender<()>,
 }
 
 impl TestStateMachine {
@@ -66,9 +66,9 @@ impl TestStateMachine {
 
     pub(crate) fn gated(mut self) -> (Self, GateControl) {
         let (entered, control_entered) = mpsc::channel(100);
-        let (control_passes, passes) = sync_channel(100);
-        self.gate = Some(Gate { entered, passes });
-        (self, GateControl { entered: control_entered, passes: control_passes })
+        let (control_permits, permits) = sync_channel(100);
+        self.gate = Some(Gate { entered, permits });
+        (self, GateControl { entered: control_entered, permits: control_permits })
     }
 
     /// Fails instead of applying an entry with this command.
@@ -80,7 +80,7 @@ impl TestStateMachine {
     fn wait_at_gate(&mut self) {
         if let Some(gate) = &mut self.gate {
             let _ = gate.entered.try_send(());
-            let _ = gate.passes.recv();
+            let _ = gate.permits.recv();
         }
     }
 }

@@ -150,7 +150,7 @@ impl Jwt {
         #[expect(clippy::cast_precision_loss, reason = "a time in seconds is far below 2^53")]
         let claims = Claims { username: username.to_owned(), revision, exp: Some(expires_at as f64), nbf: None };
         let header = Header { alg: &self.method.to_string(), typ: "JWT" };
-        let mut token = [part(&header)?, part(&claims)?].join(".");
+        let mut token = [encode_segment(&header)?, encode_segment(&claims)?].join(".");
         let signature = signer.sign(token.as_bytes()).ok_or_else(token_cannot_be_signed)?;
         token.push('.');
         URL_SAFE_NO_PAD.encode_string(signature, &mut token);
@@ -229,7 +229,7 @@ impl Verifier {
 
     /// Whether the signer's private key matches this public key.
     fn accepts(&self, signer: &Signer) -> bool {
-        let message = b"of one pair";
+        let message = b"key pair consistency check";
         signer.sign(message).is_some_and(|signature| self.verify(message, &signature))
     }
 }
@@ -238,7 +238,7 @@ fn read(path: &PathBuf) -> Result<Zeroizing<Vec<u8>>, KeyError> {
     fs::read(path).map(Zeroizing::new).map_err(|source| KeyError::Read { path: path.clone(), source })
 }
 
-fn part(value: &impl Serialize) -> Result<String, Status> {
+fn encode_segment(value: &impl Serialize) -> Result<String, Status> {
     let json = serde_json::to_vec(value).map_err(|_| token_cannot_be_signed())?;
     Ok(URL_SAFE_NO_PAD.encode(json))
 }

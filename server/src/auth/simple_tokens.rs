@@ -34,18 +34,18 @@ const EVICTION_THRESHOLD_MIN: usize = 1024;
 pub(crate) struct SimpleTokens {
     ttl: Duration,
     clock: Clock,
-    table: RwLock<Table>,
+    table: RwLock<TokenTable>,
 }
 
 #[derive(Debug, Default)]
-struct Table {
-    tokens: HashMap<TokenDigest, Entry>,
+struct TokenTable {
+    tokens: HashMap<TokenDigest, TokenEntry>,
     /// The number of tokens at which expired ones are removed.
     evict_at: usize,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct TokenEntry {
     user: Arc<str>,
     index: u64,
     /// When the token expires, in milliseconds of the member's clock.
@@ -116,7 +116,7 @@ fn hash(prefix: &str) -> TokenDigest {
 
 impl SimpleTokens {
     pub(crate) fn new(ttl: Duration, clock: Clock) -> Self {
-        let table = Table { tokens: HashMap::new(), evict_at: EVICTION_THRESHOLD_MIN };
+        let table = TokenTable { tokens: HashMap::new(), evict_at: EVICTION_THRESHOLD_MIN };
         Self { ttl, clock, table: RwLock::new(table) }
     }
 
@@ -142,7 +142,7 @@ impl SimpleTokens {
             TokenChange::Issued { digest, index, user } => {
                 let now = self.now();
                 table.evict(now);
-                table.tokens.insert(digest, Entry { user, index, expires_ms: self.expiry(now).into() });
+                table.tokens.insert(digest, TokenEntry { user, index, expires_ms: self.expiry(now).into() });
             }
             TokenChange::UserRevoked(name) => table.tokens.retain(|_, entry| *entry.user != *name),
             TokenChange::AllRevoked => table.tokens.clear(),
@@ -158,7 +158,7 @@ impl SimpleTokens {
     }
 }
 
-impl Table {
+impl TokenTable {
     /// Removes expired tokens when their number has doubled since the last time. At the limit, removes the least
     /// recently used half.
     fn evict(&mut self, now: u64) {

@@ -65,12 +65,12 @@ enum Schedule {
         period: Duration,
         /// The store's revisions during the last period, one for each tick, and one more.
         samples: VecDeque<i64>,
-        done_at: Option<Duration>,
-        done: i64,
+        last_compacted_at: Option<Duration>,
+        last_compacted: i64,
     },
     Revisions {
         kept: i64,
-        done: i64,
+        last_compacted: i64,
     },
 }
 
@@ -78,10 +78,10 @@ impl Schedule {
     fn new(mode: AutoCompaction) -> Self {
         match mode {
             AutoCompaction::Periodic(period) | AutoCompaction::WhenHalfFull(period) => {
-                Self::Periodic { period, samples: VecDeque::new(), done_at: None, done: 0 }
+                Self::Periodic { period, samples: VecDeque::new(), last_compacted_at: None, last_compacted: 0 }
             }
             AutoCompaction::Revisions(kept) => {
-                Self::Revisions { kept: i64::try_from(kept.get()).unwrap_or(i64::MAX), done: 0 }
+                Self::Revisions { kept: i64::try_from(kept.get()).unwrap_or(i64::MAX), last_compacted: 0 }
             }
         }
     }
@@ -98,7 +98,7 @@ impl Schedule {
     fn next(&mut self, now: Duration, revision: i64) -> Option<i64> {
         let tick = self.tick();
         match self {
-            Self::Periodic { period, samples, done_at, done } => {
+            Self::Periodic { period, samples, last_compacted_at, last_compacted } => {
                 samples.push_back(revision);
                 let kept = period.as_nanos() / tick.as_nanos().max(1) + 1;
                 if samples.len() as u128 <= kept {
@@ -107,17 +107,21 @@ impl Schedule {
                 while samples.len() as u128 > kept {
                     samples.pop_front();
                 }
-                let is_due = done_at.is_none_or(|at| now.saturating_sub(at) >= (*period).min(PERIOD_MAX));
-                samples.front().copied().filter(|past| is_due && past != done)
+                let is_due = last_compacted_at.is_none_or(|at| now.saturating_sub(at) >= (*period).min(PERIOD_MAX));
+                samples.front().copied().filter(|past| is_due && past != last_compacted)
             }
-            Self::Revisions { kept, done } => Some(revision - *kept).filter(|past| *past > 0 && past != done),
+            Self::Revisions { kept, last_compacted } => {
+                Some(revision - *kept).filter(|past| *past > 0 && past != last_compacted)
+            }
         }
     }
 
     fn compacted(&mut self, now: Duration, revision: i64) {
         match self {
-            Self::Periodic { done_at, done, .. } => (*done_at, *done) = (Some(now), revision),
-            Self::Revisions { done, .. } => *done = revision,
+            Self::Periodic { last_compacted_at, last_compacted, .. } => {
+                (*last_compacted_at, *last_compacted) = (Some(now), revision);
+            }
+            Self::Revisions { last_compacted, .. } => *last_compacted = revision,
         }
     }
 }

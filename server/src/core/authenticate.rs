@@ -80,13 +80,13 @@ impl Core {
             MethodRule::User | MethodRule::Keys | MethodRule::Root => self.authenticate(credential.as_ref()).await?,
         };
         let auth = self.view.auth();
-        let admitted = match rule {
+        let authorized = match rule {
             MethodRule::Keys if principal == Principal::Anonymous && auth.is_enabled() => Err(AuthRejection::UserEmpty),
             MethodRule::Public | MethodRule::Keys | MethodRule::KeysOfEachMessage => Ok(()),
             MethodRule::User => auth.require_user(&principal),
             MethodRule::Root => auth.require_root(&principal),
         };
-        admitted.map_err(auth_rejected)?;
+        authorized.map_err(auth_rejected)?;
         Ok(Caller::Client { principal, credential, deadline })
     }
 }

@@ -48,13 +48,13 @@ impl WokenTasks {
 }
 
 /// The waker of a task that waits for another thread.
-struct Task {
+struct BatchedWaker {
     thread: Arc<WokenTasks>,
     /// Taken by the first wake-up.
     waker: AtomicWaker,
 }
 
-impl Wake for Task {
+impl Wake for BatchedWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -81,7 +81,7 @@ pub async fn batch_wakeups() {
 /// Runs a future whose wake-ups are batched, if this thread runs [`batch_wakeups`].
 pub(crate) async fn batched<F: Future>(future: F) -> F::Output {
     let Some(thread) = THREAD_WOKEN.with(|here| here.get().cloned()) else { return future.await };
-    let task = Arc::new(Task { thread, waker: AtomicWaker::new() });
+    let task = Arc::new(BatchedWaker { thread, waker: AtomicWaker::new() });
     let batched = Waker::from(Arc::clone(&task));
     let mut future = pin!(future);
     poll_fn(|cx| {
@@ -104,9 +104,9 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Count(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Count {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
@@ -115,8 +115,8 @@ mod tests {
     #[test]
     fn a_batch_of_tasks_wakes_the_thread_once() {
         let woken = WokenTasks::default();
-        let dispatcher = Arc::new(Count::default());
-        let task = Arc::new(Count::default());
+        let dispatcher = Arc::new(WakeCounter::default());
+        let task = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&dispatcher));
         let cx = Context::from_waker(&waker);
         let mut ready = Vec::new();

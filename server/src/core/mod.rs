@@ -30,11 +30,11 @@ use crate::{
     peers::connections::Connections,
     state_machine::StateMachine,
     storage::{ca_keys::workload_ca_keys, corruption::CorruptionMonitor, quota::SpaceQuota},
-    telemetry::{Metrics, calls::Calls},
+    telemetry::{Metrics, calls::CallMetrics},
 };
 
 /// Maximum number of concurrent range scans on the blocking pool. More wait.
-const LONG_READS_MAX: usize = 64;
+const RANGE_SCANS_MAX: usize = 64;
 
 /// The parts of a running member.
 #[derive(Debug)]
@@ -59,12 +59,12 @@ pub(crate) struct Core {
     /// Supervises the long-running tasks of the whole process.
     pub(crate) supervisor: Supervisor,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) calls: Arc<Calls>,
+    pub(crate) calls: Arc<CallMetrics>,
     /// Set if the cluster rejects this member's name.
     pub(crate) name_rejected: SetOnce<MembershipChangeError>,
     /// Connections to the other members.
     pub(crate) connections: Connections,
-    long_reads: Semaphore,
+    range_scans: Semaphore,
 }
 
 impl Core {
@@ -73,11 +73,11 @@ impl Core {
         (view, space): (View, Arc<SpaceQuota>),
         has_mesh: Arc<AtomicBool>,
         (auth, lessor): (Authenticator, Arc<Mutex<Lessor>>),
-        (clock, metrics, calls): (Clock, Arc<Metrics>, Arc<Calls>),
+        (clock, metrics, calls): (Clock, Arc<Metrics>, Arc<CallMetrics>),
         config: Config,
         (cluster, member, connections): (ClusterId, MemberId, Connections),
     ) -> Self {
-        let long_reads = Semaphore::new(LONG_READS_MAX);
+        let range_scans = Semaphore::new(RANGE_SCANS_MAX);
         let has_ca_keys = workload_ca_keys(&config.data_dir).exists();
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
@@ -101,7 +101,7 @@ impl Core {
             calls,
             name_rejected: SetOnce::new(),
             connections,
-            long_reads,
+            range_scans,
         }
     }
 

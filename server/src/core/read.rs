@@ -37,7 +37,7 @@ impl Core {
         if !is_scan {
             return read(&self.view).map_err(|failure| self.failed(&failure));
         }
-        let _slot = self.long_reads.acquire().await.map_err(|_closed| timed_out())?;
+        let _slot = self.range_scans.acquire().await.map_err(|_closed| timed_out())?;
         let view = self.view.clone();
         let outcome = self.space.execution_mode().run_blocking(move || read(&view)).await;
         outcome.map_err(|error| Status::unknown(error.to_string()))?.map_err(|failure| self.failed(&failure))

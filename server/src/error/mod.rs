@@ -96,12 +96,12 @@ pub enum ServerError {
     /// The log is in another directory than `--wal-dir` says.
     #[error(
         "the log is in {}, but --wal-dir is {}: remove the flag, or stop the member and move the log",
-        .now.display(),
+        .current.display(),
         .wanted.display()
     )]
     LogElsewhere {
         /// Where it is.
-        now: PathBuf,
+        current: PathBuf,
         /// Where it should be.
         wanted: PathBuf,
     },

@@ -21,7 +21,7 @@ use tower::Service;
 use crate::{
     grpc::access_control::Authorized,
     services::kv::fast_path::{KV_PATHS, KvFastPath},
-    telemetry::calls::{Call, Calls, Counters},
+    telemetry::calls::{Call, CallMetrics, Counters},
     wire::{
         deadline::{Deadline, Timer},
         status::{self, deadline_exceeded},
@@ -35,19 +35,19 @@ pub struct GrpcService {
     routes: Routes,
     /// Checked before `routes`, since most calls are for it.
     kv: Option<Authorized<KvFastPath>>,
-    calls: Arc<Calls>,
+    calls: Arc<CallMetrics>,
     counters: Arc<Counters>,
 }
 
 impl GrpcService {
-    pub(crate) fn new(routes: Routes, kv: Option<Authorized<KvFastPath>>, calls: Arc<Calls>) -> Self {
+    pub(crate) fn new(routes: Routes, kv: Option<Authorized<KvFastPath>>, calls: Arc<CallMetrics>) -> Self {
         let counters = calls.add_thread();
         Self { routes: routes.prepare(), kv, calls, counters }
     }
 
     /// Services of another port than the client port. Their calls appear in no metric.
     pub fn uncounted(routes: Routes) -> Self {
-        Self::new(routes, None, Arc::new(Calls::new(false, None)))
+        Self::new(routes, None, Arc::new(CallMetrics::new(false, None)))
     }
 
     /// Handles one call.

@@ -163,7 +163,7 @@ mod tests {
             access.reject(&request, false, is_web_ui).is_some()
         };
         assert!(!rejects("http://localhost:2379", true));
-        assert!(rejects("http://localhost:2379", false), "keys are not for pages");
+        assert!(rejects("http://localhost:2379", false), "not a path of the web UI");
         assert!(rejects("https://localhost:2379", true) && rejects("http://localhost:8080", true));
     }
 }

@@ -16,7 +16,7 @@ use types::{DurationHistogram, prometheus::Exposition};
 
 use crate::{
     core::Core,
-    peers::traffic::{PeerCounters, Traffic},
+    peers::traffic::{PeerCounters, PeerTraffic},
     telemetry::process,
     wire::{
         convert,
@@ -94,7 +94,7 @@ fn write_round_trips(measured: &[(MemberId, Arc<DurationHistogram>)], exposition
 }
 
 /// The labels' upper case is etcd's.
-fn write_traffic(traffic: &Traffic, exposition: &mut Exposition) {
+fn write_traffic(traffic: &PeerTraffic, exposition: &mut Exposition) {
     let all: Vec<_> = traffic.all().into_iter().map(|(member, counts)| (member.to_string(), counts)).collect();
     let mut write = |name: &str, help: &str, label: &'static str, count: fn(&PeerCounters) -> &AtomicU64| {
         let mut family = exposition.counter(name, help);
@@ -120,15 +120,15 @@ fn write_disk(core: &Core, exposition: &mut Exposition) {
         .durations(&[], &core.metrics.commits);
     exposition
         .histogram("etcd_snap_db_save_total_duration_seconds", "Duration of installing a Raft snapshot.")
-        .durations(&[], &core.metrics.installed);
+        .durations(&[], &core.metrics.snapshot_installs);
     // -1 without a quota, as in etcd: alerts divide by this value.
     let quota = core.space.quota_bytes().map_or(-1, u64::cast_signed);
     exposition.gauge("etcd_server_quota_backend_bytes", "The space quota; -1: none.").set(quota);
     match core.space.disk_bytes().and_then(|measured| Ok((measured, core.space.measure()?))) {
-        Ok((measured, needed)) => {
-            let measured = measured.max(needed);
+        Ok((measured, in_use)) => {
+            let measured = measured.max(in_use);
             exposition.gauge("etcd_mvcc_db_total_size_in_bytes", "Disk space of the database.").set(measured);
-            exposition.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Disk space of keys and history.").set(needed);
+            exposition.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Disk space of keys and history.").set(in_use);
         }
         Err(error) => warn!(%error, "cannot measure the disk space of the state"),
     }

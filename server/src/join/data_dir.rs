@@ -83,7 +83,7 @@ pub fn last_boot(data_dir: &Path) -> Result<Option<LastBoot>, IdentityError> {
 }
 
 /// Rejects a data directory that belongs to a member.
-pub(crate) fn check_is_free(data_dir: &Path) -> Result<(), JoinError> {
+pub(crate) fn check_uninitialized(data_dir: &Path) -> Result<(), JoinError> {
     if let Some(identity) = Identity::load(data_dir)? {
         let member = identity.member();
         let cluster = identity.cluster();
@@ -99,7 +99,7 @@ pub(crate) fn check_is_free(data_dir: &Path) -> Result<(), JoinError> {
 /// # Errors
 /// See [`JoinError`]: the data directory belongs to a member, or cannot be written.
 pub fn join_nonce(data_dir: &Path) -> Result<[u8; NONCE_BYTES], JoinError> {
-    check_is_free(data_dir)?;
+    check_uninitialized(data_dir)?;
     make_private(data_dir)?;
     let path = data_dir.join(NONCE_FILE);
     let saved = match fs::read(&path) {
@@ -127,7 +127,7 @@ pub fn create_joined_member(
     peer_urls: &[String],
     response: &pb::JoinResponse,
 ) -> Result<JoinedMember, JoinError> {
-    check_is_free(data_dir)?;
+    check_uninitialized(data_dir)?;
     make_private(data_dir)?;
     let joined = JoinedMember { cluster: ClusterId(response.cluster_id), member: MemberId(response.member_id) };
     if joined.member.0 == 0 {
@@ -209,7 +209,7 @@ mod tests {
         let key = &response.peers.as_ref().expect("keys").issuing_key[..];
         let sealed = fs::read(data.join("members/issuing.key.sealed")).expect("sealed");
         assert!(!sealed.windows(32).any(|window| key.windows(32).any(|part| part == window)));
-        let again = create_joined_member(&data, "b", &urls, &response).expect_err("it is taken");
+        let again = create_joined_member(&data, "b", &urls, &response).expect_err("already initialized");
         assert!(matches!(again, JoinError::AlreadyInitialized { .. }), "{again}");
     }
 
@@ -229,7 +229,7 @@ mod tests {
         assert_ne!(join_nonce(&data).expect("a new attempt"), nonce);
         create_joined_member(&data, "b", &[], &response).expect("prepared");
         assert!(!file.exists());
-        assert!(matches!(join_nonce(&data).expect_err("it is taken"), JoinError::AlreadyInitialized { .. }));
+        assert!(matches!(join_nonce(&data).expect_err("initialized"), JoinError::AlreadyInitialized { .. }));
     }
 
     #[test]

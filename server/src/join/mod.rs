@@ -2,7 +2,7 @@
 //!
 //! - A join token is valid once, for one member with one name. Its secret is shown once. The cluster keeps only a
 //!   hash.
-//! - A new member receives the keys of the cluster's CAs. The join token contains the hash of a CA, so
+//! - A new member receives the keys of the cluster's CAs. The join token contains the hash of a CA certificate, so
 //!   the new member sends its secret only to that cluster.
 
 pub(crate) mod data_dir;

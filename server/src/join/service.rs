@@ -16,7 +16,7 @@ use raft::{Member, MemberId, MembershipChangeError, Node};
 use tls::{CaCertHash, PeerInfo};
 use tonic::{Request, Response, Status};
 use tracing::info;
-use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, pod::SERVER_ACCOUNT};
+use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, pod::SERVER_SERVICE_ACCOUNT};
 
 use crate::{
     clock::unix_time,
@@ -64,8 +64,8 @@ impl JoinService {
         let members = self.core.raft.members();
         check_name(name, &members, replaces)?;
         let own = members.iter().find(|member| member.id == self.core.member);
-        let is_reached = own.is_some_and(|own| own.node.peer_urls.iter().any(|url| is_secure(url)));
-        if !is_reached || !self.core.connections.can_dial() {
+        let is_reachable = own.is_some_and(|own| own.node.peer_urls.iter().any(|url| is_secure(url)));
+        if !is_reachable || !self.core.connections.can_dial() {
             return Err(peer_port_disabled());
         }
         if learner && learners(&members) >= self.core.config.learners_max {
@@ -80,8 +80,8 @@ impl JoinService {
 
     /// Exchanges the service account token of a server's pod for a join token.
     async fn token_for_pod(&self, token: &str, name: &str) -> Result<JoinToken, Status> {
-        let (namespace, account, pod) = self.pods.as_ref().ok_or_else(unknown_token)?.attest(token).await?;
-        check_server_pod(&namespace, &account, &pod, name)?;
+        let (namespace, service_account, pod) = self.pods.as_ref().ok_or_else(unknown_token)?.attest(token).await?;
+        check_server_pod(&namespace, &service_account, &pod, name)?;
         self.core.wait_for_read_index().await?;
         let replaces = self.core.raft.members().iter().find(|member| member.node.name == name).map(|member| member.id);
         self.prepare_for(name, false, replaces).await?;
@@ -164,7 +164,7 @@ impl Membership for JoinService {
             nonce.as_ref().try_into().map_err(|_| Status::invalid_argument("the nonce must have 32 bytes"))?;
         let urls = peer_urls(&urls).filter(|urls| urls.iter().all(|url| is_secure(url)));
         let urls = urls.ok_or_else(|| Status::invalid_argument("peer URLs must have the form https://HOST:PORT"))?;
-        self.issuer.admit_token_from(from).map_err(|error| token_error(&error))?;
+        self.issuer.rate_limit_member_token(from).map_err(|error| token_error(&error))?;
         let token = match JoinToken::parse(&token) {
             Some(token) => token,
             None => self.token_for_pod(&token, &name).await?,
@@ -182,8 +182,8 @@ impl Membership for JoinService {
             return Err(Status::permission_denied(text));
         }
         let members = self.core.raft.members();
-        let admitted = record.admitted.map(|(_, member)| MemberId(member));
-        let others = || members.iter().filter(|member| Some(member.id) != admitted);
+        let used_by = record.used_by.map(|(_, member)| MemberId(member));
+        let others = || members.iter().filter(|member| Some(member.id) != used_by);
         if let Some(other) = others().find(|member| has_any(member, &urls)) {
             return Err(Status::already_exists(format!(
                 "member {} has the peer address {} already: set this member's own with --initial-advertise-peer-urls \
@@ -199,7 +199,8 @@ impl Membership for JoinService {
         let workloads = export(workload_ca_keys(&self.core.config.data_dir)).await?;
         let peers = export(member_ca_keys(&self.core.config.data_dir)).await?;
         let id = ids::added_member_id(&urls, unix_time());
-        let id = MemberId(self.issuer.admit_member(&token, nonce, id.0).await.map_err(|error| token_error(&error))?);
+        let id =
+            MemberId(self.issuer.use_member_token(&token, nonce, id.0).await.map_err(|error| token_error(&error))?);
         let node = Node { name: name.clone(), peer_urls: urls, auto_promote: !record.learner, ..Node::default() };
         self.add_member(id, node).await?;
         info!(member = %id, name, "a member has joined");
@@ -238,16 +239,17 @@ fn check_name(name: &str, members: &[Member], replaces: Option<MemberId>) -> Res
 /// A member gets the keys of the CAs. So only a server's pod may become one, and only that of its own name.
 fn check_server_pod(
     namespace: &Namespace,
-    account: &ServiceAccount,
+    service_account: &ServiceAccount,
     pod: &AttestedPod,
     name: &str,
 ) -> Result<(), Status> {
-    if namespace.as_str() == SYSTEM_NAMESPACE && account.as_str() == SERVER_ACCOUNT && pod.name == name {
+    if namespace.as_str() == SYSTEM_NAMESPACE && service_account.as_str() == SERVER_SERVICE_ACCOUNT && pod.name == name
+    {
         return Ok(());
     }
     Err(Status::permission_denied(format!(
         "the pod {namespace}/{} cannot join as a member: it must have the member's name and the service account \
-         {SYSTEM_NAMESPACE}/{SERVER_ACCOUNT}",
+         {SYSTEM_NAMESPACE}/{SERVER_SERVICE_ACCOUNT}",
         pod.name
     )))
 }
@@ -285,18 +287,18 @@ mod tests {
     #[test]
     fn only_the_pod_of_a_server_joins_and_only_by_its_own_name() {
         let pod = AttestedPod { name: "meshstore-1".to_owned(), uid: "1".to_owned(), node: String::new() };
-        for (namespace, account, name, expected) in [
+        for (namespace, service_account, name, expected) in [
             ("meshstore-system", "meshstore", "meshstore-1", true),
             ("meshstore-system", "meshstore", "meshstore-0", false),
             ("meshstore-system", "default", "meshstore-1", false),
             ("default", "meshstore", "meshstore-1", false),
         ] {
             let namespace = Namespace::parse(namespace).unwrap();
-            let account = ServiceAccount::parse(account).unwrap();
+            let service_account = ServiceAccount::parse(service_account).unwrap();
             assert_eq!(
-                check_server_pod(&namespace, &account, &pod, name).is_ok(),
+                check_server_pod(&namespace, &service_account, &pod, name).is_ok(),
                 expected,
-                "{namespace}/{account} {name}"
+                "{namespace}/{service_account} {name}"
             );
         }
     }

@@ -70,11 +70,11 @@ impl LiveKeys {
     fn record(&mut self, key: &[u8], value: &[u8]) -> Result<i64, &'static str> {
         let (revision, _, deleted) = read_revision_key(key).ok_or("a key is not a revision")?;
         if let Entry::Write(key_write) = read_entry(key, value)? {
-            let name = self.hashers.each_ref().map(|hasher| hasher.hash_one(key_write.change.key()));
+            let key_hash = self.hashers.each_ref().map(|hasher| hasher.hash_one(key_write.change.key()));
             if deleted {
-                self.keys.remove(&name)
+                self.keys.remove(&key_hash)
             } else {
-                self.keys.insert(name)
+                self.keys.insert(key_hash)
             };
         }
         Ok(revision)

@@ -242,12 +242,12 @@ async fn restored_users_keep_their_permissions() {
         let add = pb::AuthUserAddRequest { name: name.into(), password: name.into(), ..Default::default() };
         auth.user_add(add).await.expect("new");
     }
-    let certified = pb::AuthUserAddRequest {
-        name: "certified".into(),
+    let passwordless = pb::AuthUserAddRequest {
+        name: "passwordless".into(),
         options: Some(authpb::UserAddOptions { no_password: true }),
         ..Default::default()
     };
-    auth.user_add(certified).await.expect("new");
+    auth.user_add(passwordless).await.expect("new");
     auth.role_add(pb::AuthRoleAddRequest { name: "role".into() }).await.expect("new");
     for (perm_type, key, range_end) in [(0, "a", ""), (1, "b", "c"), (2, "d", "\0")] {
         let perm = Some(authpb::Permission { perm_type, key: key.into(), range_end: range_end.into() });

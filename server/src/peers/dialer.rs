@@ -16,7 +16,7 @@ use tower::Service;
 
 use crate::peers::{
     certificates::PeerSecurity,
-    traffic::{CountedStream, Traffic},
+    traffic::{CountedStream, PeerTraffic},
 };
 
 /// Opens connections to members.
@@ -25,12 +25,12 @@ use crate::peers::{
 pub(crate) struct PeerDialer {
     security: PeerSecurity,
     config: Arc<raft::Config>,
-    traffic: Arc<Traffic>,
+    traffic: Arc<PeerTraffic>,
 }
 
 impl PeerDialer {
     /// `config`: its timeouts determine how soon a dead connection is noticed.
-    pub(crate) fn new(security: PeerSecurity, config: raft::Config, traffic: Arc<Traffic>) -> Self {
+    pub(crate) fn new(security: PeerSecurity, config: raft::Config, traffic: Arc<PeerTraffic>) -> Self {
         Self { security, config: Arc::new(config), traffic }
     }
 
@@ -61,7 +61,7 @@ struct PeerConnector {
     security: PeerSecurity,
     to: Option<MemberId>,
     addresses: Vec<Uri>,
-    traffic: Arc<Traffic>,
+    traffic: Arc<PeerTraffic>,
 }
 
 type Connected = TokioIo<CountedStream<ClientStream>>;

@@ -17,14 +17,14 @@ use tonic::{Status, body::Body, codegen::Service, server::NamedService};
 use crate::peers::{
     certificates::PeerSecurity,
     spiffe_id,
-    traffic::{Traffic, counted},
+    traffic::{PeerTraffic, counted},
 };
 
 /// A service that only members may call.
 #[derive(Clone, Debug)]
 pub(crate) struct MembersOnly<S> {
     auth_mode: PeerAuthMode,
-    traffic: Arc<Traffic>,
+    traffic: Arc<PeerTraffic>,
     service: S,
 }
 
@@ -38,7 +38,7 @@ enum PeerAuthMode {
 }
 
 impl<S> MembersOnly<S> {
-    pub(crate) fn new(security: &PeerSecurity, traffic: &Arc<Traffic>, service: S) -> Self {
+    pub(crate) fn new(security: &PeerSecurity, traffic: &Arc<PeerTraffic>, service: S) -> Self {
         let auth_mode = match security {
             PeerSecurity::ClusterCa { cluster, .. } => PeerAuthMode::Identity(*cluster),
             PeerSecurity::Files(_) => PeerAuthMode::AnyMember,

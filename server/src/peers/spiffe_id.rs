@@ -13,14 +13,14 @@ pub(crate) fn members_trust_domain(cluster: ClusterId) -> TrustDomain {
 
 /// The identity of one member.
 pub(crate) fn identity(cluster: ClusterId, member: MemberId) -> SpiffeId {
-    let account = ServiceAccount::parse(&format!("{:016x}", member.0)).expect("hexadecimal digits");
-    SpiffeId::new(members_trust_domain(cluster), Namespace::system(), account)
+    let service_account = ServiceAccount::parse(&format!("{:016x}", member.0)).expect("hexadecimal digits");
+    SpiffeId::new(members_trust_domain(cluster), Namespace::system(), service_account)
 }
 
 /// The member of this cluster that an identity names, if any.
 pub(crate) fn member(cluster: ClusterId, id: &SpiffeId) -> Option<MemberId> {
-    let (_, account) = id.service_account()?;
-    let member = MemberId(u64::from_str_radix(account.as_str(), 16).ok()?);
+    let (_, service_account) = id.service_account()?;
+    let member = MemberId(u64::from_str_radix(service_account.as_str(), 16).ok()?);
     (identity(cluster, member) == *id).then_some(member)
 }
 

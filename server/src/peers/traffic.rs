@@ -23,7 +23,7 @@ use tonic::body::Body;
 
 /// Counters for each member. Member 0 aggregates the members whose certificates do not name them.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic(Mutex<BTreeMap<MemberId, Arc<PeerCounters>>>);
+pub(crate) struct PeerTraffic(Mutex<BTreeMap<MemberId, Arc<PeerCounters>>>);
 
 /// The traffic with one member.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ pub(crate) struct PeerCounters {
     pub(crate) failures: AtomicU64,
 }
 
-impl Traffic {
+impl PeerTraffic {
     pub(crate) fn with(&self, member: MemberId) -> Arc<PeerCounters> {
         Arc::clone(self.0.lock().entry(member).or_default())
     }

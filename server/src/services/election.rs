@@ -92,20 +92,20 @@ impl Election for ElectionService {
 async fn proclaim(
     session: &Session,
     key: Bytes,
-    created: i64,
+    create_revision: i64,
     lease: i64,
     value: Bytes,
 ) -> Result<ResponseHeader, Status> {
     let success = vec![put_op(key.clone(), value, lease)];
-    let request = TxnRequest { compare: vec![has_create_revision(key, created)], success, failure: Vec::new() };
+    let request = TxnRequest { compare: vec![has_create_revision(key, create_revision)], success, failure: Vec::new() };
     let outcome = session.txn(request).await?;
     if outcome.succeeded { Ok(outcome.header) } else { Err(not_elected()) }
 }
 
 /// Succeeds even if the key is no longer the leader.
-async fn resign(session: &Session, key: Bytes, created: i64) -> Result<ResponseHeader, Status> {
+async fn resign(session: &Session, key: Bytes, create_revision: i64) -> Result<ResponseHeader, Status> {
     let success = vec![delete_op(key.clone())];
-    let request = TxnRequest { compare: vec![has_create_revision(key, created)], success, failure: Vec::new() };
+    let request = TxnRequest { compare: vec![has_create_revision(key, create_revision)], success, failure: Vec::new() };
     Ok(session.txn(request).await?.header)
 }
 
@@ -132,23 +132,23 @@ impl Candidate {
     }
 
     async fn campaign(self, mut won: oneshot::Sender<Result<Elected, Status>>) {
-        let (header, created) = match self.enter().await {
+        let (header, create_revision) = match self.enqueue().await {
             Ok(existing) => existing,
             // Ignored if the client has disconnected.
             Err(status) => return drop(won.send(Err(status))),
         };
         let waited = tokio::select! {
-            waited = self.session.wait_for_earlier_keys(&self.prefix, created - 1) => waited,
-            () = won.closed() => return self.dequeue(created).await,
+            waited = self.session.wait_for_earlier_keys(&self.prefix, create_revision - 1) => waited,
+            () = won.closed() => return self.dequeue(create_revision).await,
         };
         let is_elected = waited.is_ok();
-        if won.send(waited.map(|()| (header, created))).is_err() && is_elected {
-            self.dequeue(created).await;
+        if won.send(waited.map(|()| (header, create_revision))).is_err() && is_elected {
+            self.dequeue(create_revision).await;
         }
     }
 
     /// Creates the candidate's key, or finds the one that the same lease has already.
-    async fn enter(&self) -> Result<Elected, Status> {
+    async fn enqueue(&self) -> Result<Elected, Status> {
         let Self { session, key, lease, value, .. } = self;
         let outcome = session.txn(TxnRequest {
             compare: vec![has_create_revision(key.clone(), 0)],
@@ -159,20 +159,20 @@ impl Candidate {
         match outcome.found.into_iter().flatten().next() {
             None => Ok((outcome.header, outcome.header.revision)),
             Some(existing) => {
-                let created = existing.create_revision;
+                let create_revision = existing.create_revision;
                 if existing.value != *value
-                    && let Err(status) = proclaim(session, key.clone(), created, *lease, value.clone()).await
+                    && let Err(status) = proclaim(session, key.clone(), create_revision, *lease, value.clone()).await
                 {
-                    self.dequeue(created).await;
+                    self.dequeue(create_revision).await;
                     return Err(status);
                 }
-                Ok((outcome.header, created))
+                Ok((outcome.header, create_revision))
             }
         }
     }
 
-    async fn dequeue(&self, created: i64) {
-        if let Err(error) = resign(&self.session.as_member(), self.key.clone(), created).await {
+    async fn dequeue(&self, create_revision: i64) {
+        if let Err(error) = resign(&self.session.as_member(), self.key.clone(), create_revision).await {
             warn!(error = error.message(), "cannot delete the key of a candidate, its lease will expire");
         }
     }

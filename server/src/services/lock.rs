@@ -64,8 +64,8 @@ impl LockWaiter {
     async fn acquire(self, mut held: oneshot::Sender<Result<ResponseHeader, Status>>) {
         let outcome = match self.enqueue().await {
             Ok(QueuePosition::First(header)) => Ok(header),
-            Ok(QueuePosition::Behind { created }) => tokio::select! {
-                outcome = self.wait(created) => outcome,
+            Ok(QueuePosition::Behind { create_revision }) => tokio::select! {
+                outcome = self.wait(create_revision) => outcome,
                 () = held.closed() => return self.dequeue().await,
             },
             Err(status) => Err(status),
@@ -85,25 +85,25 @@ impl LockWaiter {
             failure: vec![range_op(get(key.clone())), owner()],
         });
         let outcome = outcome.await?;
-        let created_first = |kvs: &Vec<proto::mvccpb::KeyValue>| kvs.first().map(|kv| kv.create_revision);
-        let created = match outcome.found.first() {
-            Some(own) if !outcome.succeeded => created_first(own).unwrap_or(outcome.header.revision),
+        let first_create_revision = |kvs: &Vec<proto::mvccpb::KeyValue>| kvs.first().map(|kv| kv.create_revision);
+        let create_revision = match outcome.found.first() {
+            Some(own) if !outcome.succeeded => first_create_revision(own).unwrap_or(outcome.header.revision),
             _ => outcome.header.revision,
         };
-        let owner = outcome.found.last().and_then(created_first);
-        let is_first = owner.is_none_or(|owner| owner == created);
-        Ok(if is_first { QueuePosition::First(outcome.header) } else { QueuePosition::Behind { created } })
+        let owner = outcome.found.last().and_then(first_create_revision);
+        let is_first = owner.is_none_or(|owner| owner == create_revision);
+        Ok(if is_first { QueuePosition::First(outcome.header) } else { QueuePosition::Behind { create_revision } })
     }
 
     /// Waits for the earlier clients, then checks that its own key still exists. etcd once lacked this check
     /// (etcd-io/etcd#11456, found by Jepsen).
-    async fn wait(&self, created: i64) -> Result<ResponseHeader, Status> {
+    async fn wait(&self, create_revision: i64) -> Result<ResponseHeader, Status> {
         let waited = async {
-            self.session.wait_for_earlier_keys(&self.prefix, created - 1).await?;
+            self.session.wait_for_earlier_keys(&self.prefix, create_revision - 1).await?;
             self.session.range(get(self.key.clone())).await
         };
         match waited.await {
-            Ok(own) if own.kvs.first().is_some_and(|kv| kv.create_revision == created) => {
+            Ok(own) if own.kvs.first().is_some_and(|kv| kv.create_revision == create_revision) => {
                 Ok(own.header.unwrap_or_default())
             }
             Ok(_) => Err(session_expired()),
@@ -126,6 +126,6 @@ enum QueuePosition {
     First(ResponseHeader),
     Behind {
         /// The create revision of the client's key.
-        created: i64,
+        create_revision: i64,
     },
 }

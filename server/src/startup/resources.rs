@@ -11,7 +11,7 @@ use crate::{
     config::Config,
     error::ServerError,
     identity::member_file::Identity,
-    peers::{certificates::PeerSecurity, dialer::PeerDialer, traffic::Traffic},
+    peers::{certificates::PeerSecurity, dialer::PeerDialer, traffic::PeerTraffic},
     startup::bootstrap::{self, KnownMember},
     state_machine,
     storage::{
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// What a member needs to run.
-pub(crate) struct Resources {
+pub(crate) struct MemberResources {
     pub(crate) identity: Identity,
     /// How it starts if its log is empty.
     pub(crate) initial_state: InitialClusterState,
@@ -35,10 +35,10 @@ pub(crate) struct Resources {
     /// Connects to other members. `None`: this member cannot.
     pub(crate) dialer: Option<Arc<dyn Dialer>>,
     /// Counts the traffic between members.
-    pub(crate) traffic: Arc<Traffic>,
+    pub(crate) traffic: Arc<PeerTraffic>,
 }
 
-impl Resources {
+impl MemberResources {
     /// Opens an existing data directory.
     pub(crate) async fn of_data_dir(config: &Config) -> Result<Self, ServerError> {
         let KnownMember { identity, initial_cluster, security } = bootstrap::load_or_create(config).await?;
@@ -49,7 +49,7 @@ impl Resources {
         let initial_state = bootstrap::initial_state(config, initial_cluster, &identity, is_new).await?;
         let log_dir = log_dir::locate(&config.data_dir, config.wal_dir.as_deref(), is_new)?;
         let log = open_log(log_dir.clone())?;
-        let traffic = Arc::<Traffic>::default();
+        let traffic = Arc::<PeerTraffic>::default();
         let dialer = security.clone().map(|security| -> Arc<dyn Dialer> {
             let raft_config = raft_config(config, identity.cluster(), identity.member(), initial_state.clone());
             Arc::new(PeerDialer::new(security, raft_config, Arc::clone(&traffic)))

@@ -285,7 +285,7 @@ impl raft::StateMachine for StateMachine {
         self.store.reopen(self.state.clone()).map_err(StateMachineError::new)?;
         self.ca_log.reopen(self.state.clone()).map_err(StateMachineError::new)?;
         self.has_trust_domain.store(self.ca_log.has_ca(), Ordering::Relaxed);
-        self.metrics.installed.record(started.elapsed());
+        self.metrics.snapshot_installs.record(started.elapsed());
         info!(elapsed_ms = started.elapsed().as_millis(), "installed a snapshot from another member");
         Ok(())
     }

@@ -31,19 +31,23 @@ const IGNORED: [&str; 2] = ["lock", "lost+found"];
 /// # Errors
 /// [`ServerError::LogMissing`], [`ServerError::LogElsewhere`] or [`ServerError::LogDirNotEmpty`]. Nothing was changed.
 pub(crate) fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_new: bool) -> Result<PathBuf, ServerError> {
-    let own = data_dir.join(LOG);
-    let is_symlink = is_symlink(&own).map_err(data_dir_error(&own))?;
-    let now = if is_symlink { fs::read_link(&own).map_err(data_dir_error(&own))? } else { own.clone() };
-    let Some(wanted) = wal_dir else { return require_log(now, is_new) };
+    let default_dir = data_dir.join(LOG);
+    let is_symlink = is_symlink(&default_dir).map_err(data_dir_error(&default_dir))?;
+    let current = if is_symlink {
+        fs::read_link(&default_dir).map_err(data_dir_error(&default_dir))?
+    } else {
+        default_dir.clone()
+    };
+    let Some(wanted) = wal_dir else { return require_log(current, is_new) };
     if is_new {
         make_private(wanted)?;
     }
     let wanted = fs::canonicalize(wanted).or_else(|_| std::path::absolute(wanted)).map_err(data_dir_error(wanted))?;
-    if is_symlink && now == wanted {
+    if is_symlink && current == wanted {
         return require_log(wanted, is_new);
     }
-    if !is_empty(&now)? {
-        return Err(ServerError::LogElsewhere { now, wanted });
+    if !is_empty(&current)? {
+        return Err(ServerError::LogElsewhere { current, wanted });
     }
     if is_new {
         check_empty(&wanted)?;
@@ -68,16 +72,16 @@ pub(crate) fn check_empty(dir: &Path) -> Result<(), ServerError> {
 /// [`ServerError::DataDir`]. A part of the log may have been copied.
 pub(crate) fn move_log(data_dir: &Path, dir: &Path) -> Result<(), ServerError> {
     make_private(dir)?;
-    let own = data_dir.join(LOG);
+    let default_dir = data_dir.join(LOG);
     let copy = || {
-        for entry in fs::read_dir(&own)? {
+        for entry in fs::read_dir(&default_dir)? {
             let entry = entry?;
             let copy = dir.join(entry.file_name());
             fs::copy(entry.path(), &copy)?;
             File::open(copy)?.sync_all()?;
         }
         File::open(dir)?.sync_all()?;
-        fs::remove_dir_all(&own)?;
+        fs::remove_dir_all(&default_dir)?;
         fs::canonicalize(dir)
     };
     let dir = copy().map_err(data_dir_error(dir))?;
@@ -111,20 +115,20 @@ fn is_empty(dir: &Path) -> Result<bool, ServerError> {
 
 /// Replaces the empty directory `DATA_DIR/log` by a link to `dir`.
 fn link(data_dir: &Path, dir: &Path) -> Result<(), ServerError> {
-    let own = data_dir.join(LOG);
+    let default_dir = data_dir.join(LOG);
     let linking = data_dir.join(LINKING);
     let make = || {
-        if own.is_dir() && !is_symlink(&own)? {
-            ignore_missing(fs::remove_file(own.join(IGNORED[0])))?;
-            fs::remove_dir(&own)?;
+        if default_dir.is_dir() && !is_symlink(&default_dir)? {
+            ignore_missing(fs::remove_file(default_dir.join(IGNORED[0])))?;
+            fs::remove_dir(&default_dir)?;
         }
         // A crash may have left a link.
         ignore_missing(fs::remove_file(&linking))?;
         symlink(dir, &linking)?;
-        fs::rename(&linking, &own)?;
+        fs::rename(&linking, &default_dir)?;
         File::open(data_dir)?.sync_all()
     };
-    make().map_err(data_dir_error(&own))
+    make().map_err(data_dir_error(&default_dir))
 }
 
 fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
@@ -169,7 +173,7 @@ mod tests {
         assert_eq!(fs::read_link(data.join(LOG)).expect("a link"), wal);
         let other = wal.with_file_name("other");
         let error = locate(&data, Some(&other), false).expect_err("it is elsewhere");
-        assert!(matches!(&error, ServerError::LogElsewhere { now, .. } if *now == wal), "{error}");
+        assert!(matches!(&error, ServerError::LogElsewhere { current, .. } if *current == wal), "{error}");
         assert!(!other.exists());
     }
 
@@ -199,12 +203,12 @@ mod tests {
     #[test]
     fn a_moved_log_is_found() {
         let (_dir, data, wal) = dirs();
-        let own = data.join(LOG);
-        fill(&own);
-        assert_eq!(locate(&data, None, false).expect("there"), own);
+        let default_dir = data.join(LOG);
+        fill(&default_dir);
+        assert_eq!(locate(&data, None, false).expect("there"), default_dir);
         let error = locate(&data, Some(&wal), false).expect_err("it is in the data directory");
-        assert!(matches!(&error, ServerError::LogElsewhere { now, .. } if *now == own), "{error}");
-        fs::rename(&own, &wal).expect("moved");
+        assert!(matches!(&error, ServerError::LogElsewhere { current, .. } if *current == default_dir), "{error}");
+        fs::rename(&default_dir, &wal).expect("moved");
         assert_eq!(locate(&data, Some(&wal), false).expect("there"), wal);
 
         // Moved on to another disk, files only.
@@ -214,11 +218,11 @@ mod tests {
         fs::write(wal.join("lock"), "").expect("left");
         assert_eq!(locate(&data, Some(&other), false).expect("there"), other);
         // Moved back.
-        fs::remove_file(&own).expect("a link");
-        fs::rename(&other, &own).expect("moved");
-        assert_eq!(locate(&data, None, false).expect("there"), own);
-        fs::remove_file(own.join("1.journal")).expect("moved");
-        fs::write(own.join("lock"), "").expect("left");
+        fs::remove_file(&default_dir).expect("a link");
+        fs::rename(&other, &default_dir).expect("moved");
+        assert_eq!(locate(&data, None, false).expect("there"), default_dir);
+        fs::remove_file(default_dir.join("1.journal")).expect("moved");
+        fs::write(default_dir.join("lock"), "").expect("left");
         fill(&wal);
         assert_eq!(locate(&data, Some(&wal), false).expect("there"), wal);
     }

@@ -1,6 +1,6 @@
 //! The space that keys need, and how it is reclaimed.
 //!
-//! - Writes are admitted by a cheap estimate. Only when the estimate reaches the limit is the space measured.
+//! - Writes are checked against a cheap estimate. Only when the estimate reaches the limit is the space measured.
 //! - There are two limits: the quota, which counts live data, and the disk, which other processes fill, too. Beyond a
 //!   limit nothing may grow, but deletes and reads continue.
 //! - Space is reclaimed automatically: a manual RocksDB compaction drops deleted history when that is worth it,
@@ -46,7 +46,7 @@ pub(crate) struct SpaceQuota {
     /// Free space on the fullest disk at the last measurement.
     disk_free_bytes: AtomicU64,
     /// Estimated cost of the writes since the last measurement.
-    admitted_bytes: AtomicU64,
+    estimated_bytes: AtomicU64,
     /// The database is being compacted.
     reclaiming: AtomicBool,
     reclaimed: Notify,
@@ -67,7 +67,7 @@ impl SpaceQuota {
             quota_bytes,
             measured_bytes: AtomicU64::new(0),
             disk_free_bytes: AtomicU64::new(u64::MAX),
-            admitted_bytes: AtomicU64::new(0),
+            estimated_bytes: AtomicU64::new(0),
             reclaiming: AtomicBool::new(false),
             reclaimed: Notify::new(),
             reclaimed_rows: AtomicU64::new(0),
@@ -85,12 +85,12 @@ impl SpaceQuota {
         if cost == 0 {
             return Ok(true);
         }
-        let fits = |measured: u64, admitted: u64| {
-            self.quota_bytes.is_none_or(|quota| measured + admitted < quota)
-                && WRITE_AMPLIFICATION * admitted < self.disk_free_bytes.load(Ordering::Relaxed)
+        let fits = |measured: u64, estimated: u64| {
+            self.quota_bytes.is_none_or(|quota| measured + estimated < quota)
+                && WRITE_AMPLIFICATION * estimated < self.disk_free_bytes.load(Ordering::Relaxed)
         };
-        let admitted = self.admitted_bytes.fetch_add(cost, Ordering::Relaxed) + cost;
-        Ok(fits(self.measured_bytes.load(Ordering::Relaxed), admitted) || fits(self.measure()?, cost))
+        let estimated = self.estimated_bytes.fetch_add(cost, Ordering::Relaxed) + cost;
+        Ok(fits(self.measured_bytes.load(Ordering::Relaxed), estimated) || fits(self.measure()?, cost))
     }
 
     /// Whether only the reserve was left at the last measurement.
@@ -110,7 +110,7 @@ impl SpaceQuota {
             free_bytes(dir).inspect_err(|error| warn!(%error, "cannot read the free space of a disk")).ok()
         });
         self.disk_free_bytes.store(free.min().unwrap_or(u64::MAX), Ordering::Relaxed);
-        self.admitted_bytes.store(0, Ordering::Relaxed);
+        self.estimated_bytes.store(0, Ordering::Relaxed);
         self.measured_bytes.store(bytes, Ordering::Relaxed);
         Ok(bytes)
     }
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_quota_limits_admitted_and_stored_bytes() {
+    fn the_quota_limits_estimated_and_stored_bytes() {
         let space = |quota| SpaceQuota::new(EngineDir::in_memory(Store::KEYSPACES), vec![], quota).expect("an engine");
         let one = Command::Put(put(741));
         let bounded = space(2500);
@@ -250,7 +250,7 @@ mod tests {
         assert!(bounded.has_space_for(&one).expect("the size is known"));
         assert!(
             bounded.has_space_for(&one).expect("the size is known"),
-            "nothing of it is on the engine: measured and found free"
+            "nothing was written to the engine, so measuring resets the estimate"
         );
         assert!(!space(1000).has_space_for(&one).expect("the size is known"));
         assert!(space(-1).has_space_for(&one).expect("the size is known"));

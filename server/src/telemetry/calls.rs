@@ -92,13 +92,13 @@ impl Counters {
 
 /// The counters of all threads, and the traces.
 #[derive(Debug)]
-pub(crate) struct Calls {
+pub(crate) struct CallMetrics {
     threads: Mutex<Vec<Arc<Counters>>>,
     timed: bool,
     traces: Option<Traces>,
 }
 
-impl Calls {
+impl CallMetrics {
     /// `timed`: whether to measure the latency of calls.
     pub(crate) fn new(timed: bool, traces: Option<Traces>) -> Self {
         Self { threads: Mutex::default(), timed, traces }

@@ -19,7 +19,7 @@ use raft::Leadership;
 use tokio::sync::watch;
 use types::{DurationHistogram, prometheus::Exposition};
 
-use crate::peers::traffic::Traffic;
+use crate::peers::traffic::PeerTraffic;
 
 /// Counters of one member.
 #[derive(Debug, Default)]
@@ -27,17 +27,17 @@ pub(crate) struct Metrics {
     /// Duration of writes of applied log entries.
     pub(crate) commits: DurationHistogram,
     /// Duration of installing a Raft snapshot.
-    pub(crate) installed: DurationHistogram,
+    pub(crate) snapshot_installs: DurationHistogram,
     pub(crate) proposals_failed: AtomicU64,
     pub(crate) proposals_pending: AtomicU64,
-    pub(crate) health: Health,
+    pub(crate) health: HealthMetrics,
     /// Bytes between members.
-    pub(crate) traffic: Arc<Traffic>,
+    pub(crate) traffic: Arc<PeerTraffic>,
     pub(crate) leader_changes: AtomicU64,
 }
 
 impl Metrics {
-    pub(crate) fn new(traffic: Arc<Traffic>) -> Self {
+    pub(crate) fn new(traffic: Arc<PeerTraffic>) -> Self {
         Self { traffic, ..Self::default() }
     }
 
@@ -87,7 +87,7 @@ impl Drop for PendingProposal<'_> {
 
 /// Results of health checks.
 #[derive(Debug, Default)]
-pub(crate) struct Health {
+pub(crate) struct HealthMetrics {
     healthy: AtomicU64,
     unhealthy: AtomicU64,
     checks: Mutex<Checks>,
@@ -96,7 +96,7 @@ pub(crate) struct Health {
 /// By group and check: whether the last one succeeded, the successes, the failures.
 type Checks = BTreeMap<(String, &'static str), (bool, u64, u64)>;
 
-impl Health {
+impl HealthMetrics {
     /// `/health` was requested.
     pub(crate) fn record(&self, healthy: bool) {
         let counter = if healthy { &self.healthy } else { &self.unhealthy };

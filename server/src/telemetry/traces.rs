@@ -62,9 +62,10 @@ impl Traces {
 
     /// Starts a span; `None` if the call is not traced.
     pub(crate) fn begin(&self, headers: &HeaderMap, service: &str, method: &str) -> Option<Box<Span>> {
-        let caller = TraceContextPropagator::new().extract_with_context(&Context::new(), &HeaderExtractor(headers));
+        let parent_context =
+            TraceContextPropagator::new().extract_with_context(&Context::new(), &HeaderExtractor(headers));
         let span = self.tracer.span_builder(format!("{service}/{method}")).with_kind(SpanKind::Server);
-        let mut span = span.start_with_context(&self.tracer, &caller);
+        let mut span = span.start_with_context(&self.tracer, &parent_context);
         if !span.is_recording() {
             return None;
         }

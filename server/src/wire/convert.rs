@@ -163,23 +163,23 @@ pub(crate) fn txn_response(response: TxnResponse, header: pb::ResponseHeader) ->
 }
 
 /// Headers inside a transaction have only the revision, and those of nested transactions not even that.
-fn op_response(reply: OpResponse) -> pb::ResponseOp {
+fn op_response(response: OpResponse) -> pb::ResponseOp {
     let at = |revision: Revision| pb::ResponseHeader { revision: revision.get(), ..Default::default() };
-    let response = match reply {
-        OpResponse::Range(reply) => {
-            let header = at(reply.revision);
-            response_op::Response::ResponseRange(range_response(reply, header))
+    let response = match response {
+        OpResponse::Range(response) => {
+            let header = at(response.revision);
+            response_op::Response::ResponseRange(range_response(response, header))
         }
-        OpResponse::Put(reply) => {
-            let header = at(reply.revision);
-            response_op::Response::ResponsePut(put_response(reply, header))
+        OpResponse::Put(response) => {
+            let header = at(response.revision);
+            response_op::Response::ResponsePut(put_response(response, header))
         }
-        OpResponse::DeleteRange(reply) => {
-            let header = at(reply.revision);
-            response_op::Response::ResponseDeleteRange(delete_range_response(reply, header))
+        OpResponse::DeleteRange(response) => {
+            let header = at(response.revision);
+            response_op::Response::ResponseDeleteRange(delete_range_response(response, header))
         }
-        OpResponse::Txn(reply) => {
-            response_op::Response::ResponseTxn(txn_response(reply, pb::ResponseHeader::default()))
+        OpResponse::Txn(response) => {
+            response_op::Response::ResponseTxn(txn_response(response, pb::ResponseHeader::default()))
         }
     };
     pb::ResponseOp { response: Some(response) }

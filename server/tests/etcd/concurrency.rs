@@ -89,8 +89,8 @@ impl Server {
     }
 }
 
-async fn finish<T>(requested: JoinHandle<Result<T, Status>>) -> Result<T, Status> {
-    timeout(TIMEOUT, requested).await.expect("a response in time").expect("no panic")
+async fn finish<T>(task: JoinHandle<Result<T, Status>>) -> Result<T, Status> {
+    timeout(TIMEOUT, task).await.expect("a response in time").expect("no panic")
 }
 
 fn error_of<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (Code, String) {
@@ -118,7 +118,7 @@ async fn a_lock_is_granted_in_fifo_order() {
     assert!(!third.is_finished());
     server.lease().lease_revoke(pb::LeaseRevokeRequest { id: 0x20 }).await.expect("revoked");
     assert_eq!(finish(third).await.expect("its turn").key, "name/30");
-    server.unlock("name/nobody").await;
+    server.unlock("name/missing").await;
     server.stop().await;
 }
 

@@ -38,7 +38,7 @@ impl SmallDisk {
 
     /// Fills the disk with up to `mebibytes_max` MiB, until the file is removed.
     fn fill(&self, mebibytes_max: usize) -> PathBuf {
-        let path = self.0.path().join("of-others");
+        let path = self.0.path().join("filler");
         let mut file = File::create(&path).expect("made");
         let mut chunk = vec![1; 1 << 20];
         for _ in 0..mebibytes_max {
@@ -210,9 +210,9 @@ fn expect_advice(error: &ServerError, file: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_a_corrupt_disk_does_not_start_and_gives_advice() {
-    for (part, extension) in [("log", "journal"), ("state/db-1", "log")] {
+    for (subdirectory, extension) in [("log", "journal"), ("state/db-1", "log")] {
         let dir = filled().await;
-        let file = largest(&dir.path().join("data").join(part), extension);
+        let file = largest(&dir.path().join("data").join(subdirectory), extension);
         flip(&file, 5000);
         let error = start(dir.path().join("data")).await.expect_err("it is corrupt");
         expect_advice(&error, &file);

@@ -53,12 +53,12 @@ impl Etcd {
             .expect("etcd starts");
         let channel = Endpoint::from_shared(client).expect("a URL").connect_lazy();
         let etcd = Self { process, _dir: dir, channel };
-        let responses = async {
+        let ready = async {
             while MaintenanceClient::new(etcd.channel.clone()).status(pb::StatusRequest {}).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), responses).await.expect("etcd responds");
+        tokio::time::timeout(Duration::from_secs(30), ready).await.expect("etcd responds");
         Some(etcd)
     }
 }
@@ -190,8 +190,8 @@ async fn hashes_equal_those_of_a_real_etcd() {
         let theirs = perform!(etcd.channel.clone(), step);
         let here = perform!(ours.clone(), step);
         assert_eq!(here, theirs, "seed {seed}, step {number}: {step:?}");
-        if let Ok(now) = theirs {
-            revision = now;
+        if let Ok(current_revision) = theirs {
+            revision = current_revision;
             if let Step::Compact(at) = step {
                 compacted = at;
                 // At the compacted revision itself, etcd returns the cached hash from before the compaction.

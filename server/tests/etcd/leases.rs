@@ -182,7 +182,7 @@ async fn a_long_lease_continues_from_its_checkpoint_after_a_restart() {
 
 /// The remaining TTL of a lease in seconds, once it is as expected.
 async fn remaining_ttl(member: &Member, id: i64, expected: impl Fn(i64) -> bool) -> i64 {
-    let requested = async {
+    let polling = async {
         loop {
             let request = pb::LeaseTimeToLiveRequest { id, keys: false };
             // A new leader may not respond yet.
@@ -194,7 +194,7 @@ async fn remaining_ttl(member: &Member, id: i64, expected: impl Fn(i64) -> bool)
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(DEADLINE, requested).await.expect("in time")
+    timeout(DEADLINE, polling).await.expect("in time")
 }
 
 async fn renew(member: &Member, id: i64) {

@@ -49,7 +49,7 @@ async fn drained(mut body: Body) -> (Bytes, usize, HeaderMap) {
 async fn a_long_response_is_one_message_in_several_frames() {
     let server = Server::start().await;
     let revision = i64::from(KEYS) + 1;
-    let present = server.kv().range(all()).await.expect("read").into_inner();
+    let latest = server.kv().range(all()).await.expect("read").into_inner();
     // Older revisions are not in memory.
     server.put("k", "new").await;
     let request = pb::RangeRequest { revision, ..all() };
@@ -59,11 +59,11 @@ async fn a_long_response_is_one_message_in_several_frames() {
     assert_eq!((bytes.get_u8(), bytes.get_u32() as usize), (0, bytes.len()));
     let mut response = pb::RangeResponse::decode(bytes).expect("a message");
     assert_eq!(response.header.take().expect("a header").revision, revision + 1);
-    assert_eq!(response, pb::RangeResponse { header: None, ..present });
+    assert_eq!(response, pb::RangeResponse { header: None, ..latest });
 
-    let part = server.kv().range(pb::RangeRequest { limit: 90, ..request }).await.expect("read").into_inner();
-    assert_eq!((part.kvs.len(), part.count, part.more), (90, i64::from(KEYS), true));
-    assert_eq!(part.kvs, response.kvs[..90]);
+    let limited = server.kv().range(pb::RangeRequest { limit: 90, ..request }).await.expect("read").into_inner();
+    assert_eq!((limited.kvs.len(), limited.count, limited.more), (90, i64::from(KEYS), true));
+    assert_eq!(limited.kvs, response.kvs[..90]);
     server.stop().await;
 }
 

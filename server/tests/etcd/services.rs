@@ -299,10 +299,10 @@ async fn a_waiting_lock_request_survives_changes_of_users() {
     let mut kv = KvClient::with_interceptor(server.member.routes(), as_root.clone());
     let mut auth = AuthClient::with_interceptor(server.member.routes(), as_root);
 
-    let wanted = || LockRequest { name: "l".into(), lease: 0 };
-    let first = lock.lock(wanted()).await.expect("free").into_inner();
+    let lock_request = || LockRequest { name: "l".into(), lease: 0 };
+    let first = lock.lock(lock_request()).await.expect("free").into_inner();
     let mut other = lock.clone();
-    let waiting = tokio::spawn(async move { other.lock(wanted()).await });
+    let waiting = tokio::spawn(async move { other.lock(lock_request()).await });
     let queue = || pb::RangeRequest { key: "l/".into(), range_end: "l0".into(), ..Default::default() };
     while kv.range(queue()).await.expect("read").into_inner().count < 2 {
         tokio::time::sleep(Duration::from_millis(10)).await;

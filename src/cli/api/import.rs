@@ -87,7 +87,7 @@ fn rate(text: &str) -> Result<Value, &'static str> {
 }
 
 fn name_of(title: &str) -> Option<String> {
-    let words = title.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let words = title.split(|character: char| !character.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     Some(words.collect::<Vec<_>>().join("-").to_lowercase()).filter(|name| resources::is_dns_label(name))
 }
 
@@ -142,7 +142,7 @@ fn operations(openapi: &Value, base_path: &str) -> Result<Vec<Value>, String> {
             }
             // An empty requirement makes the others optional.
             let security = operation.get("security").unwrap_or(&openapi["security"]).as_array();
-            if security.is_some_and(|choices| choices.is_empty() || choices.contains(&json!({}))) {
+            if security.is_some_and(|requirements| requirements.is_empty() || requirements.contains(&json!({}))) {
                 imported["anonymous"] = true.into();
             }
             operations.push(imported);

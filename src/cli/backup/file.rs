@@ -40,10 +40,10 @@ pub(super) struct Header {
 }
 
 impl Header {
-    pub(super) fn new(mesh: &TrustDomain, keys: &IssuingCa) -> Self {
+    pub(super) fn new(trust_domain: &TrustDomain, keys: &IssuingCa) -> Self {
         Self {
             format: FORMAT.to_owned(),
-            trust_domain: mesh.to_string(),
+            trust_domain: trust_domain.to_string(),
             created: types::rfc3339(SystemTime::now()),
             ca_keys: BASE64_STANDARD.encode(keys.encode_to_vec()),
         }

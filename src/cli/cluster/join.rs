@@ -134,9 +134,9 @@ impl JoinArgs {
             failure.hint("give --advertise HOST")
         };
         let first = self.endpoint.split(',').next().unwrap_or_default();
-        let other = || first.to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable.into());
-        let own = other().and_then(net::source_address).map_err(unknown)?;
-        Ok(Host::Ip(own))
+        let remote_address = || first.to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable.into());
+        let source_ip = remote_address().and_then(net::source_address).map_err(unknown)?;
+        Ok(Host::Ip(source_ip))
     }
 }
 

@@ -150,10 +150,10 @@ impl ConfigFile {
     /// Adds the context of a mesh that was just created or restored. It replaces only a context of the same mesh. If
     /// another mesh has the name, a number is appended. Returns the name.
     pub(crate) fn add_with_unique_name(&self, mut export: ContextExport) -> Result<String, Failure> {
-        let own = export.credentials()?.bundle();
+        let trust_bundle = export.credentials()?.bundle();
         let is_same_mesh = |other: Credentials| {
-            other.trust_domain() == *own.trust_domain()
-                && other.bundle().roots().iter().any(|root| own.roots().contains(root))
+            other.trust_domain() == *trust_bundle.trust_domain()
+                && other.bundle().roots().iter().any(|root| trust_bundle.roots().contains(root))
         };
         let mut others = self.read()?.contexts;
         others.retain(|other| !read_credentials(&other.credentials).is_ok_and(is_same_mesh));

@@ -65,8 +65,8 @@ async fn with_timeout<T>(step: impl Future<Output = Result<T, impl Into<anyhow::
     result.map_err(|_| anyhow::anyhow!("no response within {CHECK_TIMEOUT:?}"))?.map_err(Into::into)
 }
 
-fn clock(address: &str, server: SystemTime, own: SystemTime) -> CheckResult {
-    let (skew, direction) = match own.duration_since(server) {
+fn clock(address: &str, server: SystemTime, local_time: SystemTime) -> CheckResult {
+    let (skew, direction) = match local_time.duration_since(server) {
         Ok(skew) => (skew, "ahead of"),
         Err(error) => (error.duration(), "behind"),
     };
@@ -88,12 +88,12 @@ mod tests {
     #[test]
     fn clock_skew_is_reported_in_both_directions() {
         let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-        for (own, severity, text) in [
+        for (local_time, severity, text) in [
             (1002, Severity::Ok, "clocks agree"),
             (1030, Severity::Warning, "30 s ahead of"),
             (880, Severity::Error, "2 min behind"),
         ] {
-            let result = clock("a:1", at(1000), at(own));
+            let result = clock("a:1", at(1000), at(local_time));
             assert!(result.severity == severity && result.message.contains(text), "{result:?}");
         }
     }

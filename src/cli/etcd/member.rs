@@ -89,10 +89,10 @@ fn print_environment(name: &str, added: &MemberAddResponse) -> io::Result<()> {
         member.peer_urls.iter().map(move |url| format!("{name}={url}"))
     });
     let cluster = members.collect::<Vec<_>>().join(",");
-    let own = added.member.peer_urls.join(",");
+    let advertise_peer_urls = added.member.peer_urls.join(",");
     writeln!(
         io::stdout(),
         "\nETCD_NAME=\"{name}\"\nETCD_INITIAL_CLUSTER=\"{cluster}\"\n\
-         ETCD_INITIAL_ADVERTISE_PEER_URLS=\"{own}\"\nETCD_INITIAL_CLUSTER_STATE=\"existing\""
+         ETCD_INITIAL_ADVERTISE_PEER_URLS=\"{advertise_peer_urls}\"\nETCD_INITIAL_CLUSTER_STATE=\"existing\""
     )
 }

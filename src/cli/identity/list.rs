@@ -62,10 +62,13 @@ pub(super) struct IdentityFilter {
 
 /// Parses `NAMESPACE` or `NAMESPACE/SERVICE_ACCOUNT`.
 pub(super) fn filter(text: &str) -> Result<IdentityFilter, String> {
-    let (namespace, account) = text.split_once('/').map_or((text, None), |(first, rest)| (first, Some(rest)));
+    let (namespace, service_account) = text.split_once('/').map_or((text, None), |(first, rest)| (first, Some(rest)));
     let namespace = Namespace::parse(namespace).map_err(|error| error.to_string())?.to_string();
-    let account = account.map(ServiceAccount::parse).transpose().map_err(|error| error.to_string())?;
-    Ok(IdentityFilter { namespace, service_account: account.map(|account| account.to_string()).unwrap_or_default() })
+    let service_account = service_account.map(ServiceAccount::parse).transpose().map_err(|error| error.to_string())?;
+    Ok(IdentityFilter {
+        namespace,
+        service_account: service_account.map(|service_account| service_account.to_string()).unwrap_or_default(),
+    })
 }
 
 impl ListArgs {
@@ -148,10 +151,10 @@ mod tests {
 
     use super::*;
 
-    fn certificate(account: &str, serial: &str, kind: Kind) -> IssuedCertificate {
+    fn certificate(service_account: &str, serial: &str, kind: Kind) -> IssuedCertificate {
         IssuedCertificate {
             serial: serial.into(),
-            spiffe_id: format!("spiffe://cluster.local/ns/default/sa/{account}"),
+            spiffe_id: format!("spiffe://cluster.local/ns/default/sa/{service_account}"),
             log_index: 30,
             not_before: 1_000_000,
             not_after: 1_000_000 + 86_400,
@@ -190,7 +193,7 @@ default/ratings   4b       1970-01-12T13:46:40Z   1970-01-13T13:46:40Z (23 h)   
     }
 
     #[test]
-    fn a_filter_names_a_namespace_or_an_account() {
+    fn a_filter_names_a_namespace_or_a_service_account() {
         let is = |namespace: &str, service_account: &str| {
             Ok(IdentityFilter { namespace: namespace.into(), service_account: service_account.into() })
         };

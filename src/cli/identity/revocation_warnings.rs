@@ -38,7 +38,7 @@ pub(super) async fn warn_of_grants(client: &Client, identity: &str) -> io::Resul
 
 /// Warns of the `EditorGrant`s that remain, if `identity` is that of an editor.
 pub(super) async fn warn_of_editor_grants(client: &Client, identity: &str) -> io::Result<()> {
-    let prefix = format!("{SYSTEM_NAMESPACE}/{}-", UserRole::Editor.account_prefix());
+    let prefix = format!("{SYSTEM_NAMESPACE}/{}-", UserRole::Editor.service_account_prefix());
     let Some(name) = identity.strip_prefix(&prefix) else { return Ok(()) };
     let Ok(Ok(granted)) = timeout(QUERY_TIMEOUT, granted_namespaces(client, name)).await else { return Ok(()) };
     let Some(namespaces) = listed(granted.into_iter()) else { return Ok(()) };

@@ -65,24 +65,24 @@ impl RevokeArgs {
         let is_federated = has_peers(&client).await?;
         let revoked = client.revoke(target, &reason).await.map_err(failed)?;
         let lagging = if is_federated { await_acknowledgements(&client, None).await } else { Ok(Vec::new()) };
-        let account = identity.as_deref().map(super::text::short_identity);
+        let service_account = identity.as_deref().map(super::text::short_identity);
         revocation_warnings::warn_of_open_connections(&client).await?;
-        if let Some(account) = &account {
-            revocation_warnings::warn_of_grants(&client, account).await?;
-            revocation_warnings::warn_of_editor_grants(&client, account).await?;
+        if let Some(service_account) = &service_account {
+            revocation_warnings::warn_of_grants(&client, service_account).await?;
+            revocation_warnings::warn_of_editor_grants(&client, service_account).await?;
         }
         let mut out = io::stdout().lock();
         writeln!(out, "Revoked: {}", count(revoked.certificates, revoked.tokens))?;
         fail_if_lagging(&lagging?)?;
         writeln!(out, "Connected proxies and members reject them within a second.")?;
-        let account = account.as_deref().unwrap_or("NAMESPACE/SERVICE_ACCOUNT");
+        let service_account = service_account.as_deref().unwrap_or("NAMESPACE/SERVICE_ACCOUNT");
         // Users and hosts do not join by a workload's token.
-        if account.split('/').next() == Some(types::SYSTEM_NAMESPACE) {
+        if service_account.split('/').next() == Some(types::SYSTEM_NAMESPACE) {
             return Ok(());
         }
         Ok(writeln!(
             out,
-            "To let the workload rejoin, create a join token and start its proxy with it:\n  meshstore cluster token create {account} > token"
+            "To let the workload rejoin, create a join token and start its proxy with it:\n  meshstore cluster token create {service_account} > token"
         )?)
     }
 }

@@ -157,8 +157,8 @@ async fn follow(mut client: Client, admin: &AdminFlags, timeout: Duration) -> Re
             }
             return Ok(());
         }
-        let ends_at = ca::Time::now().saturating_add(deadline.saturating_duration_since(Instant::now())).to_wire();
-        if Instant::now() >= deadline || all.iter().any(|one| one.bundle_refresh_until > ends_at) {
+        let follow_until = ca::Time::now().saturating_add(deadline.saturating_duration_since(Instant::now())).to_wire();
+        if Instant::now() >= deadline || all.iter().any(|one| one.bundle_refresh_until > follow_until) {
             // The caller's own renewal may have changed it.
             let all = client.trusted_cas().await.map_err(failed)?;
             for one in all.iter().filter(|one| one.waits_for_total > 0) {

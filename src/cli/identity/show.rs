@@ -55,13 +55,13 @@ fn selector(text: &str) -> Result<CertificateSelector, String> {
     if text.len() == SERIAL_DIGITS && text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Ok(CertificateSelector::Serial(text.to_lowercase()));
     }
-    let account = if text.starts_with("spiffe://") {
+    let service_account = if text.starts_with("spiffe://") {
         let id = SpiffeId::parse(text).map_err(|error| error.to_string())?;
         text::short_identity(&id.to_string())
     } else {
         text.to_owned()
     };
-    match list::filter(&account) {
+    match list::filter(&service_account) {
         Ok(filter) if !filter.service_account.is_empty() => Ok(CertificateSelector::Identity(filter)),
         _ => Err(format!("{text:?} is neither NAMESPACE/SERVICE_ACCOUNT, nor a SPIFFE ID, nor a serial number")),
     }

@@ -42,8 +42,9 @@ impl ProxiesByCertificate {
 /// `NAMESPACE/SERVICE_ACCOUNT` of a SPIFFE ID.
 pub(super) fn short_identity(spiffe_id: &str) -> String {
     let id = SpiffeId::parse(spiffe_id).ok();
-    let account = id.as_ref().and_then(SpiffeId::service_account);
-    account.map_or_else(|| spiffe_id.to_owned(), |(namespace, account)| format!("{namespace}/{account}"))
+    let service_account = id.as_ref().and_then(SpiffeId::service_account);
+    service_account
+        .map_or_else(|| spiffe_id.to_owned(), |(namespace, service_account)| format!("{namespace}/{service_account}"))
 }
 
 fn time(seconds: i64) -> Option<Time> {
@@ -92,8 +93,8 @@ pub(super) fn attestation(attestation: Option<&Attestation>) -> String {
 
 /// The service account of an administrator, which is its name.
 fn name(administrator: &str) -> String {
-    let account = short_identity(administrator);
-    account.rsplit_once('/').map_or(account.clone(), |(_, name)| name.to_owned())
+    let service_account = short_identity(administrator);
+    service_account.rsplit_once('/').map_or(service_account.clone(), |(_, name)| name.to_owned())
 }
 
 pub(super) fn document(one: &IssuedCertificate, proxies: &ProxiesByCertificate) -> Value {

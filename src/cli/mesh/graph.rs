@@ -315,9 +315,9 @@ mod tests {
 
     #[test]
     fn peers_are_named_by_what_is_known() {
-        let peer = |namespace: &str, account: &str, app: &str, service: &str| TrafficPeer {
+        let peer = |namespace: &str, service_account: &str, app: &str, service: &str| TrafficPeer {
             namespace: namespace.into(),
-            service_account: account.into(),
+            service_account: service_account.into(),
             app: app.into(),
             service: service.into(),
             ..TrafficPeer::default()

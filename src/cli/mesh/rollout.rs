@@ -64,7 +64,7 @@ pub(crate) struct ActionArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StartArgs {
-    /// The label `version` that serves now [default: the one that the last rollout has left]
+    /// The label `version` of the stable version [default: the one that the last rollout has left]
     #[arg(long, value_name = "VERSION")]
     from: Option<String>,
     /// The label `version` of the canary
@@ -157,13 +157,13 @@ impl StartArgs {
         }))
     }
 
-    /// The version that serves now.
+    /// The stable version of the new rollout.
     async fn stable(&self, client: &Client) -> Result<String, Failure> {
         let ActionArgs { service, .. } = &self.common;
         let last = client.mesh_rollouts(self.common.request()).await.map_err(failed)?.rollouts.pop();
         let Some(last) = last else {
             let failure = Failure::bad_args(format!("{service} has no rollout yet, so its stable version is unknown"));
-            return self.from.clone().ok_or(failure.hint("give the label `version` that serves now by --from"));
+            return self.from.clone().ok_or(failure.hint("give the label `version` of the stable version by --from"));
         };
         let [stable, canary] = [last.stable, last.canary].map(|version| version.unwrap_or_default().version);
         let is_new = canary != self.to;

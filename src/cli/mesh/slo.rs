@@ -62,9 +62,9 @@ fn row(objective: &ObjectiveState) -> Vec<String> {
 
 /// The name of the service, if it is in the SLO's namespace. Otherwise its host name.
 fn short_name(objective: &ObjectiveState) -> &str {
-    let own =
+    let local_service =
         types::names::service_of_host(&objective.service).filter(|(_, namespace)| *namespace == objective.namespace);
-    own.map_or(&objective.service, |(name, _)| name)
+    local_service.map_or(&objective.service, |(name, _)| name)
 }
 
 fn document(objective: &ObjectiveState) -> Value {

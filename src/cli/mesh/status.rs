@@ -119,7 +119,7 @@ fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -
     let mut row = vec![
         node.full_name(),
         // A proxy chooses its name. Its service account is that of its certificate.
-        state.spiffe_id.rsplit_once("/sa/").map_or("-", |(_, account)| account).to_owned(),
+        state.spiffe_id.rsplit_once("/sa/").map_or("-", |(_, service_account)| service_account).to_owned(),
         node.kind.to_owned(),
         proxy.member.clone(),
         SyncStatus::of(proxy, &status.revisions).to_string(),

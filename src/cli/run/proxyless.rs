@@ -45,7 +45,7 @@ impl Args {
             bind: (Ipv4Addr::UNSPECIFIED, number).into(),
             app_port: number,
         };
-        let chosen = ResolvedRunSettings {
+        let resolved = ResolvedRunSettings {
             name: self.name.clone().unwrap_or_else(|| self.random_name()),
             labels: join_config.labels.clone(),
             servers: self.servers(&join_config)?.iter().map(ToString::to_string).collect(),
@@ -59,9 +59,9 @@ impl Args {
             proxyless: Some(temporary.path().to_owned()),
             http_outbound: None,
             hot_restart: restarter.hot_restart.clone(),
-            ..self.config(chosen, None, join_config)?
+            ..self.config(resolved, None, join_config)?
         };
-        let launch = ApplicationSpec {
+        let spec = ApplicationSpec {
             name: self.instance_name(&config),
             command: &self.command,
             variables: &[("GRPC_XDS_BOOTSTRAP", temporary.path().join(GRPC_BOOTSTRAP_FILE).display().to_string())],
@@ -70,9 +70,7 @@ impl Args {
             waits_for_daemon: false,
             stop_signal: self.stop_signal,
         };
-        exit_as(
-            Box::pin(host::with_certificate_renewal(host, capture::run(config, launch, None, None, restarter))).await,
-        )
+        exit_as(Box::pin(host::with_certificate_renewal(host, capture::run(config, spec, None, None, restarter))).await)
     }
 
     fn check_proxyless(&self) -> Result<(), Failure> {

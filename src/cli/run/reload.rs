@@ -47,10 +47,10 @@ impl Args {
     /// Takes over from the running proxy. The certificate is in the state directory, so this needs no token and no control plane.
     pub(super) async fn run_proxy_only(&self, restarter: HotRestarter) -> Result<(), Failure> {
         let hot_restart = restarter.hot_restart.clone();
-        let chosen: ResolvedRunSettings = hot_restart.load(HOT_RESTART_NAME)?.ok_or_else(|| {
+        let resolved: ResolvedRunSettings = hot_restart.load(HOT_RESTART_NAME)?.ok_or_else(|| {
             Failure::bad_args("--proxy-only is only for a hot restart").hint("use 'meshstore proxy reload'")
         })?;
-        let host = if chosen.uses_host { self.host.joined().await? } else { None };
+        let host = if resolved.uses_host { self.host.joined().await? } else { None };
         let join_config = match (&self.trust_bundle, &host) {
             (Some(roots), _) => token_config(roots, self.token_file.as_deref().filter(|file| file.is_file()))?,
             (None, Some(host)) => host.join_config(),
@@ -62,7 +62,7 @@ impl Args {
             }
         };
         let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports)?;
-        let config = self.config(chosen, sockets.as_ref(), Config { hot_restart, ..join_config })?;
+        let config = self.config(resolved, sockets.as_ref(), Config { hot_restart, ..join_config })?;
         Ok(Box::pin(host::with_certificate_renewal(host, capture::run_proxy_only(config, sockets, restarter))).await?)
     }
 }

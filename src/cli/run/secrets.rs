@@ -18,7 +18,7 @@ const STATE_DIRS: [&str; 4] =
     ["meshstore-proxy", "/var/lib/meshstore-sidecar", "/var/lib/meshstore-gateway", "/var/lib/meshstore-run"];
 /// The files of `meshstore-backup.service`, which together give the CA's keys.
 const BACKUP_PATHS: [&str; 2] = ["/var/backups/meshstore", "/etc/meshstore/backup-passphrase"];
-/// The data directories of the manual and of the package.
+/// The data directories of the documentation and of the package.
 const DATA_DIRS: [&str; 2] = ["/var/lib/meshstore", server_unit::DATA_DIR];
 /// Entries of a directory that are searched for data directories and credentials.
 const ENTRIES_MAX: usize = 4_096;

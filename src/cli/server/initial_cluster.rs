@@ -67,7 +67,7 @@ impl InitialClusterFlags {
             // As in etcd, the default is a cluster of this member alone.
             return Ok(InitialCluster::Single);
         }
-        let own = named.iter().find(|one| one.name == member.name).ok_or_else(|| {
+        let local_member = named.iter().find(|one| one.name == member.name).ok_or_else(|| {
             let failure = Failure::bad_args(format!("--initial-cluster does not have this member, {:?}", member.name));
             failure.hint("give the name of this member by --name")
         })?;
@@ -76,11 +76,11 @@ impl InitialClusterFlags {
             urls.sort_unstable();
             urls
         };
-        if sorted(&own.peer_urls) != sorted(&member.advertise_peer_urls) {
+        if sorted(&local_member.peer_urls) != sorted(&member.advertise_peer_urls) {
             let failure = Failure::bad_args(format!(
                 "--initial-cluster has {} at {}, but --initial-advertise-peer-urls has {}",
-                own.name,
-                own.peer_urls.join(","),
+                local_member.name,
+                local_member.peer_urls.join(","),
                 member.advertise_peer_urls.join(",")
             ));
             return Err(failure.hint("both must have the same URLs"));

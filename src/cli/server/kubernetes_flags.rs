@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::builder::BoolishValueParser;
-use member::{KubernetesSettings, OwnPod};
+use member::{KubernetesSettings, LocalPod};
 
 use super::variable;
 use crate::cli::{failure::Failure, mesh::CREDENTIALS};
@@ -53,7 +53,7 @@ impl KubernetesFlags {
             controllers: kubernetes::Settings { image, server },
             pod: self
                 .kubernetes_token_file
-                .map(|token_file| OwnPod { token_file, credentials_dir: CREDENTIALS.into() }),
+                .map(|token_file| LocalPod { token_file, credentials_dir: CREDENTIALS.into() }),
             listen_webhooks: self
                 .listen_webhook_addr
                 .unwrap_or((Ipv4Addr::UNSPECIFIED, kubernetes::WEBHOOK_PORT).into()),

@@ -10,7 +10,7 @@ use std::{fs, path::Path, time::Duration};
 use anyhow::{Context, anyhow, bail};
 use client::{Client, membership::JoinRequest};
 use kubernetes::{ApiClient, CONTROL_PLANE_PORT, published_trust_bundle, server_host, server_name};
-use member::OwnPod;
+use member::LocalPod;
 use member::bootstrap::{self, MtlsMode};
 use server::{member_ca_keys, workload_ca_keys};
 use tasks::Backoff;
@@ -29,7 +29,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_s
 /// What a data directory has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Volume {
-    /// No CA, or the rest of an interrupted attempt to join.
+    /// No CA, or the leftovers of an interrupted attempt to join.
     Empty,
     /// A store and the mesh's CA, but no CA for members: a restored backup, or an interrupted bootstrap.
     Restored,
@@ -51,7 +51,7 @@ impl Volume {
 /// Returns once the data directory has a member of the mesh, or `stop` is cancelled.
 pub(super) async fn become_member(
     member: &server::Config,
-    pod: &OwnPod,
+    pod: &LocalPod,
     mtls: Option<MtlsMode>,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
@@ -90,7 +90,7 @@ fn bootstraps(name: &str, volume: Volume, is_recorded: bool) -> bool {
     name == server_name(0) && (volume == Volume::Restored || !is_recorded)
 }
 
-async fn create(member: &server::Config, pod: &OwnPod, mtls: Option<MtlsMode>) -> anyhow::Result<()> {
+async fn create(member: &server::Config, pod: &LocalPod, mtls: Option<MtlsMode>) -> anyhow::Result<()> {
     let settings = bootstrap::Settings {
         member: member.clone(),
         trust_domain: None,
@@ -104,7 +104,7 @@ async fn create(member: &server::Config, pod: &OwnPod, mtls: Option<MtlsMode>) -
     Ok(())
 }
 
-async fn join(member: &server::Config, pod: &OwnPod, roots: &str) -> anyhow::Result<()> {
+async fn join(member: &server::Config, pod: &LocalPod, roots: &str) -> anyhow::Result<()> {
     let roots = TrustBundle::from_pem(roots.as_bytes()).context("the published trust bundle is invalid")?;
     let credentials = Credentials::new(roots, None)?;
     let trust_domain = credentials.trust_domain();
@@ -125,7 +125,7 @@ async fn join(member: &server::Config, pod: &OwnPod, roots: &str) -> anyhow::Res
     };
     let response = client.join_cluster(request).await.map_err(|error| {
         anyhow!(
-            "the volume is empty, and no server of the existing mesh {trust_domain} has admitted this one: {error}. If the only \
+            "the volume is empty, and no server of the existing mesh {trust_domain} has let this one join: {error}. If the only \
              volume is lost, or two of three, restore a backup (docs/operations/kubernetes.md), or start over with 'meshstore \
              uninstall --purge'"
         )

@@ -125,9 +125,9 @@ fn invalid_combinations_are_rejected_as_in_etcd() {
     assert!(resolved(&["--heartbeat-interval", "10", "--election-timeout", "50"]).is_ok());
     let zeros = resolved(&["--snapshot-count", "0", "--max-concurrent-streams", "0"]).unwrap();
     assert_eq!((zeros.member.snapshot_count, zeros.http2.streams_max), (10_000, 10_000));
-    for (given, taken) in [("1ms", 100), ("0s", 600_000), ("100ms", 100), ("1s", 1000)] {
+    for (given, effective) in [("1ms", 100), ("0s", 600_000), ("100ms", 100), ("1s", 1000)] {
         let member = resolved(&["--watch-progress-notify-interval", given]).unwrap().member;
-        assert_eq!(member.watch_progress_interval, Duration::from_millis(taken), "{given}");
+        assert_eq!(member.watch_progress_interval, Duration::from_millis(effective), "{given}");
     }
 }
 
@@ -164,8 +164,8 @@ fn clusters_are_created_and_joined_as_in_etcd() {
     let alone = ["--name", "a", "--initial-advertise-peer-urls", "http://10.0.0.1:2380"];
     let alone = resolved(&[&alone[..], &["--initial-cluster", "a=http://10.0.0.1:2380"]].concat()).unwrap();
     assert_eq!((alone.member.initial_cluster, alone.listen_peers), (server::InitialCluster::Single, vec![]));
-    let own = ["--name", "a", "--initial-advertise-peer-urls", "https://10.0.0.1:2380"];
-    let with = |more: &[&'static str]| [&own[..], more].concat();
+    let local_member = ["--name", "a", "--initial-advertise-peer-urls", "https://10.0.0.1:2380"];
+    let with = |more: &[&'static str]| [&local_member[..], more].concat();
     let two = "a=https://10.0.0.1:2380,b=https://10.0.0.2:2380";
     let formed = resolved(&with(&["--initial-cluster", two])).unwrap();
     assert!(matches!(&formed.member.initial_cluster, server::InitialCluster::Members(all) if all.len() == 2));
@@ -229,8 +229,8 @@ fn etcds_flags() -> impl Iterator<Item = &'static str> {
 #[test]
 fn all_flags_of_etcd_are_accepted_with_their_defaults() {
     for word in etcds_flags() {
-        let taken = resolved(&[word]).map(drop).map_err(|failure| failure.to_string());
-        assert_eq!(taken, Ok(()), "{word}");
+        let outcome = resolved(&[word]).map(drop).map_err(|failure| failure.to_string());
+        assert_eq!(outcome, Ok(()), "{word}");
     }
     let all: Vec<_> = etcds_flags().collect();
     assert!(all.len() > 100 && resolved(&all).is_ok(), "{}", error_of(&all));
@@ -334,8 +334,8 @@ fn unsupported_keys_of_a_file_are_errors() {
 
 #[test]
 fn all_flags_are_documented() {
-    let manual = include_str!("../../../docs/reference/server-flags.md");
-    let table = manual.split("\n## ").find(|section| section.starts_with("Flags")).unwrap();
+    let reference = include_str!("../../../docs/reference/server-flags.md");
+    let table = reference.split("\n## ").find(|section| section.starts_with("Flags")).unwrap();
     let rows = table.lines().filter_map(|line| line.strip_prefix("| `--"));
     let mut documented: Vec<_> = rows
         .flat_map(|row| row.split_once(" |").unwrap().0.split(", "))

@@ -54,10 +54,10 @@ pub fn file(bytes: &[u8]) {
 pub fn corrupt(bytes: &[u8]) {
     let mut corrupted = SAMPLE.clone();
     let pages = corrupted.len() / PAGE_BYTES;
-    for change in bytes.chunks_exact(MUTATION_BYTES) {
-        let page = usize::from(change[0]) % pages;
-        let field = usize::from(u16::from_be_bytes([change[1], change[2]])) % PAGE_BYTES;
-        corrupted[page * PAGE_BYTES + field] = change[3];
+    for mutation in bytes.chunks_exact(MUTATION_BYTES) {
+        let page = usize::from(mutation[0]) % pages;
+        let field = usize::from(u16::from_be_bytes([mutation[1], mutation[2]])) % PAGE_BYTES;
+        corrupted[page * PAGE_BYTES + field] = mutation[3];
     }
     for meta in corrupted.chunks_exact_mut(PAGE_BYTES).take(2) {
         let checked = HEADER_BYTES..HEADER_BYTES + META_BYTES - size_of::<u64>();
@@ -81,7 +81,7 @@ mod tests {
     }
 
     /// Mutations of headers and element tables are more likely than mutations of data.
-    fn change() -> impl Strategy<Value = [u8; MUTATION_BYTES]> {
+    fn mutation() -> impl Strategy<Value = [u8; MUTATION_BYTES]> {
         let field = prop_oneof![3 => 0_u16..96, 1 => any::<u16>()];
         (any::<u8>(), field, any::<u8>()).prop_map(|(page, field, byte)| {
             let [high, low] = field.to_be_bytes();
@@ -96,8 +96,8 @@ mod tests {
         }
 
         #[test]
-        fn a_corrupt_file_is_parsed_or_rejected(changes in vec(change(), 0..12)) {
-            corrupt(&changes.concat());
+        fn a_corrupt_file_is_parsed_or_rejected(mutations in vec(mutation(), 0..12)) {
+            corrupt(&mutations.concat());
         }
     }
 }

@@ -19,12 +19,12 @@ use crate::{
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
 
 /// Appends pages to the file.
-pub(crate) struct Pages<W> {
+pub(crate) struct PageWriter<W> {
     pub(crate) out: W,
     pub(crate) next: u64,
 }
 
-impl<W: Write> Pages<W> {
+impl<W: Write> PageWriter<W> {
     /// Starts after the two meta pages.
     pub(crate) fn new(out: W) -> Self {
         Self { out, next: FIRST_PAGE }
@@ -79,7 +79,7 @@ impl Tree {
     /// Adds a key, which must be greater than the last one.
     pub(crate) fn put<W: Write>(
         &mut self,
-        pages: &mut Pages<W>,
+        pages: &mut PageWriter<W>,
         flags: LeafFlags,
         key: &[u8],
         value: &[u8],
@@ -97,7 +97,7 @@ impl Tree {
 
     fn add<W: Write>(
         &mut self,
-        pages: &mut Pages<W>,
+        pages: &mut PageWriter<W>,
         level: usize,
         element: Element,
         key: &[u8],
@@ -114,13 +114,13 @@ impl Tree {
     }
 
     /// Writes the page of a level, and adds it to the level above.
-    fn flush<W: Write>(&mut self, pages: &mut Pages<W>, level: usize) -> Result<(), Error> {
+    fn flush<W: Write>(&mut self, pages: &mut PageWriter<W>, level: usize) -> Result<(), Error> {
         let (first, page) = self.levels[level].write(pages)?;
         self.add(pages, level + 1, Element::Branch { page }, &first, &[])
     }
 
     /// Writes the remaining pages. `inline` allows a small bucket to be stored inline.
-    pub(crate) fn finish<W: Write>(mut self, pages: &mut Pages<W>, inline: bool) -> Result<Root, Error> {
+    pub(crate) fn finish<W: Write>(mut self, pages: &mut PageWriter<W>, inline: bool) -> Result<Root, Error> {
         let only = &self.levels[0];
         if inline && self.levels.len() == 1 && only.bytes() <= INLINE_BYTES_MAX {
             let header = header(0, LEAF, only.elements.len(), 1)?;
@@ -173,7 +173,7 @@ impl Level {
     }
 
     /// Writes the page and starts the next one. Returns the page's first key and its number.
-    fn write<W: Write>(&mut self, pages: &mut Pages<W>) -> Result<(Vec<u8>, u64), Error> {
+    fn write<W: Write>(&mut self, pages: &mut PageWriter<W>) -> Result<(Vec<u8>, u64), Error> {
         let page = pages.write(self.kind, self.elements.len(), &[&self.table(), &self.data])?;
         let first = self.elements.first().map_or(0, |(_, key_bytes)| *key_bytes);
         let first = self.data[..first].to_vec();

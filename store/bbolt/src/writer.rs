@@ -11,7 +11,7 @@ use std::{
 use crate::{
     Error,
     format::{FREELIST, Meta, PAGE_BYTES, WRITTEN_PAGE_BYTES, bucket_value},
-    tree::{LeafFlags, Pages, Root, Tree},
+    tree::{LeafFlags, PageWriter, Root, Tree},
 };
 
 /// Size of the write buffer.
@@ -20,13 +20,13 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// A file that is being written. Until [`Writer::finish`], no reader accepts it as a database.
 #[derive(Debug)]
 pub struct Writer<W: Write + Seek> {
-    pages: Pages<BufWriter<W>>,
+    pages: PageWriter<BufWriter<W>>,
     buckets: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-impl<W: Write + std::fmt::Debug> std::fmt::Debug for Pages<W> {
+impl<W: Write + std::fmt::Debug> std::fmt::Debug for PageWriter<W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pages").field("next", &self.next).finish_non_exhaustive()
+        f.debug_struct("PageWriter").field("next", &self.next).finish_non_exhaustive()
     }
 }
 
@@ -38,7 +38,7 @@ impl<W: Write + Seek> Writer<W> {
     pub fn new(out: W) -> Result<Self, Error> {
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
         out.write_all(&[0; 2 * PAGE_BYTES])?;
-        Ok(Self { pages: Pages::new(out), buckets: BTreeMap::new() })
+        Ok(Self { pages: PageWriter::new(out), buckets: BTreeMap::new() })
     }
 
     /// Starts a bucket. Buckets may come in any order, but each name only once.
@@ -65,7 +65,7 @@ impl<W: Write + Seek> Writer<W> {
             return Err(Error::Unwritable("the root bucket has no page"));
         };
         let freelist = self.pages.write(FREELIST, 0, &[])?;
-        let Pages { mut out, next: pages } = self.pages;
+        let PageWriter { mut out, next: pages } = self.pages;
         for transaction in [0, 1] {
             out.seek(SeekFrom::Start(transaction * PAGE_BYTES as u64))?;
             let meta = Meta { page_bytes: WRITTEN_PAGE_BYTES, root, freelist, pages, transaction };

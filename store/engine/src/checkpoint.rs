@@ -38,13 +38,13 @@ pub struct CheckpointFile {
 pub struct Checkpoint {
     id: String,
     files: Vec<CheckpointFile>,
-    source: Source,
+    source: CheckpointSource,
     /// The content of the checksums file. Computed on first use.
     checksums: Mutex<Option<Bytes>>,
 }
 
 #[derive(Debug)]
-pub(crate) enum Source {
+pub(crate) enum CheckpointSource {
     /// A directory that belongs to this checkpoint and has its files.
     Directory(OwnedDir),
     /// The content of the only file.
@@ -68,10 +68,12 @@ impl Drop for OwnedDir {
 
 impl Checkpoint {
     /// Lists the files that `source` holds now.
-    pub(crate) fn new(id: String, source: Source) -> Result<Self, EngineError> {
+    pub(crate) fn new(id: String, source: CheckpointSource) -> Result<Self, EngineError> {
         let mut files = match &source {
-            Source::Directory(dir) => list_files(&dir.0)?,
-            Source::Memory(bytes) => vec![CheckpointFile { name: "memory".to_owned(), bytes: bytes.len() as u64 }],
+            CheckpointSource::Directory(dir) => list_files(&dir.0)?,
+            CheckpointSource::Memory(bytes) => {
+                vec![CheckpointFile { name: "memory".to_owned(), bytes: bytes.len() as u64 }]
+            }
         };
         let bytes = files.iter().map(|file| checksum_line(file, 0).len() as u64).sum();
         files.push(CheckpointFile { name: CHECKSUMS.to_owned(), bytes });
@@ -98,8 +100,8 @@ impl Checkpoint {
         let left = usize::try_from(end.saturating_sub(offset)).unwrap_or(usize::MAX);
         match &self.source {
             _ if name == CHECKSUMS => Ok(slice(&self.checksums()?, offset, bytes)),
-            Source::Memory(whole) => Ok(slice(whole, offset, bytes)),
-            Source::Directory(dir) => {
+            CheckpointSource::Memory(whole) => Ok(slice(whole, offset, bytes)),
+            CheckpointSource::Directory(dir) => {
                 let path = dir.0.join(name);
                 let mut chunk = vec![0; bytes.min(left)];
                 let file = File::open(&path).map_err(io_error(&path))?;
@@ -118,8 +120,8 @@ impl Checkpoint {
         let mut text = String::new();
         for file in self.files.iter().filter(|file| file.name != CHECKSUMS) {
             let crc = match &self.source {
-                Source::Memory(whole) => crc32c::crc32c(whole),
-                Source::Directory(dir) => file_checksum(&dir.0.join(&file.name), file.bytes)?,
+                CheckpointSource::Memory(whole) => crc32c::crc32c(whole),
+                CheckpointSource::Directory(dir) => file_checksum(&dir.0.join(&file.name), file.bytes)?,
             };
             text.push_str(&checksum_line(file, crc));
         }

@@ -25,10 +25,10 @@ use rand::RngExt;
 
 use crate::{
     Checkpoint, DiskLatency, Engine, EngineError, IncomingCheckpoint, Keyspace, Kind, Options,
-    checkpoint::{CHECKSUMS, OwnedDir, Source},
+    checkpoint::{CHECKSUMS, CheckpointSource, OwnedDir},
     directory::{create_dir, lock_dir, sync_dir},
     error::io_error,
-    incoming_checkpoint::{Target, is_valid_name},
+    incoming_checkpoint::{CheckpointTarget, is_valid_name},
     memory::Memory,
     rocks::ROCKSDB_FILE,
 };
@@ -130,11 +130,11 @@ impl EngineDir {
                 create_dir(&checkpoints)?;
                 let dir = OwnedDir(checkpoints.join(&id));
                 rocks.checkpoint(&dir.0)?;
-                Checkpoint::new(id, Source::Directory(dir))
+                Checkpoint::new(id, CheckpointSource::Directory(dir))
             }
             (Kind::Memory(memory), _) => {
                 let id = format!("memory-{}", MEMORY_CHECKPOINTS.fetch_add(1, Ordering::Relaxed));
-                Checkpoint::new(id, Source::Memory(memory.dump()))
+                Checkpoint::new(id, CheckpointSource::Memory(memory.dump()))
             }
             _ => unreachable!("the engine and its directory are of the same kind"),
         }
@@ -160,14 +160,14 @@ impl EngineDir {
                     }
                 }
                 create_dir(&incoming.join(id))?;
-                Target::Directory(incoming.join(id))
+                CheckpointTarget::Directory(incoming.join(id))
             }
             Location::Memory { incoming } => {
                 let mut incoming = incoming.lock();
                 if incoming.0 != id {
                     *incoming = (id.to_owned(), ReceivedFiles::default());
                 }
-                Target::Memory(Arc::clone(&incoming.1))
+                CheckpointTarget::Memory(Arc::clone(&incoming.1))
             }
         };
         Ok(IncomingCheckpoint::new(target, Arc::clone(&self.0.keyspaces), self.0.options.clone()))
@@ -185,7 +185,7 @@ impl EngineDir {
             return Err(EngineError::checkpoint("", "the checkpoint was not verified"));
         }
         let engine = match (&checkpoint.target, &self.0.location) {
-            (Target::Directory(dir), Location::Directory { path, number, .. }) => {
+            (CheckpointTarget::Directory(dir), Location::Directory { path, number, .. }) => {
                 let mut number = number.lock();
                 let next = path.join(database_name(*number + 1));
                 remove_file(&dir.join(CHECKSUMS))?;
@@ -194,7 +194,7 @@ impl EngineDir {
                 *number += 1;
                 Engine::open(&next, &self.0.keyspaces, &self.0.options)?
             }
-            (Target::Memory(files), Location::Memory { .. }) => {
+            (CheckpointTarget::Memory(files), Location::Memory { .. }) => {
                 let files = std::mem::take(&mut *files.lock());
                 let dump = files.into_iter().find(|(name, _)| name != CHECKSUMS).map(|(_, bytes)| Bytes::from(bytes));
                 let memory = Memory::load(&dump.unwrap_or_default(), &self.0.keyspaces)?;

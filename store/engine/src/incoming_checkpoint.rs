@@ -34,14 +34,14 @@ const NAME_BYTES_MAX: usize = 128;
 /// A checkpoint that is being received. Dropping it keeps the received bytes.
 #[derive(Debug)]
 pub struct IncomingCheckpoint {
-    pub(crate) target: Target,
+    pub(crate) target: CheckpointTarget,
     keyspaces: Arc<[Keyspace]>,
     options: Options,
     is_verified: bool,
 }
 
 #[derive(Debug)]
-pub(crate) enum Target {
+pub(crate) enum CheckpointTarget {
     Directory(PathBuf),
     Memory(Arc<Mutex<BTreeMap<String, Vec<u8>>>>),
 }
@@ -53,7 +53,7 @@ pub(crate) fn is_valid_name(name: &str) -> bool {
 }
 
 impl IncomingCheckpoint {
-    pub(crate) fn new(target: Target, keyspaces: Arc<[Keyspace]>, options: Options) -> Self {
+    pub(crate) fn new(target: CheckpointTarget, keyspaces: Arc<[Keyspace]>, options: Options) -> Self {
         Self { target, keyspaces, options, is_verified: false }
     }
 
@@ -63,8 +63,8 @@ impl IncomingCheckpoint {
             return 0;
         }
         let received_bytes = match &self.target {
-            Target::Directory(dir) => fs::metadata(dir.join(&file.name)).map_or(0, |metadata| metadata.len()),
-            Target::Memory(files) => files.lock().get(&file.name).map_or(0, |bytes| bytes.len() as u64),
+            CheckpointTarget::Directory(dir) => fs::metadata(dir.join(&file.name)).map_or(0, |metadata| metadata.len()),
+            CheckpointTarget::Memory(files) => files.lock().get(&file.name).map_or(0, |bytes| bytes.len() as u64),
         };
         // A longer file belongs to another checkpoint.
         if received_bytes > file.bytes { 0 } else { received_bytes }
@@ -84,11 +84,11 @@ impl IncomingCheckpoint {
             return Err(EngineError::checkpoint(&file.name, format!("unexpected bytes at offset {offset}")));
         }
         match &self.target {
-            Target::Directory(dir) => {
+            CheckpointTarget::Directory(dir) => {
                 let path = dir.join(&file.name);
                 write_file(&path, offset, data, offset == 0).map_err(io_error(&path))
             }
-            Target::Memory(files) => {
+            CheckpointTarget::Memory(files) => {
                 let mut files = files.lock();
                 let bytes = files.entry(file.name.clone()).or_default();
                 bytes.truncate(usize::try_from(offset).unwrap_or(usize::MAX));
@@ -129,7 +129,7 @@ impl IncomingCheckpoint {
         if expected.iter().map(|(_, line)| line.len()).sum::<usize>() != checksums.len() {
             return Err(EngineError::checkpoint(CHECKSUMS, "the checksums belong to other files"));
         }
-        if let Target::Directory(dir) = &self.target {
+        if let CheckpointTarget::Directory(dir) = &self.target {
             sync_files(dir, files)?;
             if let Err(error) = Rocks::verify(dir, &self.keyspaces, &self.options) {
                 files.iter().filter(|file| file.name != CHECKSUMS).try_for_each(|file| self.delete(file))?;
@@ -152,29 +152,29 @@ impl IncomingCheckpoint {
 
     fn read(&self, file: &CheckpointFile) -> Result<Bytes, EngineError> {
         match &self.target {
-            Target::Directory(dir) => {
+            CheckpointTarget::Directory(dir) => {
                 let path = dir.join(&file.name);
                 fs::read(&path).map(Bytes::from).map_err(io_error(&path))
             }
-            Target::Memory(files) => Ok(files.lock().get(&file.name).cloned().unwrap_or_default().into()),
+            CheckpointTarget::Memory(files) => Ok(files.lock().get(&file.name).cloned().unwrap_or_default().into()),
         }
     }
 
     fn checksum(&self, file: &CheckpointFile) -> Result<u32, EngineError> {
         match &self.target {
-            Target::Directory(dir) => file_checksum(&dir.join(&file.name), file.bytes),
-            Target::Memory(_) => self.read(file).map(|bytes| crc32c::crc32c(&bytes)),
+            CheckpointTarget::Directory(dir) => file_checksum(&dir.join(&file.name), file.bytes),
+            CheckpointTarget::Memory(_) => self.read(file).map(|bytes| crc32c::crc32c(&bytes)),
         }
     }
 
     /// Deletes what was received of a file.
     fn delete(&self, file: &CheckpointFile) -> Result<(), EngineError> {
         match &self.target {
-            Target::Directory(dir) => {
+            CheckpointTarget::Directory(dir) => {
                 let path = dir.join(&file.name);
                 fs::remove_file(&path).map_err(io_error(&path))
             }
-            Target::Memory(files) => {
+            CheckpointTarget::Memory(files) => {
                 files.lock().remove(&file.name);
                 Ok(())
             }

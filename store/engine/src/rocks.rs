@@ -162,8 +162,8 @@ impl Rocks {
 
     pub(crate) fn disk_bytes(&self) -> Result<u64, EngineError> {
         let files = self.0.db.live_files().map_err(rocksdb_error)?;
-        let log = self.0.db.property_int_value("rocksdb.cur-size-all-mem-tables").map_err(rocksdb_error)?;
-        Ok(files.iter().map(|file| file.size as u64).sum::<u64>() + log.unwrap_or(0))
+        let memtable_bytes = self.0.db.property_int_value("rocksdb.cur-size-all-mem-tables").map_err(rocksdb_error)?;
+        Ok(files.iter().map(|file| file.size as u64).sum::<u64>() + memtable_bytes.unwrap_or(0))
     }
 
     pub(crate) fn live_bytes(&self, keyspaces: &[Keyspace]) -> Result<u64, EngineError> {

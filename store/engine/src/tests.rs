@@ -137,11 +137,11 @@ fn a_snapshot_is_consistent_across_keyspaces() {
             engine.write(batch, Durability::Buffered).expect("written");
         };
         set(1);
-        let pinned = engine.snapshot();
+        let snapshot = engine.snapshot();
         set(2);
         for keyspace in [A, B] {
-            assert_eq!(pinned.get(keyspace, &[1]).expect("read").as_deref(), Some(&[1][..]));
-            let mut cursor = pinned.cursor(keyspace).expect("the keyspace exists");
+            assert_eq!(snapshot.get(keyspace, &[1]).expect("read").as_deref(), Some(&[1][..]));
+            let mut cursor = snapshot.cursor(keyspace).expect("the keyspace exists");
             cursor.seek(&[]);
             assert_eq!(cursor.entry(), Some((&[1][..], &[1][..])));
             assert_eq!(engine.get(keyspace, &[1]).expect("read").as_deref(), Some(&[2][..]));

@@ -8,7 +8,7 @@ use engine::Batch;
 use types::LeaseId;
 
 use super::Store;
-use crate::{AuthCommand, AuthResponse, Command, Failure, Principal, auth::Edit, key_set::KeySet, layout};
+use crate::{AuthCommand, AuthResponse, Command, Failure, Principal, auth::AuthApplier, key_set::KeySet, layout};
 
 impl Store {
     /// Rejects a command that its principal may not run, according to the users and roles at this point of the log.
@@ -37,7 +37,7 @@ impl Store {
     }
 
     pub(super) fn auth(&mut self, batch: &mut Batch, command: &AuthCommand) -> Result<AuthResponse, Failure> {
-        Edit { auth: Arc::make_mut(&mut self.auth), batch }.run(command)?;
+        AuthApplier { auth: Arc::make_mut(&mut self.auth), batch }.run(command)?;
         Ok(AuthResponse { revision: self.revision, auth_revision: self.auth.revision() })
     }
 

@@ -15,12 +15,12 @@ use crate::{AuthCommand, AuthRejection, PasswordHash, Permission, ROOT, Role, Us
 type Result = std::result::Result<(), AuthRejection>;
 
 /// The state to change, and the batch for its rows.
-pub(crate) struct Edit<'a> {
+pub(crate) struct AuthApplier<'a> {
     pub(crate) auth: &'a mut Auth,
     pub(crate) batch: &'a mut Batch,
 }
 
-impl Edit<'_> {
+impl AuthApplier<'_> {
     /// Applies a command. The caller has checked the principal's permissions.
     pub(crate) fn run(&mut self, command: &AuthCommand) -> Result {
         match command {
@@ -71,14 +71,14 @@ impl Edit<'_> {
         if self.auth.user(name).is_some() {
             return Err(AuthRejection::UserAlreadyExists);
         }
-        let since = self.changed();
+        let password_revision = self.changed();
         let user = User {
             name: name.to_owned(),
             password_hash: password.cloned().unwrap_or_default(),
             roles: Vec::new(),
             no_password: password.is_none(),
         };
-        self.put_user(user, since);
+        self.put_user(user, password_revision);
         Ok(())
     }
 
@@ -86,7 +86,7 @@ impl Edit<'_> {
         if self.auth.enabled && name == ROOT {
             return Err(AuthRejection::InvalidManagement);
         }
-        self.auth.accounts.remove(name).ok_or(AuthRejection::UserNotFound)?;
+        self.auth.user_entries.remove(name).ok_or(AuthRejection::UserNotFound)?;
         rows::delete_user(self.batch, name);
         self.changed();
         Ok(())
@@ -97,8 +97,8 @@ impl Edit<'_> {
         if !user.no_password {
             user.password_hash = password.clone();
         }
-        let since = self.changed();
-        self.put_user(user, since);
+        let password_revision = self.changed();
+        self.put_user(user, password_revision);
         Ok(())
     }
 
@@ -146,8 +146,8 @@ impl Edit<'_> {
         }
         self.auth.roles.remove(name).ok_or(AuthRejection::RoleNotFound)?;
         rows::delete_role(self.batch, name);
-        let holders: Vec<User> = self.auth.users().filter(|user| user.has_role(name)).cloned().collect();
-        for mut user in holders {
+        let users_with_role: Vec<User> = self.auth.users().filter(|user| user.has_role(name)).cloned().collect();
+        for mut user in users_with_role {
             user.roles.retain(|one| one != name);
             self.replace_user(user);
         }
@@ -205,23 +205,23 @@ impl Edit<'_> {
         self.auth.role(name).cloned().ok_or(AuthRejection::RoleNotFound)
     }
 
-    fn put_user(&mut self, user: User, since: u64) {
+    fn put_user(&mut self, user: User, password_revision: u64) {
         let name = user.name.clone();
-        self.auth.put_account(user, since);
-        rows::put_user(self.batch, &self.auth.accounts[&name]);
+        self.auth.put_user_entry(user, password_revision);
+        rows::put_user(self.batch, &self.auth.user_entries[&name]);
     }
 
     /// Replaces a user and keeps its password.
     fn replace_user(&mut self, user: User) {
-        let since = self.auth.accounts[&user.name].since;
-        self.put_user(user, since);
+        let password_revision = self.auth.user_entries[&user.name].password_revision;
+        self.put_user(user, password_revision);
     }
 
     fn put_role(&mut self, role: Role) {
         rows::put_role(self.batch, &role);
         let name = role.name.clone();
         self.auth.roles.insert(name.clone(), Arc::new(role));
-        self.auth.refresh_holders(&name);
+        self.auth.refresh_permissions(&name);
     }
 
     /// Increments the auth revision.

@@ -22,5 +22,5 @@ pub use access::Access;
 pub use principal::{Entry, Principal};
 pub use state::Auth;
 
-pub(crate) use edit::Edit;
+pub(crate) use edit::AuthApplier;
 pub(crate) use rows::{KEYSPACE, load};

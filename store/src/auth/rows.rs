@@ -42,8 +42,8 @@ pub(crate) fn load(engine: &impl Read) -> Result<Auth, StoreError> {
         Ok(())
     })?;
     auth.roles = roles.into_iter().map(|role| (role.name.clone(), role.into())).collect();
-    for (user, since) in users {
-        auth.put_account(user, since);
+    for (user, password_revision) in users {
+        auth.put_user_entry(user, password_revision);
     }
     Ok(auth)
 }
@@ -53,7 +53,7 @@ impl Auth {
     pub(crate) fn write(&self, batch: &mut Batch) {
         put_enabled(batch, self.enabled);
         put_revision(batch, self.revision);
-        self.accounts.values().for_each(|account| put_user(batch, account));
+        self.user_entries.values().for_each(|entry| put_user(batch, entry));
         self.roles.values().for_each(|role| put_role(batch, role));
     }
 }
@@ -70,10 +70,10 @@ pub(super) fn put_revision(batch: &mut Batch, revision: u64) {
     batch.put(KEYSPACE, REVISION, Bytes::copy_from_slice(&revision.to_be_bytes()));
 }
 
-pub(super) fn put_user(batch: &mut Batch, account: &UserEntry) {
-    let UserEntry { user, since, .. } = account;
+pub(super) fn put_user(batch: &mut Batch, entry: &UserEntry) {
+    let UserEntry { user, password_revision, .. } = entry;
     let mut row = Vec::new();
-    varint::put(&mut row, *since);
+    varint::put(&mut row, *password_revision);
     row.push(u8::from(user.no_password));
     put_bytes(&mut row, user.password_hash.as_bytes());
     user.roles.iter().for_each(|role| put_bytes(&mut row, role.as_bytes()));
@@ -113,7 +113,7 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 fn read_user(name: &[u8], mut row: &[u8]) -> Option<(User, u64)> {
-    let since = varint::take(&mut row)?;
+    let password_revision = varint::take(&mut row)?;
     let no_password = match take_byte(&mut row)? {
         0 => false,
         1 => true,
@@ -124,7 +124,7 @@ fn read_user(name: &[u8], mut row: &[u8]) -> Option<(User, u64)> {
     while !row.is_empty() {
         roles.push(text(take_bytes(&mut row)?)?);
     }
-    Some((User { name: text(name)?, password_hash, roles, no_password }, since))
+    Some((User { name: text(name)?, password_hash, roles, no_password }, password_revision))
 }
 
 fn read_role(name: &[u8], mut row: &[u8]) -> Option<Role> {

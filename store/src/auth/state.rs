@@ -16,7 +16,7 @@ const REVISION_FIRST: u64 = 1;
 pub struct Auth {
     pub(super) enabled: bool,
     pub(super) revision: u64,
-    pub(super) accounts: BTreeMap<String, Arc<UserEntry>>,
+    pub(super) user_entries: BTreeMap<String, Arc<UserEntry>>,
     pub(super) roles: BTreeMap<String, Arc<Role>>,
 }
 
@@ -25,7 +25,7 @@ pub struct Auth {
 pub(super) struct UserEntry {
     pub(super) user: User,
     /// The auth revision at which the password was set. Earlier logins are no longer valid.
-    pub(super) since: u64,
+    pub(super) password_revision: u64,
     pub(super) grants: Grants,
 }
 
@@ -51,9 +51,9 @@ impl Auth {
     ) -> Self {
         let revision = revision.max(REVISION_FIRST);
         let roles = roles.into_iter().map(|role| (role.name.clone(), Arc::new(role))).collect();
-        let mut auth = Self { enabled, revision, accounts: BTreeMap::new(), roles };
+        let mut auth = Self { enabled, revision, user_entries: BTreeMap::new(), roles };
         for user in users {
-            auth.put_account(user, revision);
+            auth.put_user_entry(user, revision);
         }
         auth
     }
@@ -70,12 +70,12 @@ impl Auth {
 
     /// All users, sorted by name.
     pub fn users(&self) -> impl Iterator<Item = &User> {
-        self.accounts.values().map(|account| &account.user)
+        self.user_entries.values().map(|entry| &entry.user)
     }
 
     /// One user.
     pub fn user(&self, name: &str) -> Option<&User> {
-        self.accounts.get(name).map(|account| &account.user)
+        self.user_entries.get(name).map(|entry| &entry.user)
     }
 
     /// All roles, sorted by name.
@@ -98,7 +98,7 @@ impl Auth {
         if revision < self.revision {
             return Err(AuthRejection::OldRevision);
         }
-        Ok(self.accounts.get(name).ok_or(AuthRejection::PermissionDenied)?.access())
+        Ok(self.user_entries.get(name).ok_or(AuthRejection::PermissionDenied)?.access())
     }
 
     /// Like [`Auth::access`], for a principal who was authenticated when a long-lived stream began. Later changes of other users
@@ -109,7 +109,7 @@ impl Auth {
     /// changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
     pub fn access_now(&self, principal: &Principal) -> Result<Access<'_>, AuthRejection> {
         let Some(named) = self.user_to_check(principal)? else { return Ok(Access(Scope::All)) };
-        self.authenticated_account(named, AuthRejection::PermissionDenied).map(UserEntry::access)
+        self.authenticated_user(named, AuthRejection::PermissionDenied).map(UserEntry::access)
     }
 
     /// Requires an existing user. Allows every principal if authentication is disabled.
@@ -119,7 +119,7 @@ impl Auth {
     /// not exist, [`AuthRejection::OldRevision`] if the password changed since.
     pub fn require_user(&self, principal: &Principal) -> Result<(), AuthRejection> {
         let Some(named) = self.user_to_check(principal)? else { return Ok(()) };
-        self.authenticated_account(named, AuthRejection::PermissionDenied).map(drop)
+        self.authenticated_user(named, AuthRejection::PermissionDenied).map(drop)
     }
 
     /// Requires the role `root`. Allows every principal if authentication is disabled.
@@ -133,8 +133,8 @@ impl Auth {
     /// password changed since.
     pub fn require_root(&self, principal: &Principal) -> Result<(), AuthRejection> {
         let Some(named) = self.user_to_check(principal)? else { return Ok(()) };
-        let account = self.authenticated_account(named, AuthRejection::UserNotFound)?;
-        if account.user.is_root() { Ok(()) } else { Err(AuthRejection::PermissionDenied) }
+        let entry = self.authenticated_user(named, AuthRejection::UserNotFound)?;
+        if entry.user.is_root() { Ok(()) } else { Err(AuthRejection::PermissionDenied) }
     }
 
     /// The name and auth revision of a principal whose permissions must be checked. `None` if the principal has all
@@ -148,26 +148,27 @@ impl Auth {
         }
     }
 
-    fn authenticated_account(
+    fn authenticated_user(
         &self,
         (name, revision): (&str, u64),
         unknown: AuthRejection,
     ) -> Result<&UserEntry, AuthRejection> {
-        let account = self.accounts.get(name).ok_or(unknown)?;
-        if revision < account.since { Err(AuthRejection::OldRevision) } else { Ok(account) }
+        let entry = self.user_entries.get(name).ok_or(unknown)?;
+        if revision < entry.password_revision { Err(AuthRejection::OldRevision) } else { Ok(entry) }
     }
 
     /// Adds or replaces a user, and computes its permissions.
-    pub(super) fn put_account(&mut self, user: User, since: u64) {
+    pub(super) fn put_user_entry(&mut self, user: User, password_revision: u64) {
         let grants = self.grants(&user);
-        self.accounts.insert(user.name.clone(), Arc::new(UserEntry { user, since, grants }));
+        self.user_entries.insert(user.name.clone(), Arc::new(UserEntry { user, password_revision, grants }));
     }
 
     /// Recomputes the permissions of all users who have a role.
-    pub(super) fn refresh_holders(&mut self, role: &str) {
-        let holders: Vec<_> = self.accounts.values().filter(|account| account.user.has_role(role)).cloned().collect();
-        for account in holders {
-            self.put_account(account.user.clone(), account.since);
+    pub(super) fn refresh_permissions(&mut self, role: &str) {
+        let users_with_role: Vec<_> =
+            self.user_entries.values().filter(|entry| entry.user.has_role(role)).cloned().collect();
+        for entry in users_with_role {
+            self.put_user_entry(entry.user.clone(), entry.password_revision);
         }
     }
 

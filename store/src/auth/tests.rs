@@ -366,8 +366,9 @@ fn revoking_or_renewing_a_lease_requires_write_permission_on_all_its_keys() {
         (Principal::Trusted, put_with_lease("b2", 2)),
         (Principal::Trusted, put_with_lease("r1", 2)),
     ]);
-    let touch = |fixture: &Fixture, id| fixture.view().check_lease_write(&fixture.principal("user"), lease(id)).is_ok();
-    assert!(touch(&fixture, 1) && !touch(&fixture, 2) && touch(&fixture, 9));
+    let may_write =
+        |fixture: &Fixture, id| fixture.view().check_lease_write(&fixture.principal("user"), lease(id)).is_ok();
+    assert!(may_write(&fixture, 1) && !may_write(&fixture, 2) && may_write(&fixture, 9));
     let may_read = |fixture: &Fixture, id| {
         let auth = fixture.view().auth();
         let access = auth.access(&fixture.principal("user")).expect("a user");

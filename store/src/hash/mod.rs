@@ -104,15 +104,15 @@ struct HistoryHasher<'a> {
 }
 
 /// A write to hash.
-struct Write {
+struct HistoryWrite {
     key: Vec<u8>,
     position: HistoryPosition,
     deleted: bool,
-    entry: Entry,
+    entry: BucketEntry,
 }
 
 /// The bytes that a write adds to the hash.
-enum Entry {
+enum BucketEntry {
     /// Not read yet, or not hashed.
     Nothing,
     Bytes(Vec<u8>),
@@ -150,15 +150,15 @@ impl<'a> HistoryHasher<'a> {
             self.read_entries(&mut writes)?;
             for write in writes {
                 self.hash = match write.entry {
-                    Entry::Nothing => self.hash,
-                    Entry::Bytes(bytes) => crc32c::crc32c_append(self.hash, &bytes),
-                    Entry::Checksum { crc, bytes } => crc32c::crc32c_combine(self.hash, crc, bytes),
+                    BucketEntry::Nothing => self.hash,
+                    BucketEntry::Bytes(bytes) => crc32c::crc32c_append(self.hash, &bytes),
+                    BucketEntry::Checksum { crc, bytes } => crc32c::crc32c_combine(self.hash, crc, bytes),
                 };
             }
         }
     }
 
-    fn next_writes(&mut self) -> Result<Vec<Write>, StoreError> {
+    fn next_writes(&mut self) -> Result<Vec<HistoryWrite>, StoreError> {
         let mut writes = Vec::new();
         while let Some((key, row)) = self.history.entry() {
             let position = layout::decode_history_key(key)?;
@@ -168,7 +168,7 @@ impl<'a> HistoryHasher<'a> {
             let HistoryRow { key, deleted, .. } = HistoryRow::decode(row)?;
             // A tombstone at the compacted revision is kept for watchers, but not hashed.
             if !deleted || position.revision.get() > self.compacted.0 {
-                writes.push(Write { key: key.to_vec(), position, deleted, entry: Entry::Nothing });
+                writes.push(HistoryWrite { key: key.to_vec(), position, deleted, entry: BucketEntry::Nothing });
             }
             self.history.next();
         }
@@ -176,8 +176,8 @@ impl<'a> HistoryHasher<'a> {
         Ok(writes)
     }
 
-    fn read_entries(&mut self, writes: &mut [Write]) -> Result<(), StoreError> {
-        let mut by_key: Vec<&mut Write> = writes.iter_mut().collect();
+    fn read_entries(&mut self, writes: &mut [HistoryWrite]) -> Result<(), StoreError> {
+        let mut by_key: Vec<&mut HistoryWrite> = writes.iter_mut().collect();
         by_key.sort_by(|a, b| (&a.key, b.position).cmp(&(&b.key, a.position)));
         by_key.into_iter().try_for_each(|write| {
             write.entry = self.entry(write)?;
@@ -185,10 +185,10 @@ impl<'a> HistoryHasher<'a> {
         })
     }
 
-    fn entry(&mut self, write: &Write) -> Result<Entry, StoreError> {
-        let Write { key, position, deleted, .. } = write;
+    fn entry(&mut self, write: &HistoryWrite) -> Result<BucketEntry, StoreError> {
+        let HistoryWrite { key, position, deleted, .. } = write;
         if *deleted {
-            return Ok(Entry::Bytes(etcd::tombstone(*position, key)));
+            return Ok(BucketEntry::Bytes(etcd::tombstone(*position, key)));
         }
         let is_compacted = position.revision.get() <= self.compacted.0;
         let newest_at = if is_compacted { self.newest_at } else { position.revision };
@@ -205,12 +205,12 @@ impl<'a> HistoryHasher<'a> {
                 let put = etcd::put(*position, key, meta, value);
                 let is_long = put.len() > ENTRY_BYTES_MAX;
                 Ok(if is_long {
-                    Entry::Checksum { crc: crc32c::crc32c(&put), bytes: put.len() }
+                    BucketEntry::Checksum { crc: crc32c::crc32c(&put), bytes: put.len() }
                 } else {
-                    Entry::Bytes(put)
+                    BucketEntry::Bytes(put)
                 })
             }
-            _ if is_compacted => Ok(Entry::Nothing),
+            _ if is_compacted => Ok(BucketEntry::Nothing),
             _ => {
                 self.keys.status()?;
                 Err(corrupt(KEYS, "the version of a put is missing"))

@@ -27,8 +27,8 @@ proptest! {
         batches in (0..4_usize, 0..4_usize), ranges in vec(range(), 8),
     ) {
         let splits = (splits.0.index(commands.len() + 1), splits.1.index(commands.len() + 1));
-        let here = splits.0.min(splits.1);
-        let there = splits.0.max(splits.1);
+        let applied = splits.0.min(splits.1);
+        let snapshot_index = splits.0.max(splits.1);
         let limits = Limits { compaction_batch_limit: 3, ..Limits::default() };
         let mut fixture = Fixture::with_limits(limits.clone());
         let mut other = Fixture::with_limits(limits);
@@ -37,18 +37,18 @@ proptest! {
             let _response = model.apply(command);
         }
         let view = fixture.view();
-        fixture.apply(commands[..here].to_vec());
+        fixture.apply(commands[..applied].to_vec());
         for _ in 0..batches.0 {
             fixture.compact_physically();
         }
-        other.apply_without_cleanup(commands[..there].to_vec());
+        other.apply_without_cleanup(commands[..snapshot_index].to_vec());
         for _ in 0..batches.1 {
             other.compact_physically();
         }
 
         fixture.install_snapshot(&other);
         for fixture in [&mut fixture, &mut other] {
-            fixture.apply(commands[there..].to_vec());
+            fixture.apply(commands[snapshot_index..].to_vec());
         }
         assert_same_view(&view, &model, &ranges);
         for at in view.compacted().map_or(1, Revision::get)..=view.revision().get() {

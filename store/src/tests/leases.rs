@@ -51,7 +51,7 @@ fn a_checkpoint_is_kept_until_the_lease_has_its_full_ttl_again() {
     let mut fixture = Fixture::in_memory();
     fixture.run(grant(1)).expect("new");
     let persisted = |fixture: &Fixture| fixture.view().lease(lease(1)).expect("it exists").remaining;
-    let mut record = |remaining: Option<u64>| {
+    let mut checkpoint = |remaining: Option<u64>| {
         let remaining = [1, 2].map(|id| (lease(id), remaining.map(Duration::from_secs))).to_vec();
         let response =
             fixture.run(Command::LeaseCheckpoint(LeaseCheckpoint { remaining })).expect("it is never rejected");
@@ -60,10 +60,10 @@ fn a_checkpoint_is_kept_until_the_lease_has_its_full_ttl_again() {
         fixture.reopen();
         persisted(&fixture)
     };
-    assert_eq!(record(Some(20)), Some(Duration::from_secs(20)));
-    assert_eq!(record(Some(60)), None, "all of a minute");
-    assert_eq!(record(Some(0)), Some(Duration::ZERO));
-    assert_eq!(record(None), None);
+    assert_eq!(checkpoint(Some(20)), Some(Duration::from_secs(20)));
+    assert_eq!(checkpoint(Some(60)), None, "all of a minute");
+    assert_eq!(checkpoint(Some(0)), Some(Duration::ZERO));
+    assert_eq!(checkpoint(None), None);
 }
 
 #[test]

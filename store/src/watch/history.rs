@@ -36,7 +36,7 @@ pub(super) fn read(
     shared: &StoreState,
     from: Revision,
     to: Revision,
-    wanted: impl Fn(&[u8]) -> bool,
+    is_watched: impl Fn(&[u8]) -> bool,
 ) -> Result<Chunk, StoreError> {
     let mut chunk = Chunk { revisions: Vec::new(), through: to };
     let mut rows = 0;
@@ -58,7 +58,7 @@ pub(super) fn read(
             reading = Some((revision, Vec::new()));
         }
         let written = HistoryRow::decode(row)?;
-        if wanted(written.key)
+        if is_watched(written.key)
             && let (Some((_, events)), Some(event)) = (&mut reading, event(shared, revision, written)?)
         {
             events.push(event);

@@ -36,11 +36,11 @@ const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Starts watch streams. Clones share it.
 #[derive(Clone, Debug)]
 pub struct WatchHub {
-    core: Arc<Core>,
+    core: Arc<HubState>,
 }
 
 #[derive(Debug)]
-struct Core {
+struct HubState {
     current: CurrentState,
     limits: Limits,
     registry: Mutex<Registry>,
@@ -54,22 +54,22 @@ struct Core {
 #[derive(Debug)]
 struct Registry {
     interest: WatcherIndex<u64>,
-    inboxes: HashMap<u64, Arc<Inbox>>,
+    queues: HashMap<u64, Arc<StreamQueue>>,
     dispatched: Revision,
     closed: bool,
 }
 
 /// The queue of a stream.
 #[derive(Debug)]
-pub(super) struct Inbox {
+pub(super) struct StreamQueue {
     id: u64,
     watchers: AtomicUsize,
-    state: Mutex<Queued>,
+    state: Mutex<QueueState>,
     arrived: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Queued {
+struct QueueState {
     revisions: VecDeque<Arc<RevisionEvents>>,
     bytes: usize,
     missed: Option<Revision>,
@@ -119,9 +119,9 @@ impl WatchHub {
             (shared.published().revision, shared.limits.clone())
         };
         let registry =
-            Registry { interest: WatcherIndex::default(), inboxes: HashMap::new(), dispatched, closed: false };
+            Registry { interest: WatcherIndex::default(), queues: HashMap::new(), dispatched, closed: false };
         Self {
-            core: Arc::new(Core {
+            core: Arc::new(HubState {
                 current,
                 limits,
                 registry: Mutex::new(registry),
@@ -135,21 +135,25 @@ impl WatchHub {
     /// Starts a stream without watchers.
     pub fn stream(&self) -> WatchStream {
         let id = self.core.streams_started.fetch_add(1, Ordering::Relaxed);
-        let inbox =
-            Arc::new(Inbox { id, watchers: AtomicUsize::new(0), state: Mutex::default(), arrived: Notify::new() });
+        let queue = Arc::new(StreamQueue {
+            id,
+            watchers: AtomicUsize::new(0),
+            state: Mutex::default(),
+            arrived: Notify::new(),
+        });
         let mut registry = self.core.registry.lock();
-        inbox.state.lock().closed = registry.closed;
-        registry.inboxes.insert(id, Arc::clone(&inbox));
+        queue.state.lock().closed = registry.closed;
+        registry.queues.insert(id, Arc::clone(&queue));
         drop(registry);
-        WatchStream::new(self.clone(), inbox)
+        WatchStream::new(self.clone(), queue)
     }
 
     /// Current statistics.
     pub fn stats(&self) -> WatchStats {
         let mut stats = WatchStats::default();
-        for inbox in self.core.registry.lock().inboxes.values() {
-            let watchers = inbox.watchers.load(Ordering::Relaxed);
-            let queued = inbox.state.lock();
+        for queue in self.core.registry.lock().queues.values() {
+            let watchers = queue.watchers.load(Ordering::Relaxed);
+            let queued = queue.state.lock();
             stats.streams += 1;
             stats.watchers += watchers;
             stats.unsynced += if queued.missed.is_some() { watchers } else { 0 };
@@ -194,7 +198,7 @@ impl WatchHub {
     /// revisions must be dispatched.
     pub(super) fn skip_if_no_streams(&self, through: Revision) -> bool {
         let mut registry = self.core.registry.lock();
-        let has_no_streams = registry.inboxes.is_empty();
+        let has_no_streams = registry.queues.is_empty();
         if has_no_streams {
             registry.dispatched = through;
             self.core.dispatched.send_replace(through);
@@ -226,7 +230,7 @@ impl WatchHub {
     fn events(&self, update: &WatchUpdate) -> Option<Arc<RevisionEvents>> {
         match update {
             WatchUpdate::Events(events) => Some(Arc::clone(events)),
-            WatchUpdate::LeaseRevoked { .. } if self.core.registry.lock().inboxes.is_empty() => None,
+            WatchUpdate::LeaseRevoked { .. } if self.core.registry.lock().queues.is_empty() => None,
             WatchUpdate::LeaseRevoked { revision, lease } => {
                 match history::lease_delete_events(&self.shared(), *revision, *lease) {
                     Ok(events) => events,
@@ -243,52 +247,52 @@ impl WatchHub {
     pub(super) fn close(&self) {
         let mut registry = self.core.registry.lock();
         registry.closed = true;
-        registry.inboxes.values().for_each(|inbox| inbox.close());
+        registry.queues.values().for_each(|queue| queue.close());
     }
 
     /// Registers a watcher. `new_range` is its range if the stream did not watch it before.
-    pub(super) fn subscribe(&self, inbox: &Inbox, new_range: Option<&KeyRange>, prev_kv: bool) -> StartRevisions {
+    pub(super) fn subscribe(&self, queue: &StreamQueue, new_range: Option<&KeyRange>, prev_kv: bool) -> StartRevisions {
         if prev_kv {
             self.core.prev_kv_watchers.fetch_add(1, Ordering::Relaxed);
         }
-        inbox.watchers.fetch_add(1, Ordering::Relaxed);
+        queue.watchers.fetch_add(1, Ordering::Relaxed);
         let mut registry = self.core.registry.lock();
         if let Some(keys) = new_range {
-            registry.interest.insert(keys, inbox.id);
+            registry.interest.insert(keys, queue.id);
         }
         StartRevisions { published: self.published(), dispatched: registry.dispatched }
     }
 
     /// Removes a watcher. `last_of_range` is its range if no other watcher of the stream has it.
-    pub(super) fn unsubscribe(&self, inbox: &Inbox, last_of_range: Option<&KeyRange>, prev_kv: bool) {
-        inbox.watchers.fetch_sub(1, Ordering::Relaxed);
+    pub(super) fn unsubscribe(&self, queue: &StreamQueue, last_of_range: Option<&KeyRange>, prev_kv: bool) {
+        queue.watchers.fetch_sub(1, Ordering::Relaxed);
         self.core.prev_kv_watchers.fetch_sub(usize::from(prev_kv), Ordering::Relaxed);
         if let Some(keys) = last_of_range {
-            self.core.registry.lock().interest.remove(keys, inbox.id);
+            self.core.registry.lock().interest.remove(keys, queue.id);
         }
     }
 
     /// Removes a stream with its remaining ranges and watchers.
-    pub(super) fn remove_stream(&self, inbox: &Inbox, ranges: Vec<KeyRange>, prev_kv_watchers: usize) {
+    pub(super) fn remove_stream(&self, queue: &StreamQueue, ranges: Vec<KeyRange>, prev_kv_watchers: usize) {
         self.core.prev_kv_watchers.fetch_sub(prev_kv_watchers, Ordering::Relaxed);
         let mut registry = self.core.registry.lock();
         for keys in ranges {
-            registry.interest.remove(&keys, inbox.id);
+            registry.interest.remove(&keys, queue.id);
         }
-        registry.inboxes.remove(&inbox.id);
+        registry.queues.remove(&queue.id);
     }
 
     /// Queues revisions for a stream again after it missed some. Returns the missed revisions, to be read from history.
-    pub(super) fn resync(&self, inbox: &Inbox) -> Option<Gap> {
+    pub(super) fn resync(&self, queue: &StreamQueue) -> Option<Gap> {
         let registry = self.core.registry.lock();
-        let from = inbox.state.lock().missed.take()?;
+        let from = queue.state.lock().missed.take()?;
         Some(Gap { from, through: registry.dispatched })
     }
 
     /// The revision up to which a stream has dequeued everything. `None` if it missed revisions.
-    pub(super) fn reached(&self, inbox: &Inbox) -> Option<Revision> {
+    pub(super) fn reached(&self, queue: &StreamQueue) -> Option<Revision> {
         let registry = self.core.registry.lock();
-        let queued = inbox.state.lock();
+        let queued = queue.state.lock();
         match queued.revisions.front() {
             Some(first) => first.revision.previous(),
             None if queued.missed.is_some() => None,
@@ -314,20 +318,20 @@ impl Registry {
                 streams.insert(stream);
             });
         }
-        for inbox in streams.iter().filter_map(|stream| self.inboxes.get(stream)) {
-            inbox.push(revision, limits);
+        for queue in streams.iter().filter_map(|stream| self.queues.get(stream)) {
+            queue.push(revision, limits);
         }
         self.dispatched = revision.revision;
     }
 
     /// Makes all streams read from history, starting at this revision.
     fn miss(&mut self, revision: Revision) {
-        self.inboxes.values().for_each(|inbox| inbox.miss(revision));
+        self.queues.values().for_each(|queue| queue.miss(revision));
         self.dispatched = self.dispatched.max(revision);
     }
 }
 
-impl Inbox {
+impl StreamQueue {
     /// Takes the next queued revisions, as many as fit into one response.
     pub(super) fn take(&self) -> Dequeued {
         let mut queued = self.state.lock();

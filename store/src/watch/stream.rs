@@ -5,7 +5,7 @@
 //! - A stream has a single owner and shares only its queue. So a slow client delays only itself.
 //! - A watcher's `next` is the first revision that it has not processed. Earlier revisions are never delivered, and all
 //!   others always are: from the queue if the watcher is synced, otherwise from history.
-//! - A watcher is unsynced while `next` is at most `behind`. It then ignores the queue, and `behind` advances instead.
+//! - A watcher is unsynced while `next` is at most `unsynced_through`. It then ignores the queue, and `unsynced_through` advances instead.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -18,7 +18,7 @@ use super::{
     Events, Filter, RevisionEvents, WatchHub, WatchId, WatchRequest, WatchStart,
     batch::{EventBatch, EventRef},
     history,
-    hub::{Dequeued, Inbox},
+    hub::{Dequeued, StreamQueue},
     watcher_index::WatcherIndex,
 };
 use crate::StoreError;
@@ -32,11 +32,11 @@ fn never() -> Revision {
 #[derive(Debug)]
 pub struct WatchStream {
     hub: WatchHub,
-    inbox: Arc<Inbox>,
+    queue: Arc<StreamQueue>,
     interest: WatcherIndex<GroupId>,
-    groups: HashMap<GroupId, Group>,
+    groups: HashMap<GroupId, WatcherGroup>,
     group_ids: HashMap<GroupKey, GroupId>,
-    groups_made: GroupId,
+    last_group_id: GroupId,
     watchers: BTreeMap<WatchId, Watcher>,
     unsynced: BTreeSet<WatchId>,
     ready: VecDeque<WatchResponse>,
@@ -52,7 +52,7 @@ type GroupKey = (KeyRange, Filter, bool);
 
 /// Watchers with the same request. They share batches as long as they are at the same revision.
 #[derive(Debug)]
-struct Group {
+struct WatcherGroup {
     filter: Filter,
     prev_kv: bool,
     watchers: BTreeSet<WatchId>,
@@ -60,11 +60,11 @@ struct Group {
 
 #[derive(Debug)]
 struct Watcher {
-    wanted: GroupKey,
+    group_key: GroupKey,
     start: WatchStart,
     next: Revision,
     /// The last revision that must come from history; `None` if the watcher is caught up.
-    behind: Option<Revision>,
+    unsynced_through: Option<Revision>,
 }
 
 /// A message for the client.
@@ -84,7 +84,7 @@ pub enum WatchResponse {
         /// The revision.
         revision: Revision,
         /// Whether this applies to every watcher. It does not if one starts at a later revision.
-        of_all: bool,
+        all_started: bool,
     },
 }
 
@@ -94,14 +94,14 @@ pub enum WatchResponse {
 pub struct DuplicateWatch(pub WatchId);
 
 impl WatchStream {
-    pub(super) fn new(hub: WatchHub, inbox: Arc<Inbox>) -> Self {
+    pub(super) fn new(hub: WatchHub, queue: Arc<StreamQueue>) -> Self {
         Self {
             hub,
-            inbox,
+            queue,
             interest: WatcherIndex::default(),
             groups: HashMap::new(),
             group_ids: HashMap::new(),
-            groups_made: 0,
+            last_group_id: 0,
             watchers: BTreeMap::new(),
             unsynced: BTreeSet::new(),
             ready: VecDeque::new(),
@@ -120,46 +120,46 @@ impl WatchStream {
         if self.watchers.contains_key(&id) {
             return Err(DuplicateWatch(id));
         }
-        let wanted = (request.keys, request.filter, request.prev_kv);
-        let is_new_range = self.join(&wanted, id);
-        let subscribed = self.hub.subscribe(&self.inbox, is_new_range.then_some(&wanted.0), request.prev_kv);
+        let group_key = (request.keys, request.filter, request.prev_kv);
+        let is_new_range = self.join(&group_key, id);
+        let subscribed = self.hub.subscribe(&self.queue, is_new_range.then_some(&group_key.0), request.prev_kv);
         let next = match request.start {
             WatchStart::Next => subscribed.published.next(),
             WatchStart::At(start) => start,
         };
-        let behind = (next <= subscribed.dispatched).then_some(subscribed.dispatched);
-        if behind.is_some() {
+        let unsynced_through = (next <= subscribed.dispatched).then_some(subscribed.dispatched);
+        if unsynced_through.is_some() {
             self.unsynced.insert(id);
         }
-        self.watchers.insert(id, Watcher { wanted, start: request.start, next, behind });
+        self.watchers.insert(id, Watcher { group_key, start: request.start, next, unsynced_through });
         self.cancel_if_compacted(id);
         Ok(subscribed.published)
     }
 
     /// Adds a watcher to its group. Returns whether the stream did not watch the range before.
-    fn join(&mut self, wanted: &GroupKey, id: WatchId) -> bool {
-        if let Some(group) = self.group_ids.get(wanted).and_then(|group| self.groups.get_mut(group)) {
+    fn join(&mut self, group_key: &GroupKey, id: WatchId) -> bool {
+        if let Some(group) = self.group_ids.get(group_key).and_then(|group| self.groups.get_mut(group)) {
             group.watchers.insert(id);
             return false;
         }
-        self.groups_made += 1;
-        let (keys, filter, prev_kv) = wanted.clone();
-        self.groups.insert(self.groups_made, Group { filter, prev_kv, watchers: BTreeSet::from([id]) });
-        self.group_ids.insert(wanted.clone(), self.groups_made);
-        self.interest.insert(&keys, self.groups_made)
+        self.last_group_id += 1;
+        let (keys, filter, prev_kv) = group_key.clone();
+        self.groups.insert(self.last_group_id, WatcherGroup { filter, prev_kv, watchers: BTreeSet::from([id]) });
+        self.group_ids.insert(group_key.clone(), self.last_group_id);
+        self.interest.insert(&keys, self.last_group_id)
     }
 
     /// Removes a watcher from its group. Returns whether the stream does not watch the range any more.
-    fn leave_group(&mut self, wanted: &GroupKey, id: WatchId) -> bool {
-        let Some(&group_id) = self.group_ids.get(wanted) else { return false };
+    fn leave_group(&mut self, group_key: &GroupKey, id: WatchId) -> bool {
+        let Some(&group_id) = self.group_ids.get(group_key) else { return false };
         let Some(group) = self.groups.get_mut(&group_id) else { return false };
         group.watchers.remove(&id);
         if !group.watchers.is_empty() {
             return false;
         }
         self.groups.remove(&group_id);
-        self.group_ids.remove(wanted);
-        self.interest.remove(&wanted.0, group_id)
+        self.group_ids.remove(group_key);
+        self.interest.remove(&group_key.0, group_id)
     }
 
     /// Cancels a watcher and drops its undelivered messages. Returns whether it existed.
@@ -184,8 +184,8 @@ impl WatchStream {
             if let Some(response) = self.ready() {
                 return Ok(Some(response));
             }
-            match self.inbox.take() {
-                Dequeued::Revisions(revisions) => self.offer(&revisions, Source::Queue)?,
+            match self.queue.take() {
+                Dequeued::Revisions(revisions) => self.offer(&revisions, EventSource::Queue)?,
                 Dequeued::Missed => self.resync(),
                 Dequeued::Closed => return Ok(None),
                 Dequeued::Empty if !self.unsynced.is_empty() => {}
@@ -216,7 +216,7 @@ impl WatchStream {
     pub fn progress(&self, id: WatchId) -> Option<Revision> {
         let watcher = self.watchers.get(&id)?;
         let revision = self.reached()?;
-        (watcher.behind.is_none() && watcher.has_started(revision)).then_some(revision)
+        (watcher.unsynced_through.is_none() && watcher.has_started(revision)).then_some(revision)
     }
 
     /// Requests a [`WatchResponse::Progress`]. It is sent after all events that are published now.
@@ -235,26 +235,26 @@ impl WatchStream {
         let progress_requested = self.progress_requested?;
         let revision = self.reached().filter(|&revision| revision >= progress_requested)?;
         self.progress_requested = None;
-        let of_all = self.watchers.values().all(|watcher| watcher.has_started(revision));
-        (!self.watchers.is_empty()).then_some(WatchResponse::Progress { revision, of_all })
+        let all_started = self.watchers.values().all(|watcher| watcher.has_started(revision));
+        (!self.watchers.is_empty()).then_some(WatchResponse::Progress { revision, all_started })
     }
 
     /// The revision up to which synced watchers got all events.
     fn reached(&self) -> Option<Revision> {
-        if self.ready.is_empty() { self.hub.reached(&self.inbox) } else { None }
+        if self.ready.is_empty() { self.hub.reached(&self.queue) } else { None }
     }
 
     async fn wait(&self) {
         let dispatched = self.progress_requested.map(|progress_requested| self.hub.dispatched(progress_requested));
         tokio::select! {
-            () = self.inbox.arrived() => {}
+            () = self.queue.arrived() => {}
             () = async { dispatched.expect("checked by the branch's condition").await }, if dispatched.is_some() => {}
         }
     }
 
     /// Passes consecutive revisions to the matching watchers.
-    fn offer(&mut self, revisions: &[Arc<RevisionEvents>], source: Source) -> Result<(), StoreError> {
-        for (group, events) in self.wanted(revisions) {
+    fn offer(&mut self, revisions: &[Arc<RevisionEvents>], source: EventSource) -> Result<(), StoreError> {
+        for (group, events) in self.matching_events(revisions) {
             let group = &self.groups[&group];
             let batch = Arc::new(EventBatch::new(events, group.prev_kv));
             let mut recipients = Vec::with_capacity(group.watchers.len());
@@ -273,29 +273,29 @@ impl WatchStream {
     }
 
     /// Finds the matching events for each group.
-    fn wanted(&self, revisions: &[Arc<RevisionEvents>]) -> BTreeMap<GroupId, Vec<EventRef>> {
-        let mut wanted: BTreeMap<GroupId, Vec<EventRef>> = BTreeMap::new();
+    fn matching_events(&self, revisions: &[Arc<RevisionEvents>]) -> BTreeMap<GroupId, Vec<EventRef>> {
+        let mut matching: BTreeMap<GroupId, Vec<EventRef>> = BTreeMap::new();
         for revision in revisions {
             for (index, event) in (0..).zip(&revision.events) {
                 self.interest.matches(event.change().key(), |group| {
                     if event.change().passes(self.groups[&group].filter) {
-                        wanted.entry(group).or_default().push(EventRef { of: Arc::clone(revision), event: index });
+                        matching.entry(group).or_default().push(EventRef { of: Arc::clone(revision), event: index });
                     }
                 });
             }
         }
-        wanted
+        matching
     }
 
     /// Makes watchers read from history what the queue missed.
     fn resync(&mut self) {
-        let Some(gap) = self.hub.resync(&self.inbox) else { return };
+        let Some(gap) = self.hub.resync(&self.queue) else { return };
         for (&id, watcher) in &mut self.watchers {
-            if watcher.behind.is_none() {
+            if watcher.unsynced_through.is_none() {
                 watcher.next = watcher.next.max(gap.from);
             }
             if watcher.next <= gap.through {
-                watcher.behind = watcher.behind.max(Some(gap.through));
+                watcher.unsynced_through = watcher.unsynced_through.max(Some(gap.through));
                 self.unsynced.insert(id);
             }
         }
@@ -313,7 +313,7 @@ impl WatchStream {
         if shared.published().compacted.0 > from.get() {
             return Ok(()); // A physical compaction may have deleted rows during the read. The next call cancels the affected watchers.
         }
-        self.offer(&chunk.revisions, Source::History)?;
+        self.offer(&chunk.revisions, EventSource::History)?;
         let next = chunk.through.next();
         let watchers = &mut self.watchers;
         self.unsynced.retain(|id| watchers.get_mut(id).is_some_and(|watcher| !watcher.caught_up(next)));
@@ -324,7 +324,7 @@ impl WatchStream {
     fn missing(&self) -> Option<(Revision, Revision)> {
         let unsynced = || self.unsynced.iter().filter_map(|id| self.watchers.get(id));
         let from = unsynced().map(|watcher| watcher.next).min()?;
-        let to = unsynced().filter_map(|watcher| watcher.behind).max()?;
+        let to = unsynced().filter_map(|watcher| watcher.unsynced_through).max()?;
         Some((from, to))
     }
 
@@ -343,40 +343,40 @@ impl WatchStream {
     }
 
     fn remove(&mut self, id: WatchId) -> bool {
-        let Some(Watcher { wanted, .. }) = self.watchers.remove(&id) else { return false };
+        let Some(Watcher { group_key, .. }) = self.watchers.remove(&id) else { return false };
         self.unsynced.remove(&id);
-        let last_of_range = self.leave_group(&wanted, id).then_some(&wanted.0);
-        self.hub.unsubscribe(&self.inbox, last_of_range, wanted.2);
+        let last_of_range = self.leave_group(&group_key, id).then_some(&group_key.0);
+        self.hub.unsubscribe(&self.queue, last_of_range, group_key.2);
         true
     }
 }
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        let prev_kv_watchers = self.watchers.values().filter(|watcher| watcher.wanted.2).count();
-        self.hub.remove_stream(&self.inbox, self.interest.ranges(), prev_kv_watchers);
+        let prev_kv_watchers = self.watchers.values().filter(|watcher| watcher.group_key.2).count();
+        self.hub.remove_stream(&self.queue, self.interest.ranges(), prev_kv_watchers);
     }
 }
 
 /// Where revisions come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
+enum EventSource {
     Queue,
     History,
 }
 
 impl Watcher {
     /// Accepts events and marks them as processed. Returns how many events at the start to skip, or `None` to skip all.
-    fn accept(&mut self, events: &[EventRef], source: Source) -> Option<usize> {
+    fn accept(&mut self, events: &[EventRef], source: EventSource) -> Option<usize> {
         let skipped = events.partition_point(|event| event.revision() < self.next);
         let last = events[skipped..].last()?.revision();
-        match (source, &mut self.behind) {
-            (Source::History, None) => return None,
-            (Source::Queue, Some(behind)) => {
-                *behind = last.max(*behind);
+        match (source, &mut self.unsynced_through) {
+            (EventSource::History, None) => return None,
+            (EventSource::Queue, Some(unsynced_through)) => {
+                *unsynced_through = last.max(*unsynced_through);
                 return None;
             }
-            (Source::History, Some(_)) | (Source::Queue, None) => {}
+            (EventSource::History, Some(_)) | (EventSource::Queue, None) => {}
         }
         self.next = last.next();
         Some(skipped)
@@ -385,14 +385,14 @@ impl Watcher {
     /// Marks revisions before `next` as read from history. Returns whether the watcher is caught up.
     fn caught_up(&mut self, next: Revision) -> bool {
         self.next = self.next.max(next);
-        self.behind = self.behind.filter(|&behind| self.next <= behind);
-        self.behind.is_none()
+        self.unsynced_through = self.unsynced_through.filter(|&unsynced_through| self.next <= unsynced_through);
+        self.unsynced_through.is_none()
     }
 
     /// Cancels the watcher: it needs no more revisions.
     fn cancel(&mut self) {
         self.next = never();
-        self.behind = None;
+        self.unsynced_through = None;
     }
 
     /// Whether `revision` is not before the watcher's start revision.

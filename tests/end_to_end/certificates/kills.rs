@@ -52,7 +52,7 @@ async fn collect(client: Client, csr: Arc<str>, next: Arc<AtomicUsize>, issued: 
         }
         let request = IssueCertificateRequest {
             namespace: "default".into(),
-            service_account: format!("account-{number}"),
+            service_account: format!("service-account-{number}"),
             csr: csr.to_string(),
             ttl_seconds: 0,
         };

@@ -144,9 +144,9 @@ async fn leases() {
     let (mut sender, mut renewals) = client.lease_keep_alive(lease.id()).await.unwrap();
     sender.keep_alive().await.unwrap();
     assert_eq!(renewals.message().await.unwrap().unwrap().ttl(), 60);
-    let requested =
+    let time_to_live =
         client.lease_time_to_live(lease.id(), Some(LeaseTimeToLiveOptions::new().with_keys())).await.unwrap();
-    assert_eq!((requested.granted_ttl(), requested.keys()), (60, &[b"l".to_vec()][..]));
+    assert_eq!((time_to_live.granted_ttl(), time_to_live.keys()), (60, &[b"l".to_vec()][..]));
     assert_eq!(client.leases().await.unwrap().leases()[0].id(), lease.id());
     client.lease_revoke(lease.id()).await.unwrap();
     assert_eq!(client.get("l", None).await.unwrap().count(), 0);

@@ -77,8 +77,8 @@ async fn assert_tolerates(cluster: &mut Cluster, count: usize) {
 async fn assert_needs_a_quorum(cluster: &mut Cluster, count: usize) {
     let before = keys(&cluster.client()).await;
     let lost = kill_leader_and_others(cluster, count).await;
-    let left: Vec<_> = (0..cluster.len()).filter(|at| !lost.contains(at)).collect();
-    join_all(left.iter().map(|at| assert_rejects_requests(cluster.client_of(*at), &before))).await;
+    let survivors: Vec<_> = (0..cluster.len()).filter(|at| !lost.contains(at)).collect();
+    join_all(survivors.iter().map(|at| assert_rejects_requests(cluster.client_of(*at), &before))).await;
 
     restart(cluster, &lost).await;
     let after = keys(&cluster.client()).await;

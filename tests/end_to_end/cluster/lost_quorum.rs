@@ -20,9 +20,9 @@ async fn http_get(address: SocketAddr, path: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_a_member_reports_no_leader_and_cancels_watches() {
     let mut cluster = Cluster::of_three().await;
-    let left = cluster.leader().await;
+    let survivor = cluster.leader().await;
     let dir = tempfile::tempdir().unwrap();
-    let address = cluster.member(left).etcd;
+    let address = cluster.member(survivor).etcd;
     // etcdctl requires a leader for its watches.
     let flags = [&format!("--endpoints={address}"), "watch", "k"];
     let watching = std::sync::Mutex::new(Process::start("watch", "etcdctl", flags, dir.path()));
@@ -34,7 +34,7 @@ async fn without_a_quorum_a_member_reports_no_leader_and_cancels_watches() {
     };
     eventually("an event", event).await;
     assert!(http_get(address, "/metrics").await.contains("\netcd_server_has_leader 1\n"));
-    for other in (0..3).filter(|other| *other != left) {
+    for other in (0..3).filter(|other| *other != survivor) {
         cluster.kill(other);
     }
 
@@ -42,7 +42,7 @@ async fn without_a_quorum_a_member_reports_no_leader_and_cancels_watches() {
     eventually("no leader", unhealthy).await;
     let metrics = http_get(address, "/metrics").await;
     assert!(metrics.contains("\netcd_server_has_leader 0\n") && metrics.contains("\netcd_server_is_leader 0\n"));
-    let status = cluster.client_of(left).status().await.unwrap();
+    let status = cluster.client_of(survivor).status().await.unwrap();
     assert_eq!((status.leader, status.errors), (0, vec!["etcdserver: no leader".to_owned()]));
     eventually("the watch is canceled", || async { watching.lock().unwrap().exit_status() }).await;
     let reported = watching.lock().unwrap().log();

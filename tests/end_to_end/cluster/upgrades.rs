@@ -61,15 +61,15 @@ async fn a_cluster_is_upgraded_member_by_member_under_load() {
             load.more(100).await;
             restart_as(&mut cluster, at, false).await;
         }
-        let still: Vec<_> = order[done + 1..].iter().map(|at| cluster.member(*at).name.clone()).collect();
-        if still.is_empty() {
+        let not_upgraded: Vec<_> = order[done + 1..].iter().map(|at| cluster.member(*at).name.clone()).collect();
+        if not_upgraded.is_empty() {
             break;
         }
         // While an old member remains, no entry is written that it cannot read.
         load.more(500).await;
         let rejection = probe(&cluster, at).await.unwrap_err();
         assert!(rejection.contains(&format!("all members must run release {this} for this")), "{rejection}");
-        for name in &still {
+        for name in &not_upgraded {
             assert!(rejection.contains(&format!("{name} runs {before}")), "{rejection}");
         }
         assert!(versions(&cluster).await.iter().flatten().all(|version| *version == before));
@@ -78,7 +78,7 @@ async fn a_cluster_is_upgraded_member_by_member_under_load() {
             line_of(&cluster, own).await.contains(&format!(" {this}.")),
             "the table must show the release of {own}"
         );
-        let other = line_of(&cluster, &still[0]).await;
+        let other = line_of(&cluster, &not_upgraded[0]).await;
         assert!(other.contains(&format!(" {before}")), "{other}");
     }
     upgraded(&cluster).await;

@@ -77,10 +77,10 @@ async function findsAService(page) {
 }
 
 async function showsAChangedRoute(page) {
-  const [program, ...words] = positionals;
+  const [program, ...args] = positionals;
   const weight = page.getByRole("listitem").filter({ hasText: /v3.*10\s%.*configured/ });
   if ((await weight.count()) > 0) throw new Error("the route was there before");
-  execFileSync(program, words, { stdio: "inherit" });
+  execFileSync(program, args, { stdio: "inherit" });
   const changed = Date.now();
   await weight.waitFor(CHANGE_MAX);
   step(`a changed route is shown after ${Date.now() - changed} ms`);

@@ -24,7 +24,7 @@ pub(crate) struct StoreState {
     /// The alarm that is raised, at most one: see `docs/migration/etcd-differences.md`.
     pub(crate) alarm: Option<i32>,
     /// The sequence tests authentication and RBAC.
-    pub(crate) users: bool,
+    pub(crate) with_auth: bool,
 }
 
 /// One call, one message on a stream, or a wait.
@@ -127,7 +127,7 @@ impl Generate for Generator<'_> {
     fn range_end(&mut self, key: &[u8]) -> Bytes {
         match self.below(20) {
             0..9 => Bytes::new(),
-            9..15 => Some(self.key()).filter(|end| !self.state.users || end[..] > *key).unwrap_or_default(),
+            9..15 => Some(self.key()).filter(|end| !self.state.with_auth || end[..] > *key).unwrap_or_default(),
             15..18 => Bytes::from_static(b"\0"),
             _ => types::KeyRange::prefix(key.to_vec()).to_wire().1,
         }
@@ -138,7 +138,7 @@ impl Generator<'_> {
     /// Usually root, since only root can grant permissions again.
     fn caller(&mut self) -> Caller {
         match self.below(8) {
-            _ if !self.state.users => Caller::Anonymous,
+            _ if !self.state.with_auth => Caller::Anonymous,
             0 => Caller::Anonymous,
             1..3 => Caller::One,
             3..5 => Caller::Two,
@@ -147,11 +147,11 @@ impl Generator<'_> {
     }
 
     fn operation(&mut self) -> Operation {
-        if self.state.users && self.one_in(8) {
+        if self.state.with_auth && self.one_in(8) {
             return Operation::AuthOp(self.auth_op());
         }
         // Not with auth enabled: while an alarm is raised, etcd does not check permissions.
-        if !self.state.users && self.one_in(if self.state.alarm.is_some() { 8 } else { 800 }) {
+        if !self.state.with_auth && self.one_in(if self.state.alarm.is_some() { 8 } else { 800 }) {
             return Operation::Alarm(self.alarm());
         }
         match self.below(200) {

@@ -74,8 +74,8 @@ impl Reply {
     pub(crate) fn agrees(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::LeaseTimeToLive(one), Self::LeaseTimeToLive(other)) => {
-                let same_clock = pb::LeaseTimeToLiveResponse { ttl: one.ttl, ..other.clone() };
-                *one == same_clock && (one.ttl - other.ttl).abs() <= TTL_SLACK
+                let same_ttl = pb::LeaseTimeToLiveResponse { ttl: one.ttl, ..other.clone() };
+                *one == same_ttl && (one.ttl - other.ttl).abs() <= TTL_SLACK
             }
             // Only etcd 3.6 returns the hashed revision.
             (Self::HashKv(etcd), Self::HashKv(ours)) if etcd.hash_revision == 0 => {
@@ -260,15 +260,15 @@ impl TestServer {
 
     /// Grants a lease. If the server chose the ID, revokes it immediately, since both servers choose different ones.
     async fn grant(&mut self, request: pb::LeaseGrantRequest, token: Option<&str>) -> Reply {
-        let named = request.id != 0;
+        let has_id = request.id != 0;
         let granted = self.lease.lease_grant(with_token(request, token)).await;
-        if let (false, Ok(granted)) = (named, &granted) {
+        if let (false, Ok(granted)) = (has_id, &granted) {
             let id = granted.get_ref().id;
             assert!(id > 0, "the lease has the ID {id}");
             self.lease.lease_revoke(with_token(pb::LeaseRevokeRequest { id }, token)).await.unwrap();
         }
         let granted =
-            granted.map(|response| response.map(|it| if named { it } else { pb::LeaseGrantResponse { id: 0, ..it } }));
+            granted.map(|response| response.map(|it| if has_id { it } else { pb::LeaseGrantResponse { id: 0, ..it } }));
         to_reply(granted, Reply::LeaseGrant, |it| &mut it.header)
     }
 }

@@ -8,7 +8,7 @@ use super::{KnownDifferences, Mismatch, run};
 const BUDGET: Duration = Duration::from_secs(90);
 
 /// The shortest failing sequence found, and its failure. `numbers` fails at its last operation.
-pub(super) async fn shortest(mut numbers: Vec<u64>, users: bool, mut mismatch: Mismatch) -> Mismatch {
+pub(super) async fn shortest(mut numbers: Vec<u64>, with_auth: bool, mut mismatch: Mismatch) -> Mismatch {
     let deadline = Instant::now() + BUDGET;
     let mut chunk_len = numbers.len() / 2;
     while chunk_len > 0 {
@@ -18,7 +18,7 @@ pub(super) async fn shortest(mut numbers: Vec<u64>, users: bool, mut mismatch: M
                 return mismatch;
             }
             let mut shorter = [&numbers[..start], &numbers[start + chunk_len..]].concat();
-            match run(&shorter, users, &mut KnownDifferences::new()).await {
+            match run(&shorter, with_auth, &mut KnownDifferences::new()).await {
                 Ok(()) => start += chunk_len,
                 Err(again) => {
                     shorter.truncate(again.operations.len());

@@ -13,7 +13,7 @@ use tonic::{Streaming, transport::Channel};
 use super::server::comparable_header;
 
 /// Timeout for a response.
-const DEADLINE: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between two progress requests: etcd ignores them while a watch catches up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -142,7 +142,7 @@ impl Watches {
             return Ok(());
         }
         self.progress = 0;
-        let requested = async {
+        let polling = async {
             while self.progress < revision {
                 self.send(pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
                 while let Ok(received) = timeout(PROGRESS_INTERVAL, self.receive()).await {
@@ -154,8 +154,9 @@ impl Watches {
             }
             Ok(())
         };
-        let outcome = timeout(DEADLINE, requested).await;
-        outcome.map_err(|_elapsed| format!("no progress to {revision} within {DEADLINE:?}: {:?}", self.active))?
+        let outcome = timeout(RESPONSE_TIMEOUT, polling).await;
+        outcome
+            .map_err(|_elapsed| format!("no progress to {revision} within {RESPONSE_TIMEOUT:?}: {:?}", self.active))?
     }
 
     async fn send(&self, request: pb::watch_request::RequestUnion) {
@@ -164,8 +165,9 @@ impl Watches {
 
     /// Processes the next response. Cancel-safe.
     async fn receive(&mut self) -> Result<(), Violation> {
-        let next = timeout(DEADLINE, self.responses.message()).await;
-        let response = next.map_err(|_elapsed| format!("no response of the watch stream within {DEADLINE:?}"))?;
+        let next = timeout(RESPONSE_TIMEOUT, self.responses.message()).await;
+        let response =
+            next.map_err(|_elapsed| format!("no response of the watch stream within {RESPONSE_TIMEOUT:?}"))?;
         let mut response = response.map_err(|status| format!("the watch stream failed: {status}"))?;
         let response = response.take().ok_or("the watch stream was closed")?;
         if response.created {

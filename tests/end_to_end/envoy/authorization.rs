@@ -183,10 +183,10 @@ async fn our_proxy_and_envoy_make_the_same_decision() {
     for callee in [&ours, &envoy] {
         eventually("the services", || async { (decision(outbound, callee, "GET /").await?).then_some(()) }).await;
     }
-    for Case { mesh: settings, action, rules, requests } in CASES {
+    for Case { mesh: mesh_config, action, rules, requests } in CASES {
         let policy = format!(
             "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: istio, namespace: istio-system}}\n\
-             data: {{mesh: '{settings}'}}\n---\n\
+             data: {{mesh: '{mesh_config}'}}\n---\n\
              apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {{name: tried}}\nspec:\n  \
              action: {action}\n  rules:{rules}\n"
         );

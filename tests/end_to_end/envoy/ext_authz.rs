@@ -397,9 +397,9 @@ async fn both_proxies_send_check_requests_for_connections() {
             });
         }
     });
-    let is_open = Arc::new(AtomicBool::new(true));
+    let is_allowed = Arc::new(AtomicBool::new(true));
     let checks = CheckRequests::default();
-    let decision = is_open.clone();
+    let decision = is_allowed.clone();
     let known = checks.clone();
     let service = serve(move |_, body| {
         let attributes = CheckRequest::decode(&body[5..]).unwrap().attributes.unwrap();
@@ -414,17 +414,17 @@ async fn both_proxies_send_check_requests_for_connections() {
     let providers = PROVIDERS.replace("{port}", &service.port().to_string());
     mesh.apply_text("providers.yaml", &providers.replace("{down}", &free_port().port().to_string())).await;
     // A provider that is called by HTTP decides about requests only, and the last one is not configured.
-    for (provider, open, expected) in [
+    for (provider, allows, expected) in [
         ("grpc", true, true),
         ("grpc", false, false),
         ("http", false, true),
         ("grpc", false, false),
         ("unknown", true, false),
     ] {
-        is_open.store(open, Relaxed);
+        is_allowed.store(allows, Relaxed);
         apply(&mesh, provider, "ext-authz", "").await;
         for callee in &callees {
-            eventually(&format!("{}, {provider}, {open}: {expected}", callee.name), || async {
+            eventually(&format!("{}, {provider}, {allows}: {expected}", callee.name), || async {
                 (echoes(callee.inbound).await? == expected).then_some(())
             })
             .await;

@@ -64,14 +64,14 @@ async fn gateways_use_forwarded_headers_of_trusted_proxies_only() {
         start_proxy(&mut mesh, "gateway", name, binary.as_deref(), &[format!("--labels=istio=gateway,gateway={name}")])
             .await;
     }
-    for (settings, expected) in CASES {
+    for (mesh_config, expected) in CASES {
         let map = format!(
             "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, \
-             data: {{mesh: '{settings}'}}}}"
+             data: {{mesh: '{mesh_config}'}}}}"
         );
         mesh.apply_text("settings.yaml", &map).await;
         for (name, _, address) in &gateways {
-            eventually(&format!("{name} returns {expected:?} with {settings:?}"), || async {
+            eventually(&format!("{name} returns {expected:?} with {mesh_config:?}"), || async {
                 let mut found = Vec::new();
                 for (address_of_client, protocol, _) in expected {
                     let status = status(*address, address_of_client, protocol).await?;

@@ -116,10 +116,9 @@ async fn start_mesh() -> Mesh {
     mesh
 }
 
-async fn set_mesh_config(mesh: &Mesh, settings: &Value) {
+async fn set_mesh_config(mesh: &Mesh, mesh_config: &Value) {
     let metadata = json!({"name": "istio", "namespace": "istio-system"});
-    let map =
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"mesh": settings.to_string()}});
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"mesh": mesh_config.to_string()}});
     mesh.apply_text("mesh.yaml", &map.to_string()).await;
 }
 
@@ -141,10 +140,10 @@ async fn calls_work_in_both_directions(trust_domain: &str, is_alias: bool) {
     let app = mesh.start_app("ratings", free_port()).await;
     let tcp_app = mesh.start_app("ratings", free_port()).await;
     let [http, tcp, http_out, tcp_out] = [(); 4].map(|()| free_port());
-    for (ca, account, file) in
+    for (ca, service_account, file) in
         [("istio", "theirs", "theirs"), ("istio", "denied", "denied"), ("sibling", "theirs", "forged")]
     {
-        issue(&mesh, ca, &format!("{trust_domain}/ns/default/sa/{account}"), file).await;
+        issue(&mesh, ca, &format!("{trust_domain}/ns/default/sa/{service_account}"), file).await;
     }
     let mut istio = IstioSidecar { mesh: &mesh, listeners: Vec::new(), clusters: Vec::new() };
     let ports = [(HTTP_ALPN, http), (H2_ALPN, http), (TCP_ALPN, http), (TCP_ALPN, tcp)];
@@ -190,12 +189,12 @@ spec: {{rules: [{{from: [{{source: {{principals: [{principal}]}}}}]}}]}}",
     eventually("their sidecar is rejected", || async { (status(http_out).await? == 503).then_some(()) }).await;
 
     let pem = fs::read_to_string(mesh.path("istio/ca-cert.pem")).unwrap();
-    let settings = if is_alias {
+    let mesh_config = if is_alias {
         json!({"trustDomainAliases": [trust_domain], "caCertificates": [{"pem": pem}]})
     } else {
         json!({"caCertificates": [{"pem": pem, "trustDomains": [trust_domain]}]})
     };
-    set_mesh_config(&mesh, &settings).await;
+    set_mesh_config(&mesh, &mesh_config).await;
     let calls = [&allowed[..], &[http_out, tcp_out]].concat();
     wait_for(&calls, true).await;
     for (address, expected) in denied.into_iter().zip([Some(403), Some(403), Some(403), None]) {

@@ -228,27 +228,27 @@ async fn a_jwks_is_fetched_once_and_outlives_its_issuer() {
     let [good, forged] = ["secret", "attacker"].map(|key| sign(key, &json!({"iss": issuer, "sub": "alice"})));
     // The forged one first: its 401 proves that the policy has arrived, without which the good one gets 200 too.
     let expected = [Some(401), Some(200)];
-    let verdicts = async |inbound| {
+    let statuses = async |inbound| {
         let status = async |token| Some(send(inbound, Some(token)).await?.0);
         [status(&forged).await, status(&good).await]
     };
-    eventually("the keys", || async { (verdicts(inbound).await == expected).then_some(()) }).await;
+    eventually("the JWKS", || async { (statuses(inbound).await == expected).then_some(()) }).await;
 
     for (withdraws, expected) in [(true, [Some(401); 2]), (false, expected)] {
         is_withdrawn.store(withdraws, Relaxed);
-        eventually("the issuer's new JWKS", || async { (verdicts(inbound).await == expected).then_some(()) }).await;
+        eventually("the issuer's new JWKS", || async { (statuses(inbound).await == expected).then_some(()) }).await;
     }
 
     serving.abort();
     start_proxy(&mut mesh, "sidecar", "late", None, &flags(late)).await;
-    eventually("the JWKS without the issuer", || async { (verdicts(late).await == expected).then_some(()) }).await;
+    eventually("the JWKS without the issuer", || async { (statuses(late).await == expected).then_some(()) }).await;
 
     let service = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: early}, ports: [{name: http, port: 80}]}}";
     mesh.apply_text("service.yaml", service).await;
     for (token, is_allowed) in [(good, true), (forged, false)] {
-        let verdict =
+        let decision =
             mesh.mesh(&["explain", "outside", "web", "GET /", "-H", &format!("authorization: Bearer {token}")]).await;
-        assert_eq!(verdict.is_ok(), is_allowed, "`mesh explain` uses the fetched JWKS too: {verdict:?}");
+        assert_eq!(decision.is_ok(), is_allowed, "`mesh explain` uses the fetched JWKS too: {decision:?}");
     }
 }
 

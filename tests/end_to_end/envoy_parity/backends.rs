@@ -37,7 +37,7 @@ use super::{
 /// How long the record of a request may take to be as expected. Mirrored requests arrive after the response.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The backends that speak TLS, each with the certificate of its name.
-const SECURE: [&str; 2] = ["secure", "revoked"];
+const TLS_BACKENDS: [&str; 2] = ["secure", "revoked"];
 
 /// One request, as a backend saw it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,19 +55,19 @@ type RequestLog = Arc<Mutex<HashMap<String, Vec<SeenRequest>>>>;
 
 pub(super) struct Backends {
     addresses: Vec<(&'static str, SocketAddr)>,
-    record: RequestLog,
+    request_log: RequestLog,
 }
 
 impl Backends {
     pub(super) async fn start() -> Self {
-        let record = RequestLog::default();
+        let request_log = RequestLog::default();
         let mut addresses = Vec::new();
-        for name in ["v1", "v2", "v3"].into_iter().chain(SECURE) {
+        for name in ["v1", "v2", "v3"].into_iter().chain(TLS_BACKENDS) {
             let address = free_port();
-            tokio::spawn(serve(name, TcpListener::bind(address).await.unwrap(), record.clone()));
+            tokio::spawn(serve(name, TcpListener::bind(address).await.unwrap(), request_log.clone()));
             addresses.push((name, address));
         }
-        Self { addresses, record }
+        Self { addresses, request_log }
     }
 
     pub(super) fn ports(&self) -> impl Iterator<Item = (&'static str, u16)> {
@@ -77,7 +77,7 @@ impl Backends {
     /// What all backends received for one request, in order of their names. Waits for expected mirrored requests.
     pub(super) async fn seen_requests(&self, id: &str, expected: &Expected) -> Vec<SeenRequest> {
         let sorted = || {
-            let mut seen_requests = self.record.lock().unwrap().get(id).cloned().unwrap_or_default();
+            let mut seen_requests = self.request_log.lock().unwrap().get(id).cloned().unwrap_or_default();
             seen_requests.sort();
             seen_requests
         };
@@ -92,16 +92,16 @@ impl Backends {
     }
 }
 
-async fn serve(name: &'static str, listener: TcpListener, record: RequestLog) {
+async fn serve(name: &'static str, listener: TcpListener, request_log: RequestLog) {
     while let Ok((stream, _)) = listener.accept().await {
-        let record = record.clone();
+        let request_log = request_log.clone();
         tokio::spawn(async move {
-            if !SECURE.contains(&name) {
-                handle_connection(name, stream, record, None).await;
+            if !TLS_BACKENDS.contains(&name) {
+                handle_connection(name, stream, request_log, None).await;
             } else if let Ok(stream) = acceptor(name).accept(stream).await {
                 let presented = stream.get_ref().1.peer_certificates();
                 let client = presented.map(|chain| ("client", certificates::name_of(&chain[0]).to_owned()));
-                handle_connection(name, stream, record, client).await;
+                handle_connection(name, stream, request_log, client).await;
             }
         });
     }
@@ -117,20 +117,24 @@ fn acceptor(name: &str) -> TlsAcceptor {
 async fn handle_connection(
     name: &'static str,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    record: RequestLog,
+    request_log: RequestLog,
     connection_info: ConnectionInfo,
 ) {
-    let service = service_fn(move |request| respond(name, request, record.clone(), connection_info.clone()));
+    let service = service_fn(move |request| respond(name, request, request_log.clone(), connection_info.clone()));
     // Fails where a request's `x-do` says so.
     let _ =
         auto::Builder::new(TokioExecutor::new()).serve_connection_with_upgrades(TokioIo::new(stream), service).await;
 }
 
 /// Accepts CONNECT. Whatever the target, the tunnel connects to the backend itself.
-fn tunnel(name: &'static str, request: Request<Incoming>, record: RequestLog) -> Response<BoxBody<Bytes, Infallible>> {
+fn tunnel(
+    name: &'static str,
+    request: Request<Incoming>,
+    request_log: RequestLog,
+) -> Response<BoxBody<Bytes, Infallible>> {
     let target = Some(("tunnel", request.uri().to_string()));
     tokio::spawn(async move {
-        handle_connection(name, TokioIo::new(hyper::upgrade::on(request).await.unwrap()), record, target).await;
+        handle_connection(name, TokioIo::new(hyper::upgrade::on(request).await.unwrap()), request_log, target).await;
     });
     Response::default()
 }
@@ -148,11 +152,11 @@ fn body_of(name: &str, is_grpc: bool) -> BoxBody<Bytes, Infallible> {
 async fn respond(
     name: &'static str,
     request: Request<Incoming>,
-    record: RequestLog,
+    request_log: RequestLog,
     connection_info: ConnectionInfo,
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, String> {
     if request.method() == http::Method::CONNECT {
-        return Ok(tunnel(name, request, record));
+        return Ok(tunnel(name, request, request_log));
     }
     let (head, body) = request.into_parts();
     let id = head.headers.get(ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
@@ -170,8 +174,8 @@ async fn respond(
         seen.insert("host".to_owned(), authority.to_string());
     }
     let seen_requests = SeenRequest { backend: name, method: head.method.to_string(), path, headers: seen, body_bytes };
-    let is_first = !record.lock().unwrap().contains_key(&id);
-    record.lock().unwrap().entry(id).or_default().push(seen_requests);
+    let is_first = !request_log.lock().unwrap().contains_key(&id);
+    request_log.lock().unwrap().entry(id).or_default().push(seen_requests);
 
     let content_type = if is_grpc { "application/grpc" } else { "text/plain" };
     let mut response = Response::builder().header("backend", name).header("content-type", content_type);

@@ -55,7 +55,7 @@ use super::{Proxy, backends::Backends, outcome::Expected};
 const OPTIONS: [&str; 9] = ["body", "cert", "cipher", "connect", "curve", "http", "sni", "text", "tls"];
 
 /// One file of cases.
-pub(super) struct File {
+pub(super) struct CaseFile {
     pub(super) name: String,
     pub(super) cases: Vec<Case>,
     pub(super) ready: Vec<Case>,
@@ -91,7 +91,7 @@ pub(super) enum Via {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Table {
+struct CaseTable {
     requests: Vec<Row>,
     #[serde(default)]
     ready: Vec<Row>,
@@ -107,12 +107,12 @@ enum Row {
     Varying { request: String, varies: String },
 }
 
-impl File {
+impl CaseFile {
     pub(super) fn read(path: &Path) -> Self {
         let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
         let text = fs::read_to_string(path).unwrap();
         let (table, config) = text.split_once("\n---\n").unwrap_or_else(|| panic!("{name}: no configuration"));
-        let table: Table = serde_saphyr::from_str(table).unwrap_or_else(|error| panic!("{name}: {error}"));
+        let table: CaseTable = serde_saphyr::from_str(table).unwrap_or_else(|error| panic!("{name}: {error}"));
         let case = |row| match row {
             Row::Request(request) => Case::parse(&name, &request, None),
             Row::Different { request, difference } => Case::parse(&name, &request, Some(difference)),

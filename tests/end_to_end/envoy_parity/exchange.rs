@@ -22,7 +22,7 @@ pub(super) const ID: &str = "x-case";
 /// The outcome of a connection that the proxy closes before a response, for example in the TLS handshake.
 pub(super) const CLOSED: &str = "closed";
 /// Timeout for a response.
-const DEADLINE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The response to one request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +34,7 @@ pub(super) struct ObservedResponse {
 
 /// The response, or why there is none.
 pub(super) async fn exchange(case: &Case, to: &SocketAddr, id: &str) -> Result<ObservedResponse, String> {
-    tokio::time::timeout(DEADLINE, send(case, to, id)).await.map_err(|_| "no response in time".to_owned())?
+    tokio::time::timeout(RESPONSE_TIMEOUT, send(case, to, id)).await.map_err(|_| "no response in time".to_owned())?
 }
 
 async fn send(case: &Case, to: &SocketAddr, id: &str) -> Result<ObservedResponse, String> {

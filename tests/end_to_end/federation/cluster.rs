@@ -61,13 +61,15 @@ impl Cluster {
     }
 
     async fn bootstrap(&mut self) {
-        let own = |at| format!("--data-dir data-{at} --initial-advertise-peer-urls https://127.0.0.1:{}", 3380 + at);
-        self.admin(&format!("cluster bootstrap --name m0 --trust-domain {}.example {}", self.name, own(0))).await;
+        let member_flags =
+            |at| format!("--data-dir data-{at} --initial-advertise-peer-urls https://127.0.0.1:{}", 3380 + at);
+        self.admin(&format!("cluster bootstrap --name m0 --trust-domain {}.example {}", self.name, member_flags(0)))
+            .await;
         self.start_member(0);
         eventually("the mesh API", || async { self.try_admin("mesh status").await.ok() }).await;
         for at in 1..self.members {
             let join = self.admin(&format!("cluster add m{at}")).await;
-            self.run(&format!("{} {}", join.trim(), own(at))).await.unwrap();
+            self.run(&format!("{} {}", join.trim(), member_flags(at))).await.unwrap();
             self.start_member(at);
             let voters = "meshstore member list --endpoints 127.0.0.1:3370 | grep -c 'false$'";
             self.expect(voters, &(at + 1).to_string()).await;

@@ -49,12 +49,12 @@ async fn a_peer_whose_revocations_are_rejected_is_not_trusted() {
     west.expect_response(EAST_REVIEWS, "east").await;
     east.expect_response(west_reviews, "west").await;
     let steps = [("--limit peer-trust-bundle-bytes-max=100", "a", ["503", "503"]), ("", "b", ["east", "west"])];
-    for (flags, account, [inbound, outbound]) in steps {
+    for (flags, service_account, [inbound, outbound]) in steps {
         east.process("member-0").kill();
         east.server_flags = flags;
         east.start_member(0);
-        west.admin(&format!("identity issue default/{account} --out {account}")).await;
-        let revoked = west.try_admin(&format!("identity revoke default/{account} --reason stolen")).await;
+        west.admin(&format!("identity issue default/{service_account} --out {service_account}")).await;
+        let revoked = west.try_admin(&format!("identity revoke default/{service_account} --reason stolen")).await;
         assert!(flags.is_empty() || revoked.is_err_and(|error| error.contains("not yet in these clusters: east")));
         west.expect_response(EAST_REVIEWS, inbound).await;
         east.expect_response(west_reviews, outbound).await;

@@ -139,8 +139,8 @@ impl HostileCa {
         let [chain, key] = self.issue(&[id]);
         let svid = Svid::from_pem(chain.as_bytes(), key.as_bytes()).unwrap();
         let servers = TrustBundle::from_file(roots).unwrap();
-        let own = TrustBundle::new(svid.id().trust_domain().clone(), servers.roots().to_vec()).unwrap();
-        let credentials = Credentials::new(own, Some(svid)).unwrap();
+        let trust_bundle = TrustBundle::new(svid.id().trust_domain().clone(), servers.roots().to_vec()).unwrap();
+        let credentials = Credentials::new(trust_bundle, Some(svid)).unwrap();
         credentials.replace_federated(&[servers]);
         tls::client_config(&credentials, ExpectedPeer::AnyTrustDomain, tls::H2)
     }
@@ -156,8 +156,9 @@ fn with_uri_sans(uris: &[&str]) -> CertificateParams {
 async fn a_hostile_peer_reaches_none_of_our_apis() {
     let (mesh, (hostile, peer)) = (Mesh::start(&[]).await, HostileCa::new());
     mesh.apply_text("peer.json", &peer).await;
-    let client = |domain: &str, account: &str| {
-        let tls = hostile.client(&format!("spiffe://{domain}/ns/meshstore-system/sa/{account}"), &mesh.trust_bundle());
+    let client = |domain: &str, service_account: &str| {
+        let tls = hostile
+            .client(&format!("spiffe://{domain}/ns/meshstore-system/sa/{service_account}"), &mesh.trust_bundle());
         Client::connect(&Config { tls: Some(tls), ..Config::new([format!("https://{}", mesh.address())]) }).unwrap()
     };
     // Our own servers may make both calls. For the peer's, the handshake succeeds and the services do not exist.

@@ -54,8 +54,8 @@ async fn a_mesh_survives_the_loss_of_any_process_and_any_host() {
     testbed.heal();
     all_servers_respond(&testbed).await;
 
-    for part in ["orders", "sidecar of orders"] {
-        let name = format!("{part} on {}", WORKLOADS[1]);
+    for process in ["orders", "sidecar of orders"] {
+        let name = format!("{process} on {}", WORKLOADS[1]);
         testbed.kill(&name);
         expect_failures(&loads, LOST_MAX, &format!("without {name}")).await;
         testbed.restart(&name);
@@ -113,17 +113,17 @@ async fn all_servers_respond(testbed: &Testbed) {
 /// `orders` behind its sidecar, and the sidecar of `shop`.
 async fn start_workloads(testbed: &mut Testbed, host: Ipv4Addr) {
     testbed.copy(SERVERS[0], "credentials/ca.crt", host);
-    for account in ["orders", "shop"] {
-        let token = format!("meshstore cluster token create default/{account} > {account}.token");
+    for service_account in ["orders", "shop"] {
+        let token = format!("meshstore cluster token create default/{service_account} > {service_account}.token");
         testbed.retry(SERVERS[0], &token, |_| true).await;
-        testbed.copy(SERVERS[0], &format!("{account}.token"), host);
+        testbed.copy(SERVERS[0], &format!("{service_account}.token"), host);
     }
     testbed.start(&format!("orders on {host}"), host, "python3 -m http.server 8080 --bind 127.0.0.1");
-    let sidecar = |account: &str, more: &str| {
+    let sidecar = |service_account: &str, more: &str| {
         format!(
             "meshstore proxy sidecar --server 10.0.0.1:15012,10.0.0.2:15012 --trust-bundle ca.crt \
-             --token-file {account}.token --service-account {account} --labels app={account} \
-             --name {account}-{} {more}",
+             --token-file {service_account}.token --service-account {service_account} --labels app={service_account} \
+             --name {service_account}-{} {more}",
             host.octets()[3]
         )
     };

@@ -149,7 +149,7 @@ async fn a_concrete_path_of_another_product_wins_over_a_parameter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_editor_admits_no_client_to_a_host_that_another_namespace_protects() {
+async fn an_editor_grants_no_client_access_to_a_host_that_another_namespace_protects() {
     let mut gateways = Gateways::start().await;
     let grant = "---\n{apiVersion: meshstore.io/v1, kind: EditorGrant, metadata: {name: ed}, spec: {hostnames: ['*.ed.test']}}\n";
     let own = product("own", "hosts: [a.ed.svc.cluster.local, a.ed.test]") + &client("eve", "products: [own]") + grant;
@@ -403,7 +403,7 @@ async fn a_throttled_client_uses_up_no_shared_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_concurrent_burst_takes_only_what_is_admitted_of_a_shared_limit() {
+async fn only_the_allowed_requests_of_a_concurrent_burst_consume_a_shared_limit() {
     let mut gateways = Gateways::start().await;
     let resources = [
         product("small", "hosts: [shared.test], quota: {requests: 2, per: month}"),
@@ -415,14 +415,14 @@ async fn a_concurrent_burst_takes_only_what_is_admitted_of_a_shared_limit() {
     ];
     gateways.apply(&resources.concat()).await;
     await_coordinator(&gateways.mesh).await;
-    let admitted = async |to, key| {
+    let allowed = async |to, key| {
         let headers = [("x-api-key", key)];
         let responses = futures_util::future::join_all((0..30).map(|_| send(to, "GET shared.test/", &headers))).await;
         responses.iter().filter(|response| response.status == 200).count()
     };
-    assert_eq!(admitted(gateways.envoy, "annann").await, 2);
-    assert_eq!(admitted(gateways.ours, "eveeve").await, 2);
-    assert_eq!(admitted(gateways.envoy, "bobbob").await, 8);
+    assert_eq!(allowed(gateways.envoy, "annann").await, 2);
+    assert_eq!(allowed(gateways.ours, "eveeve").await, 2);
+    assert_eq!(allowed(gateways.envoy, "bobbob").await, 8);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -446,7 +446,7 @@ async fn clients_of_the_same_name_in_two_namespaces_have_a_bucket_each() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_control_plane_only_keyed_operations_fail_closed() {
+async fn without_a_control_plane_only_authenticated_operations_fail_closed() {
     let mut gateways = Gateways::start().await;
     let others = product("dry", "hosts: [dry.test], dryRun: true") + &limit("local", "requests: 100, per: hour");
     gateways.apply(&(PRODUCTS.to_owned() + &others)).await;

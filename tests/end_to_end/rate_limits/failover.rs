@@ -118,7 +118,7 @@ async fn holds_with(proxies: u16) {
 
     let total: u32 =
         eventually("the limit is reached", || async { cluster.run("cat finished").await.ok()?.parse().ok() }).await;
-    println!("{proxies} proxies have admitted {total} of {LIMIT} requests");
+    println!("{proxies} proxies have allowed {total} of {LIMIT} requests");
     // Each of the two failovers costs up to an eighth, and so may the leases of the dead proxy.
     assert!((LIMIT * 5 / 8..=LIMIT).contains(&total), "{total}");
 }

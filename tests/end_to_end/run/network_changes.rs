@@ -203,9 +203,9 @@ async fn a_tunnel_a_multicast_address_and_a_stub_resolver_do_not_disturb_an_appl
         "dns.py",
         "import socket\nudp = socket.socket(type=socket.SOCK_DGRAM)\nudp.bind(('', 53))\nprint(socket.gethostbyname('web') != '')",
     );
-    let own = "mount --bind resolv.conf /etc/resolv.conf && ./meshstore run --service dns -- python3 dns.py";
+    let script = "mount --bind resolv.conf /etc/resolv.conf && ./meshstore run --service dns -- python3 dns.py";
     let directory = host.run("pwd").await.unwrap();
-    let resolved = host.run_as_root(&format!("cd {} && unshare --mount sh -c '{own}'", directory.trim())).await;
+    let resolved = host.run_as_root(&format!("cd {} && unshare --mount sh -c '{script}'", directory.trim())).await;
     assert_eq!(resolved.unwrap().trim(), "True");
 }
 

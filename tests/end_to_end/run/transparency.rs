@@ -823,8 +823,9 @@ async fn the_client_ca_of_an_envoy_gateway_asserts_no_identity_of_the_mesh() {
     host.serve("web", "--port 8080 -- python3 web.py").await;
     let issue = "openssl req -x509 -newkey rsa:2048 -nodes";
     host.run(&format!("{issue} -subj /CN=ca -keyout ca.key -out ca.crt")).await.unwrap();
-    let own = "$(openssl x509 -in credentials/ca.crt -noout -ext subjectAltName | grep -o 'spiffe://[^/ ]*' | head -1)";
-    for (name, domain) in [("alice", "spiffe://partner.example"), ("mallory", own)] {
+    let trust_domain =
+        "$(openssl x509 -in credentials/ca.crt -noout -ext subjectAltName | grep -o 'spiffe://[^/ ]*' | head -1)";
+    for (name, domain) in [("alice", "spiffe://partner.example"), ("mallory", trust_domain)] {
         let leaf = format!(
             "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=URI:{domain}/ns/default/sa/web"
         );

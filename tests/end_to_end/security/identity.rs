@@ -116,8 +116,9 @@ impl Sidecar {
         let app = TcpListener::bind("127.0.0.1:0").unwrap();
         let inbound = format!("--inbound=http={}:{}", free_port(), app.local_addr().unwrap().port());
         let state = mesh.path(&format!("{name}-{service_account}"));
-        let own = ["proxy", "sidecar", "--admin=127.0.0.1:0", "--name", name, "--service-account", service_account];
-        let args = [&own[..], &[&inbound, "--state-dir", &state], flags].concat();
+        let base_args =
+            ["proxy", "sidecar", "--admin=127.0.0.1:0", "--name", name, "--service-account", service_account];
+        let args = [&base_args[..], &[&inbound, "--state-dir", &state], flags].concat();
         let process =
             Process::start(&format!("{name}-{service_account}"), meshstore(), args, Path::new(&mesh.path("")));
         Self { process: process.into(), _app: app }
@@ -251,19 +252,21 @@ async fn claimed_labels_roles_and_names_are_verified() {
     const ROUTER: &str = "router~127.0.0.1~w.default~default.svc.cluster.local";
     let mesh = Mesh::start(&[]).await;
     let blog = joined(&mesh, "blog", &["--labels=app=blog"]).await;
-    let own = ("app", "blog");
+    let bound_label = ("app", "blog");
     let is_denied = |outcome: Result<(), Status>| outcome.is_err_and(|status| status.code() == Code::PermissionDenied);
     for claimed in
         [("app.kubernetes.io/name", "pay"), ("security.istio.io/tlsMode", "disabled"), ("istio", "ingressgateway")]
     {
-        assert!(is_denied(register(&mesh, &blog, &[own, claimed]).await), "{claimed:?}");
-        assert!(is_denied(discover(&mesh, &blog, SIDECAR, &[own, claimed]).await), "{claimed:?}");
+        assert!(is_denied(register(&mesh, &blog, &[bound_label, claimed]).await), "{claimed:?}");
+        assert!(is_denied(discover(&mesh, &blog, SIDECAR, &[bound_label, claimed]).await), "{claimed:?}");
     }
-    assert!(is_denied(discover(&mesh, &blog, ROUTER, &[own]).await));
-    assert!(is_denied(discover(&mesh, &blog, "sidecar~127.0.0.1~pay.bank~bank.svc.cluster.local", &[own]).await));
+    assert!(is_denied(discover(&mesh, &blog, ROUTER, &[bound_label]).await));
+    assert!(is_denied(
+        discover(&mesh, &blog, "sidecar~127.0.0.1~pay.bank~bank.svc.cluster.local", &[bound_label]).await
+    ));
     assert!(is_denied(register(&mesh, &joined(&mesh, "blog", &[]).await, &[("app", "unused")]).await));
-    register(&mesh, &blog, &[own, ("version", "v2")]).await.unwrap();
-    discover(&mesh, &blog, SIDECAR, &[own]).await.unwrap();
+    register(&mesh, &blog, &[bound_label, ("version", "v2")]).await.unwrap();
+    discover(&mesh, &blog, SIDECAR, &[bound_label]).await.unwrap();
     let gateway = joined(&mesh, "blog", &["--labels=istio=ingressgateway"]).await;
     discover(&mesh, &renew(&mesh, &gateway).await.unwrap(), ROUTER, &[("istio", "ingressgateway")]).await.unwrap();
 }

@@ -161,7 +161,7 @@ async fn each_caller_reaches_only_its_methods() {
 async fn each_caller_reaches_only_its_dashboard_paths() {
     let mesh = with_users().await;
     // Without a route, the host has no source address other than loopback.
-    let remote = net::source_address("192.0.2.1:9".parse().unwrap()).ok().filter(|own| !own.is_loopback());
+    let remote = net::source_address("192.0.2.1:9".parse().unwrap()).ok().filter(|source_ip| !source_ip.is_loopback());
     let mut callers = vec![('l', None, String::new())];
     callers.extend(remote.map(|remote| ('r', Some(remote), String::new())));
     for (caller, dir) in [('v', "credentials-vera"), ('e', "credentials-ed"), ('a', "credentials")] {

@@ -69,16 +69,16 @@ async fn trace_all(mesh: &Mesh, address: SocketAddr) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_gives_one_trace_of_all_its_hops() {
     let apps = ["ratings", "details", "reviews", "productpage"];
-    let accounts = apps.map(|app| format!("bookinfo-{app}"));
-    let mut mesh = Mesh::start(&accounts.each_ref().map(String::as_str)).await;
+    let service_accounts = apps.map(|app| format!("bookinfo-{app}"));
+    let mut mesh = Mesh::start(&service_accounts.each_ref().map(String::as_str)).await;
     mesh.apply_examples(&["services.yaml"]).await;
     let collector = Collector::default();
     let address = free_port();
     let _serving = collector.serve(address);
     trace_all(&mesh, address).await;
     let mut pods = Vec::new();
-    for (app, account) in apps.iter().zip(&accounts) {
-        pods.push(mesh.start_pod(app, account).await);
+    for (app, service_account) in apps.iter().zip(&service_accounts) {
+        pods.push(mesh.start_pod(app, service_account).await);
     }
 
     // The page is requested by the proxy of ratings, whose span is the root.

@@ -61,8 +61,8 @@ impl Member {
 
     /// Changes the IP address.
     fn at(mut self, address: IpAddr) -> Self {
-        for own in [&mut self.etcd, &mut self.peer, &mut self.mesh] {
-            own.set_ip(address);
+        for socket_address in [&mut self.etcd, &mut self.peer, &mut self.mesh] {
+            socket_address.set_ip(address);
         }
         self
     }
@@ -292,12 +292,12 @@ impl Cluster {
         member.starts += 1;
         let url = format!("http://{}", member.etcd);
         let mesh = member.mesh.to_string();
-        let (program, acting) = member.program(&self.program);
+        let (program, release_flag) = member.program(&self.program);
         let common =
             [program.as_str(), "server", "--data-dir", member.data.to_str().unwrap(), "--listen-mesh-addr", &mesh];
         let clients = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
         let args = prefix.iter().copied().chain(common).chain(clients);
-        let args: Vec<_> = args.chain(member.flags.iter().chain(&acting).map(String::as_str)).collect();
+        let args: Vec<_> = args.chain(member.flags.iter().chain(&release_flag).map(String::as_str)).collect();
         // Each run has its own log file.
         let number = if member.starts == 1 { String::new() } else { format!("-{}", member.starts) };
         let log = format!("{}-{}{number}", member.name, member.etcd.port());

@@ -46,7 +46,7 @@ pub use self::{
 };
 
 /// Timeout for a condition.
-const DEADLINE: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 /// Interval between two checks of a condition.
 const INTERVAL: Duration = Duration::from_millis(20);
 
@@ -72,8 +72,8 @@ pub fn tools() -> PathBuf {
 
 /// `PATH` for shell commands: the binary under test and the [`tools`] come first.
 pub fn search_path() -> String {
-    let own = [Path::new(meshstore()).parent().unwrap().to_owned(), tools()].into_iter();
-    let path = env::join_paths(own.chain(env::split_paths(&env::var_os("PATH").unwrap())));
+    let bin_dirs = [Path::new(meshstore()).parent().unwrap().to_owned(), tools()].into_iter();
+    let path = env::join_paths(bin_dirs.chain(env::split_paths(&env::var_os("PATH").unwrap())));
     path.unwrap().into_string().unwrap()
 }
 
@@ -101,9 +101,9 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, condition:
             tokio::time::sleep(INTERVAL).await;
         }
     };
-    tokio::time::timeout(DEADLINE, polling)
+    tokio::time::timeout(WAIT_TIMEOUT, polling)
         .await
-        .unwrap_or_else(|_| panic!("timeout after {DEADLINE:?}, waiting for: {what}"))
+        .unwrap_or_else(|_| panic!("timeout after {WAIT_TIMEOUT:?}, waiting for: {what}"))
 }
 
 /// Waits until `address` accepts connections.

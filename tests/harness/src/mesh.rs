@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tls::{Credentials, ExpectedPeer, H2};
 use tokio::process::Command;
 
-use super::{DEADLINE, Process, eventually, free_port, listening, meshstore, repository};
+use super::{Process, WAIT_TIMEOUT, eventually, free_port, listening, meshstore, repository};
 
 /// A server with a mesh, and the processes that use it.
 pub struct Mesh {
@@ -66,9 +66,10 @@ impl Mesh {
         let url = format!("http://{etcd}");
         let data = mesh.path("data");
         let listen = address.to_string();
-        let own = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-mesh-addr", &listen];
+        let listen_flags =
+            ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-mesh-addr", &listen];
         let args = ["server", "--data-dir", &data];
-        mesh.server = args.iter().chain(&own).chain(flags).map(|word| (*word).to_owned()).collect();
+        mesh.server = args.iter().chain(&listen_flags).chain(flags).map(|word| (*word).to_owned()).collect();
         mesh.spawn("server", mesh.server.clone());
         mesh.wait_until_ready().await;
         mesh
@@ -276,5 +277,5 @@ pub(crate) fn administrator(dir: &Path, address: SocketAddr) -> Client {
     let [chain, key, roots] = ["admin.crt", "admin.key", "ca.crt"].map(|name| dir.join("credentials").join(name));
     let credentials = Credentials::from_files(chain.as_ref(), key.as_ref(), roots.as_ref()).unwrap();
     let tls = Some(tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2));
-    Client::connect(&Config { tls, request_timeout: 3 * DEADLINE, ..Config::new([address.to_string()]) }).unwrap()
+    Client::connect(&Config { tls, request_timeout: 3 * WAIT_TIMEOUT, ..Config::new([address.to_string()]) }).unwrap()
 }

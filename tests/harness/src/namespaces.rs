@@ -55,14 +55,14 @@ impl Namespaces {
     }
 
     fn try_connect(&self) -> Result<(), String> {
-        let hub = self.hub();
+        let bridge_netns = self.bridge_netns();
         let outside = &self.name;
-        run("ip", &["netns", "add", &hub])?;
-        run("ip", &["-n", &hub, "link", "add", "bridge", "type", "bridge"])?;
-        run("ip", &["-n", &hub, "link", "set", "bridge", "up"])?;
+        run("ip", &["netns", "add", &bridge_netns])?;
+        run("ip", &["-n", &bridge_netns, "link", "add", "bridge", "type", "bridge"])?;
+        run("ip", &["-n", &bridge_netns, "link", "set", "bridge", "up"])?;
         if let Some(address) = self.outside {
-            run("ip", &["link", "add", outside, "type", "veth", "peer", "name", "outside", "netns", &hub])?;
-            run("ip", &["-n", &hub, "link", "set", "outside", "master", "bridge", "up"])?;
+            run("ip", &["link", "add", outside, "type", "veth", "peer", "name", "outside", "netns", &bridge_netns])?;
+            run("ip", &["-n", &bridge_netns, "link", "set", "outside", "master", "bridge", "up"])?;
             run("ip", &["address", "add", &format!("{address}/{PREFIX_LEN}"), "dev", outside])?;
             run("ip", &["link", "set", outside, "up"])?;
         }
@@ -72,15 +72,18 @@ impl Namespaces {
             let address = format!("{address}/{PREFIX_LEN}");
             run("ip", &["netns", "add", &host])?;
             run("ip", &["-n", &host, "link", "set", "lo", "up"])?;
-            run("ip", &["-n", &host, "link", "add", INTERFACE, "type", "veth", "peer", "name", &port, "netns", &hub])?;
+            run(
+                "ip",
+                &["-n", &host, "link", "add", INTERFACE, "type", "veth", "peer", "name", &port, "netns", &bridge_netns],
+            )?;
             run("ip", &["-n", &host, "address", "add", &address, "dev", INTERFACE])?;
             run("ip", &["-n", &host, "link", "set", INTERFACE, "up"])?;
-            run("ip", &["-n", &hub, "link", "set", &port, "master", "bridge", "up"])?;
+            run("ip", &["-n", &bridge_netns, "link", "set", &port, "master", "bridge", "up"])?;
         }
         Ok(())
     }
 
-    fn hub(&self) -> String {
+    fn bridge_netns(&self) -> String {
         format!("{}hub", self.name)
     }
 
@@ -106,7 +109,7 @@ impl Namespaces {
 
     /// Partitions a host from all others.
     pub fn set_link_down(&self, at: usize) {
-        self.change(&["-n", &self.hub(), "link", "set", &port(at), "down"]);
+        self.change(&["-n", &self.bridge_netns(), "link", "set", &port(at), "down"]);
     }
 
     /// Drops all packets from one host to another.
@@ -120,16 +123,16 @@ impl Namespaces {
     pub fn limit_bandwidth(&self, at: usize) {
         let args =
             ["qdisc", "replace", "dev", &port(at), "root", "tbf", "rate", "2mbit", "burst", "8kb", "latency", "5ms"];
-        run("tc", &[&["-n", &self.hub()], &args[..]].concat()).unwrap();
+        run("tc", &[&["-n", &self.bridge_netns()], &args[..]].concat()).unwrap();
     }
 
     /// Heals all faults.
     pub fn heal(&self) {
         for at in 0..self.hosts.len() {
-            self.change(&["-n", &self.hub(), "link", "set", &port(at), "up"]);
+            self.change(&["-n", &self.bridge_netns(), "link", "set", &port(at), "up"]);
             self.change(&["-n", &self.host(at), "neighbour", "flush", "all", "nud", "permanent"]);
             // Fails if the bandwidth was not limited.
-            let _ = run("tc", &["-n", &self.hub(), "qdisc", "delete", "dev", &port(at), "root"]);
+            let _ = run("tc", &["-n", &self.bridge_netns(), "qdisc", "delete", "dev", &port(at), "root"]);
         }
     }
 
@@ -141,7 +144,7 @@ impl Namespaces {
 impl Drop for Namespaces {
     fn drop(&mut self) {
         // Deleting fails if a namespace was never created. The interface of this process disappears with its veth peer.
-        for namespace in (0..self.hosts.len()).map(|at| self.host(at)).chain([self.hub()]) {
+        for namespace in (0..self.hosts.len()).map(|at| self.host(at)).chain([self.bridge_netns()]) {
             let _ = run("ip", &["netns", "delete", &namespace]);
         }
     }

@@ -93,10 +93,10 @@ fn run(dir: &Path, etcd: SocketAddr, mesh: SocketAddr, flags: &[String]) -> Proc
     let common = common.into_iter().chain(flags.iter().map(String::as_str));
     if let Ok(program) = env::var(TESTED_PROGRAM) {
         let peer_url = format!("http://{mesh}");
-        let own = ["--listen-peer-urls", peer_url.as_str()];
-        return Process::start("server", program, common.chain(own), dir);
+        let listen_flags = ["--listen-peer-urls", peer_url.as_str()];
+        return Process::start("server", program, common.chain(listen_flags), dir);
     }
     let mesh = mesh.to_string();
-    let own = ["--listen-mesh-addr", mesh.as_str()];
-    Process::start("server", meshstore(), ["server"].into_iter().chain(common).chain(own), dir)
+    let listen_flags = ["--listen-mesh-addr", mesh.as_str()];
+    Process::start("server", meshstore(), ["server"].into_iter().chain(common).chain(listen_flags), dir)
 }

@@ -41,9 +41,9 @@ pub(crate) fn arm() {
 fn watch(test: String) -> Sender<()> {
     let default = quick_or_long(Duration::from_mins(10), Duration::from_hours(2));
     let limit = env::var(VARIABLE).map_or(default, |text| types::parse_duration(&text).unwrap());
-    let (alive, ended) = mpsc::channel();
+    let (alive, disarmed) = mpsc::channel();
     thread::spawn(move || {
-        if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+        if disarmed.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
             // The test runner would capture `eprintln!`, and never print it.
             let _ = writeln!(io::stderr(), "\ntest {test} ... FAILED: timed out after {limit:?} ({VARIABLE})");
             for process in descendants(process::id()) {

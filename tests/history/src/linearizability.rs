@@ -17,7 +17,7 @@ use super::{
     watch::Event,
 };
 
-type Timed<'a> = porcupine_rs::Operation<StoreModel<'a>>;
+type TimedStep<'a> = porcupine_rs::Operation<StoreModel<'a>>;
 
 /// Searches for a linearization. If there is none, the violation says how far the search came.
 pub(crate) fn check(log: &Log, operations: &[Operation], found: &Assignment) -> Option<Violation> {
@@ -35,7 +35,7 @@ pub(crate) fn check(log: &Log, operations: &[Operation], found: &Assignment) -> 
 }
 
 /// Describes where the search got stuck.
-fn stuck(steps: &[Timed<'_>], orders: &[Vec<usize>]) -> String {
+fn stuck(steps: &[TimedStep<'_>], orders: &[Vec<usize>]) -> String {
     let longest = orders.iter().max_by_key(|order| order.len()).map_or(&[][..], Vec::as_slice);
     let left = steps.iter().enumerate().filter(|(at, _)| !longest.contains(at)).map(|(_, step)| step);
     let next = left.min_by_key(|step| step.return_time).map(|step| step.op.request);
@@ -54,7 +54,7 @@ struct Step<'a> {
 }
 
 impl<'a> Step<'a> {
-    fn of(operation: &'a Operation, found: &Assignment) -> Option<Timed<'a>> {
+    fn of(operation: &'a Operation, found: &Assignment) -> Option<TimedStep<'a>> {
         let is_past = matches!(operation.request, Request::Range { revision, .. } if revision > 0);
         if is_past || operation.request.is_serializable() {
             return None;
@@ -70,14 +70,14 @@ impl<'a> Step<'a> {
     }
 
     /// The expiry of a lease, at any time.
-    fn lease_expiry(revision: i64, request: &'a Request) -> Timed<'a> {
+    fn lease_expiry(revision: i64, request: &'a Request) -> TimedStep<'a> {
         Self { request, revision, result: None }.between(0, u64::MAX)
     }
 
     /// Sets the time of call and return. An indeterminate call returns at infinity.
-    fn between(self, called: u64, returned: u64) -> Timed<'a> {
+    fn between(self, called: u64, returned: u64) -> TimedStep<'a> {
         let time = |order| i64::try_from(order).unwrap_or(i64::MAX);
-        Timed { client_id: None, call_time: time(called), return_time: time(returned), op: self, metadata: None }
+        TimedStep { client_id: None, call_time: time(called), return_time: time(returned), op: self, metadata: None }
     }
 }
 

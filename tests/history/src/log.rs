@@ -32,7 +32,7 @@ impl Log {
         if let Some(at) = log.revisions.iter().position(Vec::is_empty) {
             return Err(Violation::new(Rule::Complete, format!("no watcher received revision {}", revision(at))));
         }
-        log.follow()?;
+        log.replay()?;
         Ok(log)
     }
 
@@ -54,7 +54,7 @@ impl Log {
     }
 
     /// Adds the previous state of the key to each event, and checks that the event follows from it.
-    fn follow(&mut self) -> Result<(), Violation> {
+    fn replay(&mut self) -> Result<(), Violation> {
         let mut state = State::default();
         for (at, events) in self.revisions.iter_mut().enumerate() {
             let revision = revision(at);

@@ -42,8 +42,8 @@ pub(crate) fn check_monotonic(operations: &[Operation]) -> Vec<Violation> {
         clients.entry(operation.client).or_default().push(operation);
     }
     let stale = |(id, known): (usize, i64)| stale(Rule::Monotonic, &operations[id], known);
-    let of_client = |own: Vec<&Operation>| {
-        let linearizable = own.into_iter().filter(|operation| !operation.request.is_serializable());
+    let of_client = |client_operations: Vec<&Operation>| {
+        let linearizable = client_operations.into_iter().filter(|operation| !operation.request.is_serializable());
         known_revisions_before(linearizable, std::iter::empty()).into_iter().filter_map(stale).collect::<Vec<_>>()
     };
     clients.into_values().flat_map(of_client).collect()

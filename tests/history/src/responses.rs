@@ -15,12 +15,12 @@ pub(crate) fn check(log: &Log, operations: &[Operation]) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut state = State::default();
     let mut changes = log.iter();
-    for of_one in
+    for same_revision in
         responded.chunk_by(|one, other| effective_revision(one.0, one.1).0 == effective_revision(other.0, other.1).0)
     {
-        let (revision, _) = effective_revision(of_one[0].0, of_one[0].1);
+        let (revision, _) = effective_revision(same_revision[0].0, same_revision[0].1);
         let (writes, reads): (Vec<_>, Vec<_>) =
-            of_one.iter().copied().partition(|(_, response)| response.result.is_change());
+            same_revision.iter().copied().partition(|(_, response)| response.result.is_change());
         // A write was applied to the state before its revision.
         while state.revision + 1 < revision {
             let Some((_, events)) = changes.next() else { break };

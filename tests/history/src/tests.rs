@@ -283,7 +283,7 @@ fn concurrent_clients_of_a_correct_store_break_no_rule() {
             match rng.random_range(0..10) {
                 0..4 => store.call(rng.random_range(0..8), request(&mut rng, step)),
                 4..7 => store.execute(&mut rng),
-                7..9 => store.reply(&mut rng),
+                7..9 => store.respond(&mut rng),
                 _ => store.progress(),
             }
         }

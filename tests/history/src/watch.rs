@@ -62,7 +62,7 @@ impl WatchSpec {
     }
 
     /// Whether the request includes this event.
-    pub fn wants(&self, event: &Event) -> bool {
+    pub fn matches(&self, event: &Event) -> bool {
         let filtered = match (&event.change, self.filter) {
             (Change::Put(_), Some(Filter::NoPut)) | (Change::Delete(_), Some(Filter::NoDelete)) => true,
             (Change::Put(_) | Change::Delete(_), _) => false,

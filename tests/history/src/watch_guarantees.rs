@@ -28,7 +28,7 @@ fn one_by_one(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
     let first = watch.first().unwrap_or(i64::MAX);
     let check = |event: &Event| {
         let of = |rule, why: &str| Some((rule, format!("{why}: {event:?}")));
-        if !watch.spec.wants(event) {
+        if !watch.spec.matches(event) {
             return of(Rule::Filtered, "was not requested");
         }
         if event.revision < first {
@@ -60,7 +60,7 @@ fn same_except_create_revision_and_version(one: &Change, other: &Change) -> bool
 
 /// Checks the order of events, duplicates, events after a progress notification, and split revisions.
 fn in_sequence(watch: &Watch) -> Vec<RuleViolation> {
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     let mut seen = HashSet::new();
     let mut last = 0;
     let mut bookmark = 0;
@@ -77,19 +77,20 @@ fn in_sequence(watch: &Watch) -> Vec<RuleViolation> {
         for event in events {
             let revision = event.revision;
             if !seen.insert((revision, event.key())) {
-                broken.push((Rule::Unique, format!("was delivered twice: {event:?}")));
+                violations.push((Rule::Unique, format!("was delivered twice: {event:?}")));
             } else if revision < last {
-                broken.push((Rule::Ordered, format!("was delivered after revision {last}: {event:?}")));
+                violations.push((Rule::Ordered, format!("was delivered after revision {last}: {event:?}")));
             } else if revision == before {
-                broken.push((Rule::Atomic, format!("is in another response than the rest of its revision: {event:?}")));
+                violations
+                    .push((Rule::Atomic, format!("is in another response than the rest of its revision: {event:?}")));
             }
             if revision <= bookmark {
-                broken.push((Rule::Bookmarkable, format!("was delivered after progress {bookmark}: {event:?}")));
+                violations.push((Rule::Bookmarkable, format!("was delivered after progress {bookmark}: {event:?}")));
             }
             last = last.max(revision);
         }
     }
-    broken
+    violations
 }
 
 /// Checks that no event up to the last one is missing.
@@ -97,10 +98,10 @@ fn without_gaps(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
     let (Some(first), Some(last)) = (watch.first(), watch.events().map(|event| event.revision).max()) else {
         return Vec::new();
     };
-    let begun = watch.events().map(|event| event.revision).min().unwrap_or(last);
+    let first_delivered = watch.events().map(|event| event.revision).min().unwrap_or(last);
     missing(log, watch, first, last)
         .map(|event| {
-            let rule = if event.revision < begun { Rule::Resumable } else { Rule::Reliable };
+            let rule = if event.revision < first_delivered { Rule::Resumable } else { Rule::Reliable };
             (rule, format!("was not delivered: {event:?}"))
         })
         .collect()
@@ -110,15 +111,15 @@ fn without_gaps(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
 fn bookmarks(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
     let Some(first) = watch.first() else { return Vec::new() };
     let mut delivered = first - 1;
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for (_, response) in &watch.notifications {
         match response {
             Notification::Events { events, .. } => {
                 delivered = events.last().map_or(delivered, |event| delivered.max(event.revision));
             }
             Notification::Progress { revision } => {
-                let late = log.between(delivered + 1, *revision).find(|event| watch.spec.wants(event));
-                broken.extend(
+                let late = log.between(delivered + 1, *revision).find(|event| watch.spec.matches(event));
+                violations.extend(
                     late.map(|event| (Rule::Bookmarkable, format!("is missing at progress {revision}: {event:?}"))),
                 );
                 delivered = delivered.max(*revision);
@@ -126,12 +127,12 @@ fn bookmarks(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
             Notification::Created { .. } | Notification::Canceled { .. } => {}
         }
     }
-    broken
+    violations
 }
 
 /// Requested events from revision `first` to `last` that the watch did not receive.
 fn missing<'a>(log: &'a Log, watch: &'a Watch, first: i64, last: i64) -> impl Iterator<Item = &'a Event> {
     let delivered: HashSet<_> = watch.events().map(|event| (event.revision, event.key())).collect();
-    let wanted = log.between(first, last).filter(|event| watch.spec.wants(event));
+    let wanted = log.between(first, last).filter(|event| watch.spec.matches(event));
     wanted.filter(move |event| !delivered.contains(&(event.revision, event.key())))
 }

@@ -89,13 +89,13 @@ unready_pods_and_reused_addresses() {
   # Two pods that never run claim the address of db-0, as if their deletion had not arrived yet.
   address=$(field pod/db-0 .status.podIP)
   apply < <(manifest stale)
-  for pod in other-account same-account; do
+  for pod in other-identity same-identity; do
     k patch pod $pod --subresource status --type merge -p "{\"status\": {\"phase\": \"Running\",
       \"podIP\": \"$address\", \"podIPs\": [{\"ip\": \"$address\"}], \"conditions\": [{\"type\": \"Ready\", \"status\": \"True\"}]}}"
   done
-  expect Hostname=db-0 call client http://same-account/
-  check "$address" cli mesh get workloadentry other-account.web -n "$NAMESPACE" -o yaml
-  check status=503 call client http://other-account/
+  expect Hostname=db-0 call client http://same-identity/
+  check "$address" cli mesh get workloadentry other-identity.web -n "$NAMESPACE" -o yaml
+  check status=503 call client http://other-identity/
 }
 
 # Rolling updates lose no POST and no gRPC request, from a sidecar and from a gateway.

@@ -43,7 +43,7 @@ struct Inner {
     /// No more faults are injected.
     are_faults_over: Cell<bool>,
     /// Number of clients that act during the faults and are not finished.
-    busy: Cell<usize>,
+    active_clients: Cell<usize>,
     /// Revisions at which a compaction was requested.
     compactions: RefCell<BTreeSet<i64>>,
     /// The last revision that a permanent watcher received.
@@ -71,7 +71,7 @@ impl RunContext {
             permissions: RefCell::default(),
             machines: RefCell::new(machines.to_vec()),
             are_faults_over: Cell::new(false),
-            busy: Cell::new(0),
+            active_clients: Cell::new(0),
             compactions: RefCell::default(),
             observed: Cell::new(0),
             last: Cell::new(None),
@@ -153,17 +153,17 @@ impl RunContext {
         self.0.are_faults_over.set(true);
     }
 
-    /// Runs a client that acts until the faults end, and counts it as busy meanwhile.
+    /// Runs a client that acts until the faults end, and counts it as active meanwhile.
     pub(crate) async fn during_faults<T>(self, act: impl Future<Output = T>) -> T {
-        self.0.busy.set(self.0.busy.get() + 1);
+        self.0.active_clients.set(self.0.active_clients.get() + 1);
         let done = act.await;
-        self.0.busy.set(self.0.busy.get() - 1);
+        self.0.active_clients.set(self.0.active_clients.get() - 1);
         done
     }
 
     /// Whether such a client is still running.
-    pub(crate) fn is_busy(&self) -> bool {
-        self.0.busy.get() > 0
+    pub(crate) fn has_active_clients(&self) -> bool {
+        self.0.active_clients.get() > 0
     }
 
     /// Records that a compaction is requested.

@@ -30,7 +30,7 @@ pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> TaskRe
             Err(_) => sleep(RETRY_DELAY).await,
         }
     }
-    while context.is_busy() {
+    while context.has_active_clients() {
         if Instant::now() > deadline {
             return Err("clients are still waiting although every member serves".into());
         }

@@ -49,8 +49,8 @@ impl Grant {
     pub(crate) const WRITE: Self = Self { read: false, write: true };
     pub(crate) const ALL: Self = Self { read: true, write: true };
 
-    fn has(self, need: AccessKind) -> bool {
-        match need {
+    fn has(self, access: AccessKind) -> bool {
+        match access {
             AccessKind::Read => self.read,
             AccessKind::Write => self.write,
         }
@@ -156,27 +156,27 @@ impl PermissionTracker {
     fn violation(&self, operation: &Operation) -> Option<String> {
         let requested = Duration::from_nanos(operation.called.ns);
         let done = operation.response().and(operation.returned).map_or(Duration::MAX, |at| Duration::from_nanos(at.ns));
-        let forbidden = |(need, keys): &(AccessKind, Keys)| !self.is_permitted(*need, keys, (requested, done));
-        let (need, keys) = needs(&operation.request).into_iter().find(forbidden)?;
+        let forbidden = |(access, keys): &(AccessKind, Keys)| !self.is_permitted(*access, keys, (requested, done));
+        let (access, keys) = needs(&operation.request).into_iter().find(forbidden)?;
         Some(format!(
-            "{need:?} of {keys:?} was not permitted between {requested:?} and {done:?}: {}",
+            "{access:?} of {keys:?} was not permitted between {requested:?} and {done:?}: {}",
             operation.describe()
         ))
     }
 
     /// Whether an access can have been permitted at some moment of a span.
-    fn is_permitted(&self, need: AccessKind, keys: &Keys, span: (Duration, Duration)) -> bool {
+    fn is_permitted(&self, access: AccessKind, keys: &Keys, span: (Duration, Duration)) -> bool {
         let covers = |resource: &Resource| match (resource, keys) {
             (Resource::Role, _) | (Resource::Range(_), Keys::All) => false,
             (Resource::Range(range), Keys::One(key) | Keys::Prefix(key)) => key.starts_with(range.as_str()),
         };
-        self.may_be_granted(need, |resource| *resource == Resource::Role, span)
-            && self.may_be_granted(need, covers, span)
+        self.may_be_granted(access, |resource| *resource == Resource::Role, span)
+            && self.may_be_granted(access, covers, span)
     }
 
     fn may_be_granted(
         &self,
-        need: AccessKind,
+        access: AccessKind,
         applies_to: impl Fn(&Resource) -> bool,
         (requested, done): (Duration, Duration),
     ) -> bool {
@@ -185,10 +185,10 @@ impl PermissionTracker {
                 let is_in_force = later.acknowledged.is_some_and(|at| at < requested);
                 given.acknowledged.is_some()
                     && later.resource == given.resource
-                    && !later.grant.has(need)
+                    && !later.grant.has(access)
                     && is_in_force
             };
-            let in_time = given.grant.has(need) && given.requested <= done;
+            let in_time = given.grant.has(access) && given.requested <= done;
             applies_to(&given.resource) && in_time && !self.changes[at + 1..].iter().any(is_revoked)
         })
     }
@@ -311,7 +311,7 @@ mod tests {
         let delete = Request::Delete { keys: Keys::One(key()), prev: false };
         let success = vec![Request::put(key(), "v"), delete];
         let txn = Request::Txn { compares: Vec::new(), success, failure: vec![Request::read(Keys::All)] };
-        let needed: Vec<AccessKind> = needs(&txn).into_iter().map(|(need, _)| need).collect();
+        let needed: Vec<AccessKind> = needs(&txn).into_iter().map(|(access, _)| access).collect();
         assert_eq!(needed, [AccessKind::Write, AccessKind::Read, AccessKind::Write, AccessKind::Read]);
     }
 }

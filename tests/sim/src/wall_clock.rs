@@ -87,8 +87,8 @@ impl WallClock {
 
     fn time(&self) -> Duration {
         let elapsed = nanoseconds(ELAPSED.get());
-        let gained = elapsed / 1_000_000 * self.drift_ppm;
-        let time = nanoseconds(EPOCH) + elapsed + gained + self.offset_ns.load(Ordering::Relaxed);
+        let drift = elapsed / 1_000_000 * self.drift_ppm;
+        let time = nanoseconds(EPOCH) + elapsed + drift + self.offset_ns.load(Ordering::Relaxed);
         Duration::from_nanos(u64::try_from(time).expect("no clock is set to before 1970"))
     }
 }

@@ -106,8 +106,8 @@ fn the_servers_stay_reachable() {
     let (log, view) = with_two();
     let servers = RevocationTarget::Identity(id("meshstore-system", "server"));
     assert_eq!(revoke(&log, &view, servers), Err(Rejection::ServersRevoked));
-    let anonymous = RevocationTarget::Identity(id("default", "nobody"));
-    assert_eq!(revoke(&log, &view, anonymous), Err(Rejection::NothingToRevoke));
+    let unknown = RevocationTarget::Identity(id("default", "unknown"));
+    assert_eq!(revoke(&log, &view, unknown), Err(Rejection::NothingToRevoke));
 }
 
 #[test]

@@ -158,14 +158,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_connection_window_covers_the_streams_that_it_admits() {
-        for (open, window, admitted) in [(1, 4 << 20, 8), (20, 1 << 20, 34), (100, 256 << 10, 170)] {
+    async fn the_connection_window_covers_the_streams_that_it_allows() {
+        for (open, window, allowed) in [(1, 4 << 20, 8), (20, 1 << 20, 34), (100, 256 << 10, 170)] {
             let mut sizer = WindowSizer::new(INITIAL, WindowBudget::new(1 << 30));
             assert_eq!(receive(&mut sizer, ROUND_TRIP, open, 1 << 30).await, window);
-            assert!(!sizer.cover(admitted + 1), "{open} streams");
+            assert!(!sizer.cover(allowed + 1), "{open} streams");
             let growth = (sizer.wanted.connection - INITIAL.connection) as usize;
-            assert_eq!(growth, admitted * (window - INITIAL.stream) as usize);
-            assert!(sizer.cover(admitted));
+            assert_eq!(growth, allowed * (window - INITIAL.stream) as usize);
+            assert!(sizer.cover(allowed));
         }
     }
 

@@ -7,7 +7,7 @@
 //!   Source: dynamic thresholds, Choudhury and Hahne, IEEE/ACM Transactions on Networking 6(2), 1998.
 //! - A request must arrive within the request timeout. In a stream of messages, each message counts alone, and pauses between messages
 //!   may last for any time.
-//! - Other members are trusted, and their listener has no budget.
+//! - Raft peers are trusted, and their listener has no budget.
 
 use std::{
     pin::Pin,
@@ -284,9 +284,9 @@ mod tests {
 
     /// Frames that have arrived. After them, the client pauses.
     #[derive(Default)]
-    struct Arrived(VecDeque<Bytes>);
+    struct FakeBody(VecDeque<Bytes>);
 
-    impl Body for Arrived {
+    impl Body for FakeBody {
         type Data = Bytes;
         type Error = Status;
 
@@ -303,12 +303,12 @@ mod tests {
         }
     }
 
-    fn request(kind: BodyKind, connection: &Arc<ConnectionBudget>) -> RequestBody<Arrived> {
-        RequestBody::wrap(Request::new(Arrived::default()), Some(connection), |_| kind, None).into_body()
+    fn request(kind: BodyKind, connection: &Arc<ConnectionBudget>) -> RequestBody<FakeBody> {
+        RequestBody::wrap(Request::new(FakeBody::default()), Some(connection), |_| kind, None).into_body()
     }
 
     /// The next frame, or the code and text of the error.
-    fn receive(body: &mut RequestBody<Arrived>, bytes: &[u8]) -> Result<(), String> {
+    fn receive(body: &mut RequestBody<FakeBody>, bytes: &[u8]) -> Result<(), String> {
         body.body.0.push_back(Bytes::copy_from_slice(bytes));
         match Pin::new(body).poll_frame(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(Some(Err(error))) => Err(error.to_string()),
@@ -369,7 +369,7 @@ mod tests {
         let connection = Budget::new(limits()).connection(true);
         let limit = Some(DecodeLimit::of_any::<u8>(1000));
         let message = Bytes::from_static(&[0, 0, 0, 0, 2, 0x0a, 0]);
-        let open = Request::new(Arrived([message.clone(), Bytes::new()].into()));
+        let open = Request::new(FakeBody([message.clone(), Bytes::new()].into()));
         let mut open = RequestBody::wrap(open, Some(&connection), |_| BodyKind::Unary, limit).into_body();
         assert!(Pin::new(&mut open).poll_frame(&mut Context::from_waker(Waker::noop())).is_pending());
         assert!(receive(&mut open, &[0]).expect_err("a second message").contains("more than one message"));

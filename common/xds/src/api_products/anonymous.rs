@@ -1,4 +1,4 @@
-//! Finds requests that certainly need no credential, so that an Envoy can admit them while the control plane is unreachable.
+//! Finds requests that certainly need no credential, so that an Envoy can allow them while the control plane is unreachable.
 
 use http::Method;
 use proto::ratelimit as wire;
@@ -22,9 +22,12 @@ pub fn anonymous_requests<'a>(operations: impl IntoIterator<Item = &'a wire::Ope
     let Ok(operations) = operations.into_iter().map(Operation::compile).collect::<Result<Vec<_>, _>>() else {
         return Vec::new();
     };
-    let (anonymous, keyed): (Vec<_>, Vec<_>) = operations.into_iter().partition(|operation| operation.is_anonymous);
-    let certain =
-        anonymous.into_iter().take(OPERATIONS_MAX).filter(|one| !keyed.iter().any(|other| may_override(other, one)));
+    let (anonymous, authenticated): (Vec<_>, Vec<_>) =
+        operations.into_iter().partition(|operation| operation.is_anonymous);
+    let certain = anonymous
+        .into_iter()
+        .take(OPERATIONS_MAX)
+        .filter(|one| !authenticated.iter().any(|other| may_override(other, one)));
     certain.map(|one| AnonymousRequests { path: one.path.plain_regex(), methods: one.methods }).collect()
 }
 
@@ -49,8 +52,8 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_that_a_keyed_one_may_override_is_left_out() {
-        for (anonymous, keyed, is_certain) in [
+    fn an_operation_that_an_authenticated_one_may_override_is_left_out() {
+        for (anonymous, authenticated, is_certain) in [
             ("/health", "/**", true),
             ("/docs/**", "/v1/{id}/a", true),
             ("GET /items", "POST /items", true),
@@ -60,8 +63,8 @@ mod tests {
             ("/items", "POST /items", false),
             ("HEAD /items", "GET /items", false),
         ] {
-            let found = anonymous_requests(&[operation(anonymous, true), operation(keyed, false)]);
-            assert_eq!(found.len(), usize::from(is_certain), "{anonymous} {keyed}");
+            let found = anonymous_requests(&[operation(anonymous, true), operation(authenticated, false)]);
+            assert_eq!(found.len(), usize::from(is_certain), "{anonymous} {authenticated}");
         }
     }
 

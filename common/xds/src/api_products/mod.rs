@@ -3,7 +3,7 @@
 //! - A host that no product names is untouched, but for two headers that only the gateway sets. On the others, a request needs an anonymous operation, or a client with a product for it.
 //! - While a product is enforced, an authority with unusual characters is denied. An application could read it as a product's host.
 //! - As in OpenAPI, a concrete path wins: a parameter does not match where another product of the namespace has a literal.
-//! - An editor's product admits no client to a host that another namespace protects, unless an administrator has granted that host.
+//! - An editor's product authorizes no client for a host that another namespace protects, unless an administrator has granted that host.
 //! - The API key is stripped from the request before anything is logged. Only its digest stays, in the extensions.
 //! - An unknown key costs one hash and some lookups, and no call to the control plane.
 //!
@@ -52,7 +52,7 @@ const PRODUCT_HEADER: HeaderName = HeaderName::from_static(API_HEADERS[1]);
 /// SDS secrets by name.
 pub type Secrets = HashMap<Arc<str>, SecretContent>;
 
-/// Stored in the extensions of an admitted request whose API key expires.
+/// Stored in the extensions of an authorized request whose API key expires.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyExpiry(pub SystemTime);
 
@@ -95,7 +95,7 @@ struct Product {
     enforcement: Enforcement,
     /// The names of its namespace's secrets, by shard.
     shards: Vec<Arc<str>>,
-    /// Whether it may admit clients to a host that another namespace protects.
+    /// Whether it may authorize clients for a host that another namespace protects.
     is_granted: bool,
 }
 

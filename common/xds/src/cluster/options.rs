@@ -109,9 +109,9 @@ impl HttpOptions {
         let requests = cluster.max_requests_per_connection.take().or(common.max_requests_per_connection.take());
         let (protocol, http2) = protocol(wire.upstream_protocol_options.take())?;
         // In other clusters, requests for several hosts share connections.
-        let names =
+        let upstream_http =
             wire.upstream_http_protocol_options.take_if(|_| matches!(discovery, Discovery::DynamicForwardProxy(_)));
-        let mut names = names.unwrap_or_default();
+        let mut upstream_http = upstream_http.unwrap_or_default();
         let errors = wire.outlier_detection.take().and_then(|detection| detection.error_matcher);
         let options = Self {
             protocol,
@@ -122,12 +122,12 @@ impl HttpOptions {
                 common.max_connection_duration.take(),
             )?,
             requests_per_connection: number(requests).filter(|max| *max > 0),
-            auto_sni: mem::take(&mut names.auto_sni),
-            auto_san_validation: mem::take(&mut names.auto_san_validation),
+            auto_sni: mem::take(&mut upstream_http.auto_sni),
+            auto_san_validation: mem::take(&mut upstream_http.auto_san_validation),
             hash_policy: wire.hash_policy.pop().map(HashPolicy::compile).transpose()?,
             error_statuses: errors.map(statuses).transpose()?,
         };
-        reject_unread_fields(&names)?;
+        reject_unread_fields(&upstream_http)?;
         reject_unread_fields(&common)?;
         reject_unread_fields(&wire)?;
         Ok(options)

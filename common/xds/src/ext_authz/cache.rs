@@ -139,11 +139,11 @@ pub(super) fn encode(response: &AuthzResponse) -> Bytes {
 }
 
 /// Entries within a budget of bytes. Beyond it, the least used are evicted.
-pub struct CacheEntries(Cache<CacheKey, CacheEntry, Size>);
+pub struct CacheEntries(Cache<CacheKey, CacheEntry, EntryWeighter>);
 
-struct Size;
+struct EntryWeighter;
 
-impl Weighter<CacheKey, CacheEntry> for Size {
+impl Weighter<CacheKey, CacheEntry> for EntryWeighter {
     fn weight(&self, _: &CacheKey, entry: &CacheEntry) -> u64 {
         entry.bytes()
     }
@@ -153,7 +153,7 @@ impl CacheEntries {
     /// Allocates nothing until the first entry.
     pub fn new(bytes_max: u64) -> Self {
         let typical_count = usize::try_from(bytes_max / TYPICAL_BYTES).unwrap_or(usize::MAX);
-        Self(Cache::with_weighter(typical_count, bytes_max, Size))
+        Self(Cache::with_weighter(typical_count, bytes_max, EntryWeighter))
     }
 
     /// The number of entries, with those that have expired.

@@ -60,14 +60,14 @@ impl ConnectionAuthorizer {
     }
 
     /// Whether a connection may continue after the service's response.
-    pub fn admits(&self, reply: Result<AuthzResponse, AuthzError>) -> bool {
-        let admitted = match reply.and_then(|reply| grpc_service::check_result(&reply)) {
+    pub fn allows(&self, response: Result<AuthzResponse, AuthzError>) -> bool {
+        let is_allowed = match response.and_then(|response| grpc_service::check_result(&response)) {
             Ok(result) => matches!(result, CheckResult::Allowed(_)),
             Err(error) => {
                 tracing::debug!(cluster = %self.cluster.name, %error, "external authorization of a connection failed");
                 self.failure_mode_allow
             }
         };
-        admitted || self.is_dry_run
+        is_allowed || self.is_dry_run
     }
 }

@@ -27,7 +27,7 @@ use proto::{
 use super::*;
 use crate::{ConnectionInfo, FilterRequest, grpc};
 
-const OWN: &str = "spiffe://cluster.local/ns/default/sa/web";
+const LOCAL_ID: &str = "spiffe://cluster.local/ns/default/sa/web";
 
 fn by_grpc(settings: ExtAuthz) -> Authorizer {
     let target = EnvoyGrpc { cluster_name: "opa".to_owned(), ..EnvoyGrpc::default() };
@@ -99,7 +99,7 @@ fn added_headers_of_a_check_request_may_have_command_operators() {
         };
         let settings = ExtAuthz { services: Some(Services::HttpService(service)), ..ExtAuthz::default() };
         let authorizer = Authorizer::compile(settings).expect("valid");
-        let (check, _) = with_request(|request| authorizer.check_request(request, OWN, None).expect("a request"));
+        let (check, _) = with_request(|request| authorizer.check_request(request, LOCAL_ID, None).expect("a request"));
         assert_eq!(check.headers()["x-added"], expected);
     }
 }
@@ -110,14 +110,14 @@ fn a_grpc_service_receives_the_peer_and_the_request() {
     let authorizer = by_grpc(ExtAuthz { with_request_body: Some(settings), ..ExtAuthz::default() });
     let body = Some(BufferedBody { bytes: b"a\xff".as_slice().into(), received: 7, is_partial: true });
     let (check_request, _) =
-        with_request(|request| authorizer.check_request(request, OWN, body).expect("a check request"));
+        with_request(|request| authorizer.check_request(request, LOCAL_ID, body).expect("a check request"));
     assert_eq!(check_request.uri(), "/envoy.service.auth.v3.Authorization/Check");
     let sent: CheckRequest = grpc::message(check_request.body()).expect("a message");
     let attributes = sent.attributes.expect("attributes");
     let principal =
         |peer: Option<proto::envoy::service::auth::v3::attribute_context::Peer>| peer.unwrap_or_default().principal;
     assert_eq!(principal(attributes.source), "spiffe://cluster.local/ns/default/sa/caller");
-    assert_eq!(principal(attributes.destination), OWN);
+    assert_eq!(principal(attributes.destination), LOCAL_ID);
     let http = attributes.request.and_then(|request| request.http).expect("a request");
     assert_eq!((&*http.method, &*http.path, &*http.host), ("POST", "/a/b?c=1&d=2", "shop.example.com"));
     assert_eq!((&*http.protocol, &*http.scheme, &*http.body, http.size), ("HTTP/1.1", "https", "a!", 7));
@@ -139,7 +139,7 @@ fn a_grpc_service_receives_the_peer_and_the_request() {
 fn an_http_service_gets_the_listed_headers() {
     let authorizer = by_http("/verify", AuthorizationResponse::default());
     let (check_request, _) =
-        with_request(|request| authorizer.check_request(request, OWN, None).expect("a check request"));
+        with_request(|request| authorizer.check_request(request, LOCAL_ID, None).expect("a check request"));
     assert_eq!(
         (check_request.method().as_str(), check_request.uri().to_string()),
         ("POST", "/verify/a/b?c=1&d=2".to_owned())

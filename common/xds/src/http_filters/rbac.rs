@@ -43,14 +43,14 @@ impl HttpFilter for Authorization {
         if let Some(denied) = shadow_denial {
             filter_state.insert(DryRun(denied.to_string()));
         }
-        let admitted = match enforced.transpose() {
+        let allowed = match enforced.transpose() {
             Err(denied) => return Decision::LocalReply(denial_reply(&denied)),
-            Ok(admitted) => admitted.unwrap_or_default(),
+            Ok(allowed) => allowed.unwrap_or_default(),
         };
-        if let Some(rule) = admitted.by {
+        if let Some(rule) = allowed.by {
             filter_state.get_mut::<MatchedRules>().into_iter().for_each(|all| all.0.push(rule.to_string()));
         }
-        if let Some(rule) = admitted.audited {
+        if let Some(rule) = allowed.audited {
             filter_state.get_or_insert_default::<AuditedRules>().0.push(rule);
         }
         Decision::Continue

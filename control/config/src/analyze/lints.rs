@@ -6,7 +6,7 @@ use resources::{
     Code, FieldError, Id, ROOT_NAMESPACE, Resource, Spec, intersection,
     kinds::{
         destination_rule::{ClientTlsSettings, DestinationRule},
-        gateway::{Gateway, Server, admitted, gateway_id},
+        gateway::{Gateway, Server, allowed_host, gateway_id},
         request_authentication::RequestAuthentication,
         secret::Secret,
         service::Service,
@@ -119,7 +119,7 @@ impl Lints<'_> {
             if !gateway.servers.iter().flat_map(Server::host_names).any(is_routed) {
                 let message = format!("{id} serves none of spec.hosts");
                 self.report(Code::HostNotInGateway, &field, message, "add them to one of its servers");
-            } else if !served.filter_map(|host| admitted(host, &id.namespace, namespace)).any(is_routed) {
+            } else if !served.filter_map(|host| allowed_host(host, &id.namespace, namespace)).any(is_routed) {
                 let message = format!("{id} reserves spec.hosts for other namespaces");
                 let suggestion = format!("add \"{namespace}/HOST\" to one of its servers");
                 self.report(Code::HostNotInGateway, &field, message, &suggestion);

@@ -197,13 +197,13 @@ pub fn exports(compiled: &CompiledMesh, peer: &Peer) -> Vec<ExportedService> {
             protocol: protocol_name(port.protocol).to_owned(),
             subsets: targets(compiled, host, port).into_iter().map(subset).collect(),
         };
-        let accounts: BTreeSet<_> =
+        let service_accounts: BTreeSet<_> =
             host.endpoints().into_iter().map(|(_, workload)| &workload.service_account).collect();
         ExportedService {
             namespace: host.namespace().to_owned(),
             name: host.stored.id().name.clone(),
             digest: String::new(),
-            service_accounts: accounts.into_iter().filter(|account| !account.is_empty()).cloned().collect(),
+            service_accounts: service_accounts.into_iter().filter(|name| !name.is_empty()).cloned().collect(),
             ports: host.ports.iter().map(port).collect(),
             instances: instances(compiled, host),
         }
@@ -280,7 +280,7 @@ pub(super) fn gateway(compiled: &CompiledMesh, proxy: &Proxy) -> Option<(Listene
 
 /// Adds filter chains to an inbound listener for the peers that one of its `hosts` is exported to. Their callers pass
 /// the same filters as our own.
-pub(super) fn admit_peers<'a>(
+pub(super) fn with_peer_filter_chains<'a>(
     mut listener: Listener,
     snapshot: &Snapshot,
     hosts: impl Iterator<Item = &'a Host>,

@@ -212,7 +212,7 @@ pub(super) fn telemetry_metadata(name: &str, namespace: &str, workload: &Workloa
     ("istio", fields([("workload", string_value(&format!("{name};{namespace};{app};{version};")))]))
 }
 
-/// The name under which a workload registered. The entry of a registered workload is named `NAME.ACCOUNT`.
+/// The name under which a workload registered. The entry of a registered workload is named `NAME.SERVICE_ACCOUNT`.
 pub(crate) fn registered_name<'a>(id: &'a Id, workload: &WorkloadEntry) -> &'a str {
     let name = id.name.strip_suffix(&*workload.service_account).and_then(|name| name.strip_suffix('.'));
     name.unwrap_or(&id.name)

@@ -29,7 +29,7 @@ use proto::envoy::{
 use resources::{
     Id, Protocol, covers, intersection,
     kinds::{
-        gateway::{Gateway, GatewayProtocol, Server, admitted},
+        gateway::{Gateway, GatewayProtocol, Server, allowed_host},
         gateway_api::ListenerProtocol,
     },
     more_specific, selects,
@@ -40,7 +40,7 @@ use super::{
     Authorization, CompiledMesh,
     listener::{self, ListenerClass, Routes},
     names,
-    routes::{Context, WeightedClusters, http_routes, is_catch_all, tcp_clusters},
+    routes::{RouteContext, WeightedClusters, http_routes, is_catch_all, tcp_clusters},
 };
 use crate::{
     mesh::{
@@ -268,9 +268,9 @@ impl GatewayPort<'_> {
         format!("{}.{owner}", names::gateway_routes(self.bind, self.port).replacen("http", "https", 1))
     }
 
-    fn context<'b>(&'b self, gateway: &'b str, service: &'b BoundVirtualService<'_>) -> Context<'b> {
+    fn context<'b>(&'b self, gateway: &'b str, service: &'b BoundVirtualService<'_>) -> RouteContext<'b> {
         let Gateways { compiled, proxy } = self.gateways;
-        Context {
+        RouteContext {
             snapshot: &compiled.snapshot,
             registry: &compiled.registry,
             service: service.stored.id(),
@@ -331,7 +331,7 @@ impl GatewayPort<'_> {
         let name = format!("{}/{}", gateway.namespace, gateway.name);
         self.gateways.virtual_services(&name).iter().find_map(|service| {
             let owner = &service.stored.id().namespace;
-            let mut hosts = server.hosts.iter().filter_map(|host| admitted(host, &gateway.namespace, owner));
+            let mut hosts = server.hosts.iter().filter_map(|host| allowed_host(host, &gateway.namespace, owner));
             let matches_host =
                 hosts.any(|served| service.hosts.iter().any(|host| intersection(host, served).is_some()));
             matches_host.then(|| tcp_clusters(&service.spec.tcp, self.context(&name, service))).flatten()
@@ -346,7 +346,7 @@ fn common_hosts<'a>(
     service: &'a BoundVirtualService<'_>,
 ) -> BTreeSet<&'a str> {
     let served = servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
-    let served = served.filter_map(|host| admitted(host, &gateway.namespace, &service.stored.id().namespace));
+    let served = served.filter_map(|host| allowed_host(host, &gateway.namespace, &service.stored.id().namespace));
     served.flat_map(|served| service.hosts.iter().filter_map(move |host| intersection(host, served))).collect()
 }
 

@@ -27,7 +27,7 @@ use types::names::{BLACK_HOLE_CLUSTER, DISCOVERY_METADATA, REVOKED_BACKEND_PREFI
 
 use super::{
     names::outbound_cluster,
-    routes::{Context, WeightedClusters, http_routes},
+    routes::{RouteContext, WeightedClusters, http_routes},
     wire,
 };
 use crate::mesh::{
@@ -139,7 +139,7 @@ impl<'a> Resolver<'a> {
 
     fn compile_translated(self, route: &Id, translated: &TranslatedRoute, port: u16) -> Vec<WireRoute> {
         // Translated routes have no conditions on the proxy.
-        let context = Context {
+        let context = RouteContext {
             snapshot: self.snapshot,
             registry: self.registry,
             service: route,

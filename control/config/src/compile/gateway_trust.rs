@@ -58,7 +58,7 @@ pub(super) fn apply(
         return;
     }
     let snapshot = &compiled.snapshot;
-    let gateways = || compiled.gateway_accounts.identities(snapshot, &proxy.namespace, &compiled.trust_domain);
+    let gateways = || compiled.gateway_service_accounts.identities(snapshot, &proxy.namespace, &compiled.trust_domain);
     let hops = settings.trusted_proxies_of_sidecar();
     if hops > 0 {
         // Without `use_remote_address`, Envoy always trusts its peer, and counts only the proxies before that.
@@ -99,7 +99,7 @@ pub(super) fn api_header_mutations(compiled: &CompiledMesh, proxy: &Proxy) -> Ve
     };
     let actions = API_HEADERS.into_iter().flat_map(keep_of_gateway).chain([remove(SAVED)]);
     envoy_mutations(
-        &compiled.gateway_accounts.identities(&compiled.snapshot, &proxy.namespace, &compiled.trust_domain),
+        &compiled.gateway_service_accounts.identities(&compiled.snapshot, &proxy.namespace, &compiled.trust_domain),
         actions,
     )
 }

@@ -24,7 +24,7 @@ use types::names::ANY_PORT;
 
 use super::{
     Authorization, CompiledMesh, cluster,
-    east_west::admit_peers,
+    east_west::with_peer_filter_chains,
     listener::{self, ListenerClass, Routes},
     names::inbound_cluster,
     outbound::forwarded_connect,
@@ -102,7 +102,7 @@ pub(super) fn listeners(compiled: &CompiledMesh, proxy: &Proxy, authorization: &
         protocol_detection::inbound((inbound.bind, inbound.port), protocol, accepts, snapshot, serve)
     };
     let hosts = |inbound| serving(registry, proxy, inbound).map(|(host, _)| host);
-    proxy.inbound.iter().map(|inbound| admit_peers(one(inbound), snapshot, hosts(inbound))).collect()
+    proxy.inbound.iter().map(|inbound| with_peer_filter_chains(one(inbound), snapshot, hosts(inbound))).collect()
 }
 
 /// The inbound clusters.
@@ -182,7 +182,7 @@ pub(super) fn services(registry: &ServiceRegistry, proxy: &Proxy, inbound: &Inbo
 
 fn accepts(mode: MutualTlsMode, protocol: Protocol, proxy: &Proxy) -> AcceptedTransports {
     match mode {
-        // A gRPC server cannot detect TLS. It accepts what callers with automatic mTLS send.
+        // A proxyless gRPC server cannot detect TLS. It accepts what callers with automatic mTLS send.
         MutualTlsMode::Disable if proxy.is_proxyless => AcceptedTransports::Plain,
         _ if proxy.is_proxyless => AcceptedTransports::Tls,
         MutualTlsMode::Strict => AcceptedTransports::Tls,

@@ -44,7 +44,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 30, ..ProptestConfig::default() })]
 
     #[test]
-    fn checking_what_a_change_affects_finds_the_same_as_checking_everything(
+    fn incremental_validation_matches_full_validation(
         steps in prop::collection::vec((0..RESOURCES.len(), prop::option::weighted(0.75, 0..SPECS_MAX)), 1..80),
     ) {
         let mut known = Dependents::new(Mesh::new(mesh(""), None), &trust_domain());
@@ -66,7 +66,7 @@ proptest! {
     /// Several changes may arrive together. A slow proxy skips some revisions, and one that is not woken keeps what it
     /// has.
     #[test]
-    fn changes_give_the_same_as_a_full_compilation(
+    fn incremental_compilation_matches_full_compilation(
         first in prop::collection::vec(prop::option::of(0..SPECS_MAX), RESOURCES.len()),
         steps in prop::collection::vec(
             (prop::collection::vec((0..RESOURCES.len(), prop::option::weighted(0.75, 0..SPECS_MAX)), 1..4), (any::<u32>(), prop::option::weighted(0.3, any::<u32>()))),

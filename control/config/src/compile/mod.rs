@@ -79,8 +79,8 @@ use crate::{
 use gateway::Gateways;
 use outbound::HostRoutes;
 use proxy_scope::ProxyScope;
-use tables::{RouteKey, RoutePart, Tables};
-use view::{HostCache, View};
+use tables::{RouteKey, RoutePart, RouteTables};
+use view::{ClusterView, HostCache};
 use weak_map::WeakMap;
 
 pub use affected::AffectedProxies;
@@ -199,10 +199,10 @@ struct Caches {
     own: WeakMap<Proxy, OwnResources>,
     hosts: HostCache,
     /// By the hash of their selection, since a key outlives its value.
-    views: WeakMap<(Caller, u64), View>,
+    views: WeakMap<(Caller, u64), ClusterView>,
     /// By the hashes of their dependencies and of their content.
     host_routes: WeakMap<(u64, u64), HostRoutes>,
-    tables: WeakMap<(RoutePart, RouteKey), Tables>,
+    tables: WeakMap<(RoutePart, RouteKey), RouteTables>,
     api: api_products::ApiCache,
 }
 

@@ -15,7 +15,7 @@ use super::{
     CompiledMesh,
     outbound::{OutboundTable, http_proxy_routes},
     pod::DestinationPod,
-    selection::Selection,
+    selection::HostSelection,
     wire,
 };
 use crate::{
@@ -52,7 +52,7 @@ pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> 
     };
     let mut table = OutboundTable::settings(format!("{HTTP_PROXY_ROUTES}/{name}"));
     if candidates.iter().any(|host| !host.starts_with('*') && exists(host)) {
-        let routes = http_proxy_routes(compiled, proxy, &Selection::Only(candidates), None);
+        let routes = http_proxy_routes(compiled, proxy, &HostSelection::Only(candidates), None);
         table.virtual_hosts.extend(routes.decoded().filter(|host| host.domains != ["*"]));
     }
     let mut domains = table.virtual_hosts.iter().flat_map(|host| &host.domains);

@@ -30,8 +30,8 @@ use resources::{
 use super::{
     CompiledMesh,
     names::outbound_cluster,
-    routes::{Context, connection_routes, default_route, direct_response, http_routes},
-    selection::Selection,
+    routes::{RouteContext, connection_routes, default_route, direct_response, http_routes},
+    selection::HostSelection,
     wire,
 };
 use crate::{
@@ -47,7 +47,7 @@ use crate::{
 };
 pub(super) use listeners::listeners;
 use routes::{block, host_regex, only_for, tunnels, with_any_port};
-use table::Table;
+use table::PartialRouteTable;
 use types::names::{ALLOW_ANY_ROUTE, PASSTHROUGH_CLUSTER};
 
 /// The port of HTTP requests whose host has none.
@@ -57,7 +57,7 @@ const HTTP_PORT: u16 = 80;
 pub(super) fn http_proxy_routes(
     compiled: &CompiledMesh,
     proxy: &Proxy,
-    selection: &Selection,
+    selection: &HostSelection,
     last: Option<&OutboundTable>,
 ) -> OutboundTable {
     let mesh: &Mesh = compiled;
@@ -69,7 +69,7 @@ pub(super) fn http_proxy_routes(
         unchanged.unwrap_or_else(|| HostRoutes::compile(compiled, proxy, &host.name, || router.host_table(host)))
     };
     let host_routes: Vec<_> = hosts.iter().map(routes_of).collect();
-    let mut table = Table::after(&host_routes);
+    let mut table = PartialRouteTable::after(&host_routes);
     let mut added: BTreeSet<_> = hosts.iter().map(|host| &host.name).collect();
     hosts.retain(|host| host.name.starts_with('*'));
     hosts.sort_by(|left, right| more_specific(&left.name, &right.name));
@@ -158,8 +158,8 @@ impl<'a> Router<'a> {
         !owners.any(|owner| is_from_untrusted_namespace(snapshot, stored, owner))
     }
 
-    fn context(&self, service: &BoundVirtualService<'a>, port: u16) -> Context<'a> {
-        Context {
+    fn context(&self, service: &BoundVirtualService<'a>, port: u16) -> RouteContext<'a> {
+        RouteContext {
             snapshot: &self.mesh.snapshot,
             registry: &self.mesh.registry,
             service: service.stored.id(),
@@ -195,10 +195,10 @@ impl<'a> Router<'a> {
     }
 
     /// The part of the table that one host contributes.
-    fn host_table(&self, host: &'a Host) -> Table {
+    fn host_table(&self, host: &'a Host) -> PartialRouteTable {
         // No route refers to the clusters of an alias, but our proxy resolves only names that have clusters.
         record_read(|| Read::Clusters(host.name.clone()));
-        let mut table = Table::default();
+        let mut table = PartialRouteTable::default();
         let target = self.target(host);
         let addresses = host.addresses();
         let mut names = self.names_of(host);
@@ -272,7 +272,7 @@ impl<'a> Router<'a> {
     /// traffic that the virtual service does not route is that of an unknown host.
     fn add_undeclared(
         &self,
-        table: &mut Table,
+        table: &mut PartialRouteTable,
         service: &BoundVirtualService<'a>,
         name: &String,
         wildcards: &[&'a Arc<Host>],

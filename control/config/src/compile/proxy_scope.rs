@@ -10,9 +10,9 @@ use resources::kinds::config_map::namespace_and_host;
 
 use super::{
     CompiledMesh, ProxyConfig, ResourceMap, named,
-    selection::Selection,
-    tables::{RoutePart, Tables},
-    view::View,
+    selection::HostSelection,
+    tables::{RoutePart, RouteTables},
+    view::ClusterView,
 };
 use crate::{
     mesh::{Read, ReadSet, Snapshot, record_read},
@@ -23,10 +23,10 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(super) struct ProxyScope {
     /// Ordered by their parts. The first is `Full` or `Base`.
-    pub(super) tables: Vec<Arc<Tables>>,
+    pub(super) tables: Vec<Arc<RouteTables>>,
     /// The route tables of all parts.
     pub(super) routes: Arc<ResourceMap>,
-    pub(super) view: Arc<View>,
+    pub(super) view: Arc<ClusterView>,
     /// What the rest of the proxy's configuration was compiled from.
     own: [ReadSet; 2],
 }
@@ -58,7 +58,7 @@ impl ProxyConfig {
 }
 
 /// The reads of the resources that refer to clusters.
-fn referrers<'a>(own: &'a [ReadSet], tables: &'a [Arc<Tables>]) -> impl Iterator<Item = &'a ReadSet> {
+fn referrers<'a>(own: &'a [ReadSet], tables: &'a [Arc<RouteTables>]) -> impl Iterator<Item = &'a ReadSet> {
     tables.iter().map(|tables| &tables.dependencies.reads).chain(own)
 }
 
@@ -108,8 +108,8 @@ impl CompiledMesh {
         let selection = match last.filter(has_same_references) {
             Some(last) => last.view.selection.clone(),
             // As in Istio. So the cluster of a new route is warm already.
-            None if proxy.node_type == NodeType::Gateway && !is_on_demand => Arc::new(Selection::All),
-            None => Arc::new(Selection::referenced_by(referrers(&own, &tables))),
+            None if proxy.node_type == NodeType::Gateway && !is_on_demand => Arc::new(HostSelection::All),
+            None => Arc::new(HostSelection::referenced_by(referrers(&own, &tables))),
         };
         let view = self.view(proxy, &selection, last.map(|last| &last.view));
         ProxyScope { tables, routes, view, own }

@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sidecar_limits_the_rate_before_it_changes_a_request() {
+    fn a_sidecar_applies_rate_limits_before_header_mutations() {
         let text = "{apiVersion: meshstore.io/v1, kind: ProxySettings, metadata: {name: a}, \
                     spec: {headers: {request: {remove: [a]}, response: {remove: [b]}}, maxRequestBodyBytes: 1}}\n---\n\
                     {apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {name: a}, \

@@ -84,7 +84,7 @@ pub(super) fn add(
 ) -> (Vec<Arc<EncodedResource>>, Vec<TypedExtensionConfig>) {
     let snapshot = &compiled.snapshot;
     let limits = snapshot.policies::<RateLimit>(&proxy.namespace);
-    // A gRPC server would deny all calls because of the filter.
+    // A proxyless gRPC server would deny all calls because of the filter.
     let limits = limits.filter(|(_, spec)| !(proxy.is_proxyless && spec.dry_run));
     let limits: Vec<_> = limits.filter(|(stored, spec)| is_for(snapshot, stored, spec, proxy)).collect();
     let api =

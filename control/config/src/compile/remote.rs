@@ -100,10 +100,10 @@ fn serving<'a>(destination: &Destination<'a>) -> Vec<RemoteService<'a>> {
 /// The TLS settings for each peer. They override the `tls` of a destination rule.
 pub(super) fn transports(destination: &Destination<'_>, protocol: Protocol) -> Vec<TransportSocketMatch> {
     let transport = |RemoteService { peer, import, subset, .. }| {
-        let accounts = format!("spiffe://{}/ns/{}/sa/", peer.trust_domain(), destination.host.namespace());
-        let identities: Vec<_> = import.service_accounts.iter().map(|account| format!("{accounts}{account}")).collect();
+        let id_prefix = format!("spiffe://{}/ns/{}/sa/", peer.trust_domain(), destination.host.namespace());
+        let identities: Vec<_> = import.service_accounts.iter().map(|name| format!("{id_prefix}{name}")).collect();
         let accept =
-            if identities.is_empty() { SanPolicy::Prefixes(vec![accounts]) } else { SanPolicy::OneOf(identities) };
+            if identities.is_empty() { SanPolicy::Prefixes(vec![id_prefix]) } else { SanPolicy::OneOf(identities) };
         TransportSocketMatch {
             name: format!("{PEER_KEY}-{}", peer.name()),
             r#match: Some(fields([(PEER_KEY, string_value(peer.name()))])),

@@ -88,21 +88,21 @@ pub(super) fn split_clusters(clusters: WeightedClusters, mesh: &Mesh, namespace:
 }
 
 /// A part of a destination's traffic.
-struct Share {
+struct WeightedDestination {
     /// The index of the destination.
     index: usize,
     cluster: String,
     weight: u32,
 }
 
-impl Share {
+impl WeightedDestination {
     fn weighted(&self, destination: ClusterWeight) -> ClusterWeight {
         ClusterWeight { name: self.cluster.clone(), weight: number(self.weight), ..destination }
     }
 }
 
 /// `None` if no destination has a rollout. `namespace`: that of the proxy.
-fn split(destinations: &[(&str, u32)], mesh: &Mesh, namespace: &str) -> Option<Vec<Share>> {
+fn split(destinations: &[(&str, u32)], mesh: &Mesh, namespace: &str) -> Option<Vec<WeightedDestination>> {
     let versions: Vec<_> = destinations.iter().map(|(cluster, _)| versions(cluster, mesh, namespace)).collect();
     if versions.iter().all(Option::is_none) {
         return None;
@@ -114,7 +114,7 @@ fn split(destinations: &[(&str, u32)], mesh: &Mesh, namespace: &str) -> Option<V
     for (index, ((cluster, weight), versions)) in destinations.iter().zip(versions).enumerate() {
         for (cluster, percent) in versions.unwrap_or_else(|| vec![((*cluster).to_owned(), 100)]) {
             let weight = u32::try_from(u64::from(*weight) * u64::from(percent) / divisor).unwrap_or(u32::MAX);
-            shares.extend((weight > 0).then_some(Share { index, cluster, weight }));
+            shares.extend((weight > 0).then_some(WeightedDestination { index, cluster, weight }));
         }
     }
     Some(shares)
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
     use crate::{
         CompiledMesh, ResourceType, Snapshot,
-        compile::{outbound::http_proxy_routes, selection::Selection},
+        compile::{outbound::http_proxy_routes, selection::HostSelection},
         testing::{errors, istio, mesh, sidecar, trust_domain, warnings, with},
     };
 
@@ -167,7 +167,7 @@ mod tests {
         let table = http_proxy_routes(
             &CompiledMesh::new(snapshot, &trust_domain(), None),
             &sidecar("shop"),
-            &Selection::All,
+            &HostSelection::All,
             None,
         );
         let first = table.decoded().next().unwrap();

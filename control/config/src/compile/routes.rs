@@ -42,7 +42,7 @@ use resources::{
     },
     selects,
 };
-use types::names::{DISCOVERY_METADATA, ENTRY_KEY};
+use types::names::{DISCOVERY_METADATA, ROUTE_INDEX_KEY};
 
 use super::{
     http_filters::{CORS, FAULT},
@@ -70,7 +70,7 @@ pub(crate) type WeightedClusters = Vec<(String, u32)>;
 
 /// Decides which routes of a virtual service apply, and which clusters their destinations mean.
 #[derive(Clone, Copy)]
-pub(crate) struct Context<'a> {
+pub(crate) struct RouteContext<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) registry: &'a ServiceRegistry,
     /// The virtual service. Hosts without a dot are Services of its namespace.
@@ -86,13 +86,13 @@ pub(crate) struct Context<'a> {
 }
 
 /// Envoy's routes for those of a virtual service. Routes after the first catch-all are omitted.
-pub(crate) fn http_routes(specs: &[HttpRoute], context: Context<'_>) -> Vec<Route> {
+pub(crate) fn http_routes(specs: &[HttpRoute], context: RouteContext<'_>) -> Vec<Route> {
     let mut routes = Vec::new();
     for (index, spec) in specs.iter().enumerate() {
         let first = routes.len();
         if let Some(delegate) = &spec.delegate {
             let specs = delegated_routes(delegate, context.snapshot, context.service, spec);
-            routes.extend(http_routes(&specs, Context { service: &delegate.id(context.service), ..context }));
+            routes.extend(http_routes(&specs, RouteContext { service: &delegate.id(context.service), ..context }));
         } else if spec.r#match.is_empty() {
             routes.push(http_route(spec, index, None, context));
         } else {
@@ -158,7 +158,7 @@ pub(super) fn every_path() -> RouteMatch {
 }
 
 /// Whether a match can apply to any request of this proxy. Its gateway, port and source workload are known at compile time.
-fn applies(matched: &HttpMatchRequest, context: Context<'_>) -> bool {
+fn applies(matched: &HttpMatchRequest, context: RouteContext<'_>) -> bool {
     is_for_gateway(&matched.gateways, context)
         && (matched.port == 0 || matched.port == u32::from(context.port))
         && (matched.source_namespace.is_empty() || matched.source_namespace == context.namespace)
@@ -166,11 +166,11 @@ fn applies(matched: &HttpMatchRequest, context: Context<'_>) -> bool {
 }
 
 /// Whether `gateways` is empty or names the gateway of the context.
-pub(super) fn is_for_gateway(gateways: &[String], context: Context<'_>) -> bool {
+pub(super) fn is_for_gateway(gateways: &[String], context: RouteContext<'_>) -> bool {
     gateways.is_empty() || gateways.iter().any(|name| gateway_name(name, &context.service.namespace) == context.gateway)
 }
 
-fn http_route(route: &HttpRoute, index: usize, matched: Option<&HttpMatchRequest>, context: Context<'_>) -> Route {
+fn http_route(route: &HttpRoute, index: usize, matched: Option<&HttpMatchRequest>, context: RouteContext<'_>) -> Route {
     let name = route.route_name(matched);
     let action = if let Some(redirect) = &route.redirect {
         route::Action::Redirect(redirect_action(redirect, context.port))
@@ -212,7 +212,7 @@ fn source_metadata(service: &Id, index: usize) -> Metadata {
         }
         _ => format!("/apis/{}/namespaces/{namespace}/{}/{name}", kind.api_version(), kind.name()),
     };
-    let route_index = (DISCOVERY_METADATA, fields([(ENTRY_KEY, string_value(&index.to_string()))]));
+    let route_index = (DISCOVERY_METADATA, fields([(ROUTE_INDEX_KEY, string_value(&index.to_string()))]));
     let route_index = (*kind == Kind::VirtualService).then_some(route_index);
     metadata([("istio", fields([("config", string_value(&path))]))].into_iter().chain(route_index))
 }
@@ -275,7 +275,7 @@ fn query_matcher(name: &str, value: &StringMatch) -> QueryParameterMatcher {
     QueryParameterMatcher { name: name.to_owned(), query_parameter_match_specifier: Some(specifier) }
 }
 
-fn route_action(route: &HttpRoute, context: Context<'_>) -> RouteAction {
+fn route_action(route: &HttpRoute, context: RouteContext<'_>) -> RouteAction {
     let rewrite = route.rewrite.as_ref();
     let mesh = &context.snapshot.mesh_config;
     let regex_rewrite = rewrite.and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()).map(|rewrite| {
@@ -303,7 +303,7 @@ fn route_action(route: &HttpRoute, context: Context<'_>) -> RouteAction {
 fn cluster_specifier(
     destinations: &[HttpRouteDestination],
     has_authority: bool,
-    context: Context<'_>,
+    context: RouteContext<'_>,
 ) -> ClusterSpecifier {
     if let [only] = destinations {
         return ClusterSpecifier::Cluster(destination_cluster(only.destination.as_ref(), context));
@@ -312,7 +312,7 @@ fn cluster_specifier(
     ClusterSpecifier::WeightedClusters(WeightedCluster { clusters: clusters.collect(), ..Default::default() })
 }
 
-fn weighted(to: &HttpRouteDestination, has_authority: bool, context: Context<'_>) -> ClusterWeight {
+fn weighted(to: &HttpRouteDestination, has_authority: bool, context: RouteContext<'_>) -> ClusterWeight {
     let mutations = HeaderMutations::of(to.headers.iter());
     let authority = to.headers.as_ref().filter(|_| !has_authority).and_then(set_authority);
     ClusterWeight {
@@ -329,7 +329,7 @@ fn weighted(to: &HttpRouteDestination, has_authority: bool, context: Context<'_>
 
 /// The cluster of a destination. The port is that of the destination, else the only port of the host, else the port that
 /// the client sent the request to.
-pub(super) fn destination_cluster(destination: Option<&Destination>, context: Context<'_>) -> String {
+pub(super) fn destination_cluster(destination: Option<&Destination>, context: RouteContext<'_>) -> String {
     let Some(destination) = destination else { return String::new() };
     let name = context.snapshot.domain.fqdn(&destination.host, &context.service.namespace);
     let host = context.registry.resolve(&name, &context.service.namespace);
@@ -420,7 +420,7 @@ fn set_authority(headers: &Headers) -> Option<String> {
 }
 
 /// The weighted clusters of the first TCP route that matches.
-pub(crate) fn tcp_clusters(routes: &[TcpRoute], context: Context<'_>) -> Option<WeightedClusters> {
+pub(crate) fn tcp_clusters(routes: &[TcpRoute], context: RouteContext<'_>) -> Option<WeightedClusters> {
     let is_match = |route: &&TcpRoute| {
         route.r#match.is_empty() || route.r#match.iter().any(|matched| tcp_match_applies(matched, context))
     };
@@ -428,7 +428,10 @@ pub(crate) fn tcp_clusters(routes: &[TcpRoute], context: Context<'_>) -> Option<
 }
 
 /// The SNI hosts of each TLS passthrough route, and the weighted clusters that it routes to.
-pub(crate) fn tls_clusters<'a>(routes: &'a [TlsRoute], context: Context<'_>) -> Vec<(Vec<&'a str>, WeightedClusters)> {
+pub(crate) fn tls_clusters<'a>(
+    routes: &'a [TlsRoute],
+    context: RouteContext<'_>,
+) -> Vec<(Vec<&'a str>, WeightedClusters)> {
     let is_match = |matched: &&TlsMatch| tls_match_applies(matched, context);
     let names = |route: &'a TlsRoute| {
         let matches = route.r#match.iter().filter(is_match);
@@ -438,14 +441,14 @@ pub(crate) fn tls_clusters<'a>(routes: &'a [TlsRoute], context: Context<'_>) -> 
     all.filter(|(names, _)| !names.is_empty()).collect()
 }
 
-pub(super) fn weighted_clusters(route: &[TcpDestination], context: Context<'_>) -> WeightedClusters {
+pub(super) fn weighted_clusters(route: &[TcpDestination], context: RouteContext<'_>) -> WeightedClusters {
     let single = route.len() == 1;
     let weighted = route.iter().filter(|to| single || to.weight > 0);
     weighted.map(|to| (destination_cluster(to.destination.as_ref(), context), to.weight.max(1))).collect()
 }
 
 /// The mirrors of a route in Envoy's form. Those that get no requests are omitted.
-pub(super) fn mirror_policies(route: &HttpRoute, context: Context<'_>) -> Vec<RequestMirrorPolicy> {
+pub(super) fn mirror_policies(route: &HttpRoute, context: RouteContext<'_>) -> Vec<RequestMirrorPolicy> {
     let value = |percentage: &Option<Percent>| percentage.as_ref().map(|percentage| percentage.value);
     let single = (&route.mirror, value(&route.mirror_percentage).or(route.mirror_percent.map(f64::from)));
     let listed = route.mirrors.iter().map(|mirror| (&mirror.destination, value(&mirror.percentage)));

@@ -1,6 +1,6 @@
 //! Which hosts a sidecar's route table is compiled from, and whose clusters a proxy gets.
 //!
-//! - Code for sidecars lists hosts and virtual services only through a [`Selection`]. Any other list of them would make a
+//! - Code for sidecars lists hosts and virtual services only through a [`HostSelection`]. Any other list of them would make a
 //!   change's cost proportional to the mesh. Lookups by name are not restricted.
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -14,13 +14,13 @@ use crate::mesh::{
 
 /// Some or all hosts of the mesh.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(super) enum Selection {
+pub(super) enum HostSelection {
     All,
     /// The hosts with these FQDNs.
     Only(BTreeSet<String>),
 }
 
-impl Selection {
+impl HostSelection {
     /// The hosts whose clusters some results refer to, by what those were compiled from.
     pub(super) fn referenced_by<'a>(results: impl Iterator<Item = &'a ReadSet>) -> Self {
         let mut names = BTreeSet::new();

@@ -10,7 +10,7 @@ use super::{
     gateway::Gateways,
     named, on_demand,
     outbound::{OutboundTable, http_proxy_routes},
-    selection::Selection,
+    selection::HostSelection,
 };
 use crate::{
     mesh::sidecars::SidecarScope,
@@ -30,7 +30,7 @@ pub(super) enum RoutePart {
 
 /// The route tables of a [`RoutePart`].
 #[derive(Debug)]
-pub(super) struct Tables {
+pub(super) struct RouteTables {
     pub(super) part: RoutePart,
     pub(super) content: TableContent,
     pub(super) dependencies: Dependencies,
@@ -62,15 +62,15 @@ pub(super) struct RouteKey {
 
 impl CompiledMesh {
     /// A part of the routes of `proxy`. `last`: the same part of its last configuration.
-    pub(super) fn tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<Tables>>) -> Arc<Tables> {
-        let is_current = |tables: &Tables| tables.dependencies.is_current(&self.changes);
+    pub(super) fn tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<RouteTables>>) -> Arc<RouteTables> {
+        let is_current = |tables: &RouteTables| tables.dependencies.is_current(&self.changes);
         if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
         }
         self.caches.tables.get_or_insert_with((part.clone(), self.route_key(proxy)), is_current, || {
             let (content, dependencies) =
                 self.compile(|| self.route_tables(proxy, part, last.map(|last| &last.content)));
-            Tables { part: part.clone(), content, dependencies }
+            RouteTables { part: part.clone(), content, dependencies }
         })
     }
 
@@ -91,10 +91,10 @@ impl CompiledMesh {
                     ..TableContent::default()
                 };
             }
-            (NodeType::Sidecar, RoutePart::Base) => Selection::Only(self.host_names.wildcards().cloned().collect()),
+            (NodeType::Sidecar, RoutePart::Base) => HostSelection::Only(self.host_names.wildcards().cloned().collect()),
             (NodeType::Sidecar, RoutePart::Full) => SidecarScope::of(&self.snapshot, &proxy.namespace, &proxy.labels)
                 .candidates(self)
-                .map_or(Selection::All, |names| Selection::Only(names.map(str::to_owned).collect())),
+                .map_or(HostSelection::All, |names| HostSelection::Only(names.map(str::to_owned).collect())),
         };
         let table = http_proxy_routes(self, proxy, &selection, last.and_then(|last| last.outbound.as_ref()));
         let settings = RouteConfiguration {

@@ -63,7 +63,7 @@ use super::{
 use crate::{
     mesh::{
         Snapshot,
-        telemetry::{AppliedTelemetry, Provider, Signal, Traces, find_provider, providers_for, telemetry_of},
+        telemetry::{AppliedTelemetry, Provider, Signal, TracingSettings, find_provider, providers_for, telemetry_of},
     },
     proxy::Proxy,
 };
@@ -98,19 +98,19 @@ struct ListenerTelemetry {
     names_spans: bool,
     /// Envoy's request ID extension, if it differs from the default.
     request_ids: Option<RequestIdExtension>,
-    logs: Vec<Log>,
+    logs: Vec<AccessLogger>,
     /// The metric overrides.
     metrics: Option<Value>,
     side: Side,
 }
 
 /// An access log with its filter.
-struct Log {
-    target: Target,
+struct AccessLogger {
+    target: AccessLogSink,
     filter: Option<AccessLogFilter>,
 }
 
-enum Target {
+enum AccessLogSink {
     /// The control plane's gRPC access log service, with the `log_name`.
     ControlPlane(String),
     File(Box<FileAccessLog>),
@@ -121,8 +121,8 @@ impl ListenerTelemetry {
         let traces = applied.traces(side);
         let by_request_id = traces.as_ref().is_none_or(|traces| traces.by_request_id);
         let logs = applied.logs(side, &providers_for(snapshot, Signal::Logs)).into_iter();
-        let logs = logs.filter_map(|(name, filter)| Log::new(name, filter, snapshot));
-        let dashboard = Log { target: Target::ControlPlane(DASHBOARD.to_owned()), filter: None };
+        let logs = logs.filter_map(|(name, filter)| AccessLogger::new(name, filter, snapshot));
+        let dashboard = AccessLogger { target: AccessLogSink::ControlPlane(DASHBOARD.to_owned()), filter: None };
         let overrides = applied.overrides(side);
         Self {
             tracing: traces.and_then(|traces| tracing(traces, proxy, snapshot, mesh)),
@@ -167,8 +167,9 @@ impl ListenerTelemetry {
 }
 
 /// `None` if no backend accepts traces.
-fn tracing(traces: Traces, proxy: &Proxy, snapshot: &Snapshot, mesh: &TrustDomain) -> Option<Tracing> {
-    let Traces { mut providers, sampling, custom_tags, istio_tags, propagates_context, by_request_id: _ } = traces;
+fn tracing(traces: TracingSettings, proxy: &Proxy, snapshot: &Snapshot, mesh: &TrustDomain) -> Option<Tracing> {
+    let TracingSettings { mut providers, sampling, custom_tags, istio_tags, propagates_context, by_request_id: _ } =
+        traces;
     let known = providers_for(snapshot, Signal::Traces);
     providers.retain(|name| known.contains(name));
     let backends = if providers.is_empty() { known } else { providers };
@@ -250,13 +251,13 @@ fn custom_tag(tag: resources::kinds::telemetry::CustomTag) -> Option<custom_tag:
     literal.or(environment).or(header).or_else(|| formatter.map(|tag| custom_tag::Type::Value(tag.value)))
 }
 
-impl Log {
+impl AccessLogger {
     /// `None` if the provider accepts no logs.
     fn new(name: String, filter: Option<String>, snapshot: &Snapshot) -> Option<Self> {
         let (provider, signals) = find_provider(snapshot, &name)?;
         let target = match provider {
-            Provider::Backend if signals.contains(&Signal::Logs) => Target::ControlPlane(name),
-            Provider::File(file) => Target::File(Box::new(format::file(file, &snapshot.mesh_config))),
+            Provider::Backend if signals.contains(&Signal::Logs) => AccessLogSink::ControlPlane(name),
+            Provider::File(file) => AccessLogSink::File(Box::new(format::file(file, &snapshot.mesh_config))),
             Provider::Backend | Provider::Scraped | Provider::Unusable => return None,
         };
         Some(Self { target, filter: filter.map(expression) })
@@ -283,8 +284,8 @@ impl Log {
     /// `grpc_config`: builds the configuration of the gRPC access logger from the `log_name`.
     fn log(&self, logger: &str, grpc_config: impl FnOnce(&str) -> Any) -> AccessLog {
         let (logger, config) = match &self.target {
-            Target::ControlPlane(name) => (logger, grpc_config(name)),
-            Target::File(file) => ("envoy.access_loggers.file", any(&**file)),
+            AccessLogSink::ControlPlane(name) => (logger, grpc_config(name)),
+            AccessLogSink::File(file) => ("envoy.access_loggers.file", any(&**file)),
         };
         AccessLog {
             name: logger.to_owned(),

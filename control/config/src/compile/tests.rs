@@ -362,14 +362,14 @@ fn clients_use_plaintext_where_mutual_tls_is_disabled() {
     };
     let change =
         |from: &CompiledMesh, text: &str| CompiledMesh::new(with(&from.snapshot, text), &trust_domain(), Some(from));
-    let secure = |text: &str| {
+    let mtls_endpoints = |text: &str| {
         let changed = change(&first, text);
         count(&changed.converged().unwrap_or(changed))
     };
-    let before = secure("");
+    let before = mtls_endpoints("");
     assert!(before > 0);
-    assert_eq!(secure(&policy("mtls: {mode: DISABLE}")), 0);
-    assert_eq!(secure(&policy("mtls: {mode: STRICT}")), before);
+    assert_eq!(mtls_endpoints(&policy("mtls: {mode: DISABLE}")), 0);
+    assert_eq!(mtls_endpoints(&policy("mtls: {mode: STRICT}")), before);
 
     // Between STRICT and DISABLE, clients continue with mutual TLS until all proxies have applied the policy.
     let strict = change(&first, &policy("mtls: {mode: STRICT}")).converged().expect("policies changed");
@@ -378,14 +378,15 @@ fn clients_use_plaintext_where_mutual_tls_is_disabled() {
 
     // A policy names the port of the workload. Its proxy listens on another one.
     let workload = "---\napiVersion: networking.istio.io/v1\nkind: WorkloadEntry\nmetadata: {name: reviews-v9}\nspec: {address: 127.0.0.9, ports: {http: 19089}, labels: {app: reviews, app-port.meshstore.io/http: \"9080\", security.istio.io/tlsMode: istio}}\n";
-    let with_ports = |ports: &str| secure(&format!("{}{workload}", policy(&format!("portLevelMtls: {{{ports}}}"))));
+    let with_ports =
+        |ports: &str| mtls_endpoints(&format!("{}{workload}", policy(&format!("portLevelMtls: {{{ports}}}"))));
     assert_eq!(with_ports("1: {mode: DISABLE}"), before + 1);
     assert_eq!(with_ports("9080: {mode: DISABLE}"), before);
     assert_eq!(with_ports("19089: {mode: DISABLE}"), before);
 }
 
 #[test]
-fn rules_for_certain_clients_apply_only_to_them() {
+fn routes_with_a_source_match_apply_only_to_matching_clients() {
     let bookinfo = bookinfo();
     let others = routes(&bookinfo.for_proxy(&sidecar("productpage"), None), "http_proxy", "ratings");
     assert_eq!(others.len(), 1);

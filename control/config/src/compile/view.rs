@@ -20,7 +20,7 @@ use super::{
     endpoint,
     resource::replaced,
     rollouts::RolloutVersion,
-    selection::Selection,
+    selection::HostSelection,
 };
 use crate::mesh::{
     Changes, Host, Mesh, OrderedMap, Read, ReadSet,
@@ -32,8 +32,8 @@ use crate::proxy::Proxy;
 
 /// The clusters and endpoints of the selected hosts, for equal callers.
 #[derive(Debug)]
-pub(super) struct View {
-    pub(super) selection: Arc<Selection>,
+pub(super) struct ClusterView {
+    pub(super) selection: Arc<HostSelection>,
     pub(super) clusters: Arc<ResourceMap>,
     pub(super) endpoints: Arc<ResourceMap>,
     hosts: OrderedMap<Arc<str>, Arc<CompiledHost>>,
@@ -95,12 +95,13 @@ impl HostCache {
         caller: Caller,
         inputs: &CompiledMesh,
     ) -> Arc<CompiledHost> {
-        let fits = |compiled: &Arc<CompiledHost>| {
+        let is_valid = |compiled: &Arc<CompiledHost>| {
             compiled.is_of(host, &rules)
                 && compiled.caller == caller
                 && compiled.dependencies.is_current(&inputs.changes)
         };
-        let known = self.0.lock().hosts.get(&host.name).and_then(|all| all.iter().filter_map(Weak::upgrade).find(fits));
+        let known =
+            self.0.lock().hosts.get(&host.name).and_then(|all| all.iter().filter_map(Weak::upgrade).find(is_valid));
         if let Some(compiled) = known {
             // A cache hit reads nothing, but the enclosing computation still depends on everything that the cached
             // result read.
@@ -149,8 +150,13 @@ fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option<Arc<Compil
 
 impl CompiledMesh {
     /// The view of `proxy`. `last`: that of its last configuration.
-    pub(super) fn view(&self, proxy: &Proxy, selection: &Arc<Selection>, last: Option<&Arc<View>>) -> Arc<View> {
-        let is_current = |view: &View| {
+    pub(super) fn view(
+        &self,
+        proxy: &Proxy,
+        selection: &Arc<HostSelection>,
+        last: Option<&Arc<ClusterView>>,
+    ) -> Arc<ClusterView> {
+        let is_current = |view: &ClusterView| {
             view.selection == *selection
                 && view.selected.is_current(&self.changes)
                 && view.common.is_current(&self.changes)
@@ -161,14 +167,14 @@ impl CompiledMesh {
         let caller = self.caller(proxy);
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(selection);
         self.caches.views.get_or_insert_with((caller.clone(), hash), is_current, || {
-            View::new(&caller, selection, self, last.map(Arc::as_ref))
+            ClusterView::new(&caller, selection, self, last.map(Arc::as_ref))
         })
     }
 }
 
-impl View {
+impl ClusterView {
     /// Compiles the view of `caller`. What did not change is taken from `earlier`.
-    fn new(caller: &Caller, selection: &Arc<Selection>, inputs: &CompiledMesh, earlier: Option<&Self>) -> Self {
+    fn new(caller: &Caller, selection: &Arc<HostSelection>, inputs: &CompiledMesh, earlier: Option<&Self>) -> Self {
         let changes = &inputs.changes;
         let mut hosts = earlier.map(|earlier| earlier.hosts.clone()).unwrap_or_default();
         let incremental = earlier
@@ -211,24 +217,24 @@ impl View {
             selected: Dependencies::new(selected, changes),
             common: Dependencies::new(common, changes),
             // Other views can stay unchanged for months, and would each keep another generation in memory.
-            changes: (**selection == Selection::All).then(|| changes.clone()),
+            changes: (**selection == HostSelection::All).then(|| changes.clone()),
         }
     }
 
     /// The names of the hosts that may differ in the next view. `None` if all may.
-    fn changed_hosts(&self, selection: &Selection, changes: &Changes) -> Option<BTreeSet<String>> {
+    fn changed_hosts(&self, selection: &HostSelection, changes: &Changes) -> Option<BTreeSet<String>> {
         if !self.common.is_current(changes) {
             return None;
         }
         let name =
             |read: &Read| if let Read::Host(name) | Read::Workloads(name) = read { Some(name.clone()) } else { None };
         match (&*self.selection, selection) {
-            (Selection::All, Selection::All) => {
+            (HostSelection::All, HostSelection::All) => {
                 let since = changes.since(self.changes.as_ref()?)?;
                 // A wildcard rule can affect any host.
                 since.patterns.is_empty().then(|| since.parts.iter().filter_map(name).collect())
             }
-            (Selection::Only(before), Selection::Only(now)) => {
+            (HostSelection::Only(before), HostSelection::Only(now)) => {
                 let outdated = self.selected.reads.iter().filter(|read| changes.last(read) > self.selected.at);
                 Some(outdated.filter_map(name).chain(before.symmetric_difference(now).cloned()).collect())
             }

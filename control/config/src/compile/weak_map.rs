@@ -26,9 +26,14 @@ impl<K, V> Default for WeakMap<K, V> {
 }
 
 impl<K: Ord, V> WeakMap<K, V> {
-    /// The value of `key` if it `fits`, else a new one. No lock is held while it is made.
-    pub(super) fn get_or_insert_with(&self, key: K, fits: impl FnOnce(&V) -> bool, make: impl FnOnce() -> V) -> Arc<V> {
-        self.get(&key).filter(|value| fits(value)).unwrap_or_else(|| self.insert(key, make()))
+    /// The value of `key` if it `is_valid`, else a new one. No lock is held while it is made.
+    pub(super) fn get_or_insert_with(
+        &self,
+        key: K,
+        is_valid: impl FnOnce(&V) -> bool,
+        make: impl FnOnce() -> V,
+    ) -> Arc<V> {
+        self.get(&key).filter(|value| is_valid(value)).unwrap_or_else(|| self.insert(key, make()))
     }
 
     pub(super) fn get(&self, key: &K) -> Option<Arc<V>> {

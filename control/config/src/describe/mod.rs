@@ -178,7 +178,7 @@ impl MeshDescription {
     pub fn may_serve(&self, host: &str, service_account: &str) -> bool {
         let Some(compiled) = self.compiled() else { return true };
         let endpoints = compiled.registry.first(host).map(|host| host.endpoints()).unwrap_or_default();
-        let may_match = |account: &str| account.is_empty() || account == service_account;
+        let may_match = |name: &str| name.is_empty() || name == service_account;
         endpoints.is_empty() || endpoints.iter().any(|(_, workload)| may_match(&workload.service_account))
     }
 
@@ -197,7 +197,7 @@ impl MeshDescription {
     }
 
     /// Whether an earlier version of a resource, which is no longer stored, would apply to the service with this host name. True if
-    /// that cannot be told.
+    /// that cannot be determined.
     pub fn would_apply(&self, earlier: &proto::mesh::Resource, host: &str) -> bool {
         let applies = || {
             let compiled = self.compiled()?;

@@ -32,8 +32,8 @@ pub(crate) use policy::{MergedRules, Policy, is_health_checked};
 /// The destination rules and health checks of a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DestinationRules {
-    rules: ByHost,
-    health_checks: ByHost,
+    rules: RulesByHost,
+    health_checks: RulesByHost,
     /// The client labels that rules depend on, with reference counts.
     labels: OrderedMap<String, usize>,
     /// The rules that name a secret with a client certificate.
@@ -42,7 +42,7 @@ pub(crate) struct DestinationRules {
 
 /// Resources by namespace and fully qualified host, which may be a wildcard. The oldest first.
 #[derive(Clone, Debug, Default)]
-struct ByHost(OrderedMap<(String, String), Vec<Arc<StoredResource>>>);
+struct RulesByHost(OrderedMap<(String, String), Vec<Arc<StoredResource>>>);
 
 impl DestinationRules {
     /// Applies a change of the configuration.
@@ -137,7 +137,7 @@ impl DestinationRules {
     }
 }
 
-impl ByHost {
+impl RulesByHost {
     fn update(&mut self, host: &str, stored: &Arc<StoredResource>, is_added: bool, history: &mut Changes) {
         let namespace = &stored.id().namespace;
         let key = (namespace.clone(), stored.fqdn(host));

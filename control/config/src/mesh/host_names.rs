@@ -13,7 +13,7 @@ pub(crate) struct HostNames {
     /// See [`Self::domains`].
     domains: OrderedMap<String, usize>,
     wildcards: OrderedMap<String, usize>,
-    /// Each with the namespace of the resources in front.
+    /// Keyed by the namespace of the resources, then by host.
     by_namespace: OrderedMap<(String, String), usize>,
     /// Single IP addresses, each with a host that has it.
     addresses: OrderedMap<(String, String), usize>,

@@ -9,13 +9,21 @@ use super::Snapshot;
 /// The `HostGrant` that lets `host` issue `identity` to a workload: `NAMESPACE/NAME`.
 pub fn host_grant_name(snapshot: &Snapshot, host: &SpiffeId, identity: &SpiffeId) -> Option<String> {
     let name = host.host().filter(|_| host.trust_domain() == identity.trust_domain())?;
-    let (namespace, account) = identity.service_account()?;
-    grant_of(snapshot, name, namespace.as_str(), account.as_str()).map(|_| format!("{namespace}/{name}"))
+    let (namespace, service_account) = identity.service_account()?;
+    grant_of(snapshot, name, namespace.as_str(), service_account.as_str()).map(|_| format!("{namespace}/{name}"))
 }
 
 /// The grant that lets the host of this name run workloads of a service account.
-pub fn grant_of<'a>(snapshot: &'a Snapshot, host: &str, namespace: &str, account: &str) -> Option<&'a HostGrant> {
-    snapshot.get(&Id::new(Kind::HostGrant, namespace, host))?.spec::<HostGrant>().filter(|grant| grant.covers(account))
+pub fn grant_of<'a>(
+    snapshot: &'a Snapshot,
+    host: &str,
+    namespace: &str,
+    service_account: &str,
+) -> Option<&'a HostGrant> {
+    snapshot
+        .get(&Id::new(Kind::HostGrant, namespace, host))?
+        .spec::<HostGrant>()
+        .filter(|grant| grant.covers(service_account))
 }
 
 /// A registration entry as proxies and the CA need it.
@@ -35,10 +43,10 @@ pub fn registration_entries_for(snapshot: &Snapshot, proxy: &SpiffeId) -> Vec<Re
     let read = entries.filter_map(|(stored, entry)| {
         let id = stored.id();
         let namespace = Namespace::parse(&id.namespace).ok()?;
-        let account = ServiceAccount::parse(&entry.service_account).ok()?;
+        let service_account = ServiceAccount::parse(&entry.service_account).ok()?;
         Some(ResolvedEntry {
             name: format!("{}/{}", id.namespace, id.name),
-            identity: SpiffeId::new(proxy.trust_domain().clone(), namespace, account),
+            identity: SpiffeId::new(proxy.trust_domain().clone(), namespace, service_account),
             selectors: entry.selectors.clone(),
         })
     });
@@ -52,10 +60,10 @@ mod grant_tests {
     use super::host_grant_name;
     use crate::testing::{errors, mesh};
 
-    fn grant(namespace: &str, accounts: &str) -> String {
+    fn grant(namespace: &str, service_accounts: &str) -> String {
         format!(
             "apiVersion: meshstore.io/v1\nkind: HostGrant\nmetadata: {{name: vm, namespace: {namespace}}}\n\
-             spec: {{serviceAccounts: [{accounts}]}}\n"
+             spec: {{serviceAccounts: [{service_accounts}]}}\n"
         )
     }
 

@@ -7,7 +7,7 @@ use resources::kinds::service_export::merged_host;
 use super::{
     Changes, Read, ServiceRegistry, Snapshot, attachments,
     destination_rules::{Caller, DestinationRules},
-    gateway_accounts::GatewayAccounts,
+    gateway_service_accounts::GatewayServiceAccounts,
     host_names::HostNames,
     pod_addresses::PodAddresses,
     virtual_services::VirtualServices,
@@ -24,7 +24,7 @@ pub struct Mesh {
     pub(crate) virtual_services: Arc<VirtualServices>,
     pub(crate) host_names: Arc<HostNames>,
     pub(crate) pod_addresses: Arc<PodAddresses>,
-    pub(crate) gateway_accounts: Arc<GatewayAccounts>,
+    pub(crate) gateway_service_accounts: Arc<GatewayServiceAccounts>,
     /// The generation in which each part last changed.
     pub(crate) changes: Arc<Changes>,
 }
@@ -39,7 +39,7 @@ impl Mesh {
             virtual_services: Arc::default(),
             host_names: Arc::default(),
             pod_addresses: Arc::default(),
-            gateway_accounts: Arc::default(),
+            gateway_service_accounts: Arc::default(),
             changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
         };
         // The indexes hold resources with their effective `exportTo`. If visibility has changed, unchanged resources
@@ -73,7 +73,7 @@ impl Mesh {
         mesh.registry.record_changes(&before.registry, history);
         Arc::make_mut(&mut mesh.host_names).update(&changed, history);
         Arc::make_mut(&mut mesh.pod_addresses).update(&changed, history);
-        Arc::make_mut(&mut mesh.gateway_accounts).update(&changed, history);
+        Arc::make_mut(&mut mesh.gateway_service_accounts).update(&changed, history);
         Arc::make_mut(&mut mesh.destination_rules).update(&changed, history);
         Arc::make_mut(&mut mesh.virtual_services).update(&changed, history);
         mesh

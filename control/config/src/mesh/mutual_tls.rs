@@ -14,19 +14,19 @@ use resources::{
 use super::{Read, Snapshot, record_read};
 
 /// The policies of each namespace, the oldest first.
-type Namespaces = BTreeMap<String, Vec<Arc<StoredResource>>>;
+type PoliciesByNamespace = BTreeMap<String, Vec<Arc<StoredResource>>>;
 
 /// The `PeerAuthentication` policies of a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct PeerAuthentications {
-    now: Arc<Namespaces>,
+    now: Arc<PoliciesByNamespace>,
     /// The policies that were just replaced. Some proxies may still enforce them.
-    before: Option<Arc<Namespaces>>,
+    before: Option<Arc<PoliciesByNamespace>>,
 }
 
 impl PeerAuthentications {
     pub(crate) fn new(snapshot: &Snapshot, before: Option<&Self>) -> Self {
-        let mut namespaces = Namespaces::new();
+        let mut namespaces = PoliciesByNamespace::new();
         for (stored, _) in snapshot.oldest_first::<PeerAuthentication>() {
             namespaces.entry(stored.id().namespace.clone()).or_default().push(stored.clone());
         }
@@ -92,9 +92,9 @@ pub(crate) fn port_level_overrides(policies: &Policies, labels: &BTreeMap<String
 /// The first policy that sets a mode wins: that of the port, the workload, the namespace, the mesh. Among policies of
 /// the same scope, the oldest wins. The default is permissive. Source: Istio's `PeerAuthentication`.
 fn mode_of(policies: &[Arc<StoredResource>], labels: &BTreeMap<String, String>, ports: &[u16]) -> MutualTlsMode {
-    let oldest = |of_mesh: bool, fits: &dyn Fn(&PeerAuthentication) -> bool| {
+    let oldest = |of_mesh: bool, is_match: &dyn Fn(&PeerAuthentication) -> bool| {
         let policies = policies.iter().filter(|stored| of_mesh == (stored.id().namespace == ROOT_NAMESPACE));
-        policies.filter_map(|stored| stored.spec::<PeerAuthentication>()).find(|policy| fits(policy))
+        policies.filter_map(|stored| stored.spec::<PeerAuthentication>()).find(|policy| is_match(policy))
     };
     let is_namespace_wide = |policy: &PeerAuthentication| policy.labels().is_none();
     let workload = oldest(false, &|policy| policy.labels().is_some_and(|selected| selects(selected, labels)));

@@ -12,8 +12,8 @@ use super::{Host, ServiceRegistry};
 /// The host that `HOST` or `NAMESPACE/HOST` means. The namespace may be omitted if only one declares the host.
 pub(crate) fn provider_host(service: &str, registry: &ServiceRegistry) -> Option<Arc<Host>> {
     let (namespace, name) = namespace_and_host(service);
-    let fits = |host: &&Arc<Host>| namespace.is_none_or(|wanted| host.namespace() == wanted);
-    registry.named(name).iter().find(fits).cloned()
+    let is_match = |host: &&Arc<Host>| namespace.is_none_or(|wanted| host.namespace() == wanted);
+    registry.named(name).iter().find(is_match).cloned()
 }
 
 /// The URL by which the control plane reaches it. It is outside the mesh, so it needs an address of the service's endpoints.

@@ -41,7 +41,7 @@ pub(crate) enum Read {
     /// The routes, listener sets and policies that name a resource as their parent.
     Attached(Id),
     /// The service accounts that have gateways.
-    GatewayAccounts,
+    GatewayServiceAccounts,
     /// All hosts.
     Hosts,
     /// Whether there are more hosts than this.

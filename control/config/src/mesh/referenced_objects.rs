@@ -36,7 +36,7 @@ const KINDS: [Kind; 9] = [
 pub fn referenced_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSet<Id>> {
     let is_same = |earlier: &Mesh| {
         mesh.snapshot.shares(&earlier.snapshot, KINDS)
-            && mesh.gateway_accounts.namespaces().eq(earlier.gateway_accounts.namespaces())
+            && mesh.gateway_service_accounts.namespaces().eq(earlier.gateway_service_accounts.namespaces())
     };
     if earlier.is_some_and(is_same) {
         return None;
@@ -51,7 +51,7 @@ pub fn referenced_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSe
         }));
         for name in credential_names(stored) {
             // Istio looks for them in the namespace of each proxy.
-            for namespace in mesh.gateway_accounts.namespaces().chain([id.namespace.as_str()]) {
+            for namespace in mesh.gateway_service_accounts.namespaces().chain([id.namespace.as_str()]) {
                 named.insert(Id::new(Kind::Secret, namespace, name));
                 named.insert(Id::new(Kind::Secret, namespace, &format!("{name}-cacert")));
             }

@@ -26,7 +26,7 @@ struct UnreadableEntry {
     substitute: Option<Id>,
 }
 
-type OfKind = OrderedMap<Id, Arc<StoredResource>>;
+type ResourcesOfKind = OrderedMap<Id, Arc<StoredResource>>;
 
 /// A resource that was created, updated or deleted.
 pub(crate) type ChangedResource = Difference<Id, Arc<StoredResource>>;
@@ -36,7 +36,7 @@ pub(crate) type ChangedResource = Difference<Id, Arc<StoredResource>>;
 pub struct Snapshot {
     /// The revision of the store.
     pub revision: Revision,
-    kinds: BTreeMap<Kind, Arc<OfKind>>,
+    kinds: BTreeMap<Kind, Arc<ResourcesOfKind>>,
     attachments: Attachments,
     /// The fetched JWKS of each issuer, by the URL that policies name.
     pub jwks: Arc<BTreeMap<String, String>>,
@@ -267,7 +267,7 @@ impl Snapshot {
 
     /// The resources that differ from `before`.
     pub(super) fn differences(&self, before: &Self) -> Vec<ChangedResource> {
-        let none = OfKind::default();
+        let none = ResourcesOfKind::default();
         let changed = self.kinds.iter().flat_map(|(kind, of_kind)| {
             let earlier = before.kinds.get(kind);
             let is_same = earlier.is_some_and(|earlier| Arc::ptr_eq(earlier, of_kind));

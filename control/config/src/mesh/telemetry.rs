@@ -35,10 +35,10 @@ pub(crate) fn telemetry_of<'a>(
     let oldest = |owner: &str, is_namespace_wide: bool| {
         let mut found = all.iter().filter(|(stored, telemetry)| {
             // Of the narrower resources in the root namespace, only those for a `GatewayClass` apply in other namespaces.
-            let reaches = owner == namespace || telemetry.labels().is_none();
+            let is_in_scope = owner == namespace || telemetry.labels().is_none();
             stored.id().namespace == owner
                 && telemetry.is_namespace_wide() == is_namespace_wide
-                && reaches
+                && is_in_scope
                 && applies_to(telemetry.scope(), stored, snapshot, namespace, labels)
         });
         found.next().map(|(_, telemetry)| *telemetry)
@@ -54,7 +54,7 @@ pub(crate) fn telemetry_of<'a>(
 
 /// How requests are traced.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Traces {
+pub(crate) struct TracingSettings {
     /// Empty means all backends that accept traces.
     pub(crate) providers: Vec<String>,
     /// The random sampling percentage.
@@ -69,7 +69,7 @@ pub(crate) struct Traces {
 
 impl AppliedTelemetry<'_> {
     /// `None` if requests are not traced.
-    pub(crate) fn traces(&self, side: Side) -> Option<Traces> {
+    pub(crate) fn traces(&self, side: Side) -> Option<TracingSettings> {
         let settings = &self.snapshot.mesh_config;
         let defaults = settings.default_providers.as_ref().map(|providers| &providers.tracing[..]).unwrap_or_default();
         let entries = self.resources.iter().flat_map(|telemetry| &telemetry.tracing);
@@ -82,7 +82,7 @@ impl AppliedTelemetry<'_> {
             merged.replace(entry);
         }
         let providers = if merged.providers.is_empty() { defaults.to_vec() } else { names(&merged.providers) };
-        (merged.disable_span_reporting != Some(true)).then(|| Traces {
+        (merged.disable_span_reporting != Some(true)).then(|| TracingSettings {
             providers,
             sampling: merged.random_sampling_percentage.or_else(|| settings.sampling()).unwrap_or(SAMPLING),
             custom_tags: merged.custom_tags,

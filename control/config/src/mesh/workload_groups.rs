@@ -19,12 +19,12 @@ use crate::proxy::Proxy;
 pub(crate) fn group_of<'a>(
     snapshot: &'a Snapshot,
     namespace: &'a str,
-    account: &str,
+    service_account: &str,
     labels: &Labels,
 ) -> Option<&'a WorkloadGroup> {
     let is_member = |stored: &StoredResource, group: &WorkloadGroup| match (labels.get(GROUP_LABEL), group.labels()) {
-        (Some(name), _) => stored.id().name == *name && group.service_account() == account,
-        (None, wanted) if wanted.is_empty() => group.service_account() == account,
+        (Some(name), _) => stored.id().name == *name && group.service_account() == service_account,
+        (None, wanted) if wanted.is_empty() => group.service_account() == service_account,
         (None, wanted) => selects(&wanted, labels),
     };
     let groups = snapshot
@@ -32,7 +32,7 @@ pub(crate) fn group_of<'a>(
         .filter_map(|stored| Some((stored, stored.spec::<WorkloadGroup>()?)));
     let groups = groups.filter(|(stored, group)| is_member(stored, group));
     let best = groups.min_by_key(|&(stored, group)| {
-        (Reverse(group.labels().len()), group.service_account() != account, stored.age())
+        (Reverse(group.labels().len()), group.service_account() != service_account, stored.age())
     });
     best.map(|(_, group)| group)
 }
@@ -67,8 +67,8 @@ pub(crate) fn complete_proxy<'a>(snapshot: &Snapshot, proxy: &'a Proxy) -> Cow<'
 }
 
 /// The readiness probe of a workload, with Istio's defaults.
-pub fn probe_of(mesh: &Mesh, namespace: &str, account: &str, labels: &Labels) -> Option<Probe> {
-    let group = group_of(&mesh.snapshot, namespace, account, labels)?;
+pub fn probe_of(mesh: &Mesh, namespace: &str, service_account: &str, labels: &Labels) -> Option<Probe> {
+    let group = group_of(&mesh.snapshot, namespace, service_account, labels)?;
     let probe = group.probe.as_ref()?;
     let (_, host, port) = probe.target()?;
     let mut labels = labels.clone();

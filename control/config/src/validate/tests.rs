@@ -248,7 +248,7 @@ fn a_gateway_may_be_named_in_several_ways() {
 }
 
 #[test]
-fn one_call_may_contain_resources_in_any_order() {
+fn one_apply_may_contain_resources_in_any_order() {
     let text = format!("{VS}  http: [{{route: [{{destination: {{host: a}}}}]}}]\n{SERVICE}");
     assert_eq!(errors(&empty_mesh(), &text), []);
 }

@@ -108,7 +108,7 @@ test("a new caller moves few cards", () => {
     const after = place(drawing, before);
     assertValidLayout(drawing, after);
     const moved = [...before.cards].filter(([id, old]) => !overlap(old, after.cards.get(id)));
-    assert.ok(moved.length <= 7, `a caller of ${to} moves ${moved.length} cards off their place`);
+    assert.ok(moved.length <= 7, `a caller of ${to} moves ${moved.length} cards`);
   }
 });
 

@@ -14,7 +14,7 @@ export interface Link {
   to: string;
 }
 
-/** The place of a child, or of a link in a rank that it passes. */
+/** The position of a child, or of a link in a rank that it passes. */
 export interface Slot extends Rectangle {
   rank: number;
 }

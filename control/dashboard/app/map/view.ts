@@ -26,8 +26,8 @@ const FIT_MAX = 1.15;
 const READABLE = 0.75;
 /** Below this scale, not even the names can be read. */
 const LEGIBLE = 0.33;
-/** The drag threshold: a shorter move is a click. */
-const CLICK_MAX = 5;
+/** A shorter move, in pixels, is a click. */
+const DRAG_THRESHOLD = 5;
 
 export class View {
   readonly position: Signal<Position> = signal({ x: 0, y: 0, scale: 1, isAnimated: false });
@@ -155,7 +155,7 @@ export class View {
     const other = [...this.pointers].find(([id]) => id !== event.pointerId)?.[1];
     this.pointers.set(event.pointerId, next);
     this.moved += Math.hypot(next.x - last.x, next.y - last.y);
-    if (this.moved < CLICK_MAX) return;
+    if (this.moved < DRAG_THRESHOLD) return;
     // From here on it is a drag, also beyond the element.
     this.element!.setPointerCapture(event.pointerId);
     if (other) this.pinch(last, next, other);
@@ -167,7 +167,7 @@ export class View {
   };
 
   private onClick = (event: MouseEvent): void => {
-    if (this.moved >= CLICK_MAX) event.stopPropagation();
+    if (this.moved >= DRAG_THRESHOLD) event.stopPropagation();
     this.moved = 0;
   };
 

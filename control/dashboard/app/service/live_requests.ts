@@ -31,9 +31,9 @@ export function useTap(service: string, onlyFailed: boolean, isRunning: boolean,
       arrived = [{ ...request, key: count++ }, ...arrived.slice(0, SHOWN_MAX - 1)];
     });
     const show = () => {
-      const isHeld = isInUse();
-      setWaiting(isHeld ? arrived.length : 0);
-      if (isHeld || arrived.length === 0) return;
+      const isPaused = isInUse();
+      setWaiting(isPaused ? arrived.length : 0);
+      if (isPaused || arrived.length === 0) return;
       const batch = arrived;
       arrived = [];
       setRequests((shown) => [...batch, ...shown].slice(0, SHOWN_MAX));

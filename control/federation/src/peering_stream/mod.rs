@@ -30,10 +30,10 @@ use crate::{Config, ca_log::VerifiedTreeHead, dial, error::PeerCallError, status
 
 /// The backoff after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
-/// Maximum number of changes that are charged to the write budget and committed together.
+/// Maximum number of changes that are charged to the write rate limit and committed together.
 const CHANGES_MAX: usize = 100;
-/// The shortest wait for the write budget.
-const BUDGET_WAIT_MIN: Duration = Duration::from_millis(500);
+/// The shortest wait of a throttled write.
+const THROTTLE_WAIT_MIN: Duration = Duration::from_millis(500);
 /// The shortest time between two checks of a growing CA log.
 const AUDIT_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// A CA log of unchanged size is checked after this time, since its content may have changed.
@@ -54,8 +54,8 @@ struct Peering<'a> {
     config: &'a Config,
     peer: &'a Peer,
     fencing_condition: &'a Comparison,
-    /// The bytes that the peering may still write.
-    budget: &'a Mutex<RateLimiter<()>>,
+    /// Limits the bytes that the peering writes.
+    rate_limiter: &'a Mutex<RateLimiter<()>>,
     sync_state: watch::Sender<PeerSyncState>,
     status: watch::Sender<PeeringStatus>,
     /// The gateways that the peer advertised last.
@@ -66,11 +66,11 @@ struct Peering<'a> {
 
 /// Runs the peering until it is dropped. `fencing_condition`: fences all its writes.
 pub(crate) async fn run(config: Arc<Config>, peer: Peer, fencing_condition: Comparison) {
-    let budget = Mutex::new(RateLimiter::new(config.limits.peer_written_bytes_max, Duration::from_hours(1), 1));
+    let rate_limiter = Mutex::new(RateLimiter::new(config.limits.peer_written_bytes_max, Duration::from_hours(1), 1));
     let mut backoff = RETRY;
     loop {
         let started = Instant::now();
-        let Err(error) = Box::pin(run_once(&config, &peer, &fencing_condition, &budget)).await;
+        let Err(error) = Box::pin(run_once(&config, &peer, &fencing_condition, &rate_limiter)).await;
         warn!(peer = peer.name(), %error, "cannot store a peer cluster's update");
         backoff.reset_if_stable(started.elapsed());
         backoff.sleep().await;
@@ -81,7 +81,7 @@ async fn run_once(
     config: &Config,
     peer: &Peer,
     fencing_condition: &Comparison,
-    budget: &Mutex<RateLimiter<()>>,
+    rate_limiter: &Mutex<RateLimiter<()>>,
 ) -> Result<Infallible, PeeringError> {
     // The store may be ahead of this member's configuration.
     let state = config.config_store.get(&peer.state_id(), None).await?;
@@ -90,7 +90,7 @@ async fn run_once(
         config,
         peer,
         fencing_condition,
-        budget,
+        rate_limiter,
         advertised: watch::Sender::new(sync_state.gateways.clone()),
         sync_state: watch::Sender::new(sync_state.clone()),
         status: watch::Sender::new(PeeringStatus::read(&config.store, peer).await?),
@@ -151,16 +151,16 @@ impl Peering<'_> {
         Ok(())
     }
 
-    /// Waits until the budget has this many bytes.
+    /// Waits until the rate limit allows this many bytes.
     async fn throttle(&self, bytes: u64) {
         let take =
-            || self.budget.lock().take(&(), bytes.min(self.config.limits.peer_written_bytes_max), Instant::now());
+            || self.rate_limiter.lock().take(&(), bytes.min(self.config.limits.peer_written_bytes_max), Instant::now());
         while let Err(wait) = take() {
             warn!(
                 peer = self.peer.name(),
                 "updates from a peer cluster are throttled by the limit peer-written-bytes-max"
             );
-            sleep(wait.max(BUDGET_WAIT_MIN)).await;
+            sleep(wait.max(THROTTLE_WAIT_MIN)).await;
         }
     }
 

@@ -57,7 +57,7 @@ pub(crate) struct Conditions {
     cluster: String,
     pub(super) active: BTreeMap<Labels, Condition>,
     /// Alerts that do not begin to fire, but do not resolve either.
-    held: BTreeSet<Labels>,
+    keep_firing: BTreeSet<Labels>,
     /// The rules that could not be evaluated completely.
     unknown: BTreeSet<&'static str>,
     pub(super) dropped: DroppedItems,
@@ -86,7 +86,7 @@ impl Conditions {
     /// Whether the condition of an alert is known not to hold.
     pub(super) fn is_resolved(&self, labels: &Labels) -> bool {
         let is_unknown = labels.get("alertname").is_some_and(|name| self.unknown.contains(name.as_str()));
-        !is_unknown && !self.active.contains_key(labels) && !self.held.contains(labels)
+        !is_unknown && !self.active.contains_key(labels) && !self.keep_firing.contains(labels)
     }
 
     /// The gauges of the rules, in Prometheus' text format.
@@ -124,9 +124,9 @@ impl Conditions {
             // A 4xx status is a client error, and any client of a gateway can cause one.
             let is_failing = status.health >= Health::Failing && status.symptom != Symptom::ClientErrors;
             // A cause that gets worse, or that another incident now affects, has not recovered.
-            self.held.insert(self.labels(rules::SERVICE_DEGRADED, &subject));
+            self.keep_firing.insert(self.labels(rules::SERVICE_DEGRADED, &subject));
             if is_failing {
-                self.held.insert(self.labels(rules::SERVICE_FAILING, &subject));
+                self.keep_firing.insert(self.labels(rules::SERVICE_FAILING, &subject));
             }
             let id = node.id();
             let incident = view.diagnosis.incidents.iter().find(|incident| incident.cause.id == id);
@@ -191,7 +191,7 @@ impl Conditions {
             _ => return,
         };
         // A slow burn that becomes a fast one is not over.
-        self.held.insert(self.labels(rules::SLO_SLOW_BURN, &subject));
+        self.keep_firing.insert(self.labels(rules::SLO_SLOW_BURN, &subject));
         let summary = format!("The error budget of the SLO {namespace}/{name} is in a {state}.");
         let description =
             format!("{service}: {description}. {:.1} % of the budget is left.", slo.budget_remaining * 100.0);
@@ -409,7 +409,7 @@ mod tests {
                 ..Edge::default()
             }
         };
-        let edges = [edge("", "web"), edge("web", "orders"), edge("liar", "invented")];
+        let edges = [edge("", "web"), edge("web", "orders"), edge("attacker", "invented")];
         let catalog = Catalog::new(Arc::default(), &edges, &[]);
         let diagnosis = Diagnosis::with_incidents(&catalog, &edges);
         let mut found = Conditions::default();

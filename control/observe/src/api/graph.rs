@@ -21,7 +21,7 @@ const NODES_MAX: usize = 600;
 
 /// The part of the graph that the user selected.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Selection {
+pub(crate) struct GraphFilter {
     /// Namespaces to show in full.
     pub(crate) expand: BTreeSet<String>,
     /// Only this service with its callers and callees.
@@ -95,7 +95,7 @@ fn add_clients_of_gateways(merged_edges: &mut MergedEdges) {
 
 /// How much of a namespace is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Detail {
+enum DetailLevel {
     Namespace,
     Services,
     Versions,
@@ -106,22 +106,22 @@ pub(crate) fn draw(
     catalog: &Catalog,
     diagnosis: &Diagnosis,
     edges: &[Edge],
-    selection: &Selection,
+    graph_filter: &GraphFilter,
     seconds: f64,
 ) -> (Vec<GraphNode>, Vec<GraphEdge>) {
     let mut merged_edges = merged_edges(catalog, edges);
-    if let Some(service) = &selection.service {
+    if let Some(service) = &graph_filter.service {
         merged_edges.retain(|(from, to), _| from.service() == Some(service) || to.service() == Some(service));
     }
     let mut node_keys: BTreeSet<_> = merged_edges.keys().flat_map(|(from, to)| [from.clone(), to.clone()]).collect();
-    match &selection.service {
+    match &graph_filter.service {
         Some(service) => {
             node_keys.insert(NodeKey::Service(service.clone()));
         }
         // Services without traffic are part of the mesh, too.
         None => node_keys.extend(catalog.declared()),
     }
-    let drawing = Drawing::choose(catalog, &node_keys, &merged_edges, selection);
+    let drawing = Drawing::choose(catalog, &node_keys, &merged_edges, graph_filter);
     drawing.nodes_and_edges(diagnosis, &node_keys, &merged_edges, seconds)
 }
 
@@ -136,17 +136,17 @@ impl Drawing {
         catalog: &Catalog,
         node_keys: &BTreeSet<NodeKey>,
         merged_edges: &MergedEdges,
-        selection: &Selection,
+        graph_filter: &GraphFilter,
     ) -> Self {
         let levels = [
-            (Detail::Versions, Detail::Versions),
-            (Detail::Services, Detail::Versions),
-            (Detail::Namespace, Detail::Versions),
-            (Detail::Namespace, Detail::Services),
+            (DetailLevel::Versions, DetailLevel::Versions),
+            (DetailLevel::Services, DetailLevel::Versions),
+            (DetailLevel::Namespace, DetailLevel::Versions),
+            (DetailLevel::Namespace, DetailLevel::Services),
         ];
-        let with = |(others, expanded): (Detail, Detail)| {
+        let with = |(others, expanded): (DetailLevel, DetailLevel)| {
             let detail = |node_key: &NodeKey| {
-                if selection.expand.contains(node_key.namespace()) { expanded } else { others }
+                if graph_filter.expand.contains(node_key.namespace()) { expanded } else { others }
             };
             let drawn =
                 node_keys.iter().map(|node_key| (node_key.clone(), reduced(catalog, node_key, detail(node_key))));
@@ -259,15 +259,15 @@ fn health_status(diagnosis: &Diagnosis, node_key: &NodeKey, parts: Option<&BTree
 }
 
 /// The drawn node of a key at this level of detail. One version alone is the service.
-fn reduced(catalog: &Catalog, node_key: &NodeKey, detail: Detail) -> NodeKey {
+fn reduced(catalog: &Catalog, node_key: &NodeKey, detail: DetailLevel) -> NodeKey {
     let node_key = match node_key {
-        NodeKey::Version(service, _) if detail < Detail::Versions || catalog.versions(service).len() < 2 => {
+        NodeKey::Version(service, _) if detail < DetailLevel::Versions || catalog.versions(service).len() < 2 => {
             NodeKey::Service(service.clone())
         }
         node_key => node_key.clone(),
     };
     match node_key {
-        NodeKey::Service((namespace, _)) if detail == Detail::Namespace => NodeKey::Namespace(namespace),
+        NodeKey::Service((namespace, _)) if detail == DetailLevel::Namespace => NodeKey::Namespace(namespace),
         node_key => node_key,
     }
 }

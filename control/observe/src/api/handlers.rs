@@ -14,7 +14,7 @@ use serde::Deserialize;
 use super::{
     access::SignedIn,
     error::ApiError,
-    graph::{Selection, draw},
+    graph::{GraphFilter, draw},
     json::{ApiQuery, CachedBody},
     search::{RESULTS_MAX, search as find},
     series::{series, steps},
@@ -49,14 +49,14 @@ pub(super) async fn graph(
 ) -> HandlerResult {
     let Query(GraphParameters { until, seconds, expand, service }) = parameters?;
     let (until, seconds) = TimeParameters { until, seconds }.range(60);
-    let selection = Selection {
+    let graph_filter = GraphFilter {
         expand: expand.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect(),
         service: service.split_once('/').map(|(namespace, name)| (namespace.to_owned(), name.to_owned())),
     };
     let draw = async {
         let view = shared.view((until, seconds)).await?;
         let (nodes, edges) =
-            draw(&view.catalog, &view.diagnosis, &view.traffic.edges, &selection, view.traffic.seconds);
+            draw(&view.catalog, &view.diagnosis, &view.traffic.edges, &graph_filter, view.traffic.seconds);
         let total = sum(view.traffic.edges.iter().filter_map(|edge| edge.traffic.as_ref()));
         Ok(Graph {
             until: if until == 0 { unix_time().as_secs() } else { until },
@@ -169,7 +169,7 @@ pub(super) async fn session(
     State(shared): State<Arc<ObserveState>>,
     Extension(signed_in): Extension<SignedIn>,
 ) -> Json<Session> {
-    let member = shared.own_server.server.name.clone();
+    let member = shared.local_server.server.name.clone();
     let release = env!("CARGO_PKG_VERSION").to_owned();
     Json(Session { member, release, may_write: signed_in.may_write })
 }

@@ -10,8 +10,8 @@ use types::rounded_duration;
 use super::types::{Health, TrafficStats};
 use crate::{
     counts::{
-        Proportion, connections_without_response, error_percent, failures, is_used, quantile, requests, slower_than,
-        timed,
+        Proportion, connections_without_response, error_percent, failures, is_used, latency_sample_count, quantile,
+        requests, slower_than,
     },
     series::number,
 };
@@ -161,7 +161,7 @@ impl HealthStatus {
 }
 
 fn slowdown(now: &Traffic, baseline: &Traffic) -> Option<HealthStatus> {
-    QUANTILES.into_iter().filter(|(.., requests_min, _)| timed(baseline) >= *requests_min).find_map(
+    QUANTILES.into_iter().filter(|(.., requests_min, _)| latency_sample_count(baseline) >= *requests_min).find_map(
         |(fraction, name, _, growth)| {
             let before = quantile(baseline, fraction)?;
             let limit = (before * SLOWER_FACTOR).max(before + SLOWER_BY_MIN);

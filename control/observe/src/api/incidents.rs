@@ -31,7 +31,7 @@ const ONSET_QUERIES_MAX: usize = 3;
 const NAMED_MAX: usize = 4;
 
 /// An unhealthy node that no callee explains.
-struct Cause<'a> {
+struct RootCause<'a> {
     node: &'a NodeKey,
     status: &'a HealthStatus,
     /// The nearest first.
@@ -74,7 +74,7 @@ fn explains((edge, sent): (Symptom, &Traffic), (source, received): (Symptom, &Tr
     }
 }
 
-fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a TrafficSums) -> Vec<Cause<'a>> {
+fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a TrafficSums) -> Vec<RootCause<'a>> {
     let is_unhealthy = |node| diagnosis.nodes.get(node).is_some_and(HealthStatus::is_unhealthy);
     // For each unhealthy node: its callers with an unhealthy edge, and whether that explains the caller's own health.
     let mut callers = BTreeMap::<_, Vec<_>>::new();
@@ -115,7 +115,7 @@ fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a TrafficSums) -> Vec<Cause<'a>>
             );
         }
         reached.extend(seen);
-        causes.push(Cause { node, status, affected: found[1..].iter().map(|(caller, _)| *caller).collect() });
+        causes.push(RootCause { node, status, affected: found[1..].iter().map(|(caller, _)| *caller).collect() });
     }
     causes.sort_by_key(|cause| (Reverse(cause.affected.len()), Reverse(cause.status.health)));
     causes.truncate(INCIDENTS_MAX);
@@ -137,7 +137,7 @@ fn enumerate(nodes: &[&NodeKey], conjunction: &str) -> Option<String> {
     Some(if names.is_empty() { last } else { format!("{} {conjunction} {last}", names.join(", ")) })
 }
 
-impl Cause<'_> {
+impl RootCause<'_> {
     /// The mean self time of its slow requests: their latency without the time in its outbound calls.
     fn self_time(&self, sums: &TrafficSums, limit: Duration) -> Option<Duration> {
         let received = sums.nodes.get(self.node)?;
@@ -162,7 +162,7 @@ impl Cause<'_> {
         let (state, effect) = match self.status.symptom {
             Symptom::Slow(limit) => match self.self_time(sums, limit) {
                 Some(own) => {
-                    (format!("is slow ({} {})", approximate(own), untimed.as_deref().unwrap_or("of its own")), "delays")
+                    (format!("is slow ({} {})", approximate(own), untimed.as_deref().unwrap_or("self time")), "delays")
                 }
                 None => (format!("is slow: {reason}"), "delays"),
             },
@@ -238,7 +238,7 @@ impl ObserveState {
     }
 
     /// Adds when it began, and after which change.
-    async fn add_onset(&self, incident: &mut Incident, cause: &Cause<'_>, until: u64) -> Option<()> {
+    async fn add_onset(&self, incident: &mut Incident, cause: &RootCause<'_>, until: u64) -> Option<()> {
         let host =
             if let NodeKey::External(host) = cause.node { host.clone() } else { self.host_of(cause.node.service()?) };
         let seconds = RAW_RETENTION - MINUTE;
@@ -336,7 +336,7 @@ mod tests {
         assert_eq!(summaries(&[]), [""; 0]);
         let slow = traffic(&[(100, 0, 700)]);
         let found = summaries(&[chain(&slow), vec![edge("payments", "fraud", slow)]].concat());
-        assert_eq!(found, ["fraud is slow (700 ms of its own); it delays payments, checkout and web."]);
+        assert_eq!(found, ["fraud is slow (700 ms self time); it delays payments, checkout and web."]);
     }
 
     #[test]

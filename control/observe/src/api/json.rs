@@ -14,7 +14,7 @@ use flate2::{Compression, write::GzEncoder};
 use http::{HeaderValue, header, request::Parts};
 use serde::Serialize;
 
-use super::{error::ApiError, response_cache::ResponseCache, view::too_many};
+use super::{error::ApiError, response_cache::ResponseCache, view::too_many_queries};
 
 /// The prefix of the paths that need no session. They take no parameters.
 const PUBLIC_PATHS: &str = "/v1/prometheus/";
@@ -101,7 +101,8 @@ impl BodyCache {
     ) -> Result<Response, ApiError> {
         let cache = if api_query.is_public { &self.public } else { &self.signed_in };
         let body = cache.get(api_query.key, compute).await;
-        let CachedBody { content_type, plain, gzip } = body.unwrap_or_else(|| too_many().map_err(ApiError::from))?;
+        let CachedBody { content_type, plain, gzip } =
+            body.unwrap_or_else(|| too_many_queries().map_err(ApiError::from))?;
         let headers =
             [(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
         if api_query.accepts_gzip {

@@ -57,7 +57,7 @@ pub use peer::PeerDescription;
 pub(crate) use {
     catalog::Catalog,
     diagnosis::Diagnosis,
-    graph::{Selection, draw},
+    graph::{GraphFilter, draw},
 };
 
 /// Enough for the live view, and for a few users who query earlier time ranges.

@@ -102,7 +102,7 @@ impl ObserveState {
         Suspects::new(&changes, &start)
     }
 
-    /// When the first recorded request of `step` that shows the symptom has ended, in microseconds of Unix time.
+    /// When the first recorded request of `step` that shows the symptom has completed, in microseconds of Unix time.
     async fn first_failure(&self, host: &str, symptom: Symptom, step: &Range<u64>) -> Option<i64> {
         let query = RecordedRequestsRequest {
             filter: Some(TapFilter { service: host.to_owned(), failed: true, ..TapFilter::default() }),

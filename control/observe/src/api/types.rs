@@ -82,7 +82,7 @@ pub(crate) struct Graph {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Incident {
-    /// For example "fraud is slow (700 ms of its own); it delays payments and web. It began within 5 s of revision 141."
+    /// For example "fraud is slow (700 ms self time); it delays payments and web. It began within 5 s of revision 141."
     pub(crate) summary: String,
     pub(crate) cause: IncidentNode,
     /// The nearest first.

@@ -39,7 +39,7 @@ impl ObserveState {
             let diagnosis = Box::pin(self.diagnose(&catalog, &traffic, (until.unsigned_abs(), seconds))).await?;
             Ok(Arc::new(MeshView { catalog, traffic, proxies, diagnosis }))
         });
-        self.response_cache.views.get((until, seconds), compute).await.unwrap_or_else(too_many)
+        self.response_cache.views.get((until, seconds), compute).await.unwrap_or_else(too_many_queries)
     }
 
     async fn diagnose(
@@ -66,11 +66,11 @@ impl ObserveState {
     /// The proxies of all members, not older than a second.
     pub(crate) async fn recent_proxies(&self) -> Result<Arc<ProxiesResponse>, Status> {
         let proxies = self.response_cache.proxies.get((), Box::pin(async { Arc::new(self.proxies().await) })).await;
-        proxies.map_or_else(too_many, Ok)
+        proxies.map_or_else(too_many_queries, Ok)
     }
 }
 
-pub(crate) fn too_many<T>() -> Result<T, Status> {
+pub(crate) fn too_many_queries<T>() -> Result<T, Status> {
     Err(Status::resource_exhausted("too many dashboard queries: try again"))
 }
 

@@ -34,7 +34,7 @@ impl Backends {
     /// Exports while a backend has the signal `audit` and this member is the leader for it. Runs until dropped.
     pub(crate) async fn export_audit_log(&self, store: &Client, settings: watch::Receiver<Arc<TelemetrySettings>>) {
         let needed = || async {
-            if settings.clone().wait_for(|settings| !receivers(settings).is_empty()).await.is_err() {
+            if settings.clone().wait_for(|settings| !audit_sinks(settings).is_empty()).await.is_err() {
                 pending::<()>().await;
             }
         };
@@ -49,29 +49,24 @@ impl Backends {
         fence: Comparison,
         mut settings: watch::Receiver<Arc<TelemetrySettings>>,
     ) -> Result<(), ClientError> {
-        let wanted = receivers(&settings.borrow());
-        let exports = try_join_all(wanted.iter().map(|receiver| self.export_to(receiver, store, &fence)));
-        let changed = async { drop(settings.wait_for(|settings| receivers(settings) != wanted).await) };
+        let wanted = audit_sinks(&settings.borrow());
+        let exports = try_join_all(wanted.iter().map(|sink| self.export_to(sink, store, &fence)));
+        let changed = async { drop(settings.wait_for(|settings| audit_sinks(settings) != wanted).await) };
         tokio::select! {
             failed = exports => failed.map(drop),
             () = changed => Ok(()),
         }
     }
 
-    async fn export_to(
-        &self,
-        receiver: &Receiver,
-        store: &Client,
-        fence: &Comparison,
-    ) -> Result<Infallible, ClientError> {
+    async fn export_to(&self, sink: &AuditSink, store: &Client, fence: &Comparison) -> Result<Infallible, ClientError> {
         let history = History::new(store.clone());
-        let key = format!("{EXPORTED}{}/{}", receiver.name, receiver.destination);
+        let key = format!("{EXPORTED}{}/{}", sink.name, sink.destination);
         let stored = store.get(Get::key(key.clone())).await?.kvs.pop();
         let mut exported = stored.and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok()).unwrap_or(0);
         loop {
             let entries = history.next_entries(exported).await?;
             let mut backoff = Backoff::new(BACKOFF_MIN, self.settings.backoff_max);
-            while !self.deliver_entries(receiver, &entries).await {
+            while !self.deliver_entries(sink, &entries).await {
                 backoff.sleep().await;
             }
             exported = entries.last().map_or(exported, |entry| entry.revision);
@@ -80,11 +75,10 @@ impl Backends {
     }
 
     /// Whether the backend has accepted the entries. A permanent error is retried too: a wrong credential must lose no entry.
-    async fn deliver_entries(&self, receiver: &Receiver, entries: &[HistoryEntry]) -> bool {
-        let name = receiver.name.as_str();
+    async fn deliver_entries(&self, sink: &AuditSink, entries: &[HistoryEntry]) -> bool {
+        let name = sink.name.as_str();
         let backend = self.current().get(name).cloned();
-        let Some(backend) = backend.filter(|backend| destination(&backend.settings.target) == receiver.destination)
-        else {
+        let Some(backend) = backend.filter(|backend| destination(&backend.settings.target) == sink.destination) else {
             return false;
         };
         let Some(exporter) = &backend.exporter else { return false };
@@ -111,14 +105,16 @@ impl Backends {
 
 /// A backend that gets the audit log.
 #[derive(PartialEq, Eq)]
-struct Receiver {
+struct AuditSink {
     name: String,
     destination: String,
 }
 
-fn receivers(settings: &TelemetrySettings) -> Vec<Receiver> {
+fn audit_sinks(settings: &TelemetrySettings) -> Vec<AuditSink> {
     let backends = settings.backends.iter().filter(|(_, backend)| backend.audit);
-    backends.map(|(name, backend)| Receiver { name: name.clone(), destination: destination(&backend.target) }).collect()
+    backends
+        .map(|(name, backend)| AuditSink { name: name.clone(), destination: destination(&backend.target) })
+        .collect()
 }
 
 /// Where a backend is, without the query of its URL, which may hold a credential.

@@ -94,7 +94,7 @@ impl EdgeKey {
 pub(crate) struct Capacity {
     pub(crate) edges: usize,
     /// Edges that the proxies of one service account report.
-    pub(crate) account_edges: usize,
+    pub(crate) service_account_edges: usize,
     /// Bytes of the time buckets in memory.
     pub(crate) bytes: usize,
 }
@@ -117,7 +117,7 @@ pub(crate) struct History {
     edges: BTreeMap<EdgeId, TrackedEdge>,
     last_id: EdgeId,
     /// The number of edges that each service account or host reported.
-    accounts: HashMap<SpiffeId, usize>,
+    service_account_edge_counts: HashMap<SpiffeId, usize>,
     buckets: TimeBuckets,
     /// The first report, or the first one after a minute without any.
     since: Duration,
@@ -134,7 +134,7 @@ impl History {
             ids: HashMap::new(),
             edges: BTreeMap::new(),
             last_id: 0,
-            accounts: HashMap::new(),
+            service_account_edge_counts: HashMap::new(),
             buckets: TimeBuckets::new(capacity.bytes),
             since: Duration::ZERO,
             last_report: Duration::ZERO,
@@ -186,7 +186,7 @@ impl History {
     }
 
     fn insert(&mut self, quota_identity: &SpiffeId, key: EdgeKey) -> EdgeId {
-        *self.accounts.entry(quota_identity.clone()).or_default() += 1;
+        *self.service_account_edge_counts.entry(quota_identity.clone()).or_default() += 1;
         self.last_id += 1;
         let key = Arc::new(key);
         self.ids.insert(Arc::clone(&key), self.last_id);
@@ -208,8 +208,9 @@ impl History {
         // Routes only add detail, so they leave the last quarter to the service graph.
         let share = |max: usize| if key.route.is_empty() { max } else { max - max / 4 };
         let is_full = |history: &Self| {
-            let reported = history.accounts.get(quota_identity).copied().unwrap_or_default();
-            history.edges.len() >= share(history.capacity.edges) || reported >= share(history.capacity.account_edges)
+            let reported = history.service_account_edge_counts.get(quota_identity).copied().unwrap_or_default();
+            history.edges.len() >= share(history.capacity.edges)
+                || reported >= share(history.capacity.service_account_edges)
         };
         // Scanning all edges is expensive, so it happens at most once per bucket.
         if is_full(self) && self.last_eviction + RAW_RESOLUTION <= now {
@@ -251,9 +252,9 @@ impl History {
             }
         }
         self.ids.retain(|_, id| self.edges.contains_key(id));
-        self.accounts.clear();
+        self.service_account_edge_counts.clear();
         for tracked in self.edges.values() {
-            *self.accounts.entry(tracked.quota_identity.clone()).or_default() += 1;
+            *self.service_account_edge_counts.entry(tracked.quota_identity.clone()).or_default() += 1;
         }
     }
 

@@ -18,7 +18,7 @@ use super::{
 /// A time range may have this many times the edges that are allowed at one moment.
 const EDGES_FACTOR: usize = 5;
 /// The factor for one service account.
-const ACCOUNT_EDGES_FACTOR: usize = 2;
+const SERVICE_ACCOUNT_EDGES_FACTOR: usize = 2;
 /// An edge counts once more for each time that its names have this length.
 const KEY_BYTES: usize = 512;
 
@@ -43,7 +43,7 @@ pub(super) struct Rollup {
     indexes: HashMap<Arc<EdgeKey>, usize>,
     weight: usize,
     /// By namespace and service account of the reporter.
-    account_weights: HashMap<(String, String), usize>,
+    service_account_weights: HashMap<(String, String), usize>,
     /// Edges that did not fit, once for each segment.
     pub(super) dropped_edges: u64,
     /// The start of the first bucket of the input.
@@ -72,7 +72,7 @@ impl Rollup {
             segment: Segment::default(),
             indexes: HashMap::new(),
             weight: 0,
-            account_weights: HashMap::new(),
+            service_account_weights: HashMap::new(),
             dropped_edges: 0,
             first_bucket: None,
             open: None,
@@ -138,16 +138,17 @@ impl Rollup {
     fn insert(&mut self, key: Arc<EdgeKey>) -> Option<usize> {
         let weight = 1 + key.name_bytes() / KEY_BYTES;
         let reporter = if key.inbound { &key.destination } else { &key.source };
-        let account = (reporter.namespace.clone(), reporter.service_account.clone());
-        let account_weight = self.account_weights.get(&account).copied().unwrap_or_default() + weight;
+        let service_account = (reporter.namespace.clone(), reporter.service_account.clone());
+        let service_account_weight =
+            self.service_account_weights.get(&service_account).copied().unwrap_or_default() + weight;
         if self.weight + weight > self.capacity.edges.saturating_mul(EDGES_FACTOR)
-            || account_weight > self.capacity.account_edges.saturating_mul(ACCOUNT_EDGES_FACTOR)
+            || service_account_weight > self.capacity.service_account_edges.saturating_mul(SERVICE_ACCOUNT_EDGES_FACTOR)
         {
             self.dropped_edges += u64::from(key.route.is_empty());
             return None;
         }
         self.weight += weight;
-        self.account_weights.insert(account, account_weight);
+        self.service_account_weights.insert(service_account, service_account_weight);
         let index = self.sums.len();
         self.indexes.insert(Arc::clone(&key), index);
         self.segment.keys.push(key);

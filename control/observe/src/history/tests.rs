@@ -9,16 +9,16 @@ use super::*;
 /// The start of a minute.
 const START: u64 = 1_800_000_000;
 
-fn history(edges: usize, account_edges: usize) -> History {
-    History::new(Capacity { edges, account_edges, bytes: 1 << 20 })
+fn history(edges: usize, service_account_edges: usize) -> History {
+    History::new(Capacity { edges, service_account_edges, bytes: 1 << 20 })
 }
 
-fn quota_identity(account: &str) -> SpiffeId {
-    SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{account}")).expect("valid")
+fn quota_identity(service_account: &str) -> SpiffeId {
+    SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{service_account}")).expect("valid")
 }
 
-fn key(account: &str, app: &str) -> EdgeKey {
-    let source = TrafficPeer { service_account: account.to_owned(), ..TrafficPeer::default() };
+fn key(service_account: &str, app: &str) -> EdgeKey {
+    let source = TrafficPeer { service_account: service_account.to_owned(), ..TrafficPeer::default() };
     let destination = TrafficPeer { app: app.to_owned(), ..TrafficPeer::default() };
     EdgeKey { source, destination, mutual_tls: true, inbound: false, reporter_host: None, route: String::new() }
 }
@@ -110,7 +110,7 @@ fn idle_edges_are_evicted_for_new_ones() {
 }
 
 #[test]
-fn an_account_cannot_take_the_edges_of_others() {
+fn a_service_account_cannot_exhaust_the_edge_capacity() {
     let mut history = history(10, 2);
     for app in ["a", "b", "c", "d"] {
         history.add(

@@ -27,7 +27,7 @@ pub(super) struct SloRecord {
 
 /// The counts of an hour.
 #[derive(Serialize, Deserialize)]
-struct Hour {
+struct HourlyCounts {
     #[serde(flatten)]
     counts: SliCounts,
     /// The first minute of Unix time that is not in it.
@@ -64,7 +64,7 @@ pub(super) async fn read(
     for kv in &found.kvs {
         let name = std::str::from_utf8(&kv.key).ok().and_then(|key| key.rsplit('/').next()).unwrap_or_default();
         if let Ok(hour) = name.parse::<u64>() {
-            if let Ok(stored) = serde_json::from_slice::<Hour>(&kv.value) {
+            if let Ok(stored) = serde_json::from_slice::<HourlyCounts>(&kv.value) {
                 hours.insert(hour, stored.counts);
                 until = until.max(stored.until);
             }
@@ -91,7 +91,10 @@ pub(super) async fn write(
     let text = |value: serde_json::Result<Vec<u8>>| value.expect("numbers and strings are written as JSON");
     let mut ops = vec![Op::put(format!("{}state", prefix(id)), text(serde_json::to_vec(record)))];
     for (hour, counts) in sums.unsaved() {
-        ops.push(Op::put(hour_key(id, hour), text(serde_json::to_vec(&Hour { counts, until: sums.open_from() }))));
+        ops.push(Op::put(
+            hour_key(id, hour),
+            text(serde_json::to_vec(&HourlyCounts { counts, until: sums.open_from() })),
+        ));
     }
     if let Some(first) = sums.first_hour() {
         let old = KeyRange::Between(hour_key(id, 0).into(), hour_key(id, first).into());

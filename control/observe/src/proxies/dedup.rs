@@ -40,14 +40,14 @@ fn merge_proxyless(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bo
 /// Merges the two streams of an Envoy: its own, and that of its agent, which fetches the trust bundle. Returns
 /// whether they are such a pair; `earlier` is then the merged proxy.
 fn merge_streams(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bool {
-    let is_for_roots = |proxy: &ObservedProxy| {
+    let is_trust_bundle_stream = |proxy: &ObservedProxy| {
         let state = proxy.state.as_ref();
         state.is_some_and(|state| matches!(&state.types[..], [only] if only.type_url == SECRET))
     };
-    if is_for_roots(later) == is_for_roots(earlier) {
+    if is_trust_bundle_stream(later) == is_trust_bundle_stream(earlier) {
         return false;
     }
-    if is_for_roots(earlier) {
+    if is_trust_bundle_stream(earlier) {
         std::mem::swap(later, earlier);
     }
     if let (Some(roots), Some(merged)) = (&later.state, &mut earlier.state) {

@@ -50,15 +50,15 @@ struct LastReport {
 #[derive(Debug)]
 pub(crate) struct ProxyReports {
     max: usize,
-    account_max: usize,
+    service_account_max: usize,
     last_stream: u64,
     proxies: HashMap<ProxyKey, LastReport>,
 }
 
 impl ProxyReports {
-    /// `account_max`: the most proxies of one service account.
-    pub(crate) fn new(max: usize, account_max: usize) -> Self {
-        Self { max, account_max, last_stream: 0, proxies: HashMap::new() }
+    /// `service_account_max`: the maximum number of proxies of one service account.
+    pub(crate) fn new(max: usize, service_account_max: usize) -> Self {
+        Self { max, service_account_max, last_stream: 0, proxies: HashMap::new() }
     }
 
     /// The ID of a new stream.
@@ -99,7 +99,7 @@ impl ProxyReports {
     /// to.
     fn has_capacity(&mut self, quota_identity: &SpiffeId) -> bool {
         let own = self.proxies.iter().filter(|(key, _)| key.quota_identity == *quota_identity);
-        if own.clone().count() >= self.account_max {
+        if own.clone().count() >= self.service_account_max {
             let disconnected = own.filter_map(|(key, reported)| Some((reported.disconnected?, key.clone())));
             let Some((_, oldest)) = disconnected.min_by_key(|(disconnected, _)| *disconnected) else { return false };
             self.proxies.remove(&oldest);
@@ -164,13 +164,14 @@ impl ProxyReports {
     }
 
     /// `NAMESPACE/SERVICE_ACCOUNT` of each proxy that reports now.
-    pub(crate) fn accounts(&self) -> Vec<String> {
+    pub(crate) fn service_accounts(&self) -> Vec<String> {
         let reporting = self.proxies.iter().filter(|(_, reported)| reported.disconnected.is_none());
-        let accounts = reporting.filter_map(|(key, _)| key.spiffe_id.service_account());
-        let mut accounts: Vec<_> = accounts.map(|(namespace, account)| format!("{namespace}/{account}")).collect();
-        accounts.sort();
-        accounts.dedup();
-        accounts
+        let service_accounts = reporting.filter_map(|(key, _)| key.spiffe_id.service_account());
+        let mut service_accounts: Vec<_> =
+            service_accounts.map(|(namespace, service_account)| format!("{namespace}/{service_account}")).collect();
+        service_accounts.sort();
+        service_accounts.dedup();
+        service_accounts
     }
 }
 
@@ -178,15 +179,15 @@ impl ProxyReports {
 mod tests {
     use super::*;
 
-    const ACCOUNT: &str = "spiffe://cluster.local/ns/default/sa/a";
+    const SPIFFE_ID: &str = "spiffe://cluster.local/ns/default/sa/a";
 
     fn key(node: &str) -> ProxyKey {
-        let spiffe_id = SpiffeId::parse(ACCOUNT).expect("valid");
+        let spiffe_id = SpiffeId::parse(SPIFFE_ID).expect("valid");
         ProxyKey { quota_identity: spiffe_id.clone(), spiffe_id, node: node.to_owned() }
     }
 
     fn state(node: &str) -> ProxyState {
-        ProxyState { id: node.to_owned(), spiffe_id: ACCOUNT.to_owned(), ..ProxyState::default() }
+        ProxyState { id: node.to_owned(), spiffe_id: SPIFFE_ID.to_owned(), ..ProxyState::default() }
     }
 
     fn listed(reports: &mut ProxyReports, connected: &[&str]) -> Vec<(String, bool)> {
@@ -217,7 +218,7 @@ mod tests {
         reports.end(&key("crashed"), crashed);
         reports.end(&key("stops"), stops);
         assert_eq!(listed(&mut reports, &["envoy"]), [("crashed".to_owned(), true), ("envoy".to_owned(), false)]);
-        assert!(reports.accounts().is_empty());
+        assert!(reports.service_accounts().is_empty());
     }
 
     #[test]
@@ -229,7 +230,7 @@ mod tests {
         reports.put(&key("a"), new, &ProxyReport::default());
         reports.end(&key("a"), old);
         assert_eq!(listed(&mut reports, &["a"]), [("a".to_owned(), false)]);
-        assert_eq!(reports.accounts(), ["default/a"]);
+        assert_eq!(reports.service_accounts(), ["default/a"]);
     }
 
     #[test]
@@ -238,7 +239,7 @@ mod tests {
         for node in ["a", "b", "c"] {
             reports.put(&key(node), 1, &ProxyReport::default());
         }
-        assert_eq!(reports.proxies.len(), 2, "those of one account");
+        assert_eq!(reports.proxies.len(), 2, "those of one service account");
         reports.end(&key("b"), 1);
         reports.put(&key("c"), 1, &ProxyReport::default());
         assert!(

@@ -105,20 +105,20 @@ async fn read_member(
 
 /// Merges the two proxies' log entries of each request, and enforces the tap's cluster-wide rate limit.
 async fn correlate(mut receiver: mpsc::Receiver<AccessLogEntries>, sender: mpsc::Sender<AccessLogEntries>, rate: u32) {
-    let mut pairs = RequestCorrelator::default();
+    let mut correlator = RequestCorrelator::default();
     let mut limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);
     let mut dropped = 0;
     loop {
-        let due = pairs.next_deadline().map(tokio::time::Instant::from_std);
+        let due = correlator.next_deadline().map(tokio::time::Instant::from_std);
         let found = tokio::select! {
             message = receiver.recv() => {
                 let Some(message) = message else { return };
                 dropped += message.dropped;
                 let now = Instant::now();
-                message.requests.into_iter().filter_map(|request| pairs.add(request, now)).collect()
+                message.requests.into_iter().filter_map(|request| correlator.add(request, now)).collect()
             }
             () = async { sleep_until(due.unwrap_or_else(tokio::time::Instant::now)).await }, if due.is_some() => {
-                pairs.due(Instant::now())
+                correlator.due(Instant::now())
             }
         };
         let all = found.len();

@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn both_sides_of_a_request_become_one() {
-        let mut pairs = RequestCorrelator::default();
+        let mut correlator = RequestCorrelator::default();
         let now = Instant::now();
         let sent = AccessLogEntry { duration_micros: 900, response_code: 403, ..request("1", "ratings", false) };
         let received = AccessLogEntry {
@@ -131,25 +131,25 @@ mod tests {
             ..request("1", "ratings", true)
         };
         for (first, second) in [(&sent, &received), (&received, &sent)] {
-            assert_eq!(pairs.add(first.clone(), now), None);
-            let paired = pairs.add(second.clone(), now).expect("both sides");
+            assert_eq!(correlator.add(first.clone(), now), None);
+            let paired = correlator.add(second.clone(), now).expect("both sides");
             assert_eq!(
                 (paired.duration_micros, paired.details.as_str(), paired.inbound),
                 (900, "rbac_access_denied", false)
             );
-            assert_eq!(pairs.due(now + WAIT), []);
+            assert_eq!(correlator.due(now + WAIT), []);
         }
     }
 
     #[test]
     fn a_request_with_one_proxy_is_sent_unpaired() {
-        let mut pairs = RequestCorrelator::default();
+        let mut correlator = RequestCorrelator::default();
         let now = Instant::now();
-        assert_eq!(pairs.add(request("1", "reviews", false), now), None);
-        assert_eq!(pairs.add(request("1", "ratings", true), now), None, "the same ID, and another service");
-        assert_eq!(pairs.due(now), []);
-        assert_eq!(pairs.due(now + WAIT).len(), 2);
+        assert_eq!(correlator.add(request("1", "reviews", false), now), None);
+        assert_eq!(correlator.add(request("1", "ratings", true), now), None, "the same ID, and another service");
+        assert_eq!(correlator.due(now), []);
+        assert_eq!(correlator.due(now + WAIT).len(), 2);
         let plain = AccessLogEntry { mutual_tls: false, ..request("2", "ratings", true) };
-        assert_eq!(pairs.add(plain.clone(), now), Some(plain));
+        assert_eq!(correlator.add(plain.clone(), now), Some(plain));
     }
 }

@@ -189,35 +189,35 @@ fn responses(request: &AccessLogEntry) -> Option<Responses> {
 
 /// The service accounts whose Envoys send the log of the mesh, with their streams.
 #[derive(Default)]
-pub(crate) struct EnvoyAccounts(Arc<Mutex<HashMap<SpiffeId, usize>>>);
+pub(crate) struct EnvoyServiceAccounts(Arc<Mutex<HashMap<SpiffeId, usize>>>);
 
-impl EnvoyAccounts {
+impl EnvoyServiceAccounts {
     /// Counts a stream until the result is dropped.
     fn add(&self, identity: &SpiffeId) -> ReportingGuard {
         *self.0.lock().entry(identity.clone()).or_default() += 1;
-        ReportingGuard { accounts: Arc::clone(&self.0), identity: identity.clone() }
+        ReportingGuard { service_accounts: Arc::clone(&self.0), identity: identity.clone() }
     }
 
     /// `NAMESPACE/SERVICE_ACCOUNT` of each.
     pub(crate) fn names(&self) -> Vec<String> {
-        let accounts = self.0.lock();
-        let names = accounts.keys().filter_map(SpiffeId::service_account);
-        names.map(|(namespace, account)| format!("{namespace}/{account}")).collect()
+        let service_accounts = self.0.lock();
+        let names = service_accounts.keys().filter_map(SpiffeId::service_account);
+        names.map(|(namespace, service_account)| format!("{namespace}/{service_account}")).collect()
     }
 }
 
 struct ReportingGuard {
-    accounts: Arc<Mutex<HashMap<SpiffeId, usize>>>,
+    service_accounts: Arc<Mutex<HashMap<SpiffeId, usize>>>,
     identity: SpiffeId,
 }
 
 impl Drop for ReportingGuard {
     fn drop(&mut self) {
-        let mut accounts = self.accounts.lock();
-        if let Some(streams) = accounts.get_mut(&self.identity) {
+        let mut service_accounts = self.service_accounts.lock();
+        if let Some(streams) = service_accounts.get_mut(&self.identity) {
             *streams -= 1;
             if *streams == 0 {
-                accounts.remove(&self.identity);
+                service_accounts.remove(&self.identity);
             }
         }
     }
@@ -265,15 +265,15 @@ mod tests {
     }
 
     #[test]
-    fn an_account_reports_while_it_has_a_stream() {
-        let accounts = EnvoyAccounts::default();
+    fn a_service_account_reports_while_it_has_a_stream() {
+        let service_accounts = EnvoyServiceAccounts::default();
         let id = "spiffe://cluster.local/ns/default/sa/orders";
         let id = SpiffeId::parse(id).expect("valid");
-        let first = accounts.add(&id);
-        let second = accounts.add(&id);
+        let first = service_accounts.add(&id);
+        let second = service_accounts.add(&id);
         drop(first);
-        assert_eq!(accounts.names(), ["default/orders"]);
+        assert_eq!(service_accounts.names(), ["default/orders"]);
         drop(second);
-        assert!(accounts.names().is_empty());
+        assert!(service_accounts.names().is_empty());
     }
 }

@@ -102,7 +102,7 @@ fn common(properties: AccessLogCommon, own: &TrafficPeer) -> AccessLogEntry {
         None => properties.upstream_cluster.clone(),
     };
     let caller = properties.tls_properties.as_ref().and_then(|tls| tls.peer_certificate_properties.as_ref());
-    let caller = caller.and_then(|caller| caller.subject_alt_name.iter().find_map(account));
+    let caller = caller.and_then(|caller| caller.subject_alt_name.iter().find_map(peer_from_san));
     let endpoint = endpoint(&tag(DESTINATION));
     let (source, destination, mutual_tls) = if inbound {
         let mutual_tls = caller.is_some();
@@ -128,12 +128,12 @@ fn common(properties: AccessLogCommon, own: &TrafficPeer) -> AccessLogEntry {
     }
 }
 
-fn account(name: &SubjectAltName) -> Option<TrafficPeer> {
+fn peer_from_san(name: &SubjectAltName) -> Option<TrafficPeer> {
     let Some(San::Uri(uri)) = &name.san else { return None };
     let id = SpiffeId::parse(uri).ok()?;
-    let (namespace, account) = id.service_account()?;
+    let (namespace, service_account) = id.service_account()?;
     let namespace = namespace.to_string();
-    let service_account = account.to_string();
+    let service_account = service_account.to_string();
     Some(TrafficPeer { namespace, service_account, cluster: id.trust_domain().to_string(), ..TrafficPeer::default() })
 }
 

@@ -30,35 +30,35 @@ use parking_lot::Mutex;
 use types::{RateLimiter, SpiffeId};
 
 pub(crate) use self::{access::tap_as, log::log_requests};
-use self::{envoy::EnvoyAccounts, recorder::Recorder, taps::Taps, traces::Traces};
+use self::{envoy::EnvoyServiceAccounts, recorder::FlightRecorder, taps::Taps, traces::TraceStore};
 use crate::Limits;
 
 /// Service accounts that the rate limiter tracks.
-const ACCOUNTS_MAX: usize = 10_000;
+const SERVICE_ACCOUNTS_MAX: usize = 10_000;
 
 /// What a member needs to receive access log entries and spans.
 pub(crate) struct RequestTelemetry {
     log_streams: StreamLimiter,
     envoy_streams: StreamLimiter,
     taps: Arc<Taps>,
-    pub(crate) recorder: Mutex<Recorder>,
-    traces: Mutex<Traces>,
+    pub(crate) recorder: Mutex<FlightRecorder>,
+    traces: Mutex<TraceStore>,
     /// The service accounts whose traffic is known from Envoys.
-    pub(crate) envoys: EnvoyAccounts,
+    pub(crate) envoys: EnvoyServiceAccounts,
     /// Bytes for backends, by service account or host.
     rates: Mutex<RateLimiter<SpiffeId>>,
 }
 
 impl RequestTelemetry {
     pub(crate) fn new(log_streams: StreamLimiter, envoy_streams: StreamLimiter, limits: &Limits) -> Self {
-        let rates = RateLimiter::new(limits.account_telemetry_bytes_max, Duration::from_mins(1), ACCOUNTS_MAX);
+        let rates = RateLimiter::new(limits.account_telemetry_bytes_max, Duration::from_mins(1), SERVICE_ACCOUNTS_MAX);
         Self {
             log_streams,
             envoy_streams,
             taps: Arc::new(Taps::new(limits.taps_max, limits.user_taps_max, limits.tap_rate_max)),
-            recorder: Mutex::new(Recorder::new(limits.recorder_bytes_max)),
-            traces: Mutex::new(Traces::new(limits.recorder_bytes_max)),
-            envoys: EnvoyAccounts::default(),
+            recorder: Mutex::new(FlightRecorder::new(limits.recorder_bytes_max)),
+            traces: Mutex::new(TraceStore::new(limits.recorder_bytes_max)),
+            envoys: EnvoyServiceAccounts::default(),
             rates: Mutex::new(rates),
         }
     }

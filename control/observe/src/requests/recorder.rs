@@ -79,8 +79,8 @@ impl EdgeRequests {
         }
     }
 
-    /// Whether a successful request is among the slowest.
-    fn admits(&mut self, request: &AccessLogEntry, now: i64) -> bool {
+    /// Whether a successful request is among the slowest. If so, a full list evicts one entry for it.
+    fn reserve_slowest_slot(&mut self, request: &AccessLogEntry, now: i64) -> bool {
         if self.slowest.len() < SLOWEST_MAX {
             return true;
         }
@@ -113,15 +113,15 @@ impl ReporterRequests {
 }
 
 /// The requests that this member's proxies have reported.
-pub(crate) struct Recorder {
+pub(crate) struct FlightRecorder {
     bytes_max: usize,
     bytes: usize,
-    accounts: HashMap<SpiffeId, ReporterRequests>,
+    reporters: HashMap<SpiffeId, ReporterRequests>,
 }
 
-impl Recorder {
+impl FlightRecorder {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, bytes: 0, accounts: HashMap::new() }
+        Self { bytes_max, bytes: 0, reporters: HashMap::new() }
     }
 
     /// Returns whether it keeps the request. `now`: microseconds of Unix time.
@@ -132,32 +132,32 @@ impl Recorder {
         if (!has_failed || is_duplicate) && request.protocol == "TCP" {
             return false;
         }
-        let account = self.accounts.entry(quota_identity.clone()).or_default();
-        let edge = account
+        let reporter = self.reporters.entry(quota_identity.clone()).or_default();
+        let edge = reporter
             .edges
             .entry(key(request.source.as_ref(), request.destination.as_ref(), request.inbound))
             .or_default();
         let before = edge.bytes();
         if has_failed {
-            edge.add_failed(kept(request, now));
-        } else if edge.admits(request, now) {
-            edge.slowest.push(kept(request, now));
+            edge.add_failed(redacted(request, now));
+        } else if edge.reserve_slowest_slot(request, now) {
+            edge.slowest.push(redacted(request, now));
         } else {
             return false;
         }
-        account.bytes = account.bytes - before + edge.bytes();
+        reporter.bytes = reporter.bytes - before + edge.bytes();
         self.bytes = self.bytes - before + edge.bytes();
         while self.bytes > self.bytes_max {
-            let Some(largest) = self.accounts.values_mut().max_by_key(|account| account.bytes) else { break };
+            let Some(largest) = self.reporters.values_mut().max_by_key(|reporter| reporter.bytes) else { break };
             largest.drop_older_half();
-            self.accounts.retain(|_, account| account.bytes > 0);
-            self.bytes = self.accounts.values().map(|account| account.bytes).sum();
+            self.reporters.retain(|_, reporter| reporter.bytes > 0);
+            self.bytes = self.reporters.values().map(|reporter| reporter.bytes).sum();
         }
         true
     }
 
     fn edges(&self) -> impl Iterator<Item = (&EdgeKey, &EdgeRequests)> {
-        self.accounts.values().flat_map(|account| &account.edges)
+        self.reporters.values().flat_map(|reporter| &reporter.edges)
     }
 
     /// Gives each edge with failures the reason of its last one in a time range. That of a denial is preferred.
@@ -206,7 +206,7 @@ impl Recorder {
 }
 
 /// A request as it is stored. A proxy's clock may be ahead, and its strings are untrusted.
-fn kept(request: &AccessLogEntry, now: i64) -> AccessLogEntry {
+fn redacted(request: &AccessLogEntry, now: i64) -> AccessLogEntry {
     let mut request = AccessLogEntry { time: request.time.min(now), providers: Vec::new(), ..request.clone() };
     request.redact();
     let AccessLogEntry { method, authority, path, details, route, request_id, .. } = &mut request;
@@ -284,7 +284,7 @@ mod tests {
 
     const NOW: Duration = Duration::from_hours(100);
 
-    fn account(name: &str) -> SpiffeId {
+    fn reporter(name: &str) -> SpiffeId {
         SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{name}")).expect("valid")
     }
 
@@ -301,8 +301,8 @@ mod tests {
 
     #[test]
     fn it_keeps_the_last_failures_and_the_slowest_of_the_last_hour() {
-        let mut recorder = Recorder::new(1 << 20);
-        let mut add = |request| recorder.add(&account("shop"), &request, micros(NOW));
+        let mut recorder = FlightRecorder::new(1 << 20);
+        let mut add = |request| recorder.add(&reporter("shop"), &request, micros(NOW));
         add(request("pay", 200, 9000, Duration::from_hours(2)));
         for number in 1..=100 {
             add(request("pay", 200, number, Duration::ZERO));
@@ -325,11 +325,11 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_evicts_only_the_requests_of_its_account() {
-        let mut recorder = Recorder::new(100_000);
-        recorder.add(&account("shop"), &request("pay", 503, 0, Duration::from_mins(5)), micros(NOW));
+    fn a_flood_evicts_only_the_requests_of_its_service_account() {
+        let mut recorder = FlightRecorder::new(100_000);
+        recorder.add(&reporter("shop"), &request("pay", 503, 0, Duration::from_mins(5)), micros(NOW));
         for number in 0..2000 {
-            recorder.add(&account("evil"), &request(&number.to_string(), 503, 0, Duration::ZERO), micros(NOW));
+            recorder.add(&reporter("evil"), &request(&number.to_string(), 503, 0, Duration::ZERO), micros(NOW));
             assert!(recorder.bytes <= 100_000);
         }
         assert!(recorder.edges().any(|((_, service, _), _)| service == "pay"));
@@ -337,10 +337,10 @@ mod tests {
 
     #[test]
     fn a_denied_edge_names_its_policy() {
-        let mut recorder = Recorder::new(1 << 20);
+        let mut recorder = FlightRecorder::new(1 << 20);
         let details = "rbac_access_denied_matched_policy[ns[bank]-policy[no-shop]-rule[0]]".to_owned();
         let denied = AccessLogEntry { inbound: true, details, ..request("pay", 403, 0, Duration::from_secs(5)) };
-        recorder.add(&account("pay"), &denied, micros(NOW));
+        recorder.add(&reporter("pay"), &denied, micros(NOW));
         let traffic = Some(Traffic { denied_requests: 1, ..Traffic::default() });
         let mut edges = [Edge { inbound: true, destination: denied.destination, traffic, ..Edge::default() }];
         recorder.add_reasons(&mut edges, QueryRange { from: NOW.as_secs() - 60, until: NOW, step: 0 });

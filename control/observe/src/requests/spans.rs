@@ -29,14 +29,14 @@ impl TraceService for ObserveService {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        let account = control::caller(&request)?;
+        let caller = control::caller(&request)?;
         let quota_identity = self.0.streams.quota_identity_of(&request)?;
         let names = backends(request.metadata());
         let mut spans = request.into_inner();
         for resource in &mut spans.resource_spans {
             let attributes = &mut resource.resource.get_or_insert_default().attributes;
             attributes.retain(|attribute| attribute.key != SENDER);
-            attributes.push(string_attribute(SENDER, &account.to_string()));
+            attributes.push(string_attribute(SENDER, &caller.to_string()));
         }
         let export = || {
             self.0.requests.traces.lock().add(&spans);

@@ -65,14 +65,14 @@ fn bytes(span: &TraceSpan) -> usize {
 }
 
 /// The traces of one member.
-pub(super) struct Traces {
+pub(super) struct TraceStore {
     /// The capacity of each queue.
     bytes_max: usize,
     recent: TraceQueue,
     recorded: TraceQueue,
 }
 
-impl Traces {
+impl TraceStore {
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { bytes_max: bytes_max / 2, recent: TraceQueue::default(), recorded: TraceQueue::default() }
     }
@@ -178,7 +178,7 @@ mod tests {
                 resource_spans: vec![ResourceSpans { scope_spans, ..ResourceSpans::default() }],
             }
         };
-        let mut traces = Traces::new(10_000);
+        let mut traces = TraceStore::new(10_000);
         traces.add(&export(1));
         traces.keep(&format!("{:032x}", 1));
         (1..1000).for_each(|id| traces.add(&export(id)));

@@ -12,7 +12,7 @@ use proto::mesh::{Traffic, TrafficResponse};
 use resources::kinds::rollout::Thresholds;
 
 use crate::{
-    counts::{Proportion, Z, failures, mean_latency, quantile, requests, slower_than, sum, timed},
+    counts::{Proportion, Z, failures, latency_sample_count, mean_latency, quantile, requests, slower_than, sum},
     edges::deduplicate,
     series::number,
 };
@@ -120,8 +120,9 @@ impl Sample {
         let error = variance_of_mean(&self.canary)
             .sqrt()
             .hypot(thresholds.latency_factor * variance_of_mean(&self.stable).sqrt());
-        let is_significant =
-            timed(&self.canary).min(timed(&self.stable)) >= MEAN_REQUESTS_MIN && excess.as_secs_f64() > Z * error;
+        let is_significant = latency_sample_count(&self.canary).min(latency_sample_count(&self.stable))
+            >= MEAN_REQUESTS_MIN
+            && excess.as_secs_f64() > Z * error;
         let reason = format!("its mean latency is {canary:.0?}, against {stable:.0?}");
         if is_significant { CanaryVerdict::Worse(reason) } else { CanaryVerdict::Inconclusive(reason) }
     }
@@ -135,7 +136,7 @@ fn latency_limit(stable: Duration, thresholds: &Thresholds) -> Duration {
 /// In seconds squared.
 fn variance_of_mean(traffic: &Traffic) -> f64 {
     let buckets = traffic.latencies.iter().map(|(micros, count)| (number(*micros) / 1e6, number(*count)));
-    let count = number(timed(traffic).max(1));
+    let count = number(latency_sample_count(traffic).max(1));
     let mean = buckets.clone().map(|(seconds, requests)| seconds * requests).sum::<f64>() / count;
     buckets.map(|(seconds, requests)| (seconds - mean).powi(2) * requests).sum::<f64>() / count / count
 }

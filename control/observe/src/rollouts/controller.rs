@@ -13,7 +13,7 @@ use resources::{
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::{CONCURRENT_QUERIES, analysis::CanaryVerdict, is_analyzed, reporters::gateway_accounts};
+use super::{CONCURRENT_QUERIES, analysis::CanaryVerdict, is_analyzed, reporters::gateway_service_accounts};
 use crate::{ObserveState, report::unix_time};
 
 /// The leader election lock of the controller.
@@ -50,7 +50,7 @@ impl RolloutController<'_> {
         while !self.observe.settings.borrow().rollout_hosts.is_empty() {
             let rollouts = self.observe.description.rollouts();
             let needs_reports = rollouts.iter().any(|rollout| is_analyzed(&rollout.state));
-            let gateways = if needs_reports { gateway_accounts(self.observe).await } else { BTreeSet::new() };
+            let gateways = if needs_reports { gateway_service_accounts(self.observe).await } else { BTreeSet::new() };
             let evaluations: Vec<_> = rollouts.iter().map(|rollout| self.evaluate(rollout, &gateways)).collect();
             let results: Vec<_> = stream::iter(evaluations).buffer_unordered(CONCURRENT_QUERIES).collect().await;
             results.into_iter().collect::<Result<(), _>>()?;

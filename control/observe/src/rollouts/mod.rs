@@ -25,7 +25,7 @@ use types::format_duration;
 
 use self::{
     analysis::{CanaryVerdict, Sample},
-    reporters::{Reporters, gateway_accounts},
+    reporters::{Reporters, gateway_service_accounts},
 };
 use crate::{
     ObserveState,
@@ -52,7 +52,7 @@ impl ObserveState {
         let mut rollouts = self.description.rollouts();
         rollouts.retain(|one| matches(&request.namespace, &one.id.namespace) && matches(&request.name, &one.id.name));
         let needs_reports = rollouts.iter().any(|rollout| is_analyzed(&rollout.state));
-        let gateways = &if needs_reports { gateway_accounts(self).await } else { BTreeSet::new() };
+        let gateways = &if needs_reports { gateway_service_accounts(self).await } else { BTreeSet::new() };
         let now = unix_time().as_secs();
         let analyzed = stream::iter(rollouts).map(|rollout| async move {
             self.analyze(&rollout, gateways, now).await.map(|(sample, verdict)| status(rollout, sample, verdict, now))

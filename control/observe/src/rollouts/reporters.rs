@@ -23,7 +23,7 @@ pub(super) struct Reporters<'a> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Scope {
     /// A service account of the service's namespace.
-    Account(String),
+    ServiceAccount(String),
     /// Another namespace, whose editors can create any service account.
     Namespace(String),
     /// A joined host, which runs all service accounts of its grant.
@@ -31,12 +31,12 @@ enum Scope {
 }
 
 /// The service accounts of the connected gateways.
-pub(super) async fn gateway_accounts(observe: &ObserveState) -> BTreeSet<String> {
+pub(super) async fn gateway_service_accounts(observe: &ObserveState) -> BTreeSet<String> {
     let proxies = observe.proxies().await.proxies.into_iter();
     let connected = proxies.filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state);
     let gateways = connected.filter(|state| ProxyNode::parse(&state.id).kind == "gateway").filter_map(|state| {
         let id = SpiffeId::parse(&state.spiffe_id).ok()?;
-        id.service_account().map(|(namespace, account)| format!("{namespace}/{account}"))
+        id.service_account().map(|(namespace, service_account)| format!("{namespace}/{service_account}"))
     });
     gateways.collect()
 }
@@ -53,17 +53,17 @@ impl<'a> Reporters<'a> {
         let callers: BTreeSet<_> = reports.edges.iter().filter(|edge| self.is_callee(edge)).map(caller).collect();
         let reports = self.confirmed(reports);
         let is_untrusted = |edge: &&Edge| {
-            let account = caller(edge);
-            let is_only_caller = callers.len() == 1 && self.is_of_own_namespace(&account);
-            !edge.inbound && !self.gateways.contains(&account) && !is_only_caller
+            let service_account = caller(edge);
+            let is_only_caller = callers.len() == 1 && self.is_of_own_namespace(&service_account);
+            !edge.inbound && !self.gateways.contains(&service_account) && !is_only_caller
         };
         let without = |scope: Scope| {
             let is_in_scope = |edge: &&Edge| is_untrusted(edge) && self.scopes(edge).any(|own| own == scope);
-            let accounts: BTreeSet<_> = reports.edges.iter().filter(is_in_scope).map(caller).collect();
+            let service_accounts: BTreeSet<_> = reports.edges.iter().filter(is_in_scope).map(caller).collect();
             let mut others = reports.clone();
             others.edges.retain(|edge| !is_in_scope(&edge));
             // Their requests then count as the service's sidecars report them.
-            others.reporting.retain(|account| !accounts.contains(account));
+            others.reporting.retain(|service_account| !service_accounts.contains(service_account));
             others
         };
         let scopes: BTreeSet<_> =
@@ -75,7 +75,7 @@ impl<'a> Reporters<'a> {
     fn scopes(&self, edge: &Edge) -> impl Iterator<Item = Scope> {
         let namespace = edge.source.as_ref().map(|source| source.namespace.clone()).unwrap_or_default();
         let by_identity =
-            if namespace == self.namespace { Scope::Account(caller(edge)) } else { Scope::Namespace(namespace) };
+            if namespace == self.namespace { Scope::ServiceAccount(caller(edge)) } else { Scope::Namespace(namespace) };
         let by_host = (!edge.reporter_host.is_empty()).then(|| Scope::Host(edge.reporter_host.clone()));
         [by_identity].into_iter().chain(by_host)
     }
@@ -84,7 +84,9 @@ impl<'a> Reporters<'a> {
     /// none, the callers in the service's namespace count.
     pub(super) fn confirmed(&self, mut reports: TrafficResponse) -> TrafficResponse {
         reports.edges.retain(|edge| self.is_callee(edge));
-        reports.edges.retain(|edge| !edge.inbound || self.endpoints.contains(&account(edge.destination.as_ref())));
+        reports
+            .edges
+            .retain(|edge| !edge.inbound || self.endpoints.contains(&service_account(edge.destination.as_ref())));
         let inbound = || reports.edges.iter().filter(|edge| edge.inbound);
         // A denied request is a client error.
         let is_served = |edge: &&Edge| {
@@ -107,16 +109,16 @@ impl<'a> Reporters<'a> {
         edge.destination.as_ref().is_some_and(|destination| destination.service == self.host)
     }
 
-    fn is_of_own_namespace(&self, account: &str) -> bool {
-        account.split('/').next() == Some(self.namespace)
+    fn is_of_own_namespace(&self, service_account: &str) -> bool {
+        service_account.split('/').next() == Some(self.namespace)
     }
 }
 
 fn caller(edge: &Edge) -> String {
-    account(edge.source.as_ref())
+    service_account(edge.source.as_ref())
 }
 
-fn account(peer: Option<&TrafficPeer>) -> String {
+fn service_account(peer: Option<&TrafficPeer>) -> String {
     peer.map(|peer| format!("{}/{}", peer.namespace, peer.service_account)).unwrap_or_default()
 }
 
@@ -131,9 +133,13 @@ mod tests {
 
     /// `CALLER[@HOST] OUTCOME` is a caller's report, and `CALLER OUTCOME SIDECAR` that of a callee.
     fn edge(text: &str) -> Edge {
-        let peer = |account: &str| {
-            let (namespace, account) = account.split_once('/').expect("an account");
-            TrafficPeer { namespace: namespace.into(), service_account: account.into(), ..TrafficPeer::default() }
+        let peer = |service_account: &str| {
+            let (namespace, service_account) = service_account.split_once('/').expect("a service account");
+            TrafficPeer {
+                namespace: namespace.into(),
+                service_account: service_account.into(),
+                ..TrafficPeer::default()
+            }
         };
         let words: Vec<_> = text.split(' ').collect();
         let mut traffic = Traffic::default();

@@ -198,13 +198,13 @@ impl Node {
                 let item = items.get(index.parse::<usize>().ok()?)?;
                 Some((item, item.line, after))
             }
-            // Keys such as labels may contain dots. Take the longest key that fits.
+            // Keys such as labels may contain dots. Take the longest key that matches.
             Value::Map(entries) => {
-                let fits = |entry: &&Entry| {
+                let is_match = |entry: &&Entry| {
                     let key = camel_case(&entry.key);
                     path.strip_prefix(&*key).is_some_and(|after| after.is_empty() || after.starts_with(['.', '[']))
                 };
-                let entry = entries.iter().filter(fits).max_by_key(|entry| entry.key.len())?;
+                let entry = entries.iter().filter(is_match).max_by_key(|entry| entry.key.len())?;
                 let taken = camel_case(&entry.key).len();
                 Some((&entry.node, entry.line, &path[taken..]))
             }

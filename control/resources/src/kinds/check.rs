@@ -350,7 +350,7 @@ impl ResourceCheck {
     pub(crate) fn spiffe_id(&mut self, field: impl Display, name: &str) {
         if !name.starts_with("spiffe://") {
             let message = format!("{name:?} is not a SPIFFE ID");
-            self.error(field, message, "use spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT");
+            self.error(field, message, "use spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/SERVICE_ACCOUNT");
         }
     }
 

@@ -29,7 +29,7 @@ const CONDITIONS: [&str; 15] = [
 ];
 
 pub(super) fn validate(resource: &Resource, document: &Node, check: &mut ResourceCheck) {
-    let mut fields = Fields { document, check };
+    let mut fields = EmptyFieldCheck { document, check };
     match &resource.spec {
         // With another action, a rule that matches more allows less.
         Spec::AuthorizationPolicy(policy) if policy.action == Action::Allow => {
@@ -67,12 +67,12 @@ pub(super) fn validate(resource: &Resource, document: &Node, check: &mut Resourc
 }
 
 /// The fields of one document.
-struct Fields<'a> {
+struct EmptyFieldCheck<'a> {
     document: &'a Node,
     check: &'a mut ResourceCheck,
 }
 
-impl Fields<'_> {
+impl EmptyFieldCheck<'_> {
     fn conditions(&mut self) {
         for condition in CONDITIONS {
             self.reject(&format!("spec.rules.*.{condition}"), "matches everything");

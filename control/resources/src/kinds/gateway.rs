@@ -239,12 +239,12 @@ pub fn gateway_id(name: &str, namespace: &str) -> Id {
 }
 
 /// The host in a server's `NAMESPACE/HOST`, if virtual services of the namespace `owner` may use it.
-pub fn admitted<'a>(host: &'a str, gateway_namespace: &str, owner: &str) -> Option<&'a str> {
+pub fn allowed_host<'a>(host: &'a str, gateway_namespace: &str, owner: &str) -> Option<&'a str> {
     let (namespace, host) = host.split_once('/').unwrap_or(("*", host));
-    let admitted = match namespace {
+    let is_allowed = match namespace {
         "*" => true,
         "." => owner == gateway_namespace,
         namespace => namespace == owner,
     };
-    admitted.then_some(host)
+    is_allowed.then_some(host)
 }

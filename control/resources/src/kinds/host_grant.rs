@@ -29,8 +29,8 @@ pub const ALL: &str = "*";
 
 impl HostGrant {
     /// Whether the host may run workloads of this service account of the grant's namespace.
-    pub fn covers(&self, account: &str) -> bool {
-        self.service_accounts.iter().any(|granted| granted == ALL || granted == account)
+    pub fn covers(&self, service_account: &str) -> bool {
+        self.service_accounts.iter().any(|granted| granted == ALL || granted == service_account)
     }
 }
 
@@ -48,9 +48,9 @@ impl ConfigKind for HostGrant {
         if self.service_accounts.is_empty() {
             check.error("spec.serviceAccounts", "the host may run nothing", "name service accounts, or \"*\" for all");
         }
-        for (index, account) in self.service_accounts.iter().enumerate() {
-            if account != ALL && ServiceAccount::parse(account).is_err() {
-                let message = format!("{account:?} is not a valid service account");
+        for (index, service_account) in self.service_accounts.iter().enumerate() {
+            if service_account != ALL && ServiceAccount::parse(service_account).is_err() {
+                let message = format!("{service_account:?} is not a valid service account");
                 check.error(format_args!("spec.serviceAccounts[{index}]"), message, "name it without its namespace");
             }
         }

@@ -1,9 +1,9 @@
-//! Verdicts on input for which Istio's webhook, or the CRDs of the Gateway API, are the reference.
+//! Validation results for input for which Istio's webhook, or the CRDs of the Gateway API, are the reference.
 
 use crate::testing::parsed;
 
 /// `error`, `warning` or `accepted`, with the first message.
-fn verdict(kind: &str, spec: &str) -> String {
+fn validation_result(kind: &str, spec: &str) -> String {
     let [errors, warnings] = parsed(kind, &format!("{{{spec}}}")).validate();
     match (errors.first(), warnings.first()) {
         (Some(error), _) => format!("error: {} ({})", error.message, error.suggestion),
@@ -12,9 +12,9 @@ fn verdict(kind: &str, spec: &str) -> String {
     }
 }
 
-fn assert_verdicts(kind: &str, template: &str, cases: &[(&str, &str)]) {
+fn assert_results(kind: &str, template: &str, cases: &[(&str, &str)]) {
     for (part, expected) in cases {
-        let found = verdict(kind, &template.replace("PART", part));
+        let found = validation_result(kind, &template.replace("PART", part));
         let (level, text) = expected.split_once(' ').unwrap_or((expected, ""));
         assert!(found.starts_with(level) && found.contains(text), "{kind} {part}: {found}");
     }
@@ -35,7 +35,7 @@ fn routes() {
         ("retries: {retryOn: 5xx}", "error attempts"),
         ("retries: {attempts: 0, perTryTimeout: 1s}", "error attempts"),
     ];
-    assert_verdicts("VirtualService", "hosts: [a], http: [{route: [{destination: {host: a}}], PART}]", &cases);
+    assert_results("VirtualService", "hosts: [a], http: [{route: [{destination: {host: a}}], PART}]", &cases);
     let cases = [
         ("http: [{redirect: {}}]", "error itself"),
         ("http: [{redirect: {redirectCode: 302}}]", "error itself"),
@@ -45,13 +45,13 @@ fn routes() {
         ("exportTo: ['*', '.'], http: [{redirect: {uri: /}}]", "error only entry"),
         ("exportTo: ['.', default], http: [{redirect: {uri: /}}]", "error duplicate"),
     ];
-    assert_verdicts("VirtualService", "hosts: [a], PART", &cases);
+    assert_results("VirtualService", "hosts: [a], PART", &cases);
     let cases = [
         ("headers: [{name: a, value: b}, {name: a, value: c}]", "error duplicate"),
         ("queryParams: [{name: a, value: b}, {name: a, value: c}]", "error duplicate"),
         ("headers: [{name: a, value: b}, {name: A, value: c}]", "accepted"),
     ];
-    assert_verdicts("HTTPRoute", "parentRefs: [{name: a}], rules: [{matches: [{PART}]}]", &cases);
+    assert_results("HTTPRoute", "parentRefs: [{name: a}], rules: [{matches: [{PART}]}]", &cases);
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn hosts_outside_the_mesh() {
         ("addresses: [192.0.2.0/24]", "error CIDR"),
     ];
     let entry = "hosts: [a.example], resolution: DNS, ports: [{name: HTTPS, number: 443}], PART";
-    assert_verdicts("ServiceEntry", entry, &cases);
+    assert_results("ServiceEntry", entry, &cases);
     let cases = [
         ("mode: SIMPLE, subjectAltNames: ['*.example.com', 'spiffe://example.com/a', API.example.com]", "accepted"),
         ("mode: SIMPLE, subjectAltNames: [a.example], insecureSkipVerify: true", "error insecureSkipVerify"),
@@ -75,7 +75,7 @@ fn hosts_outside_the_mesh() {
         ("mode: ISTIO_MUTUAL, caCertificates: /a", "warning mesh"),
         ("mode: ISTIO_MUTUAL, subjectAltNames: [a.example]", "error SPIFFE"),
     ];
-    assert_verdicts("DestinationRule", "host: a.example, trafficPolicy: {tls: {PART}}", &cases);
+    assert_results("DestinationRule", "host: a.example, trafficPolicy: {tls: {PART}}", &cases);
 }
 
 #[test]
@@ -96,23 +96,23 @@ fn gateway_servers() {
         ("TLS}, tls: {mode: SIMPLE, credentialName: a, cipherSuites: [TLS_AES_256_GCM_SHA384]}", "warning TLS 1.3"),
         ("TLS}, tls: {mode: SIMPLE, credentialName: a, cipherSuites: [AES128-SHA]}", "warning forward secrecy"),
     ];
-    assert_verdicts("Gateway", "servers: [{hosts: ['*'], port: {number: 1, protocol: PART}]", &cases);
+    assert_results("Gateway", "servers: [{hosts: ['*'], port: {number: 1, protocol: PART}]", &cases);
 }
 
 #[test]
 fn policies_and_telemetry() {
     let cases = [(":authority", "accepted"), (":path", "accepted"), (":other", "error header name")];
-    assert_verdicts("AuthorizationPolicy", "rules: [{when: [{key: 'request.headers[PART]', values: ['*']}]}]", &cases);
+    assert_results("AuthorizationPolicy", "rules: [{when: [{key: 'request.headers[PART]', values: ['*']}]}]", &cases);
     let cases = [
         ("jwksUri: 'https://a.example/keys'", "accepted"),
         ("audiences: [a]", "error issuer or jwksUri"),
         (r#"issuer: a, jwks: '{"keys":[{"kty":"oct","k":"c2VjcmV0"}]}'"#, "warning symmetric"),
     ];
-    assert_verdicts("RequestAuthentication", "jwtRules: [{PART}]", &cases);
+    assert_results("RequestAuthentication", "jwtRules: [{PART}]", &cases);
     let cases = [
-        ("filter_state.downstream_peer.app", "warning left out"),
-        ("upstream_peer.labels[\"app\"].value", "warning left out"),
+        ("filter_state.downstream_peer.app", "warning ignored"),
+        ("upstream_peer.labels[\"app\"].value", "warning ignored"),
         ("reqest.host", "error request"),
     ];
-    assert_verdicts("Telemetry", "metrics: [{overrides: [{tagOverrides: {a: {value: 'PART'}}}]}]", &cases);
+    assert_results("Telemetry", "metrics: [{overrides: [{tagOverrides: {a: {value: 'PART'}}}]}]", &cases);
 }

@@ -71,7 +71,7 @@ pub(crate) fn other_kind(api_version: &str, name: &str) -> Option<Unsupported> {
     }
     let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
     let listed = OTHER_KINDS.iter().find(|row| row.of == group && row.names.contains(&name));
-    let is_foreign = !group.is_empty() && !MESH_GROUPS.iter().any(|end| group.ends_with(end));
+    let is_foreign = !group.is_empty() && !MESH_GROUPS.iter().any(|suffix| group.ends_with(suffix));
     listed.copied().or_else(|| is_foreign.then_some(Unsupported::ignored("", &[], NOT_NEEDED)))
 }
 

@@ -40,7 +40,7 @@ message! {
         burst: u32,
         /// What is counted.
         unit: Unit,
-        /// Whether each proxy counts for itself, or all count together.
+        /// Local rate limiting in each proxy, or global rate limiting across all of them.
         scope: LimitScope,
         /// Each combination of these attributes has a bucket of its own: `source.principal`, `remote.ip` (for IPv6 its /64),
         /// `request.host`, `request.headers[NAME]`, `request.auth.claims[NAME]`, `route.name` and `api.client`. Requests that lack an attribute
@@ -53,7 +53,7 @@ message! {
         routes: Vec<String>,
         /// Only reports what it would deny, in `meshstore mesh tap` and access logs.
         dry_run: bool,
-        /// Admits what a `Global` limit cannot check, because the control plane is unavailable. Default: status 503.
+        /// Allows what a `Global` limit cannot check, because the control plane is unavailable. Default: status 503.
         fail_open: bool,
     }
 }
@@ -254,7 +254,7 @@ impl ConfigKind for RateLimit {
         if self.scope == LimitScope::Global && !self.by.is_empty() && rate.bucket().is_some_and(is_drained_by_failover)
         {
             let message =
-                "after a crash of the coordinating member, every key counts as having used one of these few tokens";
+                "after a crash of the rate limit coordinator, every key counts as having used one of these few tokens";
             check.warn("spec.requests", message, "allow at least 4, over a longer period if necessary");
         }
         for (name, count) in [("by", self.by.len()), ("rules", self.rules.len()), ("routes", self.routes.len())] {

@@ -46,7 +46,9 @@ impl ConfigKind for RegistrationEntry {
             let message = "no proxy may issue the identity";
             check.error("spec.proxies", message, "name the service accounts of proxies: [default/web]");
         }
-        for (index, proxy) in self.proxies.iter().enumerate().filter(|(_, proxy)| account(proxy).is_none()) {
+        for (index, proxy) in
+            self.proxies.iter().enumerate().filter(|(_, proxy)| parse_service_account(proxy).is_none())
+        {
             let message = format!("{proxy:?} is not NAMESPACE/SERVICE_ACCOUNT");
             check.error(format_args!("spec.proxies[{index}]"), message, "");
         }
@@ -83,13 +85,13 @@ impl RegistrationEntry {
     pub fn is_for(&self, proxy: &SpiffeId) -> bool {
         self.proxies
             .iter()
-            .filter_map(|name| account(name))
+            .filter_map(|name| parse_service_account(name))
             .any(|(namespace, name)| proxy.has_service_account(namespace, name))
     }
 }
 
 /// Namespace and service account.
-fn account(text: &str) -> Option<(&str, &str)> {
+fn parse_service_account(text: &str) -> Option<(&str, &str)> {
     let (namespace, name) = text.split_once('/')?;
     (Namespace::parse(namespace).is_ok() && ServiceAccount::parse(name).is_ok()).then_some((namespace, name))
 }

@@ -168,9 +168,11 @@ impl ConfigKind for Secret {
         let certificate = self.certificate();
         let ca_certificates = self.ca_certificates();
         let not_pem = CERTIFICATES.into_iter().find(|(cert, _)| self.get(cert).is_some_and(|chain| !is_pem(&chain)));
-        let halves = CERTIFICATES.into_iter().filter(|(cert, key)| self.get(cert).is_some() != self.get(key).is_some());
-        let half = halves.flat_map(<[_; 2]>::from).find(|name| self.get(name).is_some_and(|text| is_pem(&text)));
-        if let Some(name) = half {
+        let incomplete_pairs =
+            CERTIFICATES.into_iter().filter(|(cert, key)| self.get(cert).is_some() != self.get(key).is_some());
+        let unpaired =
+            incomplete_pairs.flat_map(<[_; 2]>::from).find(|name| self.get(name).is_some_and(|text| is_pem(&text)));
+        if let Some(name) = unpaired {
             // An application's Secret may have a private key, too. Kubernetes requires both only for this type.
             let report = if self.r#type == SecretType::Tls { ResourceCheck::error } else { ResourceCheck::warn };
             let message = "a certificate and its private key belong together, so no proxy gets this";
@@ -348,12 +350,12 @@ mod tests {
         ] {
             let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}, "type": r#type, "stringData": data});
             let found = crate::Documents::parse(&[SourceText { name: String::new(), text: secret.to_string() }], "a");
-            let verdict = match (found.all_errors().len(), found.parsed.len(), found.skipped.len()) {
+            let outcome = match (found.all_errors().len(), found.parsed.len(), found.skipped.len()) {
                 (0, 0, 1) => "skipped",
                 (0, 1, 0) => "stored",
                 _ => "rejected",
             };
-            assert_eq!(verdict, expected, "{secret}");
+            assert_eq!(outcome, expected, "{secret}");
         }
     }
 

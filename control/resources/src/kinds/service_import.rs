@@ -93,8 +93,10 @@ impl ConfigKind for ServiceImport {
         {
             check.error("metadata.name", "the name of a service is one DNS label", "");
         }
-        for account in self.service_accounts.iter().filter(|account| ServiceAccount::parse(account).is_err()) {
-            check.error("spec.serviceAccounts", format!("{account:?} is not a service account"), "");
+        for service_account in
+            self.service_accounts.iter().filter(|service_account| ServiceAccount::parse(service_account).is_err())
+        {
+            check.error("spec.serviceAccounts", format!("{service_account:?} is not a service account"), "");
         }
         if self.ports.len() > PORTS_MAX {
             return check.error("spec.ports", format!("at most {PORTS_MAX} ports are allowed"), "");

@@ -18,7 +18,7 @@ use crate::document::field::message;
 message! {
     /// One instance of a workload, with its address, ports, labels and service account.
     ///
-    /// Sidecars and gateways register their own, named `NAME.ACCOUNT`. Write one by hand for a workload without a
+    /// Sidecars and gateways register their own, named `NAME.SERVICE_ACCOUNT`. Write one by hand for a workload without a
     /// proxy.
     WorkloadEntry {
         /// An IP address; a DNS name works only for a `ServiceEntry` with DNS resolution. Required, except in the

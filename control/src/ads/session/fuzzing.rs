@@ -225,7 +225,7 @@ impl Client {
             }
             self.read(None);
         }
-        let is_rejected = |resource_type| self.session.subscriptions[&resource_type].progress.rejected.is_some();
+        let is_rejected = |resource_type| self.session.subscriptions[&resource_type].ack_state.rejected.is_some();
         let keeps = is_rejected(ResourceType::Listener) || is_rejected(ResourceType::Route);
         for (resource_type, subscription) in self.subscriptions.iter().filter(|(_, subscription)| subscription.is_open)
         {

@@ -97,8 +97,8 @@ impl Fixture {
         assert!(self.ack_all().is_empty());
     }
 
-    fn progress(&self, resource_type: ResourceType) -> AckState {
-        self.session.subscriptions[&resource_type].progress.clone()
+    fn ack_state(&self, resource_type: ResourceType) -> AckState {
+        self.session.subscriptions[&resource_type].ack_state.clone()
     }
 }
 
@@ -128,7 +128,7 @@ fn every_resource_is_sent_once_and_in_order() {
             ]
         );
         assert!(fixture.ack_all().is_empty());
-        assert_eq!(fixture.progress(ResourceType::Route), AckState::up_to_date(fixture.snapshot.revision));
+        assert_eq!(fixture.ack_state(ResourceType::Route), AckState::up_to_date(fixture.snapshot.revision));
     }
 }
 
@@ -171,7 +171,7 @@ fn a_route_waits_until_its_new_cluster_is_warm() {
         fixture.apply("{apiVersion: v1, kind: Service, metadata: {name: c}, spec: {ports: [{name: http, port: 80}]}}");
         let cluster = fixture.session.next().expect("the cluster");
         assert!(fixture.session.next().is_none() && fixture.session.is_warming());
-        assert_ne!(fixture.progress(ResourceType::Route).acknowledged, Some(fixture.snapshot.revision));
+        assert_ne!(fixture.ack_state(ResourceType::Route).acknowledged, Some(fixture.snapshot.revision));
         fixture.subscribe(ResourceType::Endpoints, &[A, B, "outbound|80||c.default.svc.cluster.local"]);
         assert_eq!(fixture.session.next().expect("its endpoints").resource_type, ResourceType::Endpoints);
         assert!(fixture.session.next().is_none());
@@ -196,7 +196,7 @@ fn a_changed_route_sends_only_routes() {
         let unused = [ResourceType::Secret, ResourceType::ExtensionConfig, ResourceType::VirtualHost];
         for resource_type in ResourceType::all().filter(|resource_type| !unused.contains(resource_type)) {
             assert_eq!(
-                fixture.progress(resource_type).acknowledged,
+                fixture.ack_state(resource_type).acknowledged,
                 at,
                 "{resource_type:?}: up to date, though nothing was sent"
             );
@@ -239,9 +239,9 @@ fn after_a_rejection_the_client_keeps_the_clusters_of_its_old_routes() {
         let response = fixture.session.next().expect("a route");
         fixture.acknowledge(&response, Some("no"));
         assert!(fixture.session.next().is_none());
-        let progress = fixture.progress(ResourceType::Route);
+        let ack_state = fixture.ack_state(ResourceType::Route);
         assert_eq!(
-            (progress.acknowledged, progress.rejected),
+            (ack_state.acknowledged, ack_state.rejected),
             (Some(good), Some((response.revision, "no".to_owned())))
         );
         fixture.delete("b");
@@ -252,7 +252,7 @@ fn after_a_rejection_the_client_keeps_the_clusters_of_its_old_routes() {
         fixture.apply("apiVersion: v1\nkind: Service\nmetadata: {name: c}\nspec: {ports: [{name: http, port: 80}]}\n");
         let sent = fixture.ack_all();
         assert!(sent.iter().any(|(resource_type, ..)| *resource_type == ResourceType::Route), "{sent:?}");
-        assert_eq!(fixture.progress(ResourceType::Route).rejected, None);
+        assert_eq!(fixture.ack_state(ResourceType::Route).rejected, None);
     }
 }
 
@@ -269,10 +269,10 @@ fn the_ack_of_another_resource_does_not_resolve_a_nack() {
     fixture.ack_all();
     fixture.apply(&service("d"));
     fixture.ack_all();
-    assert_eq!(fixture.progress(ResourceType::Cluster).rejected, Some((response.revision, "no".to_owned())));
+    assert_eq!(fixture.ack_state(ResourceType::Cluster).rejected, Some((response.revision, "no".to_owned())));
     fixture.delete("c");
     fixture.ack_all();
-    assert_eq!(fixture.progress(ResourceType::Cluster).rejected, None);
+    assert_eq!(fixture.ack_state(ResourceType::Cluster).rejected, None);
 }
 
 #[test]
@@ -324,7 +324,7 @@ fn a_stale_nonce_is_ignored_but_its_names_count() {
         fixture.subscribe(ResourceType::Endpoints, &[A]);
         let first = fixture.session.next().expect("A");
         fixture.acknowledge(&first, None);
-        let acknowledged = fixture.progress(ResourceType::Endpoints).acknowledged;
+        let acknowledged = fixture.ack_state(ResourceType::Endpoints).acknowledged;
         fixture.apply(WORKLOAD);
         fixture.session.next().expect("A again");
         let names = match protocol {
@@ -336,8 +336,8 @@ fn a_stale_nonce_is_ignored_but_its_names_count() {
         fixture
             .session
             .request(ResourceType::Endpoints, Request { nonce: first.nonce, error: Some("late".to_owned()), names });
-        let progress = fixture.progress(ResourceType::Endpoints);
-        assert_eq!((progress.acknowledged, progress.rejected), (acknowledged, None));
+        let ack_state = fixture.ack_state(ResourceType::Endpoints);
+        assert_eq!((ack_state.acknowledged, ack_state.rejected), (acknowledged, None));
         let next = fixture.session.next().expect("B was requested");
         assert_eq!(next.resources.iter().map(|one| &*one.name).collect::<Vec<_>>(), [B]);
     }
@@ -445,7 +445,7 @@ fn a_slow_client_skips_revisions() {
         fixture.session.request(ResourceType::Route, Request { nonce, ..Request::default() });
     }
     fixture.ack_all();
-    assert_eq!(fixture.progress(ResourceType::Route).acknowledged, Some(fixture.snapshot.revision));
+    assert_eq!(fixture.ack_state(ResourceType::Route).acknowledged, Some(fixture.snapshot.revision));
 }
 
 #[test]
@@ -493,7 +493,7 @@ fn rejected_virtual_hosts_and_removals_are_repeated_with_the_next_change() {
     fixture.apply(&ROUTE.replace("host: b", "host: a"));
     let (_, sent, removed) = fixture.ack_all().remove(0);
     assert_eq!((sent.len(), removed), (all.1.len() - 1, rejected.removed));
-    assert_eq!(fixture.progress(ResourceType::VirtualHost).rejected, None);
+    assert_eq!(fixture.ack_state(ResourceType::VirtualHost).rejected, None);
 }
 
 #[test]

@@ -306,8 +306,8 @@ async fn compare(fixture: &Fixture, clients: &mut [Client]) {
     }
     let revision = fixture.snapshot.revision;
     assert!(fixture.registry.have_endpoints(revision));
-    for progress in fixture.registry.list().iter().flat_map(|proxy| proxy.types.values()) {
-        assert_eq!(progress.acknowledged, Some(revision));
+    for ack_state in fixture.registry.list().iter().flat_map(|proxy| proxy.types.values()) {
+        assert_eq!(ack_state.acknowledged, Some(revision));
     }
     other.stop.cancel();
 }

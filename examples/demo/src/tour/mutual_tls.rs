@@ -30,13 +30,14 @@ pub(super) async fn identities(bookinfo: &Bookinfo) -> anyhow::Result<StepResult
         }
         for (hop, count) in received {
             if hop == expected {
-                *right.entry(hop.accounts()).or_default() += count;
+                *right.entry(hop.service_accounts()).or_default() += count;
             } else {
                 wrong.push(format!("{count} requests {hop}"));
             }
         }
     }
-    let right: Vec<_> = right.into_iter().map(|(accounts, count)| format!("{accounts} {count}")).collect();
+    let right: Vec<_> =
+        right.into_iter().map(|(service_accounts, count)| format!("{service_accounts} {count}")).collect();
     Ok(StepResult {
         step: "mutual TLS on every hop",
         expected: "sidecars are called by mutual TLS only, and by the expected SPIFFE ID only".to_owned(),
@@ -71,9 +72,10 @@ impl Hop {
     }
 
     /// The two service accounts, abbreviated.
-    fn accounts(&self) -> String {
-        let account = |id: &str| id.rsplit('/').next().unwrap_or_default().trim_start_matches("bookinfo-").to_owned();
-        format!("{} to {}", account(&self.source), account(&self.destination))
+    fn service_accounts(&self) -> String {
+        let service_account =
+            |id: &str| id.rsplit('/').next().unwrap_or_default().trim_start_matches("bookinfo-").to_owned();
+        format!("{} to {}", service_account(&self.source), service_account(&self.destination))
     }
 
     fn reported(sample: &Sample) -> Self {

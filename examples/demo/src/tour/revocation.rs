@@ -47,9 +47,9 @@ pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator)
 /// Returns the time from the command until the attacker's connection is closed.
 async fn revoke(bookinfo: &mut Bookinfo) -> anyhow::Result<Duration> {
     let directory = bookinfo.dir.state().join("attacker");
-    let account = format!("{NAMESPACE}/bookinfo-{COMPROMISED}");
+    let service_account = format!("{NAMESPACE}/bookinfo-{COMPROMISED}");
     let out = directory.display().to_string();
-    bookinfo.command(&["identity", "issue", &account, "--out", &out]).await?;
+    bookinfo.command(&["identity", "issue", &service_account, "--out", &out]).await?;
     let details = bookinfo.topology.pod(App::Details, Version::V1).inbound;
     let mut attacker = connect(&directory, details).await?;
     ensure!(is_served(&mut attacker).await?, "details refused the certificate before it was revoked");

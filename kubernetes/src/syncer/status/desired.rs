@@ -8,7 +8,7 @@ use resources::{
 use serde_json::{Value, json};
 
 use super::{
-    Write,
+    StatusUpdate,
     merge::{is_same, merge},
 };
 use crate::syncer::{
@@ -39,7 +39,7 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
 /// What one reconciliation has to write.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    pub(super) writes: Vec<Write>,
+    pub(super) writes: Vec<StatusUpdate>,
     /// All whose cause remains, also those that exist.
     pub(super) events: Vec<Event>,
     /// Whether a proxy has yet to acknowledge a change.
@@ -86,7 +86,7 @@ impl Plan {
             let merged = merge(&custom.status, &ours, now);
             if !is_same(&merged, &custom.status) {
                 let resource_version = custom.resource_version.clone();
-                plan.writes.push(Write {
+                plan.writes.push(StatusUpdate {
                     name: name.clone(),
                     version: entry.object.version,
                     resource_version,

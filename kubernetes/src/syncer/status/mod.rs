@@ -55,7 +55,7 @@ const CONCURRENT_WRITES: usize = 8;
 
 /// A status that differs from that in the API server.
 #[derive(Debug)]
-struct Write {
+struct StatusUpdate {
     name: ObjectKey,
     version: &'static str,
     resource_version: String,
@@ -78,7 +78,7 @@ pub(super) async fn run(
     mut failures: Receiver<DeployFailures>,
 ) -> Infallible {
     let mut configuration = context.configuration.clone();
-    let mut writer = Writer {
+    let mut writer = StatusWriter {
         context,
         acknowledged: 0,
         incomplete_since: None,
@@ -117,7 +117,7 @@ pub(super) async fn run(
     }
 }
 
-struct Writer<'a> {
+struct StatusWriter<'a> {
     context: &'a Context,
     /// A revision that all connected proxies have acknowledged.
     acknowledged: i64,
@@ -129,7 +129,7 @@ struct Writer<'a> {
     events: BTreeSet<String>,
 }
 
-impl Writer<'_> {
+impl StatusWriter<'_> {
     /// Returns whether nothing is left to wait for, or to try again.
     async fn reconcile(&mut self, compiled: Arc<CompiledMesh>, view: Arc<StatusView>) -> bool {
         let Some(mut plan) = make_plan(compiled.clone(), view.clone(), self.acknowledged).await else { return false };
@@ -162,7 +162,7 @@ impl Writer<'_> {
         self.acknowledged > before
     }
 
-    async fn write_statuses(&mut self, writes: Vec<Write>) -> bool {
+    async fn write_statuses(&mut self, writes: Vec<StatusUpdate>) -> bool {
         let mut earlier = std::mem::take(&mut self.written);
         let mut requests = Vec::new();
         for write in writes {
@@ -246,8 +246,8 @@ fn acknowledged(all: &ProxiesResponse) -> Option<i64> {
 }
 
 /// `None` if it has to be tried again.
-async fn patch(client: Client, write: Write) -> Option<(ObjectKey, LastWrite)> {
-    let Write { name, version, resource_version, ours, merged } = write;
+async fn patch(client: Client, write: StatusUpdate) -> Option<(ObjectKey, LastWrite)> {
+    let StatusUpdate { name, version, resource_version, ours, merged } = write;
     let resource = name.source.api_resource(version);
     let api: Api<DynamicObject> = if name.namespace.is_empty() {
         Api::all_with(client, &resource)

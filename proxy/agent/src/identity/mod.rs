@@ -191,9 +191,10 @@ impl From<tonic::Status> for IdentityError {
     }
 }
 
-/// `NAMESPACE/ACCOUNT`, as commands name it.
+/// `NAMESPACE/SERVICE_ACCOUNT`, as commands name it.
 pub(crate) fn short_identity(id: &SpiffeId) -> String {
-    id.service_account().map_or_else(String::new, |(namespace, account)| format!("{namespace}/{account}"))
+    id.service_account()
+        .map_or_else(String::new, |(namespace, service_account)| format!("{namespace}/{service_account}"))
 }
 
 /// The proxy's identity and its renewal.

@@ -56,7 +56,7 @@ pub(super) async fn request_reissue(
     let mut metadata =
         if let Attestation::Workload(selectors) = attestation { Some(impersonation(id, selectors)) } else { None };
     if let Some(serial) = expired.and_then(Svid::serial) {
-        let serial = text(format!("{:032x}", u128::from_be_bytes(serial)));
+        let serial = string_value(format!("{:032x}", u128::from_be_bytes(serial)));
         metadata.get_or_insert_default().fields.insert("ReplacesSerial".to_owned(), serial);
     }
     let mut request = tonic::Request::new(IstioCertificateRequest { csr, metadata, validity_duration: 0 });
@@ -82,14 +82,14 @@ pub(super) async fn request_reissue(
 
 /// Requests the identity of a workload, in Istio's field for that.
 fn impersonation(id: &SpiffeId, selectors: &[String]) -> Struct {
-    let selectors = ListValue { values: selectors.iter().cloned().map(text).collect() };
+    let selectors = ListValue { values: selectors.iter().cloned().map(string_value).collect() };
     let fields = [
-        ("ImpersonatedIdentity".to_owned(), text(id.to_string())),
+        ("ImpersonatedIdentity".to_owned(), string_value(id.to_string())),
         ("Selectors".to_owned(), Value { kind: Some(Kind::ListValue(selectors)) }),
     ];
     Struct { fields: fields.into() }
 }
 
-fn text(text: String) -> Value {
+fn string_value(text: String) -> Value {
     Value { kind: Some(Kind::StringValue(text)) }
 }

@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The first backoff if this host's clock is ahead.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 
-/// The renewal of the present certificate.
+/// The renewal of the current certificate.
 pub(crate) struct RenewalSchedule {
     /// When renewal starts, by this host's clock.
     due: SystemTime,

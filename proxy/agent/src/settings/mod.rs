@@ -168,7 +168,7 @@ pub struct Capture {
 
 /// How the proxy reaches a transparently proxied application, so that remote clients do not appear as localhost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AppRoute {
+pub struct InboundUpstream {
     /// The address that the application sees as its caller's. In a network namespace of its own, only if the caller has no IPv4 address.
     pub source: Ipv4Addr,
     /// An address of the application's network namespace, other than 127.0.0.1.
@@ -176,18 +176,18 @@ pub struct AppRoute {
     /// `/proc/PID/net` of its own network namespace, which shows if it listens on another address, such as a virtual IP.
     pub proc_net: Option<PathBuf>,
     /// For an application that listens on IPv6 only.
-    pub ipv6: Option<AppRouteV6>,
+    pub ipv6: Option<InboundUpstreamV6>,
     /// The packet mark by which capture rules recognize these connections.
     pub mark: Option<u32>,
     /// Callers also reach the ports that the application has bound to 127.0.0.1.
     pub publishes_loopback: bool,
-    /// Ports that the operator has published explicitly. They are reached as without a route.
+    /// Ports that the operator has published explicitly. They are reached at 127.0.0.1, from 127.0.0.6.
     pub explicit_ports: Vec<u16>,
 }
 
-/// The addresses of an [`AppRoute`] over IPv6.
+/// The addresses of an [`InboundUpstream`] over IPv6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AppRouteV6 {
+pub struct InboundUpstreamV6 {
     /// The address that the application sees as its caller's.
     pub source: Ipv6Addr,
     /// An address of the application's network namespace, other than `::1`.
@@ -255,7 +255,7 @@ pub struct Config {
     /// accepts only these. Default none.
     pub outbound_users: Vec<OutboundUser>,
     /// How the proxy reaches the workload's ports. Default none: at 127.0.0.1, from 127.0.0.6.
-    pub app_route: Option<AppRoute>,
+    pub inbound_upstream: Option<InboundUpstream>,
     /// The sockets to which the kernel redirects the workload's connections. Default none.
     pub capture: Option<Arc<Capture>>,
     /// The workload, if `meshstore run` starts it together with the proxy. Default none.
@@ -316,7 +316,7 @@ impl Default for Config {
             http_outbound: None,
             tcp_outbound: Vec::new(),
             outbound_users: Vec::new(),
-            app_route: None,
+            inbound_upstream: None,
             capture: None,
             application: None,
             ready: CancellationToken::new(),
@@ -462,7 +462,7 @@ types::limits! {
         pub upstream_idle_max: usize = 1_024,
         /// Streams on one HTTP/2 connection to an endpoint before another connection is opened.
         pub upstream_h2_streams_max: u32 = 100,
-        /// Bytes of a request body that are kept for a retry. A request with a longer body is not retried.
+        /// Bytes of a request body that are buffered for a retry. A request with a longer body is not retried.
         pub retry_buffer_bytes_max: usize = 64 << 10,
         /// Mirrored requests in flight. Further requests are not mirrored.
         pub mirrored_requests_max: usize = 512,
@@ -490,7 +490,7 @@ types::limits! {
         pub host_load_timeout: Duration = Duration::from_secs(5),
         /// Endpoints of one cluster found by DNS; more are ignored.
         pub dns_endpoints_max: usize = 1_024,
-        /// External hosts whose addresses and connections are kept.
+        /// External hosts whose addresses and connections are cached.
         pub dns_cache_hosts_max: usize = 1_024,
         /// Access log lines that wait to be written; more are dropped and counted.
         pub access_log_queue: usize = 4_096,

@@ -33,7 +33,7 @@ enum Action {
     Tcp,
 }
 
-/// Why a text is no [`PodProbe`].
+/// Why a string is not a [`PodProbe`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}: use NAME=JSON, such as app/readiness={{\"httpGet\":{{\"path\":\"/\",\"port\":8080}}}}")]
 pub struct InvalidPodProbe(&'static str);

@@ -14,7 +14,7 @@ pub struct ServerAddress {
 }
 
 impl ServerAddress {
-    /// Whether it names a member on the same host.
+    /// Whether it names a control plane server on the same host.
     pub fn is_loopback(&self) -> bool {
         self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }

@@ -22,7 +22,7 @@ const FILE: &str = "registration-entries";
 
 /// An identity for workloads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct RegistrationEntry {
     /// `NAMESPACE/NAME`.
     pub(super) name: String,
     pub(super) identity: SpiffeId,
@@ -31,7 +31,7 @@ pub(super) struct Entry {
 }
 
 /// The entries, oldest first. `None` before the first list.
-pub(super) type KnownEntries = Option<Arc<[Entry]>>;
+pub(super) type KnownEntries = Option<Arc<[RegistrationEntry]>>;
 
 /// Watches the control plane's list.
 pub(super) struct RegistrationEntries {
@@ -82,10 +82,10 @@ impl RegistrationEntries {
 }
 
 /// An entry of a newer release may have an identity that this one cannot parse. It counts as missing.
-fn read(list: RegistrationEntriesResponse) -> Arc<[Entry]> {
+fn read(list: RegistrationEntriesResponse) -> Arc<[RegistrationEntry]> {
     let entries = list.entries.into_iter().filter_map(|entry| {
         let identity = SpiffeId::parse(&entry.spiffe_id).ok()?;
-        Some(Entry { name: entry.name, identity, selectors: entry.selectors })
+        Some(RegistrationEntry { name: entry.name, identity, selectors: entry.selectors })
     });
     entries.collect()
 }

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 use tonic::Status;
 
-use super::{caller::Caller, entries::Entry};
+use super::{caller::Caller, entries::RegistrationEntry};
 use crate::{
     identity::{Attestation, BACKOFF, IdentityError, RenewalSchedule, has_expired, new_key, request},
     servers::Servers,
@@ -40,7 +40,7 @@ pub(super) struct SvidCache {
 
 /// The certificate of one entry. It is renewed while a workload's stream has a clone.
 pub(super) struct CachedSvid {
-    entry: Entry,
+    entry: RegistrationEntry,
     state: Arc<Mutex<SvidState>>,
     _renewing: DropGuard,
 }
@@ -76,7 +76,7 @@ impl SvidCache {
     }
 
     /// The certificate of the entry. `caller` matches the entry: its selectors attest the request if there is no certificate yet.
-    pub(super) fn get(self: &Arc<Self>, entry: &Entry, caller: &Caller) -> Arc<CachedSvid> {
+    pub(super) fn get(self: &Arc<Self>, entry: &RegistrationEntry, caller: &Caller) -> Arc<CachedSvid> {
         let mut cached = self.cached.lock();
         if let Some(found) = cached.get(&entry.name).filter(|found| found.entry == *entry) {
             return found.clone();
@@ -111,7 +111,7 @@ impl SvidCache {
 struct Renewal {
     issued: Weak<SvidCache>,
     servers: Servers,
-    entry: Entry,
+    entry: RegistrationEntry,
     selectors: Arc<[String]>,
     state: Arc<Mutex<SvidState>>,
 }
@@ -137,7 +137,7 @@ impl Renewal {
                 Err(error) => {
                     tracing::warn!(%error, entry = self.entry.name, "no certificate for a workload, trying again");
                     let is_valid = matches!(&*self.state.lock(), SvidState::Ready(svid) if !has_expired(svid));
-                    // The first member that is tried may not know a new entry yet.
+                    // The first control plane server that is tried may not know a new entry yet.
                     if !is_valid && failures > 0 {
                         self.publish(SvidState::Failed(Status::unavailable(error.to_string())));
                     }

@@ -220,7 +220,11 @@ async fn an_identity_is_for_its_user() {
     }
     // An entry for the proxy's own user replaces the proxy's identity. Here no CA issues its certificate.
     let identity = ID.parse().expect("valid");
-    let entry = entries::Entry { name: "default/db".to_owned(), identity, selectors: vec![format!("unix:uid:{own}")] };
+    let entry = entries::RegistrationEntry {
+        name: "default/db".to_owned(),
+        identity,
+        selectors: vec![format!("unix:uid:{own}")],
+    };
     known.send_replace(Some(Arc::new([entry])));
     assert_eq!(outcome(&identities, own).await, Err(Code::Unavailable));
     known.send_replace(None);

@@ -41,7 +41,7 @@ pub(super) struct HostAddresses {
     pub(super) default_route: Option<DefaultRoute>,
 }
 
-/// What applications read about an interface of the host, to choose the address that they announce.
+/// What applications read about an interface of the host, to choose the address that they advertise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Interface {
     pub(super) index: u32,
@@ -177,7 +177,7 @@ impl HostAddresses {
 }
 
 /// An `/etc/hosts` in which the hostname has the address `own`. `None` unless the name is an alias of loopback, such as Debian's
-/// 127.0.1.1. Many servers listen on the address of that name by default, and announce it.
+/// 127.0.1.1. Many servers listen on the address of that name by default, and advertise it.
 pub(super) fn hosts_file(hosts: &str, hostname: &str, own: Ipv4Addr) -> Option<String> {
     let mut lines: Vec<_> = hosts.split_inclusive('\n').map(str::to_owned).collect();
     let alias = lines.iter().enumerate().find_map(|(at, line)| {

@@ -75,15 +75,15 @@ pub(super) struct HolderProcess {
 }
 
 impl ApplicationContext {
-    pub(super) fn new(launch: &ApplicationSpec<'_>, network: Option<&NetworkNamespace>) -> anyhow::Result<Self> {
+    pub(super) fn new(spec: &ApplicationSpec<'_>, network: Option<&NetworkNamespace>) -> anyhow::Result<Self> {
         let holder = network.map(|network| {
             let pid = network.holder_pid().context("the namespace holder has exited")?.as_raw_pid();
             anyhow::Ok(HolderProcess { pid, netns: network.netns_id(), has_user_namespace: network.has_user_namespace })
         });
         Ok(Self {
-            user: launch.user.map(|user| user.name().to_owned()),
+            user: spec.user.map(|user| user.name().to_owned()),
             holder: holder.transpose()?,
-            variables: launch.variables.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
+            variables: spec.variables.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
         })
     }
 
@@ -111,17 +111,17 @@ impl ApplicationContext {
 
 /// Starts the application.
 pub(super) fn start(
-    launch: &ApplicationSpec<'_>,
+    spec: &ApplicationSpec<'_>,
     context: &ApplicationContext,
     notify_socket: Option<PathBuf>,
 ) -> anyhow::Result<Child> {
-    let mut helper = context.helper(launch.user);
+    let mut helper = context.helper(spec.user);
     // Otherwise a signal to this process's group would reach the application twice, and before it has deregistered. Under a
     // terminal it stays in the group, for job control.
     if context.holder.is_some() && File::open("/dev/tty").is_err() {
         helper.process_group(0);
     }
-    helper.args(["--supervised", "--"]).args(launch.command).env_remove(EXEC_VARIABLE);
+    helper.args(["--supervised", "--"]).args(spec.command).env_remove(EXEC_VARIABLE);
     if std::env::var_os("LISTEN_FDS").is_some() {
         tracing::warn!("{SOCKET_ACTIVATION_WARNING}");
     }

@@ -87,7 +87,7 @@ pub struct ApplicationSpec<'a> {
 /// The proxy or the application cannot run, or the proxy has exited before the application.
 pub async fn run(
     mut config: Config,
-    launch: ApplicationSpec<'_>,
+    spec: ApplicationSpec<'_>,
     mut network: Option<NetworkNamespace>,
     sockets: Option<NamespaceSockets>,
     restarter: HotRestarter,
@@ -111,12 +111,12 @@ pub async fn run(
         let notifying = network.as_ref().zip(sockets.as_ref()).filter(|_| std::env::var_os("NOTIFY_SOCKET").is_some());
         let notify_socket =
             notifying.map(|(network, sockets)| notifications::start(network, sockets, &tasks)).transpose()?;
-        let context = ApplicationContext::new(&launch, network.as_ref())?;
-        exec::serve(launch.name.clone(), context.clone(), &tasks)
+        let context = ApplicationContext::new(&spec, network.as_ref())?;
+        exec::serve(spec.name.clone(), context.clone(), &tasks)
             .context("cannot open the socket for 'meshstore exec'")?;
-        application::start(&launch, &context, notify_socket)
+        application::start(&spec, &context, notify_socket)
     };
-    let limit = launch.start_timeout.unwrap_or(Duration::MAX);
+    let limit = spec.start_timeout.unwrap_or(Duration::MAX);
     let child = tokio::select! {
         child = timeout(limit, start) => child.unwrap_or_else(|_| Err(not_ready(limit))).map(Some),
         result = &mut proxy => Err(early_exit(result)),
@@ -125,7 +125,7 @@ pub async fn run(
             application.exited.cancel();
             Err(early_exit((&mut proxy).await))
         }
-        () = signals.terminated(launch.stop_signal) => Ok(None),
+        () = signals.terminated(spec.stop_signal) => Ok(None),
     };
     let status = match child {
         Ok(Some(child)) => {
@@ -139,7 +139,7 @@ pub async fn run(
             let netns = network.as_ref().map(NetworkNamespace::netns_id);
             let holder = network.as_ref().and_then(NetworkNamespace::holder_pid);
             let daemons = match &sockets {
-                _ if launch.waits_for_daemon => DaemonPolicy::Await,
+                _ if spec.waits_for_daemon => DaemonPolicy::Await,
                 Some(sockets) if has_ports => {
                     let registered = application.registered.clone();
                     let proc_net = sockets.proc_net();
@@ -149,7 +149,7 @@ pub async fn run(
                 }
                 _ => DaemonPolicy::Ignore,
             };
-            let process = ApplicationProcess::new(child, netns, holder, daemons, launch.stop_signal);
+            let process = ApplicationProcess::new(child, netns, holder, daemons, spec.stop_signal);
             supervise(process, &mut signals, &mut proxy, network.as_mut(), (&application, &stop)).await.map(Some)
         }
         Ok(None) => Ok(None),
@@ -161,7 +161,7 @@ pub async fn run(
         // The application has exited, so a later failure of its proxy no longer matters.
         tokio::select! {
             _exited = &mut proxy => {}
-            () = signals.terminated(launch.stop_signal) => {
+            () = signals.terminated(spec.stop_signal) => {
                 // It may be the signal that has terminated the application: a terminal sends it to both.
                 let _exited = timeout(ABORT_DELAY, &mut proxy).await;
                 proxy.abort();

@@ -12,7 +12,7 @@ use std::{
 };
 
 use anyhow::Context;
-use proxy::{AppRoute, AppRouteV6, Capture, Egress, HealthCheck, HotRestart, SocketRequest};
+use proxy::{Capture, Egress, HealthCheck, HotRestart, InboundUpstream, InboundUpstreamV6, SocketRequest};
 use serde::{Deserialize, Serialize};
 use tasks::TaskGroup;
 use tokio::sync::mpsc;
@@ -83,14 +83,14 @@ impl NamespaceSockets {
         !self.udp_ports.is_empty()
     }
 
-    /// The route from the proxy to the application.
-    pub fn route(&self, publishes_loopback: bool) -> AppRoute {
+    /// How the proxy connects to the application.
+    pub fn upstream(&self, publishes_loopback: bool) -> InboundUpstream {
         let NamespaceLayout { addresses, has_ipv6, .. } = &self.layout;
-        AppRoute {
+        InboundUpstream {
             source: CALLER,
             destination: addresses[0],
             proc_net: Some(self.proc_net()),
-            ipv6: has_ipv6.then_some(AppRouteV6 { source: CALLER_V6, destination: OWN_V6 }),
+            ipv6: has_ipv6.then_some(InboundUpstreamV6 { source: CALLER_V6, destination: OWN_V6 }),
             mark: Some(INBOUND_MARK),
             publishes_loopback,
             explicit_ports: Vec::new(),

@@ -37,7 +37,7 @@ use crate::{
 /// Timeout for creating a network namespace.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the namespace holder to terminate all other processes and exit.
-const CLOSE_DEADLINE: Duration = Duration::from_secs(15);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The settings of an application's namespaces.
 #[derive(Debug)]
@@ -184,7 +184,7 @@ impl NetworkNamespace {
     pub(super) async fn close(mut self) {
         // The namespace holder reads EOF on its standard input.
         let _closed = shutdown(&self.socket, Shutdown::Both);
-        if !matches!(timeout(CLOSE_DEADLINE, self.holder.wait()).await, Ok(Ok(status)) if status.success()) {
+        if !matches!(timeout(CLOSE_TIMEOUT, self.holder.wait()).await, Ok(Ok(status)) if status.success()) {
             // Another process has killed it.
             let netns_id = self.netns_id.clone();
             let _exited = tokio::task::spawn_blocking(move || processes::terminate_all(&netns_id)).await;

@@ -18,9 +18,9 @@ use super::signals::{StopSignal, is_from_terminal};
 /// In the environment of a command of `meshstore exec` and of its descendants, which do not count as the application.
 pub(super) const EXEC_VARIABLE: &str = "MESHSTORE_EXEC";
 /// How long processes may take to exit after SIGTERM. Then they are killed.
-const STOP_DEADLINE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long killed processes may take to exit.
-const KILL_DEADLINE: Duration = Duration::from_secs(2);
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_millis(20);
 /// How often the orphans of an application are checked. They are no children of this process.
 const ORPHAN_INTERVAL: Duration = Duration::from_millis(100);
@@ -34,11 +34,11 @@ pub(super) fn netns_of(process: &str) -> io::Result<PathBuf> {
 
 /// Terminates all processes in a network namespace except this one: by SIGTERM, then by SIGKILL.
 pub(super) fn terminate_all(netns: &Path) {
-    for (signal, deadline) in [(Signal::TERM, STOP_DEADLINE), (Signal::KILL, KILL_DEADLINE)] {
+    for (signal, deadline) in [(Signal::TERM, STOP_TIMEOUT), (Signal::KILL, KILL_TIMEOUT)] {
         let end = Instant::now() + deadline;
         let mut signalled = Vec::new();
         loop {
-            let left = members(netns);
+            let left = processes_in(netns);
             if left.is_empty() {
                 return;
             }
@@ -55,7 +55,7 @@ pub(super) fn terminate_all(netns: &Path) {
     }
 }
 
-fn members(netns: &Path) -> Vec<Pid> {
+fn processes_in(netns: &Path) -> Vec<Pid> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let others = names.filter_map(|name| Some((Pid::from_raw(name.parse().ok()?)?, name)));
@@ -161,13 +161,13 @@ impl ApplicationProcess {
         matches!(self.daemons, DaemonPolicy::Await)
     }
 
-    /// Signals the daemons that a stopped one has left, [`STOP_DEADLINE`] after that has exited. Until then they may be cleaning up.
+    /// Signals the daemons that a stopped one has left, [`STOP_TIMEOUT`] after that has exited. Until then they may be cleaning up.
     /// One that remains is a successor, such as nginx's new master.
     fn stop_remaining_daemons(&mut self, netns: &Path) {
         let is_stopping =
             |(process, is_handled): (&Pid, &bool)| is_in(*process, netns) && (*is_handled || is_detached(*process));
         if self.signalled.iter().any(is_stopping) {
-            self.next_stop = Some(Instant::now() + STOP_DEADLINE);
+            self.next_stop = Some(Instant::now() + STOP_TIMEOUT);
         } else if self.next_stop.is_some_and(|due| Instant::now() >= due) {
             self.stop(self.recipients(false));
         }
@@ -194,7 +194,7 @@ impl ApplicationProcess {
                 "the application has exited, so its daemon is terminated: --wait-for-daemon keeps it running"
             );
         }
-        if members(netns).into_iter().any(|process| is_from_exec(process, netns)) {
+        if processes_in(netns).into_iter().any(|process| is_from_exec(process, netns)) {
             tracing::warn!("the application has exited, so the processes of 'meshstore exec' are terminated");
         }
     }
@@ -217,7 +217,7 @@ impl ApplicationProcess {
 
     /// Sends each process the stop signal, once. One that does not handle that gets SIGTERM.
     fn stop(&mut self, processes: Vec<Pid>) {
-        self.next_stop = Some(Instant::now() + STOP_DEADLINE);
+        self.next_stop = Some(Instant::now() + STOP_TIMEOUT);
         let signal = self.stop_signal.into();
         for process in processes {
             let Entry::Vacant(entry) = self.signalled.entry(process) else { continue };
@@ -239,7 +239,10 @@ impl ApplicationProcess {
 
 /// The processes that the application has left in its network namespace.
 fn orphans(netns: &Path, holder: Option<Pid>) -> Vec<Pid> {
-    members(netns).into_iter().filter(|process| Some(*process) != holder && !is_from_exec(*process, netns)).collect()
+    processes_in(netns)
+        .into_iter()
+        .filter(|process| Some(*process) != holder && !is_from_exec(*process, netns))
+        .collect()
 }
 
 /// Its ancestors in the namespace count too, since `su` and `sudo` clear the environment.

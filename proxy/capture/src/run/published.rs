@@ -1,8 +1,8 @@
 //! The UDP ports of an application that `--udp-port` opens on its host. Their datagrams are neither encrypted nor authenticated.
 //!
 //! - The application sees each client's own address. A client on the host's loopback has the host's address, as with TCP.
-//! - A datagram arrives at the address that its client has called, so a socket that is bound to another one does not get it.
-//! - A response to a recent client leaves from the address and port that it has called, whatever the egress policy says.
+//! - A datagram arrives at its original destination address, so a socket that is bound to another one does not get it.
+//! - A response to a recent client leaves from the original destination address and port, whatever the egress policy says.
 
 use std::{
     io::{self, IoSlice, IoSliceMut},
@@ -46,7 +46,7 @@ pub(super) struct PublishedPort {
 #[derive(Clone, Copy, Debug)]
 struct Client {
     address: SockaddrIn,
-    /// The address of the host that it has called.
+    /// The original destination: an address of the host.
     local: Ipv4Addr,
     seen: Instant,
 }
@@ -89,11 +89,11 @@ impl PublishedPort {
                 visible.set_ip(self.application.ip());
             }
             self.clients.insert(visible, client);
-            let mut called = SocketAddr::from((client.local, self.application.port()));
-            if called.ip().is_loopback() {
-                called = self.application;
+            let mut destination = SocketAddr::from((client.local, self.application.port()));
+            if destination.ip().is_loopback() {
+                destination = self.application;
             }
-            packets.udp(visible, called, &buffer[..length]);
+            packets.udp(visible, destination, &buffer[..length]);
         }
     }
 

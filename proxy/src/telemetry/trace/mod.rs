@@ -51,8 +51,8 @@ impl Trace {
         if incoming.context.is_none() {
             context::remove_state(headers);
         }
-        let begun = || (rand::random(), 0);
-        let (id, parent) = incoming.context.map_or_else(begun, |SpanContext { trace, span }| (trace, span));
+        let new_trace = || (rand::random(), 0);
+        let (id, parent) = incoming.context.map_or_else(new_trace, |SpanContext { trace, span }| (trace, span));
         let (has_server_span, has_client_spans) = span_kinds(tracing, config);
         let server_span_id = has_server_span.then(context::new_id);
         let trace = Self {
@@ -93,12 +93,12 @@ impl Telemetry {
     pub(crate) fn trace(
         &self,
         tracing: &Tracing,
-        record: &StreamInfo,
+        stream_info: &StreamInfo,
         trace: &Trace,
         client_spans: Option<&ClientSpans>,
     ) {
-        let Some(http) = &record.http else { return };
-        for span in (SpanBuilder { record, http, tracing, trace }).spans(client_spans) {
+        let Some(http) = &stream_info.http else { return };
+        for span in (SpanBuilder { stream_info, http, tracing, trace }).spans(client_spans) {
             self.spans.push((tracing.target.clone(), span));
         }
     }
@@ -121,10 +121,10 @@ pub(crate) struct ClientSpans {
 #[derive(Debug)]
 pub(crate) struct ClientSpan {
     pub(crate) id: u64,
-    pub(crate) begun: SystemTime,
+    pub(crate) start_time: SystemTime,
     pub(crate) endpoint: SocketAddr,
     /// When the response's head arrived, or the attempt failed.
-    pub(crate) ended: Option<SystemTime>,
+    pub(crate) end_time: Option<SystemTime>,
     /// The response's status, or why there is none.
     pub(crate) outcome: Result<u16, String>,
 }
@@ -136,13 +136,13 @@ impl ClientSpans {
             SpanContext { trace: self.trace, span: id }.inject(headers);
         }
         let outcome = Err("timeout".to_owned());
-        self.spans.push(ClientSpan { id, begun: SystemTime::now(), endpoint, ended: None, outcome });
+        self.spans.push(ClientSpan { id, start_time: SystemTime::now(), endpoint, end_time: None, outcome });
     }
 
     /// Records the outcome of the last one.
     pub(crate) fn end(&mut self, outcome: Result<u16, String>) {
         if let Some(span) = self.spans.last_mut() {
-            (span.ended, span.outcome) = (Some(SystemTime::now()), outcome);
+            (span.end_time, span.outcome) = (Some(SystemTime::now()), outcome);
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{ClientSpan, ClientSpans, Trace};
 
 /// What all spans of a request are made from.
 pub(super) struct SpanBuilder<'a> {
-    pub(super) record: &'a StreamInfo,
+    pub(super) stream_info: &'a StreamInfo,
     pub(super) http: &'a HttpInfo,
     pub(super) tracing: &'a Tracing,
     pub(super) trace: &'a Trace,
@@ -34,12 +34,12 @@ impl SpanBuilder<'_> {
     }
 
     fn server_span(&self, id: u64) -> Span {
-        let record = self.record;
+        let stream_info = self.stream_info;
         let http = self.http;
         let mut attributes = self.attributes();
-        attributes.add("client.address", http.client.unwrap_or(record.connection.peer_address.ip()).to_string());
-        attributes.add("network.peer.address", record.connection.peer_address.ip().to_string());
-        attributes.add("network.peer.port", i64::from(record.connection.peer_address.port()));
+        attributes.add("client.address", http.client.unwrap_or(stream_info.connection.peer_address.ip()).to_string());
+        attributes.add("network.peer.address", stream_info.connection.peer_address.ip().to_string());
+        attributes.add("network.peer.port", i64::from(stream_info.connection.peer_address.port()));
         attributes.response_status(http.status);
         Span {
             name: self.name(false),
@@ -47,22 +47,23 @@ impl SpanBuilder<'_> {
             parent_span_id: parent(self.trace.parent),
             status: self.status(http.status, 500),
             attributes: attributes.0,
-            ..self.span(id, record.started, record.started + record.duration)
+            ..self.span(id, stream_info.started, stream_info.started + stream_info.duration)
         }
     }
 
     fn client_span(&self, attempt: &ClientSpan, index: usize, is_last: bool) -> Span {
-        let record = self.record;
+        let stream_info = self.stream_info;
         let mut attributes = self.attributes();
         attributes.add("network.peer.address", attempt.endpoint.ip().to_string());
         attributes.add("network.peer.port", i64::from(attempt.endpoint.port()));
         if index > 0 {
             attributes.add("http.request.resend_count", i64::try_from(index).unwrap_or(i64::MAX));
         }
-        let end = record.started + record.duration;
-        let end = attempt.ended.filter(|_| !is_last).unwrap_or(end);
+        let end = stream_info.started + stream_info.duration;
+        let end = attempt.end_time.filter(|_| !is_last).unwrap_or(end);
         // Without a server span, a delay before the first attempt would look like the caller's own work.
-        let begun = if index == 0 && self.trace.server_span_id.is_none() { record.started } else { attempt.begun };
+        let start_time =
+            if index == 0 && self.trace.server_span_id.is_none() { stream_info.started } else { attempt.start_time };
         let status = match &attempt.outcome {
             Ok(status) => {
                 attributes.response_status(*status);
@@ -79,13 +80,13 @@ impl SpanBuilder<'_> {
             parent_span_id: parent(self.trace.client_span_parent()),
             status,
             attributes: attributes.0,
-            ..self.span(attempt.id, begun, end)
+            ..self.span(attempt.id, start_time, end)
         }
     }
 
     /// A request that got a local reply.
     fn local_reply_span(&self) -> Span {
-        let record = self.record;
+        let stream_info = self.stream_info;
         let http = self.http;
         let mut attributes = self.attributes();
         attributes.response_status(http.status);
@@ -95,7 +96,7 @@ impl SpanBuilder<'_> {
             parent_span_id: parent(self.trace.parent),
             status: self.status(http.status, 400),
             attributes: attributes.0,
-            ..self.span(super::context::new_id(), record.started, record.started + record.duration)
+            ..self.span(super::context::new_id(), stream_info.started, stream_info.started + stream_info.duration)
         }
     }
 
@@ -114,19 +115,19 @@ impl SpanBuilder<'_> {
 
     /// Method and service. A path would make span names high-cardinality.
     fn name(&self, is_client: bool) -> String {
-        let configured = self.tracing.operation(self.record, is_client && self.trace.server_span_id.is_some());
+        let configured = self.tracing.operation(self.stream_info, is_client && self.trace.server_span_id.is_some());
         configured.filter(|name| !name.is_empty()).unwrap_or_else(|| {
             let method = &self.http.method;
-            let service = &self.record.destination.service.host;
+            let service = &self.stream_info.destination.service.host;
             if service.is_empty() { method.clone() } else { format!("{method} {service}") }
         })
     }
 
     fn attributes(&self) -> Attributes {
-        let Self { record, http, .. } = self;
-        let own = match record.direction {
-            Direction::Inbound => &record.destination.workload,
-            Direction::Outbound => &record.source.workload,
+        let Self { stream_info, http, .. } = self;
+        let own = match stream_info.direction {
+            Direction::Inbound => &stream_info.destination.workload,
+            Direction::Outbound => &stream_info.source.workload,
         };
         let mut all = Attributes::default();
         all.add("http.request.method", http.method.clone());
@@ -134,12 +135,12 @@ impl SpanBuilder<'_> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         all.add("url.path", path.to_owned());
         all.add("url.query", query.to_owned());
-        all.add("url.scheme", if record.connection.tls { "https" } else { "http" }.to_owned());
+        all.add("url.scheme", if stream_info.connection.tls { "https" } else { "http" }.to_owned());
         all.add("server.address", xds::without_port(&http.authority).to_owned());
-        all.add("network.protocol.version", record.protocol().unwrap_or_default().replace("HTTP/", ""));
+        all.add("network.protocol.version", stream_info.protocol().unwrap_or_default().replace("HTTP/", ""));
         all.add("user_agent.original", http.user_agent.clone());
-        all.add("http.request.body.size", i64::try_from(record.bytes_received).unwrap_or(i64::MAX));
-        all.add("http.response.body.size", i64::try_from(record.bytes_sent).unwrap_or(i64::MAX));
+        all.add("http.request.body.size", i64::try_from(stream_info.bytes_received).unwrap_or(i64::MAX));
+        all.add("http.response.body.size", i64::try_from(stream_info.bytes_sent).unwrap_or(i64::MAX));
         if http.grpc {
             all.add("rpc.system", "grpc".to_owned());
         }
@@ -147,14 +148,14 @@ impl SpanBuilder<'_> {
             all.add("rpc.grpc.status_code", i64::from(status));
         }
         all.add("component", "proxy".to_owned());
-        all.add("direction", direction(record).to_owned());
+        all.add("direction", direction(stream_info).to_owned());
         all.add("guid:x-request-id", http.request_id.clone());
-        all.add("response_flags", record.flags.text());
-        all.add("upstream_cluster", record.cluster.clone());
+        all.add("response_flags", stream_info.flags.text());
+        all.add("upstream_cluster", stream_info.cluster.clone());
         all.add("istio.canonical_service", own.canonical_service().to_owned());
         all.add("istio.canonical_revision", own.canonical_revision().to_owned());
         all.add("istio.namespace", own.namespace.clone());
-        for (name, value) in self.tracing.tags(record) {
+        for (name, value) in self.tracing.tags(stream_info) {
             all.add(name, value);
         }
         all
@@ -166,14 +167,14 @@ impl SpanBuilder<'_> {
         if grpc.is_none() && status != 0 && status < error_from {
             return None;
         }
-        let flags = self.record.flags.text();
+        let flags = self.stream_info.flags.text();
         let reason = self.http.details.clone().or_else(|| (flags != "-").then(|| format!("response flags {flags}")));
         Some(failed(reason.unwrap_or_default()))
     }
 }
 
-fn direction(record: &StreamInfo) -> &'static str {
-    match record.direction {
+fn direction(stream_info: &StreamInfo) -> &'static str {
+    match stream_info.direction {
         Direction::Inbound => "inbound",
         Direction::Outbound => "outbound",
     }

@@ -53,12 +53,12 @@ impl HostSet {
     #[expect(clippy::cast_precision_loss, reason = "without slow start, weights have 32 bits")]
     pub(super) fn hashing(table: ConsistentHash, localities: &[(u32, Vec<WeightedHost>)]) -> Self {
         let all: f64 = localities.iter().map(|(weight, _)| f64::from(*weight)).sum();
-        let shares = localities.iter().flat_map(|(weight, hosts)| {
-            let share = f64::from(*weight) / all;
+        let normalized_weights = localities.iter().flat_map(|(weight, hosts)| {
+            let normalized_locality_weight = f64::from(*weight) / all;
             let sum = hosts.iter().map(|host| host.weight as f64).sum::<f64>();
-            hosts.iter().map(move |host| (host.id.hash_key(), host.weight as f64 * share / sum))
+            hosts.iter().map(move |host| (host.id.hash_key(), host.weight as f64 * normalized_locality_weight / sum))
         });
-        let table = ConsistentHashTable::new(table, &shares.collect::<Vec<_>>());
+        let table = ConsistentHashTable::new(table, &normalized_weights.collect::<Vec<_>>());
         Self::new(localities.iter().flat_map(|(_, hosts)| hosts), Method::Hash(table))
     }
 

@@ -41,12 +41,12 @@ fn modulo(hash: u64, size: usize) -> usize {
 
 fn ring(hosts: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u32)> {
     // The size gives the smallest weight a whole number of points.
-    let least = hosts.iter().map(|(_, share)| *share).fold(1.0, f64::min);
+    let least = hosts.iter().map(|(_, normalized_weight)| *normalized_weight).fold(1.0, f64::min);
     let size = ((least * f64::from(size_min)).ceil() / least).min(size_max.into());
     let mut points = Vec::new();
     let mut target_hashes = 0.0;
-    for (host, (address, share)) in (0..).zip(hosts) {
-        target_hashes += size * share;
+    for (host, (address, normalized_weight)) in (0..).zip(hosts) {
+        target_hashes += size * normalized_weight;
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "from 0 to about `size_max`")]
         let count = target_hashes.ceil() as usize - points.len();
         points.extend((0..count).map(|number| (xxhash(0, format!("{address}_{number}").as_bytes()), host)));
@@ -60,21 +60,21 @@ struct Permutation {
     host: u32,
     slot: usize,
     skip: usize,
-    share: f64,
-    /// It claims a slot when `round * share` reaches this, which then grows by the largest normalized weight.
+    normalized_weight: f64,
+    /// It claims a slot when `round * normalized_weight` reaches this, which then grows by the largest normalized weight.
     target_weight: f64,
 }
 
 fn maglev(hosts: &[(String, f64)], size: usize) -> Vec<u32> {
     const FREE: u32 = u32::MAX;
-    let share_max = hosts.iter().map(|(_, share)| *share).fold(0.0, f64::max);
-    let permutations = (0..).zip(hosts).map(|(host, (address, share))| {
+    let max_normalized_weight = hosts.iter().map(|(_, normalized_weight)| *normalized_weight).fold(0.0, f64::max);
+    let permutations = (0..).zip(hosts).map(|(host, (address, normalized_weight))| {
         let [start, skip] = [0, 1].map(|seed| xxhash(seed, address.as_bytes()));
         Permutation {
             host,
             slot: modulo(start, size),
             skip: modulo(skip, size - 1) + 1,
-            share: *share,
+            normalized_weight: *normalized_weight,
             target_weight: 0.0,
         }
     });
@@ -87,14 +87,14 @@ fn maglev(hosts: &[(String, f64)], size: usize) -> Vec<u32> {
         round += 1.0;
         for permutation in permutations
             .iter_mut()
-            .filter(|permutation| round * permutation.share >= permutation.target_weight)
+            .filter(|permutation| round * permutation.normalized_weight >= permutation.target_weight)
             .take(free)
         {
             while table[permutation.slot] != FREE {
                 permutation.slot = (permutation.slot + permutation.skip) % size;
             }
             table[permutation.slot] = permutation.host;
-            permutation.target_weight += share_max;
+            permutation.target_weight += max_normalized_weight;
             free -= 1;
         }
     }
@@ -109,8 +109,11 @@ mod tests {
         [ConsistentHash::Ring { size_min: 1_024, size_max: 1 << 20 }, ConsistentHash::Maglev { size: 65_537 }];
 
     /// The hosts of 1,000 keys.
-    fn assigned(kind: ConsistentHash, shares: &[f64]) -> Vec<usize> {
-        let hosts: Vec<_> = (1..).zip(shares).map(|(octet, share)| (format!("10.0.0.{octet}:80"), *share)).collect();
+    fn assigned(kind: ConsistentHash, normalized_weights: &[f64]) -> Vec<usize> {
+        let hosts: Vec<_> = (1..)
+            .zip(normalized_weights)
+            .map(|(octet, normalized_weight)| (format!("10.0.0.{octet}:80"), *normalized_weight))
+            .collect();
         let table = ConsistentHashTable::new(kind, &hosts);
         (0..1_000_u32).map(|key| table.host(xxhash(0, &key.to_le_bytes()), 0)).collect()
     }

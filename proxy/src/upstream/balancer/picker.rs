@@ -33,7 +33,7 @@ pub(super) struct Picker {
 struct Priority {
     /// One, or one for each locality.
     groups: Vec<HostSet>,
-    shares: Weights,
+    locality_weights: Weights,
 }
 
 /// An endpoint at the time the picker is built. Its health may change meanwhile, so it is read once.
@@ -126,7 +126,7 @@ impl Priority {
     /// `None` without a usable endpoint.
     fn new(settings: &LoadBalancerConfig, candidates: &[Candidate<'_>], load: Load) -> Option<Self> {
         let mut localities = Vec::new();
-        let mut shares = Vec::new();
+        let mut locality_weights = Vec::new();
         for locality in candidates.chunk_by(|left, right| {
             !settings.locality_weighted || left.lb_endpoint.locality == right.lb_endpoint.locality
         }) {
@@ -134,7 +134,7 @@ impl Priority {
             let usable = locality.iter().filter(|candidate| load.panics || candidate.age.is_some());
             let hosts: Vec<_> = usable.map(|candidate| candidate.host(settings)).collect();
             if weight > 0 && !hosts.is_empty() {
-                shares.push(
+                locality_weights.push(
                     u64::from(weight) * HostCounts { healthy: hosts.len(), all: locality.len() }.availability() as u64,
                 );
                 localities.push((weight, hosts));
@@ -145,10 +145,13 @@ impl Priority {
         }
         // A key must stay in its locality, so all localities are in one table.
         if let Algorithm::Hash(table) = settings.algorithm {
-            return Some(Self { groups: vec![HostSet::hashing(table, &localities)], shares: Weights::new(&[1]) });
+            return Some(Self {
+                groups: vec![HostSet::hashing(table, &localities)],
+                locality_weights: Weights::new(&[1]),
+            });
         }
         let groups = localities.iter().map(|(_, hosts)| HostSet::weighted(settings.algorithm, hosts)).collect();
-        Some(Self { groups, shares: Weights::new(&shares) })
+        Some(Self { groups, locality_weights: Weights::new(&locality_weights) })
     }
 
     fn pick<'a>(
@@ -157,7 +160,7 @@ impl Priority {
         hash: Option<u64>,
         accepts: impl Fn(&Endpoint) -> bool,
     ) -> Option<&'a Arc<Endpoint>> {
-        let (before, from_sampled) = self.groups.split_at(self.shares.sample());
+        let (before, from_sampled) = self.groups.split_at(self.locality_weights.sample());
         from_sampled.iter().chain(before).find_map(|group| group.pick(lb_endpoints, hash, &accepts))
     }
 }

@@ -117,7 +117,7 @@ fn deadlines_are_relative_to_the_opening_of_the_stream() {
     assert!(deadline_from_wire(seen, u64::MAX).is_none_or(|deadline| deadline > seen));
 }
 
-fn any_at() -> impl Strategy<Value = Option<pb::LogId>> {
+fn any_log_id() -> impl Strategy<Value = Option<pb::LogId>> {
     proptest::option::of(
         (0..9_u64, prop_oneof![0..9_u64, Just(u64::MAX)]).prop_map(|(term, index)| pb::LogId { term, index }),
     )
@@ -126,8 +126,8 @@ fn any_at() -> impl Strategy<Value = Option<pb::LogId>> {
 proptest! {
     #[test]
     fn any_message_is_a_request_or_an_error(
-        prev_log_id in any_at(),
-        leader_commit in any_at(),
+        prev_log_id in any_log_id(),
+        leader_commit in any_log_id(),
         ids in vec((0..9_u64, 0..9_u64), 0..4),
         noise in proptest::option::of(vec(any::<u8>(), 0..40)),
     ) {

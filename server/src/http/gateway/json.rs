@@ -17,7 +17,7 @@ pub(crate) enum JsonError {
     /// The JSON is incomplete. The message is Go's, as in etcd's gateway.
     #[error("unexpected EOF")]
     Truncated,
-    /// The JSON does not fit the message.
+    /// The JSON does not match the message's schema.
     #[error("{0}")]
     Invalid(String),
     /// The JSON is longer than any request may be.

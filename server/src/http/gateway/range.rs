@@ -48,7 +48,7 @@ pub(crate) async fn to_json(
     if first.header.is_some() {
         return to_text(&output, first.encode_to_vec().into()).map(RangeBody::Buffered);
     }
-    let writer = Writer { output, pages, has_keys: false };
+    let writer = RangeJsonWriter { output, pages, has_keys: false };
     Ok(RangeBody::Streamed(stream::unfold(Some((writer, Some(first))), |state| async {
         let (mut writer, first) = state?;
         match writer.step(first).await {
@@ -64,14 +64,14 @@ async fn next(pages: &mut Streaming<Bytes>) -> Result<RangeResponse, Status> {
     Ok(page.range_response.unwrap_or_default())
 }
 
-struct Writer {
+struct RangeJsonWriter {
     output: MessageDescriptor,
     pages: Streaming<Bytes>,
     /// Keys were written already.
     has_keys: bool,
 }
 
-impl Writer {
+impl RangeJsonWriter {
     /// The text of the next page, and whether it is the last. `first`: a page that was read already.
     async fn step(&mut self, first: Option<RangeResponse>) -> Result<(Bytes, bool), Status> {
         const KEYS: &[u8] = br#"{"kvs":["#;

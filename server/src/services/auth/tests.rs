@@ -178,12 +178,12 @@ async fn a_login_returns_a_token_in_etcds_format() {
 async fn a_failed_login_does_not_reveal_the_reason() {
     let server = Server::start().await;
     let add = pb::AuthUserAddRequest {
-        name: "certified".into(),
+        name: "passwordless".into(),
         options: Some(authpb::UserAddOptions { no_password: true }),
         ..Default::default()
     };
     server.auth().user_add(server.as_user("root").await.with(add)).await.expect("new");
-    for (name, password) in [("user", "wrong"), ("user", ""), ("nobody", "user"), ("", ""), ("certified", "")] {
+    for (name, password) in [("user", "wrong"), ("user", ""), ("nobody", "user"), ("", ""), ("passwordless", "")] {
         assert_rejected(server.log_in(name, password).await, AUTH_FAILED);
     }
     let long = "x".repeat(100);

@@ -254,7 +254,9 @@ impl ServerWatchStream {
                         ..Default::default()
                     }));
                 }
-                store::WatchResponse::Progress { revision, of_all } => self.progress(revision, of_all, &mut batch),
+                store::WatchResponse::Progress { revision, all_started } => {
+                    self.progress(revision, all_started, &mut batch);
+                }
             }
             next = if batch.len() < BATCH_DELIVERIES_MAX { self.stream.ready() } else { None };
         }
@@ -292,10 +294,10 @@ impl ServerWatchStream {
         }
     }
 
-    fn progress(&mut self, revision: Revision, of_all: bool, batch: &mut Vec<WatchMessage>) {
+    fn progress(&mut self, revision: Revision, all_started: bool, batch: &mut Vec<WatchMessage>) {
         let progress_requested = std::mem::take(&mut self.progress_requested);
         let mut ids = Vec::new();
-        if progress_requested.by_client && of_all {
+        if progress_requested.by_client && all_started {
             ids.push(INVALID_WATCH_ID);
         }
         if progress_requested.by_interval {

@@ -42,12 +42,12 @@ pub(super) async fn run(context: &Context, flags: &CheckFlags, prefix: &str) -> 
     require_no_keys(first, prefix).await?;
     let spec = KeyValueSpec { prefix: prefix.to_owned(), key_bytes: 256, value_bytes: 1024 };
     let pacer = Pacer::new(clients.len());
-    let wanted = rate(flags.load);
+    let target_rate = rate(flags.load);
     let (outcome, interrupted) = {
         let mut interrupted = false;
         let pacing = async {
             tokio::select! {
-                () = write_at_rate(wanted, &pacer) => {}
+                () = write_at_rate(target_rate, &pacer) => {}
                 _ = tokio::signal::ctrl_c() => interrupted = true,
             }
         };
@@ -57,7 +57,7 @@ pub(super) async fn run(context: &Context, flags: &CheckFlags, prefix: &str) -> 
     if interrupted {
         return Err(Failure::error("interrupted; the keys are deleted"));
     }
-    report(&outcome, wanted)
+    report(&outcome, target_rate)
 }
 
 /// Starts `rate` writes per second until the time is up.
@@ -65,19 +65,19 @@ async fn write_at_rate(rate: u32, pacer: &Pacer) {
     let mut progress = ProgressBar::new(TEST.as_secs());
     let started = Instant::now();
     let mut ticks = interval(TICK);
-    let mut wanted = 0_u64;
+    let mut scheduled = 0_u64;
     while started.elapsed() < TEST {
         ticks.tick().await;
         let elapsed = started.elapsed();
         let due = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).saturating_mul(rate.into()) / 1000;
-        pacer.start(usize::try_from(due - wanted).unwrap_or(usize::MAX));
-        wanted = due;
+        pacer.start(usize::try_from(due - scheduled).unwrap_or(usize::MAX));
+        scheduled = due;
         progress.show("writing", elapsed.as_secs());
     }
 }
 
 /// Prints the results like etcdctl, and fails if the cluster was too slow.
-fn report(outcome: &LoadResult, wanted: u32) -> Result<(), Failure> {
+fn report(outcome: &LoadResult, target_rate: u32) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     let mut passed = outcome.errors.is_empty();
     if !passed {
@@ -93,7 +93,7 @@ fn report(outcome: &LoadResult, wanted: u32) -> Result<(), Failure> {
     let rate = outcome.rate();
     let slowest = outcome.slowest();
     let deviation = outcome.standard_deviation();
-    let good = rate > RATE_FRACTION_MIN * f64::from(wanted);
+    let good = rate > RATE_FRACTION_MIN * f64::from(target_rate);
     let whole = rate.floor() + 1.0;
     print_check(
         good,

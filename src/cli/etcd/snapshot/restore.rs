@@ -114,19 +114,19 @@ fn summary(restored: &RestoreSummary, data_dir: &str) -> String {
 fn revoked_lines(revoked: &UnusedTokens) -> Vec<String> {
     /// Maximum number of service accounts that are named.
     const NAMED_MAX: usize = 20;
-    let account = |(id, count): (&SpiffeId, &usize)| {
+    let describe = |(id, count): (&SpiffeId, &usize)| {
         let name = id
             .service_account()
-            .map_or_else(|| id.to_string(), |(namespace, account)| format!("{namespace}/{account}"));
+            .map_or_else(|| id.to_string(), |(namespace, service_account)| format!("{namespace}/{service_account}"));
         if *count > 1 { format!("{name} ({count})") } else { name }
     };
-    let mut accounts: Vec<_> = revoked.tokens.iter().take(NAMED_MAX).map(account).collect();
+    let mut service_accounts: Vec<_> = revoked.tokens.iter().take(NAMED_MAX).map(describe).collect();
     if let Some(more) = revoked.tokens.len().checked_sub(NAMED_MAX).filter(|more| *more > 0) {
-        accounts.push(format!("{more} more service accounts"));
+        service_accounts.push(format!("{more} more service accounts"));
     }
     let mut lines = vec!["All earlier join tokens are invalid, since they may have been used already".to_owned()];
-    if !accounts.is_empty() {
-        lines.push(format!("- unused join tokens of {}: make others with", accounts.join(", ")));
+    if !service_accounts.is_empty() {
+        lines.push(format!("- unused join tokens of {}: make others with", service_accounts.join(", ")));
         lines.push("  meshstore cluster token create NAMESPACE/SERVICE_ACCOUNT".to_owned());
     }
     if !revoked.member_tokens.is_empty() {

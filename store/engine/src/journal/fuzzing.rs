@@ -51,16 +51,16 @@ fn open(dir: &Path) -> Result<Journal, EngineError> {
 /// # Panics
 /// If it does neither.
 pub fn journal(bytes: &[u8]) {
-    let Some((repair, changes)) = bytes.split_first() else { return };
+    let Some((repair, mutations)) = bytes.split_first() else { return };
     let dir = tempfile::tempdir().expect("a temporary directory");
     let total: usize = SAMPLE.iter().map(|(_, content)| content.len()).sum();
     let mut files = SAMPLE.clone();
-    for change in changes.chunks_exact(MUTATION_BYTES) {
-        let mut position = usize::from(u16::from_be_bytes([change[0], change[1]])) % total;
+    for mutation in mutations.chunks_exact(MUTATION_BYTES) {
+        let mut position = usize::from(u16::from_be_bytes([mutation[0], mutation[1]])) % total;
         for (_, content) in &mut files {
             match content.get_mut(position) {
                 Some(byte) => {
-                    *byte = change[2];
+                    *byte = mutation[2];
                     break;
                 }
                 None => position -= content.len(),
@@ -125,8 +125,8 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(400))]
 
         #[test]
-        fn a_changed_journal_is_opened_or_corrupt(repair: u8, changes in vec(any::<[u8; MUTATION_BYTES]>(), 0..6)) {
-            journal(&[&[repair][..], &changes.concat()].concat());
+        fn a_changed_journal_is_opened_or_corrupt(repair: u8, mutations in vec(any::<[u8; MUTATION_BYTES]>(), 0..6)) {
+            journal(&[&[repair][..], &mutations.concat()].concat());
         }
     }
 }

@@ -230,7 +230,7 @@ impl FrameReader {
         Ok(Some(frame))
     }
 
-    /// Checks that the bytes after the last complete frame can be the rest of a torn write.
+    /// Checks that the bytes after the last complete frame can be the remains of a torn write.
     ///
     /// # Errors
     /// They cannot: the segment is corrupt.

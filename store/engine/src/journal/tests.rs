@@ -50,7 +50,7 @@ fn segments(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Waits until at most `max` segments are left. They are deleted in the background.
-fn left(dir: &Path, max: usize) {
+fn wait_for_removal(dir: &Path, max: usize) {
     for _ in 0..1000 {
         if segments(dir).len() <= max {
             return;
@@ -61,7 +61,7 @@ fn left(dir: &Path, max: usize) {
 }
 
 /// A directory with ten rows of `bytes` bytes, each in its own frame, and the position of the last frame in its file.
-fn ten(bytes: usize) -> (tempfile::TempDir, Range<usize>) {
+fn journal_with_ten_rows(bytes: usize) -> (tempfile::TempDir, Range<usize>) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let journal = Journal::open(dir.path(), &[LOG, META]).expect("a fresh directory");
     let at = || usize::try_from(journal.0.writer.lock().at).expect("small");
@@ -84,7 +84,7 @@ fn the_oldest_segments_are_removed_and_their_live_rows_are_moved() {
             purge(&journal, key - 9);
         }
     }
-    left(dir.path(), 3);
+    wait_for_removal(dir.path(), 3);
     assert!(journal.disk_bytes() < 4 * (SMALL_BYTES + PREALLOCATED_BYTES as u64), "{}", journal.disk_bytes());
     let check = |journal: &Journal| {
         assert_eq!(keys(journal, LOG), (390..400).collect::<Vec<_>>());
@@ -101,11 +101,11 @@ fn a_snapshot_is_readable_after_its_segment_is_removed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let journal = open(dir.path()).expect("a fresh directory");
     put(&journal, LOG, 0, b"first");
-    let pinned = journal.snapshot();
+    let snapshot = journal.snapshot();
     (1..200).for_each(|key| put(&journal, LOG, key, &[b'v'; 100]));
     purge(&journal, 199);
-    left(dir.path(), 1);
-    assert_eq!(pinned.get(LOG, &0_u64.to_be_bytes()).expect("read").as_deref(), Some(&b"first"[..]));
+    wait_for_removal(dir.path(), 1);
+    assert_eq!(snapshot.get(LOG, &0_u64.to_be_bytes()).expect("read").as_deref(), Some(&b"first"[..]));
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_second_process_is_locked_out() {
 
 #[test]
 fn a_write_torn_at_any_sector_is_discarded_and_the_journal_continues() {
-    let (whole, Range { start, end }) = ten(3000);
+    let (whole, Range { start, end }) = journal_with_ten_rows(3000);
     let file = segments(whole.path()).pop().expect("a segment");
     let content = fs::read(&file).expect("readable");
     // A power loss can lose any of the last frame's sectors.
@@ -153,7 +153,7 @@ fn a_write_torn_at_any_sector_is_discarded_and_the_journal_continues() {
 #[test]
 fn a_file_that_ends_within_the_last_frame_was_being_written() {
     for cut in [1, 40, 100, 500, 1000, 3000] {
-        let (dir, last) = ten(3000);
+        let (dir, last) = journal_with_ten_rows(3000);
         let file = segments(dir.path()).pop().expect("a segment");
         OpenOptions::new()
             .write(true)
@@ -167,7 +167,7 @@ fn a_file_that_ends_within_the_last_frame_was_being_written() {
 
 #[test]
 fn any_bit_flip_is_reported_as_corruption_with_the_file_name() {
-    let (whole, last) = ten(40);
+    let (whole, last) = journal_with_ten_rows(40);
     let file = segments(whole.path()).pop().expect("a segment");
     let content = fs::read(&file).expect("readable");
     for at in 0..last.end {
@@ -189,7 +189,7 @@ fn any_bit_flip_is_reported_as_corruption_with_the_file_name() {
 
 #[test]
 fn a_value_corrupted_while_the_journal_is_open_is_not_returned() {
-    let (dir, _) = ten(2000);
+    let (dir, _) = journal_with_ten_rows(2000);
     let journal = Journal::open(dir.path(), &[LOG, META]).expect("intact");
     let file = segments(dir.path()).pop().expect("a segment");
     let file = OpenOptions::new().write(true).open(&file).expect("there");
@@ -239,7 +239,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
     fn no_file_makes_the_parser_panic(content in vec(any::<u8>(), 0..2000), at in 0_usize..2000) {
-        let (dir, _) = ten(10);
+        let (dir, _) = journal_with_ten_rows(10);
         let file = segments(dir.path()).pop().expect("a segment");
         let mut bytes = fs::read(&file).expect("readable");
         bytes.truncate(at.max(64));

@@ -27,10 +27,10 @@ fn filled(flushed: bool) -> tempfile::TempDir {
     dir
 }
 
-fn files(dir: &tempfile::TempDir, starts: &str, ends: &str) -> Vec<PathBuf> {
+fn files(dir: &tempfile::TempDir, prefix: &str, suffix: &str) -> Vec<PathBuf> {
     let named = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str()).expect("text");
-        name.starts_with(starts) && name.ends_with(ends)
+        name.starts_with(prefix) && name.ends_with(suffix)
     };
     let mut files: Vec<_> = fs::read_dir(dir).expect("there").map(|entry| entry.expect("readable").path()).collect();
     files.retain(named);

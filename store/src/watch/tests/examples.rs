@@ -170,7 +170,7 @@ async fn progress_follows_its_events_and_reports_whether_all_have_started() {
     );
     stream.watch(request(1, one("a"), at(5))).expect("a free id");
     stream.request_progress();
-    assert!(matches!(next(&mut stream).await, WatchResponse::Progress { of_all: false, .. }));
+    assert!(matches!(next(&mut stream).await, WatchResponse::Progress { all_started: false, .. }));
     fixture.apply(vec![put("a", "2")]);
     assert_eq!(events(&mut stream, 0).await, received_at(4, &["put a=2"]));
     assert!(stream.has_started(WatchId(0), revision(4)) && !stream.has_started(WatchId(1), revision(4)));
@@ -178,7 +178,7 @@ async fn progress_follows_its_events_and_reports_whether_all_have_started() {
     assert_eq!((stream.progress(WatchId(0)), stream.progress(WatchId(1))), (Some(revision(4)), None));
     fixture.apply(vec![put("b", "2")]);
     stream.request_progress();
-    let WatchResponse::Progress { revision: reached, of_all: true } = next(&mut stream).await else {
+    let WatchResponse::Progress { revision: reached, all_started: true } = next(&mut stream).await else {
         panic!("all started")
     };
     assert_eq!(reached, revision(5));

@@ -60,7 +60,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// A watcher, and what it must receive.
-struct Expected {
+struct ModelWatcher {
     request: WatchRequest,
     next: i64,
 }
@@ -71,7 +71,7 @@ struct WatchModelTest {
     other: Fixture,
     model: Model,
     stream: WatchStream,
-    watchers: BTreeMap<i64, Expected>,
+    watchers: BTreeMap<i64, ModelWatcher>,
     progress: Option<Revision>,
 }
 
@@ -123,11 +123,11 @@ impl WatchModelTest {
     fn watch(&mut self, id: i64, keys: KeyRange, start: Option<i64>, filter: Filter, prev_kv: bool) {
         let at = start.map_or(WatchStart::Next, |start| WatchStart::At(Revision::new(start).expect("positive")));
         let request = WatchRequest { id: WatchId(id), keys, start: at, filter, prev_kv };
-        let taken = self.stream.watch(request.clone());
-        assert_eq!(taken.is_err(), self.watchers.contains_key(&id));
-        if taken.is_ok() {
+        let created = self.stream.watch(request.clone());
+        assert_eq!(created.is_err(), self.watchers.contains_key(&id));
+        if created.is_ok() {
             let next = start.unwrap_or(self.model.revision().get() + 1);
-            self.watchers.insert(id, Expected { request, next });
+            self.watchers.insert(id, ModelWatcher { request, next });
         }
     }
 
@@ -153,8 +153,9 @@ impl WatchModelTest {
             }
             WatchResponse::Progress { revision, .. } => {
                 assert!(revision >= self.progress.take().expect("requested"));
-                let is_missing_events =
-                    |watcher: &Expected| self.missing(watcher).is_some_and(|(missing, _)| missing <= revision.get());
+                let is_missing_events = |watcher: &ModelWatcher| {
+                    self.missing(watcher).is_some_and(|(missing, _)| missing <= revision.get())
+                };
                 assert!(!self.watchers.values().any(is_missing_events), "progress overtook its events");
             }
         }
@@ -177,7 +178,7 @@ impl WatchModelTest {
     }
 
     /// The previous key-value must be there if it was requested, unless it is compacted.
-    fn check_previous(&self, watcher: &Expected, revision: i64, key: &bytes::Bytes, delivered: Option<&KeyValue>) {
+    fn check_previous(&self, watcher: &ModelWatcher, revision: i64, key: &bytes::Bytes, delivered: Option<&KeyValue>) {
         let before = usize::try_from(revision - 2).expect("the first revision has no events");
         let expected = self.model.states[before].get(key).filter(|_| watcher.request.prev_kv);
         let compacted = revision - 1 < self.model.compacted;
@@ -185,7 +186,7 @@ impl WatchModelTest {
     }
 
     /// The next revision that a watcher must receive, with its changes.
-    fn missing(&self, watcher: &Expected) -> Option<(i64, Vec<ModelEvent>)> {
+    fn missing(&self, watcher: &ModelWatcher) -> Option<(i64, Vec<ModelEvent>)> {
         (watcher.next..=self.model.revision().get()).find_map(|revision| {
             let events = &self.model.events[usize::try_from(revision - 1).expect("positive")];
             let wanted = |(key, kv): &&ModelEvent| {

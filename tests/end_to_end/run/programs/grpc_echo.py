@@ -17,9 +17,9 @@ import grpc.experimental
 
 def serve(port, name):
     def respond(method, _request, context):
-        ended = threading.Event()
-        if method.endswith("/Slow") and context.add_callback(ended.set):
-            ended.wait(30)
+        terminated = threading.Event()
+        if method.endswith("/Slow") and context.add_callback(terminated.set):
+            terminated.wait(30)
         return name.encode()
 
     class Handler(grpc.GenericRpcHandler):

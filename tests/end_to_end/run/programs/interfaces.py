@@ -1,12 +1,12 @@
-"""Prints the source address for each subnet of its arguments (`OWN_ADDRESS`...), and whether multicast and broadcast loop back there."""
+"""Prints the source address for each subnet of its arguments (`LOCAL_ADDRESS`...), and whether multicast and broadcast loop back there."""
 
 import socket
 import sys
 
 GROUP = "239.1.2.3"
 
-for own in sys.argv[1:]:
-    subnet = own.rsplit(".", 1)[0]
+for local_address in sys.argv[1:]:
+    subnet = local_address.rsplit(".", 1)[0]
     with socket.socket(type=socket.SOCK_DGRAM) as probe:
         probe.connect((f"{subnet}.200", 9))
         print(probe.getsockname()[0])
@@ -14,8 +14,8 @@ for own in sys.argv[1:]:
         udp.settimeout(10)
         udp.bind(("", 7010))
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
-        udp.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(own))
-        udp.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(GROUP) + socket.inet_aton(own))
+        udp.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(local_address))
+        udp.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(GROUP) + socket.inet_aton(local_address))
         for destination in GROUP, f"{subnet}.255":
             udp.sendto(destination.encode(), (destination, 7010))
             print(udp.recvfrom(99))

@@ -18,8 +18,8 @@ def read_to_eof(connection):
     """The bytes that arrive, and then EOF or the name of the error."""
     data = b""
     try:
-        while part := connection.recv(65536):
-            data += part
+        while chunk := connection.recv(65536):
+            data += chunk
         return data, "EOF"
     except OSError as error:
         return data, type(error).__name__
@@ -89,8 +89,8 @@ def serve_http(connection):
         if b"/early" in request[0]:
             connection.sendall(b"HTTP/1.1 202 Accepted\r\nContent-Length: 0\r\n\r\n")
             left = EARLY_BYTES
-            while left and (part := connection.recv(min(left, 65536))):
-                left -= len(part)
+            while left and (chunk := connection.recv(min(left, 65536))):
+                left -= len(chunk)
             seen_by_server.put(left)
             continue
         if b"/until-fin" in request[0]:

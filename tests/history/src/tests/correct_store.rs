@@ -79,7 +79,7 @@ impl CorrectStore {
         }
         let (response, events) = self.state.run(request);
         for (opened, spec) in &self.watches {
-            let wanted = events.iter().filter(|event| spec.wants(event)).cloned();
+            let wanted = events.iter().filter(|event| spec.matches(event)).cloned();
             let events: Vec<_> =
                 wanted.map(|event| Event { prev: event.prev.filter(|_| spec.prev), ..event }).collect();
             if !events.is_empty() {
@@ -118,7 +118,7 @@ impl CorrectStore {
     }
 
     /// Responds to a random applied request. Sometimes the response is lost.
-    pub(crate) fn reply(&mut self, rng: &mut Xoshiro256PlusPlus) {
+    pub(crate) fn respond(&mut self, rng: &mut Xoshiro256PlusPlus) {
         if self.executed.is_empty() {
             return;
         }

@@ -30,14 +30,14 @@ fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
 }
 
 /// The key of the usual request after a change.
-fn key_of(authorizer: &Authorizer, own: &str, body: &'static str, change: Change) -> CacheKey {
+fn key_of(authorizer: &Authorizer, local_id: &str, body: &'static str, change: Change) -> CacheKey {
     let (key, _) = with_request(|request| {
         let mut connection = request.connection.clone();
         change(request.head, &mut connection);
         let request = FilterRequest { head: &mut *request.head, connection: &connection, client: None };
         let body = BufferedBody { bytes: body.into(), received: 4, is_partial: false };
-        let check = authorizer.check_request(&request, own, Some(body)).expect("a check request");
-        authorizer.cache_key(&check, &request, own)
+        let check = authorizer.check_request(&request, local_id, Some(body)).expect("a check request");
+        authorizer.cache_key(&check, &request, local_id)
     });
     key.expect("a key")
 }
@@ -50,7 +50,7 @@ fn a_cached_response_never_serves_another_caller_or_request() {
         ("host", |head, _| set(&mut head.headers, "host", "bank.example.com")),
         ("method", |head, _| head.method = http::Method::DELETE),
         ("query", |head, _| head.uri = http::Uri::from_static("/a/b?c=1&d=3")),
-        ("caller", |_, connection| connection.peer_identity = Some(OWN.into())),
+        ("caller", |_, connection| connection.peer_identity = Some(LOCAL_ID.into())),
         ("no caller", |_, connection| connection.peer_identity = None),
         ("a header inside another", |head, _| {
             head.headers.remove("cookie");
@@ -58,23 +58,23 @@ fn a_cached_response_never_serves_another_caller_or_request() {
         }),
     ];
     for (authorizer, reconfigured) in [(over_http(0), over_http(1)), (over_grpc(0), over_grpc(1))] {
-        let usual = key_of(&authorizer, OWN, "body", |_, _| ());
+        let usual = key_of(&authorizer, LOCAL_ID, "body", |_, _| ());
         for (what, change) in changes {
-            assert_ne!(key_of(&authorizer, OWN, "body", change), usual, "{what}");
+            assert_ne!(key_of(&authorizer, LOCAL_ID, "body", change), usual, "{what}");
         }
-        assert_ne!(key_of(&authorizer, OWN, "bodz", |_, _| ()), usual);
+        assert_ne!(key_of(&authorizer, LOCAL_ID, "bodz", |_, _| ()), usual);
         assert_ne!(key_of(&authorizer, "spiffe://cluster.local/ns/default/sa/db", "body", |_, _| ()), usual);
-        assert_ne!(key_of(&reconfigured, OWN, "body", |_, _| ()), usual);
+        assert_ne!(key_of(&reconfigured, LOCAL_ID, "body", |_, _| ()), usual);
     }
 }
 
 #[test]
 fn equal_requests_have_one_key_at_all_replicas() {
     for authorizer in [over_http(0), over_grpc(0)] {
-        let usual = key_of(&authorizer, OWN, "body", |_, _| ());
+        let usual = key_of(&authorizer, LOCAL_ID, "body", |_, _| ());
         // Each round has other orders of hash maps.
         for _ in 0..20 {
-            let key = key_of(&authorizer, OWN, "body", |head, connection| {
+            let key = key_of(&authorizer, LOCAL_ID, "body", |head, connection| {
                 for name in ["x-request-id", "traceparent", "x-b3-spanid"] {
                     set(&mut head.headers, name, "1");
                 }

@@ -33,7 +33,8 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>) {
     let has_distribute =
         policy.locality(&snapshot.mesh_config).is_some_and(|setting| setting.weights(&caller.labels).is_some());
     // The panic threshold: below this percentage of healthy endpoints, a proxy uses all of them.
-    let panic_threshold = policy.outliers.as_ref().map_or(0, |outliers| outliers.min_health_percent);
+    let panic_threshold =
+        policy.outlier_detection.as_ref().map_or(0, |outlier_detection| outlier_detection.min_health_percent);
     cluster.common_lb_config = Some(CommonLbConfig {
         healthy_panic_threshold: Some(Percent { value: panic_threshold.into() }),
         locality_config_specifier: has_distribute

@@ -99,7 +99,10 @@ pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any>
     let mut options = HttpProtocolOptions {
         common_http_protocol_options: (common != CommonOptions::default()).then_some(common),
         hash_policy: policy.load_balancer.consistent_hash.iter().filter_map(hash_policy).collect(),
-        outlier_detection: policy.outliers.as_ref().and_then(|outliers| errors(&outliers.error_statuses)),
+        outlier_detection: policy
+            .outlier_detection
+            .as_ref()
+            .and_then(|outlier_detection| errors(&outlier_detection.error_statuses)),
         ..Default::default()
     };
     if version.protocol().is_some_and(|protocol| !protocol.is_http()) && options == HttpProtocolOptions::default() {

@@ -50,10 +50,10 @@ pub(super) fn circuit_breakers(policy: &Policy) -> CircuitBreakers {
 }
 
 pub(super) fn outlier_detection(policy: &Policy) -> Option<OutlierDetection> {
-    let outliers = policy.outliers.as_ref()?;
-    let old = Some(outliers.consecutive_errors).filter(|errors| *errors != 0);
-    let errors = outliers.consecutive_5xx_errors.or(old);
-    let gateway = outliers.consecutive_gateway_errors;
+    let outlier_detection = policy.outlier_detection.as_ref()?;
+    let old = Some(outlier_detection.consecutive_errors).filter(|errors| *errors != 0);
+    let errors = outlier_detection.consecutive_5xx_errors.or(old);
+    let gateway = outlier_detection.consecutive_gateway_errors;
     let enforcing = |is_on: bool| number(if is_on { 100 } else { 0 });
     let mut detection = OutlierDetection {
         consecutive_5xx: errors.and_then(number),
@@ -61,17 +61,17 @@ pub(super) fn outlier_detection(policy: &Policy) -> Option<OutlierDetection> {
         consecutive_gateway_failure: gateway.and_then(number),
         enforcing_consecutive_gateway_failure: enforcing(gateway.unwrap_or(0) != 0),
         enforcing_success_rate: enforcing(false),
-        interval: optional_duration(outliers.interval),
-        base_ejection_time: optional_duration(outliers.base_ejection_time),
-        max_ejection_percent: unless_zero(outliers.max_ejection_percent),
+        interval: optional_duration(outlier_detection.interval),
+        base_ejection_time: optional_duration(outlier_detection.base_ejection_time),
+        max_ejection_percent: unless_zero(outlier_detection.max_ejection_percent),
         // The default 10 % of a few endpoints would be none.
         always_eject_one_host: boolean(true),
         // An endpoint may pass its health checks and still fail requests.
         successful_active_health_check_uneject_host: policy.health_check.as_ref().and(boolean(false)),
         ..Default::default()
     };
-    if outliers.split_external_local_origin_errors {
-        let local = outliers.consecutive_local_origin_failures;
+    if outlier_detection.split_external_local_origin_errors {
+        let local = outlier_detection.consecutive_local_origin_failures;
         detection.split_external_local_origin_errors = true;
         detection.consecutive_local_origin_failure = local.and_then(number);
         detection.enforcing_consecutive_local_origin_failure = enforcing(local != Some(0));

@@ -38,7 +38,7 @@ fn policy(policy: &str) -> String {
     rule("default", &format!("trafficPolicy: {{{policy}}}"))
 }
 
-fn settings(text: &str) -> String {
+fn mesh_config(text: &str) -> String {
     format!(
         "---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{mesh: '{{{text}}}'}}}}\n"
     )
@@ -80,7 +80,7 @@ fn localities_get_priorities_and_weights_by_caller() {
         ("", shares, "us.a", equal),
     ] {
         let rule = policy(&format!("outlierDetection: {{}}, loadBalancer: {{localityLbSetting: {{{own}}}}}"));
-        let compiled = compiled(&(rule + &settings(&format!("localityLbSetting: {{{of_mesh}}}"))));
+        let compiled = compiled(&(rule + &mesh_config(&format!("localityLbSetting: {{{of_mesh}}}"))));
         let encoded = resource(&compiled, &at(caller), ResourceType::Endpoints);
         let groups =
             ClusterLoadAssignment::decode(&encoded.body.value[..]).unwrap().endpoints.into_iter().map(|group| {
@@ -104,7 +104,7 @@ fn callers_share_a_host_whose_rules_do_not_distinguish_them() {
 
 #[test]
 fn a_destination_rule_has_precedence_over_the_mesh_config() {
-    let of_mesh = settings("connectTimeout: 3s, tcpKeepalive: {probes: 4, time: 5s}, enableAutoMtls: false");
+    let of_mesh = mesh_config("connectTimeout: 3s, tcpKeepalive: {probes: 4, time: 5s}, enableAutoMtls: false");
     let own = policy("connectionPool: {tcp: {connectTimeout: 1s, tcpKeepalive: {time: 9s}}}");
     for (more, timeout, time) in [(of_mesh.clone(), 3, 5), (of_mesh + &own, 1, 9)] {
         let cluster = cluster(&compiled(&more), &gateway());

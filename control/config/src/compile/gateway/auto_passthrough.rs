@@ -6,7 +6,7 @@
 use proto::envoy::config::cluster::v3::Cluster;
 use resources::{Resolution, covers, kinds::gateway::TlsMode};
 
-use super::{Gateways, PortServers, admitted};
+use super::{Gateways, PortServers, allowed_host};
 use crate::{
     compile::{
         CompiledMesh,
@@ -30,7 +30,7 @@ pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec
     }
     let is_exposed = |host: &Host| {
         let mut patterns =
-            exposed.iter().filter_map(|(pattern, namespace)| admitted(pattern, namespace, host.namespace()));
+            exposed.iter().filter_map(|(pattern, namespace)| allowed_host(pattern, namespace, host.namespace()));
         host.resolution == Resolution::Static
             && !host.name.starts_with('*')
             && patterns.any(|pattern| covers(pattern, &host.name))

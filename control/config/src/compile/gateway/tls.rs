@@ -21,7 +21,7 @@ use resources::{
 };
 
 use super::{
-    GatewayPort, Gateways, Hosts, PortListeners, PortServers, admitted, auto_passthrough, listeners, server_of,
+    GatewayPort, Gateways, Hosts, PortListeners, PortServers, allowed_host, auto_passthrough, listeners, server_of,
 };
 use crate::compile::{
     Authorization, listener,
@@ -149,7 +149,7 @@ fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<Strin
         for service in port.gateways.virtual_services(&name) {
             let owner = &service.stored.id().namespace;
             let servers = group.servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
-            let served: Vec<_> = servers.filter_map(|host| admitted(host, &gateway.namespace, owner)).collect();
+            let served: Vec<_> = servers.filter_map(|host| allowed_host(host, &gateway.namespace, owner)).collect();
             for (sni_hosts, clusters) in tls_clusters(&service.spec.tls, port.context(&name, &service)) {
                 let names = sni_hosts
                     .iter()

@@ -4,7 +4,7 @@ use types::names::ClusterName;
 
 use super::*;
 use crate::{
-    compile::{outbound::http_proxy_routes, selection::Selection},
+    compile::{outbound::http_proxy_routes, selection::HostSelection},
     mesh::{ServiceRegistry, sidecars::SidecarScope},
     testing::istio,
 };
@@ -15,11 +15,11 @@ pub(super) fn assert_exact(compiled: &CompiledMesh, proxy: &Proxy, config: &Prox
     let scope = SidecarScope::of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
     let Some(candidates) = scope.candidates(compiled).filter(|_| proxy.node_type == NodeType::Sidecar) else { return };
     let table = |selection| http_proxy_routes(compiled, proxy, &selection, None).decoded().collect::<Vec<_>>();
-    assert_eq!(table(Selection::Only(candidates.map(str::to_owned).collect())), table(Selection::All));
+    assert_eq!(table(HostSelection::Only(candidates.map(str::to_owned).collect())), table(HostSelection::All));
 
     let referring = contents(config).into_iter().filter(|((kind, _), _)| kind.stage() == Stage::Referring);
     let referring: String = referring.map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();
-    for name in compiled.view(proxy, &Arc::new(Selection::All), None).clusters.keys() {
+    for name in compiled.view(proxy, &Arc::new(HostSelection::All), None).clusters.keys() {
         let Some(ClusterName::Outbound { host, .. }) = ClusterName::parse(name) else { panic!("{name}") };
         let is_imported = |name: &str| {
             let [Some(own), Some(target)] = [ServiceRegistry::find, ServiceRegistry::resolve]

@@ -42,7 +42,7 @@ impl Router<'_> {
         let client_namespace = &self.proxy.namespace;
         let names = egress.hosts.iter().filter_map(|entry| Some(entry.split_once('/')?.1));
         let hosts: Vec<_> = if names.clone().any(|name| name.starts_with('*')) {
-            // Another cluster chooses its names, so it could always be the first. So could an untrusted namespace.
+            // A federated cluster chooses its names, so it could always be the first. So could an untrusted namespace.
             let is_untrusted = |host: &Host| {
                 host.is_imported()
                     || !host.is_service()

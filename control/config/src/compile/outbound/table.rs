@@ -33,7 +33,7 @@ const VIRTUAL_HOSTS_FIELD: u32 = 2;
 
 /// A part of a route table, before it is encoded.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Table {
+pub(super) struct PartialRouteTable {
     virtual_hosts: Vec<VirtualHost>,
     /// Routes for what no domain can name: a CIDR range, and a wildcard with any port. Each with the length of its
     /// prefix or suffix.
@@ -42,7 +42,7 @@ pub(super) struct Table {
     pub(super) other_ports: Vec<String>,
 }
 
-impl Table {
+impl PartialRouteTable {
     /// The part that follows the virtual hosts of `hosts`.
     pub(super) fn after(hosts: &[Arc<HostRoutes>]) -> Self {
         let by_pattern = hosts.iter().flat_map(|host| &host.rest.by_pattern).cloned().collect();
@@ -135,7 +135,7 @@ impl EncodedVirtualHost {
 pub(in crate::compile) struct HostRoutes {
     name: String,
     virtual_hosts: Vec<EncodedVirtualHost>,
-    rest: Table,
+    rest: PartialRouteTable,
     dependencies: Dependencies,
 }
 
@@ -145,7 +145,7 @@ impl HostRoutes {
         compiled: &CompiledMesh,
         proxy: &Proxy,
         name: &str,
-        table: impl FnOnce() -> Table,
+        table: impl FnOnce() -> PartialRouteTable,
     ) -> Arc<Self> {
         let ((virtual_hosts, rest), dependencies) = compiled.compile(|| {
             let mut table = table();
@@ -184,7 +184,7 @@ impl OutboundTable {
         proxy: &Proxy,
         scope: Dependencies,
         hosts: Vec<Arc<HostRoutes>>,
-        mut rest: Table,
+        mut rest: PartialRouteTable,
     ) -> Self {
         let rest = rest.encode(compiled, proxy);
         let all = hosts.iter().flat_map(|host| &host.virtual_hosts).chain(&rest);

@@ -65,17 +65,24 @@ fn a_policy_may_name_a_port_without_a_service() {
 
 #[test]
 fn an_address_has_the_identity_of_its_newest_pod() {
-    let entry = |account: &str| {
+    let entry = |service_account: &str| {
         let labels = "{meshstore.io/pod-uid: a, security.istio.io/tlsMode: istio}";
-        istio("WorkloadEntry", account, &format!("address: 10.244.0.7, serviceAccount: {account}, labels: {labels}"))
+        istio(
+            "WorkloadEntry",
+            service_account,
+            &format!("address: 10.244.0.7, serviceAccount: {service_account}, labels: {labels}"),
+        )
     };
     let mut compiled = CompiledMesh::new(mesh(SERVICE), &trust_domain(), None);
     let mut last = compiled.for_proxy(&pod(), None);
-    for account in ["old", "new"] {
-        compiled = CompiledMesh::new(with(&compiled.snapshot, &entry(account)), &trust_domain(), Some(&compiled));
+    for service_account in ["old", "new"] {
+        compiled =
+            CompiledMesh::new(with(&compiled.snapshot, &entry(service_account)), &trust_domain(), Some(&compiled));
         last = compiled.for_proxy(&pod(), Some(&last));
         let cluster: Cluster = get(&last, ResourceType::Cluster, "outbound|0||10.244.0.7").expect("a cluster");
-        assert!(String::from_utf8_lossy(&cluster.encode_to_vec()).contains(&format!("/ns/default/sa/{account}")));
+        assert!(
+            String::from_utf8_lossy(&cluster.encode_to_vec()).contains(&format!("/ns/default/sa/{service_account}"))
+        );
         xds::ClusterConfig::compile(cluster).expect("valid");
     }
     let table = |name| xds::RouteTable::compile(get(&last, ResourceType::Route, name).expect("a table"), None);
@@ -91,7 +98,7 @@ fn synced(kind: &str, spec: &str) -> String {
 }
 
 #[test]
-fn only_a_trusted_namespace_takes_the_traffic_of_another() {
+fn only_a_trusted_namespace_can_hijack_the_traffic_of_another() {
     let own = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {clusterIP: 10.96.0.9, ports: [{name: http, port: 80}]}}\n";
     let labels = "{meshstore.io/pod-uid: a, security.istio.io/tlsMode: istio}";
     let own = format!("{own}---\n{}", istio("WorkloadEntry", "p", &format!("address: 10.244.0.7, labels: {labels}")));
@@ -115,7 +122,7 @@ fn only_a_trusted_namespace_takes_the_traffic_of_another() {
     ] {
         let on_demand = OnDemandState { preloaded_max: 0, hosts: [address.into()].into() };
         let caller = Proxy { on_demand: Some(on_demand), ..pod() };
-        let is_taken = |config: &ProxyConfig| {
+        let is_hijacked = |config: &ProxyConfig| {
             let table: RouteConfiguration =
                 get(config, ResourceType::Route, &format!("http_proxy/{address}")).expect("a table");
             let host = table.virtual_hosts.iter().find(|host| {
@@ -126,11 +133,11 @@ fn only_a_trusted_namespace_takes_the_traffic_of_another() {
         };
         let before = CompiledMesh::new(mesh(&format!("{own}\n{attack}")), &trust_domain(), None);
         let last = before.for_proxy(&caller, None);
-        assert!(!is_taken(&last), "{attack}");
+        assert!(!is_hijacked(&last), "{attack}");
         let trusted =
             "{apiVersion: v1, kind: Namespace, metadata: {name: evil, labels: {meshstore.io/trusted: 'true'}}}";
         let after = CompiledMesh::new(with(&before.snapshot, trusted), &trust_domain(), Some(&before));
-        assert!(is_taken(&after.for_proxy(&caller, Some(&last))), "{attack}");
+        assert!(is_hijacked(&after.for_proxy(&caller, Some(&last))), "{attack}");
     }
 }
 

@@ -6,7 +6,7 @@ use resources::{
     selects,
 };
 
-use super::{Context, WeightedClusters, is_for_gateway, weighted_clusters};
+use super::{RouteContext, WeightedClusters, is_for_gateway, weighted_clusters};
 
 /// Some of the connections to a port of a host, and where they go.
 pub(crate) struct ConnectionRoute {
@@ -39,7 +39,7 @@ pub(crate) fn connection_routes(
     service: &VirtualService,
     host: &str,
     addresses: &[Subnet],
-    context: Context<'_>,
+    context: RouteContext<'_>,
 ) -> Vec<ConnectionRoute> {
     let mut found = Vec::new();
     for route in &service.tls {
@@ -66,7 +66,7 @@ pub(crate) fn connection_routes(
 }
 
 /// Whether the conditions hold that are known in advance: gateway, port and client.
-pub(super) fn tcp_match_applies(matched: &L4Match, context: Context<'_>) -> bool {
+pub(super) fn tcp_match_applies(matched: &L4Match, context: RouteContext<'_>) -> bool {
     (matched.port == 0 || matched.port == u32::from(context.port))
         && is_for_gateway(&matched.gateways, context)
         && (matched.source_namespace.is_empty() || matched.source_namespace == context.namespace)
@@ -74,7 +74,7 @@ pub(super) fn tcp_match_applies(matched: &L4Match, context: Context<'_>) -> bool
 }
 
 /// As [`tcp_match_applies`], for a TLS match.
-pub(super) fn tls_match_applies(matched: &TlsMatch, context: Context<'_>) -> bool {
+pub(super) fn tls_match_applies(matched: &TlsMatch, context: RouteContext<'_>) -> bool {
     let TlsMatch { destination_subnets, port, source_labels, source_namespace, gateways, .. } = matched.clone();
     tcp_match_applies(&L4Match { destination_subnets, port, source_labels, source_namespace, gateways }, context)
 }
@@ -84,7 +84,7 @@ pub(super) fn sni_matches(
     matched: &TlsMatch,
     host: &str,
     addresses: &[Subnet],
-    context: Context<'_>,
+    context: RouteContext<'_>,
 ) -> Vec<ConnectionMatch> {
     let subnets = within(&matched.destination_subnets, addresses);
     let names = matched.sni_hosts.iter().map(|name| context.snapshot.domain.fqdn(name, &context.service.namespace));

@@ -42,7 +42,7 @@ fn grant(namespace: &str) -> String {
 }
 
 #[test]
-fn a_host_keeps_its_default_route_where_no_entry_applies() {
+fn a_host_keeps_its_default_route_where_no_http_route_applies() {
     for (matched, authority, expected) in [
         ("{gateways: [edge]}", "web", "outbound|80||web"),
         ("{port: 9090}", "web", "outbound|80||web"),

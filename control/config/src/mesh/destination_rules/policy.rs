@@ -26,7 +26,7 @@ use crate::mesh::Port;
 pub(crate) struct Policy {
     pub(crate) load_balancer: LoadBalancerSettings,
     pub(crate) pool: ConnectionPoolSettings,
-    pub(crate) outliers: Option<OutlierDetection>,
+    pub(crate) outlier_detection: Option<OutlierDetection>,
     pub(crate) tls: Option<Box<ClientTlsSettings>>,
     pub(crate) tunnel: Option<Box<Tunnel>>,
     pub(crate) proxy_protocol: Option<ProxyProtocol>,
@@ -98,7 +98,7 @@ impl Policy {
     /// The locality load balancing setting. Failover needs outlier detection or a health check.
     pub(crate) fn locality(&self, mesh: &MeshConfig) -> Option<LocalityLbSetting> {
         let own = self.load_balancer.locality_lb_setting.as_ref();
-        let detects_failures = self.outliers.is_some() || self.health_check.is_some();
+        let detects_failures = self.outlier_detection.is_some() || self.health_check.is_some();
         LocalityLbSetting::effective(own, mesh.locality_lb_setting.as_ref())
             .filter(|setting| detects_failures || !setting.distribute.is_empty())
     }
@@ -114,7 +114,7 @@ impl Policy {
             *self = Self {
                 load_balancer: *setting.load_balancer.clone().unwrap_or_default(),
                 pool: *setting.connection_pool.clone().unwrap_or_default(),
-                outliers: setting.outlier_detection.clone(),
+                outlier_detection: setting.outlier_detection.clone(),
                 tls: setting.tls.clone(),
                 ..std::mem::take(self)
             };
@@ -126,7 +126,7 @@ impl Policy {
         if let Some(pool) = over.connection_pool.as_deref() {
             self.pool = pool.clone();
         }
-        self.outliers = over.outlier_detection.clone().or(self.outliers.take());
+        self.outlier_detection = over.outlier_detection.clone().or(self.outlier_detection.take());
         self.tls = over.tls.clone().or(self.tls.take());
     }
 }

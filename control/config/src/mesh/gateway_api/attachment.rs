@@ -34,11 +34,11 @@ impl<'a> Resolver<'a> {
         host: &Host,
         port: &Port,
         caller: &str,
-        fits: impl Fn(Route<'a>) -> bool,
+        is_match: impl Fn(Route<'a>) -> bool,
     ) -> Vec<Route<'a>> {
         let routes = self.snapshot.attached_to_host(host).into_iter().filter_map(Route::of);
         let mut routes: Vec<_> = routes
-            .filter(|route| fits(*route) && route.has_parent(host.stored.id(), &port.name, port.number.into()))
+            .filter(|route| is_match(*route) && route.has_parent(host.stored.id(), &port.name, port.number.into()))
             .collect();
         let namespace = if routes.iter().any(|route| route.id.namespace == caller) { caller } else { host.namespace() };
         routes.retain(|route| route.id.namespace == namespace);

@@ -77,11 +77,11 @@ fn oldest<'a>(
     service: &Id,
     section: Option<&str>,
 ) -> Option<(&'a Id, &'a BackendTlsPolicy)> {
-    let fits = |own: &PolicyTarget| {
+    let is_match = |own: &PolicyTarget| {
         own.section_name.as_deref() == section && own.target(&service.namespace).id().as_ref() == Some(service)
     };
     let mut policies = attached.iter().filter_map(|stored| Some((stored.id(), stored.spec::<BackendTlsPolicy>()?)));
-    policies.find(|(_, policy)| policy.target_refs.iter().any(fits))
+    policies.find(|(_, policy)| policy.target_refs.iter().any(is_match))
 }
 
 /// `None` if it names none.

@@ -106,17 +106,17 @@ fn merge_match(outer: &HttpMatchRequest, inner: &HttpMatchRequest) -> Option<Htt
     if outer.uri.is_some() && inner.uri.is_some() && inner.ignore_uri_case && !outer.ignore_uri_case {
         return None;
     }
-    let text = |outer: &Option<StringMatch>, inner: &Option<StringMatch>| {
+    let string_match = |outer: &Option<StringMatch>, inner: &Option<StringMatch>| {
         narrowed(outer, inner, |outer, inner| outer.iter().zip(inner).all(|(outer, inner)| includes(outer, inner)))
     };
     Some(HttpMatchRequest {
         name: joined(&outer.name, &inner.name),
         stat_prefix: narrowed(&outer.stat_prefix, &inner.stat_prefix, |_, _| true)?,
-        uri: text(&outer.uri, &inner.uri)?,
+        uri: string_match(&outer.uri, &inner.uri)?,
         ignore_uri_case: if inner.uri.is_some() { inner.ignore_uri_case } else { outer.ignore_uri_case },
-        scheme: text(&outer.scheme, &inner.scheme)?,
-        method: text(&outer.method, &inner.method)?,
-        authority: text(&outer.authority, &inner.authority)?,
+        scheme: string_match(&outer.scheme, &inner.scheme)?,
+        method: string_match(&outer.method, &inner.method)?,
+        authority: string_match(&outer.authority, &inner.authority)?,
         headers: merge_conditions(&outer.headers, &inner.headers, includes)?,
         // A match is narrower if it excludes more.
         without_headers: merge_conditions(&outer.without_headers, &inner.without_headers, |outer, inner| {

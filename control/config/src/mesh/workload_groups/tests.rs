@@ -30,9 +30,9 @@ spec: {selector: {app: shop}, ports: [{port: 80, name: http}]}
 ";
 
 #[test]
-fn a_member_has_the_labels_of_its_group_or_names_it() {
+fn a_workload_has_the_labels_of_its_group_or_names_it() {
     let snapshot = mesh(GROUPS);
-    for (namespace, account, own, weight) in [
+    for (namespace, service_account, own, weight) in [
         ("default", "any", &[("app", "shop")][..], Some(1)),
         ("default", "shop", &[("app", "shop"), ("size", "large")], Some(2)),
         ("default", "shop", &[(GROUP_LABEL, "large")], Some(2)),
@@ -40,8 +40,8 @@ fn a_member_has_the_labels_of_its_group_or_names_it() {
         ("default", "shop", &[], None),
         ("other", "shop", &[("app", "shop")], None),
     ] {
-        let group = group_of(&snapshot, namespace, account, &labels(own));
-        assert_eq!(group.map(|group| group.template.weight), weight, "{namespace}/{account} {own:?}");
+        let group = group_of(&snapshot, namespace, service_account, &labels(own));
+        assert_eq!(group.map(|group| group.template.weight), weight, "{namespace}/{service_account} {own:?}");
     }
 }
 

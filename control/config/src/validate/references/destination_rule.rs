@@ -64,11 +64,11 @@ fn detects_outliers(policy: &TrafficPolicy) -> bool {
 /// A secret is in the namespace of the caller. That is known only for a rule with a selector.
 fn check_secrets(rule: &DestinationRule, id: &Id, mesh: &Mesh, references: &mut References) {
     for name in rule.credentials().map(|tls| &tls.credential_name) {
-        let fits = |secret: &Id| {
+        let is_match = |secret: &Id| {
             matches!(secret.name.strip_prefix(name), Some("" | "-cacert"))
                 && (rule.selector().is_none() || secret.namespace == id.namespace)
         };
-        if !mesh.snapshot.all::<Secret>().any(|(secret, _)| fits(secret.id())) {
+        if !mesh.snapshot.all::<Secret>().any(|(secret, _)| is_match(secret.id())) {
             let message = format!("there is no Secret {name:?}, so clients cannot connect to this host");
             references.unresolved(None, id, "spec", message, "create it in the namespace of the clients");
         }

@@ -81,7 +81,7 @@ pub(super) fn check_deny_rules(
 ) {
     let rules = policy.rules.iter().enumerate().filter(|_| policy.action == Action::Deny);
     for (index, rule) in rules {
-        let hosts = mesh.registry.all().filter(|host| reaches(stored, policy, host, &mesh.snapshot));
+        let hosts = mesh.registry.all().filter(|host| applies_to_service(stored, policy, host, &mesh.snapshot));
         let mut ports = hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)));
         let closed = ports.find(|(_, port)| !port.protocol.is_http() && denies_all(rule, stored.id(), port.number));
         if let Some((host, port)) = closed {
@@ -101,7 +101,7 @@ pub(super) fn check_ports(
     references: &mut References,
 ) {
     let ports = || {
-        let hosts = mesh.registry.all().filter(|host| reaches(stored, policy, host, &mesh.snapshot));
+        let hosts = mesh.registry.all().filter(|host| applies_to_service(stored, policy, host, &mesh.snapshot));
         hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)))
     };
     for (index, rule) in policy.rules.iter().enumerate() {
@@ -132,7 +132,7 @@ pub(super) fn check_ports(
 }
 
 /// Whether a policy certainly applies to the workloads of a Service.
-fn reaches(policy: &StoredResource, spec: &AuthorizationPolicy, host: &Host, snapshot: &Snapshot) -> bool {
+fn applies_to_service(policy: &StoredResource, spec: &AuthorizationPolicy, host: &Host, snapshot: &Snapshot) -> bool {
     let EndpointSource::Selector(labels) = &host.source else { return false };
     applies_to(spec.scope(), policy, snapshot, host.namespace(), labels)
 }

@@ -24,8 +24,11 @@ pub(super) fn check_service_entry(
     let id = stored.id();
     for (index, host) in spec.hosts.iter().enumerate() {
         // The service registry holds the service entries with the mesh's default for `exportTo`.
-        let near = || mesh.registry.named(host).iter().filter(|declared| declared.namespace() == id.namespace);
-        let (Some(winner), Some(own)) = (near().next(), near().find(|own| own.stored.id() == id)) else { continue };
+        let in_namespace = || mesh.registry.named(host).iter().filter(|declared| declared.namespace() == id.namespace);
+        let (Some(winner), Some(own)) = (in_namespace().next(), in_namespace().find(|own| own.stored.id() == id))
+        else {
+            continue;
+        };
         if winner.is_visible(&id.namespace) && !winner.merges_with(own) {
             let message = format!("{} already declares {host:?}", winner.stored.id());
             let suggestion =

@@ -47,9 +47,13 @@ fn succeeded(succeeded: u64) -> Traffic {
     Traffic { succeeded, ..Traffic::default() }
 }
 
-fn drawn(services: Vec<ServiceDescription>, edges: &[Edge], selection: &Selection) -> (Vec<GraphNode>, Vec<GraphEdge>) {
+fn drawn(
+    services: Vec<ServiceDescription>,
+    edges: &[Edge],
+    graph_filter: &GraphFilter,
+) -> (Vec<GraphNode>, Vec<GraphEdge>) {
     let catalog = Catalog::new(Arc::new(services), edges, &[]);
-    draw(&catalog, &Diagnosis::of_edges(&catalog, edges), edges, selection, 10.0)
+    draw(&catalog, &Diagnosis::of_edges(&catalog, edges), edges, graph_filter, 10.0)
 }
 
 fn ids(nodes: &[GraphNode]) -> Vec<&str> {
@@ -72,7 +76,7 @@ fn bookinfo() -> (Vec<ServiceDescription>, Vec<Edge>) {
 #[test]
 fn a_small_mesh_is_shown_with_its_versions() {
     let (services, edges) = bookinfo();
-    let (nodes, drawn_edges) = drawn(services, &edges, &Selection::default());
+    let (nodes, drawn_edges) = drawn(services, &edges, &GraphFilter::default());
     let expected = [
         "client",
         "service/default/productpage",
@@ -94,7 +98,7 @@ fn a_small_mesh_is_shown_with_its_versions() {
 fn one_service_is_shown_with_its_neighbours() {
     let (services, edges) = bookinfo();
     let service = Some(("default".to_owned(), "reviews".to_owned()));
-    let (nodes, drawn_edges) = drawn(services, &edges, &Selection { service, ..Selection::default() });
+    let (nodes, drawn_edges) = drawn(services, &edges, &GraphFilter { service, ..GraphFilter::default() });
     assert_eq!((nodes.len(), drawn_edges.len()), (4, 2), "{:?}", ids(&nodes));
 }
 
@@ -109,17 +113,17 @@ fn a_large_mesh_is_merged_until_it_is_readable() {
         let caller = traffic_peer("team-0", "app-0", "v1");
         edges.push(call(caller, traffic_peer(&namespace, &name, "v2"), &host(&namespace, &name), succeeded(1)));
     }
-    let (nodes, drawn_edges) = drawn(services.clone(), &edges, &Selection::default());
+    let (nodes, drawn_edges) = drawn(services.clone(), &edges, &GraphFilter::default());
     assert_eq!((nodes.len(), drawn_edges.len()), (20, 19));
     assert_eq!((nodes[1].kind, nodes[1].services), (NodeKind::Namespace, Some(100)));
 
     let expand = BTreeSet::from(["team-3".to_owned()]);
-    let (nodes, _) = drawn(services.clone(), &edges, &Selection { expand, service: None });
+    let (nodes, _) = drawn(services.clone(), &edges, &GraphFilter { expand, service: None });
     let services_of_3 = nodes.iter().filter(|node| node.namespace == "team-3" && node.kind == NodeKind::Service);
     assert_eq!((nodes.len(), services_of_3.count()), (319, 100), "with their versions");
 
     let expand = (0..20).map(|index| format!("team-{index}")).collect();
-    let (nodes, _) = drawn(services, &edges, &Selection { expand, service: None });
+    let (nodes, _) = drawn(services, &edges, &GraphFilter { expand, service: None });
     assert_eq!(nodes.len(), NODES_MAX);
     assert!(nodes.iter().any(|node| node.id == "more" && node.services == Some(2001 - NODES_MAX)));
 }
@@ -136,7 +140,7 @@ fn a_node_that_is_down_has_a_reason() {
     let disconnected = ObservedProxy { state: Some(state), disconnected_seconds: 7, ..ObservedProxy::default() };
     let catalog = Catalog::new(Arc::new(services), &edges, &[disconnected]);
     let (nodes, drawn_edges) =
-        draw(&catalog, &Diagnosis::of_edges(&catalog, &edges), &edges, &Selection::default(), 10.0);
+        draw(&catalog, &Diagnosis::of_edges(&catalog, &edges), &edges, &GraphFilter::default(), 10.0);
     let health_status = |id: &str| {
         let node = nodes.iter().find(|node| node.id == id).expect("it is shown");
         (node.health, node.reason.clone().unwrap_or_default())

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::counts::{sum, traffic};
 
-const CAPACITY: Capacity = Capacity { edges: 100, account_edges: 10, bytes: 1 << 20 };
+const CAPACITY: Capacity = Capacity { edges: 100, service_account_edges: 10, bytes: 1 << 20 };
 const DAY: u64 = 24 * HOUR;
 
 /// The history of one member, with a clock that the test sets.
@@ -244,7 +244,7 @@ fn the_whole_mesh_is_one_edge_of_what_the_callers_report() {
 }
 
 #[test]
-fn high_cardinality_names_evict_no_other_account() {
+fn high_cardinality_names_evict_no_other_service_account() {
     let mut member = Member::new(u64::MAX);
     for number in 0..100 {
         member.add(&format!("instance{number}"), &traffic(&[(1, 0, 1)]), START + number / 10 * 2 * MINUTE);

@@ -79,12 +79,12 @@ fn source(source: &Source, field: &str, check: &mut ResourceCheck) {
         [("requestPrincipals", &source.request_principals), ("notRequestPrincipals", &source.not_request_principals)];
     each(check, field, &users, text);
     each(check, field, &[("namespaces", &source.namespaces), ("notNamespaces", &source.not_namespaces)], text);
-    for (name, accounts) in
+    for (name, service_accounts) in
         [("serviceAccounts", &source.service_accounts), ("notServiceAccounts", &source.not_service_accounts)]
     {
-        each(check, field, &[(name, accounts)], service_account);
+        each(check, field, &[(name, service_accounts)], service_account);
         let others = [&source.principals, &source.not_principals, &source.namespaces, &source.not_namespaces];
-        if !accounts.is_empty() && others.iter().any(|other| !other.is_empty()) {
+        if !service_accounts.is_empty() && others.iter().any(|other| !other.is_empty()) {
             let message = format!("{name} cannot be combined with principals or namespaces");
             check.error(format_args!("{field}.{name}"), message, "write two sources");
         }

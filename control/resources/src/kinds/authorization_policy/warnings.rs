@@ -78,7 +78,7 @@ fn impossible_values(key: &str, values: &[String], field: &str, check: &mut Reso
         let (message, suggestion) = match key {
             "source.principal" if !may_be_principal(value) => (
                 format!("no workload has the identity {value:?}"),
-                "write cluster.local/ns/NAMESPACE/sa/ACCOUNT, or use serviceAccounts",
+                "write cluster.local/ns/NAMESPACE/sa/SERVICE_ACCOUNT, or use serviceAccounts",
             ),
             "source.namespace" if Namespace::parse(&value.replace('*', "a")).is_err() => (
                 format!("no namespace has the name {value:?}"),

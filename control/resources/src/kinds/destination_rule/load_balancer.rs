@@ -231,7 +231,7 @@ impl HashCookie {
                 let message = format!("{name:?} is not the name of a cookie or of an attribute");
                 check.error(field, message, "use letters, digits, '-' and '_'");
             }
-            if value.contains(|letter: char| letter == ';' || letter.is_control()) {
+            if value.contains(|character: char| character == ';' || character.is_control()) {
                 check.error(
                     field,
                     format!("{value:?} cannot be part of a cookie"),

@@ -229,11 +229,11 @@ fn row(cells: &[&str]) -> String {
 /// `HttpRoute` becomes `http-route`.
 fn kebab_case(name: &str) -> String {
     let mut kebab = String::new();
-    for letter in name.chars() {
-        if letter.is_uppercase() && !kebab.is_empty() {
+    for character in name.chars() {
+        if character.is_uppercase() && !kebab.is_empty() {
             kebab.push('-');
         }
-        kebab.push(letter.to_ascii_lowercase());
+        kebab.push(character.to_ascii_lowercase());
     }
     kebab
 }

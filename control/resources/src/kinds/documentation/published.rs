@@ -20,8 +20,8 @@ fn every_upstream_name_is_supported_or_has_a_reason() {
         let spec = kind.fields();
         for (path, names) in lines.map(|line| line.split_once(": ").expect("PATH: NAMES")) {
             for path in names.split(' ').map(|name| format!("{path}.{name}")) {
-                let steps: Vec<_> = path.split('.').skip(1).collect();
-                unknown.extend((!is_known(kind, &spec, &steps)).then(|| format!("{name} {path}")));
+                let segments: Vec<_> = path.split('.').skip(1).collect();
+                unknown.extend((!is_known(kind, &spec, &segments)).then(|| format!("{name} {path}")));
             }
         }
     }
@@ -30,17 +30,17 @@ fn every_upstream_name_is_supported_or_has_a_reason() {
 
 /// Whether the path names a field or value of the type, or lies below an unsupported one.
 fn is_known(kind: Kind, of: &Type, path: &[&str]) -> bool {
-    let Some((step, rest)) = path.split_first() else { return true };
-    let has_reason = |name: &str| kind.unsupported().iter().any(|row| row.of == name && row.names.contains(step));
+    let Some((segment, rest)) = path.split_first() else { return true };
+    let has_reason = |name: &str| kind.unsupported().iter().any(|row| row.of == name && row.names.contains(segment));
     match of {
         // An enum that is parsed as a string, and checked by the kind.
         Type::Scalar(scalar) => *scalar == Scalar::String && rest.is_empty(),
         Type::Optional(inner) | Type::List(inner) | Type::Map(_, inner) => is_known(kind, inner, path),
         Type::Enum(enumeration) => {
-            enumeration.values.iter().any(|(value, _)| value == step) || has_reason(enumeration.name)
+            enumeration.values.iter().any(|(value, _)| value == segment) || has_reason(enumeration.name)
         }
         Type::Message(message) => {
-            message.fields.iter().any(|field| field.name == *step && is_known(kind, &field.of, rest))
+            message.fields.iter().any(|field| field.name == *segment && is_known(kind, &field.of, rest))
                 || has_reason(message.name)
         }
     }

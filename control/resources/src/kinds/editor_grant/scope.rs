@@ -185,7 +185,7 @@ impl EditorScope {
         }
     }
 
-    /// No CA can validate the name of a Service, and failed orders count against the account that all namespaces share.
+    /// No CA can validate the name of a Service, and failed orders count against the ACME account that all namespaces share.
     fn acme(&self, gateway: &Resource, check: &mut ResourceCheck) {
         for wanted in acme_hosts(gateway) {
             if !self.hostnames.iter().any(|own| covers(own, wanted.host)) {
@@ -257,11 +257,11 @@ impl EditorScope {
 
     /// With the name and the CA of another server, callers would accept that server at a workload's address.
     fn backend_names(&self, validation: &BackendValidation, check: &mut ResourceCheck) {
-        let alternatives = &validation.subject_alt_names;
-        for host in alternatives.iter().flat_map(|name| &name.hostname).chain([&validation.hostname]) {
+        let sans = &validation.subject_alt_names;
+        for host in sans.iter().flat_map(|name| &name.hostname).chain([&validation.hostname]) {
             self.host("spec.validation", &fully_qualified(host), "use a DestinationRule with exportTo: [\".\"]", check);
         }
-        if alternatives.iter().any(|name| name.uri.is_some()) {
+        if sans.iter().any(|name| name.uri.is_some()) {
             check.error("spec.validation.subjectAltNames", "an editor cannot name a URI", ASK_ADMINISTRATOR);
         }
     }

@@ -299,10 +299,10 @@ pub(super) fn check_method(check: &mut ResourceCheck, field: &str, method: &str)
 }
 
 pub(super) fn check_path(check: &mut ResourceCheck, field: &str, path: &str) {
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-/._~!$&'()*+,;=:@%".contains(letter);
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "-/._~!$&'()*+,;=:@%".contains(character);
     if !path.starts_with('/') || path.len() > PATH_BYTES_MAX {
         check.error(field, format!("a path must start with \"/\" and have at most {PATH_BYTES_MAX} bytes"), "");
-    } else if let Some(letter) = path.chars().find(|letter| !is_allowed(*letter)) {
-        check.error(field, format!("a path must not have {letter:?}"), "use percent-encoding");
+    } else if let Some(character) = path.chars().find(|character| !is_allowed(*character)) {
+        check.error(field, format!("a path must not have {character:?}"), "use percent-encoding");
     }
 }

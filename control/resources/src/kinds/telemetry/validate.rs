@@ -89,7 +89,7 @@ fn metric(given: &MetricsOverride, field: &str, check: &mut ResourceCheck) {
         match operation {
             TagOperation::Upsert if tag.needs_peer_metadata() => {
                 let message =
-                    "this override is left out: proxies have neither Istio's peer metadata nor its node metadata";
+                    "this override is ignored: proxies have neither Istio's peer metadata nor its node metadata";
                 check.warn(
                     format_args!("{field}.value"),
                     message,

@@ -52,8 +52,8 @@ fn errors_are_rejected_with_their_field() {
     ];
     for (spec, field, message) in cases {
         let found = errors(&mesh(""), &policy(&spec));
-        let fits = |diagnostic: &Diagnostic| diagnostic.field == field && diagnostic.message.contains(message);
-        assert!(matches!(&found[..], [diagnostic] if fits(diagnostic)), "{spec}: {found:?}");
+        let is_match = |diagnostic: &Diagnostic| diagnostic.field == field && diagnostic.message.contains(message);
+        assert!(matches!(&found[..], [diagnostic] if is_match(diagnostic)), "{spec}: {found:?}");
     }
 }
 
@@ -176,8 +176,8 @@ data:
     for (provider, app, expected) in cases {
         let mut found = warnings(&mesh, &custom("second", provider, app));
         found.retain(|warning| warning.field != "spec.selector.matchLabels");
-        let fits =
+        let is_match =
             |part: &str| matches!(&found[..], [one] if one.field == "spec.provider.name" && one.message.contains(part));
-        assert!(expected.map_or(found.is_empty(), fits), "{provider} {app}: {found:?}");
+        assert!(expected.map_or(found.is_empty(), is_match), "{provider} {app}: {found:?}");
     }
 }

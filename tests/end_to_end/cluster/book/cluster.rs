@@ -43,30 +43,30 @@ impl Hosts<'_> {
     }
 }
 
-pub(super) async fn follow(manual: &mut Commands) {
+pub(super) async fn follow(book: &mut Commands) {
     let testbed = Testbed::new();
-    let exports = Exports::of(manual);
+    let exports = Exports::of(book);
     exports.on(&testbed);
     // The cluster is upgraded later.
     testbed.set("ETCD_AS_RELEASE", Release::CURRENT.previous().to_string());
     testbed.set("ETCD_CORRUPT_CHECK_TIME", "500ms");
     let mut hosts = Hosts { testbed: &testbed, servers: [const { None }; 4] };
-    bootstrap_cluster(manual, &mut hosts).await;
-    add_members(manual, &mut hosts).await;
-    replace_member(manual, &mut hosts).await;
-    detect_corruption(manual, &mut hosts).await;
+    bootstrap_cluster(book, &mut hosts).await;
+    add_members(book, &mut hosts).await;
+    replace_member(book, &mut hosts).await;
+    detect_corruption(book, &mut hosts).await;
 
-    testbed.retry(1, &manual.next("meshstore cluster remove d")).await;
+    testbed.retry(1, &book.next("meshstore cluster remove d")).await;
     assert_ne!(wait_for_exit(hosts.server(4)).await, Some(0), "the removed server must fail");
     voters(&testbed, 3).await;
 
-    rolling_upgrade(manual, &mut hosts).await;
-    testbed.run_ok(1, &manual.next("meshstore store snapshot save backup.db")).await;
-    assert!(!testbed.run_ok(1, &manual.next("meshstore store snapshot status backup.db")).await.is_empty());
-    force_new_cluster(manual, &mut hosts).await;
-    restore_snapshot(manual, &mut hosts).await;
+    rolling_upgrade(book, &mut hosts).await;
+    testbed.run_ok(1, &book.next("meshstore store snapshot save backup.db")).await;
+    assert!(!testbed.run_ok(1, &book.next("meshstore store snapshot status backup.db")).await.is_empty());
+    force_new_cluster(book, &mut hosts).await;
+    restore_snapshot(book, &mut hosts).await;
     drop(hosts);
-    static_bootstrap(manual, &exports).await;
+    static_bootstrap(book, &exports).await;
 }
 
 /// The `export` commands for all shells.
@@ -76,8 +76,8 @@ struct Exports {
 }
 
 impl Exports {
-    fn of(manual: &mut Commands) -> Self {
-        Self { servers: manual.all("export ETCD_"), administrators: manual.all("export ") }
+    fn of(book: &mut Commands) -> Self {
+        Self { servers: book.all("export ETCD_"), administrators: book.all("export ") }
     }
 
     /// Sets the variables on each host, with its own address.
@@ -117,37 +117,37 @@ async fn get_value(testbed: &Testbed, host: usize, key: &str) -> (String, i64) {
     (field("Value"), field("Revision").parse().unwrap())
 }
 
-async fn bootstrap_cluster(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn bootstrap_cluster(book: &mut Commands, hosts: &mut Hosts<'_>) {
     let testbed = hosts.testbed;
-    let printed = testbed.run_ok(1, &manual.next("meshstore cluster bootstrap")).await;
-    hosts.serve(1, &manual.next("meshstore server")).await;
+    let printed = testbed.run_ok(1, &book.next("meshstore cluster bootstrap")).await;
+    hosts.serve(1, &book.next("meshstore server")).await;
     let (join, line) = (
-        testbed.with_real_addresses(&manual.next("meshstore cluster join")),
+        testbed.with_real_addresses(&book.next("meshstore cluster join")),
         testbed.with_real_addresses(printed.lines().last().unwrap()),
     );
     assert!(matches_except_secrets(&line, &join), "{line} is not like {join}");
-    assert_eq!(manual.next("meshstore server"), JOINED);
+    assert_eq!(book.next("meshstore server"), JOINED);
     hosts.join(2, &printed).await;
     voters(testbed, 2).await;
     put(testbed, "kept", "as it was written").await;
 }
 
-async fn add_members(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn add_members(book: &mut Commands, hosts: &mut Hosts<'_>) {
     let testbed = hosts.testbed;
-    let line = testbed.retry(1, &manual.next("meshstore cluster add c")).await;
+    let line = testbed.retry(1, &book.next("meshstore cluster add c")).await;
     hosts.join(3, &line).await;
     voters(testbed, 3).await;
-    let line = testbed.retry(1, &manual.next("meshstore cluster add d --learner")).await;
+    let line = testbed.retry(1, &book.next("meshstore cluster add d --learner")).await;
     hosts.join(4, &line).await;
-    testbed.retry(1, &manual.next("meshstore cluster promote d")).await;
+    testbed.retry(1, &book.next("meshstore cluster promote d")).await;
     voters(testbed, 4).await;
-    let made = testbed.retry(1, &manual.next("meshstore cluster credential create alice")).await;
-    assert!(made.contains("credentials-alice/admin.crt"), "{made}");
+    let created = testbed.retry(1, &book.next("meshstore cluster credential create alice")).await;
+    assert!(created.contains("credentials-alice/admin.crt"), "{created}");
     testbed.retry(1, "meshstore mesh status --credentials credentials-alice").await;
-    let report = testbed.run_ok(1, &manual.next(REPORT)).await;
+    let report = testbed.run_ok(1, &book.next(REPORT)).await;
     assert!(report.contains("member-2") && report.contains("of 4 voters are healthy"), "{report}");
 
-    testbed.retry(1, &manual.next("meshstore cluster transfer c")).await;
+    testbed.retry(1, &book.next("meshstore cluster transfer c")).await;
     eventually("c is the leader", || async { (leader(testbed).await == "c").then_some(()) }).await;
 }
 
@@ -160,37 +160,37 @@ async fn leader(testbed: &Testbed) -> String {
     eventually("a leader", || async { testbed.run(1, REPORT).await.ok()?.lines().find_map(leader_name) }).await
 }
 
-async fn replace_member(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn replace_member(book: &mut Commands, hosts: &mut Hosts<'_>) {
     hosts.lose(2);
-    let printed = hosts.testbed.retry(1, &manual.next("meshstore cluster replace member-2")).await;
+    let printed = hosts.testbed.retry(1, &book.next("meshstore cluster replace member-2")).await;
     hosts.join(2, &printed).await;
     voters(hosts.testbed, 4).await;
     assert_eq!(get_value(hosts.testbed, 2, "kept").await.0, "as it was written");
 }
 
 /// A member whose data differs.
-async fn detect_corruption(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn detect_corruption(book: &mut Commands, hosts: &mut Hosts<'_>) {
     let testbed = hosts.testbed;
     stop(hosts.server(3)).await;
     rewrite(&testbed.dir(3).join("default.meshstore"), b"as it was written", b"as it was altered");
     hosts.serve(3, JOINED).await;
-    testbed.retry_until(1, &manual.next(REPORT), "alarm CORRUPT at c").await;
+    testbed.retry_until(1, &book.next(REPORT), "alarm CORRUPT at c").await;
     assert!(testbed.run(1, "meshstore put kept 'something else'").await.unwrap_err().contains("corrupt cluster"));
 
     hosts.lose(3);
-    let printed = testbed.retry(1, &manual.next("meshstore cluster replace c")).await;
+    let printed = testbed.retry(1, &book.next("meshstore cluster replace c")).await;
     hosts.join(3, &printed).await;
-    testbed.retry(1, &manual.next("meshstore store alarm disarm")).await;
+    testbed.retry(1, &book.next("meshstore store alarm disarm")).await;
     voters(testbed, 4).await;
     assert_eq!(get_value(testbed, 3, "kept").await.0, "as it was written");
 }
 
 /// A rolling upgrade, the leader last.
-async fn rolling_upgrade(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn rolling_upgrade(book: &mut Commands, hosts: &mut Hosts<'_>) {
     let testbed = hosts.testbed;
     testbed.unset("ETCD_AS_RELEASE");
-    let first = manual.next("meshstore server");
-    let report = manual.next(REPORT);
+    let first = book.next("meshstore server");
+    let report = book.next(REPORT);
     let leader = leader(testbed).await;
     let mut order = [("a", 1, first.as_str()), ("member-2", 2, JOINED), ("c", 3, JOINED)];
     order.sort_by_key(|(name, ..)| *name == leader);
@@ -200,39 +200,39 @@ async fn rolling_upgrade(manual: &mut Commands, hosts: &mut Hosts<'_>) {
         testbed.retry_until(1, &report, "3 of 3 voters are healthy").await;
         voters(testbed, 3).await;
     }
-    let probed = testbed.retry(1, &manual.next("meshstore cluster probe")).await;
+    let probed = testbed.retry(1, &book.next("meshstore cluster probe")).await;
     assert!(probed.contains(&format!("(cluster version {})", Release::CURRENT)), "{probed}");
 }
 
 /// Two of three members are lost.
-async fn force_new_cluster(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn force_new_cluster(book: &mut Commands, hosts: &mut Hosts<'_>) {
     let testbed = hosts.testbed;
     put(testbed, "late", "1").await;
     let (_, before) = get_value(testbed, 1, "late").await;
     hosts.lose(2);
     hosts.lose(3);
-    testbed.run_ok(1, &manual.next("meshstore store snapshot save rescue.db")).await;
+    testbed.run_ok(1, &book.next("meshstore store snapshot save rescue.db")).await;
     stop(hosts.server(1)).await;
-    hosts.serve(1, &manual.next("meshstore server")).await;
-    testbed.retry_until(1, &manual.next(REPORT), "1 of 1 voter is healthy").await;
+    hosts.serve(1, &book.next("meshstore server")).await;
+    testbed.retry_until(1, &book.next(REPORT), "1 of 1 voter is healthy").await;
     let (value, after) = get_value(testbed, 1, "late").await;
     assert!(value == "1" && after >= before, "{value} at revision {after}, before {before}");
-    let line = testbed.retry(1, &manual.next("meshstore cluster add c")).await;
+    let line = testbed.retry(1, &book.next("meshstore cluster add c")).await;
     hosts.join(3, &line).await;
     voters(testbed, 2).await;
     assert_eq!(get_value(testbed, 3, "late").await.0, "1");
 }
 
 /// The last member is lost too; a snapshot is left.
-async fn restore_snapshot(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn restore_snapshot(book: &mut Commands, hosts: &mut Hosts<'_>) {
     let testbed = hosts.testbed;
     let (_, before) = get_value(testbed, 1, "late").await;
     hosts.lose(3);
     drop(hosts.server(1));
-    testbed.run_ok(1, &manual.next("meshstore store snapshot restore rescue.db")).await;
-    testbed.run_ok(1, &manual.next("cp -R")).await;
-    let printed = testbed.run_ok(1, &manual.next("meshstore cluster bootstrap")).await;
-    hosts.serve(1, &manual.next("meshstore server")).await;
+    testbed.run_ok(1, &book.next("meshstore store snapshot restore rescue.db")).await;
+    testbed.run_ok(1, &book.next("cp -R")).await;
+    let printed = testbed.run_ok(1, &book.next("meshstore cluster bootstrap")).await;
+    hosts.serve(1, &book.next("meshstore server")).await;
     hosts.join(2, &printed).await;
     voters(testbed, 2).await;
     for (host, key) in [(1, "kept"), (1, "late"), (2, "kept"), (2, "late")] {
@@ -242,10 +242,10 @@ async fn restore_snapshot(manual: &mut Commands, hosts: &mut Hosts<'_>) {
 }
 
 /// A cluster formed by etcd's flags.
-async fn static_bootstrap(manual: &mut Commands, exports: &Exports) {
+async fn static_bootstrap(book: &mut Commands, exports: &Exports) {
     let testbed = Testbed::new();
     exports.on(&testbed);
-    let command = manual.next("meshstore server --name a");
+    let command = book.next("meshstore server --name a");
     let mut servers = Vec::new();
     for (host, name) in [(1, "a"), (2, "b"), (3, "c")] {
         let own = command.replacen("--name a", &format!("--name {name}"), 1);
@@ -253,10 +253,10 @@ async fn static_bootstrap(manual: &mut Commands, exports: &Exports) {
         servers.push(testbed.serve(host, &own).await);
     }
     voters(&testbed, 3).await;
-    let printed = testbed.retry(1, &manual.next("meshstore store member add d")).await;
+    let printed = testbed.retry(1, &book.next("meshstore store member add d")).await;
     for variable in printed.lines().filter(|line| line.starts_with("ETCD_")) {
         testbed.export(4, &format!("export {variable}"));
     }
-    servers.push(testbed.serve(4, &manual.next("meshstore server")).await);
+    servers.push(testbed.serve(4, &book.next("meshstore server")).await);
     voters(&testbed, 4).await;
 }

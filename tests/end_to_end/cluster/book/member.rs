@@ -14,16 +14,16 @@ use super::{
 const QUOTA_BYTES: usize = 16 << 20;
 const VALUE_BYTES: usize = 512 << 10;
 
-pub(super) async fn follow(manual: &mut Commands) {
+pub(super) async fn follow(book: &mut Commands) {
     let testbed = Testbed::with_defaults();
-    let server = start_server(manual, &testbed).await;
-    back_up(manual, &testbed, server).await;
-    restore_snapshot(manual, &testbed).await;
-    let server = migrate_from_etcd(manual, &testbed).await;
-    migrate_to_etcd(manual, &testbed, server).await;
-    upgrade(manual, &testbed).await;
-    move_wal(manual, &testbed).await;
-    out_of_space(manual, &testbed).await;
+    let server = start_server(book, &testbed).await;
+    back_up(book, &testbed, server).await;
+    restore_snapshot(book, &testbed).await;
+    let server = migrate_from_etcd(book, &testbed).await;
+    migrate_to_etcd(book, &testbed, server).await;
+    upgrade(book, &testbed).await;
+    move_wal(book, &testbed).await;
+    out_of_space(book, &testbed).await;
 }
 
 /// The value of the first key in the page.
@@ -37,49 +37,49 @@ async fn revision(testbed: &Testbed) -> i64 {
     status[0]["Status"]["header"]["revision"].as_i64().unwrap()
 }
 
-async fn start_server(manual: &mut Commands, testbed: &Testbed) -> Process {
+async fn start_server(book: &mut Commands, testbed: &Testbed) -> Process {
     // A server creates its mesh only on the default ports, which a test cannot use.
     testbed.run_ok(1, "meshstore cluster bootstrap --data-dir data").await;
-    let server = testbed.serve(1, &manual.next("meshstore server")).await;
-    testbed.retry(1, &manual.next("meshstore put greeting")).await;
-    assert_eq!(testbed.run_ok(1, &manual.next("etcdctl get greeting")).await, "greeting\nhello\n");
-    testbed.run_ok(1, &manual.next("meshstore store endpoint health")).await;
-    let health = testbed.run_ok(1, &manual.next("curl")).await;
+    let server = testbed.serve(1, &book.next("meshstore server")).await;
+    testbed.retry(1, &book.next("meshstore put greeting")).await;
+    assert_eq!(testbed.run_ok(1, &book.next("etcdctl get greeting")).await, "greeting\nhello\n");
+    testbed.run_ok(1, &book.next("meshstore store endpoint health")).await;
+    let health = testbed.run_ok(1, &book.next("curl")).await;
     assert!(health.contains(r#""health":"true""#), "{health}");
     stop(server).await;
 
-    let server = testbed.serve(1, &manual.next("ETCD_DATA_DIR=data meshstore server")).await;
+    let server = testbed.serve(1, &book.next("ETCD_DATA_DIR=data meshstore server")).await;
     assert_eq!(greeting(testbed).await, "hello");
     stop(server).await;
 
     testbed.write_config("data");
-    let server = testbed.serve(1, &manual.next("meshstore server --config-file")).await;
+    let server = testbed.serve(1, &book.next("meshstore server --config-file")).await;
     assert_eq!(greeting(testbed).await, "hello");
     server
 }
 
-async fn back_up(manual: &mut Commands, testbed: &Testbed, server: Process) {
+async fn back_up(book: &mut Commands, testbed: &Testbed, server: Process) {
     let revision = revision(testbed).await;
-    let of_the_file = |status: &str| status.split(", ").nth(1).unwrap().parse::<i64>().unwrap();
+    let snapshot_revision = |status: &str| status.split(", ").nth(1).unwrap().parse::<i64>().unwrap();
     // The control plane may write in between.
-    testbed.run_ok(1, &manual.next("meshstore store snapshot save")).await;
-    assert!(of_the_file(&testbed.run_ok(1, &manual.next("meshstore store snapshot status")).await) >= revision);
+    testbed.run_ok(1, &book.next("meshstore store snapshot save")).await;
+    assert!(snapshot_revision(&testbed.run_ok(1, &book.next("meshstore store snapshot status")).await) >= revision);
     for command in ["touch", "chmod", "tar -cf"] {
-        testbed.run_ok(1, &manual.next(command)).await;
+        testbed.run_ok(1, &book.next(command)).await;
     }
-    testbed.run_ok(1, &manual.next("etcdctl snapshot save")).await;
-    assert!(of_the_file(&testbed.run_ok(1, &manual.next("etcdutl snapshot status")).await) >= revision);
+    testbed.run_ok(1, &book.next("etcdctl snapshot save")).await;
+    assert!(snapshot_revision(&testbed.run_ok(1, &book.next("etcdutl snapshot status")).await) >= revision);
     stop(server).await;
-    testbed.run_ok(1, &manual.next("meshstore store snapshot export")).await;
+    testbed.run_ok(1, &book.next("meshstore store snapshot export")).await;
 }
 
-async fn restore_snapshot(manual: &mut Commands, testbed: &Testbed) {
-    for above in [0, 1_000_000_000] {
-        testbed.run_ok(1, &manual.next("meshstore store snapshot restore backup.db")).await;
-        testbed.run_ok(1, &manual.next("tar -xf")).await;
-        let server = testbed.serve(1, &manual.next("meshstore server")).await;
+async fn restore_snapshot(book: &mut Commands, testbed: &Testbed) {
+    for revision_min in [0, 1_000_000_000] {
+        testbed.run_ok(1, &book.next("meshstore store snapshot restore backup.db")).await;
+        testbed.run_ok(1, &book.next("tar -xf")).await;
+        let server = testbed.serve(1, &book.next("meshstore server")).await;
         assert_eq!(greeting(testbed).await, "hello");
-        assert!(revision(testbed).await >= above);
+        assert!(revision(testbed).await >= revision_min);
         // The credentials from before the backup work.
         testbed.retry(1, "meshstore mesh status").await;
         stop(server).await;
@@ -100,76 +100,76 @@ async fn stop_etcd(etcd: Process) {
     wait_for_exit(etcd).await;
 }
 
-async fn migrate_from_etcd(manual: &mut Commands, testbed: &Testbed) -> Process {
+async fn migrate_from_etcd(book: &mut Commands, testbed: &Testbed) -> Process {
     let etcd = etcd(testbed, "etcd --data-dir old").await;
     for value in ["welcome", "hello"] {
         testbed.retry(1, &format!("etcdctl put greeting {value}")).await;
     }
-    let hash = testbed.run_ok(1, &manual.next("etcdctl endpoint hashkv")).await;
-    testbed.run_ok(1, &manual.next("etcdctl snapshot save")).await;
+    let hash = testbed.run_ok(1, &book.next("etcdctl endpoint hashkv")).await;
+    testbed.run_ok(1, &book.next("etcdctl snapshot save")).await;
     stop_etcd(etcd).await;
-    testbed.run_ok(1, &manual.next("meshstore store snapshot import")).await;
-    let server = testbed.serve(1, &manual.next("meshstore server")).await;
-    assert_eq!(testbed.retry(1, &manual.next("meshstore store endpoint hashkv")).await, hash);
+    testbed.run_ok(1, &book.next("meshstore store snapshot import")).await;
+    let server = testbed.serve(1, &book.next("meshstore server")).await;
+    assert_eq!(testbed.retry(1, &book.next("meshstore store endpoint hashkv")).await, hash);
     assert_eq!(greeting(testbed).await, "hello");
     server
 }
 
-async fn migrate_to_etcd(manual: &mut Commands, testbed: &Testbed, server: Process) {
-    let hash = testbed.run_ok(1, &manual.next("meshstore store endpoint hashkv")).await;
-    testbed.run_ok(1, &manual.next("meshstore store snapshot export")).await;
+async fn migrate_to_etcd(book: &mut Commands, testbed: &Testbed, server: Process) {
+    let hash = testbed.run_ok(1, &book.next("meshstore store endpoint hashkv")).await;
+    testbed.run_ok(1, &book.next("meshstore store snapshot export")).await;
     stop(server).await;
-    testbed.run_ok(1, &manual.next("etcdutl snapshot restore")).await;
-    let etcd = etcd(testbed, &manual.next("etcd --data-dir")).await;
-    assert_eq!(testbed.retry(1, &manual.next("etcdctl endpoint hashkv")).await, hash);
+    testbed.run_ok(1, &book.next("etcdutl snapshot restore")).await;
+    let etcd = etcd(testbed, &book.next("etcd --data-dir")).await;
+    assert_eq!(testbed.retry(1, &book.next("etcdctl endpoint hashkv")).await, hash);
     assert_eq!(greeting(testbed).await, "hello");
     stop_etcd(etcd).await;
 }
 
 /// From the previous release.
-async fn upgrade(manual: &mut Commands, testbed: &Testbed) {
+async fn upgrade(book: &mut Commands, testbed: &Testbed) {
     testbed.wipe(1);
     testbed.set("ETCD_AS_RELEASE", Release::CURRENT.previous().to_string());
     let server = testbed.serve(1, "meshstore server --data-dir data").await;
     testbed.retry(1, "meshstore put greeting hello").await;
-    testbed.run_ok(1, &manual.next("meshstore store snapshot save")).await;
+    testbed.run_ok(1, &book.next("meshstore store snapshot save")).await;
     stop(server).await;
     testbed.unset("ETCD_AS_RELEASE");
 
-    let server = testbed.serve(1, &manual.next("meshstore server")).await;
-    let probed = testbed.retry(1, &manual.next("meshstore cluster probe")).await;
+    let server = testbed.serve(1, &book.next("meshstore server")).await;
+    let probed = testbed.retry(1, &book.next("meshstore cluster probe")).await;
     assert!(probed.contains(&format!("(cluster version {})", Release::CURRENT)), "{probed}");
     assert_eq!(greeting(testbed).await, "hello");
     stop(server).await;
 }
 
 /// Uses the data of the previous chapter.
-async fn move_wal(manual: &mut Commands, testbed: &Testbed) {
-    testbed.run_ok(1, &manual.next("mv data/log")).await;
-    let server = testbed.serve(1, &manual.next("meshstore server")).await;
+async fn move_wal(book: &mut Commands, testbed: &Testbed) {
+    testbed.run_ok(1, &book.next("mv data/log")).await;
+    let server = testbed.serve(1, &book.next("meshstore server")).await;
     assert_eq!(greeting(testbed).await, "hello");
     stop(server).await;
     assert!(testbed.dir(1).join("data/log").is_symlink());
 }
 
-async fn out_of_space(manual: &mut Commands, testbed: &Testbed) {
+async fn out_of_space(book: &mut Commands, testbed: &Testbed) {
     testbed.wipe(1);
     testbed.set("ETCD_QUOTA_BACKEND_BYTES", QUOTA_BYTES.to_string());
     let server = testbed.serve(1, "meshstore server --data-dir data").await;
     testbed.retry(1, "meshstore put greeting hello").await;
 
     fill(testbed).await;
-    let alarms = testbed.run_ok(1, &manual.next("meshstore store alarm list")).await;
+    let alarms = testbed.run_ok(1, &book.next("meshstore store alarm list")).await;
     assert!(alarms.contains("alarm:NOSPACE"), "{alarms}");
     for command in ["meshstore del logs/", "meshstore store compaction", "meshstore store alarm disarm"] {
-        testbed.run_ok(1, &manual.next(command)).await;
+        testbed.run_ok(1, &book.next(command)).await;
     }
     testbed.run_ok(1, "meshstore put greeting again").await;
 
     fill(testbed).await;
     stop(server).await;
-    let _server = testbed.serve(1, &manual.next("meshstore server")).await;
-    testbed.retry(1, &manual.next("meshstore store alarm disarm")).await;
+    let _server = testbed.serve(1, &book.next("meshstore server")).await;
+    testbed.retry(1, &book.next("meshstore store alarm disarm")).await;
     testbed.run_ok(1, "meshstore put greeting hello").await;
     assert_eq!(greeting(testbed).await, "hello");
 }

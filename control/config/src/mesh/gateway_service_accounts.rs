@@ -15,26 +15,26 @@ use super::{Changes, Read, Snapshot, namespace_trust::has_untrusted_gateways, re
 
 /// The number of registered gateways, by namespace and service account.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GatewayAccounts(BTreeMap<(String, String), usize>);
+pub(crate) struct GatewayServiceAccounts(BTreeMap<(String, String), usize>);
 
-impl GatewayAccounts {
+impl GatewayServiceAccounts {
     /// Records a change only if a service account gets its first gateway, or loses its last one.
     pub(super) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
         let mut has_changed = false;
-        for account in changed.iter().filter_map(|change| account(change.after.as_ref()?)) {
-            let count = self.0.entry(account).or_default();
+        for service_account in changed.iter().filter_map(|change| service_account(change.after.as_ref()?)) {
+            let count = self.0.entry(service_account).or_default();
             has_changed |= *count == 0;
             *count += 1;
         }
-        for account in changed.iter().filter_map(|change| account(change.before.as_ref()?)) {
-            if let Some(count) = self.0.get_mut(&account) {
+        for service_account in changed.iter().filter_map(|change| service_account(change.before.as_ref()?)) {
+            if let Some(count) = self.0.get_mut(&service_account) {
                 *count -= 1;
                 has_changed |= *count == 0;
             }
         }
         if has_changed {
             self.0.retain(|_, count| *count > 0);
-            history.change(Read::GatewayAccounts);
+            history.change(Read::GatewayServiceAccounts);
         }
     }
 
@@ -45,17 +45,17 @@ impl GatewayAccounts {
 
     /// The SPIFFE IDs of those that the sidecars of the namespace `own` trust, in order.
     pub(crate) fn identities(&self, snapshot: &Snapshot, own: &str, trust_domain: &TrustDomain) -> Vec<String> {
-        record_read(|| Read::GatewayAccounts);
+        record_read(|| Read::GatewayServiceAccounts);
         self.0
             .keys()
             .filter(|(namespace, _)| namespace == own || !has_untrusted_gateways(snapshot, namespace))
-            .map(|(namespace, account)| format!("spiffe://{trust_domain}/ns/{namespace}/sa/{account}"))
+            .map(|(namespace, service_account)| format!("spiffe://{trust_domain}/ns/{namespace}/sa/{service_account}"))
             .collect()
     }
 }
 
 /// `None` unless the resource is the entry of a registered gateway.
-fn account(stored: &StoredResource) -> Option<(String, String)> {
+fn service_account(stored: &StoredResource) -> Option<(String, String)> {
     let workload = stored.spec::<WorkloadEntry>()?;
     let is_gateway = workload.ports.is_empty() && workload.label(TLS_MODE_LABEL) == GATEWAY_TLS_MODE;
     (is_gateway && !workload.service_account.is_empty())
@@ -80,7 +80,7 @@ mod tests {
         ] {
             let namespace = format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: default, {metadata}}}}}");
             let now = Mesh::new(with(&before, &namespace), None);
-            let trusted = |own| now.gateway_accounts.identities(&now.snapshot, own, &trust_domain()).len();
+            let trusted = |own| now.gateway_service_accounts.identities(&now.snapshot, own, &trust_domain()).len();
             assert_eq!(["default", "other"].map(trusted), expected, "{metadata}");
         }
     }

@@ -150,12 +150,12 @@ impl Testbed {
     /// Repeats a command until its output contains `expected`.
     pub(super) async fn retry_until(&self, host: usize, command: &str, expected: &str) -> String {
         let last = RefCell::new(String::new());
-        let requested = || async {
+        let attempt = || async {
             let outcome = self.run(host, command).await;
             last.replace(format!("{outcome:?}"));
             outcome.ok().filter(|printed| printed.contains(expected))
         };
-        let waited = tokio::time::timeout(TIMEOUT, eventually(command, requested)).await;
+        let waited = tokio::time::timeout(TIMEOUT, eventually(command, attempt)).await;
         waited.unwrap_or_else(|_| panic!("{command}, until {expected:?}: {}", last.borrow()))
     }
 

@@ -5,20 +5,20 @@ use super::{
     testbed::{Testbed, stop},
 };
 
-pub(super) async fn follow(manual: &mut Commands) {
+pub(super) async fn follow(book: &mut Commands) {
     let testbed = Testbed::with_defaults();
-    let server = testbed.serve(1, &in_foreground(&manual.next("meshstore server"))).await;
-    testbed.retry(1, &manual.next("meshstore put greeting hello")).await;
-    assert_eq!(testbed.run_ok(1, &manual.next("meshstore get greeting")).await, "greeting\nhello\n");
+    let server = testbed.serve(1, &in_foreground(&book.next("meshstore server"))).await;
+    testbed.retry(1, &book.next("meshstore put greeting hello")).await;
+    assert_eq!(testbed.run_ok(1, &book.next("meshstore get greeting")).await, "greeting\nhello\n");
     // The watch runs until it is stopped.
-    let watch = format!("! timeout 2 {}", manual.next("etcdctl watch greeting"));
+    let watch = format!("! timeout 2 {}", book.next("etcdctl watch greeting"));
     testbed.retry_until(1, &watch, "PUT\ngreeting\nhello\n").await;
     stop(server).await;
 
     testbed.write_config("default.meshstore");
-    let _server = testbed.serve(1, &manual.next("meshstore server --config-file")).await;
+    let _server = testbed.serve(1, &book.next("meshstore server --config-file")).await;
     for response in [r#""value":"aGVsbG8=""#, r#""health":"true""#, "etcd_server_has_leader 1"] {
-        testbed.retry_until(1, &manual.next("curl"), response).await;
+        testbed.retry_until(1, &book.next("curl"), response).await;
     }
 }
 

@@ -87,13 +87,13 @@ impl Commands {
 }
 
 /// Whether a printed command equals the one in the page, except for its secrets.
-pub(super) fn matches_except_secrets(printed: &str, manual: &str) -> bool {
+pub(super) fn matches_except_secrets(printed: &str, documented: &str) -> bool {
     let printed = printed.split(' ').collect::<Vec<_>>();
-    let manual = manual.split(' ').collect::<Vec<_>>();
-    printed.len() == manual.len()
-        && printed.iter().zip(manual).all(|(printed, manual)| match manual.strip_suffix('…') {
+    let documented = documented.split(' ').collect::<Vec<_>>();
+    printed.len() == documented.len()
+        && printed.iter().zip(documented).all(|(printed, documented)| match documented.strip_suffix('…') {
             Some(prefix) => prefix == "5f" || printed.starts_with(prefix),
-            None => *printed == manual,
+            None => *printed == documented,
         })
 }
 
@@ -126,7 +126,7 @@ fn continued_lines_are_one_command() {
 #[test]
 #[should_panic(expected = "a command was not run")]
 fn a_command_that_was_not_run_fails() {
-    let mut manual = Commands(vec!["a 1".to_owned(), "b".to_owned()].into_iter());
-    assert_eq!(manual.next("a "), "a 1");
-    manual.end();
+    let mut documented = Commands(vec!["a 1".to_owned(), "b".to_owned()].into_iter());
+    assert_eq!(documented.next("a "), "a 1");
+    documented.end();
 }

@@ -17,23 +17,23 @@ use crate::book::page;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_of_a_single_server_works() {
-    let mut manual = Commands::of_a_single_server();
-    member::follow(&mut manual).await;
-    manual.end();
+    let mut book = Commands::of_a_single_server();
+    member::follow(&mut book).await;
+    book.end();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_of_a_cluster_works() {
-    let mut manual = Commands::of_a_cluster();
-    cluster::follow(&mut manual).await;
-    manual.end();
+    let mut book = Commands::of_a_cluster();
+    cluster::follow(&mut book).await;
+    book.end();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_of_the_store_works() {
-    let mut manual = Commands::of(&[page("start/store.md")]);
-    store::follow(&mut manual).await;
-    manual.end();
+    let mut book = Commands::of(&[page("start/store.md")]);
+    store::follow(&mut book).await;
+    book.end();
 }
 
 #[test]
