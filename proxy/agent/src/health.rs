@@ -20,6 +20,7 @@ use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep, timeout},
 };
+use tokio_util::sync::CancellationToken;
 use xds::{CheckMethod, HttpCheck};
 
 use crate::{
@@ -73,8 +74,8 @@ pub(crate) struct HealthChecker {
     healthy: watch::Sender<bool>,
     problems: Problems,
     app: WorkloadNetwork,
-    /// `meshstore run` starts the workload.
-    is_starting: bool,
+    /// Only if `meshstore run` starts the workload: [`Application::listening`](crate::Application::listening).
+    listening: Option<CancellationToken>,
 }
 
 impl HealthChecker {
@@ -88,7 +89,7 @@ impl HealthChecker {
             healthy,
             problems,
             app,
-            is_starting: config.application.is_some(),
+            listening: config.application.as_ref().map(|application| application.listening.clone()),
         }
     }
 
@@ -99,13 +100,26 @@ impl HealthChecker {
 
     /// Checks forever. `refused` signals that a request found a port closed.
     pub(crate) async fn run(self, refused: &Notify) {
+        let report_listening = async {
+            let Some(listening) = &self.listening else { return };
+            let mut healthy = self.healthy();
+            tokio::select! {
+                () = self.app.opens_a_port() => {}
+                _ = healthy.wait_for(|is_healthy| *is_healthy) => {}
+            }
+            listening.cancel();
+        };
+        tokio::join!(report_listening, self.check_forever(refused));
+    }
+
+    async fn check_forever(&self, refused: &Notify) {
         if self.check == HealthCheck::None {
             return std::future::pending().await;
         }
         let mut failures = 0;
         // Whether the reported failure is a port on loopback.
         let mut reported = None;
-        let mut startup_deadline = self.is_starting.then(|| Instant::now() + STARTUP_PERIOD);
+        let mut startup_deadline = self.listening.is_some().then(|| Instant::now() + STARTUP_PERIOD);
         loop {
             let outcome = timeout(self.limits.health_timeout, self.attempt()).await;
             match outcome.unwrap_or(Err(Failure::Timeout(self.limits.health_timeout))) {

@@ -53,6 +53,8 @@ struct Workload {
     listeners: ListenerCache,
     /// The workload is registered only while these are open.
     checked_ports: Vec<u16>,
+    /// All ports that callers may reach.
+    app_ports: Vec<u16>,
 }
 
 impl WorkloadNetwork {
@@ -64,6 +66,7 @@ impl WorkloadNetwork {
             upstream: config.inbound_upstream.clone(),
             listeners: ListenerCache::new(),
             checked_ports: config.checked_ports(),
+            app_ports: config.inbound.iter().map(|port| port.app_port).collect(),
         })))
     }
 
@@ -81,6 +84,15 @@ impl WorkloadNetwork {
         let is_reached =
             |socket: &SocketAddr| socket.port() == port && (*publishes_loopback || !socket.ip().is_loopback());
         address.ip().is_loopback() && workload.listeners.any(proc_net, is_reached).await.is_ok_and(|found| !found)
+    }
+
+    /// Waits until the workload listens on one of its ports. Returns immediately if that is not known.
+    pub(crate) async fn opens_a_port(&self) {
+        let Some(workload) = &self.0 else { return };
+        let Some(InboundUpstream { proc_net: Some(proc_net), .. }) = &workload.upstream else { return };
+        let is_app_port = |socket: &SocketAddr| workload.app_ports.contains(&socket.port());
+        // The cache paces the reads.
+        while workload.listeners.any(proc_net, is_app_port).await.is_ok_and(|found| !found) {}
     }
 
     /// The addresses of a connection from `caller` to `local`, if they can be preserved. A caller on the same host has that of the host.

@@ -138,6 +138,7 @@ impl Client {
                 }
                 () = endpoints_changed.notified() => {}
                 () = self.listeners.ca_files_changed() => {}
+                Some(()) = self.listeners.application_listens() => {}
                 Some(()) = OptionFuture::from(self.reapply_at.map(|at| sleep_until(at.into()))) => {}
             }
             self.apply();

@@ -57,6 +57,8 @@ pub(crate) use self::{
 /// Addresses outside the mesh whose names are kept, and the names of each.
 const RESOLVED_ADDRESSES_MAX: usize = 4_096;
 const RESOLVED_NAMES_MAX: usize = 8;
+/// Addresses of instances that stay in the mesh after they deregister.
+const CALLED_INSTANCES_MAX: usize = 4_096;
 /// Destinations whose detected protocol is kept.
 const DETECTED_DESTINATIONS_MAX: usize = 1_024;
 /// A connection that was opened for a SYN is closed if the application's connection does not arrive in this time.
@@ -84,6 +86,9 @@ pub(crate) struct CaptureState {
     /// The names that the system's DNS servers have resolved to an address, the latest first. Applications keep addresses beyond their
     /// TTL, so an entry does not expire.
     resolved: Cache<IpAddr, Vec<Arc<str>>>,
+    /// The instances that the application has called by address. One that deregisters must not become a passthrough destination, which
+    /// would get plaintext. An entry does not expire, or an attacker would only have to block the registration for long enough.
+    called_instances: Cache<SocketAddr, Destination>,
     /// The authorities of the services that the application has sent HTTP/1.1 to.
     http_destinations: Cache<Arc<str>, ()>,
     /// The authorities of the destinations whose last connection had a server-first protocol, such as SMTP.
@@ -109,6 +114,7 @@ impl CaptureState {
             own_ports: own_ports.collect(),
             host_address,
             resolved: Cache::new(RESOLVED_ADDRESSES_MAX),
+            called_instances: Cache::new(CALLED_INSTANCES_MAX),
             http_destinations: Cache::new(DETECTED_DESTINATIONS_MAX),
             server_first_destinations: Cache::new(DETECTED_DESTINATIONS_MAX),
             reachable: ReachableSidecars::new(),
@@ -164,10 +170,15 @@ impl CaptureState {
             }
         };
         let trusted = instances.filter(|(_, endpoint)| is_trusted(endpoint));
-        match trusted.min_by_key(|(_, endpoint)| endpoint.is_address_unverified) {
-            Some((port, endpoint)) => Destination::of_instance(Instance::At(endpoint.address), &port.host, port.number),
-            None => Destination::of_address(address),
+        if let Some((port, endpoint)) = trusted.min_by_key(|(_, endpoint)| endpoint.is_address_unverified) {
+            let instance = Destination::of_instance(Instance::At(endpoint.address), &port.host, port.number);
+            self.called_instances.insert(address, instance.clone());
+            return instance;
         }
+        let has_service = |last: &Destination| {
+            services.port(last.host(), last.port).is_some() || snapshot.needs_loading(&last.authority)
+        };
+        self.called_instances.get(&address).filter(has_service).unwrap_or_else(|| Destination::of_address(address))
     }
 
     /// The real address of an instance behind the virtual IP of a Service, or of one instance. A Service port becomes

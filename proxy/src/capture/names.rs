@@ -53,6 +53,8 @@ pub(super) struct MeshNames {
     pub(super) domain: ClusterDomain,
     own_name: String,
     own_address: Option<Ipv4Addr>,
+    /// The hostname, if the application resolves it by DNS. A server binds that, also if its Service has the same name.
+    hostname: Option<String>,
     pub(super) addresses: AddressAllocator,
 }
 
@@ -63,6 +65,7 @@ impl MeshNames {
             domain: config.cluster_domain.clone(),
             own_name: config.name.clone(),
             own_address: config.inbound_upstream.as_ref().map(|upstream| upstream.destination),
+            hostname: agent::hostname_in_dns(),
             addresses: AddressAllocator::new(config.limits.captured_hosts_max),
         }
     }
@@ -124,8 +127,12 @@ impl MeshNames {
     }
 
     pub(super) fn address(&self, services: &ServiceIndex, name: &MeshName) -> Ipv4Addr {
+        let service = service_of_host(&name.host).filter(|_| name.instance.is_none()).map(|(service, _)| service);
+        let is_hostname = || {
+            service == self.hostname.as_deref() && service.is_some() && services.own_hosts().any(|own| own == name.host)
+        };
         self.own_address
-            .filter(|_| self.is_own_instance(services, name))
+            .filter(|_| self.is_own_instance(services, name) || is_hostname())
             .unwrap_or_else(|| self.addresses.of(&name.key()))
     }
 

@@ -7,6 +7,7 @@
 //! - A port that cannot be bound is retried with exponential backoff. The failure is logged once and reported.
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
 //! - The listener of an application that `meshstore run` starts stays open until the application has exited.
+//! - Its inbound listeners open when it listens itself.
 //! - New configuration also applies to open connections, immediately: see [`serve`]. So do the new routes of an
 //!   outbound listener.
 //! - No policy reaches the connections of a removed listener, so they are closed within a second.
@@ -31,6 +32,7 @@ use std::{
 
 use agent::{Config, HotRestart, ProblemSource, Role};
 use arc_swap::ArcSwap;
+use futures_util::future::OptionFuture;
 use socket2::{Domain, Socket, Type};
 use tasks::Backoff;
 use tokio::net::TcpListener;
@@ -168,6 +170,8 @@ pub(crate) struct Listeners {
     /// The listener of the workload's outgoing connections.
     outbound: Option<SocketAddr>,
     has_application: bool,
+    /// Inbound listeners wait for this.
+    application_listening: Option<CancellationToken>,
     /// `None` for a gateway, whose listeners accept all users.
     users: Option<LocalUsers>,
     open: HashMap<Arc<str>, OpenListener>,
@@ -178,12 +182,14 @@ pub(crate) struct Listeners {
 
 impl Listeners {
     pub(crate) fn new(shared: Arc<ProxyShared>, captured: Option<Arc<CaptureState>>, config: &Config) -> Self {
+        let starting = config.application.as_ref().filter(|_| !config.hot_restart.is_taking_over());
         Self {
             shared,
             captured,
             hot_restart: config.hot_restart.clone(),
             outbound: config.outbound_listener(),
             has_application: config.application.is_some(),
+            application_listening: starting.map(|application| application.listening.clone()),
             users: (config.role == Role::Sidecar).then(|| LocalUsers::named(config)),
             open: HashMap::new(),
             failed: HashMap::new(),
@@ -207,6 +213,7 @@ impl Listeners {
             }
             !removed
         });
+        self.application_listening.take_if(|listening| listening.is_cancelled());
         let now = Instant::now();
         for config in configured {
             if let Some(captured) = self.captured.as_ref().filter(|_| self.outbound == Some(config.address)) {
@@ -220,6 +227,7 @@ impl Listeners {
                     }
                 }
                 None if self.is_closed || self.hot_restart.replaced.is_cancelled() => {}
+                None if config.direction == Direction::Inbound && self.application_listening.is_some() => {}
                 None if self.failed.get(&config.name).is_some_and(|failed| now < failed.next) => {}
                 None => match self.open(workers, config) {
                     Ok(listener) => {
@@ -239,6 +247,11 @@ impl Listeners {
         problems.sort();
         self.shared.telemetry.problems.set(ProblemSource::Listeners, problems);
         self.failed.values().map(|failed| failed.next).min()
+    }
+
+    /// Waits until [`Self::apply`] would open the inbound listeners that it has deferred.
+    pub(crate) async fn application_listens(&self) -> Option<()> {
+        OptionFuture::from(self.application_listening.as_ref().map(CancellationToken::cancelled)).await
     }
 
     /// Waits until the CAs or CRLs in the files of a listener have changed. [`Self::apply`] then checks its open connections.

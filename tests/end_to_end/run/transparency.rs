@@ -145,6 +145,71 @@ async fn a_stopped_instance_refuses_connections_also_after_http() {
     harness::eventually("a refused connection", is_refused).await;
 }
 
+/// Calls an instance by its address, and again after the file `replaced` appears.
+const CALL_AGAIN: &str = r"import os, socket, time
+def call():
+    with socket.create_connection(('10.0.0.1', 8080)) as connection:
+        connection.sendall(b'GET / HTTP/1.0\r\nAuthorization: secret\r\n\r\n')
+        return connection.recv(12).decode()
+print(call(), flush=True)
+for step in 'replaced', 'deleted':
+    while not os.path.exists(step):
+        time.sleep(0.05)
+    while True:
+        try:
+            print(step, call(), flush=True)
+            break
+        except ConnectionRefusedError:
+            print(step, 'refused', flush=True)
+            if step == 'replaced':
+                break
+            time.sleep(0.1)
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_address_of_a_deregistered_instance_gets_no_plaintext_while_its_service_exists() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    first.serve("web", "--port 8080 -- python3 web.py").await;
+    second.write("call_again.py", CALL_AGAIN);
+    second.start("client", "meshstore run --service shop -- python3 call_again.py");
+    second.printed("client", " 200").await;
+    first.terminate("web").await;
+    first.start("squatter", "python3 -u -m http.server 8080");
+    first.printed("squatter", "Serving").await;
+    second.write("replaced", "");
+    second.printed("client", "replaced ").await;
+    assert!(second.log("client").contains("replaced refused"), "{}", first.log("squatter"));
+
+    first.run("meshstore mesh delete service web").await.unwrap();
+    second.write("deleted", "");
+    second.printed("client", "deleted HTTP/1.0 200").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_port_is_closed_until_the_application_opens_it() {
+    let Some([mut first, second]) = two_hosts(User::Nobody).await else { return };
+    let slow = "sh -c 'echo started; until [ -e go ]; do sleep 0.1; done; exec python3 web.py'";
+    // It never gets ready, since it opens only one of its ports.
+    first.start("web", &format!("meshstore run --service web --port 8080 --port 8081 -- {slow}"));
+    first.printed("web", "started").await;
+    let connect = r#"python3 -c 'import socket; print(socket.socket().connect_ex(("10.0.0.1", 8080)))'"#;
+    for client in [connect.to_owned(), format!("meshstore run --service shop -- {connect}")] {
+        assert_eq!(second.run(&client).await.unwrap().trim(), "111", "{client}");
+    }
+    first.write("go", "");
+    second.expect(connect, "0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_binds_its_hostname_if_that_is_the_name_of_its_service() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--name one --port 8080 -- python3 web.py").await;
+    host.write("bind.py", "import socket\nprint(socket.create_server((socket.gethostname(), 8080)).getsockname()[0])");
+    let run = "meshstore run --service web --name two --port 8080 -- python3 bind.py";
+    host.expect(&format!("unshare --uts sh -c 'hostname web && {run}'"), "10.0.0.1").await;
+}
+
 /// Keeps an HTTP/1.1 connection to an instance, and an HTTP/2 connection to its service, and waits for EOF and GOAWAY.
 const UNTIL_CLOSED: &str = r"import socket
 http1 = socket.create_connection(('one.web', 8080))

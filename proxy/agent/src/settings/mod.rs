@@ -133,6 +133,9 @@ pub enum AccessLogTarget {
 pub struct Application {
     /// Its user, if that is not the proxy's.
     pub uid: Option<u32>,
+    /// The application has opened one of its ports, or that cannot be observed. The inbound listeners open only then, so that clients are
+    /// refused while it starts.
+    pub listening: CancellationToken,
     /// The application is registered for service discovery, or is ready and has waited for that long enough.
     pub registered: CancellationToken,
     /// The application gets no new requests: it should exit. Its own connections still work.
