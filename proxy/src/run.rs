@@ -155,7 +155,8 @@ pub async fn run_captured(
         if let Some(status) = status.filter(|_| config.role == Role::Gateway && failure.is_none()) {
             status.pre_stop().await;
         }
-        deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
+        let mut config = config.clone();
+        deregister_and_wait(failure.as_ref(), &mut agent, &mut config).await;
         draining.cancel();
         drain_with_parents(&workers, &shared, &config).await
     };
@@ -280,17 +281,25 @@ impl DataPlane {
 }
 
 /// Deregisters the workload, and continues serving until the callers have the update.
-async fn deregister_and_wait(failure: Option<&ProxyError>, agent: &mut Agent, config: &Config) {
+async fn deregister_and_wait(failure: Option<&ProxyError>, agent: &mut Agent, config: &mut Config) {
     if let Some(error) = failure {
         tracing::error!(%error, "stopping");
     }
-    match failure {
+    let has_timed_out = match failure {
         None | Some(ProxyError::Task(_)) => agent.deregister().await,
         // The control plane has rejected the proxy, so it would not accept a deregistration either.
-        Some(_) => agent.stop_without_deregistering(),
-    }
+        Some(_) => {
+            agent.stop_without_deregistering();
+            false
+        }
+    };
     tracing::info!("draining");
-    tokio::time::sleep(delay(config)).await;
+    if has_timed_out && config.application.is_some() {
+        // Half of Docker's grace period is over, and the application needs the rest.
+        config.limits.application_signal_delay = config.limits.application_signal_delay.min(config.limits.drain_delay);
+    } else {
+        tokio::time::sleep(delay(config)).await;
+    }
 }
 
 /// How long the proxy still accepts connections.

@@ -135,7 +135,10 @@ pub(crate) fn announce(file: &ConfigFile, name: &str) -> Result<(), Failure> {
     let variables = [VARIABLE, "MESHSTORE_CREDENTIALS", "MESHSTORE_SERVER", "ETCDCTL_ENDPOINTS"].into_iter();
     let set = variables.filter(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()));
     for source in set.chain(has_local_credentials().then_some("./credentials")) {
-        writeln!(io::stderr(), "Warning: {source} overrides the current context")?;
+        writeln!(
+            io::stderr(),
+            "Warning: {source} overrides the current context: remove it, or commands use that instead"
+        )?;
     }
     Ok(())
 }

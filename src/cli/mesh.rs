@@ -460,7 +460,7 @@ pub(crate) struct GetArgs {
     #[arg(long = "revision", alias = "rev", value_name = "REVISION", default_value_t = 0)]
     rev: i64,
     /// Only resources with these labels
-    #[arg(short = 'l', long, value_name = "NAME=VALUE,…", value_delimiter = ',', value_parser = labels::parse, conflicts_with = "name")]
+    #[arg(short = 'l', long, value_name = "NAME=VALUE,…", value_delimiter = ',', value_parser = labels::parse)]
     selector: Vec<Label>,
     /// Output format
     #[arg(short, long, default_value = "table", value_parser = Output::one_of(&GET_FORMATS))]
@@ -639,6 +639,9 @@ impl GetArgs {
             }
             self.name = Some(name.to_owned());
             self.kind = kind.to_owned();
+        }
+        if self.name.is_some() && !self.selector.is_empty() {
+            return Err(Failure::bad_args("give a name or --selector, but not both"));
         }
         if self.rev != 0 && Revision::new(self.rev).is_none() {
             return Err(Failure::bad_args(format!("{} is not a revision", self.rev)));

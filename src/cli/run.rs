@@ -449,6 +449,7 @@ impl Args {
         let preferred: Vec<_> = local_ips.iter().copied().chain(host_address::find()).collect();
         let settings = NetworkSettings {
             namespace: &self.namespace,
+            service: self.service.as_str(),
             domain: &self.cluster_domain,
             workers,
             preferred_addresses: &preferred,

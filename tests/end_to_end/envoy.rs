@@ -57,6 +57,12 @@ async fn envoy_accepts_our_configuration(protocol: Protocol) {
         "{metrics}"
     );
 
+    // As nginx sends it by default.
+    let url = format!("http://{}{path}", envoy.outbound);
+    let mut curl = tokio::process::Command::new("curl");
+    curl.args(["--silent", "--fail", "--http1.0", "--noproxy", "*", "--header", "Host: ratings:9080", &url]);
+    harness::outcome(&mut curl).await.expect("Envoy accepts HTTP/1.0");
+
     // From our sidecar to Envoy.
     mesh.apply_text("envoy.yaml", &workload_entry(envoy.inbound.port())).await;
     eventually("a request from our sidecar to Envoy", || async {

@@ -25,14 +25,15 @@ async fn server_with_panic(task: &str, dir: &Path) -> (Process, SocketAddr) {
     (Process::start("server", "env", args, dir), clients)
 }
 
-/// Waits until a page has `text`.
-async fn wait_for_page(address: SocketAddr, path: &str, text: &str) -> String {
+/// Waits until the response for `path` has `text`.
+async fn wait_for_response(address: SocketAddr, path: &str, text: &str) -> String {
     let url = format!("http://{address}{path}");
-    let page = || async {
-        let page = harness::outcome(Command::new("curl").args(["--silent", "--include", "--noproxy", "*", &url])).await;
-        page.ok().filter(|page| page.contains(text))
+    let response = || async {
+        let response =
+            harness::outcome(Command::new("curl").args(["--silent", "--include", "--noproxy", "*", &url])).await;
+        response.ok().filter(|response| response.contains(text))
     };
-    eventually(&format!("{text} in {path}"), page).await
+    eventually(&format!("{text} in {path}"), response).await
 }
 
 #[tokio::test]
@@ -40,14 +41,14 @@ async fn a_task_that_panics_is_restarted_and_shows_in_health_and_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let (server, clients) = server_with_panic("ca-rotation", dir.path()).await;
     let server = server.expecting_panic();
-    let health = wait_for_page(clients, "/health", r#"{"health":"false","reason":"TASK DOWN: ca-rotation"}"#).await;
+    let health = wait_for_response(clients, "/health", r#"{"health":"false","reason":"TASK DOWN: ca-rotation"}"#).await;
     assert!(health.starts_with("HTTP/1.1 503"), "{health}");
-    let metrics = wait_for_page(clients, "/metrics", r#"meshstore_task_up{task="ca-rotation"} 0"#).await;
+    let metrics = wait_for_response(clients, "/metrics", r#"meshstore_task_up{task="ca-rotation"} 0"#).await;
     assert!(metrics.contains(r#"meshstore_task_up{task="lease-expiry"} 1"#), "{metrics}");
     assert!(metrics.contains(r#"meshstore_task_failures_total{task="ca-rotation"} "#), "{metrics}");
     let restarted = || async { (server.log().matches("restarting a failed task").count() > 1).then_some(()) };
     eventually("a second failure", restarted).await;
-    wait_for_page(clients, "/readyz", "200 OK").await;
+    wait_for_response(clients, "/readyz", "200 OK").await;
 }
 
 #[tokio::test]
@@ -65,5 +66,5 @@ async fn a_critical_task_that_panics_stops_the_server() {
 async fn a_test_fails_if_its_server_has_panicked() {
     let dir = tempfile::tempdir().unwrap();
     let (_server, clients) = server_with_panic("disk-space", dir.path()).await;
-    wait_for_page(clients, "/health", "disk-space").await;
+    wait_for_response(clients, "/health", "disk-space").await;
 }

@@ -73,7 +73,7 @@ impl Cluster {
     /// The object that a manifest names. Null if there is none.
     pub(super) async fn get(&self, manifest: &Value) -> Result<Value, InstallError> {
         let found = ignore_not_found(call(self.api(manifest).get(name(manifest))).await);
-        Ok(json!(found.map_err(|error| failed("get", &title(manifest), &error))?))
+        Ok(json!(found.map_err(|error| failed("get", &object_ref(manifest), &error))?))
     }
 
     /// Server-side apply. Returns the object.
@@ -81,14 +81,14 @@ impl Cluster {
         let mut parameters = PatchParams::apply(FIELD_MANAGER).force();
         parameters.dry_run = dry_run;
         let applied = call(self.api(manifest).patch(name(manifest), &parameters, &Patch::Apply(manifest))).await;
-        Ok(json!(applied.map_err(|error| failed("apply", &title(manifest), &error))?))
+        Ok(json!(applied.map_err(|error| failed("apply", &object_ref(manifest), &error))?))
     }
 
     /// Returns whether the object existed.
     pub(super) async fn delete(&self, manifest: &Value) -> Result<bool, InstallError> {
         let deleted =
             ignore_not_found(call(self.api(manifest).delete(name(manifest), &DeleteParams::background())).await);
-        Ok(deleted.map_err(|error| failed("delete", &title(manifest), &error))?.is_some())
+        Ok(deleted.map_err(|error| failed("delete", &object_ref(manifest), &error))?.is_some())
     }
 
     /// What `select` makes of the objects of all namespaces. `None` if the cluster does not serve the resource.
@@ -150,7 +150,7 @@ pub(super) fn full_name(object: &Value) -> String {
 }
 
 /// The kind and the name.
-pub(super) fn title(object: &Value) -> String {
+pub(super) fn object_ref(object: &Value) -> String {
     format!("{} {}", text(&object["kind"]), full_name(object))
 }
 

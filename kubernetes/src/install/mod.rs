@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use types::{SYSTEM_NAMESPACE, pod::CONTAINER};
 
-use self::cluster::{full_name, text, title, versions};
+use self::cluster::{full_name, object_ref, text, versions};
 pub use self::{
     cluster::{Cluster, InstallError},
     manifests::Options,
@@ -147,7 +147,7 @@ fn is_workload(pod: &Value) -> bool {
 async fn rejections(cluster: &Cluster, kind: Kind) -> Result<Option<Vec<String>>, InstallError> {
     let rejection = |object: &Value| {
         let errors = syncer::review(object).errors;
-        (!errors.is_empty()).then(|| format!("  {}: {}", title(object), errors.join("; ")))
+        (!errors.is_empty()).then(|| format!("  {}: {}", object_ref(object), errors.join("; ")))
     };
     for resource in versions(kind) {
         if let Some(rejections) = cluster.list(&resource, rejection).await? {
@@ -170,7 +170,7 @@ async fn apply_all(cluster: &Cluster, manifests: &[Value], report: &dyn Fn(&str)
         } else {
             "configured"
         };
-        report(&format!("{} {outcome}", title(manifest)));
+        report(&format!("{} {outcome}", object_ref(manifest)));
     }
     Ok(())
 }
@@ -188,7 +188,7 @@ pub async fn uninstall(cluster: &Cluster, purge: bool, report: &dyn Fn(&str)) ->
     objects.extend(purge.then(|| manifests::namespace(&options)));
     for object in &objects {
         if cluster.delete(object).await? {
-            report(&format!("{} deleted", title(object)));
+            report(&format!("{} deleted", object_ref(object)));
         }
     }
     if purge {
@@ -202,7 +202,8 @@ pub async fn uninstall(cluster: &Cluster, purge: bool, report: &dyn Fn(&str)) ->
         // A new installation would fail while the namespace is terminating.
         let namespace = manifests::namespace(&options);
         let remaining = || async {
-            Ok((!cluster.get(&namespace).await?.is_null()).then(|| format!("{} is terminating", title(&namespace))))
+            Ok((!cluster.get(&namespace).await?.is_null())
+                .then(|| format!("{} is terminating", object_ref(&namespace))))
         };
         readiness::wait(Instant::now() + PURGE_TIMEOUT, report, remaining).await?;
     }

@@ -159,21 +159,23 @@ impl Agent {
     }
 
     /// Deregisters the workload, and waits until no other proxy sends requests here any more. Without a control plane, the
-    /// entry expires.
-    pub async fn deregister(&mut self) {
+    /// entry expires. Returns whether it has timed out.
+    pub async fn deregister(&mut self) -> bool {
         self.serving.stop_token().cancel();
-        let Some(mut registration) = self.registration.take() else { return };
+        let Some(mut registration) = self.registration.take() else { return false };
         let deregistered = async {
             if let Ok(Some(revision @ 1..)) = (&mut registration).await {
                 self.servers.await_proxies(revision).await;
             }
         };
-        if timeout(self.config.limits.deregister_timeout, deregistered).await.is_err() {
+        let has_timed_out = timeout(self.config.limits.deregister_timeout, deregistered).await.is_err();
+        if has_timed_out {
             registration.abort();
             tracing::warn!(
                 "not all proxies acknowledged that the workload was deregistered: some may still send requests"
             );
         }
+        has_timed_out
     }
 }
 

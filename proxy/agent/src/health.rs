@@ -100,20 +100,8 @@ impl HealthChecker {
 
     /// Checks forever. `refused` signals that a request found a port closed.
     pub(crate) async fn run(self, refused: &Notify) {
-        let report_listening = async {
-            let Some(listening) = &self.listening else { return };
-            let mut healthy = self.healthy();
-            tokio::select! {
-                () = self.app.opens_a_port() => {}
-                _ = healthy.wait_for(|is_healthy| *is_healthy) => {}
-            }
-            listening.cancel();
-        };
-        tokio::join!(report_listening, self.check_forever(refused));
-    }
-
-    async fn check_forever(&self, refused: &Notify) {
         if self.check == HealthCheck::None {
+            self.listening.inspect(CancellationToken::cancel);
             return std::future::pending().await;
         }
         let mut failures = 0;
@@ -122,7 +110,9 @@ impl HealthChecker {
         let mut startup_deadline = self.listening.is_some().then(|| Instant::now() + STARTUP_PERIOD);
         loop {
             let outcome = timeout(self.limits.health_timeout, self.attempt()).await;
-            match outcome.unwrap_or(Err(Failure::Timeout(self.limits.health_timeout))) {
+            let outcome = outcome.unwrap_or(Err(Failure::Timeout(self.limits.health_timeout)));
+            self.report_listening(outcome.is_ok()).await;
+            match outcome {
                 Ok(()) => {
                     (failures, reported, startup_deadline) = (0, None, None);
                     if !self.healthy.send_replace(true) {
@@ -157,6 +147,14 @@ impl HealthChecker {
                 () = refused.notified() => {}
                 () = sleep(self.limits.health_interval.saturating_sub(INTERVAL_MIN)) => {}
             }
+        }
+    }
+
+    /// Cancels [`Self::listening`] once the application is healthy or has opened a port.
+    async fn report_listening(&self, is_healthy: bool) {
+        let Some(listening) = self.listening.as_ref().filter(|listening| !listening.is_cancelled()) else { return };
+        if is_healthy || !self.app.are_all_ports_closed().await {
+            listening.cancel();
         }
     }
 

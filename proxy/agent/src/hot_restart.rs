@@ -73,6 +73,11 @@ impl HotRestart {
         self.child_socket.lock().take()
     }
 
+    /// Whether it keeps file descriptors of this name.
+    pub fn contains(&self, name: &str) -> bool {
+        self.files.as_ref().is_some_and(|files| files.lock().contains_key(name))
+    }
+
     /// Duplicates of the file descriptors of this name, if there are any.
     ///
     /// # Errors

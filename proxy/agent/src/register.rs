@@ -41,6 +41,8 @@ use crate::{
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 /// A new workload waits this long for the name of one that has stopped. Then the name is in use, and the proxy exits.
 const NAME_WAIT: Duration = Duration::from_secs(30);
+/// How often it tries meanwhile.
+const NAME_INTERVAL: Duration = Duration::from_millis(250);
 /// A ready application counts as started after this time, also without a registration. Otherwise systemd's start timeout would kill it
 /// while the control plane is down, or while its host is drained.
 const START_WAIT: Duration = Duration::from_secs(20);
@@ -109,6 +111,7 @@ impl Registration {
             if name_taken.is_none() && Instant::now() >= deadline {
                 self.report_started();
             }
+            let was_name_taken = name_taken.is_some();
             // A request without a response may have arrived.
             may_be_registered = true;
             match self.keep_alive(&connection, ready, &mut was_registered, &stop).await {
@@ -126,6 +129,11 @@ impl Registration {
                         && name_taken.get_or_insert_with(Instant::now).elapsed() > NAME_WAIT =>
                 {
                     return Err(status);
+                }
+                // The previous holder of the name is about to stop, and its callers have no instance until the next attempt.
+                Err(status) if !was_registered && status.code() == Code::AlreadyExists && was_name_taken => {
+                    may_be_registered = false;
+                    stop.run_until_cancelled(sleep(NAME_INTERVAL)).await;
                 }
                 Err(status) => {
                     may_be_registered = status.code() == Code::Unavailable;

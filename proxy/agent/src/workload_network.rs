@@ -86,13 +86,12 @@ impl WorkloadNetwork {
         address.ip().is_loopback() && workload.listeners.any(proc_net, is_reached).await.is_ok_and(|found| !found)
     }
 
-    /// Waits until the workload listens on one of its ports. Returns immediately if that is not known.
-    pub(crate) async fn opens_a_port(&self) {
-        let Some(workload) = &self.0 else { return };
-        let Some(InboundUpstream { proc_net: Some(proc_net), .. }) = &workload.upstream else { return };
+    /// Whether the workload listens on none of its ports. `false` if that is not known.
+    pub(crate) async fn are_all_ports_closed(&self) -> bool {
+        let Some(workload) = &self.0 else { return false };
+        let Some(InboundUpstream { proc_net: Some(proc_net), .. }) = &workload.upstream else { return false };
         let is_app_port = |socket: &SocketAddr| workload.app_ports.contains(&socket.port());
-        // The cache paces the reads.
-        while workload.listeners.any(proc_net, is_app_port).await.is_ok_and(|found| !found) {}
+        workload.listeners.any(proc_net, is_app_port).await.is_ok_and(|found| !found)
     }
 
     /// The addresses of a connection from `caller` to `local`, if they can be preserved. A caller on the same host has that of the host.

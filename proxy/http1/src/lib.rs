@@ -26,5 +26,5 @@ pub use head::{
     ClientCloses, HeadLimits, MalformedHead, OriginCloses, RequestHead, ResponseHead, client_version, expects_continue,
     keeps_alive, request_line, take_request, take_response,
 };
-pub use outgoing::{AbsoluteForm, OutgoingMessage, ResponseContext, date};
+pub use outgoing::{AbsoluteForm, NextHop, OutgoingMessage, ResponseContext, date};
 pub use preserved_case::OriginalHead;

@@ -51,10 +51,21 @@ pub struct OutgoingMessage {
     is_writing: bool,
 }
 
+/// The recipient of a request, which decides what it learns of the client's HTTP version and `Connection: close`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum NextHop {
+    /// The server that the client would talk to without the mesh. It gets both unchanged.
+    Origin,
+    /// A proxy of the mesh. It gets them as connection options, which an Envoy removes.
+    Proxy,
+    /// A server behind TLS origination. It gets neither.
+    TlsOrigin,
+}
+
 impl OutgoingMessage {
-    /// Begins a request. Returns its version, or `None` if the connection closes after its response. `is_direct`: the endpoint is the server
-    /// that the client would talk to without the mesh, so it gets the client's version and `Connection: close`.
-    pub fn request(&mut self, head: &request::Parts, length: BodyLength, is_direct: bool) -> Option<Version> {
+    /// Begins a request. Returns its version, or `None` if the connection closes after its response.
+    pub fn request(&mut self, head: &request::Parts, length: BodyLength, next_hop: NextHop) -> Option<Version> {
+        let is_direct = next_hop == NextHop::Origin;
         let closes = head.method != Method::CONNECT && head.extensions.get::<ClientCloses>().is_some();
         let is_http_10 = head.version == Version::HTTP_10
             && head.method != Method::CONNECT
@@ -80,10 +91,10 @@ impl OutgoingMessage {
             self.header(&HOST, host.as_bytes());
         }
         self.headers(&head.headers, &[&HOST]);
-        let options = if is_direct {
-            [closes.then_some("close"), (is_http_10 && !closes).then_some("keep-alive")]
-        } else {
-            [closes.then_some(ClientCloses::OPTION), is_http_10.then_some(HTTP_10_OPTION)]
+        let options = match next_hop {
+            NextHop::Origin => [closes.then_some("close"), (is_http_10 && !closes).then_some("keep-alive")],
+            NextHop::Proxy => [closes.then_some(ClientCloses::OPTION), is_http_10.then_some(HTTP_10_OPTION)],
+            NextHop::TlsOrigin => [None, None],
         };
         for option in options.into_iter().flatten() {
             self.header(&CONNECTION, option.as_bytes());
@@ -337,8 +348,25 @@ mod tests {
         let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
         change(&mut head.parts);
         let mut outgoing = OutgoingMessage::default();
-        outgoing.request(&head.parts, head.length, true);
+        outgoing.request(&head.parts, head.length, NextHop::Origin);
         outgoing.head
+    }
+
+    #[test]
+    fn only_a_proxy_gets_the_connection_options_of_the_mesh() {
+        for (next_hop, expected) in [
+            (NextHop::Origin, "1.0\r\nhost: a\r\nconnection: close"),
+            (NextHop::Proxy, "1.1\r\nhost: a\r\nconnection: meshstore-client-close\r\nconnection: meshstore-http-1.0"),
+            (NextHop::TlsOrigin, "1.1\r\nhost: a"),
+        ] {
+            let request = "GET / HTTP/1.0\r\nhost: a\r\n\r\n";
+            let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
+            head.parts.extensions.insert(ClientCloses);
+            let mut outgoing = OutgoingMessage::default();
+            outgoing.request(&head.parts, head.length, next_hop);
+            let written = String::from_utf8_lossy(&outgoing.head).to_ascii_lowercase();
+            assert_eq!(written, format!("get / http/{expected}\r\n\r\n"));
+        }
     }
 
     #[test]

@@ -72,6 +72,20 @@ pub(crate) fn redirected_from(stream: &TcpStream) -> Option<SocketAddr> {
     original.ok()?.as_socket().filter(|original| *original != local)
 }
 
+/// An instance behind a port of a host.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+struct CalledInstance {
+    sidecar: SocketAddr,
+    host: String,
+    port: u16,
+}
+
+impl CalledInstance {
+    fn destination(&self) -> Destination {
+        Destination::of_instance(Instance::At(self.sidecar), &self.host, self.port)
+    }
+}
+
 /// What the proxy knows of a captured application.
 pub(crate) struct CaptureState {
     sockets: Arc<Capture>,
@@ -88,7 +102,7 @@ pub(crate) struct CaptureState {
     resolved: Cache<IpAddr, Vec<Arc<str>>>,
     /// The instances that the application has called by address. One that deregisters must not become a passthrough destination, which
     /// would get plaintext. An entry does not expire, or an attacker would only have to block the registration for long enough.
-    called_instances: Cache<SocketAddr, Destination>,
+    called_instances: Cache<SocketAddr, CalledInstance>,
     /// The authorities of the services that the application has sent HTTP/1.1 to.
     http_destinations: Cache<Arc<str>, ()>,
     /// The authorities of the destinations whose last connection had a server-first protocol, such as SMTP.
@@ -171,14 +185,16 @@ impl CaptureState {
         };
         let trusted = instances.filter(|(_, endpoint)| is_trusted(endpoint));
         if let Some((port, endpoint)) = trusted.min_by_key(|(_, endpoint)| endpoint.is_address_unverified) {
-            let instance = Destination::of_instance(Instance::At(endpoint.address), &port.host, port.number);
-            self.called_instances.insert(address, instance.clone());
-            return instance;
+            let instance = CalledInstance { sidecar: endpoint.address, host: port.host.to_string(), port: port.number };
+            let destination = instance.destination();
+            self.called_instances.insert(address, instance);
+            return destination;
         }
-        let has_service = |last: &Destination| {
-            services.port(last.host(), last.port).is_some() || snapshot.needs_loading(&last.authority)
+        let has_service = |last: &CalledInstance| {
+            services.port(&last.host, last.port).is_some() || snapshot.needs_loading(&last.host)
         };
-        self.called_instances.get(&address).filter(has_service).unwrap_or_else(|| Destination::of_address(address))
+        let last = self.called_instances.get(&address).filter(has_service);
+        last.map_or_else(|| Destination::of_address(address), |last| last.destination())
     }
 
     /// The real address of an instance behind the virtual IP of a Service, or of one instance. A Service port becomes

@@ -53,8 +53,6 @@ pub(super) struct MeshNames {
     pub(super) domain: ClusterDomain,
     own_name: String,
     own_address: Option<Ipv4Addr>,
-    /// The hostname, if the application resolves it by DNS. A server binds that, also if its Service has the same name.
-    hostname: Option<String>,
     pub(super) addresses: AddressAllocator,
 }
 
@@ -65,7 +63,6 @@ impl MeshNames {
             domain: config.cluster_domain.clone(),
             own_name: config.name.clone(),
             own_address: config.inbound_upstream.as_ref().map(|upstream| upstream.destination),
-            hostname: agent::hostname_in_dns(),
             addresses: AddressAllocator::new(config.limits.captured_hosts_max),
         }
     }
@@ -79,7 +76,9 @@ impl MeshNames {
                 instance: Some(instance.to_owned()),
                 ..self.host(snapshot, service, instance == self.own_name)?
             };
-            let exists = || instance_names(services.ports(&name.host)).contains(instance);
+            // nginx rejects a new configuration if one of its upstreams no longer resolves.
+            let was_resolved = || self.addresses.contains(&name.key());
+            let exists = || was_resolved() || instance_names(services.ports(&name.host)).contains(instance);
             (name.is_service && (self.is_own_instance(services, &name) || exists())).then_some(name)
         };
         // The resolver has added a search domain of the host to an FQDN. It has to continue its search with that
@@ -127,12 +126,8 @@ impl MeshNames {
     }
 
     pub(super) fn address(&self, services: &ServiceIndex, name: &MeshName) -> Ipv4Addr {
-        let service = service_of_host(&name.host).filter(|_| name.instance.is_none()).map(|(service, _)| service);
-        let is_hostname = || {
-            service == self.hostname.as_deref() && service.is_some() && services.own_hosts().any(|own| own == name.host)
-        };
         self.own_address
-            .filter(|_| self.is_own_instance(services, name) || is_hostname())
+            .filter(|_| self.is_own_instance(services, name))
             .unwrap_or_else(|| self.addresses.of(&name.key()))
     }
 

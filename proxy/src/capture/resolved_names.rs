@@ -1,12 +1,15 @@
 //! Passes the names that an application has resolved to the new process of a hot restart. The application keeps
 //! their addresses, and the configuration alone does not say which name matching a wildcard, or which external host, an
-//! address belongs to.
+//! address belongs to. Nor does it have the instances that have deregistered.
 
-use std::{io, net::IpAddr};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+};
 
 use serde::{Deserialize, Serialize};
 
-use super::Egress;
+use super::{CalledInstance, Egress};
 
 const HOT_RESTART_NAME: &str = "resolved names";
 
@@ -16,6 +19,9 @@ struct ResolvedNames {
     mesh: Vec<String>,
     /// Addresses outside the mesh with their names, the oldest first.
     external: Vec<(IpAddr, Vec<String>)>,
+    /// The instances that were called by address.
+    #[serde(default)]
+    instances: Vec<(SocketAddr, CalledInstance)>,
 }
 
 impl Egress {
@@ -27,7 +33,8 @@ impl Egress {
         let external = self.state.resolved.iter();
         let external =
             external.map(|(address, names)| (address, names.iter().rev().map(ToString::to_string).collect()));
-        let names = ResolvedNames { mesh: self.state.names.addresses.hosts(), external: external.collect() };
+        let instances = self.state.called_instances.iter().collect();
+        let names = ResolvedNames { mesh: self.state.names.addresses.hosts(), external: external.collect(), instances };
         self.state.hot_restart.save(HOT_RESTART_NAME, &names)
     }
 
@@ -36,7 +43,11 @@ impl Egress {
     /// # Errors
     /// They cannot be read.
     pub fn load_names(&self) -> io::Result<()> {
-        let ResolvedNames { mesh, external } = self.state.hot_restart.load(HOT_RESTART_NAME)?.unwrap_or_default();
+        let ResolvedNames { mesh, external, instances } =
+            self.state.hot_restart.load(HOT_RESTART_NAME)?.unwrap_or_default();
+        for (address, instance) in instances {
+            self.state.called_instances.insert(address, instance);
+        }
         for host in mesh {
             self.state.names.addresses.of(&host);
         }

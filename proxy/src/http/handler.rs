@@ -368,10 +368,15 @@ fn choose_cluster<'a>(
         .as_ref()
         .map_or(&cluster_entry.cluster, |to| to.cluster(&cluster_entry.cluster));
     let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.cluster_not_found_status);
-    // A request for a missing subset counts for its service, so that `mesh top` names that.
+    // A request for a missing subset counts for its service, and one for a missing host for the called service. `mesh top` names that.
     let of_service = || {
-        let ClusterName::Outbound { port, host, .. } = ClusterName::parse(name)? else { return None };
-        snapshot.clusters.get(&*ClusterName::Outbound { port, subset: "", host }.to_string())
+        let find = |host, port| snapshot.clusters.get(&*ClusterName::Outbound { port, subset: "", host }.to_string());
+        let routed = match ClusterName::parse(name) {
+            Some(ClusterName::Outbound { port, host, .. }) => find(host, port),
+            _ => None,
+        };
+        routed
+            .or_else(|| connection.downstream.destination.as_ref().and_then(|called| find(called.host(), called.port)))
     };
     let service = cluster.as_ref().ok().or_else(of_service).map(|cluster| cluster.labels).unwrap_or_default();
     report.routed(route, name, service);

@@ -156,15 +156,17 @@ impl AcceptLoop {
             let client = timeout(limit, proxy_protocol::read_client(&mut stream)).await.map_err(io::Error::from)??;
             address = client.unwrap_or(address);
         }
-        let mut start = match self.inspect(&stream, config).await {
+        let mut inspected = match self.inspect(&stream, config).await {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && has_mtls(config) => {
                 // Boxed, so that the future of every connection does not grow by it.
                 return Ok(Box::pin(respond_to_probe(&self.shared, config, stream)).await?);
             }
             inspected => inspected?,
         };
-        let chain = config.chain(&start);
-        if start.protocol == TransportProtocol::Raw && chain.is_none_or(|chain| chain.tls.is_some()) && has_mtls(config)
+        let chain = config.chain(&inspected);
+        if inspected.protocol == TransportProtocol::Raw
+            && chain.is_none_or(|chain| chain.tls.is_some())
+            && has_mtls(config)
         {
             let rejection = CloseReason::PlainText(address.ip().to_canonical());
             let client = self.downstream((address, local), &Io::Plain(stream), None, None);
@@ -185,9 +187,9 @@ impl AcceptLoop {
             return Err(CloseReason::Changed);
         }
         // For TLS passthrough, the ClientHello has supplied the SNI.
-        let server_name = server_name.or(start.server_name.as_deref().map(Into::into));
+        let server_name = server_name.or(inspected.server_name.as_deref().map(Into::into));
         // A later version of the listener may match on what this one has not inspected.
-        start.server_name = server_name.as_deref().map(str::to_ascii_lowercase);
+        inspected.server_name = server_name.as_deref().map(str::to_ascii_lowercase);
         if identity.is_some() {
             slot.mark_authenticated();
         }
@@ -210,7 +212,7 @@ impl AcceptLoop {
         let mut active = ActiveConnection {
             listener: self,
             slot,
-            start,
+            inspected,
             downstream,
             identity,
             handshake: UnixTime::now(),

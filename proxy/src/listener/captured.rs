@@ -13,13 +13,13 @@ use tokio::{
 };
 use xds::{TransportProtocol, without_port};
 
-use super::detect::{peek_until, read_start, transport_protocol};
+use super::detect::{inspect_as, peek_until, transport_protocol};
 use crate::{
     capture::{CapturedRoutes, RequestedName},
     downstream::Destination,
     tcp::{
         ConnectAttempt,
-        request_line::{LINE_TIMEOUT, START_BYTES_MAX},
+        request_line::{INSPECTED_BYTES_MAX, LINE_TIMEOUT},
     },
 };
 
@@ -118,10 +118,11 @@ async fn inspect(
     stream: &TcpStream,
     protocol: TransportProtocol,
 ) -> io::Result<(Option<String>, Option<String>)> {
-    let start = read_start(stream, protocol, routes.shared.limits.protocol_detection_timeout).await?;
-    let http_version = start.application_protocols.into_iter().next().filter(|_| protocol == TransportProtocol::Raw);
+    let inspected = inspect_as(stream, protocol, routes.shared.limits.protocol_detection_timeout).await?;
+    let http_version =
+        inspected.application_protocols.into_iter().next().filter(|_| protocol == TransportProtocol::Raw);
     if http_version.is_none() || original_destination.address.is_none() {
-        return Ok((http_version, start.server_name));
+        return Ok((http_version, inspected.server_name));
     }
     Ok((http_version, timeout(LINE_TIMEOUT, peek_until(stream, host_header)).await.unwrap_or(Ok(None))?))
 }
@@ -138,7 +139,7 @@ fn host_header(start: &[u8]) -> Poll<Option<String>> {
             _ => {}
         }
     }
-    if start.len() < START_BYTES_MAX { Poll::Pending } else { Poll::Ready(None) }
+    if start.len() < INSPECTED_BYTES_MAX { Poll::Pending } else { Poll::Ready(None) }
 }
 
 #[cfg(test)]

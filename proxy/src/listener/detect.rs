@@ -8,7 +8,7 @@ use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::rustls::server::Acceptor;
 use xds::{InspectedConnection, ListenerConfig, TransportProtocol};
 
-use crate::tcp::request_line::{LINE_TIMEOUT, START_BYTES_MAX, looks_like_http};
+use crate::tcp::request_line::{INSPECTED_BYTES_MAX, LINE_TIMEOUT, looks_like_http};
 
 /// The first byte of a TLS record that carries a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -34,7 +34,7 @@ pub(super) async fn detect(
             let version = peek_until(stream, |start| Poll::Ready(inbound_http_version(start))).await?;
             Ok(plaintext(version))
         }
-        Ok(protocol) if config.needs_inspection() => read_start(stream, protocol?, limit).await,
+        Ok(protocol) if config.needs_inspection() => inspect_as(stream, protocol?, limit).await,
         Ok(protocol) => Ok(InspectedConnection { protocol: protocol?, ..InspectedConnection::default() }),
     }
 }
@@ -50,7 +50,7 @@ pub(super) async fn transport_protocol(stream: &TcpStream) -> io::Result<Transpo
 }
 
 /// Continues after the first byte: a `ClientHello`, which may take `limit`, or a request line.
-pub(super) async fn read_start(
+pub(super) async fn inspect_as(
     stream: &TcpStream,
     protocol: TransportProtocol,
     limit: Duration,
@@ -77,7 +77,7 @@ fn inbound_http_version(start: &[u8]) -> Option<&'static str> {
 
 /// Passes the start of a connection to `read`, repeatedly while it grows, until `read` has seen enough.
 pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Poll<T>) -> io::Result<T> {
-    let mut start = vec![0; START_BYTES_MAX];
+    let mut start = vec![0; INSPECTED_BYTES_MAX];
     let mut backoff = PEEK_BACKOFF;
     loop {
         let length = stream.peek(&mut start).await?;
@@ -120,12 +120,12 @@ fn client_hello(mut start: &[u8]) -> Poll<InspectedConnection> {
 fn http_version(start: &[u8]) -> Poll<Option<&'static str>> {
     let method = start.iter().take_while(|byte| byte.is_ascii_uppercase()).count();
     match &start[method..] {
-        [] | [b' '] if (1..START_BYTES_MAX - 1).contains(&method) => return Poll::Pending,
+        [] | [b' '] if (1..INSPECTED_BYTES_MAX - 1).contains(&method) => return Poll::Pending,
         [b' ', b'/' | b'*', ..] if method > 0 && !start.starts_with(b"CONNECT ") => {}
         _ => return Poll::Ready(None),
     }
     let Some(end) = memchr::memchr2(b'\n', 0, start) else {
-        return if start.len() < START_BYTES_MAX { Poll::Pending } else { Poll::Ready(Some("http/1.1")) };
+        return if start.len() < INSPECTED_BYTES_MAX { Poll::Pending } else { Poll::Ready(Some("http/1.1")) };
     };
     Poll::Ready(match start[..end].trim_ascii_end() {
         b"PRI * HTTP/2.0" => Some("h2c"),
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn requests_are_distinguished_from_other_protocols() {
-        let long = format!("GET /{}", "a".repeat(START_BYTES_MAX - 5));
+        let long = format!("GET /{}", "a".repeat(INSPECTED_BYTES_MAX - 5));
         for (start, expected) in [
             ("GET / HTTP/1.1\r\n", Poll::Ready(Some("http/1.1"))),
             ("OPTIONS * HTTP/1.0\n", Poll::Ready(Some("http/1.0"))),

@@ -182,14 +182,13 @@ pub(crate) struct Listeners {
 
 impl Listeners {
     pub(crate) fn new(shared: Arc<ProxyShared>, captured: Option<Arc<CaptureState>>, config: &Config) -> Self {
-        let starting = config.application.as_ref().filter(|_| !config.hot_restart.is_taking_over());
         Self {
             shared,
             captured,
             hot_restart: config.hot_restart.clone(),
             outbound: config.outbound_listener(),
             has_application: config.application.is_some(),
-            application_listening: starting.map(|application| application.listening.clone()),
+            application_listening: config.application.as_ref().map(|application| application.listening.clone()),
             users: (config.role == Role::Sidecar).then(|| LocalUsers::named(config)),
             open: HashMap::new(),
             failed: HashMap::new(),
@@ -227,7 +226,7 @@ impl Listeners {
                     }
                 }
                 None if self.is_closed || self.hot_restart.replaced.is_cancelled() => {}
-                None if config.direction == Direction::Inbound && self.application_listening.is_some() => {}
+                None if self.is_deferred(config) => {}
                 None if self.failed.get(&config.name).is_some_and(|failed| now < failed.next) => {}
                 None => match self.open(workers, config) {
                     Ok(listener) => {
@@ -247,6 +246,13 @@ impl Listeners {
         problems.sort();
         self.shared.telemetry.problems.set(ProblemSource::Listeners, problems);
         self.failed.values().map(|failed| failed.next).min()
+    }
+
+    /// Whether a listener waits for the application. That of a parent process continues without a gap.
+    fn is_deferred(&self, config: &ListenerConfig) -> bool {
+        self.application_listening.is_some()
+            && config.direction == Direction::Inbound
+            && !self.hot_restart.contains(&hot_restart_name(config.address))
     }
 
     /// Waits until [`Self::apply`] would open the inbound listeners that it has deferred.

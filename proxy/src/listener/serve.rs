@@ -43,7 +43,7 @@ use crate::{
 pub(super) struct ActiveConnection<'a> {
     pub(super) listener: &'a AcceptLoop,
     pub(super) slot: &'a net::Slot,
-    pub(super) start: InspectedConnection,
+    pub(super) inspected: InspectedConnection,
     pub(super) downstream: Downstream,
     pub(super) identity: Option<SpiffeId>,
     pub(super) handshake: UnixTime,
@@ -119,7 +119,7 @@ impl ActiveConnection<'_> {
     fn is_undeclared(&self) -> bool {
         let config = self.config();
         config.direction == Direction::Inbound
-            && config.chain(&as_http(&self.start)).is_some_and(|chain| chain.http().is_some())
+            && config.chain(&as_http(&self.inspected)).is_some_and(|chain| chain.http().is_some())
     }
 
     /// Connects to an endpoint. `None` if the port is undeclared, and the client begins with a request.
@@ -145,7 +145,7 @@ impl ActiveConnection<'_> {
     }
 
     async fn switch_to_http(&mut self) -> Result<(), CloseReason> {
-        self.start = as_http(&self.start);
+        self.inspected = as_http(&self.inspected);
         let chain = self.matching_chain()?;
         self.run_network_filters(&chain).await?;
         self.chain = chain;
@@ -156,9 +156,9 @@ impl ActiveConnection<'_> {
         let config = self.chain.http().ok_or(CloseReason::Changed)?;
         let (versions, current) = watch::channel(self.http_connection(config, None));
         self.versions = Some(versions);
-        if self.start.application_protocols.is_empty() {
+        if self.inspected.application_protocols.is_empty() {
             // A later version of the listener may match by it.
-            self.start = as_http(&self.start);
+            self.inspected = as_http(&self.inspected);
         }
         // Boxed, so that TCP connections do not grow by it.
         let served = self.watch(Box::pin(http::serve(current, socket)).as_mut()).await?;
@@ -228,7 +228,7 @@ impl ActiveConnection<'_> {
         self.is_charged = true;
         let chain = if self.generation.policy_version == policy_version {
             // Only routes have changed, so no certificate is verified again.
-            self.config().chain(&self.start).ok_or(CloseReason::NoChain)?.clone()
+            self.config().chain(&self.inspected).ok_or(CloseReason::NoChain)?.clone()
         } else {
             let chain = self.matching_chain()?;
             self.run_network_filters(&chain).await?;
@@ -254,7 +254,7 @@ impl ActiveConnection<'_> {
     async fn check_route(&mut self) -> Result<(), CloseReason> {
         let Some(cluster) = &self.tcp_cluster else { return Ok(()) };
         let AcceptLoop { shared, captured, .. } = self.listener;
-        let chain = self.config().chain(&self.start).ok_or(CloseReason::NoChain)?.clone();
+        let chain = self.config().chain(&self.inspected).ok_or(CloseReason::NoChain)?.clone();
         let is_allowed = match (&chain.terminal, captured.as_ref().zip(self.downstream.destination.as_mut())) {
             (TerminalFilter::Tcp(config), _) => !shared.snapshot.load().revokes_connection(config, cluster),
             (TerminalFilter::Http(config), Some((state, destination))) => {
@@ -270,7 +270,7 @@ impl ActiveConnection<'_> {
 
     /// The connection's chain in the current generation, if that would accept its handshake.
     fn matching_chain(&self) -> Result<Arc<FilterChain>, CloseReason> {
-        let chain = self.config().chain(&self.start).ok_or(CloseReason::NoChain)?;
+        let chain = self.config().chain(&self.inspected).ok_or(CloseReason::NoChain)?;
         let is_accepted = match (&self.chain.tls, &chain.tls) {
             (None, None) => true,
             (Some(_), None) => {
@@ -343,6 +343,6 @@ impl ActiveConnection<'_> {
 }
 
 /// The same connection, if it had been detected as HTTP.
-fn as_http(start: &InspectedConnection) -> InspectedConnection {
-    InspectedConnection { application_protocols: vec!["http/1.1".to_owned()], ..start.clone() }
+fn as_http(inspected: &InspectedConnection) -> InspectedConnection {
+    InspectedConnection { application_protocols: vec!["http/1.1".to_owned()], ..inspected.clone() }
 }

@@ -24,7 +24,7 @@ use tokio::{
 use super::ConnectAttempt;
 
 /// Maximum number of initial bytes that are inspected: one record of TLS.
-pub(crate) const START_BYTES_MAX: usize = 16 << 10;
+pub(crate) const INSPECTED_BYTES_MAX: usize = 16 << 10;
 /// Timeout for the rest of a request line. A client of another protocol may be waiting for a response.
 pub(crate) const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 const METHODS: [&[u8]; 10] =
@@ -55,7 +55,7 @@ pub(crate) async fn client_starts_http(client: &mut BufferedSocket, server: &mut
     }
     let skip_blank_lines = async {
         while client.input.iter().copied().all(is_space)
-            && client.input.len() < START_BYTES_MAX
+            && client.input.len() < INSPECTED_BYTES_MAX
             && poll_fn(|cx| client.poll_fill(cx)).await.is_ok_and(|read| read > 0)
         {}
     };
@@ -105,7 +105,7 @@ impl ByteStream for TcpClient {
 net::forward_write!(TcpClient, socket);
 
 fn first_line(start: &[u8]) -> FirstLine {
-    let is_too_long = start.len() >= START_BYTES_MAX;
+    let is_too_long = start.len() >= INSPECTED_BYTES_MAX;
     let text = &start[start.iter().take_while(|byte| is_space(**byte)).count()..];
     let end = memchr::memchr(b'\n', text);
     let line = &text[..end.unwrap_or(text.len())];
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn whatever_a_server_may_parse_as_a_request_is_one() {
-        let long = |start: &str, filler: &str| format!("{start}{}", filler.repeat(START_BYTES_MAX));
+        let long = |start: &str, filler: &str| format!("{start}{}", filler.repeat(INSPECTED_BYTES_MAX));
         for (start, expected) in [
             ("GET / HTTP/1.1\r\n", Request),
             ("PRI * HTTP/2.0\r\n", Request),
@@ -175,8 +175,8 @@ mod tests {
             (&long("", "\n"), Request),
             (&long("PURGE", " "), Request),
             (&long("PURGE /", "a"), Request),
-            (&format!("{}G", "\n".repeat(START_BYTES_MAX - 1)), Request),
-            (&format!("PURGE{}h", " ".repeat(START_BYTES_MAX - 6)), Request),
+            (&format!("{}G", "\n".repeat(INSPECTED_BYTES_MAX - 1)), Request),
+            (&format!("PURGE{}h", " ".repeat(INSPECTED_BYTES_MAX - 6)), Request),
             ("GE", LikelyRequest),
             ("post ", LikelyRequest),
             ("GET htt", LikelyRequest),

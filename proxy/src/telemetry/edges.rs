@@ -51,7 +51,7 @@ impl Telemetry {
         edges.0.into_iter().map(|(key, (traffic, responses))| self.edge(&key, traffic, responses)).collect()
     }
 
-    /// The names of the proxy's own workload.
+    /// The peer metadata of the proxy's own workload.
     pub(crate) fn local_workload(&self) -> TrafficPeer {
         let own = &self.own;
         traffic_peer(&PeerLabels {
@@ -77,7 +77,7 @@ impl Telemetry {
     }
 }
 
-/// The names of a workload. The service account is that of its certificate.
+/// The peer metadata of a workload. The service account is that of its certificate.
 pub(super) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
     let workload = &labels.workload;
     let spiffe_id = types::SpiffeId::parse(&labels.principal).ok();

@@ -9,6 +9,7 @@ use std::{
 };
 
 use agent::{Limits, WorkloadNetwork};
+use http1::NextHop;
 use net::http2::WindowBudget;
 use tls::Credentials;
 use tokio::time::timeout;
@@ -264,7 +265,11 @@ impl ClusterBuilder {
         }
         ConnectionSettings {
             is_proxy: endpoint.is_proxy() && !endpoint.is_proxyless() && matches!(transport, Transport::Tls(_)),
-            is_direct: !endpoint.is_proxy() && transport == Transport::Plain,
+            next_hop: match transport {
+                Transport::Plain if !endpoint.is_proxy() => NextHop::Origin,
+                Transport::Origination(_) => NextHop::TlsOrigin,
+                _ => NextHop::Proxy,
+            },
             protocol: config.http.protocol,
             connect_timeout: config.connect_timeout,
             keepalive: config.keepalive,

@@ -46,8 +46,7 @@ pub(crate) struct ConnectionSettings {
     pub(crate) transport: Transport,
     /// Whether the endpoint is a sidecar of the mesh, and not an application with mutual TLS of its own.
     pub(crate) is_proxy: bool,
-    /// Whether the endpoint has no sidecar, which may be an Envoy, and this proxy adds no TLS.
-    pub(crate) is_direct: bool,
+    pub(crate) next_hop: http1::NextHop,
     pub(crate) protocol: Protocol,
     pub(crate) connect_timeout: Duration,
     pub(crate) keepalive: Option<Keepalive>,

@@ -18,8 +18,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, Request, StatusCode, response};
 use http_body::{Body, Frame};
 use http1::{
-    BodyLength, BufferedSocket, Decoded, Decoder, HeadLimits, Malformed, OutgoingMessage, ResponseHead, take_response,
-    yield_before_write,
+    BodyLength, BufferedSocket, Decoded, Decoder, HeadLimits, Malformed, NextHop, OutgoingMessage, ResponseHead,
+    take_response, yield_before_write,
 };
 use net::Io;
 use tokio::io::AsyncWrite;
@@ -32,7 +32,6 @@ const CLOSE_MARGIN: Duration = Duration::from_millis(500);
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// A connection to an endpoint, which carries one request at a time.
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Client {
     socket: BufferedSocket,
     limits: HeadLimits,
@@ -48,7 +47,7 @@ pub(crate) struct Client {
     closes_at: Option<Instant>,
     /// Whether it has carried a request before.
     reused: bool,
-    is_direct: bool,
+    next_hop: NextHop,
 }
 
 /// Why there is no response.
@@ -63,7 +62,7 @@ pub(crate) enum ExchangeFailure {
 }
 
 impl Client {
-    pub(crate) fn new(io: Io, head_bytes_max: usize, is_direct: bool) -> Self {
+    pub(crate) fn new(io: Io, head_bytes_max: usize, next_hop: NextHop) -> Self {
         let limits = HeadLimits { bytes: head_bytes_max, headers: usize::MAX, target_bytes: 0, requires_crlf: false };
         Self {
             socket: BufferedSocket::new(io),
@@ -76,7 +75,7 @@ impl Client {
             keep_alive: true,
             closes_at: None,
             reused: false,
-            is_direct,
+            next_hop,
         }
     }
 
@@ -110,7 +109,7 @@ impl Client {
     ) -> Result<response::Parts, ExchangeFailure> {
         let (head, body) = request.into_parts();
         let length = length_of(&body);
-        let version = self.outgoing.request(&head, length, self.is_direct);
+        let version = self.outgoing.request(&head, length, self.next_hop);
         yield_before_write().await;
         // The endpoint may just have closed, or sent stray bytes, which would be mistaken for this request's response.
         if self.reused && self.socket.is_readable() {
@@ -326,7 +325,7 @@ mod tests {
     async fn used(headers: &str) -> (Client, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
-        let mut client = Client::new(Io::Plain(stream), 1024, true);
+        let mut client = Client::new(Io::Plain(stream), 1024, NextHop::Origin);
         let (mut endpoint, _) = listener.accept().await.expect("accepted");
         endpoint.write_all(format!("HTTP/1.1 204 No Content\r\n{headers}\r\n").as_bytes()).await.expect("written");
         assert!(client.exchange(Request::new(RequestBody::Empty), None).await.is_ok());

@@ -444,7 +444,7 @@ impl Endpoint {
             self.pools[worker].freed.notify_one();
             return Ok(Checkout::H2(stream));
         }
-        let client = Client::new(connected.io, settings.head_bytes_max, settings.is_direct);
+        let client = Client::new(connected.io, settings.head_bytes_max, settings.next_hop);
         Ok(Checkout::H1(Box::new(Http1Connection {
             client,
             labels,

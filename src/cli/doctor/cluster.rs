@@ -170,7 +170,7 @@ async fn incidents(client: &Client) -> Vec<CheckResult> {
         Ok(services) => services,
         Err(error) => return vec![CheckResult::failed("traffic", failed(error))],
     };
-    let fix = "see the failed calls by 'meshstore mesh requests'; if they cannot connect, check the firewall";
+    let fix = "see the failed calls by 'meshstore mesh requests'; with the flag UF, check the firewall";
     let problems = services.incidents.iter().map(|incident| CheckResult::warning("traffic", &incident.summary, fix));
     CheckResult::ok("traffic", "no incident in the last minute").unless(problems)
 }

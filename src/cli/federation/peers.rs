@@ -156,7 +156,7 @@ impl RemoveArgs {
     }
 }
 
-/// Verifies that a peer's certificate is valid, and that the CA log which the peer has shown so far contains it
+/// Verifies that a peer's certificate is valid, and that the latest known checkpoint of the peer's CA log includes it
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation verify tls.crt")]
 pub(crate) struct VerifyArgs {

@@ -44,6 +44,7 @@ pub(crate) const HISTORY: Keyspace = Keyspace::new("store-history");
 pub(crate) const LEASES: Keyspace = Keyspace::new("store-leases");
 pub(crate) const ATTACHED: Keyspace = Keyspace::new("store-attached");
 pub(crate) const ALARMS: Keyspace = Keyspace::new("store-alarms");
+// This name and that of `FINISHED_COMPACTION_KEY` are part of the on-disk format.
 pub(crate) const LEASE_CLEANUPS: Keyspace = Keyspace::new("store-endings");
 pub(crate) const META: Keyspace = Keyspace::new("store-meta");
 

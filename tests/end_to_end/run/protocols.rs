@@ -59,18 +59,20 @@ async fn without_a_network_namespace_an_application_gets_proxy_variables() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_route_to_a_missing_subset_is_reported_for_its_service() {
+async fn a_route_to_a_missing_subset_or_host_is_reported_for_its_service() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
-    host.serve("web", "--port 8080 -- python3 web.py").await;
-    host.apply(
-        "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: web},
-          spec: {hosts: [web], http: [{route: [{destination: {host: web, subset: v9}}]}]}}",
-    )
-    .await;
-    let calls = "meshstore run --service shop -- curl -s 'http://web:8080/?[1-20]'";
-    host.expect(&format!("{calls}; meshstore mesh top | grep -c 'web is failing.*missing service or subset'"), "1")
+    for (service, destination) in [("web", "{host: web, subset: v9}"), ("api", "{host: apii}")] {
+        host.serve(service, "--port 8080 -- python3 web.py").await;
+        host.apply(&format!(
+            "{{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {{name: {service}}},
+              spec: {{hosts: [{service}], http: [{{route: [{{destination: {destination}}}]}}]}}}}"
+        ))
         .await;
+        let calls = format!("meshstore run --service shop -- curl -s 'http://{service}:8080/?[1-20]'");
+        let reported = format!("meshstore mesh top | grep -c '{service} is failing.*missing service or subset'");
+        host.expect(&format!("{calls}; {reported}"), "1").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

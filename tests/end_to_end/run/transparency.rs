@@ -174,6 +174,7 @@ async fn the_address_of_a_deregistered_instance_gets_no_plaintext_while_its_serv
     second.start("client", "meshstore run --service shop -- python3 call_again.py");
     second.printed("client", " 200").await;
     first.terminate("web").await;
+    second.reload(second.pid("client")).await;
     first.start("squatter", "python3 -u -m http.server 8080");
     first.printed("squatter", "Serving").await;
     second.write("replaced", "");
@@ -186,12 +187,28 @@ async fn the_address_of_a_deregistered_instance_gets_no_plaintext_while_its_serv
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_name_of_a_stopped_instance_resolves_for_an_application_that_has_used_it() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--name one --port 8080 -- python3 web.py").await;
+    let resolve = "getent hosts one.web";
+    let script = format!("{resolve}; until [ -e stopped ]; do sleep 0.1; done; {resolve} >/dev/null; echo status $?");
+    host.start("client", &format!("meshstore run --service shop -- sh -c '{script}'"));
+    host.printed("client", "one.web").await;
+    host.terminate("web").await;
+    host.write("stopped", "");
+    host.printed("client", "status").await;
+    assert!(host.log("client").contains("status 0"), "{}", host.log("client"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_port_is_closed_until_the_application_opens_it() {
     let Some([mut first, second]) = two_hosts(User::Nobody).await else { return };
     let slow = "sh -c 'echo started; until [ -e go ]; do sleep 0.1; done; exec python3 web.py'";
     // It never gets ready, since it opens only one of its ports.
     first.start("web", &format!("meshstore run --service web --port 8080 --port 8081 -- {slow}"));
     first.printed("web", "started").await;
+    first.reload(first.pid("web")).await;
     let connect = r#"python3 -c 'import socket; print(socket.socket().connect_ex(("10.0.0.1", 8080)))'"#;
     for client in [connect.to_owned(), format!("meshstore run --service shop -- {connect}")] {
         assert_eq!(second.run(&client).await.unwrap().trim(), "111", "{client}");

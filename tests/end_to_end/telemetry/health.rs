@@ -89,12 +89,12 @@ async fn cli(mesh: &Mesh, command: &str) -> Value {
     serde_json::from_str(&mesh.mesh(&args).await.unwrap()).unwrap()
 }
 
-async fn page(address: SocketAddr, path: &str) -> String {
+async fn response_body(address: SocketAddr, path: &str) -> String {
     get(address, &address.to_string(), path).await.unwrap().1
 }
 
 async fn api(mesh: &Mesh, path: &str) -> Value {
-    serde_json::from_str(&page(mesh.client_address(), &format!("/v1/mesh/{path}")).await).unwrap()
+    serde_json::from_str(&response_body(mesh.client_address(), &format!("/v1/mesh/{path}")).await).unwrap()
 }
 
 /// The sum of the series that have all these texts.
@@ -188,7 +188,8 @@ async fn an_incident_names_neither_an_unrelated_deletion_nor_a_later_revision() 
     mesh.mesh(&["delete", "destinationrule", "other"]).await.unwrap();
     eventually("a request fails", || async { get(web, "pay", "/").await.filter(|(status, _)| *status == 500) }).await;
     mesh.apply_text("later.yaml", &rule("pay")).await;
-    for _ in 0..15 {
+    // More than the flight recorder keeps.
+    for _ in 0..50 {
         get(web, "pay", "/").await.unwrap();
     }
     let incident = wait_for_incident(&mesh, &["It began within"]).await;
@@ -237,7 +238,7 @@ async fn retries_and_hung_requests_are_counted() {
     wait_for_edge(&mesh, "pay", &json!({"hungRequests": 15, "activeRequests": 15})).await;
     wait_for_incident(&mesh, &["pay hangs: 15 requests wait for a response", "it blocks shop."]).await;
     assert_eq!(api(&mesh, "services/default/pay").await["instances"][0]["stats"]["hungRequests"], 15);
-    let metrics = page(shop.admin, "/metrics").await;
+    let metrics = response_body(shop.admin, "/metrics").await;
     assert_eq!(
         ["meshstore_requests_active", "meshstore_request_retries_total"].map(|name| metric(&metrics, &[name])),
         [15, 20]
@@ -276,9 +277,9 @@ async fn open_and_denied_tcp_connections_are_counted() {
         "source_app=\"shop\"",
         "source_cluster=\"cluster.local\"",
     ];
-    assert_eq!(metric(&page(db.admin, "/metrics").await, &received), 3000);
+    assert_eq!(metric(&response_body(db.admin, "/metrics").await, &received), 3000);
     eventually("the bytes in the mesh's metrics", || async {
-        (metric(&page(mesh.client_address(), "/v1/prometheus/metrics").await, &received) == 3000).then_some(())
+        (metric(&response_body(mesh.client_address(), "/v1/prometheus/metrics").await, &received) == 3000).then_some(())
     })
     .await;
     drop(pool);

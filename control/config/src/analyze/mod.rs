@@ -213,7 +213,6 @@ fn level(code: Code) -> Level {
         | Code::NoCaCertificatesForPort
         | Code::DuplicateCertificate
         | Code::ConflictingProtocols
-        | Code::MtlsConflict
         | Code::NoMatchingWorkloads
         | Code::UnreachableRule
         | Code::HostNotInGateway
@@ -221,6 +220,7 @@ fn level(code: Code) -> Level {
         | Code::UnknownRuleHost => Level::Warning,
         Code::NotFound
         | Code::Invalid
+        | Code::MtlsConflict
         | Code::ConflictingHosts
         | Code::ConflictingSidecars
         | Code::MultipleSidecarsWithoutSelectors

@@ -5,8 +5,11 @@
 use std::collections::BTreeSet;
 
 use resources::{
-    Code, FieldError, Kind, ParsedResource, StoredResource,
-    kinds::destination_rule::{ClientTlsMode, DestinationRule, Subset, TrafficPolicy},
+    Code, FieldError, Kind, ParsedResource, ROOT_NAMESPACE, StoredResource, covers,
+    kinds::{
+        destination_rule::{ClientTlsMode, DestinationRule, Subset, TrafficPolicy},
+        peer_authentication::PeerAuthentication,
+    },
     selects,
 };
 
@@ -15,10 +18,12 @@ use crate::{
     mesh::{Host, Mesh, Port, mutual_tls::PeerAuthentications},
 };
 
-/// The conflicts of the changed rules, and those of other rules that a changed `PeerAuthentication` causes.
+/// The conflicts of the changed rules, and those of other rules that a changed or deleted `PeerAuthentication` causes.
 pub(super) fn warnings(changed: &[ParsedResource], before: &Mesh, after: &Mesh) -> Vec<FieldError> {
     let changed: BTreeSet<_> = changed.iter().map(|parsed| &parsed.resource.id).collect();
-    if !changed.iter().any(|id| id.kind == Kind::PeerAuthentication) {
+    let deletes_policy =
+        || before.snapshot.all::<PeerAuthentication>().any(|(stored, _)| after.snapshot.get(stored.id()).is_none());
+    if !changed.iter().any(|id| id.kind == Kind::PeerAuthentication) && !deletes_policy() {
         return changed.iter().filter_map(|id| conflict(after.snapshot.get(id)?, after)).collect();
     }
     let rules = after.snapshot.all::<DestinationRule>().map(|(stored, _)| stored);
@@ -29,7 +34,20 @@ pub(super) fn warnings(changed: &[ParsedResource], before: &Mesh, after: &Mesh) 
 /// The first conflict of a rule.
 fn conflict(stored: &StoredResource, mesh: &Mesh) -> Option<FieldError> {
     let rule = stored.spec::<DestinationRule>()?;
-    let host = mesh.resolve(&rule.host, stored.id())?;
+    if !rule.host.starts_with('*') {
+        return conflict_at(stored, rule, mesh.resolve(&rule.host, stored.id())?, mesh);
+    }
+    // A wildcard applies only to the hosts that have no more specific rule.
+    let applies = |host: &&Host| {
+        let namespace = &stored.id().namespace;
+        let client = if namespace == ROOT_NAMESPACE { host.namespace() } else { namespace };
+        covers(&rule.host, &host.name)
+            && mesh.destination_rules.of(&host.name, host.namespace(), client).iter().any(|one| one.id() == stored.id())
+    };
+    mesh.registry.all().map(AsRef::as_ref).filter(applies).find_map(|host| conflict_at(stored, rule, host, mesh))
+}
+
+fn conflict_at(stored: &StoredResource, rule: &DestinationRule, host: &Host, mesh: &Mesh) -> Option<FieldError> {
     let subsets = rule.subsets.iter().enumerate().map(Some);
     let mut targets =
         [None].into_iter().chain(subsets).flat_map(|subset| host.ports.iter().map(move |port| (subset, port)));
@@ -77,7 +95,10 @@ fn is_strict(mesh: &Mesh, host: &Host, port: &Port, subset: Option<&Subset>) -> 
 mod tests {
     use resources::Code;
 
-    use crate::testing::{istio, mesh, warnings, with};
+    use crate::{
+        mesh::Mesh,
+        testing::{istio, mesh, warnings, with},
+    };
 
     #[test]
     fn a_conflict_is_reported_by_whichever_resource_comes_second() {
@@ -112,6 +133,19 @@ mod tests {
             assert_eq!(fields(&policy("STRICT"), &rule), expected, "{settings}");
             assert_eq!(fields(&rule, &policy("STRICT")), expected, "{settings}");
             assert_eq!(fields(&policy("PERMISSIVE"), &rule), "", "{settings}");
+            let mesh_wide = policy("STRICT").replace("name: a", "name: a, namespace: istio-system");
+            let strict = with(&with(&running, &rule), &mesh_wide);
+            let found =
+                super::warnings(&[], &Mesh::new(with(&strict, &policy("PERMISSIVE")), None), &Mesh::new(strict, None));
+            assert_eq!(
+                found.into_iter().map(|warning| warning.field).collect::<String>(),
+                expected,
+                "a deleted override"
+            );
+            let wildcard = istio("DestinationRule", "all", &format!("host: '*.local', {settings}"));
+            assert_eq!(fields(&policy("STRICT"), &wildcard), expected, "{settings}");
+            let overridden = format!("{}\n---\n{}", policy("STRICT"), istio("DestinationRule", "web", "host: web"));
+            assert_eq!(fields(&overridden, &wildcard), "", "{settings}");
         }
     }
 }

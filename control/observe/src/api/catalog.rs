@@ -268,7 +268,11 @@ impl Catalog {
             || traffic_peer.service.is_empty()
             || !traffic_peer.cluster.is_empty()
         {
-            return self.caller(traffic_peer);
+            return match self.caller(traffic_peer) {
+                // No route has matched, or the route names a missing host.
+                NodeKey::Client => NodeKey::External("(no service)".to_owned()),
+                named => named,
+            };
         }
         match self.service_at(&traffic_peer.service) {
             Some(service) if traffic_peer.version.is_empty() => NodeKey::Service(service),

@@ -17,7 +17,7 @@ use crate::{ObserveState, history::MINUTE};
 /// The kinds whose resources each apply to some services only.
 const SERVICE_KINDS: [&str; 7] =
     ["Service", "VirtualService", "DestinationRule", "HTTPRoute", "GRPCRoute", "AuthorizationPolicy", "Objective"];
-/// The revisions that a summary names.
+/// The revisions that a summary names: the newest.
 const NAMED_MAX: usize = 3;
 /// The earlier versions of resources that are read for one incident. Any further change counts as a suspect.
 const READS_MAX: usize = 10;
@@ -43,7 +43,7 @@ impl Suspects {
         // The last change that certainly precedes the start is a suspect if it is close, or the only one.
         let is_suspect = |(_, time): &(i64, i64)| uncertain == 0 || start.start - time <= CLOSE_MICROS;
         let named = &changes[..uncertain + usize::from(changes.get(uncertain).is_some_and(is_suspect))];
-        let named = &named[named.len().saturating_sub(NAMED_MAX)..];
+        let named = &named[..named.len().min(NAMED_MAX)];
         let (_, oldest) = named.last()?;
         Some(Self {
             revisions: named.iter().rev().map(|(revision, _)| *revision).collect(),
@@ -173,6 +173,7 @@ mod tests {
             let suspects = Suspects::new(&changes, &(100 * MICROS_PER_SECOND..105 * MICROS_PER_SECOND));
             suspects.map(|suspects| (suspects.revision(), suspects.to_string())).unwrap_or_default()
         };
+        assert_eq!(sentence(&[(9, 104), (8, 103), (7, 102), (6, 101)]).1, "It began within 5 s of revisions 7, 8, 9.");
         assert_eq!(sentence(&[]), (0, String::new()));
         assert_eq!(sentence(&[(7, 90), (6, 80)]), (7, "It began within 15 s after revision 7.".into()));
         assert_eq!(sentence(&[(7, 104), (6, 80)]), (7, "It began within 5 s of revision 7.".into()));

@@ -33,6 +33,8 @@ use crate::{
 
 /// The failed requests of one edge.
 const FAILED_MAX: usize = 20;
+/// A failure after this time without any is kept: it shows when an incident began.
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// The slowest requests of one edge.
 const SLOWEST_MAX: usize = 10;
 /// After this time, any newer request evicts a slow one. Otherwise one bad hour would fill the list permanently.
@@ -52,11 +54,22 @@ fn key(source: Option<&TrafficPeer>, destination: Option<&TrafficPeer>, inbound:
     (source, destination.map(|peer| peer.service.clone()).unwrap_or_default(), inbound)
 }
 
+/// Failures without a quiet period between them. Times are in microseconds of Unix time.
+#[derive(Default)]
+struct FailureBurst {
+    /// When the first of them has arrived.
+    onset: i64,
+    /// When the last of them has completed.
+    end: i64,
+}
+
 #[derive(Default)]
 struct EdgeRequests {
     /// The oldest first.
     failed: VecDeque<AccessLogEntry>,
     slowest: Vec<AccessLogEntry>,
+    /// The latest burst of other failures than 4xx, and that of 4xx.
+    bursts: [FailureBurst; 2],
 }
 
 impl EdgeRequests {
@@ -70,11 +83,19 @@ impl EdgeRequests {
 
     /// When it is full, the oldest of the larger class is evicted. So 404s do not evict the few 500s.
     fn add_failed(&mut self, request: AccessLogEntry) {
+        let burst = &mut self.bursts[usize::from(request.is_client_error())];
+        if request.time.saturating_sub(burst.end) > micros(QUIET_PERIOD) {
+            burst.onset = request.time;
+        }
+        burst.end = burst.end.max(end(&request));
         self.failed.push_back(request);
         if self.failed.len() > FAILED_MAX {
             let is_4xx = AccessLogEntry::is_client_error;
             let are_most_4xx = self.failed.iter().filter(|request| is_4xx(request)).count() > FAILED_MAX / 2;
-            let oldest = self.failed.iter().position(|request| is_4xx(request) == are_most_4xx);
+            let onset = self.bursts[usize::from(are_most_4xx)].onset;
+            let onset = self.failed.iter().position(|request| request.time == onset && is_4xx(request) == are_most_4xx);
+            let oldest =
+                (0..self.failed.len()).find(|at| is_4xx(&self.failed[*at]) == are_most_4xx && Some(*at) != onset);
             self.failed.remove(oldest.unwrap_or_default());
         }
     }
@@ -322,6 +343,18 @@ mod tests {
             edge.add_failed(AccessLogEntry { grpc_status, ..request("pay", status, 0, Duration::ZERO) });
         }
         assert_eq!((edge.failed.len(), edge.failed[0].response_code), (FAILED_MAX, 500));
+    }
+
+    #[test]
+    fn the_first_failure_after_a_quiet_period_is_kept() {
+        let mut edge = EdgeRequests::default();
+        for seconds in [500].into_iter().chain((0..=100).rev()) {
+            edge.add_failed(request("pay", 404, 0, Duration::from_secs(seconds + 1)));
+            edge.add_failed(request("pay", 500, 0, Duration::from_secs(seconds)));
+        }
+        let onset = request("pay", 500, 0, Duration::from_secs(100)).time;
+        let first = edge.failed.iter().find(|request| request.response_code == 500);
+        assert_eq!((edge.failed.len(), first.map(|first| first.time)), (FAILED_MAX, Some(onset)));
     }
 
     #[test]

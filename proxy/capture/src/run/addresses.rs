@@ -177,14 +177,17 @@ impl HostAddresses {
 }
 
 /// An `/etc/hosts` in which the hostname has the address `own`. `None` unless the name is an alias of loopback, such as Debian's
-/// 127.0.1.1. Many servers listen on the address of that name by default, and advertise it.
-pub(super) fn hosts_file(hosts: &str, hostname: &str, own: Ipv4Addr) -> Option<String> {
+/// 127.0.1.1, or DNS would return the virtual IP of `service` for it. Many servers listen on the address of that name by default, and advertise it.
+pub(super) fn hosts_file(hosts: &str, hostname: &str, service: &str, own: Ipv4Addr) -> Option<String> {
     let mut lines: Vec<_> = hosts.split_inclusive('\n').map(str::to_owned).collect();
     let alias = lines.iter().enumerate().find_map(|(at, line)| {
         let mut words = line.split('#').next()?.split_whitespace();
         let address: Ipv4Addr = words.next()?.parse().ok()?;
         words.any(|name| name == hostname).then_some((at, address))
     });
+    if alias.is_none() && hostname.eq_ignore_ascii_case(service) {
+        return Some(format!("{own} {hostname}\n{hosts}"));
+    }
     let (at, address) = alias.filter(|(_, address)| address.is_loopback() && *address != Ipv4Addr::LOCALHOST)?;
     lines[at] = lines[at].replacen(&address.to_string(), &own.to_string(), 1);
     Some(lines.concat())
@@ -212,8 +215,10 @@ mod tests {
     fn only_an_alias_of_loopback_is_replaced() {
         let hosts = "127.0.0.1 localhost here # vm\n127.0.1.1 vm.example vm\n10.0.0.1 real\n";
         let own = Ipv4Addr::new(10, 0, 0, 7);
-        assert_eq!(hosts_file(hosts, "vm", own), Some(hosts.replace("127.0.1.1", "10.0.0.7")));
-        assert_eq!(hosts_file(hosts, "here", own), None);
-        assert_eq!(hosts_file(hosts, "real", own), None);
+        assert_eq!(hosts_file(hosts, "vm", "web", own), Some(hosts.replace("127.0.1.1", "10.0.0.7")));
+        assert_eq!(hosts_file(hosts, "here", "web", own), None);
+        assert_eq!(hosts_file(hosts, "real", "real", own), None);
+        assert_eq!(hosts_file(hosts, "in-dns", "web", own), None);
+        assert_eq!(hosts_file(hosts, "web", "web", own), Some(format!("10.0.0.7 web\n{hosts}")));
     }
 }

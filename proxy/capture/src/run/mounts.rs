@@ -40,6 +40,7 @@ const OWNER_CHECKED: [&str; 3] = [
 
 /// The files that the application sees differently. When the host replaces one by a rename, the kernel detaches the mount over it.
 pub(super) struct FileMounts {
+    service: String,
     namespace: String,
     domain: String,
     /// The DNS servers in the nftables rules. The proxy forwards their queries to the host's current servers.
@@ -53,15 +54,22 @@ pub(super) struct FileMounts {
 }
 
 impl FileMounts {
-    /// Mounts them in the current mount namespace. `namespace` and `domain` give the DNS search domains, and `address` is the application's own.
-    pub(super) fn create(namespace: &str, domain: &str, address: Ipv4Addr, hidden: &[PathBuf]) -> anyhow::Result<Self> {
+    /// Mounts them in the current mount namespace. `namespace` and `domain` give the DNS search domains, and `service` and `address` are the application's own.
+    pub(super) fn create(
+        service: &str,
+        namespace: &str,
+        domain: &str,
+        address: Ipv4Addr,
+        hidden: &[PathBuf],
+    ) -> anyhow::Result<Self> {
         let (name_servers, resolv_conf) =
             use_own_dns(namespace, domain).context("cannot bind-mount the application's resolv.conf")?;
-        let hosts = use_own_hostname(address).context("cannot bind-mount the application's /etc/hosts")?;
+        let hosts = use_own_hostname(service, address).context("cannot bind-mount the application's /etc/hosts")?;
         for path in hidden {
             hide(path).with_context(|| format!("cannot hide {} from the application", path.display()))?;
         }
         Ok(Self {
+            service: service.to_owned(),
             namespace: namespace.to_owned(),
             domain: domain.to_owned(),
             name_servers,
@@ -104,11 +112,12 @@ impl FileMounts {
             if let Some(file) = &mut self.resolv_conf {
                 let _retried = file.refresh(own_resolv_conf);
             }
-            if let Ok(Some(file)) = use_own_hostname(self.address) {
+            if let Ok(Some(file)) = use_own_hostname(&self.service, self.address) {
                 self.hosts = Some(file);
             }
             if let Some(file) = &mut self.hosts {
-                let _retried = file.refresh(|host| own_hosts(host, self.address).unwrap_or_else(|| host.to_owned()));
+                let _retried = file
+                    .refresh(|host| own_hosts(host, &self.service, self.address).unwrap_or_else(|| host.to_owned()));
             }
             if self.copies.is_some() {
                 self.copy_owner_checked_files();
@@ -174,15 +183,15 @@ fn use_own_dns(namespace: &str, domain: &str) -> io::Result<(Vec<Ipv4Addr>, Opti
     Ok((servers, mounted))
 }
 
-fn use_own_hostname(own: Ipv4Addr) -> io::Result<Option<MountedFile>> {
+fn use_own_hostname(service: &str, own: Ipv4Addr) -> io::Result<Option<MountedFile>> {
     let path = Path::new("/etc/hosts");
-    let hosts = read_text(path).unwrap_or_default();
-    own_hosts(&hosts, own).map(|hosts| replace(path, &hosts, PUBLIC)).transpose()
+    let Ok(hosts) = read_text(path) else { return Ok(None) };
+    own_hosts(&hosts, service, own).map(|hosts| replace(path, &hosts, PUBLIC)).transpose()
 }
 
 /// The application's `/etc/hosts`, if it differs from the host's.
-fn own_hosts(hosts: &str, own: Ipv4Addr) -> Option<String> {
-    addresses::hosts_file(hosts, &gethostname().ok()?.to_string_lossy(), own)
+fn own_hosts(hosts: &str, service: &str, own: Ipv4Addr) -> Option<String> {
+    addresses::hosts_file(hosts, &gethostname().ok()?.to_string_lossy(), service, own)
 }
 
 /// A comment may be in another encoding than UTF-8.

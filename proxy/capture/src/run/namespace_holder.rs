@@ -101,6 +101,9 @@ pub struct Args {
     /// The application's namespace in the mesh
     #[arg(long)]
     namespace: String,
+    /// The name of its service
+    #[arg(long)]
+    service: String,
     #[arg(long)]
     cluster_domain: String,
     /// Listeners for the application's connections
@@ -193,7 +196,8 @@ async fn prepare(args: &Args) -> anyhow::Result<(&'static str, NamedFds, Vec<Ipv
         let _default = fs::write(path, value);
     }
     let has_ipv6 = interfaces::configure(&args.addresses).await?;
-    let mut mounts = FileMounts::create(&args.namespace, &args.cluster_domain, args.addresses.own(), &args.hide)?;
+    let mut mounts =
+        FileMounts::create(&args.service, &args.namespace, &args.cluster_domain, args.addresses.own(), &args.hide)?;
     if args.user_namespace {
         mounts.copy_owner_checked_files();
     }

@@ -44,6 +44,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct NetworkSettings<'a> {
     /// The application's namespace in the mesh.
     pub namespace: &'a Namespace,
+    /// The name of its service.
+    pub service: &'a str,
     /// The DNS domain of Services.
     pub domain: &'a ClusterDomain,
     /// How many threads accept the application's connections.
@@ -78,6 +80,7 @@ pub struct NetworkNamespace {
 pub async fn check_support() -> anyhow::Result<()> {
     let settings = NetworkSettings {
         namespace: &Namespace::parse("default")?,
+        service: "default",
         domain: &ClusterDomain::default(),
         workers: 1,
         preferred_addresses: &[],
@@ -110,13 +113,13 @@ impl NetworkNamespace {
         hot_restart: &HotRestart,
         has_user_namespace: bool,
     ) -> anyhow::Result<Self> {
-        let NetworkSettings { namespace, domain, workers, preferred_addresses, hidden, host_loopback_ports } =
+        let NetworkSettings { namespace, service, domain, workers, preferred_addresses, hidden, host_loopback_ports } =
             *settings;
         let (socket, theirs) = pair()?;
         let socket = into_async(socket)?;
         let mut command = subprocess::helper("namespace-holder");
         command.args(has_user_namespace.then_some("--user-namespace"));
-        command.args(["--cluster-domain", domain.as_str()]);
+        command.args(["--cluster-domain", domain.as_str(), "--service", service]);
         command.args(["--namespace", namespace.as_str(), "--listeners", &workers.to_string()]);
         for path in hidden {
             command.arg("--hide").arg(path);
