@@ -137,7 +137,7 @@ pub async fn run_captured(
         let drained = async {
             should_drain.cancelled().await;
             draining.cancel();
-            drain(&workers, &shared.upload_backlogs, &config).await
+            drain(&workers, &shared.pending_uploads, &config).await
         };
         tokio::select! {
             () = finish_connections(&workers, &exclusive) => {}
@@ -184,7 +184,7 @@ async fn finish_connections(workers: &Workers, exclusive: &TaskGroup) {
 
 /// As [`drain`], while the processes that this one has replaced do the same.
 async fn drain_with_parents(workers: &Workers, shared: &ProxyShared, config: &Config) -> usize {
-    let mut own = pin!(drain(workers, &shared.upload_backlogs, config));
+    let mut own = pin!(drain(workers, &shared.pending_uploads, config));
     let mut others = pin!(shared.parents.drain());
     tokio::select! {
         () = &mut others => own.await,
@@ -242,7 +242,7 @@ impl DataPlane {
             authz_cache: Arc::new(AuthzCache::new(limits.ext_authz_cache_bytes_max)),
             mirrors: MirrorBudget::new(limits),
             compressions: Arc::new(Semaphore::new(limits.compressed_responses_max.min(Semaphore::MAX_PERMITS))),
-            upload_backlogs: TaskTracker::new(),
+            pending_uploads: TaskTracker::new(),
             app_stopping: (config.is_in_pod() && config.role == Role::Sidecar).then(Arc::default),
             window_budget: clusters.window_budget.clone(),
             own_id,
@@ -309,7 +309,7 @@ fn delay(config: &Config) -> Duration {
 }
 
 /// Waits for the open connections, and for the application of `meshstore run` to exit. Returns how many were aborted.
-async fn drain(workers: &Workers, upload_backlogs: &TaskTracker, config: &Config) -> usize {
+async fn drain(workers: &Workers, pending_uploads: &TaskTracker, config: &Config) -> usize {
     let limits = &config.limits;
     if let Some(application) = &config.application {
         let limit = if application.exited.is_cancelled() && !config.has_inbound() {
@@ -324,14 +324,14 @@ async fn drain(workers: &Workers, upload_backlogs: &TaskTracker, config: &Config
         }
         application.exited.cancelled().await;
         workers.application_connections.close();
-        upload_backlogs.close();
+        pending_uploads.close();
         let sent = timeout(LAST_BYTES_TIMEOUT, workers.application_connections.wait());
         let (_, aborted) = tokio::join!(sent, workers.drain(LAST_BYTES_TIMEOUT));
         // Without the mesh, the kernel would continue sending to a slow server.
-        if !upload_backlogs.is_empty() {
+        if !pending_uploads.is_empty() {
             tracing::warn!(?limit, "the application has exited, waiting until a slow server has read what it has sent");
         }
-        if timeout(limit, upload_backlogs.wait()).await.is_err() {
+        if timeout(limit, pending_uploads.wait()).await.is_err() {
             tracing::error!("a server has not read all that the application has sent, and gets a reset");
         }
         aborted

@@ -46,7 +46,7 @@ pub(crate) struct ProxyShared {
     pub(crate) compressions: Arc<Semaphore>,
     pub(crate) window_budget: WindowBudget,
     /// TCP connections whose endpoint is slower than their client.
-    pub(crate) upload_backlogs: TaskTracker,
+    pub(crate) pending_uploads: TaskTracker,
     /// In a pod's sidecar: notified when callers without a proxy should close their HTTP connections, since the application stops soon.
     pub(crate) app_stopping: Option<Arc<Notify>>,
     /// Hosts outside the mesh.

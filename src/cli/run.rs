@@ -25,7 +25,8 @@ use capture::{
 };
 use futures_util::future::select_ok;
 use proxy::{
-    Application, Config, HealthCheck, HotRestart, InboundPort, JoinToken, Limits, OutboundUser, ServerAddress,
+    Application, Config, HealthCheck, HotRestart, InboundPort, JoinToken, Limits, OutboundUser, PORTS_UNPROTECTED,
+    ServerAddress,
 };
 use rand::RngExt;
 use std::{
@@ -173,7 +174,7 @@ pub(crate) struct Args {
 /// How an application's connections reach its proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum CaptureMode {
-    /// By a network namespace, or by proxy variables where this system allows none
+    /// By a network namespace, or by proxy variables where this system allows none; with --port, only in a mesh of one host
     Auto,
     /// By a network namespace
     Namespace,
@@ -212,7 +213,14 @@ impl Args {
         let (join_config, ports) = self.join_config(host.as_ref()).await?;
         let servers = self.servers(&join_config)?;
         let local_ips = local_addresses(self.address, &servers).await;
-        let network = self.network(workers, &local_ips, &hot_restart).await?;
+        let is_single_host = self.address.is_none() && servers.iter().all(ServerAddress::is_loopback);
+        let network = self.network(workers, &local_ips, is_single_host, &hot_restart).await?;
+        if network.is_none() && !self.ports.is_empty() {
+            writeln!(
+                io::stderr(),
+                "Warning: {PORTS_UNPROTECTED}, and a reverse proxy may send requests wherever their Host header says."
+            )?;
+        }
         let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports)?;
         let has_namespace = network.is_some();
         let temporary = if has_namespace || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
@@ -221,7 +229,6 @@ impl Args {
         } else {
             reserve_port(&hot_restart, Ipv4Addr::LOCALHOST.into(), port_candidates(None))?
         };
-        let is_single_host = self.address.is_none() && servers.iter().all(ServerAddress::is_loopback);
         let bind = if is_single_host { Ipv4Addr::LOCALHOST.into() } else { wildcard_address(&local_ips) };
         let inbound = ports.into_iter().map(|port| self.inbound(port, bind, has_namespace, &hot_restart));
         let resolved = ResolvedRunSettings {
@@ -436,11 +443,17 @@ impl Args {
         &self,
         workers: usize,
         local_ips: &[IpAddr],
+        is_single_host: bool,
         hot_restart: &HotRestart,
     ) -> Result<Option<NetworkNamespace>, Failure> {
+        let needs_namespaces = !self.hide.is_empty() || self.wait_for_daemon;
+        // A server would bypass its policies. Only a first try on one host gets that without asking for it.
+        let may_fall_back =
+            self.capture == CaptureMode::Auto && !needs_namespaces && (self.ports.is_empty() || is_single_host);
         if self.capture == CaptureMode::ProxyVariables {
-            if !self.hide.is_empty() {
-                return Err(Failure::bad_args("--hide needs a mount namespace").hint("omit --capture proxy-variables"));
+            if needs_namespaces {
+                let failure = Failure::bad_args("--hide and --wait-for-daemon need the application's own namespaces");
+                return Err(failure.hint("omit --capture proxy-variables"));
             }
             return Ok(None);
         }
@@ -458,7 +471,7 @@ impl Args {
         };
         match NetworkNamespace::open(&settings, hot_restart).await {
             Ok(network) => Ok(Some(network)),
-            Err(error) if self.capture == CaptureMode::Auto && self.hide.is_empty() => {
+            Err(error) if may_fall_back => {
                 let reason = types::printable(&format!("{error:#}")).to_string();
                 writeln!(
                     io::stderr(),
@@ -469,7 +482,8 @@ impl Args {
             }
             Err(error) => {
                 let failure = Failure::error(format!("the application cannot have a network namespace: {error:#}"));
-                Err(failure.hint("or give --capture proxy-variables"))
+                Err(failure
+                    .hint("or give --capture proxy-variables, which leaves the application's own ports unprotected"))
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::{
     error::{ProxyError, cannot},
     health::HealthChecker,
     identity::{IDENTITY_FILE, Identity},
-    problems::Problems,
+    problems::{PORTS_UNPROTECTED, ProblemSource, Problems},
     register::{Registration, watch_probes},
     servers::{ServerConnections, Servers, keep_connected},
     settings::Config,
@@ -122,6 +122,9 @@ impl Agent {
         let instance = self.dir.instance().map_err(cannot("write the state directory"))?;
         if !self.config.has_inbound() || self.config.is_in_pod() {
             return Ok(());
+        }
+        if self.config.application.is_some() && self.config.capture.is_none() && self.config.proxyless.is_none() {
+            problems.set(ProblemSource::Capture, [PORTS_UNPROTECTED.to_owned()]);
         }
         let checker = HealthChecker::new(&self.config, problems.clone());
         let healthy = checker.healthy();

@@ -41,7 +41,7 @@ pub use identity::{
     renew_host,
 };
 pub use node::{metadata, node};
-pub use problems::{ProblemSource, Problems};
+pub use problems::{PORTS_UNPROTECTED, ProblemSource, Problems};
 pub use proxyless::{GRPC_BOOTSTRAP_FILE, serve_proxyless};
 pub use roots::{accept_roots, watch_roots};
 pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable, keep_connected, saved_servers};

@@ -17,7 +17,13 @@ pub enum ProblemSource {
     Registration,
     /// No Service selects the workload as it should.
     Service,
+    /// The application's traffic bypasses the proxy.
+    Capture,
 }
+
+/// The problem of a server that `meshstore run` has started in the host's network namespace.
+pub const PORTS_UNPROTECTED: &str =
+    "the application has no network namespace, so clients reach its own ports without mTLS and policies";
 
 /// The problems of all components. Clones share them.
 #[derive(Clone, Debug, Default)]

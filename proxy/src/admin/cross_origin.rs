@@ -14,7 +14,7 @@ use http::{
 use xds::without_port;
 
 /// Whether a web page may have sent a request with these headers to the address `local`.
-pub(super) fn is_from_web_page(headers: &HeaderMap, local: IpAddr) -> bool {
+pub(super) fn is_cross_origin(headers: &HeaderMap, local: IpAddr) -> bool {
     let host = headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default();
     let is_cross_origin = |origin: &HeaderValue| origin.as_bytes().strip_prefix(b"http://") != Some(host);
     if headers.get(ORIGIN).is_some_and(is_cross_origin) {
@@ -61,7 +61,7 @@ mod tests {
             for (name, value) in lines.lines().filter_map(|line| line.split_once(": ")) {
                 headers.insert(name.parse::<http::HeaderName>().expect("a name"), value.parse().expect("a value"));
             }
-            assert_eq!(is_from_web_page(&headers, local.parse().expect("an address")), expected, "{local} {lines}");
+            assert_eq!(is_cross_origin(&headers, local.parse().expect("an address")), expected, "{local} {lines}");
         }
     }
 }

@@ -30,7 +30,7 @@ use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::{pod::STATUS_PORT, prometheus::Exposition};
 
-use self::cross_origin::is_from_web_page;
+use self::cross_origin::is_cross_origin;
 use crate::{
     ads::Resources,
     telemetry::{SharedFlag, Telemetry},
@@ -135,7 +135,7 @@ type Reply = Response<Full<Bytes>>;
 impl AdminState {
     /// `local_address`: the address to which the request was sent.
     fn reply(&self, request: &Request<Incoming>, local_address: SocketAddr, is_admin: bool) -> Reply {
-        if is_from_web_page(request.headers(), local_address.ip()) {
+        if is_cross_origin(request.headers(), local_address.ip()) {
             return text(
                 StatusCode::FORBIDDEN,
                 "text/plain",

@@ -245,7 +245,7 @@ pub(crate) async fn relay(
     let watched =
         OptionFuture::from(outages.map(|watch| PollOnWake::new(Box::pin(watch.run(client, endpoint, counters)))));
     let mut client = RelayedStream::new(client, None);
-    let mut endpoint = RelayedStream::new(endpoint, Some(&shared.upload_backlogs));
+    let mut endpoint = RelayedStream::new(endpoint, Some(&shared.pending_uploads));
     let idle = timeouts.idle.or(Some(shared.limits.tcp_idle_timeout).filter(|limit| !limit.is_zero()));
     let copied = {
         let (client, endpoint) = counters.wrap(&mut client, &mut endpoint);

@@ -56,6 +56,31 @@ async fn without_a_network_namespace_an_application_gets_proxy_variables() {
     let call = "meshstore run --capture proxy-variables --service shop -- curl --fail --silent http://reviews:9080/";
     let page = eventually("the page of reviews", || async { host.run(call).await.ok() }).await;
     assert!(page.contains("Directory listing"), "{page}");
+    host.expect("meshstore mesh status | grep -c 'reviews.*without mTLS and policies'", "1").await;
+
+    // As Go's reverse proxy sends the `Host` of its client.
+    let relay =
+        "curl --silent --noproxy '' --output /dev/null --write-out '%{http_code}' http://127.0.0.1:2379/version";
+    let status = host.run(&format!("meshstore run --capture proxy-variables --service shop -- {relay}")).await;
+    assert_eq!(status.unwrap().trim(), "503");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_falls_back_to_proxy_variables_only_on_a_single_host() {
+    let Some([_first, second]) = super::transparency::two_hosts(User::Nobody).await else { return };
+    let Some(mut single) = Host::new(User::Nobody) else { return };
+    single.start("server", "meshstore server");
+    single.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
+    let without_namespaces = |arguments: &str| {
+        let run = format!("setpriv --bounding-set -all --inh-caps -all meshstore run {arguments} -- echo started");
+        format!("unshare -Ur sh -c 'echo 0 > /proc/sys/user/max_user_namespaces && exec {run}' 2>&1")
+    };
+    let server = without_namespaces("--service shop --port 8080");
+    let output = single.run(&server).await.unwrap();
+    assert!(output.contains("without mTLS and policies") && output.contains("started\n"), "{output}");
+    let output = second.run(&format!("{server} || true")).await.unwrap();
+    assert!(output.contains("cannot have a network namespace") && !output.contains("started\n"), "{output}");
+    assert!(second.run(&without_namespaces("--service shop")).await.unwrap().contains("started\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -332,7 +332,7 @@ mod tests {
         let found = recorder.find(&RecordedRequestsRequest { slowest: true, ..Default::default() }, NOW);
         let (slowest, failed) = found.split_at(SLOWEST_MAX);
         assert!(slowest.iter().map(|request| request.duration_micros).eq((91..=100).rev()));
-        assert!(failed.iter().map(|request| (micros(NOW) - request.time) / 1_000_000).eq(0..20));
+        assert!(failed.iter().map(|request| (micros(NOW) - request.time) / 1_000_000).eq((0..19).chain([99])));
         assert!(found.iter().all(|request| request.path == "/pay"));
     }
 

@@ -384,9 +384,9 @@ impl Config {
     }
 
     /// Whether a request may name this host's loopback as its destination. Not if the client lacks that access itself, or would gain
-    /// that of the proxy's user.
+    /// that of the proxy's user. An application with `no_proxy` names it only if it relays the `Host` of its own client.
     pub fn passes_through_to_loopback(&self) -> bool {
-        self.capture.is_none() && self.outbound_users.is_empty()
+        self.capture.is_none() && self.outbound_users.is_empty() && self.application.is_none()
     }
 
     /// The listener of the workload's outgoing requests.

@@ -159,7 +159,7 @@ fn prepare(args: &Args) -> anyhow::Result<()> {
     let user = args.user.as_deref().map(ApplicationUser::find).transpose()?;
     if let Some(holder) = args.holder {
         namespaces::enter(holder, args.user_namespace).context("cannot enter its namespaces")?;
-        // With this capability, root would find the hidden files below /proc/PID/root.
+        // With this capability, root would find the masked paths below /proc/PID/root.
         let _unprivileged = remove_capability_from_bounding_set(CapabilitySet::SYS_PTRACE);
     }
     if let Some(directory) = &args.directory {
@@ -176,7 +176,7 @@ fn prepare(args: &Args) -> anyhow::Result<()> {
         huge_pages::enable();
     }
     if let Some(user) = user {
-        user.assume()?;
+        user.drop_privileges()?;
     }
     // When `meshstore run` is killed, the application is killed as well. This comes last, since a change of credentials resets it.
     Ok(set_parent_process_death_signal(args.supervised.then_some(Signal::TERM))?)

@@ -42,7 +42,7 @@ impl ApplicationUser {
     }
 
     /// Makes this process the user, with its groups. That drops root's capabilities.
-    pub(super) fn assume(&self) -> anyhow::Result<()> {
+    pub(super) fn drop_privileges(&self) -> anyhow::Result<()> {
         let User { name, uid, gid, .. } = &self.user;
         if geteuid() != *uid {
             let assumed = setgroups(&self.groups).and_then(|()| setgid(*gid)).and_then(|()| setuid(*uid));
