@@ -285,21 +285,16 @@ async fn deregister_and_wait(failure: Option<&ProxyError>, agent: &mut Agent, co
     if let Some(error) = failure {
         tracing::error!(%error, "stopping");
     }
-    let has_timed_out = match failure {
+    let started = Instant::now();
+    match failure {
         None | Some(ProxyError::Task(_)) => agent.deregister().await,
         // The control plane has rejected the proxy, so it would not accept a deregistration either.
-        Some(_) => {
-            agent.stop_without_deregistering();
-            false
-        }
-    };
-    tracing::info!("draining");
-    if has_timed_out && config.application.is_some() {
-        // Half of Docker's grace period is over, and the application needs the rest.
-        config.limits.application_signal_delay = config.limits.application_signal_delay.min(config.limits.drain_delay);
-    } else {
-        tokio::time::sleep(delay(config)).await;
+        Some(_) => agent.stop_without_deregistering(),
     }
+    // A caller that does not respond must not use up the application's grace period.
+    config.limits.application_signal_delay = config.limits.application_signal_delay.saturating_sub(started.elapsed());
+    tracing::info!("draining");
+    tokio::time::sleep(delay(config)).await;
 }
 
 /// How long the proxy still accepts connections.

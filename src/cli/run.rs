@@ -174,7 +174,7 @@ pub(crate) struct Args {
 /// How an application's connections reach its proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum CaptureMode {
-    /// By a network namespace, or by proxy variables where this system allows none; with --port, only in a mesh of one host
+    /// By a network namespace, or by proxy variables where this system allows none; with --port, only if --server is on loopback
     Auto,
     /// By a network namespace
     Namespace,
@@ -482,8 +482,11 @@ impl Args {
             }
             Err(error) => {
                 let failure = Failure::error(format!("the application cannot have a network namespace: {error:#}"));
-                Err(failure
-                    .hint("or give --capture proxy-variables, which leaves the application's own ports unprotected"))
+                Err(failure.hint(if needs_namespaces {
+                    "--hide and --wait-for-daemon need one"
+                } else {
+                    "or give --capture proxy-variables, which leaves the application's own ports unprotected"
+                }))
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::{
     error::{ProxyError, cannot},
     health::HealthChecker,
     identity::{IDENTITY_FILE, Identity},
-    problems::{PORTS_UNPROTECTED, ProblemSource, Problems},
+    problems::Problems,
     register::{Registration, watch_probes},
     servers::{ServerConnections, Servers, keep_connected},
     settings::Config,
@@ -123,9 +123,6 @@ impl Agent {
         if !self.config.has_inbound() || self.config.is_in_pod() {
             return Ok(());
         }
-        if self.config.application.is_some() && self.config.capture.is_none() && self.config.proxyless.is_none() {
-            problems.set(ProblemSource::Capture, [PORTS_UNPROTECTED.to_owned()]);
-        }
         let checker = HealthChecker::new(&self.config, problems.clone());
         let healthy = checker.healthy();
         self.serving.spawn("workload-health-check", async move { checker.run(&refused).await });
@@ -162,23 +159,21 @@ impl Agent {
     }
 
     /// Deregisters the workload, and waits until no other proxy sends requests here any more. Without a control plane, the
-    /// entry expires. Returns whether it has timed out.
-    pub async fn deregister(&mut self) -> bool {
+    /// entry expires.
+    pub async fn deregister(&mut self) {
         self.serving.stop_token().cancel();
-        let Some(mut registration) = self.registration.take() else { return false };
+        let Some(mut registration) = self.registration.take() else { return };
         let deregistered = async {
             if let Ok(Some(revision @ 1..)) = (&mut registration).await {
                 self.servers.await_proxies(revision).await;
             }
         };
-        let has_timed_out = timeout(self.config.limits.deregister_timeout, deregistered).await.is_err();
-        if has_timed_out {
+        if timeout(self.config.limits.deregister_timeout, deregistered).await.is_err() {
             registration.abort();
             tracing::warn!(
                 "not all proxies acknowledged that the workload was deregistered: some may still send requests"
             );
         }
-        has_timed_out
     }
 }
 

@@ -13,12 +13,10 @@ pub enum ProblemSource {
     Application,
     /// The workload is not ready.
     Readiness,
-    /// The workload cannot be registered.
+    /// The workload cannot be registered, or is registered with unprotected ports.
     Registration,
     /// No Service selects the workload as it should.
     Service,
-    /// The application's traffic bypasses the proxy.
-    Capture,
 }
 
 /// The problem of a server that `meshstore run` has started in the host's network namespace.

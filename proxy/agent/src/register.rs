@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, Streaming};
 
 use crate::{
-    problems::{ProblemSource, Problems},
+    problems::{PORTS_UNPROTECTED, ProblemSource, Problems},
     readiness::Readiness,
     servers::{ServerConnection, ServerConnections},
     settings::{Config, Role},
@@ -214,7 +214,10 @@ impl Registration {
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0).max(1));
         *was_registered = true;
         self.report_started();
-        self.problems.set(ProblemSource::Registration, None);
+        // Only now, since the first problem of a workload without an entry counts as the reason for that.
+        let Config { application, capture, proxyless, .. } = &self.config;
+        let is_unprotected = application.is_some() && capture.is_none() && proxyless.is_none();
+        self.problems.set(ProblemSource::Registration, is_unprotected.then(|| PORTS_UNPROTECTED.to_owned()));
         tracing::info!(ttl_seconds = ttl.as_secs(), "workload registered");
         loop {
             tokio::select! {

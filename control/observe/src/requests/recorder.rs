@@ -84,7 +84,7 @@ impl EdgeRequests {
     /// When it is full, the oldest of the larger class is evicted. So 404s do not evict the few 500s.
     fn add_failed(&mut self, request: AccessLogEntry) {
         let burst = &mut self.bursts[usize::from(request.is_client_error())];
-        if request.time.saturating_sub(burst.end) > micros(QUIET_PERIOD) {
+        if end(&request).saturating_sub(burst.end) > micros(QUIET_PERIOD) {
             burst.onset = request.time;
         }
         burst.end = burst.end.max(end(&request));

@@ -520,7 +520,7 @@ types::limits! {
         /// After deregistration, the proxy still accepts connections for this time, until its callers have the change.
         pub drain_delay: Duration = Duration::from_secs(1),
         /// After `drain-delay`, the application of `meshstore run` gets SIGTERM when its requests have finished, or after this time.
-        /// After a `deregister-timeout`, it gets it within `drain-delay`.
+        /// The time that the deregistration has taken is subtracted.
         pub application_signal_delay: Duration = Duration::from_secs(3),
         /// After `drain-delay`, and when a listener closes, requests in flight have this time to finish. On shutdown, `meshstore run` waits for its application instead.
         pub drain_timeout: Duration = Duration::from_secs(30),
