@@ -155,7 +155,7 @@ pub async fn run_captured(
         if let Some(status) = status.filter(|_| config.role == Role::Gateway && failure.is_none()) {
             status.pre_stop().await;
         }
-        let mut config = config.clone();
+        let mut config = Box::new(config.clone());
         deregister_and_wait(failure.as_ref(), &mut agent, &mut config).await;
         draining.cancel();
         drain_with_parents(&workers, &shared, &config).await
