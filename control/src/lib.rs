@@ -93,6 +93,8 @@ types::limits! {
         pub workload_bytes_max: usize = 32 << 10,
         /// Maximum number of registered workloads per service account, or per joined host.
         pub account_workloads_max: usize = 2000,
+        /// Number of stopped instances whose DNS names a Service keeps when it gets a new name. Those that were created first are evicted. Applied `InstanceName`s do not count.
+        pub stopped_instance_names_max: usize = 100,
         /// Maximum bytes per hour that the registrations of one service account or joined host may write to the store. One usually takes under 1 KiB.
         pub account_registration_bytes_max: u64 = 16 << 20,
         /// Largest xDS request, in bytes. On reconnect, a proxy sends the name and version of every resource that it has.

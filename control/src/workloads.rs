@@ -2,7 +2,7 @@
 //!
 //! Owns: the lease of each registration.
 //! In:   one stream for each proxy: first its workload, then keep-alive messages.
-//! Out:  `WorkloadEntry` resources with leases.
+//! Out:  `WorkloadEntry` resources with leases, and the [`instance_names`] that outlive them.
 //!
 //! - A proxy can register only workloads of its own service account, with labels that an administrator has bound: see
 //!   [`crate::bindings`].
@@ -15,6 +15,7 @@
 //! - If the proxy deregisters, the workload is removed immediately.
 
 mod address;
+mod instance_names;
 mod own_service;
 mod owner;
 mod registration_entries;
@@ -140,6 +141,15 @@ struct WorkloadsState {
     service_creation: Semaphore,
 }
 
+impl WorkloadsState {
+    /// Counts bytes that the service account or the host of a stream is about to write, unless they exceed its quota.
+    fn charge(&self, stream: &OpenStream, bytes: usize) -> Result<(), Status> {
+        let quota_identity = stream.quota_identity();
+        let written = self.written.lock().take(quota_identity, bytes as u64, std::time::Instant::now());
+        written.map_err(|wait| rate_limited(quota_identity, "has changed too many registrations", wait))
+    }
+}
+
 impl Workloads {
     pub(crate) fn new(config: Config) -> Self {
         let streams = || StreamLimiter::new(&config.limits, &config.stop).by_host(config.ca_log.clone());
@@ -158,10 +168,14 @@ impl Workloads {
         }))
     }
 
-    /// Starts the tasks that notify its streams of changes, and that redirect proxies to other members.
+    /// Starts the tasks that notify its streams of changes, delete orphaned instance names, and redirect proxies to other members.
     pub(crate) fn start(&self, xds_streams: StreamLimiter, tasks: &TaskGroup) {
         let state = self.0.clone();
         tasks.spawn_restarting("agent-settings", move || state.watchers.clone().run(state.config.compiled.clone()));
+        let state = self.0.clone();
+        tasks.spawn_restarting("orphaned-instance-names", move || {
+            instance_names::delete_orphaned(state.config.store.clone(), state.config.compiled.clone())
+        });
         let state = self.0.clone();
         tasks.spawn_restarting("proxy-rebalancer", move || {
             let Config { directory, limits, .. } = &state.config;
@@ -196,6 +210,7 @@ impl workloads_server::Workloads for Workloads {
             requests: request.into_inner(),
             next_message: Instant::now(),
             registered: None,
+            has_stable_name: false,
         };
         let responses = stream::try_unfold(registration, |mut registration| async move {
             Ok(registration.response().await?.map(|response| (response, registration)))
@@ -319,6 +334,7 @@ struct Registration {
     /// When the next message is read.
     next_message: Instant,
     registered: Option<RegisteredWorkload>,
+    has_stable_name: bool,
 }
 
 impl Registration {
@@ -346,8 +362,19 @@ impl Registration {
             }
             (None, _) => return Err(Status::invalid_argument("the request is empty")),
         };
+        self.keep_name().await;
         let ttl_seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
         Ok(Some(RegisterResponse { ttl_seconds, deregistered_revision: 0 }))
+    }
+
+    /// Runs with each message, since a Service may be applied after its workloads have registered.
+    async fn keep_name(&self) {
+        if let Some(registered) = self.registered.as_ref().filter(|_| self.has_stable_name)
+            && let Err(error) = instance_names::create_missing(&self.shared, &self.stream, &registered.resource).await
+            && self.may_log()
+        {
+            warn!(workload = %registered.resource.id, error = error.message(), "cannot store the name of an instance, will try again");
+        }
     }
 
     fn client(&self) -> &Client {
@@ -379,6 +406,7 @@ impl Registration {
         if !address::is_verified(&workload.address, self.info.as_ref().map(|peer| peer.addr)) {
             workload.labels.insert(types::names::UNVERIFIED_ADDRESS_LABEL.to_owned(), "true".to_owned());
         }
+        self.has_stable_name = workload.has_stable_name;
         let mut resource = resource(workload)?;
         if let Some(certificate) = &self.certificate {
             resource.annotations.insert(SERIAL.to_owned(), format!("{:032x}", u128::from_be_bytes(certificate.serial)));
@@ -520,9 +548,7 @@ impl Registration {
             Some(found) => check_owner(found, resource)?,
             None => self.check_count(resource)?,
         }
-        let quota_identity = self.stream.quota_identity();
-        let written = self.shared.written.lock().take(quota_identity, bytes as u64, std::time::Instant::now());
-        written.map_err(|wait| rate_limited(quota_identity, "has changed too many registrations", wait))
+        self.shared.charge(&self.stream, bytes)
     }
 
     /// Checks that the service account or the host may have one more workload. A member counts those that it has seen.

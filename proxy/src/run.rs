@@ -137,7 +137,7 @@ pub async fn run_captured(
         let drained = async {
             should_drain.cancelled().await;
             draining.cancel();
-            drain(&workers, &shared.pending_uploads, &config).await
+            drain(&workers, &shared.pending_uploads, &config, config.limits.application_signal_delay).await
         };
         tokio::select! {
             () = finish_connections(&workers, &exclusive) => {}
@@ -155,10 +155,9 @@ pub async fn run_captured(
         if let Some(status) = status.filter(|_| config.role == Role::Gateway && failure.is_none()) {
             status.pre_stop().await;
         }
-        let mut config = Box::new(config.clone());
-        deregister_and_wait(failure.as_ref(), &mut agent, &mut config).await;
+        let signal_delay = deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
         draining.cancel();
-        drain_with_parents(&workers, &shared, &config).await
+        drain_with_parents(&workers, &shared, &config, signal_delay).await
     };
     rate_limits::flush(&shared, &agent.connections).await;
     updates.shutdown().await;
@@ -183,8 +182,8 @@ async fn finish_connections(workers: &Workers, exclusive: &TaskGroup) {
 }
 
 /// As [`drain`], while the processes that this one has replaced do the same.
-async fn drain_with_parents(workers: &Workers, shared: &ProxyShared, config: &Config) -> usize {
-    let mut own = pin!(drain(workers, &shared.pending_uploads, config));
+async fn drain_with_parents(workers: &Workers, shared: &ProxyShared, config: &Config, signal_delay: Duration) -> usize {
+    let mut own = pin!(drain(workers, &shared.pending_uploads, config, signal_delay));
     let mut others = pin!(shared.parents.drain());
     tokio::select! {
         () = &mut others => own.await,
@@ -280,8 +279,8 @@ impl DataPlane {
     }
 }
 
-/// Deregisters the workload, and continues serving until the callers have the update.
-async fn deregister_and_wait(failure: Option<&ProxyError>, agent: &mut Agent, config: &mut Config) {
+/// Deregisters the workload, and continues serving until the callers have the update. Returns how much longer the application's stop signal may be delayed.
+async fn deregister_and_wait(failure: Option<&ProxyError>, agent: &mut Agent, config: &Config) -> Duration {
     if let Some(error) = failure {
         tracing::error!(%error, "stopping");
     }
@@ -292,9 +291,10 @@ async fn deregister_and_wait(failure: Option<&ProxyError>, agent: &mut Agent, co
         Some(_) => agent.stop_without_deregistering(),
     }
     // A caller that does not respond must not use up the application's grace period.
-    config.limits.application_signal_delay = config.limits.application_signal_delay.saturating_sub(started.elapsed());
-    tracing::info!("draining");
+    let signal_delay = config.limits.application_signal_delay.saturating_sub(started.elapsed());
+    tracing::info!(?signal_delay, "draining");
     tokio::time::sleep(delay(config)).await;
+    signal_delay
 }
 
 /// How long the proxy still accepts connections.
@@ -304,7 +304,7 @@ fn delay(config: &Config) -> Duration {
 }
 
 /// Waits for the open connections, and for the application of `meshstore run` to exit. Returns how many were aborted.
-async fn drain(workers: &Workers, pending_uploads: &TaskTracker, config: &Config) -> usize {
+async fn drain(workers: &Workers, pending_uploads: &TaskTracker, config: &Config, signal_delay: Duration) -> usize {
     let limits = &config.limits;
     if let Some(application) = &config.application {
         let limit = if application.exited.is_cancelled() && !config.has_inbound() {
@@ -313,7 +313,7 @@ async fn drain(workers: &Workers, pending_uploads: &TaskTracker, config: &Config
             limits.drain_timeout
         };
         // Only the application closes its streams, so the application gets its signal while the streams are open.
-        application.exited.run_until_cancelled(workers.drain(limits.application_signal_delay)).await;
+        application.exited.run_until_cancelled(workers.drain(signal_delay)).await;
         if !config.hot_restart.replaced.is_cancelled() {
             application.should_exit.cancel();
         }

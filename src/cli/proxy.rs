@@ -412,6 +412,8 @@ impl ProxyArgs {
         change_limits(&self.limits, &mut [&mut limits])?;
         limits.body_timeout = self.body_timeout.unwrap_or(limits.body_timeout);
         let service_account = self.service_account.unwrap_or(default.service_account);
+        // The default has the hostname, which autoscaling does not reuse.
+        let has_stable_name = self.name.is_some();
         let name = self.name.unwrap_or_else(|| default_name(&service_account, &host_name()));
         let servers = self.server.addresses()?;
         let state_dir = self.state_dir.unwrap_or_else(|| default.state_dir.join(&name));
@@ -429,6 +431,7 @@ impl ProxyArgs {
             address: self.address,
             state_dir,
             name,
+            has_stable_name,
             service_account,
             workload_api: self.workload_api,
             dns_resolver: self.dns_resolver,

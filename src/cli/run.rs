@@ -295,6 +295,7 @@ impl Args {
         Ok(Config {
             servers: servers.collect::<Result<_, _>>()?,
             name: resolved.name,
+            has_stable_name: self.name.is_some(),
             labels: resolved.labels,
             workload_api: sockets.filter(|_| !self.no_workload_api).map(NamespaceSockets::workload_api),
             namespace: self.namespace.clone(),

@@ -78,6 +78,8 @@ pub const GRPC_CODES: [&str; 17] = [
 pub const ANY_PORT: u16 = 0;
 /// The field of a cluster's [`DISCOVERY_METADATA`] that says that the DNS server of Kubernetes has the records of its Service.
 pub const CLUSTER_DNS_KEY: &str = "cluster_dns";
+/// The field of a cluster's [`DISCOVERY_METADATA`] with the instances whose names resolve also without an endpoint, separated by commas.
+pub const INSTANCE_NAMES_KEY: &str = "instance_names";
 
 /// The longest SNI that Envoy accepts in a cluster, in bytes.
 pub const SNI_BYTES_MAX: usize = 255;

@@ -27,7 +27,8 @@ use proto::{
     google::protobuf::{UInt32Value, Value, value::Kind},
 };
 use types::names::{
-    ANY_PORT, CLUSTER_DNS_KEY, ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, PEER_KEY, SNI_KEY, TLS_MODE_KEY,
+    ANY_PORT, CLUSTER_DNS_KEY, ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, INSTANCE_NAMES_KEY, PEER_KEY, SNI_KEY,
+    TLS_MODE_KEY,
 };
 
 use self::{
@@ -98,6 +99,8 @@ pub struct ClusterConfig {
     pub is_headless: bool,
     /// Whether the DNS server of Kubernetes has the records of the Service.
     pub is_in_cluster_dns: bool,
+    /// The instances of the Service whose names resolve also while they are no endpoints.
+    pub instance_names: Vec<String>,
 }
 
 /// A transport socket match: its criteria, and its transport socket.
@@ -195,6 +198,12 @@ impl ClusterConfig {
             port_name: records.remove("port_name").unwrap_or_default(),
             is_headless: records.contains_key("headless"),
             is_in_cluster_dns: records.contains_key(CLUSTER_DNS_KEY),
+            instance_names: records
+                .get(INSTANCE_NAMES_KEY)
+                .iter()
+                .flat_map(|names| names.split(','))
+                .map(Into::into)
+                .collect(),
             balancing: LoadBalancerConfig::compile(&mut wire)?,
             connect_timeout: optional_duration("connect_timeout", wire.connect_timeout.take())?
                 .unwrap_or(CONNECT_TIMEOUT),

@@ -40,9 +40,9 @@ pub use mesh::acme::{AcmeRequest, acme_requests};
 pub use mesh::agents::affected_agents;
 pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};
 pub use mesh::{
-    Mesh, Peer, PeerSyncState, ReadSet, ResolvedEntry, Snapshot, complete_entry, grant_of, host_grant_name,
-    namespace_trust, policies::jwks_urls, probe_of, recording, referenced_objects, registration_entries_for,
-    telemetry::TelemetrySettings,
+    InstanceNameChanges, Mesh, Peer, PeerSyncState, ReadSet, ResolvedEntry, Snapshot, complete_entry, grant_of,
+    host_grant_name, namespace_trust, policies::jwks_urls, probe_of, recording, referenced_objects,
+    registration_entries_for, telemetry::TelemetrySettings,
 };
 pub use proxy::{NodeType, Pod, Proxy};
 pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};

@@ -9,8 +9,8 @@ use resources::{
 };
 
 use crate::{
-    compile::{Authorization, CompiledMesh, registered_name},
-    mesh::{EndpointSource, Host, complete_proxy, sidecars::sidecar_of},
+    compile::{Authorization, CompiledMesh},
+    mesh::{EndpointSource, Host, complete_proxy, registered_name, sidecars::sidecar_of},
     proxy::{Inbound, NodeType, Pod, Proxy, TcpOutbound},
 };
 

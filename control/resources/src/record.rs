@@ -207,15 +207,15 @@ impl Record {
 
     /// The resource with its revisions, if it can be decoded.
     pub fn into_stored(self) -> Option<StoredResource> {
-        let is_by_editor = self.is_by_editor();
         Some(StoredResource {
-            is_by_editor,
+            is_by_editor: self.is_by_editor(),
+            is_by_workload: self.owner() == Owner::Registration,
             ..StoredResource::new(self.content.ok()?, self.version.created, self.version.modified)
         })
     }
 
     /// Whether its last author is an editor.
-    pub fn is_by_editor(&self) -> bool {
+    fn is_by_editor(&self) -> bool {
         let Some(Author::Administrator(author)) = &self.status.author else { return false };
         types::SpiffeId::parse(author).is_ok_and(|id| matches!(id.user(), Some((types::UserRole::Editor, _))))
     }

@@ -99,7 +99,9 @@ impl Change {
         let Some(parsed) = &self.put else { return false };
         let has_content = current.content.as_ref().is_ok_and(|stored| *stored == parsed.resource);
         // An administrator who applies the output of `mesh get all` must not make registered workloads permanent.
-        let is_copy = author.owner() == Owner::User && current.version.lease.is_some();
+        // Nor their names, which a document without a `resourceVersion` does take over.
+        let is_listed_name = parsed.resource.id.kind == Kind::InstanceName && self.origin.expected_version().is_some();
+        let is_copy = author.owner() == Owner::User && (current.version.lease.is_some() || is_listed_name);
         let is_own = author.owner() == current.owner() && self.lease == current.version.lease;
         has_content && current.status.rejected.is_empty() && (is_own || is_copy)
     }

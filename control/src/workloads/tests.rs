@@ -60,6 +60,7 @@ fn workload() -> Workload {
         address: "127.0.0.1".to_owned(),
         ports: [("http".to_owned(), 20001)].into(),
         instance: "one".to_owned(),
+        has_stable_name: false,
     }
 }
 
@@ -281,4 +282,32 @@ async fn a_name_belongs_to_one_workload() {
     store.expire(lease);
     let mut second = Peer::open(&server, register(copy)).await.expect("opened");
     second.response().await.expect("the name is free");
+}
+
+#[tokio::test]
+async fn a_name_is_stored_once_all_members_can_decode_it() {
+    const NAME: &str = "/mesh/config/meshstore.io/InstanceName/default/reviews-1.reviews";
+    const SCHEMA: &str = "/mesh/config-schemas/a1";
+    let store = Store::new();
+    let older: Vec<_> = resources::SCHEMA.lines().filter(|line| !line.contains("InstanceName")).collect();
+    store.client().put(client::Put::new(SCHEMA, older.join("\n"))).await.expect("stored");
+    let stop = CancellationToken::new();
+    let server = serve(&store, REVIEWS, &stop).await;
+    let mut named = Workload { has_stable_name: true, ..workload() };
+    let wants_service = [(types::names::CREATE_SERVICE_LABEL, "true"), ("app-port.meshstore.io/http", "80")];
+    named.labels.extend(wants_service.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let mut peer = Peer::open(&server, register(named)).await.expect("opened");
+    peer.response().await.expect("registered");
+    assert_eq!(store.get(NAME), None);
+
+    store.client().put(client::Put::new(SCHEMA, resources::SCHEMA)).await.expect("stored");
+    let stored = async {
+        while store.get(NAME).is_none() {
+            peer.requests.send(keep_alive()).await.expect("open");
+            peer.response().await.expect("renewed");
+        }
+    };
+    timeout(TIMEOUT, stored).await.expect("in time");
+    let (json, lease) = store.get(NAME).expect("stored");
+    assert!(lease == 0 && !json.contains("rejected"), "{json} {lease}");
 }

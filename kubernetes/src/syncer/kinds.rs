@@ -99,6 +99,7 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::PeerState
         | Kind::AcmeCertificate
         | Kind::RolloutState
+        | Kind::InstanceName
         | Kind::Endpoints => Access::Never,
     }
 }

@@ -428,6 +428,9 @@ pub struct Workload {
     /// A random ID that the proxy keeps on disk. Of two workloads with the same name, the registered one keeps it.
     #[prost(string, tag = "7")]
     pub instance: ::prost::alloc::string::String,
+    /// Whether the workload has the same name after a restart. It then gets an InstanceName in each of its Services.
+    #[prost(bool, tag = "8")]
+    pub has_stable_name: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterResponse {

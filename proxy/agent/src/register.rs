@@ -133,6 +133,7 @@ impl Registration {
                 // The previous holder of the name is about to stop, and its callers have no instance until the next attempt.
                 Err(status) if !was_registered && status.code() == Code::AlreadyExists && was_name_taken => {
                     may_be_registered = false;
+                    tracing::debug!("the workload's name is still in use");
                     stop.run_until_cancelled(sleep(NAME_INTERVAL)).await;
                 }
                 Err(status) => {
@@ -309,6 +310,7 @@ fn workload(config: &Config, server: SocketAddr) -> Workload {
         config.inbound.iter().map(|port| (port.name.clone(), u32::from(port.bind.port()))).collect();
     Workload {
         name: config.name.clone(),
+        has_stable_name: config.has_stable_name,
         namespace: config.namespace.to_string(),
         service_account: config.service_account.to_string(),
         labels: labels(config),

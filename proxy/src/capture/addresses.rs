@@ -68,13 +68,6 @@ impl AddressAllocator {
         table.oldest_first.iter().filter_map(|slot| table.hosts.get(slot)).map(ToString::to_string).collect()
     }
 
-    /// Whether a host has an address.
-    pub(super) fn contains(&self, host: &str) -> bool {
-        let table = self.table.lock();
-        let slots = std::iter::successors(Some(first_slot(host)), |slot| Some((slot + 1) % RANGE));
-        slots.map_while(|slot| table.hosts.get(&slot)).any(|holder| **holder == *host)
-    }
-
     /// Whether any host with an address matches.
     pub(super) fn any(&self, matches: impl Fn(&str) -> bool) -> bool {
         self.table.lock().hosts.values().any(|host| matches(host))

@@ -1,14 +1,15 @@
 //! The mesh's DNS names, as a captured application resolves them.
 //!
 //! - A host has one virtual IP. A headless Service has those of its instances.
-//! - `INSTANCE.SERVICE` is one instance of a Service. The application's own name has its real address, on which it can listen.
+//! - `INSTANCE.SERVICE` is one instance of a Service, also a stopped one that has an `InstanceName`. The application's own name has its real address, on which it can listen.
 //! - `SERVICE.NAMESPACE` exists only if the routes have it: the control plane withholds it where it is ambiguous.
 //! - A name that matches a wildcard has a virtual IP only if the mesh has endpoints for it.
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::{borrow::Cow, collections::BTreeSet, net::Ipv4Addr};
 
 use agent::Config;
 use types::{ClusterDomain, Namespace, names::service_of_host};
+use xds::EndpointConfig;
 
 use super::addresses::AddressAllocator;
 use crate::{
@@ -76,9 +77,11 @@ impl MeshNames {
                 instance: Some(instance.to_owned()),
                 ..self.host(snapshot, service, instance == self.own_name)?
             };
-            // nginx rejects a new configuration if one of its upstreams no longer resolves.
-            let was_resolved = || self.addresses.contains(&name.key());
-            let exists = || was_resolved() || instance_names(services.ports(&name.host)).contains(instance);
+            // nginx rejects a new configuration if one of its upstreams no longer resolves. A pod has no `InstanceName`.
+            let key = name.key();
+            let was_resolved = || self.addresses.any(|known| known == key);
+            let exists =
+                || resolvable_instances(services.ports(&name.host)).any(|one| one == instance) || was_resolved();
             (name.is_service && (self.is_own_instance(services, &name) || exists())).then_some(name)
         };
         // The resolver has added a search domain of the host to an FQDN. It has to continue its search with that
@@ -121,8 +124,8 @@ impl MeshNames {
         if name.instance.is_some() || !ports.iter().any(|port| port.cluster.config.is_headless) {
             return vec![name.clone()];
         }
-        let named = |instance| MeshName { instance: Some(instance), ..name.clone() };
-        instance_names(ports).into_iter().map(named).collect()
+        let named = |instance: Cow<'_, str>| MeshName { instance: Some(instance.into_owned()), ..name.clone() };
+        instance_names(ports).collect::<BTreeSet<_>>().into_iter().map(named).collect()
     }
 
     pub(super) fn address(&self, services: &ServiceIndex, name: &MeshName) -> Ipv4Addr {
@@ -134,7 +137,7 @@ impl MeshNames {
     /// The name with this virtual IP. The application may have it from a proxy before this one.
     pub(super) fn at(&self, services: &ServiceIndex, address: Ipv4Addr) -> Option<MeshName> {
         let known = services.hosts().flat_map(|host| {
-            let instances = instance_names(services.ports(host)).into_iter();
+            let instances = resolvable_instances(services.ports(host));
             instances.map(move |instance| format!("{instance}{SEPARATOR}{host}")).chain([host.to_owned()])
         });
         let key = self.addresses.host(address, known)?;
@@ -155,8 +158,13 @@ impl MeshNames {
     }
 }
 
-fn instance_names(ports: &[HostPort]) -> BTreeSet<String> {
+fn instance_names(ports: &[HostPort]) -> impl Iterator<Item = Cow<'_, str>> {
     let endpoints = ports.iter().flat_map(|port| port.cluster.endpoints.iter());
-    let instances = endpoints.filter(|endpoint| !endpoint.is_remote_gateway());
-    instances.map(|endpoint| endpoint.instance_name().into_owned()).collect()
+    endpoints.filter(|endpoint| !endpoint.is_remote_gateway()).map(EndpointConfig::instance_name)
+}
+
+/// Also the stopped instances, which each port lists: nginx does not start if one of its upstreams does not resolve.
+fn resolvable_instances(ports: &[HostPort]) -> impl Iterator<Item = Cow<'_, str>> {
+    let stored = ports.first().into_iter().flat_map(|port| &port.cluster.config.instance_names);
+    stored.map(Cow::from).chain(instance_names(ports))
 }

@@ -50,7 +50,7 @@ fn workload(service_account: &str, name: String, labels: usize) -> RegisterReque
         labels: (0..labels).map(|number| (format!("app-port.meshstore.io/label-{number}"), "a".repeat(63))).collect(),
         address: "127.0.0.1".to_owned(),
         ports: [("http".to_owned(), 1)].into(),
-        instance: String::new(),
+        ..Workload::default()
     };
     RegisterRequest { request: Some(Request::Workload(workload)) }
 }

@@ -91,6 +91,24 @@ async fn a_daemon_gets_its_signals_while_its_connections_are_open() {
     assert_eq!(host.log("client"), "b'goodbye'\n");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deregistration_that_times_out_uses_up_the_delay_of_the_stop_signal() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.write("daemon.py", DAEMON);
+    host.start("server", "meshstore server");
+    host.serve("daemon", "--log-level info --protocol tcp --port 8000 -- python3 daemon.py").await;
+    let client = "import socket; c = socket.create_connection(('daemon', 8000)); c.send(b'!'); print(c.recv(9))";
+    host.start("client", &format!("meshstore run --service shop -- python3 -c \"{client}\""));
+    host.printed("daemon", "connected\n").await;
+    // A caller that is suspended never ACKs the endpoint update.
+    signal(host.pid("client"), Signal::STOP);
+    host.process("daemon").terminate();
+    assert!(host.process("daemon").wait().success());
+    signal(host.pid("client"), Signal::CONT);
+    assert!(host.log("daemon").contains("signal_delay=0ns"), "{}", host.log("daemon"));
+    host.printed("client", "goodbye").await;
+}
+
 /// Prints the first notification that it gets, as systemd would.
 const SYSTEMD: &str = "import socket
 listener = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)

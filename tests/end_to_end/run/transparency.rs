@@ -190,11 +190,13 @@ async fn the_address_of_a_deregistered_instance_gets_no_plaintext_while_its_serv
 async fn the_name_of_a_stopped_instance_resolves_for_an_application_that_has_used_it() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
-    host.serve("web", "--name one --port 8080 -- python3 web.py").await;
-    let resolve = "getent hosts one.web";
+    // As a pod's, this name has no InstanceName.
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    let name = host.run("meshstore mesh get workloadentries -o name | sed 's,.*/,,'").await.unwrap();
+    let resolve = format!("getent hosts {}", name.trim());
     let script = format!("{resolve}; until [ -e stopped ]; do sleep 0.1; done; {resolve} >/dev/null; echo status $?");
     host.start("client", &format!("meshstore run --service shop -- sh -c '{script}'"));
-    host.printed("client", "one.web").await;
+    host.printed("client", name.trim()).await;
     host.terminate("web").await;
     host.write("stopped", "");
     host.printed("client", "status").await;

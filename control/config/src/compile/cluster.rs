@@ -38,7 +38,7 @@ use resources::{
 };
 use types::{
     TrustDomain,
-    names::{CLUSTER_DNS_KEY, DISCOVERY_METADATA, PASSTHROUGH_CLUSTER},
+    names::{CLUSTER_DNS_KEY, DISCOVERY_METADATA, INSTANCE_NAMES_KEY, PASSTHROUGH_CLUSTER},
 };
 
 use super::{
@@ -54,6 +54,7 @@ use crate::mesh::{
     EndpointSource, Host, Port, ResolvedTargetPort, Snapshot,
     destination_rules::{Caller, Policy},
     mutual_tls::Policies,
+    named_instances,
 };
 use health_check::health_check;
 use http::Version;
@@ -139,9 +140,18 @@ fn set_dns_records(cluster: &mut Cluster, destination: &Destination<'_>) {
     let is_from_kubernetes = destination.host.stored.resource.annotations.contains_key(UID_ANNOTATION);
     let cluster_dns =
         (is_from_kubernetes && service.external_name().is_none()).then(|| (CLUSTER_DNS_KEY, string_value("true")));
-    let records =
-        fields([("port_name", string_value(&destination.port.name))].into_iter().chain(headless).chain(cluster_dns));
+    let records = [("port_name", string_value(&destination.port.name))].into_iter().chain(headless).chain(cluster_dns);
+    let records = fields(records.chain(instance_names(destination)));
     cluster.metadata.get_or_insert_default().filter_metadata.insert(DISCOVERY_METADATA.to_owned(), records);
+}
+
+/// The names that resolve without an endpoint. Envoy has no DNS proxy, and would drain the cluster's connections for each new name.
+fn instance_names(Destination { host, caller, snapshot, .. }: &Destination<'_>) -> Option<(&'static str, Value)> {
+    if caller.is_envoy {
+        return None;
+    }
+    let names: Vec<_> = named_instances(snapshot, host).into_iter().map(|(name, _)| name).collect();
+    (!names.is_empty()).then(|| (INSTANCE_NAMES_KEY, string_value(&names.join(","))))
 }
 
 /// The cluster through which an `AUTO_PASSTHROUGH` gateway forwards mTLS. It is named after the SNI that sidecars send.

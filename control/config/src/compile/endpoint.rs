@@ -32,6 +32,7 @@ use super::{
 use crate::mesh::{
     Host, Port, ResolvedTargetPort,
     mutual_tls::{Policies, mode},
+    registered_name,
     rollouts::version_of,
 };
 
@@ -210,12 +211,6 @@ pub(super) fn telemetry_metadata(name: &str, namespace: &str, workload: &Workloa
     let app = label(["service.istio.io/canonical-name", "app"]);
     let version = version_of(workload);
     ("istio", fields([("workload", string_value(&format!("{name};{namespace};{app};{version};")))]))
-}
-
-/// The name under which a workload registered. The entry of a registered workload is named `NAME.SERVICE_ACCOUNT`.
-pub(crate) fn registered_name<'a>(id: &'a Id, workload: &WorkloadEntry) -> &'a str {
-    let name = id.name.strip_suffix(&*workload.service_account).and_then(|name| name.strip_suffix('.'));
-    name.unwrap_or(&id.name)
 }
 
 /// The SPIFFE IDs that endpoints of `host` may have, in order.

@@ -87,7 +87,6 @@ pub use affected::AffectedProxies;
 pub use api_products::ApiConfig;
 pub(crate) use authorization::Authorization;
 pub use endpoint::TLS_MODE_LABEL;
-pub(crate) use endpoint::registered_name;
 pub use envoy_agent::with_network_ext_authz;
 pub use envoy_hardening::hardened_for_envoy;
 pub use resource::{EncodedResource, ResourceMap, Resources, named};

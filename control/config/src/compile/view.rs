@@ -25,7 +25,7 @@ use super::{
 use crate::mesh::{
     Changes, Host, Mesh, OrderedMap, Read, ReadSet,
     destination_rules::{Caller, MergedRules},
-    recording,
+    named_instances, recording,
     rollouts::state_of_host,
 };
 use crate::proxy::Proxy;
@@ -137,7 +137,9 @@ fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option<Arc<Compil
     let mut relevant = MergedRules(&rules).relevant(caller, &snapshot.mesh_config);
     let has_undeclared_port = || host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
     relevant.is_gateway = caller.is_gateway && (caller.is_envoy || has_undeclared_port());
-    relevant.is_envoy = caller.is_envoy && (caller.is_gateway || !super::remote::imports(snapshot, host).is_empty());
+    let differs_for_envoy =
+        || !super::remote::imports(snapshot, host).is_empty() || !named_instances(snapshot, host).is_empty();
+    relevant.is_envoy = caller.is_envoy && (caller.is_gateway || differs_for_envoy());
     // A Gateway may present a certificate of its own to a backend with TLS.
     let has_policy = || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);
     if let Some(gateway) = caller.labels.get(GATEWAY_LABEL).filter(|_| has_policy()) {

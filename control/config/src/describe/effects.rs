@@ -83,6 +83,7 @@ impl<'a> DescribedService<'a> {
             Spec::BackendTlsPolicy(_) => gateway_api::policy(self.compiled, stored, self.host),
             Spec::WorkloadEntry(_)
             | Spec::WorkloadGroup(_)
+            | Spec::InstanceName(_)
             | Spec::GatewayClass(_)
             | Spec::ReferenceGrant(_)
             | Spec::Namespace(_)

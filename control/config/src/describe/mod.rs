@@ -19,8 +19,8 @@ use resources::{Id, Kind, Protocol, Resource, Spec, StoredResource, covers};
 use types::{ClusterDomain, Revision};
 
 use crate::{
-    compile::{CompiledMesh, registered_name, remote::imports},
-    mesh::{Host, Port},
+    compile::{CompiledMesh, remote::imports},
+    mesh::{Host, Port, registered_name},
 };
 use effects::{DescribedService, services_at};
 

@@ -7,7 +7,9 @@ use resources::{
     kinds::{gateway::gateway_id, virtual_service::VirtualService},
 };
 
-use super::{ChangedResource, Changes, OrderedMap, Read, Snapshot, gateway_api, hosts::declared_hosts, rollouts};
+use super::{
+    ChangedResource, Changes, OrderedMap, Read, Snapshot, gateway_api, hosts::declared_hosts, instance_names, rollouts,
+};
 
 /// Resources by their parent and their own name. The parent need not exist.
 #[derive(Clone, Debug, Default)]
@@ -37,8 +39,8 @@ impl Attachments {
 }
 
 fn parents(stored: &StoredResource) -> Vec<Id> {
-    if let Some(service) = rollouts::parent(stored.id()) {
-        return vec![service];
+    if let Some(parent) = rollouts::parent(stored.id()).or_else(|| instance_names::parent(stored.id())) {
+        return vec![parent];
     }
     let Some(service) = stored.spec::<VirtualService>() else { return gateway_api::parents(stored) };
     service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace)).collect()

@@ -9,6 +9,7 @@ use super::{
     destination_rules::{Caller, DestinationRules},
     gateway_service_accounts::GatewayServiceAccounts,
     host_names::HostNames,
+    instance_names,
     pod_addresses::PodAddresses,
     virtual_services::VirtualServices,
 };
@@ -67,6 +68,7 @@ impl Mesh {
             if let Some(host) = merged_host(&change.key, &mesh.snapshot.domain) {
                 history.change(Read::Host(host));
             }
+            instance_names::record_change(&mesh.snapshot, &change.key, history);
         }
         attachments::record_changes(&mesh.snapshot, &changed, history);
         Arc::make_mut(&mut mesh.registry).update(&mesh.snapshot, &changed);

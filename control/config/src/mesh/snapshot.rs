@@ -6,7 +6,7 @@ use std::{
 };
 
 use resources::{
-    Diagnostic, Id, Key, Kind, ROOT_NAMESPACE, Record, SchemaSkew, StoredResource, Typed, Version,
+    Diagnostic, Id, Key, Kind, ROOT_NAMESPACE, Record, SchemaSkew, StoredResource, Typed,
     kinds::{
         config_map::{self, MeshConfig},
         secret::Secret,
@@ -68,15 +68,11 @@ impl Snapshot {
 
     /// Adds or replaces what the store holds under a key. An unreadable resource fails closed: see [`Record::substitute`].
     pub fn load(&mut self, record: Record) {
-        let Version { created, modified, .. } = record.version;
-        let is_by_editor = record.is_by_editor();
-        let reason = match record.content {
-            Ok(resource) => {
-                return self
-                    .replace(StoredResource { is_by_editor, ..StoredResource::new(resource, created, modified) });
-            }
-            Err(ref unreadable) => unreadable.to_string(),
+        let Err(unreadable) = &record.content else {
+            return record.into_stored().into_iter().for_each(|stored| self.replace(stored));
         };
+        let reason = unreadable.to_string();
+        let modified = record.version.modified;
         self.delete(&record.key);
         // Of resources that conflict, the oldest wins.
         let substitute =
@@ -150,9 +146,9 @@ impl Snapshot {
         self.unreadable.get(&Key::from(id)).map(|unreadable| unreadable.reason.as_str())
     }
 
-    /// Whether nothing but `WorkloadEntry` resources can differ from `other`. It compares pointers only.
+    /// Whether nothing but `WorkloadEntry` and `InstanceName` resources can differ from `other`. It compares pointers only.
     pub fn differs_in_workloads_only(&self, other: &Self) -> bool {
-        let kinds = Kind::ALL.iter().copied().filter(|kind| *kind != Kind::WorkloadEntry);
+        let kinds = Kind::ALL.iter().copied().filter(|kind| !matches!(kind, Kind::WorkloadEntry | Kind::InstanceName));
         self.shares(other, kinds) && Arc::ptr_eq(&self.unreadable, &other.unreadable)
     }
 
@@ -222,6 +218,12 @@ impl Snapshot {
     pub(crate) fn attached_to_host(&self, host: &Host) -> Vec<&StoredResource> {
         record_read(|| Read::Host(host.name.clone()));
         self.attachments.of(host.stored.id())
+    }
+
+    /// The attachments of `parent`, which count as a part of a host's workloads.
+    pub(super) fn attached_to_workloads(&self, host: &Host, parent: &Id) -> Vec<&StoredResource> {
+        record_read(|| Read::Workloads(host.name.clone()));
+        self.attachments.of(parent)
     }
 
     /// All resources, ordered by kind, namespace and name.

@@ -11,10 +11,7 @@ use resources::{
 };
 use xds::proxyless::can_authorize_by_header;
 
-use crate::{
-    compile::registered_name,
-    mesh::{Snapshot, policies::applies_to},
-};
+use crate::mesh::{Snapshot, policies::applies_to, registered_name};
 
 /// The warnings about the resource `id`.
 pub(super) fn warnings(id: &Id, snapshot: &Snapshot) -> Vec<FieldError> {

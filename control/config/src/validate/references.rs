@@ -54,6 +54,7 @@ fn check_resource(stored: &Arc<StoredResource>, mesh: &Mesh, references: &mut Re
     match &stored.resource.spec {
         Spec::ServiceEntry(entry) => services::check_service_entry(entry, stored, mesh, references),
         Spec::EndpointSlice(_) | Spec::Endpoints(_) => services::check_endpoints(stored, &mesh.snapshot, references),
+        Spec::InstanceName(_) => services::check_instance_name(stored, &mesh.snapshot, references),
         Spec::VirtualService(service) => virtual_service::check(stored.id(), service, mesh, references),
         Spec::Sidecar(sidecar) => {
             if let Some(proxy) =

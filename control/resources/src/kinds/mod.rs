@@ -34,6 +34,7 @@ pub mod gateway;
 pub mod gateway_api;
 pub mod health_check;
 pub mod host_grant;
+pub mod instance_name;
 #[cfg(test)]
 mod istio_tests;
 mod label_selector;
@@ -133,6 +134,7 @@ table::kinds! {
     endpoints::Endpoints
     workload_entry::WorkloadEntry
     workload_group::WorkloadGroup
+    instance_name::InstanceName
     virtual_service::VirtualService
     destination_rule::DestinationRule
     health_check::HealthCheck

@@ -344,12 +344,21 @@ pub struct StoredResource {
     pub domain: ClusterDomain,
     /// Whether an editor has written this version. That remains so after its `EditorGrant` is deleted.
     pub is_by_editor: bool,
+    /// Whether the registration of a workload has written this version.
+    pub is_by_workload: bool,
 }
 
 impl StoredResource {
     /// A resource that is in no snapshot yet.
     pub fn new(resource: Resource, created: Revision, modified: Revision) -> Self {
-        Self { resource, created, modified, domain: ClusterDomain::default(), is_by_editor: false }
+        Self {
+            resource,
+            created,
+            modified,
+            domain: ClusterDomain::default(),
+            is_by_editor: false,
+            is_by_workload: false,
+        }
     }
 
     /// The FQDN of a host that it names.

@@ -229,6 +229,8 @@ pub struct Config {
     pub pod_token: Option<PathBuf>,
     /// Workload name. Default `proxy`.
     pub name: String,
+    /// Whether the workload has the same name after a restart, so that its DNS name is worth keeping while it is stopped. Default false.
+    pub has_stable_name: bool,
     /// Namespace. Default `default`.
     pub namespace: Namespace,
     /// The DNS domain of Services, for a captured application's DNS search domains. Default `cluster.local`.
@@ -307,6 +309,7 @@ impl Default for Config {
             token_source: None,
             pod_token: None,
             name: "proxy".to_owned(),
+            has_stable_name: false,
             namespace: Namespace::parse("default").expect("a valid namespace"),
             cluster_domain: ClusterDomain::default(),
             service_account: ServiceAccount::parse("default").expect("a valid service account"),

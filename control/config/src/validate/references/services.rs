@@ -1,8 +1,11 @@
-//! Checks that each host is declared once, and that listed endpoints have a Service.
+//! Checks that each host is declared once, and that listed endpoints and instance names have a Service.
 
 use std::sync::Arc;
 
-use resources::{StoredResource, kinds::service_entry::ServiceEntry};
+use resources::{
+    StoredResource,
+    kinds::{instance_name::InstanceName, service_entry::ServiceEntry},
+};
 
 use super::References;
 use crate::mesh::{Mesh, Snapshot, service_of, without_selector};
@@ -11,6 +14,17 @@ pub(super) fn check_endpoints(stored: &StoredResource, snapshot: &Snapshot, refe
     if service_of(stored).and_then(|id| without_selector(snapshot, &id)).is_none() {
         let message = "these addresses have no effect: they belong to no Service without a selector";
         references.unresolved(None, stored.id(), "metadata", message, "");
+    }
+}
+
+/// A name that a workload has created is deleted with its Service, so it does not keep that from being deleted.
+pub(super) fn check_instance_name(stored: &StoredResource, snapshot: &Snapshot, references: &mut References) {
+    if let Some((_, service)) = InstanceName::instance_and_service(stored.id())
+        && !stored.is_by_workload
+        && snapshot.get(&service).is_none()
+    {
+        let suggestion = "the name is INSTANCE.SERVICE: correct it, or apply that Service too";
+        references.missing(stored.id(), "metadata.name", format!("{service} does not exist"), suggestion);
     }
 }
 

@@ -386,6 +386,7 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         Kind::EndpointSlice | Kind::Endpoints | Kind::WorkloadEntry => {
             Some("it can send other namespaces' proxies to any address")
         }
+        Kind::InstanceName => Some("an applied one is never evicted, and all callers of its Service get it"),
         Kind::Gateway => Some("Istio's selects the proxies of all namespaces, unlike that of the Gateway API"),
         Kind::WorkloadGroup | Kind::RegistrationEntry | Kind::HostGrant | Kind::EditorGrant => {
             Some("it grants identities, labels or roles")

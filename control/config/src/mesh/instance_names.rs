@@ -1,0 +1,159 @@
+//! The names of instances that resolve also while those are not registered.
+//!
+//! - A workload gets one in each Service that selects it.
+//! - Only those that workloads have created are ever deleted: with their Service, or the oldest of too many stopped instances.
+
+use std::collections::BTreeSet;
+
+use resources::{
+    Id, Kind, Resource, Spec, StoredResource, Typed,
+    kinds::{instance_name::InstanceName, workload_entry::WorkloadEntry},
+};
+
+use super::{Changes, Host, Mesh, Read, Snapshot};
+
+/// What an `InstanceName` attaches to. The Service itself as the parent would recompile its routes for each new name.
+pub(super) fn parent(id: &Id) -> Option<Id> {
+    InstanceName::instance_and_service(id).map(|(_, service)| parent_for(&service))
+}
+
+fn parent_for(service: &Id) -> Id {
+    Id { kind: Kind::InstanceName, ..service.clone() }
+}
+
+/// Records that a changed `InstanceName` has changed the workloads of its Service.
+pub(super) fn record_change(snapshot: &Snapshot, id: &Id, history: &mut Changes) {
+    if let Some((_, service)) = InstanceName::instance_and_service(id) {
+        history.change(Read::Workloads(snapshot.domain.fqdn(&service.name, &service.namespace)));
+    }
+}
+
+/// The instances of a Service that have an `InstanceName`, each with that resource, the oldest first.
+pub(crate) fn named_instances<'a>(snapshot: &'a Snapshot, host: &Host) -> Vec<(&'a str, &'a StoredResource)> {
+    if !host.is_service() {
+        return Vec::new();
+    }
+    let attached = snapshot.attached_to_workloads(host, &parent_for(host.stored.id())).into_iter();
+    attached.filter_map(|stored| Some((InstanceName::instance_and_service(stored.id())?.0, stored))).collect()
+}
+
+/// The name under which a workload registered. The entry of a registered workload is named `NAME.SERVICE_ACCOUNT`.
+pub(crate) fn registered_name<'a>(id: &'a Id, workload: &WorkloadEntry) -> &'a str {
+    let name = id.name.strip_suffix(&*workload.service_account).and_then(|name| name.strip_suffix('.'));
+    name.unwrap_or(&id.name)
+}
+
+/// How the `InstanceName`s have to change for one workload.
+#[derive(Debug, Default)]
+pub struct InstanceNameChanges<'a> {
+    /// Those that it lacks.
+    pub created: Vec<Resource>,
+    /// Those of stopped instances that exceed the limit.
+    pub evicted: Vec<&'a StoredResource>,
+}
+
+impl Mesh {
+    /// The changes that give the workload of a `WorkloadEntry` its names. A Service that gets one keeps those of at most `stopped_max` stopped instances.
+    pub fn instance_name_changes(&self, entry: &Resource, stopped_max: usize) -> InstanceNameChanges<'_> {
+        let mut changes = InstanceNameChanges::default();
+        let Some(workload) = WorkloadEntry::of(&entry.spec) else { return changes };
+        let instance = registered_name(&entry.id, workload);
+        for host in self.registry.serving(&entry.id.namespace, &workload.labels) {
+            let id = InstanceName::id(instance, host.stored.id());
+            if !host.is_service() || self.snapshot.get(&id).is_some() {
+                continue;
+            }
+            let name = Resource::new(id, Spec::InstanceName(InstanceName {}));
+            // A workload's name may be too long for a DNS label.
+            let [errors, _] = name.validate();
+            if errors.is_empty() {
+                changes.created.push(name);
+                changes.evicted.extend(self.stopped_instances(host).into_iter().rev().skip(stopped_max));
+            }
+        }
+        changes
+    }
+
+    /// The names that workloads have created in a Service, and that none of its endpoints has. The oldest comes first.
+    fn stopped_instances(&self, host: &Host) -> Vec<&StoredResource> {
+        let endpoints = host.endpoints().into_iter();
+        let running: BTreeSet<_> =
+            endpoints.filter_map(|(id, workload)| Some(registered_name(id?, workload))).collect();
+        let named = named_instances(&self.snapshot, host).into_iter();
+        let stopped = named.filter(|(instance, stored)| stored.is_by_workload && !running.contains(instance));
+        stopped.map(|(_, stored)| stored).collect()
+    }
+}
+
+impl Snapshot {
+    /// The `InstanceName`s that workloads have created in Services that no longer exist. `checked` is a snapshot without any:
+    /// if neither kind has changed since, this reads nothing.
+    pub fn orphaned_instance_names(&self, checked: Option<&Self>) -> Vec<&StoredResource> {
+        if checked.is_some_and(|checked| self.shares(checked, [Kind::Service, Kind::InstanceName])) {
+            return Vec::new();
+        }
+        let is_deleted = |service: &Id| self.get(service).is_none() && self.why_unreadable(service).is_none();
+        let lacks_service =
+            |id| InstanceName::instance_and_service(id).is_some_and(|(_, service)| is_deleted(&service));
+        let names = self.all::<InstanceName>().map(|(stored, _)| &**stored);
+        names.filter(|stored| stored.is_by_workload && lacks_service(stored.id())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{istio, mesh, read, revision, warnings};
+
+    const SERVICES: &str = "
+{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, ports: [{port: 1}]}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: peers}, spec: {selector: {app: db}, ports: [{port: 2}]}}
+---
+";
+
+    fn entry(name: &str) -> String {
+        istio("WorkloadEntry", &format!("{name}.db"), "address: 10.0.0.1, serviceAccount: db, labels: {app: db}")
+    }
+
+    /// Adds names in this order. An administrator has applied those that begin with `applied`.
+    fn with_names(mut snapshot: Snapshot, names: &[&str]) -> Snapshot {
+        for (name, at) in names.iter().zip(10..) {
+            let name = Resource::new(Id::new(Kind::InstanceName, "default", name), Spec::InstanceName(InstanceName {}));
+            let is_by_workload = !name.id.name.starts_with("applied");
+            snapshot
+                .replace(StoredResource { is_by_workload, ..StoredResource::new(name, revision(at), revision(at)) });
+        }
+        snapshot
+    }
+
+    #[test]
+    fn a_new_name_evicts_only_the_oldest_names_of_stopped_workloads() {
+        let names = ["running.db", "applied.db", "older.db", "newer.db", "other.peers"];
+        let mesh = Mesh::new(with_names(mesh(&format!("{SERVICES}{}", entry("running"))), &names), None);
+        let changes = |name: &str| {
+            let InstanceNameChanges { created, evicted } =
+                mesh.instance_name_changes(&read(&entry(name))[0].resource, 1);
+            let created = created.into_iter().map(|name| format!("+{}", name.id.name));
+            created.chain(evicted.iter().map(|stored| format!("-{}", stored.id().name))).collect::<Vec<_>>()
+        };
+        assert_eq!(changes("new"), ["+new.db", "+new.peers", "-older.db"]);
+        assert_eq!(changes("older"), ["+older.peers"]);
+        assert_eq!(changes(&"a".repeat(64)), [""; 0]);
+    }
+
+    #[test]
+    fn only_a_name_that_a_workload_has_created_is_deleted_with_its_service() {
+        let snapshot = with_names(mesh(SERVICES), &["one.db", "one.deleted", "applied.deleted"]);
+        let orphaned = snapshot.orphaned_instance_names(Some(&mesh(SERVICES)));
+        assert_eq!(orphaned.iter().map(|stored| &*stored.id().name).collect::<Vec<_>>(), ["one.deleted"]);
+    }
+
+    #[test]
+    fn an_applied_name_needs_its_service() {
+        let name = |name| format!("{{apiVersion: meshstore.io/v1, kind: InstanceName, metadata: {{name: {name}}}}}");
+        assert_eq!(warnings(&mesh(SERVICES), &name("db-0.db")), []);
+        let found = warnings(&mesh(SERVICES), &name("db.db-0"));
+        assert!(found[0].message.contains("Service default/db-0"), "{found:?}");
+    }
+}

@@ -1,0 +1,88 @@
+//! The name of an instance, `INSTANCE.SERVICE`, while it stops, is replaced or has yet to start.
+
+use harness::{Requirement, eventually, skip};
+
+use super::host::{Host, User};
+
+const NGINX: &str = "daemon off; pid nginx.pid; error_log stderr; events {}
+http { access_log off; client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
+  upstream web { server one.web:8080; server two.web:8080 backup; }
+  server { listen 8000; location / { proxy_pass http://web; } } }";
+
+const NAMES: &str = "meshstore mesh get instancenames -o name | sed 's,.*/,,' | xargs";
+
+/// Prints whether a new application resolves the name.
+fn resolves(name: &str) -> String {
+    format!("meshstore run --service shop -- sh -c 'getent hosts {name} >/dev/null && echo yes || echo no'")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nginx_starts_while_its_upstream_is_stopped_and_reaches_it_later() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    if let Err(error) = host.run("/usr/sbin/nginx -v").await {
+        return skip(Requirement::NGINX, &error);
+    }
+    host.start("server", "meshstore server");
+    host.serve("web", "--name one --port 8080 -- python3 web.py").await;
+    host.write("index.html", "the backup");
+    host.start("two", "meshstore run --service web --name two --port 8080 -- python3 -m http.server 8080");
+    host.registered("two").await;
+    host.terminate("web").await;
+    host.terminate("server").await;
+    host.start("server", "meshstore server");
+
+    host.write("nginx.conf", NGINX);
+    host.serve("front", "--port 8000 -- /usr/sbin/nginx -e stderr -p . -c nginx.conf").await;
+    let call = "meshstore run --service shop -- curl --silent http://front:8000/";
+    host.expect(call, "the backup").await;
+    host.serve("web", "--name one --port 8080 -- python3 web.py").await;
+    host.expect(call, "python, called by front").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_lasts_until_it_is_evicted_or_its_service_is_deleted() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server --limit stopped-instance-names-max=1");
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    host.apply("{apiVersion: meshstore.io/v1, kind: InstanceName, metadata: {name: applied.web}}").await;
+    for name in ["one", "two", "three"] {
+        host.start(name, &format!("meshstore run --service web --name {name} --port 8080 -- python3 web.py"));
+        host.registered(name).await;
+        if name != "three" {
+            host.terminate(name).await;
+        }
+    }
+    host.expect(NAMES, "applied.web three.web two.web").await;
+    for (name, expected) in [("applied.web", "yes"), ("two.web", "yes"), ("one.web", "no")] {
+        host.expect(&resolves(name), expected).await;
+    }
+
+    let peers = "{apiVersion: v1, kind: Service, metadata: {name: peers},
+     spec: {clusterIP: None, selector: {app: web}, ports: [{port: 8080}]}}";
+    host.apply(peers).await;
+    host.expect(NAMES, "applied.web three.peers three.web two.web").await;
+    host.terminate("three").await;
+    host.expect(&resolves("three.peers"), "yes").await;
+    // The headless Service itself has the running instances only.
+    host.expect("meshstore run --service shop -- getent hosts peers | wc -l", "1").await;
+    // A copy must not become permanent.
+    host.run("meshstore mesh get instancenames -o yaml | meshstore mesh apply -f -").await.unwrap();
+    host.run("meshstore mesh delete service peers").await.unwrap();
+    host.expect(NAMES, "applied.web three.web two.web").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_retries_its_name_without_a_backoff() {
+    /// With an exponential backoff, the replacement would exit before so many.
+    const ATTEMPTS: usize = 16;
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--name one --port 8080 -- python3 web.py").await;
+    host.write("index.html", "the replacement");
+    let replacement = "meshstore run --service web --name one --port 8080 -- python3 -m http.server 8080";
+    host.start("next", &format!("env MESHSTORE_LOG_LEVEL=warn,meshstore_agent::register=debug {replacement}"));
+    let has_retried = || async { (host.log("next").matches("still in use").count() >= ATTEMPTS).then_some(()) };
+    eventually("many attempts", has_retried).await;
+    host.terminate("web").await;
+    host.expect("meshstore run --service shop -- curl --silent http://one.web:8080/", "the replacement").await;
+}
