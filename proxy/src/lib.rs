@@ -21,7 +21,7 @@
 //! `reports`. Below it is what several steps share: `authz_cache`, `body`, `reauthentication`, and the crate `http1`.
 //!
 //! Alongside it, the crate `agent` keeps the proxy's settings, identity, connection to the control plane, registration
-//! and Workload API. `envoy` runs an Envoy with the same agent in place of our data plane, and `proxyless` runs the
+//! and Workload API. The crate `envoy` runs an Envoy with the same agent in place of our data plane, and `proxyless` runs the
 //! agent alone.
 //!
 //! `capture` handles the redirected connections of an unmodified application, and `resolve` looks up DNS names.
@@ -32,7 +32,6 @@ mod authz_cache;
 mod body;
 mod capture;
 mod downstream;
-mod envoy;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod http;
@@ -55,9 +54,9 @@ pub use agent::{
     AccessLogTarget, Application, Capture, Config, GRPC_BOOTSTRAP_FILE, HealthCheck, HotRestart, IdentityError,
     InboundPort, InboundUpstream, InboundUpstreamV6, InvalidHealthCheck, InvalidServerAddress, JoinToken, Limits,
     NamedFds, OutboundUser, PORTS_UNPROTECTED, PodProbe, ProxyError, Role, ServerAddress, ServersUnreachable,
-    SocketRequest, StateDir, TcpOutbound, TokenSource, host_credentials, keep_host_renewed, listening_sockets,
-    outbound_sockets, renew_host, saved_servers,
+    SocketRequest, StateDir, TcpOutbound, TokenSource, host_credentials, is_own_user, keep_host_renewed,
+    listening_sockets, outbound_sockets, renew_host, saved_servers,
 };
 pub use capture::{ConnectDecision, Egress, Unreachable};
-pub use listener::{listen, local_users::is_own_user};
+pub use listener::listen;
 pub use run::{run, run_captured};

@@ -28,7 +28,6 @@ use crate::{
     authz_cache::AuthzCache,
     body::MirrorBudget,
     capture::{self, CaptureState, Egress},
-    envoy,
     listener::Listeners,
     proxyless, rate_limits,
     reauthentication::InboundBindings,
@@ -249,7 +248,8 @@ impl DataPlane {
         let workers =
             Workers::start(limits.worker_count(), &config.supervisor).map_err(cannot("start a worker thread"))?;
         let workers = Arc::new(workers);
-        let captured = CaptureState::new(config, &resolver);
+        let outbound = CaptureState::new(config, &resolver);
+        let captured = outbound.clone().filter(|state| state.is_captured());
         if let Some(state) = captured.clone() {
             let egress = Egress { shared: shared.clone(), state };
             egress.load_names().map_err(cannot("take over the names that the application has resolved"))?;
@@ -261,10 +261,9 @@ impl DataPlane {
             exclusive.spawn_fallible("dns-server", served.map(|served| served.unwrap_or(Ok(()))));
         }
         let swept = shared.clone();
-        let swept_capture = captured.clone();
-        tasks.spawn_restarting("idle-connections", move || sweep(swept.clone(), swept_capture.clone()));
+        tasks.spawn_restarting("idle-connections", move || sweep(swept.clone(), captured.clone()));
         let builder = SnapshotBuilder::new(clusters, dns_clusters, limits.warming_timeout);
-        let listeners = Listeners::new(shared.clone(), captured, config);
+        let listeners = Listeners::new(shared.clone(), outbound, config);
         let ready = Arc::<SharedFlag>::default();
         let client = Client::new(
             config.clone(),

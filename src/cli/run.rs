@@ -178,7 +178,7 @@ enum CaptureMode {
     Auto,
     /// By a network namespace
     Namespace,
-    /// By the `http_proxy` environment variables, which the application has to honor
+    /// By the environment variables `http_proxy` and `https_proxy`, which the application has to honor
     ProxyVariables,
 }
 
@@ -221,6 +221,14 @@ impl Args {
                 "Warning: {PORTS_UNPROTECTED}, and a reverse proxy may send requests wherever their Host header says."
             )?;
         }
+        if network.is_none()
+            && ["http_proxy", "HTTP_PROXY"].into_iter().filter_map(std::env::var_os).any(|proxy| !proxy.is_empty())
+        {
+            writeln!(
+                io::stderr(),
+                "Warning: the sidecar replaces your http_proxy, and reaches external hosts without it."
+            )?;
+        }
         let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports)?;
         let has_namespace = network.is_some();
         let temporary = if has_namespace || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
@@ -244,7 +252,11 @@ impl Args {
         resolved.save(&hot_restart)?;
         let config = self.config(resolved, sockets.as_ref(), Config { hot_restart, ..join_config })?;
         let with_api = network.as_ref().filter(|_| !self.no_workload_api);
-        let mut variables = if has_namespace { Vec::new() } else { proxy_variables(http_outbound) };
+        let mut variables = if has_namespace {
+            Vec::new()
+        } else {
+            proxy_variables(http_outbound, &self.cluster_domain, |name| std::env::var(name).ok())
+        };
         variables.extend(with_api.map(|network| ("SPIFFE_ENDPOINT_SOCKET", network.workload_api_endpoint())));
         let start_timeout = Some(self.start_timeout).filter(|limit| !limit.is_zero());
         let spec = ApplicationSpec {
@@ -476,7 +488,7 @@ impl Args {
                 let reason = types::printable(&format!("{error:#}")).to_string();
                 writeln!(
                     io::stderr(),
-                    "The application has no network namespace, so only its HTTP requests reach the mesh, if it honors http_proxy. \
+                    "The application has no network namespace, so only its HTTP and gRPC calls reach the mesh, if it honors http_proxy. \
                      It can read this user's credentials, and reach this host's loopback: {reason}"
                 )?;
                 Ok(None)
@@ -549,10 +561,56 @@ fn instance_name(text: &str) -> Result<String, &'static str> {
     is_label.then(|| text.to_owned()).ok_or("use at most 63 lower-case letters, digits and '-', such as db-0")
 }
 
-/// The standard environment variables for an HTTP proxy.
-fn proxy_variables(port: u16) -> Vec<(&'static str, String)> {
+/// The standard environment variables for an HTTP proxy. `inherited` reads those that the application would have had.
+fn proxy_variables(
+    port: u16,
+    domain: &ClusterDomain,
+    inherited: impl Fn(&str) -> Option<String>,
+) -> Vec<(&'static str, String)> {
+    let first = |names: &[&str]| names.iter().find_map(|name| inherited(name).filter(|value| !value.is_empty()));
     let proxy = format!("http://127.0.0.1:{port}");
-    let no_proxy = "localhost,127.0.0.1,::1";
-    let proxies = ["http_proxy", "HTTP_PROXY"].map(|name| (name, proxy.clone()));
-    proxies.into_iter().chain(["no_proxy", "NO_PROXY"].map(|name| (name, no_proxy.to_owned()))).collect()
+    let mut no_proxy = "localhost,127.0.0.1,::1".to_owned();
+    let mut proxies = vec!["http_proxy", "HTTP_PROXY"];
+    // The user's own proxy may be the only way to the internet. Its exceptions have to stay with it.
+    if first(&["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"]).is_none() {
+        proxies.extend(["https_proxy", "HTTPS_PROXY"]);
+    } else if let Some(exceptions) = first(&["no_proxy", "NO_PROXY"]) {
+        // They also apply to `http_proxy`, so none may cover the names of the mesh.
+        let covers_mesh = |exception: &str| {
+            let suffix = format!(".{}", exception.trim_start_matches(['*', '.']));
+            let services = format!(".svc.{domain}");
+            suffix == "."
+                || services.ends_with(&suffix)
+                || [".svc", ".mesh", &services].iter().any(|end| suffix.ends_with(end))
+        };
+        let kept = exceptions.split(',').map(str::trim).filter(|exception| !covers_mesh(exception));
+        no_proxy.extend(kept.flat_map(|exception| [",", exception]));
+    }
+    let proxies = proxies.into_iter().map(|name| (name, proxy.clone()));
+    proxies.chain(["no_proxy", "NO_PROXY"].map(|name| (name, no_proxy.clone()))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn a_users_https_proxy_stays_with_its_exceptions() {
+        let variables = |inherited: &[(&str, &str)]| {
+            let inherited: BTreeMap<_, _> = inherited.iter().copied().collect();
+            BTreeMap::from_iter(proxy_variables(1, &ClusterDomain::default(), |name| {
+                inherited.get(name).map(ToString::to_string)
+            }))
+        };
+        let alone = variables(&[("https_proxy", ""), ("no_proxy", ".local")]);
+        assert_eq!([&alone["HTTPS_PROXY"], &alone["no_proxy"]], ["http://127.0.0.1:1", "localhost,127.0.0.1,::1"]);
+        let with_own = variables(&[
+            ("HTTPS_PROXY", "http://squid:3128"),
+            ("NO_PROXY", "*,.svc, .corp,.local,cluster.local,.shop.svc.cluster.local"),
+        ]);
+        assert_eq!(with_own.get("https_proxy"), None);
+        assert_eq!(with_own["no_proxy"], "localhost,127.0.0.1,::1,.corp");
+    }
 }

@@ -17,6 +17,8 @@ pub const DEFAULT_ROUTE: &str = "default";
 pub const BLOCK_ALL_ROUTE: &str = "block_all";
 /// The xDS cluster of hosts outside the service registry.
 pub const PASSTHROUGH_CLUSTER: &str = "PassthroughCluster";
+/// The name of the route that rejects the requests for a pattern of hosts that has only TCP routes.
+pub const TCP_ONLY_ROUTE: &str = "tcp_only";
 /// The xDS cluster in the telemetry of requests that `REGISTRY_ONLY` blocks, and that of a gateway's connections without a route.
 pub const BLACK_HOLE_CLUSTER: &str = "BlackHoleCluster";
 /// With a host, the missing xDS cluster of a TCP route's backend that the route may no longer use.

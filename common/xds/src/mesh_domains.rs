@@ -1,6 +1,6 @@
 //! The domains whose routes a sidecar loads by on-demand xDS. All other names are outside the mesh.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, net::Ipv4Addr};
 
 use proto::{envoy::config::core::v3::Metadata, google::protobuf::value::Kind};
 
@@ -17,7 +17,7 @@ pub struct MeshDomains {
     exact: HashSet<Box<str>>,
     /// `*.PARENT` without the `*.`. The wildcard matches one label.
     parents: HashSet<Box<str>>,
-    /// `10.96.*` without the `.*`: an IPv4 /16 prefix.
+    /// `10.96.*` without the `.*`: the first octets of IPv4 addresses.
     ranges: HashSet<Box<str>>,
 }
 
@@ -51,8 +51,8 @@ impl MeshDomains {
     pub fn contains(&self, host: &str) -> bool {
         let may_be_service = match host.split_once('.') {
             Some((_, parent)) => {
-                self.parents.contains(parent)
-                    || host.rsplitn(3, '.').nth(2).is_some_and(|range| self.ranges.contains(range))
+                let is_in_range = || host.match_indices('.').any(|(dot, _)| self.ranges.contains(&host[..dot]));
+                self.parents.contains(parent) || (host.parse::<Ipv4Addr>().is_ok() && is_in_range())
             }
             None => !host.is_empty() && !host.contains(':'),
         };
@@ -69,6 +69,8 @@ mod tests {
         let mut domains = MeshDomains::default();
         domains.add("*.shop");
         domains.add("10.96.*");
+        domains.add("10.0.3.*");
+        domains.add("240.*");
         domains.add("api.example.com");
         for (host, expected) in [
             ("reviews", true),
@@ -78,6 +80,9 @@ mod tests {
             ("www.example.com", false),
             ("10.96.0.1", true),
             ("10.0.0.1", false),
+            ("10.0.3.1", true),
+            ("240.1.2.3", true),
+            ("240.example.com", false),
             ("[::1]", false),
             ("", false),
             (&"a".repeat(300), false),

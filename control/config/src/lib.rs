@@ -35,7 +35,7 @@ pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
     RolloutDescription, ServiceDescription, SplitDescription,
 };
-pub use lookup::ServiceHost;
+pub use lookup::{CalledInstance, ServiceHost};
 pub use mesh::acme::{AcmeRequest, acme_requests};
 pub use mesh::agents::affected_agents;
 pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 use proto::mesh::{ProxyPort, ProxyProperties};
 use resources::{
     Id, Protocol,
-    kinds::workload_entry::{GATEWAY_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry, app_ports},
+    kinds::{
+        instance_name::InstanceName,
+        workload_entry::{GATEWAY_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry, app_ports},
+    },
 };
 
 use crate::{
@@ -55,7 +58,53 @@ impl<'a> ServiceHost<'a> {
     }
 }
 
+/// One instance of a Service, as a caller names it.
+#[derive(Clone, Debug)]
+pub struct CalledInstance<'a> {
+    /// Its name.
+    pub name: String,
+    /// The Service.
+    pub host: ServiceHost<'a>,
+    /// The port of the Service that is called.
+    pub port: Option<u16>,
+    /// If not, only its `InstanceName` exists.
+    pub is_registered: bool,
+    /// Whether it is called by its address from another namespace. A sidecar recognizes that only after a lookup in this namespace.
+    pub needs_lookup: bool,
+}
+
 impl CompiledMesh {
+    /// The instance that a client in `namespace` means by `INSTANCE.SERVICE`, or by the address and port of a workload that is no pod.
+    pub fn find_instance(&self, name: &str, port: Option<u16>, namespace: &str) -> Option<CalledInstance<'_>> {
+        let by_name = || {
+            let (instance, service) = name.split_once('.')?;
+            let host = self.find_host(service, namespace).filter(|host| host.0.is_service())?;
+            let is_registered = host.workloads().iter().any(|(own, _)| *own == instance);
+            let exists = is_registered || self.snapshot.get(&InstanceName::id(instance, host.id())).is_some();
+            exists.then(|| CalledInstance { name: instance.to_owned(), host, port, is_registered, needs_lookup: false })
+        };
+        let workloads = self.workload_addresses.at(name, &self.snapshot).into_iter();
+        let by_address = workloads.filter(|(_, entry)| !entry.is_pod()).find_map(|(stored, entry)| {
+            let called = u32::from(port?);
+            let sidecar_port = u16::try_from(entry.proxy_port(called).unwrap_or(called)).ok();
+            let hosts = self.registry.serving(&stored.id().namespace, &entry.labels).into_iter();
+            let mut ports = hosts
+                .filter(|host| host.is_visible(namespace))
+                .flat_map(|host| host.ports.iter().map(move |port| (host, port)));
+            let (host, port) = ports.find(|(_, port)| port.at(entry) == sidecar_port)?;
+            let name = registered_name(stored.id(), entry).to_owned();
+            let needs_lookup = host.namespace() != namespace;
+            Some(CalledInstance {
+                name,
+                host: ServiceHost(host),
+                port: Some(port.number),
+                is_registered: true,
+                needs_lookup,
+            })
+        });
+        by_address.or_else(by_name)
+    }
+
     /// The host that a client in `namespace` means by a name or an address.
     pub fn find_host(&self, name: &str, namespace: &str) -> Option<ServiceHost<'_>> {
         let candidates = self.host_names.candidates(name, namespace, &self.snapshot.domain);

@@ -150,7 +150,12 @@ impl Proxy {
                 .transpose()?,
             inbound: listeners(metadata, "MESHSTORE_INBOUND", inbound)?,
             tcp_outbound: listeners(metadata, "MESHSTORE_TCP_OUTBOUND", tcp_outbound)?,
-            on_demand: text("MESHSTORE_PRELOADED_HOSTS").and_then(|count| count.parse().ok()).map(OnDemandState::new),
+            on_demand: text("MESHSTORE_PRELOADED_HOSTS").and_then(|count| count.parse().ok()).map(|preloaded_max| {
+                OnDemandState {
+                    loads_addresses: text("MESHSTORE_LOADS_ADDRESSES").is_some(),
+                    ..OnDemandState::new(preloaded_max)
+                }
+            }),
             is_envoy: node.user_agent_name == "envoy",
             has_filter_chain: node
                 .extensions
@@ -269,13 +274,15 @@ fn as_port(value: &Value) -> Option<u16> {
 pub struct OnDemandState {
     /// While the mesh has at most this many hosts, the proxy gets all of them.
     pub(crate) preloaded_max: usize,
+    /// Whether its application may call instances by their addresses or virtual IPs: it is captured, and is no pod.
+    pub(crate) loads_addresses: bool,
     /// The hosts that its workload calls, by the names that it uses.
     pub hosts: BTreeSet<Arc<str>>,
 }
 
 impl OnDemandState {
     pub(crate) fn new(preloaded_max: usize) -> Self {
-        Self { preloaded_max, hosts: BTreeSet::new() }
+        Self { preloaded_max, loads_addresses: false, hosts: BTreeSet::new() }
     }
 
     /// Applies a change of the subscribed route tables. Returns whether the hosts have changed.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use config::{CompiledMesh, NodeType, Proxy, ServiceHost, TLS_MODE_LABEL};
+use config::{CalledInstance, CompiledMesh, NodeType, Proxy, ServiceHost, TLS_MODE_LABEL};
 use http::{HeaderName, HeaderValue, header::HOST, request::Parts};
 use proto::mesh::{
     ExplainRequest, ExplainStep, ObservedProxy, ProxyCalls, ProxyProperties, ReportedCall,
@@ -82,6 +82,8 @@ struct Target<'a> {
     name: String,
     port: Option<u16>,
     host: Option<ServiceHost<'a>>,
+    /// Only if one instance of that host is called.
+    instance: Option<CalledInstance<'a>>,
     request: Option<Parts>,
     /// Neither the user nor the port says whether it is HTTP.
     is_protocol_assumed: bool,
@@ -104,6 +106,8 @@ impl<'a> Target<'a> {
         let name = name
             .split_once('/')
             .map_or(name.to_owned(), |(namespace, name)| compiled.snapshot.domain.fqdn(name, namespace));
+        let instance = compiled.find_instance(&name, port, namespace);
+        let (name, port) = instance.as_ref().map_or((name, port), |one| (one.host.name().to_owned(), one.port));
         let host = compiled.find_host(&name, namespace);
         let ports = host.map(ServiceHost::ports).unwrap_or_default();
         let protocol_of = |port| ports.iter().find(|(own, _)| *own == port).map(|(_, protocol)| *protocol);
@@ -124,7 +128,7 @@ impl<'a> Target<'a> {
         let is_http = if call.method.is_empty() { is_http } else { call.method != TCP };
         let request = is_http.then(|| request(call, &authority)).transpose()?;
         let is_protocol_assumed = call.method.is_empty() && port.and_then(protocol_of) == Some(Protocol::Unknown);
-        Ok(Self { name, port, host, request, is_protocol_assumed })
+        Ok(Self { name, port, host, instance, request, is_protocol_assumed })
     }
 
     /// The port of its host that it means.
@@ -241,6 +245,20 @@ impl Walk<'_> {
                 format!("the proxy of {name} has a problem: {problem}"),
                 String::new(),
             );
+        }
+        if let Some(CalledInstance { name, host, is_registered, needs_lookup, .. }) = &target.instance {
+            let (text, resource) = (format!("the instance {name} of {}", host.name()), host.id().to_string());
+            if !is_registered {
+                let text = format!("{text} is not registered, so the connection is refused");
+                return self.fail(Stage::Name, "", text, resource, "start it, or call the Service".to_owned());
+            }
+            let text = format!("only {text} gets the call, whichever subset or instances the steps below name");
+            self.step(Stage::Name, Outcome::Ok, text, resource);
+            if *needs_lookup {
+                let text =
+                    "the call is plaintext instead, unless the application has looked up a Service of that namespace";
+                self.step(Stage::Name, Outcome::Warning, text.to_owned(), String::new());
+            }
         }
         if xds.proxy.node_type == NodeType::Sidecar {
             let compiled = self.proxies.compiled;

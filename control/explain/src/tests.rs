@@ -128,6 +128,18 @@ fn failure(change: &str, call: &str) -> String {
 }
 
 #[test]
+fn an_instance_is_called_through_its_service() {
+    for to in ["orders-1.orders:80", "10.0.0.7:8080", "10.0.0.7:18080"] {
+        let call = format!("shop {to}");
+        let named = steps("", &call).unwrap().into_iter().any(|step| step.text.contains("only the instance orders-1"));
+        assert!(named && failure("", &call).is_empty(), "{:#?}", steps("", &call));
+        assert!(failure(&policy(""), &call).contains("AuthorizationPolicy default/a"), "{to}");
+    }
+    let stopped = "{apiVersion: meshstore.io/v1, kind: InstanceName, metadata: {name: stopped.orders}}";
+    assert!(failure(stopped, "shop stopped.orders:80").contains("is not registered"));
+}
+
+#[test]
 fn typical_mistakes_are_named_with_their_fix() {
     let deny_all = security("AuthorizationPolicy", "istio-system/deny-all", "");
     let to_subset = |subset: &str| routes(&format!("{{route: [{{destination: {{host: orders, subset: {subset}}}}}]}}"));

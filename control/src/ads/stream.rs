@@ -48,7 +48,7 @@ const REQUESTS_MAX: u64 = 200;
 const BYTES_PER_UNKNOWN_NAME: usize = 4096;
 /// Unmatched subscriptions per stream that do not count against its service account's limit.
 /// The built-in sidecar keeps no more.
-const UNKNOWN_NAMES_FREE: usize = 32;
+const UNKNOWN_NAMES_FREE: usize = 128;
 
 /// How long listeners and routes wait for new clusters to warm. One whose DNS server does not respond must not delay a policy.
 const WARMING_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,7 +1,7 @@
 //! Stores the `InstanceName`s of registered workloads, and deletes them with their Services.
 //!
 //! - They have no lease, so `INSTANCE.SERVICE` still resolves after the instance has stopped.
-//! - A registration does not depend on them. What cannot be stored now is tried again with the next keep-alive message.
+//! - A registration does not fail for them. What cannot be stored now is tried again with the next keep-alive message.
 
 use std::{sync::Arc, time::Duration};
 
@@ -40,13 +40,10 @@ pub(super) async fn create_missing(
     if older_members.diagnostic(Some(&first.clone().into())).is_some() {
         return Ok(());
     }
-    let changes = created.into_iter().map(|name| Change::put(name).if_revision(None));
+    let changes = created.into_iter().map(Change::put);
     let changes: Vec<_> = changes.chain(evicted.into_iter().map(deletion)).collect();
     shared.charge(stream, changes.iter().map(Change::bytes).sum())?;
-    let outcome =
-        config.store.commit(changes, Author::Workload(stream.spiffe_id().to_string()), Mode::PER_OBJECT).await;
-    // An error in the outcome means that another author has been faster.
-    outcome.map(drop).map_err(|error| status(&error))
+    commit(&config.store, changes, Author::Workload(stream.spiffe_id().to_string())).await
 }
 
 /// Deletes the names of deleted Services, until the control plane stops. All members do so: each deletion is a compare-and-swap.
@@ -63,8 +60,8 @@ pub(super) async fn delete_orphaned(store: ConfigStore, mut compiled: watch::Rec
             if compiled.changed().await.is_err() {
                 return std::future::pending().await;
             }
-        } else if let Err(error) = store.commit(deletions, owner.clone(), Mode::PER_OBJECT).await {
-            warn!(%error, "cannot delete the instance names of a deleted Service, will try again");
+        } else if let Err(error) = commit(&store, deletions, owner.clone()).await {
+            warn!(error = error.message(), "cannot delete the instance names of a deleted Service, will try again");
             sleep(RETRY_INTERVAL).await;
         }
         sleep(SEARCH_INTERVAL).await;
@@ -73,4 +70,9 @@ pub(super) async fn delete_orphaned(store: ConfigStore, mut compiled: watch::Rec
 
 fn deletion(stored: &StoredResource) -> Change {
     Change::delete(stored.id()).if_revision(Some(stored.modified))
+}
+
+async fn commit(store: &ConfigStore, changes: Vec<Change>, author: Author) -> Result<(), Status> {
+    let outcome = store.commit(changes, author, Mode::PER_OBJECT).await.map_err(|error| status(&error))?;
+    outcome.errors.into_iter().next().map_or(Ok(()), |error| Err(Status::failed_precondition(error.message)))
 }

@@ -30,7 +30,7 @@ pub(super) fn check_owner(found: &Record, new: &Resource) -> Result<(), Status> 
         let ports: Vec<_> = entry.ports.values().map(|port| format!("{}:{port}", entry.address)).collect();
         let holder = if ports.is_empty() { entry.address.clone() } else { ports.join(", ") };
         return Err(Status::already_exists(format!(
-            "the name {name} belongs to the workload at {holder}: give this one another --name"
+            "the name {name} belongs to the workload at {holder}: give this one another --name, unless that workload is stopping or has crashed"
         )));
     }
     Ok(())

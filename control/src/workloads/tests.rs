@@ -272,8 +272,7 @@ async fn a_name_belongs_to_one_workload() {
     let mut second = Peer::open(&server, register(copy.clone())).await.expect("opened");
     let rejected = second.response().await.expect_err("the name is taken");
     assert_eq!(rejected.code(), Code::AlreadyExists);
-    let expected =
-        "the name default/reviews-1.reviews belongs to the workload at 127.0.0.1:20001: give this one another --name";
+    let expected = "the name default/reviews-1.reviews belongs to the workload at 127.0.0.1:20001: give this one another --name, unless that workload is stopping or has crashed";
     assert_eq!(rejected.message(), expected);
     // Its own workload registers again, as after a restart.
     let mut again = Peer::open(&server, register(workload())).await.expect("opened");

@@ -15,6 +15,7 @@ mod health;
 mod hot_restart;
 mod identity;
 pub mod listening_sockets;
+mod local_users;
 mod node;
 pub mod outbound_sockets;
 pub mod parent_processes;
@@ -40,6 +41,7 @@ pub use identity::{
     CRL_FILE, IDENTITY_FILE, Identity, IdentityError, ROOTS_FILE, TrustStore, host_credentials, keep_host_renewed,
     renew_host,
 };
+pub use local_users::{LocalUsers, UserRejected, is_own_user};
 pub use node::{metadata, node};
 pub use problems::{PORTS_UNPROTECTED, ProblemSource, Problems};
 pub use proxyless::{GRPC_BOOTSTRAP_FILE, serve_proxyless};

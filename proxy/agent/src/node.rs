@@ -49,6 +49,9 @@ pub fn metadata(config: &Config, address: IpAddr) -> Json {
     if config.envoy.is_none() {
         metadata["MESHSTORE_PRELOADED_HOSTS"] = config.limits.preloaded_hosts_max.to_string().into();
     }
+    if config.capture.is_some() && !config.is_in_pod() {
+        metadata["MESHSTORE_LOADS_ADDRESSES"] = "true".into();
+    }
     if !config.inbound.is_empty() {
         metadata["MESHSTORE_INBOUND"] = config.inbound.iter().map(inbound).collect();
     }

@@ -1,10 +1,17 @@
 //! The route of a captured connection.
 
-use std::{net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+    time::Duration,
+};
 
 use http::{Method, Request, header::HOST};
 use tokio::time::{sleep, timeout};
-use types::names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, PASSTHROUGH_CLUSTER};
+use types::{
+    names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, PASSTHROUGH_CLUSTER, TCP_ONLY_ROUTE},
+    virtual_ip,
+};
 use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 
 use super::CaptureState;
@@ -49,6 +56,26 @@ pub(crate) struct CapturedRoutes<'a> {
 }
 
 impl CapturedRoutes<'_> {
+    /// Requests the hosts of an address by on-demand xDS, which may show whose it is. In a pod, one that has routes needs no name, and is
+    /// treated as a virtual IP.
+    ///
+    /// # Errors
+    /// Outside a pod: the address may be an instance's, and the control plane does not respond.
+    pub(crate) async fn loaded(self, destination: &Destination) -> Result<Destination, HostFailure> {
+        let Some(address) = destination.address else { return Ok(destination.clone()) };
+        let routes = self.shared.load_host(&destination.authority).await;
+        if !self.state.is_in_pod {
+            routes.inspect_err(|error| tracing::warn!(%error, "connection refused"))?;
+            return Ok(self.state.destination(self.shared, address));
+        }
+        if routes.is_ok() && !self.is_known(&destination.authority).await {
+            return Ok(destination.clone());
+        }
+        let mut loaded = self.state.destination(self.shared, address);
+        loaded.address = None;
+        Ok(loaded)
+    }
+
     /// Gives an address outside the mesh the first of its [possible names](possible_names) that the mesh has routes for.
     pub(crate) async fn named(self, destination: &Destination, requested: Option<RequestedName<&str>>) -> Destination {
         let Some(address) = destination.address else { return destination.clone() };
@@ -89,9 +116,16 @@ impl CapturedRoutes<'_> {
         !is_revoked(destination)
     }
 
+    /// Whether an address that has no name can only be a virtual IP. If it passed through, plaintext for the mesh would reach the default gateway.
+    fn is_virtual_ip(self, destination: &Destination) -> bool {
+        let Some(IpAddr::V4(ip)) = destination.address.map(|address| address.ip()) else { return false };
+        // A cluster may use that range for its pods.
+        virtual_ip::contains(ip) && !self.state.is_in_pod && self.state.resolved.get(&IpAddr::V4(ip)).is_none()
+    }
+
     /// Whether it is an allowed port of the host's loopback. Neither the egress policy nor an egress proxy applies there.
     fn is_host_loopback(self, destination: &Destination) -> bool {
-        let is_allowed = |port| self.state.sockets.host_loopback_ports.contains(&port);
+        let is_allowed = |port| self.state.sockets.iter().any(|sockets| sockets.host_loopback_ports.contains(&port));
         destination.address.is_some_and(|address| address.ip() == Ipv4Addr::LOCALHOST && is_allowed(address.port()))
     }
 
@@ -182,10 +216,25 @@ impl CapturedRoutes<'_> {
         if table.is_some_and(|table| !table.has_requests(&destination.authority)) {
             return true;
         }
+        // A wildcard, a CIDR range, or a host that only a VirtualService names, shares its virtual host with the routes of others.
+        let name = async |method| Some(self.route(method, &destination.authority).await.ok()??.name.clone());
+        if name(Method::GET).await.is_some_and(|name| &*name == TCP_ONLY_ROUTE || UNKNOWN_HOSTS.contains(&&*name))
+            && name(Method::CONNECT).await.is_some_and(|name| !UNKNOWN_HOSTS.contains(&&*name))
+        {
+            return true;
+        }
         // With an egress proxy, unknown hosts have another cluster.
         let cluster = self.routed_cluster(destination).await;
-        cluster.is_ok_and(|cluster| cluster.config.dynamic_forward_proxy_family().is_some())
-            && !self.is_known(&destination.authority).await
+        let passes_through = cluster.is_ok_and(|cluster| cluster.config.dynamic_forward_proxy_family().is_some());
+        (passes_through || self.is_virtual_ip(destination)) && !self.is_known(&destination.authority).await
+    }
+
+    /// Whether a destination has HTTP routes, and an endpoint or a local reply. Without either, `CONNECT` has to fail, as `connect` would.
+    pub(crate) async fn may_serve_requests(self, destination: &Destination) -> bool {
+        self.shared.load_host(&destination.authority).await.is_ok()
+            && self.is_known(&destination.authority).await
+            && !self.is_opaque(destination).await
+            && self.service_backends(destination).is_none_or(|all| !all.iter().all(|one| has_no_endpoints(one)))
     }
 
     /// Waits for a while if a mesh host has no endpoint yet. Its workloads may have been started together with this one.
@@ -230,7 +279,7 @@ impl CapturedRoutes<'_> {
 
     /// The cluster of such a connection.
     pub(super) async fn cluster(self, destination: &Destination) -> Result<Arc<Cluster>, tcp::Failure> {
-        Ok(original_dst_cluster(self.shared, self.routed_cluster(destination).await?, destination).await?)
+        Ok(original_dst_cluster(self.shared, self.routed_cluster(destination).await?, destination, self.client).await?)
     }
 
     /// It has the route that `CONNECT` would have.
@@ -239,6 +288,7 @@ impl CapturedRoutes<'_> {
             return tcp::cluster(self.shared, &PASSTHROUGH_CLUSTER.into());
         }
         let route = self.route(Method::CONNECT, &destination.authority).await?;
+        let route = route.filter(|route| &*route.name != ALLOW_ANY_ROUTE || !self.is_virtual_ip(destination));
         let Some(Action::Forward(forward)) = route.as_ref().map(|route| &route.action) else {
             return Err(tcp::Failure::NoRoute);
         };
@@ -288,6 +338,7 @@ pub(crate) async fn original_dst_cluster(
     shared: &ProxyShared,
     cluster: Arc<Cluster>,
     destination: &Destination,
+    client: &ConnectionInfo,
 ) -> Result<Arc<Cluster>, HostFailure> {
     let Some(family) = cluster.config.dynamic_forward_proxy_family() else { return Ok(cluster) };
     // TLS needs the hostname, and has its own default port.
@@ -297,8 +348,10 @@ pub(crate) async fn original_dst_cluster(
         Some(address) if !originates_tls => address.to_string(),
         _ => destination.authority.to_string(),
     };
-    // The application's own listener is on loopback, which it cannot reach this way.
-    shared.dynamic_forward_proxy.cluster(&cluster.config, family, &authority, (Ipv4Addr::UNSPECIFIED, 0).into()).await
+    // A captured application never reaches loopback this way, and its connection has the server's address in place of the listener's.
+    let proxy = &shared.dynamic_forward_proxy;
+    let own = if proxy.allows_loopback { client.local_address } else { (Ipv4Addr::UNSPECIFIED, 0).into() };
+    proxy.cluster(&cluster.config, family, &authority, own).await
 }
 
 #[cfg(test)]

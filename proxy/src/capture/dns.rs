@@ -56,7 +56,7 @@ pub(super) enum DnsTransport {
 /// # Errors
 /// A socket cannot be used.
 pub(crate) async fn serve_dns(egress: Egress) -> io::Result<()> {
-    let sockets = egress.state.sockets.clone();
+    let Some(sockets) = egress.state.sockets.clone() else { return Ok(()) };
     let udp = sockets.dns_udp.as_ref().map(|udp| UdpSocket::from_std(udp.try_clone()?)).transpose()?.map(Arc::new);
     let tcp = TcpListener::from_std(sockets.dns_tcp.try_clone()?)?;
     let mut tasks = JoinSet::new();

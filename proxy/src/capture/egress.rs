@@ -71,7 +71,10 @@ impl Egress {
         let Some(listener) = state.listener.load_full() else { return ConnectDecision::Accept };
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
-        let destination = routes.named(&state.destination(shared, server), None).await;
+        let Ok(destination) = routes.loaded(&state.destination(shared, server)).await else {
+            return ConnectDecision::Refuse;
+        };
+        let destination = routes.named(&destination, None).await;
         let Some(attempt) = preconnect(routes, &destination).await else { return ConnectDecision::Accept };
         let decision = match attempt.failure() {
             None => {
@@ -108,6 +111,14 @@ impl Egress {
         current: Option<SocketAddr>,
     ) -> Option<SocketAddr> {
         let Self { shared, state } = self;
+        let called = state.destination(shared, server);
+        if called.address.is_some() && shared.snapshot.load().needs_loading(&called.authority) {
+            // Queued datagrams hold memory that all flows share, and an open flow must not load an evicted address again and again.
+            if current.is_some() || !shared.telemetry.proxy_stats.xds_connected.get() {
+                return current;
+            }
+            shared.load_host(&called.authority).await.ok()?;
+        }
         let server = state.instance_address(shared, server, current).unwrap_or(server);
         let listener = state.listener.load_full()?;
         let info = ConnectionInfo::plaintext(client, server);

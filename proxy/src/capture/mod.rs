@@ -8,7 +8,7 @@
 //! - The proxy stays in the host's network namespace. If the application has its own, the sockets were created there.
 //! - The address that the application has connected to chooses the service. `Host` and SNI only choose among the names that DNS
 //!   gives that address.
-//! - A mesh hostname gets a virtual IP in 240.0.0.0/4, which no host has. All other names keep theirs.
+//! - A mesh hostname gets a virtual IP in 240.0.0.0/4. All other names keep theirs.
 //! - In a Kubernetes pod, the names and addresses of the cluster come first: see [`pod`].
 //! - A connection to an address outside the mesh is passed through as it is, unless the outbound traffic policy is `REGISTRY_ONLY`.
 
@@ -86,9 +86,10 @@ impl CalledInstance {
     }
 }
 
-/// What the proxy knows of a captured application.
+/// What the proxy knows of an application's outbound connections.
 pub(crate) struct CaptureState {
-    sockets: Arc<Capture>,
+    /// `None` if the application is not captured, and only opens tunnels by `CONNECT`.
+    sockets: Option<Arc<Capture>>,
     hot_restart: HotRestart,
     is_in_pod: bool,
     names: MeshNames,
@@ -115,12 +116,13 @@ pub(crate) struct CaptureState {
 }
 
 impl CaptureState {
-    /// `None` if the workload is not captured.
+    /// `None` if the proxy has no listener for them.
     pub(crate) fn new(config: &Config, resolver: &Resolver) -> Option<Arc<Self>> {
+        config.http_outbound?;
         let host_address = config.inbound_upstream.as_ref().map(|upstream| IpAddr::from(upstream.destination));
         let own_ports = config.inbound.iter().filter_map(|port| Some(SocketAddr::new(host_address?, port.app_port)));
         Some(Arc::new(Self {
-            sockets: config.capture.clone()?,
+            sockets: config.capture.clone(),
             hot_restart: config.hot_restart.clone(),
             is_in_pod: config.is_in_pod(),
             names: MeshNames::new(config),
@@ -137,9 +139,14 @@ impl CaptureState {
         }))
     }
 
-    /// The listeners of the application's outbound connections.
+    /// Whether the kernel redirects the application's connections to the proxy.
+    pub(crate) fn is_captured(&self) -> bool {
+        self.sockets.is_some()
+    }
+
+    /// The listeners to which it redirects them.
     pub(crate) fn listeners(&self) -> io::Result<Vec<StdListener>> {
-        self.sockets.connections.iter().map(StdListener::try_clone).collect()
+        self.sockets.iter().flat_map(|sockets| &sockets.connections).map(StdListener::try_clone).collect()
     }
 
     /// Records their configuration.
@@ -149,11 +156,12 @@ impl CaptureState {
 
     /// Whether the listeners are in the application's own network namespace, which no other application uses.
     pub(crate) fn has_network_namespace(&self) -> bool {
-        self.sockets.sockets.is_some()
+        self.sockets.as_ref().is_some_and(|capture| capture.sockets.is_some())
     }
 
     /// The address that the application has connected to. `None` if that is the proxy's own port on the host.
     pub(crate) fn original_dst(&self, stream: &TcpStream) -> Option<SocketAddr> {
+        self.sockets.as_ref()?;
         // There the kernel redirects connections by TPROXY, which keeps their address.
         if self.has_network_namespace() { stream.local_addr().ok() } else { redirected_from(stream) }
     }
@@ -163,7 +171,7 @@ impl CaptureState {
         let snapshot = shared.snapshot.load();
         let services = snapshot.services();
         if let IpAddr::V4(ip) = address.ip()
-            && let Some(name) = self.names.at(services, ip)
+            && let Some(name) = self.names.at(&snapshot, ip)
         {
             return name.destination(address.port());
         }
@@ -207,7 +215,7 @@ impl CaptureState {
     ) -> Option<SocketAddr> {
         let IpAddr::V4(ip) = virtual_ip.ip() else { return None };
         let snapshot = shared.snapshot.load();
-        let name = self.names.at(snapshot.services(), ip)?;
+        let name = self.names.at(&snapshot, ip)?;
         let declared = snapshot.services().port(&name.host, virtual_ip.port());
         let port = declared.or_else(|| snapshot.services().ports(&name.host).first())?;
         let is_destination = |endpoint: &&EndpointConfig| {

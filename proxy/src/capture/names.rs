@@ -8,7 +8,11 @@
 use std::{borrow::Cow, collections::BTreeSet, net::Ipv4Addr};
 
 use agent::Config;
-use types::{ClusterDomain, Namespace, names::service_of_host};
+use types::{
+    ClusterDomain, Namespace,
+    names::service_of_host,
+    virtual_ip::{SEPARATOR, instance_key},
+};
 use xds::EndpointConfig;
 
 use super::addresses::AddressAllocator;
@@ -16,9 +20,6 @@ use crate::{
     downstream::{Destination, Instance},
     snapshot::{HostPort, ServiceIndex, Snapshot},
 };
-
-/// Separates an instance from its host in the table of addresses. No DNS name has it.
-const SEPARATOR: char = '/';
 
 /// What a DNS name means in the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +44,7 @@ impl MeshName {
     }
 
     fn key(&self) -> String {
-        self.instance.as_ref().map_or_else(|| self.host.clone(), |name| format!("{name}{SEPARATOR}{}", self.host))
+        self.instance.as_ref().map_or_else(|| self.host.clone(), |name| instance_key(name, &self.host))
     }
 }
 
@@ -78,8 +79,7 @@ impl MeshNames {
                 ..self.host(snapshot, service, instance == self.own_name)?
             };
             // nginx rejects a new configuration if one of its upstreams no longer resolves. A pod has no `InstanceName`.
-            let key = name.key();
-            let was_resolved = || self.addresses.any(|known| known == key);
+            let was_resolved = || self.addresses.contains(&name.key());
             let exists =
                 || resolvable_instances(services.ports(&name.host)).any(|one| one == instance) || was_resolved();
             (name.is_service && (self.is_own_instance(services, &name) || exists())).then_some(name)
@@ -134,11 +134,17 @@ impl MeshNames {
             .unwrap_or_else(|| self.addresses.of(&name.key()))
     }
 
-    /// The name with this virtual IP. The application may have it from a proxy before this one.
-    pub(super) fn at(&self, services: &ServiceIndex, address: Ipv4Addr) -> Option<MeshName> {
-        let known = services.hosts().flat_map(|host| {
+    /// The name with this virtual IP. The application may have it from a proxy before this one, or from another application.
+    pub(super) fn at(&self, snapshot: &Snapshot, address: Ipv4Addr) -> Option<MeshName> {
+        let services = snapshot.services();
+        // Any namespace can create a name with the same hash. By on-demand xDS, it might be the only one that this proxy gets.
+        let is_trusted = |host: &&str| {
+            !snapshot.is_loaded(&address.to_string())
+                || service_of_host(host).is_some_and(|(_, namespace)| self.knows_namespace(namespace))
+        };
+        let known = services.hosts().filter(is_trusted).flat_map(|host| {
             let instances = resolvable_instances(services.ports(host));
-            instances.map(move |instance| format!("{instance}{SEPARATOR}{host}")).chain([host.to_owned()])
+            instances.map(move |instance| instance_key(&instance, host)).chain([host.to_owned()])
         });
         let key = self.addresses.host(address, known)?;
         Some(match key.split_once(SEPARATOR) {

@@ -31,17 +31,6 @@ impl CaptureState {
 }
 
 impl CapturedRoutes<'_> {
-    /// In a pod, requests the routes of a real address by on-demand xDS. One that has routes needs no name, and is treated as a virtual IP.
-    pub(crate) async fn loaded(self, destination: &Destination) -> Destination {
-        let Some(address) = destination.address.filter(|_| self.state.is_in_pod) else { return destination.clone() };
-        if self.shared.load_host(&destination.authority).await.is_ok() && !self.is_known(&destination.authority).await {
-            return destination.clone();
-        }
-        let mut loaded = self.state.destination(self.shared, address);
-        loaded.address = None;
-        loaded
-    }
-
     /// How long a silent client may still begin a request, after its server has refused or closed a TCP connection. In a pod,
     /// `connect` succeeds even for a closed port, so the client of a server-first protocol waits this long for the error.
     pub(crate) fn request_grace(self) -> Duration {

@@ -37,7 +37,7 @@ pub(super) fn find(names: &MeshNames, snapshot: &Snapshot, query: &Query) -> Mes
     let services = snapshot.services();
     let text = name_of(query);
     let data = match (query.query_type(), names.find(snapshot, &text)) {
-        (RecordType::PTR, None) => ptr_record(names, services, query.name()).map(|data| vec![data]),
+        (RecordType::PTR, None) => ptr_record(names, snapshot, query.name()).map(|data| vec![data]),
         (RecordType::SRV, found) if found.as_ref().is_none_or(|name| !name.is_service) => {
             let (port, name) = port_and_host(&text).map(|(port, host)| (port, names.find(snapshot, host))).unzip();
             let records = name.flatten().map(|name| srv_records(services, &name, port));
@@ -70,9 +70,9 @@ fn srv_records(services: &ServiceIndex, name: &MeshName, port_name: Option<&str>
 }
 
 /// The PTR record of a virtual IP.
-fn ptr_record(names: &MeshNames, services: &ServiceIndex, name: &Name) -> Option<RData> {
+fn ptr_record(names: &MeshNames, snapshot: &Snapshot, name: &Name) -> Option<RData> {
     let std::net::IpAddr::V4(address) = name.parse_arpa_name().ok()?.addr() else { return None };
-    Some(RData::PTR(PTR(dns_name(&names.at(services, address)?)?)))
+    Some(RData::PTR(PTR(dns_name(&names.at(snapshot, address)?)?)))
 }
 
 fn dns_name(name: &MeshName) -> Option<Name> {

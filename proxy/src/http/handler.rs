@@ -240,7 +240,9 @@ async fn serve(
     grpc: bool,
     report: &mut RequestReporter,
 ) -> Response<ResponseBody> {
+    // On a captured connection, `CONNECT` is meant for the server. This proxy must not open the tunnel in its place.
     let allows_connect = connection.config.upgrades.connect
+        && connection.downstream.destination.is_none()
         && !(connection.config.is_inbound_or_gateway() && received.head.version == Version::HTTP_2);
     if received.head.method == Method::CONNECT && !allows_connect {
         return reply(&Failure::UpgradeRejected, grpc, report);
@@ -537,9 +539,14 @@ async fn dynamic_forward_proxy_cluster(
         return Ok(connection.shared.dynamic_forward_proxy.inbound(cluster, port));
     };
     if let Some(destination) = &connection.downstream.destination {
-        return Box::pin(capture::original_dst_cluster(&connection.shared, cluster, destination))
-            .await
-            .map_err(Failure::Host);
+        return Box::pin(capture::original_dst_cluster(
+            &connection.shared,
+            cluster,
+            destination,
+            &connection.downstream.info,
+        ))
+        .await
+        .map_err(Failure::Host);
     }
     let authority = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let local_address = connection.downstream.info.local_address;

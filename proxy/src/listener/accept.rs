@@ -9,6 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use agent::{LocalUsers, UserRejected};
 use arc_swap::ArcSwap;
 use futures_util::future::OptionFuture;
 use net::{Io, Revocable, Slot, expiry};
@@ -28,7 +29,6 @@ use xds::{
 use super::{
     ListenerGeneration, RejectionReporter,
     detect::{detect, transport_protocol},
-    local_users::{LocalUsers, UserRejected},
     proxy_protocol,
     serve::ActiveConnection,
 };
@@ -59,7 +59,7 @@ pub(crate) struct AcceptLoop {
     pub(super) removal_grace: Duration,
     /// Whether the proxy runs under `meshstore run`.
     pub(super) has_application: bool,
-    /// Only if the kernel redirects an application's connections to this listener.
+    /// Only for the listener of an application's outbound connections, which the kernel redirects to it or `CONNECT` opens.
     pub(crate) captured: Option<Arc<CaptureState>>,
     /// Only if the listener is for some users of this host.
     pub(super) users: Option<LocalUsers>,

@@ -33,14 +33,14 @@ pub(super) enum DetectedProtocol {
 /// Detects the protocol of a connection, and the mesh's name for its original destination.
 ///
 /// # Errors
-/// The client's connection failed.
+/// The client's connection failed, or the routes of its address cannot be loaded.
 pub(super) async fn detect(
     routes: CapturedRoutes<'_>,
     original_destination: &Destination,
     stream: &TcpStream,
 ) -> io::Result<(Destination, DetectedProtocol)> {
     let mut preconnected = routes.state.take_preconnected(routes.client.peer_address, routes.client.local_address);
-    let original_destination = &routes.loaded(original_destination).await;
+    let original_destination = &routes.loaded(original_destination).await.map_err(io::Error::other)?;
     let assumed = routes.named(original_destination, None).await;
     if preconnected.is_none() {
         routes.await_endpoint(&assumed).await;

@@ -14,9 +14,9 @@
 
 mod accept;
 mod captured;
+mod connect;
 mod current_secret;
 mod detect;
-pub(crate) mod local_users;
 mod proxy_protocol;
 mod rejections;
 mod serve;
@@ -30,7 +30,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::{Config, HotRestart, ProblemSource, Role};
+use agent::{Config, HotRestart, LocalUsers, ProblemSource, Role};
 use arc_swap::ArcSwap;
 use futures_util::future::OptionFuture;
 use socket2::{Domain, Socket, Type};
@@ -39,7 +39,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use xds::{Direction, DownstreamTls, ListenerConfig, SecretContent};
 
-use self::{local_users::LocalUsers, rejections::RejectionReporter, tls_acceptor::TlsServer};
+use self::{rejections::RejectionReporter, tls_acceptor::TlsServer};
 use crate::{
     capture::CaptureState,
     upstream::{SLOW_KEEPALIVE, keep_alive},
@@ -164,7 +164,7 @@ struct FailedListener {
 /// All listeners.
 pub(crate) struct Listeners {
     shared: Arc<ProxyShared>,
-    /// Only if the workload is captured.
+    /// Only with `outbound`.
     captured: Option<Arc<CaptureState>>,
     hot_restart: HotRestart,
     /// The listener of the workload's outgoing connections.
@@ -290,7 +290,8 @@ impl Listeners {
     fn open(&self, workers: &Workers, config: &Arc<ListenerConfig>) -> io::Result<OpenListener> {
         let is_outbound = self.outbound == Some(config.address);
         let outlives_drain = is_outbound && self.has_application;
-        let captured = self.captured.as_ref().filter(|_| is_outbound);
+        let state = self.captured.as_ref().filter(|_| is_outbound);
+        let captured = state.filter(|state| state.is_captured());
         let sockets = match captured {
             Some(captured) => captured.listeners()?,
             None => self
@@ -332,7 +333,7 @@ impl Listeners {
                 removed: removed.clone(),
                 removal_grace,
                 has_application: self.has_application,
-                captured: captured.cloned(),
+                captured: state.cloned(),
                 users: self.users_of(config, captured),
                 rejections: RejectionReporter::default(),
             };

@@ -28,6 +28,7 @@ use super::{
     ListenerGeneration,
     accept::{AcceptLoop, CloseReason},
     captured::{self, DetectedProtocol},
+    connect,
 };
 use crate::{
     capture::{CapturedRoutes, RequestedName},
@@ -71,10 +72,17 @@ pub(super) struct ActiveConnection<'a> {
 
 impl ActiveConnection<'_> {
     /// Runs the network filters on the connection, and serves it until it closes.
-    pub(super) async fn serve(&mut self, io: Io) -> Result<(), CloseReason> {
+    pub(super) async fn serve(&mut self, mut io: Io) -> Result<(), CloseReason> {
         let chain = self.chain.clone();
         self.run_network_filters(&chain).await?;
         let AcceptLoop { shared, captured, .. } = self.listener;
+        if let (Some(config), Some(state), Io::Plain(stream)) = (chain.http(), captured, &mut io)
+            && self.downstream.destination.is_none()
+            && config.upgrades.connect
+        {
+            let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &self.downstream.info };
+            self.downstream.destination = Box::pin(connect::accept(routes, stream)).await?;
+        }
         let socket = match (&chain.terminal, captured.as_ref().zip(self.downstream.destination.as_ref()), &io) {
             (TerminalFilter::Http(config), Some((state, original_destination)), Io::Plain(stream)) => {
                 let client = self.downstream.info.clone();

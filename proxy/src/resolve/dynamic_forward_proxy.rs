@@ -56,7 +56,8 @@ pub(crate) enum HostFailure {
 pub(crate) struct DynamicForwardProxy {
     resolver: Resolver,
     builder: ClusterBuilder,
-    allows_loopback: bool,
+    /// Whether clients on loopback may reach it. Never for a captured application.
+    pub(crate) allows_loopback: bool,
     /// The ports of 127.0.0.1 that are allowed in any case.
     loopback_ports: Vec<u16>,
     /// By cluster, authority, and whether the request may reach loopback.

@@ -11,6 +11,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    net::Ipv4Addr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -26,6 +27,8 @@ use super::Snapshot;
 
 /// The size of the negative cache: names for which the mesh has no host. An application may request any number of them.
 const UNKNOWN_NAMES_MAX: usize = 32;
+/// The same for addresses, so that mistyped names do not evict that of an external database.
+const UNKNOWN_ADDRESSES_MAX: usize = 96;
 
 /// The host whose routes a table has, if the table belongs to on-demand xDS.
 pub(crate) fn host_of_table(table: &str) -> Option<&str> {
@@ -61,6 +64,11 @@ impl Snapshot {
         let authority = format!("{name}:0");
         self.route_table(&routes, &authority).and_then(|table| table.virtual_host_name(&authority))
             == Some(OTHER_PORTS_HOST)
+    }
+
+    /// Whether the routes of exactly this name or address have come by on-demand xDS.
+    pub(crate) fn is_loaded(&self, host: &str) -> bool {
+        self.loaded.as_ref().is_some_and(|loaded| loaded.table(host).is_some())
     }
 
     /// Whether the host of `authority` may belong to the mesh, and is not loaded.
@@ -146,7 +154,10 @@ impl SubscribedHosts {
     /// Evicts the least recently used hosts beyond the limit. `snapshot` shows which names are not in the service registry.
     pub(crate) fn evict(&mut self, hosts_max: usize, snapshot: &Snapshot) {
         let table = |host: &str| snapshot.loaded.as_ref()?.hosts.get(host);
-        self.truncate(UNKNOWN_NAMES_MAX, |host| table(host).is_some_and(|(table, _)| table.is_empty()));
+        let is_unknown = |host: &str| table(host).is_some_and(|(table, _)| table.is_empty());
+        let is_address = |host: &str| host.parse::<Ipv4Addr>().is_ok();
+        self.truncate(UNKNOWN_NAMES_MAX, |host| is_unknown(host) && !is_address(host));
+        self.truncate(UNKNOWN_ADDRESSES_MAX, |host| is_unknown(host) && is_address(host));
         self.truncate(hosts_max, |_| true);
     }
 

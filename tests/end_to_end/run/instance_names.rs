@@ -1,8 +1,11 @@
-//! The name of an instance, `INSTANCE.SERVICE`, while it stops, is replaced or has yet to start.
+//! The name of an instance, `INSTANCE.SERVICE`, while it stops, is replaced or has yet to start, and the addresses behind it.
 
 use harness::{Requirement, eventually, skip};
 
-use super::host::{Host, User};
+use super::{
+    host::{Host, User},
+    transparency::two_hosts,
+};
 
 const NGINX: &str = "daemon off; pid nginx.pid; error_log stderr; events {}
 http { access_log off; client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
@@ -85,4 +88,51 @@ async fn a_replacement_retries_its_name_without_a_backoff() {
     eventually("many attempts", has_retried).await;
     host.terminate("web").await;
     host.expect("meshstore run --service shop -- curl --silent http://one.web:8080/", "the replacement").await;
+}
+
+/// As a client of Redis Sentinel does.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_from_another_application_stays_in_the_mesh() {
+    let Some([mut first, mut second]) = two_hosts(User::Root).await else { return };
+    first.serve("web", "--name one --port 8080 -- python3 web.py").await;
+    // What passes through to a virtual IP arrives here, as it would at a default gateway.
+    second.run("ip route add local 240.0.0.0/4 dev lo").await.unwrap();
+    second.write("index.html", "outside");
+    second.start("outside", "python3 -m http.server 8080");
+    second.expect("curl --silent http://240.1.2.3:8080/", "outside").await;
+    let mut addresses = vec!["10.0.0.1".to_owned()];
+    for name in ["web", "one.web"] {
+        let resolve = format!("meshstore run --service shop -- getent hosts {name}");
+        let found = eventually(name, || async { second.run(&resolve).await.ok() }).await;
+        addresses.extend(found.split(' ').next().map(str::to_owned));
+    }
+    // Without preloaded hosts, a sidecar uses on-demand xDS as in a large mesh.
+    for preloaded in [50, 0] {
+        let run = format!("meshstore run --service shop --limit preloaded-hosts-max={preloaded} --");
+        let call = async |address: &str| second.run(&format!("{run} curl -sS http://{address}:8080/")).await;
+        for address in &addresses {
+            assert_eq!(call(address).await.as_deref(), Ok("python, called by shop"), "{address}, {preloaded}");
+        }
+        assert_eq!(call("10.0.0.2").await.as_deref(), Ok("outside"));
+        let unknown = call("240.1.2.3").await.unwrap_err();
+        assert!(unknown.contains("(7)"), "{unknown}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_the_control_plane_only_an_address_that_may_be_an_instances_is_refused() {
+    let Some([mut first, mut second]) = two_hosts(User::Root).await else { return };
+    first.serve("web", "--port 8080 -- python3 web.py").await;
+    second.run("ip address add 10.0.0.9/32 dev lo && ip address add 10.1.0.9/32 dev lo").await.unwrap();
+    second.start("outside", "python3 -m http.server 8080");
+    second.expect("curl --silent --output /dev/null --write-out '%{http_code}' 10.0.0.2:8080", "200").await;
+    let script = r#"call() { curl --silent --output /dev/null $1:8080; echo "$1 $?"; }
+        call 10.0.0.2; until [ -e down ]; do sleep 0.1; done; echo later $(call 10.0.0.2; call 10.1.0.9; call 10.0.0.9)"#;
+    second.write("calls.sh", script);
+    second.start("client", "meshstore run --service shop --limit preloaded-hosts-max=0 -- sh calls.sh");
+    second.printed("client", "10.0.0.2 0").await;
+    first.terminate("server").await;
+    second.write("down", "");
+    second.printed("client", "later").await;
+    assert!(second.log("client").contains("later 10.0.0.2 0 10.1.0.9 0 10.0.0.9 7"), "{}", second.log("client"));
 }

@@ -65,6 +65,60 @@ async fn without_a_network_namespace_an_application_gets_proxy_variables() {
     assert_eq!(status.unwrap().trim(), "503");
 }
 
+/// The policy denies all plain TCP to the gRPC port. Only the route has an instance for `alias`.
+const READS_PATHS: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: streams},
+ spec: {selector: {matchLabels: {app: streams}}, rules: [{to: [{operation: {paths: [/Words/*]}}]}]}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: alias}, spec: {selector: {app: none}, ports: [{name: a, port: 7001}, {name: b, port: 7002}]}}
+---
+{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: alias}, spec: {hosts: [alias],
+ http: [{match: [{port: 7001}], route: [{destination: {host: streams, port: {number: 7001}}}]},
+        {route: [{destination: {host: alias, port: {number: 7002}}}]}]}}";
+
+/// Opens a tunnel, and sends nothing before the server's greeting.
+const TUNNEL_CALLER: &str = "import http.client, os, sys
+connection = http.client.HTTPConnection(os.environ['https_proxy'].removeprefix('http://'))
+connection.set_tunnel(sys.argv[1])
+connection.connect()
+greeting = connection.sock.recv(6)
+connection.sock.sendall(b'mesh')
+print(greeting + connection.sock.recv(100))
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tunnel_through_the_proxy_variables_has_the_routes_and_policies_of_its_protocol() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    let python = format!("{}/.cache/meshstore/venv/streams/bin/python", std::env::var("HOME").unwrap());
+    host.write("greeter.py", GREETER);
+    host.write("tunnel.py", TUNNEL_CALLER);
+    host.start("server", "meshstore server");
+    host.serve("streams", &format!("--publish-loopback --port 7001 -- {python} streams.py serve")).await;
+    host.serve("greeter", "--port 7000 -- python3 greeter.py").await;
+    host.apply(READS_PATHS).await;
+    let run = "env -u https_proxy -u HTTPS_PROXY -u all_proxy -u ALL_PROXY meshstore run --capture proxy-variables --service shop --";
+    for service in ["streams", "alias"] {
+        let call = format!("grpc.insecure_channel('{service}:7001').unary_unary('/Words/Caller')(b'')");
+        host.expect(&format!("{run} {python} -c \"import grpc; print({call})\""), "b'shop'").await;
+    }
+    host.expect(&format!("{run} python3 tunnel.py greeter:7000"), "b'hello MESH'").await;
+    let without_instances = host.run(&format!("{run} python3 tunnel.py alias:7002")).await.unwrap_err();
+    assert!(without_instances.contains("503"), "{without_instances}");
+}
+
+/// Node prints the status of an HTTP/2 `CONNECT` to `web`.
+const HTTP2_CONNECT: &str =
+    "require('http2').connect('http://web:8080').request({':method': 'CONNECT', ':authority': 'web:8080'})
+  .on('response', (headers) => { console.log(String(headers[':status'])); process.exit(); });";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_opens_no_tunnel_in_place_of_the_server() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.write("connect.cjs", HTTP2_CONNECT);
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    host.expect("meshstore run --service shop -- node connect.cjs", "403").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_falls_back_to_proxy_variables_only_on_a_single_host() {
     let Some([_first, second]) = super::transparency::two_hosts(User::Nobody).await else { return };

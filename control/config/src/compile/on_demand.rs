@@ -9,7 +9,7 @@
 
 use proto::envoy::config::{cluster::v3::Cluster, core::v3::Metadata, route::v3::RouteConfiguration};
 use resources::MESH;
-use types::names::HTTP_PROXY_ROUTES;
+use types::{names::HTTP_PROXY_ROUTES, virtual_ip};
 
 use super::{
     CompiledMesh,
@@ -34,19 +34,33 @@ pub(super) fn is_used(mesh: &Mesh, proxy: &Proxy) -> bool {
         && (proxy.node_type == NodeType::Gateway || imported().is_none_or(|mut names| names.nth(max).is_some()))
 }
 
+pub(super) fn loads_addresses(proxy: &Proxy) -> bool {
+    proxy.on_demand.as_ref().is_some_and(|on_demand| on_demand.loads_addresses)
+}
+
 /// The metadata of the table `http_proxy`. A pod uses on-demand xDS for the addresses of other pods even if it has all hosts.
 pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Option<Metadata> {
     let hosts = (!has_all_hosts).then(|| mesh.host_names.domains()).into_iter().flatten();
-    let pods = proxy.pod.iter().flat_map(|_| mesh.pod_addresses.ranges());
-    let domains = wire::list(hosts.chain(pods).map(|domain| wire::string_value(domain)).collect());
+    let pods = proxy.pod.iter().flat_map(|_| mesh.workload_addresses.pod_ranges());
+    let mut domains: Vec<_> = hosts.chain(pods).cloned().collect();
+    // An application may have the address of an instance, or a virtual IP, from another application.
+    if !has_all_hosts && loads_addresses(proxy) {
+        domains.extend(mesh.workload_addresses.host_ranges().cloned());
+        domains.extend(virtual_ip::FIRST_OCTETS.map(|octet| format!("{octet}.*")));
+    }
+    let domains = wire::list(domains.iter().map(|domain| wire::string_value(domain)).collect());
     (!has_all_hosts || proxy.pod.is_some()).then(|| wire::metadata([(METADATA, wire::fields([("domains", domains)]))]))
 }
 
 /// The table `http_proxy/NAME`, and the cluster if `name` is the address of a pod. The table is empty if the mesh has no such
 /// host, or only a wildcard for it.
 pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> (RouteConfiguration, Option<Cluster>) {
-    let Mesh { snapshot, registry, virtual_services, host_names, .. } = &**compiled;
-    let candidates = host_names.candidates(name, &proxy.namespace, &snapshot.domain);
+    let Mesh { snapshot, registry, virtual_services, host_names, workload_addresses, .. } = &**compiled;
+    let mut candidates = host_names.candidates(name, &proxy.namespace, &snapshot.domain);
+    // No route has the address of a workload. With the clusters of its services, the sidecar finds the instance there.
+    for (stored, entry) in loads_addresses(proxy).then(|| workload_addresses.at(name, snapshot)).into_iter().flatten() {
+        candidates.extend(registry.serving(&stored.id().namespace, &entry.labels).iter().map(|host| host.name.clone()));
+    }
     let exists = |host: &String| {
         registry.first(host).is_some() || !virtual_services.for_host(host, MESH, &proxy.namespace).is_empty()
     };

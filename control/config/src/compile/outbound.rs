@@ -48,7 +48,7 @@ use crate::{
 pub(super) use listeners::listeners;
 use routes::{block, host_regex, only_for, tunnels, with_any_port};
 use table::PartialRouteTable;
-use types::names::{ALLOW_ANY_ROUTE, PASSTHROUGH_CLUSTER};
+use types::names::{ALLOW_ANY_ROUTE, PASSTHROUGH_CLUSTER, TCP_ONLY_ROUTE};
 
 /// The port of HTTP requests whose host has none.
 const HTTP_PORT: u16 = 80;
@@ -88,7 +88,8 @@ pub(super) fn http_proxy_routes(
 
 /// Adds a 404 route, so that requests which `routes` do not match never fall through to later routes.
 fn or_not_found(mut routes: Vec<Route>) -> Vec<Route> {
-    routes.push(direct_response("no_route", 404));
+    let is_tcp_only = !routes.is_empty() && routes.iter().all(routes::is_for_tunnels);
+    routes.push(direct_response(if is_tcp_only { TCP_ONLY_ROUTE } else { "no_route" }, 404));
     routes
 }
 
@@ -149,10 +150,10 @@ impl<'a> Router<'a> {
         if !stored.resource.is_from_kubernetes() || stored.id().namespace == *caller {
             return true;
         }
-        let Mesh { snapshot, registry, host_names, pod_addresses, .. } = self.mesh;
+        let Mesh { snapshot, registry, host_names, workload_addresses, .. } = self.mesh;
         let candidates = host_names.candidates(name, caller, &snapshot.domain);
         let services = candidates.iter().flat_map(|name| registry.named(name)).filter(|host| host.is_service());
-        let pod = pod_addresses.find(name, snapshot).map(|pod| pod.id().namespace.as_str());
+        let pod = workload_addresses.pod(name, snapshot).map(|pod| pod.id().namespace.as_str());
         let mut owners =
             services.map(|host| host.namespace()).chain(pod).chain(namespace_of_host(name, &snapshot.domain));
         !owners.any(|owner| is_from_untrusted_namespace(snapshot, stored, owner))

@@ -107,7 +107,7 @@ impl<'a> DestinationPod<'a> {
     pub(super) fn find(compiled: &'a CompiledMesh, proxy: &Proxy, address: &str) -> Option<Self> {
         let snapshot = &compiled.snapshot;
         proxy.sidecar_pod().filter(|_| snapshot.mesh_config.enable_auto_mtls != Some(false))?;
-        let stored = compiled.pod_addresses.find(address, snapshot)?;
+        let stored = compiled.workload_addresses.pod(address, snapshot)?;
         let namespace = stored.id().namespace.as_str();
         let entry = stored.spec::<WorkloadEntry>()?;
         let scope = SidecarScope::of(snapshot, &proxy.namespace, &proxy.labels);

@@ -54,6 +54,7 @@ pub(super) struct TableContent {
 pub(super) struct RouteKey {
     node_type: NodeType,
     is_pod: bool,
+    loads_addresses: bool,
     uses_vhds: bool,
     namespace: String,
     /// For a sidecar, only the labels that some rule matches on.
@@ -119,6 +120,7 @@ impl CompiledMesh {
         RouteKey {
             node_type: proxy.node_type,
             is_pod: proxy.pod.is_some(),
+            loads_addresses: on_demand::loads_addresses(proxy),
             uses_vhds: proxy.uses_vhds,
             namespace: proxy.namespace.clone(),
             labels,

@@ -2,8 +2,11 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
-use resources::{StoredResource, covers, kinds::virtual_service::VirtualService};
-use types::ClusterDomain;
+use resources::{
+    StoredResource, covers,
+    kinds::{instance_name::InstanceName, virtual_service::VirtualService},
+};
+use types::{ClusterDomain, virtual_ip};
 
 use super::{ChangedResource, Changes, Host, OrderedMap, Read, hosts::declared_hosts, record_read};
 
@@ -15,7 +18,7 @@ pub(crate) struct HostNames {
     wildcards: OrderedMap<String, usize>,
     /// Keyed by the namespace of the resources, then by host.
     by_namespace: OrderedMap<(String, String), usize>,
-    /// Single IP addresses, each with a host that has it.
+    /// Single IP addresses, each with a host that has it. Also the virtual IPs that sidecars derive from the names of hosts and instances.
     addresses: OrderedMap<(String, String), usize>,
 }
 
@@ -28,6 +31,13 @@ impl HostNames {
         for (stored, delta) in new.chain(old) {
             for host in declared_hosts(stored) {
                 self.count_addresses(&host, delta, history);
+                if !host.name.starts_with('*') {
+                    self.count_virtual_ip(&host.name, &host.name, delta, history);
+                }
+            }
+            if let Some((instance, service)) = InstanceName::instance_and_service(stored.id()) {
+                let host = stored.fqdn(&service.name);
+                self.count_virtual_ip(&virtual_ip::instance_key(instance, &host), &host, delta, history);
             }
             let namespace = &stored.id().namespace;
             for host in hosts_of(stored) {
@@ -47,6 +57,13 @@ impl HostNames {
                     }
                 }
             }
+        }
+    }
+
+    fn count_virtual_ip(&mut self, key: &str, host: &str, delta: isize, history: &mut Changes) {
+        let address = virtual_ip::of(key).to_string();
+        if self.addresses.count((address.clone(), host.to_owned()), delta) {
+            history.change(Read::VirtualIp(address));
         }
     }
 
@@ -95,6 +112,9 @@ impl HostNames {
         };
         let wildcards = self.wildcards().filter(|pattern| covers(pattern, name)).cloned();
         record_read(|| Read::Host(name.to_owned()));
+        if name.parse().is_ok_and(virtual_ip::contains) {
+            record_read(|| Read::VirtualIp(name.to_owned()));
+        }
         let addresses = self.addresses.from(&(name.to_owned(), String::new()));
         let by_address = addresses.take_while(|((address, _), _)| address == name).map(|((_, host), _)| host.clone());
         wildcards.chain(service).chain(by_address).chain([name.to_owned()]).collect()

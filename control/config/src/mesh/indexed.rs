@@ -10,8 +10,8 @@ use super::{
     gateway_service_accounts::GatewayServiceAccounts,
     host_names::HostNames,
     instance_names,
-    pod_addresses::PodAddresses,
     virtual_services::VirtualServices,
+    workload_addresses::WorkloadAddresses,
 };
 use crate::proxy::Proxy;
 
@@ -24,7 +24,7 @@ pub struct Mesh {
     pub(crate) destination_rules: Arc<DestinationRules>,
     pub(crate) virtual_services: Arc<VirtualServices>,
     pub(crate) host_names: Arc<HostNames>,
-    pub(crate) pod_addresses: Arc<PodAddresses>,
+    pub(crate) workload_addresses: Arc<WorkloadAddresses>,
     pub(crate) gateway_service_accounts: Arc<GatewayServiceAccounts>,
     /// The generation in which each part last changed.
     pub(crate) changes: Arc<Changes>,
@@ -39,7 +39,7 @@ impl Mesh {
             destination_rules: Arc::default(),
             virtual_services: Arc::default(),
             host_names: Arc::default(),
-            pod_addresses: Arc::default(),
+            workload_addresses: Arc::default(),
             gateway_service_accounts: Arc::default(),
             changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
         };
@@ -74,7 +74,7 @@ impl Mesh {
         Arc::make_mut(&mut mesh.registry).update(&mesh.snapshot, &changed);
         mesh.registry.record_changes(&before.registry, history);
         Arc::make_mut(&mut mesh.host_names).update(&changed, history);
-        Arc::make_mut(&mut mesh.pod_addresses).update(&changed, history);
+        Arc::make_mut(&mut mesh.workload_addresses).update(&changed, history);
         Arc::make_mut(&mut mesh.gateway_service_accounts).update(&changed, history);
         Arc::make_mut(&mut mesh.destination_rules).update(&changed, history);
         Arc::make_mut(&mut mesh.virtual_services).update(&changed, history);

@@ -19,7 +19,6 @@ pub(crate) mod mutual_tls;
 pub mod namespace_trust;
 mod ordered_map;
 mod peer;
-mod pod_addresses;
 pub(crate) mod policies;
 mod providers;
 pub(crate) mod proxy_settings;
@@ -32,6 +31,7 @@ mod snapshot;
 pub(crate) mod telemetry;
 pub(crate) mod virtual_services;
 mod visibility;
+mod workload_addresses;
 mod workload_groups;
 
 pub(crate) use endpoints::{service_of, without_selector};

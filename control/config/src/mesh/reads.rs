@@ -58,10 +58,14 @@ pub(crate) enum Read {
     Domains,
     /// Which wildcards are hosts.
     Wildcards,
-    /// Which pods with a sidecar have an address.
-    Pod(String),
+    /// Which workloads with a sidecar have an address.
+    WorkloadsAt(String),
     /// Which address ranges have pods with a sidecar.
     PodRanges,
+    /// Which have other workloads with a sidecar.
+    HostRanges,
+    /// Which hosts have this virtual IP, or an instance with it.
+    VirtualIp(String),
     /// The services that select workloads of a namespace by a label.
     Selector { namespace: String, label: String, value: String },
 }

@@ -14,7 +14,10 @@ use resources::{
     selects,
 };
 
-use crate::mesh::{Host, Mesh, rollouts::version_of};
+use crate::{
+    compile::remote::imports,
+    mesh::{Host, Mesh, rollouts::version_of},
+};
 
 /// Maximum number of label values that a warning suggests.
 const SUGGESTED_MAX: usize = 5;
@@ -64,7 +67,7 @@ fn of_rollout(id: &Id, rollout: &Rollout, mesh: &Mesh) -> Vec<FieldError> {
 fn defined(id: &Id, rule: &DestinationRule, mesh: &Mesh) -> Vec<FieldError> {
     let Some(host) = mesh.resolve(&rule.host, id) else { return Vec::new() };
     let warning = |(index, subset): (usize, &Subset)| {
-        let warning = if_empty(id, &format!("spec.subsets[{index}].labels"), subset, host)?;
+        let warning = if_empty(id, &format!("spec.subsets[{index}].labels"), subset, host, mesh)?;
         Some(FieldError { code: Some(Code::EmptySubset), ..warning })
     };
     rule.subsets.iter().enumerate().filter_map(warning).collect()
@@ -93,14 +96,17 @@ fn routed(id: &Id, service: &VirtualService, mesh: &Mesh) -> Vec<FieldError> {
             rules.iter().filter_map(|stored| stored.spec::<DestinationRule>()).flat_map(|rule| &rule.subsets);
         let field = format!("spec.{list}[{index}].route[{at}].destination.subset");
         found.extend(
-            subsets.find(|subset| subset.name == to.subset).and_then(|subset| if_empty(id, &field, subset, host)),
+            subsets.find(|subset| subset.name == to.subset).and_then(|subset| if_empty(id, &field, subset, host, mesh)),
         );
     }
     found
 }
 
-/// A host without any endpoints gets no warning: its workloads are just not started yet.
-fn if_empty(id: &Id, field: &str, subset: &Subset, host: &Host) -> Option<FieldError> {
+/// A host without any endpoints gets no warning: its workloads are just not started yet. Nor does one whose instances may be in another cluster.
+fn if_empty(id: &Id, field: &str, subset: &Subset, host: &Host, mesh: &Mesh) -> Option<FieldError> {
+    if !imports(&mesh.snapshot, host).is_empty() {
+        return None;
+    }
     let endpoints = host.endpoints();
     if endpoints.is_empty() || endpoints.iter().any(|(_, workload)| selects(&subset.labels, &workload.labels)) {
         return None;

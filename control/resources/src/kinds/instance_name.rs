@@ -10,7 +10,7 @@ message! {
     /// Keeps the DNS name `INSTANCE.SERVICE` resolvable while that instance is not registered. Connections to it are refused meanwhile.
     ///
     /// The resource has that name, and no fields. A workload creates it when it registers, if it has a `--name`; it is then deleted with its
-    /// Service. Apply one for an instance that has never run.
+    /// Service. Apply one for an instance that has never run: that stays until you delete it.
     InstanceName {}
 }
 

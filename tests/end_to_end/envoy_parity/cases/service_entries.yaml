@@ -10,7 +10,8 @@ requests:
 - GET a.none.localhost/no-port => 502
 - GET a.b.dynamic.localhost:{v3}/ => 200 v3
 - GET dynamic.localhost:{v3}/ => 502
-- GET inner/ connect:a.dynamic.localhost:{v3} => 200 v3
+- request: GET inner/ connect:a.dynamic.localhost:{v3} => 200 v3
+  difference: Envoy does not parse HTTP inside a tunnel, so it adds no headers.
 - gateway GET a.dynamic.localhost:{v3}/ => 200 v3
 - request: GET secure.tls.localhost:{secure}/sidecar-originates-tls => 200 secure
   difference: Envoy also checks the fixed name of the cluster, so it needs a wildcard certificate or subjectAltNames.
@@ -18,7 +19,8 @@ requests:
 - GET a.wild.test/ => 200 v1 >host:a.wild.test
 - GET a.wild.test:8080/ => 200 v1
 - GET routed.wild.test:8080/ => 200 v2
-- GET inner/ connect:routed.wild.test:8080 => 200 v1
+- request: GET inner/ connect:routed.wild.test:8080 => 200 v2
+  difference: Envoy applies no HTTP routes inside a tunnel.
 - GET 192.0.2.1/ => 200 v1
 - GET [2001:db8::1]:80/ => 200 v1
 - GET 198.51.100.127/ => 200 v1

@@ -29,13 +29,20 @@ const CALLED: &[&str] = &[
     "outside.example.net",
     "10.9.0.1",
     "10.9.0.2",
+    // The address of a workload, and the virtual IP of `one.a`.
+    "10.0.0.3",
+    "244.184.84.106",
 ];
 
 /// The same proxy, after its workload has called the names whose bits are set.
 pub(super) fn calling(proxy: &Proxy, bits: u32) -> Proxy {
     let called =
         CALLED.iter().enumerate().filter(|(at, _)| bits & (1 << at) != 0 && proxy.node_type == NodeType::Sidecar);
-    let on_demand = OnDemandState { preloaded_max: 1, hosts: called.map(|(_, name)| (*name).into()).collect() };
+    let on_demand = OnDemandState {
+        preloaded_max: 1,
+        loads_addresses: proxy.pod.is_none(),
+        hosts: called.map(|(_, name)| (*name).into()).collect(),
+    };
     Proxy { on_demand: Some(on_demand), uses_vhds: false, ..proxy.clone() }
 }
 
@@ -69,12 +76,11 @@ fn table(config: &ProxyConfig, name: &str) -> Option<RouteConfiguration> {
 /// Whether a sidecar subscribes to the routes of a name.
 fn subscribes_to(base: &RouteConfiguration, name: &str) -> bool {
     let Some((_, parent)) = name.split_once('.') else { return true };
-    let range = name.rsplitn(3, '.').last().unwrap_or_default();
+    let ranges = name.match_indices('.').map(|(dot, _)| format!("{}.*", &name[..dot]));
+    let domains: Vec<_> = ranges.chain([name.to_owned(), format!("*.{parent}")]).collect();
     let settings = base.metadata.iter().flat_map(|metadata| metadata.filter_metadata.values());
     settings.into_iter().any(|settings| match &settings.fields["domains"].kind {
-        Some(Kind::ListValue(list)) => [name, &format!("*.{parent}"), &format!("{range}.*")]
-            .iter()
-            .any(|one| list.values.contains(&wire::string_value(one))),
+        Some(Kind::ListValue(list)) => domains.iter().any(|one| list.values.contains(&wire::string_value(one))),
         _ => false,
     })
 }

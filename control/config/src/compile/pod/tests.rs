@@ -14,7 +14,7 @@ const SERVICE: &str = "{apiVersion: v1, kind: Service, metadata: {name: db}, spe
                        ports: [{name: tcp, port: 1, targetPort: sql}, {name: http, port: 80, targetPort: 8080}]}}\n";
 
 fn pod() -> Proxy {
-    let on_demand = OnDemandState { preloaded_max: 50, hosts: ["10.244.0.7".into()].into() };
+    let on_demand = OnDemandState { hosts: ["10.244.0.7".into()].into(), ..OnDemandState::new(50) };
     Proxy { pod: Some(Pod { ports: [("sql".to_owned(), 3306)].into() }), on_demand: Some(on_demand), ..sidecar("db") }
 }
 
@@ -120,7 +120,7 @@ fn only_a_trusted_namespace_can_hijack_the_traffic_of_another() {
         (route("web.default.svc.cluster.local"), "10.96.0.9"),
         (route("*.local"), "10.96.0.9"),
     ] {
-        let on_demand = OnDemandState { preloaded_max: 0, hosts: [address.into()].into() };
+        let on_demand = OnDemandState { hosts: [address.into()].into(), ..OnDemandState::new(0) };
         let caller = Proxy { on_demand: Some(on_demand), ..pod() };
         let is_hijacked = |config: &ProxyConfig| {
             let table: RouteConfiguration =

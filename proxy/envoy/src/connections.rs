@@ -15,7 +15,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use agent::{Config, sock_diag};
+use agent::{Config, LocalUsers, UserRejected, sock_diag};
 use futures_util::{StreamExt, future::OptionFuture, stream};
 use percent_encoding::percent_decode_str;
 use proto::{
@@ -41,7 +41,6 @@ use tonic::{
 use types::RateLimiter;
 
 use super::sockets::{self, ProcessSocket};
-use crate::listener::local_users::{LocalUsers, UserRejected};
 
 /// The socket for checks, in the state directory.
 pub(super) const SOCKET_FILE: &str = "agent.sock";

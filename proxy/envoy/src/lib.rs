@@ -35,8 +35,11 @@ const LISTENERS_CHECK: Duration = Duration::from_millis(250);
 /// Backoff after a failed write of the control plane's address.
 const WRITE_RETRY: Duration = Duration::from_secs(5);
 
-/// Runs Envoy until `stop`.
-pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) -> Result<(), ProxyError> {
+/// Runs the Envoy at `binary` until `stop`.
+///
+/// # Errors
+/// The proxy gets no identity or registration, its state directory cannot be written, or Envoy fails to start or exits.
+pub async fn run(config: Config, binary: &Path, stop: CancellationToken) -> Result<(), ProxyError> {
     let dir = StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
     let identity = Identity::load(&config, dir.clone())?;
     let credentials = identity.credentials();

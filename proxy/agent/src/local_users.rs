@@ -4,37 +4,47 @@
 
 use std::{io, net::SocketAddr};
 
-use agent::{Config, OutboundUser, sock_diag};
+use crate::{
+    settings::{Config, OutboundUser},
+    sock_diag,
+};
 
 /// Why a local client is not accepted.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum UserRejected {
+pub enum UserRejected {
+    /// The UID of a user who is not named.
     #[error("the user with UID {0} may not use this workload's identity: name it by --outbound-user")]
     Other(u32),
+    /// A closed socket has no owner.
     #[error("the client has closed its socket, so its user is unknown")]
     Closed,
+    /// The kernel does not tell.
     #[error("cannot look up the client's user, --outbound-user '*' accepts all: {0}")]
     Lookup(#[from] io::Error),
 }
 
 /// The users whose connections a listener accepts.
 #[derive(Clone, Debug)]
-pub(crate) struct LocalUsers(Vec<OutboundUser>);
+pub struct LocalUsers(Vec<OutboundUser>);
 
 impl LocalUsers {
     /// The users that the settings name.
-    pub(crate) fn named(config: &Config) -> Self {
+    pub fn named(config: &Config) -> Self {
         Self(config.outbound_users.clone())
     }
 
     /// Also root and the proxy's own user, who can read the workload's key anyway.
-    pub(crate) fn with_root_and_own_user(mut self) -> Self {
+    #[must_use]
+    pub fn with_root_and_own_user(mut self) -> Self {
         self.0.extend([0, rustix::process::geteuid().as_raw()].map(OutboundUser::Uid));
         self
     }
 
     /// Checks the connection from `client` to the listener at `local`. The kernel responds immediately.
-    pub(crate) fn check(&self, client: SocketAddr, local: SocketAddr) -> Result<(), UserRejected> {
+    ///
+    /// # Errors
+    /// The client's user is not accepted, or is unknown.
+    pub fn check(&self, client: SocketAddr, local: SocketAddr) -> Result<(), UserRejected> {
         if self.0.contains(&OutboundUser::Any) {
             return Ok(());
         }
