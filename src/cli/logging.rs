@@ -30,7 +30,7 @@ use tracing_subscriber::{
 use types::RateLimiter;
 
 /// Filters noisy messages of libraries. `--log-level` overrides it.
-const LIBRARIES: &str = "openraft=warn,openraft::core::heartbeat=error";
+const LIBRARIES: &str = "openraft=warn,openraft::core::heartbeat=error,rustls=error";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// Bytes that one call site may log in an hour, at the levels up to `info`.
 const CALLSITE_BYTES_MAX: u64 = 8 << 20;

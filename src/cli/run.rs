@@ -577,13 +577,18 @@ fn proxy_variables(
     } else if let Some(exceptions) = first(&["no_proxy", "NO_PROXY"]) {
         // They also apply to `http_proxy`, so none may cover the names of the mesh.
         let covers_mesh = |exception: &str| {
-            let suffix = format!(".{}", exception.trim_start_matches(['*', '.']));
+            let host = exception
+                .split_once(':')
+                .filter(|(_, port)| port.parse::<u16>().is_ok())
+                .map_or(exception, |(host, _)| host)
+                .to_ascii_lowercase();
+            let suffix = format!(".{}", host.trim_matches(['*', '.']));
             let services = format!(".svc.{domain}");
             suffix == "."
                 || services.ends_with(&suffix)
                 || [".svc", ".mesh", &services].iter().any(|end| suffix.ends_with(end))
         };
-        let kept = exceptions.split(',').map(str::trim).filter(|exception| !covers_mesh(exception));
+        let kept = exceptions.split([',', ' ', '\t', '\r', '\n']).filter(|exception| !covers_mesh(exception));
         no_proxy.extend(kept.flat_map(|exception| [",", exception]));
     }
     let proxies = proxies.into_iter().map(|name| (name, proxy.clone()));
@@ -608,7 +613,7 @@ mod tests {
         assert_eq!([&alone["HTTPS_PROXY"], &alone["no_proxy"]], ["http://127.0.0.1:1", "localhost,127.0.0.1,::1"]);
         let with_own = variables(&[
             ("HTTPS_PROXY", "http://squid:3128"),
-            ("NO_PROXY", "*,.svc, .corp,.local,cluster.local,.shop.svc.cluster.local"),
+            ("NO_PROXY", "*,.svc, .corp,.LOCAL,cluster.local.:80,.shop.svc.cluster.local"),
         ]);
         assert_eq!(with_own.get("https_proxy"), None);
         assert_eq!(with_own["no_proxy"], "localhost,127.0.0.1,::1,.corp");

@@ -120,7 +120,12 @@ pub(super) async fn respond(
     }
     let records = records::find(&state.names, &shared.snapshot.load(), query);
     let without_server = match records {
-        MeshRecords::Complete(records) => return respond_locally(ResponseCode::NoError, records),
+        MeshRecords::Complete(records) => {
+            for host in possible_hosts(&name) {
+                state.record_used(host);
+            }
+            return respond_locally(ResponseCode::NoError, records);
+        }
         MeshRecords::NameOnly => Some(ResponseCode::NoError),
         MeshRecords::Unknown => is_subdomain(&name, state.names.domain.as_str()).then_some(ResponseCode::NXDomain),
     };
@@ -254,7 +259,12 @@ async fn forward(
         && let Some(name) = message.queries.first().map(name_of)
     {
         let addresses = message.answers.iter().filter_map(|record| record.data.ip_addr());
-        addresses.for_each(|address| egress.state.record_resolved(&name, address));
+        for address in addresses {
+            egress.state.record_resolved(&name, address);
+            if !egress.state.is_in_pod {
+                egress.state.record_used(&address.to_string());
+            }
+        }
     }
     Ok(response)
 }

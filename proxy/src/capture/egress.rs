@@ -102,24 +102,55 @@ impl Egress {
     }
 
     /// Where the application's datagrams to `server` go: where a plain TCP connection would. `None` if the egress policy forbids that,
-    /// or if the connection would use TLS or another proxy, unless the application calls an instance, by its address or by a name. `current` stays
-    /// while it is allowed.
+    /// or if the connection would use TLS or another proxy, unless the application calls an instance, by its address or by a name. `preferred` is
+    /// chosen if it is allowed.
     pub async fn datagram_target(
+        &self,
+        client: SocketAddr,
+        server: SocketAddr,
+        preferred: Option<SocketAddr>,
+    ) -> Option<SocketAddr> {
+        self.load_address(server).await?;
+        let instance = self.state.instance_address(&self.shared, server, preferred).unwrap_or(server);
+        self.load_address(instance).await?;
+        self.route_datagrams(client, instance, preferred).await
+    }
+
+    /// Whether an open flow may keep the `target` that [`Self::datagram_target`] has given it. It may while on-demand xDS has evicted its
+    /// address: many flows would otherwise load and evict one another's forever.
+    pub async fn still_allows_datagrams(&self, client: SocketAddr, server: SocketAddr, target: SocketAddr) -> bool {
+        let instance = self.state.instance_address(&self.shared, server, Some(target)).unwrap_or(server);
+        if self.needs_loading(instance) {
+            // Otherwise its instance has gone, and another one has been chosen.
+            return instance == server || instance == target;
+        }
+        self.route_datagrams(client, instance, Some(target)).await == Some(target)
+    }
+
+    fn needs_loading(&self, address: SocketAddr) -> bool {
+        self.shared.snapshot.load().needs_loading(&address.to_string())
+            && self.state.destination(&self.shared, address).address.is_some()
+    }
+
+    /// Requests an address by on-demand xDS, if it needs that. `None` if it fails.
+    async fn load_address(&self, address: SocketAddr) -> Option<()> {
+        let Self { shared, state } = self;
+        state.record_used(state.destination(shared, address).host());
+        if self.needs_loading(address) {
+            // Datagrams that wait hold memory that all flows share.
+            shared.telemetry.proxy_stats.xds_connected.get().then_some(())?;
+            shared.load_host(&address.to_string()).await.ok()?;
+        }
+        Some(())
+    }
+
+    async fn route_datagrams(
         &self,
         client: SocketAddr,
         server: SocketAddr,
         current: Option<SocketAddr>,
     ) -> Option<SocketAddr> {
         let Self { shared, state } = self;
-        let called = state.destination(shared, server);
-        if called.address.is_some() && shared.snapshot.load().needs_loading(&called.authority) {
-            // Queued datagrams hold memory that all flows share, and an open flow must not load an evicted address again and again.
-            if current.is_some() || !shared.telemetry.proxy_stats.xds_connected.get() {
-                return current;
-            }
-            shared.load_host(&called.authority).await.ok()?;
-        }
-        let server = state.instance_address(shared, server, current).unwrap_or(server);
         let listener = state.listener.load_full()?;
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };

@@ -59,6 +59,8 @@ const RESOLVED_ADDRESSES_MAX: usize = 4_096;
 const RESOLVED_NAMES_MAX: usize = 8;
 /// Addresses of instances that stay in the mesh after they deregister.
 const CALLED_INSTANCES_MAX: usize = 4_096;
+/// Hosts, and as many addresses, that are subscribed to once they need on-demand xDS.
+const USED_HOSTS_MAX: usize = 256;
 /// Destinations whose detected protocol is kept.
 const DETECTED_DESTINATIONS_MAX: usize = 1_024;
 /// A connection that was opened for a SYN is closed if the application's connection does not arrive in this time.
@@ -104,6 +106,9 @@ pub(crate) struct CaptureState {
     /// The instances that the application has called by address. One that deregisters must not become a passthrough destination, which
     /// would get plaintext. An entry does not expire, or an attacker would only have to block the registration for long enough.
     called_instances: Cache<SocketAddr, CalledInstance>,
+    /// The hosts and addresses that the application has used without a subscription. If the mesh grows, they need one before the control
+    /// plane fails, and a pooled connection makes no new call that would load them. Names come first, and IPv4 addresses have their own cache, since most are outside the mesh.
+    used_hosts: [Cache<Box<str>, ()>; 2],
     /// The authorities of the services that the application has sent HTTP/1.1 to.
     http_destinations: Cache<Arc<str>, ()>,
     /// The authorities of the destinations whose last connection had a server-first protocol, such as SMTP.
@@ -131,6 +136,7 @@ impl CaptureState {
             host_address,
             resolved: Cache::new(RESOLVED_ADDRESSES_MAX),
             called_instances: Cache::new(CALLED_INSTANCES_MAX),
+            used_hosts: std::array::from_fn(|_| Cache::new(USED_HOSTS_MAX)),
             http_destinations: Cache::new(DETECTED_DESTINATIONS_MAX),
             server_first_destinations: Cache::new(DETECTED_DESTINATIONS_MAX),
             reachable: ReachableSidecars::new(),
@@ -247,6 +253,13 @@ impl CaptureState {
         !destination.is_instance() && self.http_destinations.get(&destination.authority).is_some()
     }
 
+    fn record_used(&self, host: &str) {
+        let used = &self.used_hosts[usize::from(host.parse::<Ipv4Addr>().is_ok())];
+        if !host.contains(':') && used.get(host).is_none() {
+            used.insert(host.into(), ());
+        }
+    }
+
     fn record_resolved(&self, name: &str, address: IpAddr) {
         let earlier = self.resolved.get(&address).unwrap_or_default().into_iter().filter(|other| **other != *name);
         self.resolved.insert(address, [name.into()].into_iter().chain(earlier).take(RESOLVED_NAMES_MAX).collect());
@@ -259,12 +272,21 @@ impl CaptureState {
     }
 
     /// Closes the connections that the application has not taken. Requests the workload's own services by on-demand xDS: it may call their instances by
-    /// address without ever looking up their name.
+    /// address without ever looking up their name. Also requests, once, each used host that now needs that.
     pub(crate) fn sweep(&self, shared: &ProxyShared, now: Instant) {
         self.preconnected.lock().retain(|_, (opened, _)| now.duration_since(*opened) < PRECONNECTED_TIMEOUT);
         let snapshot = shared.snapshot.load();
         for host in snapshot.services().own_hosts().filter(|host| snapshot.needs_loading(host)) {
             shared.awaited_hosts.add(host, shared.limits.loaded_hosts_max);
+        }
+        for used in &self.used_hosts {
+            used.retain(|host, ()| {
+                let is_missing = snapshot.needs_loading(host);
+                if is_missing {
+                    shared.awaited_hosts.add(host, shared.limits.loaded_hosts_max);
+                }
+                !is_missing && !snapshot.is_loaded(host)
+            });
         }
     }
 }

@@ -10,8 +10,7 @@ use std::{borrow::Cow, collections::BTreeSet, net::Ipv4Addr};
 use agent::Config;
 use types::{
     ClusterDomain, Namespace,
-    names::service_of_host,
-    virtual_ip::{SEPARATOR, instance_key},
+    virtual_ip::{self, SEPARATOR, instance_key},
 };
 use xds::EndpointConfig;
 
@@ -137,14 +136,20 @@ impl MeshNames {
     /// The name with this virtual IP. The application may have it from a proxy before this one, or from another application.
     pub(super) fn at(&self, snapshot: &Snapshot, address: Ipv4Addr) -> Option<MeshName> {
         let services = snapshot.services();
-        // Any namespace can create a name with the same hash. By on-demand xDS, it might be the only one that this proxy gets.
-        let is_trusted = |host: &&str| {
-            !snapshot.is_loaded(&address.to_string())
-                || service_of_host(host).is_some_and(|(_, namespace)| self.knows_namespace(namespace))
+        // Any namespace can create a name with the same hash, and by on-demand xDS this proxy may have that host without the real one.
+        let is_trusted = |host: &str| {
+            let address = address.to_string();
+            snapshot.is_loaded(host)
+                || if snapshot.is_loaded(&address) {
+                    self.namespace_of(host).is_some_and(|namespace| self.knows_namespace(namespace))
+                } else {
+                    !snapshot.needs_loading(&address)
+                }
         };
-        let known = services.hosts().filter(is_trusted).flat_map(|host| {
+        let known = services.hosts().flat_map(|host| {
             let instances = resolvable_instances(services.ports(host));
-            instances.map(move |instance| instance_key(&instance, host)).chain([host.to_owned()])
+            let keys = instances.map(move |instance| instance_key(&instance, host)).chain([host.to_owned()]);
+            keys.filter(move |key| virtual_ip::of(key) == address && is_trusted(host))
         });
         let key = self.addresses.host(address, known)?;
         Some(match key.split_once(SEPARATOR) {
@@ -155,8 +160,12 @@ impl MeshNames {
 
     /// Whether the application has looked up a Service of this namespace, or is in it.
     pub(super) fn knows_namespace(&self, namespace: &str) -> bool {
-        self.is_own_namespace(namespace)
-            || self.addresses.any(|key| service_of_host(key).is_some_and(|(_, known)| known == namespace))
+        self.is_own_namespace(namespace) || self.addresses.any(|key| self.namespace_of(key) == Some(namespace))
+    }
+
+    /// The namespace of a Service's FQDN. The host of a `ServiceEntry` may look like one in another domain.
+    fn namespace_of<'a>(&self, host: &'a str) -> Option<&'a str> {
+        Some(host.strip_suffix(self.domain.as_str())?.strip_suffix(".svc.")?.rsplit_once('.')?.1)
     }
 
     pub(super) fn is_own_namespace(&self, namespace: &str) -> bool {

@@ -22,6 +22,9 @@ struct ResolvedNames {
     /// The instances that were called by address.
     #[serde(default)]
     instances: Vec<(SocketAddr, CalledInstance)>,
+    /// The hosts and addresses that were used without a subscription.
+    #[serde(default)]
+    used: Vec<Box<str>>,
 }
 
 impl Egress {
@@ -34,7 +37,9 @@ impl Egress {
         let external =
             external.map(|(address, names)| (address, names.iter().rev().map(ToString::to_string).collect()));
         let instances = self.state.called_instances.iter().collect();
-        let names = ResolvedNames { mesh: self.state.names.addresses.hosts(), external: external.collect(), instances };
+        let used = self.state.used_hosts.iter().flat_map(|used| used.iter()).map(|(host, ())| host).collect();
+        let names =
+            ResolvedNames { mesh: self.state.names.addresses.hosts(), external: external.collect(), instances, used };
         self.state.hot_restart.save(HOT_RESTART_NAME, &names)
     }
 
@@ -43,10 +48,13 @@ impl Egress {
     /// # Errors
     /// They cannot be read.
     pub fn load_names(&self) -> io::Result<()> {
-        let ResolvedNames { mesh, external, instances } =
+        let ResolvedNames { mesh, external, instances, used } =
             self.state.hot_restart.load(HOT_RESTART_NAME)?.unwrap_or_default();
         for (address, instance) in instances {
             self.state.called_instances.insert(address, instance);
+        }
+        for host in used {
+            self.state.record_used(&host);
         }
         for host in mesh {
             self.state.names.addresses.of(&host);

@@ -119,20 +119,36 @@ async fn an_address_from_another_application_stays_in_the_mesh() {
     }
 }
 
+/// Calls two destinations and looks up a third at its start. Calls these and two more after the file `down` appears.
+const CALLS: &str = r#"call() { for to; do curl --fail --silent --output /dev/null $to:8080; echo "$to=$?"; done; }
+getent hosts looked-up >/dev/null
+echo first $(call web 10.0.0.2)
+until [ -e down ]; do sleep 0.1; done
+echo later $(call web looked-up 10.0.0.2 10.1.0.9 10.0.0.9)"#;
+
 #[tokio::test(flavor = "multi_thread")]
-async fn without_the_control_plane_only_an_address_that_may_be_an_instances_is_refused() {
+async fn what_was_called_before_the_mesh_grew_works_without_the_control_plane() {
     let Some([mut first, mut second]) = two_hosts(User::Root).await else { return };
     first.serve("web", "--port 8080 -- python3 web.py").await;
+    first.serve("looked-up", "--port 8080 -- python3 web.py").await;
     second.run("ip address add 10.0.0.9/32 dev lo && ip address add 10.1.0.9/32 dev lo").await.unwrap();
     second.start("outside", "python3 -m http.server 8080");
     second.expect("curl --silent --output /dev/null --write-out '%{http_code}' 10.0.0.2:8080", "200").await;
-    let script = r#"call() { curl --silent --output /dev/null $1:8080; echo "$1 $?"; }
-        call 10.0.0.2; until [ -e down ]; do sleep 0.1; done; echo later $(call 10.0.0.2; call 10.1.0.9; call 10.0.0.9)"#;
-    second.write("calls.sh", script);
-    second.start("client", "meshstore run --service shop --limit preloaded-hosts-max=0 -- sh calls.sh");
-    second.printed("client", "10.0.0.2 0").await;
+    second.write("calls.sh", CALLS);
+    let flags = "--limit preloaded-hosts-max=2 --state-dir state";
+    second.start("client", &format!("meshstore run --service shop {flags} -- sh calls.sh"));
+    second.printed("client", "first web=0 10.0.0.2=0").await;
+
+    let tables = r"http_proxy/\(10.0.0.2\|\(web\|looked-up\).default.svc.cluster.local\)";
+    let subscribed =
+        format!("test -s state/configuration.pb && grep -ao '{tables}' state/configuration.pb | sort -u | wc -l");
+    second.expect(&subscribed, "0").await;
+    first.apply("{apiVersion: v1, kind: Service, metadata: {name: other}, spec: {ports: [{port: 80}]}}").await;
+    second.expect(&subscribed, "3").await;
     first.terminate("server").await;
     second.write("down", "");
     second.printed("client", "later").await;
-    assert!(second.log("client").contains("later 10.0.0.2 0 10.1.0.9 0 10.0.0.9 7"), "{}", second.log("client"));
+    // Only a new address next to those of workloads may be an instance's.
+    let log = second.log("client");
+    assert!(log.contains("later web=0 looked-up=0 10.0.0.2=0 10.1.0.9=0 10.0.0.9=7"), "{log}");
 }

@@ -153,5 +153,14 @@ mod tests {
             assert_eq!(found.iter().map(|warning| &*warning.field).collect::<Vec<_>>(), Vec::from_iter(expected));
             assert!(found.iter().all(|warning| warning.suggestion == "its instances have version=v1"), "{found:?}");
         }
+        let federated = format!(
+            "{{apiVersion: meshstore.io/v1, kind: ClusterPeer, metadata: {{name: east, namespace: {}}}, spec: {{trustDomain: east}}}}
+---
+{{apiVersion: meshstore.io/v1, kind: ServiceImport, metadata: {{name: web.east}}}}
+---
+{{apiVersion: meshstore.io/v1, kind: ServiceExport, metadata: {{name: web}}, spec: {{merge: true}}}}",
+            resources::kinds::cluster_peer::PEERS_NAMESPACE
+        );
+        assert_eq!(warnings(&with(&running, &federated), &route(1)), [], "another cluster may have the subset");
     }
 }

@@ -283,9 +283,8 @@ impl Flow {
     async fn still_allowed(&self, mappings: Vec<PortMapping>) -> Vec<PortMapping> {
         let mut allowed = Vec::new();
         for one in mappings {
-            let target =
-                self.egress.datagram_target(self.client, (self.server, one.port).into(), Some(one.target)).await;
-            allowed.extend((target == Some(one.target)).then_some(one));
+            let server = (self.server, one.port).into();
+            allowed.extend(self.egress.still_allows_datagrams(self.client, server, one.target).await.then_some(one));
         }
         allowed
     }
