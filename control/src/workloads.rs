@@ -370,7 +370,7 @@ impl Registration {
     /// Runs with each message, since a Service may be applied after its workloads have registered.
     async fn keep_name(&self) {
         if let Some(registered) = self.registered.as_ref().filter(|_| self.has_stable_name)
-            && let Err(error) = instance_names::create_missing(&self.shared, &self.stream, &registered.resource).await
+            && let Err(error) = instance_names::create_or_update(&self.shared, &self.stream, &registered.resource).await
             && self.may_log()
         {
             warn!(workload = %registered.resource.id, error = error.message(), "cannot store the name of an instance, will try again");

@@ -58,6 +58,11 @@ pub(crate) enum Instance {
     Named(Arc<str>),
     /// By the address of its sidecar.
     At(SocketAddr),
+    /// By the real address that its name has resolved to, with the port of the Service.
+    Resolved {
+        name: Arc<str>,
+        address: SocketAddr,
+    },
 }
 
 impl Destination {

@@ -27,7 +27,7 @@ use crate::{
     ads::{self, Client},
     authz_cache::AuthzCache,
     body::MirrorBudget,
-    capture::{self, CaptureState, Egress},
+    capture::{self, ApplicationState, Egress},
     listener::Listeners,
     proxyless, rate_limits,
     reauthentication::InboundBindings,
@@ -248,7 +248,7 @@ impl DataPlane {
         let workers =
             Workers::start(limits.worker_count(), &config.supervisor).map_err(cannot("start a worker thread"))?;
         let workers = Arc::new(workers);
-        let outbound = CaptureState::new(config, &resolver);
+        let outbound = ApplicationState::new(config, &resolver);
         let captured = outbound.clone().filter(|state| state.is_captured());
         if let Some(state) = captured.clone() {
             let egress = Egress { shared: shared.clone(), state };
@@ -348,7 +348,7 @@ fn own_workload(config: &Config) -> Workload {
 }
 
 /// Closes upstream connections that have been idle for too long.
-async fn sweep(shared: Arc<ProxyShared>, captured: Option<Arc<CaptureState>>) {
+async fn sweep(shared: Arc<ProxyShared>, captured: Option<Arc<ApplicationState>>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let now = Instant::now();

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::host_address;
 use capture::{
-    ApplicationSpec, ApplicationUser, HotRestarter, InstanceName, NamespaceSockets, NetworkNamespace, NetworkSettings,
+    ApplicationSpec, ApplicationUser, HotRestarter, InstanceId, NamespaceSockets, NetworkNamespace, NetworkSettings,
     StopSignal, port_candidates, reserve_port,
 };
 use futures_util::future::select_ok;
@@ -274,8 +274,8 @@ impl Args {
         exit_as(status)
     }
 
-    fn instance_name(&self, config: &Config) -> InstanceName {
-        InstanceName { namespace: self.namespace.to_string(), service: self.service.clone(), name: config.name.clone() }
+    fn instance_name(&self, config: &Config) -> InstanceId {
+        InstanceId { namespace: self.namespace.to_string(), service: self.service.clone(), name: config.name.clone() }
     }
 
     /// The servers of `--server`, else those with which the application joins.

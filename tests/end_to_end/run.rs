@@ -6,6 +6,7 @@ mod clustered;
 mod exec;
 mod graceful_shutdown;
 pub(crate) mod host;
+mod instance_addresses;
 mod instance_names;
 mod killed;
 mod languages;

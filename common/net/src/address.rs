@@ -73,6 +73,12 @@ pub fn source_address(other: SocketAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
+/// Whether this host has the address. Sends nothing.
+pub fn is_local_address(ip: IpAddr) -> bool {
+    // With `ip_nonlocal_bind` any address can be bound, but only a local one is the source of a route.
+    UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect((ip, 1))).is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -29,7 +29,7 @@ mod revocable;
 mod stream;
 
 pub use activity::{ActiveRequestGuard, Activity};
-pub use address::{AddressFilter, source_address, special_address_kind};
+pub use address::{AddressFilter, is_local_address, source_address, special_address_kind};
 pub use connection_table::{ClientKey, ConnectionTable, Evicted, Slot};
 pub use connector::{ClientStream, Connector, ConnectorError, call_error, connect_error};
 pub use copy::copy_bidirectional;

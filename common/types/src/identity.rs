@@ -117,6 +117,11 @@ impl ClusterDomain {
             format!("{host}.{namespace}.svc.{self}")
         }
     }
+
+    /// The namespace of a host such as `reviews.shop.svc.cluster.local`, or of an instance below it. `None` outside this domain.
+    pub fn namespace_of<'a>(&self, host: &'a str) -> Option<&'a str> {
+        Some(host.strip_suffix(self.as_str())?.strip_suffix(".svc.")?.rsplit_once('.')?.1)
+    }
 }
 
 impl Namespace {

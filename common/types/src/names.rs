@@ -82,6 +82,8 @@ pub const ANY_PORT: u16 = 0;
 pub const CLUSTER_DNS_KEY: &str = "cluster_dns";
 /// The field of a cluster's [`DISCOVERY_METADATA`] with the instances whose names resolve also without an endpoint, separated by commas.
 pub const INSTANCE_NAMES_KEY: &str = "instance_names";
+/// The field of a cluster's [`DISCOVERY_METADATA`] with the last addresses of these instances on its port, as `NAME=IP`, separated by commas.
+pub const INSTANCE_ADDRESSES_KEY: &str = "instance_addresses";
 
 /// The longest SNI that Envoy accepts in a cluster, in bytes.
 pub const SNI_BYTES_MAX: usize = 255;

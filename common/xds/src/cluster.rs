@@ -7,7 +7,14 @@ mod health_check;
 mod limits;
 mod options;
 
-use std::{borrow::Cow, collections::BTreeMap, mem, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    borrow::Cow,
+    collections::BTreeMap,
+    mem,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use prost::Name;
 use proto::{
@@ -27,8 +34,8 @@ use proto::{
     google::protobuf::{UInt32Value, Value, value::Kind},
 };
 use types::names::{
-    ANY_PORT, CLUSTER_DNS_KEY, ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, INSTANCE_NAMES_KEY, PEER_KEY, SNI_KEY,
-    TLS_MODE_KEY,
+    ANY_PORT, CLUSTER_DNS_KEY, ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, INSTANCE_ADDRESSES_KEY,
+    INSTANCE_NAMES_KEY, PEER_KEY, SNI_KEY, TLS_MODE_KEY,
 };
 
 use self::{
@@ -101,6 +108,8 @@ pub struct ClusterConfig {
     pub is_in_cluster_dns: bool,
     /// The instances of the Service whose names resolve also while they are no endpoints.
     pub instance_names: Vec<String>,
+    /// The last addresses of those among them that have listened on this port.
+    pub instance_addresses: BTreeMap<String, Ipv4Addr>,
 }
 
 /// A transport socket match: its criteria, and its transport socket.
@@ -198,11 +207,10 @@ impl ClusterConfig {
             port_name: records.remove("port_name").unwrap_or_default(),
             is_headless: records.contains_key("headless"),
             is_in_cluster_dns: records.contains_key(CLUSTER_DNS_KEY),
-            instance_names: records
-                .get(INSTANCE_NAMES_KEY)
-                .iter()
-                .flat_map(|names| names.split(','))
-                .map(Into::into)
+            instance_names: list(&records, INSTANCE_NAMES_KEY).map(Into::into).collect(),
+            instance_addresses: list(&records, INSTANCE_ADDRESSES_KEY)
+                .filter_map(|entry| entry.split_once('='))
+                .filter_map(|(name, address)| Some((name.to_owned(), address.parse().ok()?)))
                 .collect(),
             balancing: LoadBalancerConfig::compile(&mut wire)?,
             connect_timeout: optional_duration("connect_timeout", wire.connect_timeout.take())?
@@ -411,6 +419,11 @@ fn endpoints_at<A>(
     Ok(endpoints)
 }
 
+/// The items of a metadata field that separates them by commas.
+fn list<'a>(fields: &'a BTreeMap<String, String>, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    fields.get(key).into_iter().flat_map(|items| items.split(','))
+}
+
 fn endpoint_config<A>(
     wire: LbEndpoint,
     locality: Locality,
@@ -455,6 +468,11 @@ impl EndpointConfig {
     /// Whether it is an east-west gateway of another cluster.
     pub fn is_remote_gateway(&self) -> bool {
         self.transport_labels.contains_key(PEER_KEY)
+    }
+
+    /// The port on which the workload itself listens.
+    pub fn workload_port(&self) -> u16 {
+        self.app_port.unwrap_or(self.address.port())
     }
 
     /// The first label of its DNS name: the workload's name, or as in Kubernetes its address with dashes.

@@ -24,23 +24,27 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 /// The wait after a deletion has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Stores the names that the workload of `entry` lacks. Usually it has all, and this does no I/O.
-pub(super) async fn create_missing(
+/// Stores the names that the workload of `entry` lacks, and its new address. Usually nothing has changed, and this does no I/O.
+pub(super) async fn create_or_update(
     shared: &WorkloadsState,
     stream: &OpenStream,
     entry: &Resource,
 ) -> Result<(), Status> {
     let config = &shared.config;
     let Some(compiled) = config.compiled.borrow().clone() else { return Ok(()) };
-    let InstanceNameChanges { created, evicted } =
+    let InstanceNameChanges { created, updated, evicted } =
         compiled.instance_name_changes(entry, config.limits.stopped_instance_names_max);
-    let Some(first) = created.first() else { return Ok(()) };
-    // During a rolling upgrade, the commit would store the name as an invalid resource.
-    let older_members = OlderMembers::find(&config.client, Some(compiled.clone())).await;
-    if older_members.diagnostic(Some(&first.clone().into())).is_some() {
+    if created.is_empty() && updated.is_empty() {
         return Ok(());
     }
-    let changes = created.into_iter().map(Change::put);
+    // During a rolling upgrade, the commit would store the name as an invalid resource.
+    let older_members = OlderMembers::find(&config.client, Some(compiled.clone())).await;
+    let mut names = created.iter().chain(updated.iter().map(|(name, _)| name));
+    if names.any(|name| older_members.diagnostic(Some(&name.clone().into())).is_some()) {
+        return Ok(());
+    }
+    let updates = updated.into_iter().map(|(name, stored)| Change::put(name).if_revision(Some(stored.modified)));
+    let changes = created.into_iter().map(Change::put).chain(updates);
     let changes: Vec<_> = changes.chain(evicted.into_iter().map(deletion)).collect();
     shared.charge(stream, changes.iter().map(Change::bytes).sum())?;
     commit(&config.store, changes, Author::Workload(stream.spiffe_id().to_string())).await

@@ -21,7 +21,7 @@ mod watch;
 use std::{convert::Infallible, time::Duration};
 
 use client::{ClientError, Comparison};
-use config::namespace_trust::{TRUSTED_LABEL, namespace_of_host};
+use config::namespace_trust::TRUSTED_LABEL;
 use control::Mode;
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
@@ -85,7 +85,7 @@ fn cross_namespace_route(resource: &Resource) -> Option<String> {
     let Spec::VirtualService(service) = &resource.spec else { return None };
     let own = &resource.id.namespace;
     let domain = types::ClusterDomain::default();
-    let host = service.hosts.iter().find(|host| namespace_of_host(host, &domain).is_some_and(|owner| owner != own))?;
+    let host = service.hosts.iter().find(|host| domain.namespace_of(host).is_some_and(|owner| owner != own))?;
     (service.is_for_sidecars() && service.export_to != ["."] && own != ROOT_NAMESPACE).then(|| {
         format!("spec.hosts: the routes of {host} apply only to callers in {own}, unless {own} has the label {TRUSTED_LABEL}=true")
     })

@@ -33,7 +33,7 @@ pub use hot_restart::{
 };
 pub use reserved_port::{default_port, port_candidates, reserve_port};
 pub use run::{
-    ApplicationSpec, ApplicationUser, InstanceName, NamespaceSockets, NetworkNamespace, NetworkSettings,
-    RunningInstance, RunningInstances, SOCKET_ACTIVATION_WARNING, StopSignal, check_support, run, run_proxy_only,
+    ApplicationSpec, ApplicationUser, InstanceId, NamespaceSockets, NetworkNamespace, NetworkSettings, RunningInstance,
+    RunningInstances, SOCKET_ACTIVATION_WARNING, StopSignal, check_support, run, run_proxy_only,
 };
 pub use subprocess::HELPER_COMMAND;

@@ -14,7 +14,7 @@ use types::{
 };
 use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 
-use super::CaptureState;
+use super::ApplicationState;
 use crate::{
     downstream::Destination,
     resolve::HostFailure,
@@ -50,7 +50,7 @@ impl RequestedName<String> {
 #[derive(Clone, Copy)]
 pub(crate) struct CapturedRoutes<'a> {
     pub(crate) shared: &'a ProxyShared,
-    pub(crate) state: &'a CaptureState,
+    pub(crate) state: &'a ApplicationState,
     pub(crate) routes: &'a Routes,
     pub(crate) client: &'a ConnectionInfo,
 }

@@ -118,7 +118,7 @@ pub(super) async fn respond(
             return respond_locally(ResponseCode::ServFail, Vec::new());
         }
     }
-    let records = records::find(&state.names, &shared.snapshot.load(), query);
+    let records = records::find(state, &shared.snapshot.load(), query);
     let without_server = match records {
         MeshRecords::Complete(records) => {
             for host in possible_hosts(&name) {
@@ -194,7 +194,7 @@ async fn records_beyond_cluster(egress: &Egress, query: &Query) -> Option<Vec<Re
     if found.is_some_and(|found| snapshot.services().is_in_cluster_dns(&found.host)) {
         return None;
     }
-    match records::find(&state.names, &snapshot, query) {
+    match records::find(state, &snapshot, query) {
         MeshRecords::Complete(records) => Some(records),
         MeshRecords::NameOnly => Some(Vec::new()),
         MeshRecords::Unknown => None,

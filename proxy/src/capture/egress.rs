@@ -6,7 +6,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 use xds::{ConnectionInfo, PeerLabels, TcpConfig, Transport};
 
 use super::{
-    CaptureState, CapturedRoutes,
+    ApplicationState, CapturedRoutes,
     destination::endpoints_for,
     dns::{self, DnsTransport},
 };
@@ -57,7 +57,7 @@ impl Unreachable {
 #[derive(Clone)]
 pub struct Egress {
     pub(crate) shared: Arc<ProxyShared>,
-    pub(crate) state: Arc<CaptureState>,
+    pub(crate) state: Arc<ApplicationState>,
 }
 
 impl Egress {
@@ -88,6 +88,7 @@ impl Egress {
             },
             Some(_) => ConnectDecision::Refuse,
         };
+        state.warn_if_pinned_elsewhere(&shared.snapshot.load(), server);
         let is_request = state.has_sent_http(&destination);
         let downstream = Downstream {
             info,
@@ -157,8 +158,10 @@ impl Egress {
         let destination = routes.named(&state.destination(shared, server), None).await;
         let cluster = routes.cluster(&destination).await.ok()?;
         // Gossip uses the same port for TCP and UDP.
-        if matches!(destination.instance_in(&cluster.config.name), Some(Instance::At(_))) {
-            return Some(server);
+        match destination.instance_in(&cluster.config.name) {
+            Some(Instance::At(_)) => return Some(server),
+            Some(resolved @ Instance::Resolved { .. }) => return cluster.instance(resolved).map(|_| server),
+            _ => {}
         }
         let current = cluster.balancer.endpoints().find(|endpoint| Some(endpoint.address) == current);
         let endpoint = match (current, destination.instance_in(&cluster.config.name)) {

@@ -8,7 +8,7 @@
 //! - The proxy stays in the host's network namespace. If the application has its own, the sockets were created there.
 //! - The address that the application has connected to chooses the service. `Host` and SNI only choose among the names that DNS
 //!   gives that address.
-//! - A mesh hostname gets a virtual IP in 240.0.0.0/4. All other names keep theirs.
+//! - A mesh hostname gets a virtual IP in 240.0.0.0/4. An instance has its real address [where it can](real_addresses). All other names keep theirs.
 //! - In a Kubernetes pod, the names and addresses of the cluster come first: see [`pod`].
 //! - A connection to an address outside the mesh is passed through as it is, unless the outbound traffic policy is `REGISTRY_ONLY`.
 
@@ -19,6 +19,7 @@ mod egress;
 mod names;
 mod pod;
 mod reachability;
+mod real_addresses;
 mod records;
 mod resolved_names;
 
@@ -39,10 +40,11 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use xds::{EndpointConfig, HttpConfig, ListenerConfig};
 
-use self::{names::MeshNames, reachability::ReachableSidecars};
+use self::{names::MeshNames, reachability::ReachableSidecars, real_addresses::Pins};
 use crate::{
     downstream::{Destination, Instance},
     resolve::Resolver,
+    snapshot::{HostPort, Snapshot},
     tcp::ConnectAttempt,
     worker::ProxyShared,
 };
@@ -76,20 +78,20 @@ pub(crate) fn redirected_from(stream: &TcpStream) -> Option<SocketAddr> {
 
 /// An instance behind a port of a host.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
-struct CalledInstance {
+struct InstancePort {
     sidecar: SocketAddr,
     host: String,
     port: u16,
 }
 
-impl CalledInstance {
+impl InstancePort {
     fn destination(&self) -> Destination {
         Destination::of_instance(Instance::At(self.sidecar), &self.host, self.port)
     }
 }
 
 /// What the proxy knows of an application's outbound connections.
-pub(crate) struct CaptureState {
+pub(crate) struct ApplicationState {
     /// `None` if the application is not captured, and only opens tunnels by `CONNECT`.
     sockets: Option<Arc<Capture>>,
     hot_restart: HotRestart,
@@ -105,10 +107,13 @@ pub(crate) struct CaptureState {
     resolved: Cache<IpAddr, Vec<Arc<str>>>,
     /// The instances that the application has called by address. One that deregisters must not become a passthrough destination, which
     /// would get plaintext. An entry does not expire, or an attacker would only have to block the registration for long enough.
-    called_instances: Cache<SocketAddr, CalledInstance>,
-    /// The hosts and addresses that the application has used without a subscription. If the mesh grows, they need one before the control
-    /// plane fails, and a pooled connection makes no new call that would load them. Names come first, and IPv4 addresses have their own cache, since most are outside the mesh.
-    used_hosts: [Cache<Box<str>, ()>; 2],
+    called_instances: Cache<SocketAddr, InstancePort>,
+    pins: Mutex<Pins>,
+    /// The hosts that the application has used without a subscription. If the mesh grows, they need one before the control
+    /// plane fails, and a pooled connection makes no new call that would load them.
+    used_hosts: Cache<Box<str>, ()>,
+    /// The same for IPv4 addresses. Most are outside the mesh, and must not evict the hosts.
+    used_addresses: Cache<Box<str>, ()>,
     /// The authorities of the services that the application has sent HTTP/1.1 to.
     http_destinations: Cache<Arc<str>, ()>,
     /// The authorities of the destinations whose last connection had a server-first protocol, such as SMTP.
@@ -120,7 +125,7 @@ pub(crate) struct CaptureState {
     preconnected: Mutex<HashMap<(SocketAddr, SocketAddr), (Instant, ConnectAttempt)>>,
 }
 
-impl CaptureState {
+impl ApplicationState {
     /// `None` if the proxy has no listener for them.
     pub(crate) fn new(config: &Config, resolver: &Resolver) -> Option<Arc<Self>> {
         config.http_outbound?;
@@ -136,7 +141,9 @@ impl CaptureState {
             host_address,
             resolved: Cache::new(RESOLVED_ADDRESSES_MAX),
             called_instances: Cache::new(CALLED_INSTANCES_MAX),
-            used_hosts: std::array::from_fn(|_| Cache::new(USED_HOSTS_MAX)),
+            pins: Mutex::default(),
+            used_hosts: Cache::new(USED_HOSTS_MAX),
+            used_addresses: Cache::new(USED_HOSTS_MAX),
             http_destinations: Cache::new(DETECTED_DESTINATIONS_MAX),
             server_first_destinations: Cache::new(DETECTED_DESTINATIONS_MAX),
             reachable: ReachableSidecars::new(),
@@ -175,40 +182,45 @@ impl CaptureState {
     /// What an address maps to: a mesh hostname, an instance, or itself.
     pub(crate) fn destination(&self, shared: &ProxyShared, address: SocketAddr) -> Destination {
         let snapshot = shared.snapshot.load();
-        let services = snapshot.services();
-        if let IpAddr::V4(ip) = address.ip()
-            && let Some(name) = self.names.at(&snapshot, ip)
-        {
+        let v4 = if let SocketAddr::V4(v4) = address { Some(v4) } else { None };
+        if let Some(name) = v4.and_then(|v4| self.names.at(&snapshot, *v4.ip())) {
             return name.destination(address.port());
         }
-        if self.is_in_pod {
-            return self.headless_instance(services, address).unwrap_or_else(|| Destination::of_address(address));
-        }
+        let in_mesh = if self.is_in_pod {
+            self.headless_instance(snapshot.services(), address)
+        } else {
+            v4.and_then(|v4| self.pinned_destination(&snapshot, v4))
+                .or_else(|| self.called_instance(&snapshot, address))
+                .or_else(|| self.destination_after_port_change(&snapshot, v4?))
+        };
+        in_mesh.unwrap_or_else(|| Destination::of_address(address))
+    }
+
+    /// The instance that is registered at an address, or else the one that the application has called there before.
+    fn called_instance(&self, snapshot: &Snapshot, address: SocketAddr) -> Option<Destination> {
+        let Some((port, endpoint)) = self.instance_at(snapshot, address) else {
+            let last = self.called_instances.get(&address)?;
+            return snapshot.may_have_port(&last.host, last.port).then(|| last.destination());
+        };
+        let instance = InstancePort { sidecar: endpoint.address, host: port.host.to_string(), port: port.number };
+        let destination = instance.destination();
+        self.called_instances.insert(address, instance);
+        Some(destination)
+    }
+
+    /// The sidecar that serves an address. One whose address is verified comes first.
+    fn instance_at<'a>(
+        &self,
+        snapshot: &'a Snapshot,
+        address: SocketAddr,
+    ) -> Option<(&'a HostPort, &'a EndpointConfig)> {
         // In a mesh of one host, the sidecars listen on loopback.
         let on_loopback =
             (Some(address.ip()) == self.host_address).then(|| (Ipv4Addr::LOCALHOST, address.port()).into());
-        let instances = [address].into_iter().chain(on_loopback).flat_map(|address| services.instances_at(address));
-        // A workload may register any address. That must not divert the connections of other namespaces, nor those to a verified instance.
-        let is_trusted = |endpoint: &EndpointConfig| {
-            let namespace = &endpoint.workload.namespace;
-            if endpoint.is_address_unverified {
-                self.names.is_own_namespace(namespace)
-            } else {
-                self.names.knows_namespace(namespace)
-            }
-        };
-        let trusted = instances.filter(|(_, endpoint)| is_trusted(endpoint));
-        if let Some((port, endpoint)) = trusted.min_by_key(|(_, endpoint)| endpoint.is_address_unverified) {
-            let instance = CalledInstance { sidecar: endpoint.address, host: port.host.to_string(), port: port.number };
-            let destination = instance.destination();
-            self.called_instances.insert(address, instance);
-            return destination;
-        }
-        let has_service = |last: &CalledInstance| {
-            services.port(&last.host, last.port).is_some() || snapshot.needs_loading(&last.host)
-        };
-        let last = self.called_instances.get(&address).filter(has_service);
-        last.map_or_else(|| Destination::of_address(address), |last| last.destination())
+        let addresses = [address].into_iter().chain(on_loopback);
+        let instances = addresses.flat_map(|address| snapshot.services().instances_at(address));
+        let trusted = instances.filter(|(_, endpoint)| self.names.trusts_address(endpoint));
+        trusted.min_by_key(|(_, endpoint)| endpoint.is_address_unverified)
     }
 
     /// The real address of an instance behind the virtual IP of a Service, or of one instance. A Service port becomes
@@ -230,7 +242,7 @@ impl CaptureState {
         };
         let address = |endpoint: &EndpointConfig| {
             let ip = endpoint.address.ip();
-            let target_port = declared.map(|_| endpoint.app_port.unwrap_or(endpoint.address.port()));
+            let target_port = declared.map(|_| endpoint.workload_port());
             SocketAddr::new(
                 self.host_address.filter(|_| ip.is_loopback()).unwrap_or(ip),
                 target_port.unwrap_or(virtual_ip.port()),
@@ -254,7 +266,7 @@ impl CaptureState {
     }
 
     fn record_used(&self, host: &str) {
-        let used = &self.used_hosts[usize::from(host.parse::<Ipv4Addr>().is_ok())];
+        let used = if host.parse::<Ipv4Addr>().is_ok() { &self.used_addresses } else { &self.used_hosts };
         if !host.contains(':') && used.get(host).is_none() {
             used.insert(host.into(), ());
         }
@@ -279,7 +291,7 @@ impl CaptureState {
         for host in snapshot.services().own_hosts().filter(|host| snapshot.needs_loading(host)) {
             shared.awaited_hosts.add(host, shared.limits.loaded_hosts_max);
         }
-        for used in &self.used_hosts {
+        for used in [&self.used_hosts, &self.used_addresses] {
             used.retain(|host, ()| {
                 let is_missing = snapshot.needs_loading(host);
                 if is_missing {

@@ -1,6 +1,6 @@
 //! The mesh's DNS names, as a captured application resolves them.
 //!
-//! - A host has one virtual IP. A headless Service has those of its instances.
+//! - A host has one virtual IP. A headless Service has the addresses of its instances: see [`real_addresses`](super::real_addresses).
 //! - `INSTANCE.SERVICE` is one instance of a Service, also a stopped one that has an `InstanceName`. The application's own name has its real address, on which it can listen.
 //! - `SERVICE.NAMESPACE` exists only if the routes have it: the control plane withholds it where it is ambiguous.
 //! - A name that matches a wildcard has a virtual IP only if the mesh has endpoints for it.
@@ -53,7 +53,7 @@ pub(super) struct MeshNames {
     pub(super) namespace: Namespace,
     pub(super) domain: ClusterDomain,
     own_name: String,
-    own_address: Option<Ipv4Addr>,
+    pub(super) own_address: Option<Ipv4Addr>,
     pub(super) addresses: AddressAllocator,
 }
 
@@ -127,10 +127,14 @@ impl MeshNames {
         instance_names(ports).collect::<BTreeSet<_>>().into_iter().map(named).collect()
     }
 
-    pub(super) fn address(&self, services: &ServiceIndex, name: &MeshName) -> Ipv4Addr {
-        self.own_address
-            .filter(|_| self.is_own_instance(services, name))
-            .unwrap_or_else(|| self.addresses.of(&name.key()))
+    /// The application's address, if the name is its own.
+    pub(super) fn own_address_for(&self, services: &ServiceIndex, name: &MeshName) -> Option<Ipv4Addr> {
+        self.own_address.filter(|_| self.is_own_instance(services, name))
+    }
+
+    /// Allocates the virtual IP of a name.
+    pub(super) fn virtual_ip(&self, name: &MeshName) -> Ipv4Addr {
+        self.addresses.of(&name.key())
     }
 
     /// The name with this virtual IP. The application may have it from a proxy before this one, or from another application.
@@ -141,7 +145,7 @@ impl MeshNames {
             let address = address.to_string();
             snapshot.is_loaded(host)
                 || if snapshot.is_loaded(&address) {
-                    self.namespace_of(host).is_some_and(|namespace| self.knows_namespace(namespace))
+                    self.domain.namespace_of(host).is_some_and(|namespace| self.knows_namespace(namespace))
                 } else {
                     !snapshot.needs_loading(&address)
                 }
@@ -159,13 +163,14 @@ impl MeshNames {
     }
 
     /// Whether the application has looked up a Service of this namespace, or is in it.
-    pub(super) fn knows_namespace(&self, namespace: &str) -> bool {
-        self.is_own_namespace(namespace) || self.addresses.any(|key| self.namespace_of(key) == Some(namespace))
+    fn knows_namespace(&self, namespace: &str) -> bool {
+        self.is_own_namespace(namespace) || self.addresses.any(|key| self.domain.namespace_of(key) == Some(namespace))
     }
 
-    /// The namespace of a Service's FQDN. The host of a `ServiceEntry` may look like one in another domain.
-    fn namespace_of<'a>(&self, host: &'a str) -> Option<&'a str> {
-        Some(host.strip_suffix(self.domain.as_str())?.strip_suffix(".svc.")?.rsplit_once('.')?.1)
+    /// Whether the address of an endpoint counts as its own. A workload may register any, which must not divert the connections of other namespaces.
+    pub(super) fn trusts_address(&self, endpoint: &EndpointConfig) -> bool {
+        let namespace = &endpoint.workload.namespace;
+        if endpoint.is_address_unverified { self.is_own_namespace(namespace) } else { self.knows_namespace(namespace) }
     }
 
     pub(super) fn is_own_namespace(&self, namespace: &str) -> bool {
@@ -174,8 +179,7 @@ impl MeshNames {
 }
 
 fn instance_names(ports: &[HostPort]) -> impl Iterator<Item = Cow<'_, str>> {
-    let endpoints = ports.iter().flat_map(|port| port.cluster.endpoints.iter());
-    endpoints.filter(|endpoint| !endpoint.is_remote_gateway()).map(EndpointConfig::instance_name)
+    ports.iter().flat_map(|port| port.cluster.local_endpoints()).map(EndpointConfig::instance_name)
 }
 
 /// Also the stopped instances, which each port lists: nginx does not start if one of its upstreams does not resolve.

@@ -7,14 +7,14 @@ use std::{net::SocketAddr, time::Duration};
 
 use types::names::service_of_host;
 
-use super::{CaptureState, CapturedRoutes};
+use super::{ApplicationState, CapturedRoutes};
 use crate::{
     downstream::{Destination, Instance},
     snapshot::ServiceIndex,
     tcp::request_line::LINE_TIMEOUT,
 };
 
-impl CaptureState {
+impl ApplicationState {
     /// The instance of a headless Service at an address. A workload may have any address, so one of another namespace counts
     /// only if DNS has given its address to a name of that namespace.
     pub(super) fn headless_instance(&self, services: &ServiceIndex, address: SocketAddr) -> Option<Destination> {

@@ -1,5 +1,7 @@
 //! The DNS records of the mesh's names. Source: Kubernetes' DNS-based service discovery specification.
 
+use std::collections::BTreeSet;
+
 use hickory_resolver::proto::{
     op::Query,
     rr::{
@@ -8,7 +10,10 @@ use hickory_resolver::proto::{
     },
 };
 
-use super::names::{MeshName, MeshNames};
+use super::{
+    ApplicationState,
+    names::{MeshName, MeshNames},
+};
 use crate::snapshot::{ServiceIndex, Snapshot};
 
 /// Instances are short-lived. Source: the default of the `kubernetes` plugin of `CoreDNS`.
@@ -33,8 +38,8 @@ pub(super) fn port_and_host(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix('_')?.split_once("._tcp.")
 }
 
-pub(super) fn find(names: &MeshNames, snapshot: &Snapshot, query: &Query) -> MeshRecords {
-    let services = snapshot.services();
+pub(super) fn find(state: &ApplicationState, snapshot: &Snapshot, query: &Query) -> MeshRecords {
+    let (names, services) = (&state.names, snapshot.services());
     let text = name_of(query);
     let data = match (query.query_type(), names.find(snapshot, &text)) {
         (RecordType::PTR, None) => ptr_record(names, snapshot, query.name()).map(|data| vec![data]),
@@ -47,9 +52,11 @@ pub(super) fn find(names: &MeshNames, snapshot: &Snapshot, query: &Query) -> Mes
         (RecordType::SRV, Some(name)) => Some(srv_records(services, &name, None)),
         (RecordType::A, Some(name)) => {
             let targets = MeshNames::targets(&name, services.ports(&name.host));
-            Some(targets.iter().map(|target| RData::A(names.address(services, target).into())).collect())
+            // Instances on different ports share the address of their host.
+            let addresses: BTreeSet<_> = targets.iter().map(|target| state.address_of(snapshot, target)).collect();
+            Some(addresses.into_iter().map(|address| RData::A(address.into())).collect())
         }
-        // A real AAAA or CNAME record would bypass the virtual IP.
+        // A real AAAA or CNAME record would bypass the mesh.
         (RecordType::AAAA | RecordType::CNAME, Some(_)) => Some(Vec::new()),
         (_, Some(name)) if name.is_service => Some(Vec::new()),
         (_, Some(_)) => return MeshRecords::NameOnly,

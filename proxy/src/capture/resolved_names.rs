@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{CalledInstance, Egress};
+use super::{Egress, InstancePort, real_addresses::Pins};
 
 const HOT_RESTART_NAME: &str = "resolved names";
 
@@ -21,7 +21,10 @@ struct ResolvedNames {
     external: Vec<(IpAddr, Vec<String>)>,
     /// The instances that were called by address.
     #[serde(default)]
-    instances: Vec<(SocketAddr, CalledInstance)>,
+    instances: Vec<(SocketAddr, InstancePort)>,
+    /// The real addresses that the names of instances have resolved to.
+    #[serde(default)]
+    pins: Pins,
     /// The hosts and addresses that were used without a subscription.
     #[serde(default)]
     used: Vec<Box<str>>,
@@ -37,9 +40,15 @@ impl Egress {
         let external =
             external.map(|(address, names)| (address, names.iter().rev().map(ToString::to_string).collect()));
         let instances = self.state.called_instances.iter().collect();
-        let used = self.state.used_hosts.iter().flat_map(|used| used.iter()).map(|(host, ())| host).collect();
-        let names =
-            ResolvedNames { mesh: self.state.names.addresses.hosts(), external: external.collect(), instances, used };
+        let used =
+            self.state.used_hosts.iter().chain(self.state.used_addresses.iter()).map(|(host, ())| host).collect();
+        let names = ResolvedNames {
+            mesh: self.state.names.addresses.hosts(),
+            external: external.collect(),
+            instances,
+            pins: self.state.pins.lock().clone(),
+            used,
+        };
         self.state.hot_restart.save(HOT_RESTART_NAME, &names)
     }
 
@@ -48,8 +57,9 @@ impl Egress {
     /// # Errors
     /// They cannot be read.
     pub fn load_names(&self) -> io::Result<()> {
-        let ResolvedNames { mesh, external, instances, used } =
+        let ResolvedNames { mesh, external, instances, pins, used } =
             self.state.hot_restart.load(HOT_RESTART_NAME)?.unwrap_or_default();
+        self.state.pins.lock().extend(pins);
         for (address, instance) in instances {
             self.state.called_instances.insert(address, instance);
         }

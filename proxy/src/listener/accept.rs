@@ -33,7 +33,7 @@ use super::{
     serve::ActiveConnection,
 };
 use crate::{
-    capture::{CaptureState, redirected_from, respond_to_probe},
+    capture::{ApplicationState, redirected_from, respond_to_probe},
     downstream::Downstream,
     reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
     telemetry::peer_metadata,
@@ -60,7 +60,7 @@ pub(crate) struct AcceptLoop {
     /// Whether the proxy runs under `meshstore run`.
     pub(super) has_application: bool,
     /// Only for the listener of an application's outbound connections, which the kernel redirects to it or `CONNECT` opens.
-    pub(crate) captured: Option<Arc<CaptureState>>,
+    pub(crate) application: Option<Arc<ApplicationState>>,
     /// Only if the listener is for some users of this host.
     pub(super) users: Option<LocalUsers>,
     pub(super) rejections: RejectionReporter,
@@ -135,7 +135,7 @@ impl AcceptLoop {
     fn check_user(&self, stream: &TcpStream, client: SocketAddr) -> Result<(), UserRejected> {
         let Some(users) = &self.users else { return Ok(()) };
         // The kernel redirects only the connections of the captured user.
-        if self.captured.as_ref().is_some_and(|captured| captured.original_dst(stream).is_some()) {
+        if self.application.as_ref().is_some_and(|state| state.original_dst(stream).is_some()) {
             return Ok(());
         }
         users.check(client, stream.local_addr()?)
@@ -175,9 +175,9 @@ impl AcceptLoop {
         }
         let chain = chain.ok_or(CloseReason::NoChain)?.clone();
         let destination = self
-            .captured
+            .application
             .as_ref()
-            .and_then(|captured| Some(captured.destination(&self.shared, captured.original_dst(&stream)?)));
+            .and_then(|state| Some(state.destination(&self.shared, state.original_dst(&stream)?)));
         // Boxed, so that the future of every connection does not grow by the handshake.
         let secured = Box::pin(self.tls_handshake(&generation, &chain, stream)).await?;
         let Some(SecuredConnection { io, identity, certificate, binding, server_name, metadata }) = secured else {

@@ -41,7 +41,7 @@ use xds::{Direction, DownstreamTls, ListenerConfig, SecretContent};
 
 use self::{rejections::RejectionReporter, tls_acceptor::TlsServer};
 use crate::{
-    capture::CaptureState,
+    capture::ApplicationState,
     upstream::{SLOW_KEEPALIVE, keep_alive},
     worker::{ProxyShared, Workers},
 };
@@ -165,7 +165,7 @@ struct FailedListener {
 pub(crate) struct Listeners {
     shared: Arc<ProxyShared>,
     /// Only with `outbound`.
-    captured: Option<Arc<CaptureState>>,
+    application: Option<Arc<ApplicationState>>,
     hot_restart: HotRestart,
     /// The listener of the workload's outgoing connections.
     outbound: Option<SocketAddr>,
@@ -181,10 +181,10 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn new(shared: Arc<ProxyShared>, captured: Option<Arc<CaptureState>>, config: &Config) -> Self {
+    pub(crate) fn new(shared: Arc<ProxyShared>, application: Option<Arc<ApplicationState>>, config: &Config) -> Self {
         Self {
             shared,
-            captured,
+            application,
             hot_restart: config.hot_restart.clone(),
             outbound: config.outbound_listener(),
             has_application: config.application.is_some(),
@@ -215,8 +215,8 @@ impl Listeners {
         self.application_listening.take_if(|listening| listening.is_cancelled());
         let now = Instant::now();
         for config in configured {
-            if let Some(captured) = self.captured.as_ref().filter(|_| self.outbound == Some(config.address)) {
-                captured.configure(config);
+            if let Some(application) = self.application.as_ref().filter(|_| self.outbound == Some(config.address)) {
+                application.configure(config);
             }
             match self.open.get(&config.name) {
                 Some(listener) => {
@@ -290,7 +290,7 @@ impl Listeners {
     fn open(&self, workers: &Workers, config: &Arc<ListenerConfig>) -> io::Result<OpenListener> {
         let is_outbound = self.outbound == Some(config.address);
         let outlives_drain = is_outbound && self.has_application;
-        let state = self.captured.as_ref().filter(|_| is_outbound);
+        let state = self.application.as_ref().filter(|_| is_outbound);
         let captured = state.filter(|state| state.is_captured());
         let sockets = match captured {
             Some(captured) => captured.listeners()?,
@@ -333,7 +333,7 @@ impl Listeners {
                 removed: removed.clone(),
                 removal_grace,
                 has_application: self.has_application,
-                captured: state.cloned(),
+                application: state.cloned(),
                 users: self.users_of(config, captured),
                 rejections: RejectionReporter::default(),
             };
@@ -344,7 +344,7 @@ impl Listeners {
     }
 
     /// The users that may connect to a listener. `None` if it does not use the workload's identity, or if it is meant for all.
-    fn users_of(&self, config: &ListenerConfig, captured: Option<&Arc<CaptureState>>) -> Option<LocalUsers> {
+    fn users_of(&self, config: &ListenerConfig, captured: Option<&Arc<ApplicationState>>) -> Option<LocalUsers> {
         let is_local = config.direction == Direction::Outbound && config.address.ip().to_canonical().is_loopback();
         let named = self.users.clone().filter(|_| is_local)?;
         match captured {

@@ -75,15 +75,15 @@ impl ActiveConnection<'_> {
     pub(super) async fn serve(&mut self, mut io: Io) -> Result<(), CloseReason> {
         let chain = self.chain.clone();
         self.run_network_filters(&chain).await?;
-        let AcceptLoop { shared, captured, .. } = self.listener;
-        if let (Some(config), Some(state), Io::Plain(stream)) = (chain.http(), captured, &mut io)
+        let AcceptLoop { shared, application, .. } = self.listener;
+        if let (Some(config), Some(state), Io::Plain(stream)) = (chain.http(), application, &mut io)
             && self.downstream.destination.is_none()
             && config.upgrades.connect
         {
             let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &self.downstream.info };
             self.downstream.destination = Box::pin(connect::accept(routes, stream)).await?;
         }
-        let socket = match (&chain.terminal, captured.as_ref().zip(self.downstream.destination.as_ref()), &io) {
+        let socket = match (&chain.terminal, application.as_ref().zip(self.downstream.destination.as_ref()), &io) {
             (TerminalFilter::Http(config), Some((state, original_destination)), Io::Plain(stream)) => {
                 let client = self.downstream.info.clone();
                 let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &client };
@@ -261,9 +261,9 @@ impl ActiveConnection<'_> {
     /// Fails if the current routes have revoked the access of an outbound TCP connection.
     async fn check_route(&mut self) -> Result<(), CloseReason> {
         let Some(cluster) = &self.tcp_cluster else { return Ok(()) };
-        let AcceptLoop { shared, captured, .. } = self.listener;
+        let AcceptLoop { shared, application, .. } = self.listener;
         let chain = self.config().chain(&self.inspected).ok_or(CloseReason::NoChain)?.clone();
-        let is_allowed = match (&chain.terminal, captured.as_ref().zip(self.downstream.destination.as_mut())) {
+        let is_allowed = match (&chain.terminal, application.as_ref().zip(self.downstream.destination.as_mut())) {
             (TerminalFilter::Tcp(config), _) => !shared.snapshot.load().revokes_connection(config, cluster),
             (TerminalFilter::Http(config), Some((state, destination))) => {
                 let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &self.downstream.info };

@@ -77,6 +77,11 @@ impl Snapshot {
         let host = host_of_authority(authority);
         loaded.table(host).is_none() && loaded.base.on_demand.as_ref().is_some_and(|domains| domains.contains(host))
     }
+
+    /// Whether the mesh has this port of a host, or may have it once that is loaded.
+    pub(crate) fn may_have_port(&self, host: &str, port: u16) -> bool {
+        self.services().port(host, port).is_some() || self.needs_loading(host)
+    }
 }
 
 /// The hosts that calls wait for, on their way from the workers to the xDS client.

@@ -81,11 +81,32 @@ impl Cluster {
 
     /// The endpoint of an instance, whatever its health: the request is addressed to that instance.
     pub(crate) fn instance(&self, instance: &Instance) -> Option<&Arc<Endpoint>> {
-        let address = match instance {
-            Instance::Named(name) => self.endpoints.iter().find(|endpoint| endpoint.instance_name() == **name)?.address,
-            Instance::At(address) => *address,
-        };
+        let address = self.endpoint_of(instance)?.address;
         self.balancer.endpoints().find(|endpoint| endpoint.id() == address.into())
+    }
+
+    /// What EDS says about an instance.
+    pub(crate) fn endpoint_of(&self, instance: &Instance) -> Option<&EndpointConfig> {
+        match instance {
+            Instance::Named(name) => self.local_endpoints().find(|one| one.instance_name() == **name),
+            Instance::At(address) => self.local_endpoints().find(|one| one.address == *address),
+            Instance::Resolved { name, address } => {
+                let has_address =
+                    |one: &&EndpointConfig| (one.address.ip(), one.workload_port()) == (address.ip(), address.port());
+                let candidates = || self.local_endpoints().filter(has_address);
+                // A successor gets the calls, as without the mesh. One whose sidecar is on another port may only share the host.
+                let may_return = || self.config.instance_names.iter().any(|stored| **stored == **name);
+                candidates()
+                    .find(|one| one.instance_name() == **name)
+                    .or_else(|| candidates().find(|one| one.address == *address))
+                    .or_else(|| candidates().next().filter(|_| !may_return()))
+            }
+        }
+    }
+
+    /// The endpoints that are not behind an east-west gateway.
+    pub(crate) fn local_endpoints(&self) -> impl Iterator<Item = &EndpointConfig> {
+        self.endpoints.iter().filter(|one| !one.is_remote_gateway())
     }
 
     /// Chooses the endpoint of a connection that is not HTTP, for the client at `source`. Those in `tried` come last.

@@ -63,7 +63,8 @@ async fn etcd_elects_another_leader() {
     hosts[0].expect(&etcdctl((leader + 2) % 3, "get before --print-value-only"), "1").await;
 }
 
-/// The primary learns the addresses of its replicas from their connections, and Sentinel reports them to clients.
+/// The primary learns the addresses of its replicas from their connections, and Sentinel reports them to clients. It knows the first primary by its name,
+/// and must not take that for a third server.
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_sentinel_promotes_a_replica() {
     let Some(mut hosts) = three_hosts("redis,sentinel").await else { return };
@@ -75,14 +76,18 @@ async fn redis_sentinel_promotes_a_replica() {
     }
     hosts[0].apply(&headless("redis", &[6379])).await;
     hosts[0].apply(&headless("sentinel", &[26379])).await;
-    let redis = "meshstore run --service redis --protocol tcp --port 6379 -- ./redis-server --protected-mode no \
-                 --repl-diskless-sync-delay 0";
-    hosts[1].start("redis", redis);
-    hosts[2].start("redis", &format!("{redis} --replicaof 10.0.0.2 6379"));
+    let redis = |name: &str, primary: &str| {
+        format!(
+            "meshstore run --service redis --name {name} --protocol tcp --port 6379 -- ./redis-server --protected-mode no \
+             --repl-diskless-sync-delay 0 --replicaof {primary}"
+        )
+    };
+    hosts[1].start("redis", &redis("one", "no one"));
+    hosts[2].start("redis", &redis("two", "10.0.0.2 6379"));
     hosts[0].expect(&as_shop("redis-cli -h 10.0.0.2 set key value"), "OK").await;
     hosts[0].expect(&as_shop("redis-cli -h 10.0.0.3 get key"), "value").await;
-    let settings =
-        "protected-mode no\nsentinel monitor main 10.0.0.2 6379 1\nsentinel down-after-milliseconds main 2000\n";
+    let settings = "protected-mode no\nsentinel resolve-hostnames yes\nsentinel monitor main one.redis 6379 1\n\
+         sentinel down-after-milliseconds main 2000\n";
     hosts[0].write("settings", settings);
     hosts[0].run("cp settings sentinel.conf").await.unwrap();
     hosts[0].serve("sentinel", "--protocol tcp --port 26379 -- ./redis-server sentinel.conf --sentinel").await;
@@ -93,6 +98,10 @@ async fn redis_sentinel_promotes_a_replica() {
     hosts[1].terminate("redis").await;
     hosts[0].expect(&sentinel("get-master-addr-by-name main"), "10.0.0.3\n6379").await;
     hosts[0].expect(&as_shop("redis-cli -h 10.0.0.3 set key other"), "OK").await;
+
+    hosts[1].start("redis", &redis("one", "two.redis 6379"));
+    hosts[0].expect(&as_shop("redis-cli -h one.redis get key"), "other").await;
+    hosts[0].expect(&format!("{} | grep -A1 -x ip | xargs", sentinel("replicas main")), "ip 10.0.0.2").await;
 }
 
 /// The primary allows its replica by address, and a client with two hosts finds the one that accepts writes.

@@ -1,6 +1,7 @@
 //! The name of an instance, `INSTANCE.SERVICE`, while it stops, is replaced or has yet to start, and the addresses behind it.
 
 use harness::{Requirement, eventually, skip};
+use types::virtual_ip;
 
 use super::{
     host::{Host, User},
@@ -100,12 +101,10 @@ async fn an_address_from_another_application_stays_in_the_mesh() {
     second.write("index.html", "outside");
     second.start("outside", "python3 -m http.server 8080");
     second.expect("curl --silent http://240.1.2.3:8080/", "outside").await;
-    let mut addresses = vec!["10.0.0.1".to_owned()];
-    for name in ["web", "one.web"] {
-        let resolve = format!("meshstore run --service shop -- getent hosts {name}");
-        let found = eventually(name, || async { second.run(&resolve).await.ok() }).await;
-        addresses.extend(found.split(' ').next().map(str::to_owned));
-    }
+    second.expect("meshstore run --service shop -- getent hosts one.web | cut -d ' ' -f 1", "10.0.0.1").await;
+    let host = "web.default.svc.cluster.local";
+    let virtual_ips = [virtual_ip::of(host), virtual_ip::of(&virtual_ip::instance_key("one", host))];
+    let addresses: Vec<_> = virtual_ips.iter().map(ToString::to_string).chain(["10.0.0.1".to_owned()]).collect();
     // Without preloaded hosts, a sidecar uses on-demand xDS as in a large mesh.
     for preloaded in [50, 0] {
         let run = format!("meshstore run --service shop --limit preloaded-hosts-max={preloaded} --");

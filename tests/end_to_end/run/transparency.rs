@@ -854,6 +854,51 @@ async fn the_egress_policy_terminates_a_udp_flow() {
     harness::eventually("no response", || async { host.log("sender").contains("blocked").then_some(()) }).await;
 }
 
+/// `serve` prints the port of each datagram. `call` uses one socket for an allowed port, another one, and the allowed one again.
+const TWO_PORTS: &str = "import select, socket, sys
+if sys.argv[1] == 'call':
+    udp = socket.socket(type=socket.SOCK_DGRAM)
+    for port in 7001, 7002, 7001:
+        udp.sendto(b'a', ('10.0.0.1', port))
+        port == 7001 and udp.recv(1)
+    sys.exit()
+servers = [socket.socket(type=socket.SOCK_DGRAM) for _ in range(2)]
+for server, port in zip(servers, (7002, 7001)):
+    server.bind(('', port))
+print('listening', flush=True)
+while True:
+    server = select.select(servers, [], [])[0][0]
+    print(server.getsockname()[1], flush=True)
+    server.sendto(*server.recvfrom(1))
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_egress_policy_checks_each_port_of_a_udp_flow() {
+    let Some([mut first, second]) = two_hosts(User::Nobody).await else { return };
+    // Its address makes a sidecar of a large mesh ask the control plane about those of its network.
+    first.serve("web", "--port 8080 -- python3 web.py").await;
+    first
+        .apply(
+            "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: allowed},
+ spec: {hosts: [allowed.test], addresses: [10.0.0.1], ports: [{number: 7001, name: tcp, protocol: TCP}], resolution: NONE}}",
+        )
+        .await;
+    first.apply(REGISTRY_ONLY).await;
+    first.write("ports.py", TWO_PORTS);
+    second.write("ports.py", TWO_PORTS);
+    first.start("outside", "python3 ports.py serve");
+    first.printed("outside", "listening").await;
+    second.expect("meshstore run --service shop -- curl --silent 10.0.0.1:15012 | cut -c 1-10", "no service").await;
+    for preloaded in [50, 0] {
+        let run =
+            format!("meshstore run --service shop --limit preloaded-hosts-max={preloaded} -- python3 ports.py call");
+        second.run(&run).await.unwrap();
+    }
+    let all_arrived = || async { (first.log("outside").matches("7001").count() == 4).then_some(()) };
+    harness::eventually("four datagrams", all_arrived).await;
+    assert!(!first.log("outside").contains("7002"));
+}
+
 /// Echoes on the ports 7101 and 7102.
 const TCP_ECHO: &str = "import socketserver, threading
 class Echo(socketserver.BaseRequestHandler):

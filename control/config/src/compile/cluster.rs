@@ -33,12 +33,13 @@ use resources::{
     kinds::{
         config_map::MeshConfig,
         destination_rule::{ConnectionPoolSettings, SimpleLb, Subset},
+        instance_name::InstanceName,
         service::Service,
     },
 };
 use types::{
     TrustDomain,
-    names::{CLUSTER_DNS_KEY, DISCOVERY_METADATA, INSTANCE_NAMES_KEY, PASSTHROUGH_CLUSTER},
+    names::{CLUSTER_DNS_KEY, DISCOVERY_METADATA, INSTANCE_ADDRESSES_KEY, INSTANCE_NAMES_KEY, PASSTHROUGH_CLUSTER},
 };
 
 use super::{
@@ -145,13 +146,20 @@ fn set_dns_records(cluster: &mut Cluster, destination: &Destination<'_>) {
     cluster.metadata.get_or_insert_default().filter_metadata.insert(DISCOVERY_METADATA.to_owned(), records);
 }
 
-/// The names that resolve without an endpoint. Envoy has no DNS proxy, and would drain the cluster's connections for each new name.
-fn instance_names(Destination { host, caller, snapshot, .. }: &Destination<'_>) -> Option<(&'static str, Value)> {
+/// The names that resolve without an endpoint, and their addresses. Envoy has no DNS proxy, and would drain the cluster's connections for each new name.
+fn instance_names(Destination { host, port, caller, snapshot, .. }: &Destination<'_>) -> Vec<(&'static str, Value)> {
     if caller.is_envoy {
-        return None;
+        return Vec::new();
     }
-    let names: Vec<_> = named_instances(snapshot, host).into_iter().map(|(name, _)| name).collect();
-    (!names.is_empty()).then(|| (INSTANCE_NAMES_KEY, string_value(&names.join(","))))
+    let instances = named_instances(snapshot, host);
+    let names = instances.iter().map(|(name, _)| (*name).to_owned());
+    let addresses = instances.iter().filter_map(|(name, stored)| {
+        Some(format!("{name}={}", stored.spec::<InstanceName>()?.address_at(port.number)?))
+    });
+    let lists: [(_, Vec<_>); 2] =
+        [(INSTANCE_NAMES_KEY, names.collect()), (INSTANCE_ADDRESSES_KEY, addresses.collect())];
+    let filled = lists.into_iter().filter(|(_, items)| !items.is_empty());
+    filled.map(|(key, items)| (key, string_value(&items.join(",")))).collect()
 }
 
 /// The cluster through which an `AUTO_PASSTHROUGH` gateway forwards mTLS. It is named after the SNI that sidecars send.

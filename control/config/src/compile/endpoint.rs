@@ -15,7 +15,7 @@ use resources::{
     kinds::{
         destination_rule::{Distance, Locality},
         peer_authentication::MutualTlsMode,
-        workload_entry::{PROXYLESS_LABEL, WorkloadEntry, app_ports},
+        workload_entry::{PROXYLESS_LABEL, WorkloadEntry},
     },
     selects,
 };
@@ -102,7 +102,7 @@ fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a Worklo
     workloads.sort_by_key(|(_, workload, _)| !host.is_ready(workload));
     for (id, workload, number) in workloads {
         let accepts_tls = terminates_mtls(policies, port, workload, number);
-        let app_port = app_port(workload, number).filter(|app_port| *app_port != number);
+        let app_port = workload.app_port(number).filter(|app_port| *app_port != number);
         let mut endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls, app_port);
         // It stays an endpoint, so that callers of its address know its identity.
         if !host.is_ready(workload) {
@@ -151,13 +151,7 @@ fn policy_ports(port: &Port, workload: &WorkloadEntry, number: u16) -> [u16; 2] 
         ResolvedTargetPort::Number(target) => target,
         ResolvedTargetPort::Name(_) => number,
     };
-    [app_port(workload, number).unwrap_or(target), number]
-}
-
-/// The port of a registered workload behind the port `number` of its proxy.
-fn app_port(workload: &WorkloadEntry, number: u16) -> Option<u16> {
-    let mut registered = app_ports(&workload.labels);
-    registered.find(|(name, _)| workload.ports.get(*name) == Some(&number.into())).map(|(_, port)| port)
+    [workload.app_port(number).unwrap_or(target), number]
 }
 
 fn endpoint(

@@ -38,7 +38,7 @@ use crate::{
     mesh::{
         Host, Mesh, Port, Read,
         gateway_api::Resolver,
-        namespace_trust::{is_from_untrusted_namespace, is_tenant_of_other, namespace_of_host},
+        namespace_trust::{is_from_untrusted_namespace, is_tenant_of_other},
         record_read,
         sidecars::SidecarScope,
         virtual_services::BoundVirtualService,
@@ -154,8 +154,7 @@ impl<'a> Router<'a> {
         let candidates = host_names.candidates(name, caller, &snapshot.domain);
         let services = candidates.iter().flat_map(|name| registry.named(name)).filter(|host| host.is_service());
         let pod = workload_addresses.pod(name, snapshot).map(|pod| pod.id().namespace.as_str());
-        let mut owners =
-            services.map(|host| host.namespace()).chain(pod).chain(namespace_of_host(name, &snapshot.domain));
+        let mut owners = services.map(|host| host.namespace()).chain(pod).chain(snapshot.domain.namespace_of(name));
         !owners.any(|owner| is_from_untrusted_namespace(snapshot, stored, owner))
     }
 

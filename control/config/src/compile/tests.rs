@@ -781,7 +781,8 @@ fn the_cluster_domain_is_a_setting_that_renames_all_services() {
 fn an_instance_name_changes_the_cluster_of_our_sidecar_but_not_that_of_an_envoy() {
     let service =
         "{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, ports: [{port: 1}]}}";
-    let name = "{apiVersion: meshstore.io/v1, kind: InstanceName, metadata: {name: db-0.db}}";
+    let name =
+        "{apiVersion: meshstore.io/v1, kind: InstanceName, metadata: {name: db-0.db}, spec: {address: 10.0.0.7}}";
     let proxies = [false, true].map(|is_envoy| Proxy { is_envoy, ..sidecar("client") });
     let before = compiled(mesh(service));
     let configs = proxies.each_ref().map(|proxy| before.for_proxy(proxy, None));
@@ -790,7 +791,8 @@ fn an_instance_name_changes_the_cluster_of_our_sidecar_but_not_that_of_an_envoy(
         let [old, new] = [last, &after.for_proxy(proxy, Some(last))]
             .map(|config| cluster(config, "outbound|1||db.default.svc.cluster.local"));
         assert_eq!(old == new, proxy.is_envoy);
-        let names = xds::ClusterConfig::compile(new).expect("supported").instance_names;
-        assert_eq!(names.join(","), if proxy.is_envoy { "" } else { "db-0" });
+        let config = xds::ClusterConfig::compile(new).expect("supported");
+        let expected = if proxy.is_envoy { "[] {}" } else { r#"["db-0"] {"db-0": 10.0.0.7}"# };
+        assert_eq!(format!("{:?} {:?}", config.instance_names, config.instance_addresses), expected);
     }
 }

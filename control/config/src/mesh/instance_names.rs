@@ -1,14 +1,15 @@
 //! The names of instances that resolve also while those are not registered.
 //!
-//! - A workload gets one in each Service that selects it.
+//! - A workload gets one in each Service that selects it, with its last address.
 //! - Only those that workloads have created are ever deleted: with their Service, or the oldest of too many stopped instances.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use resources::{
     Id, Kind, Resource, Spec, StoredResource, Typed,
     kinds::{instance_name::InstanceName, workload_entry::WorkloadEntry},
 };
+use types::names::UNVERIFIED_ADDRESS_LABEL;
 
 use super::{Changes, Host, Mesh, Read, Snapshot};
 
@@ -43,11 +44,26 @@ pub(crate) fn registered_name<'a>(id: &'a Id, workload: &WorkloadEntry) -> &'a s
     name.unwrap_or(&id.name)
 }
 
+/// What a workload's `InstanceName` says. It has the address only if that is verified, and if the Service maps no port to another number.
+fn spec_for(host: &Host, workload: &WorkloadEntry) -> InstanceName {
+    let served = host.ports.iter().filter_map(|port| Some((port.number, port.at(workload)?)));
+    let is_direct = served.clone().all(|(number, target)| workload.app_port(target).unwrap_or(target) == number);
+    let ports: Vec<_> = served.map(|(number, _)| number.into()).collect();
+    let is_verified = !workload.labels.contains_key(UNVERIFIED_ADDRESS_LABEL);
+    if is_direct && is_verified && !ports.is_empty() && workload.address.parse::<Ipv4Addr>().is_ok() {
+        InstanceName { address: workload.address.clone(), ports }
+    } else {
+        InstanceName::default()
+    }
+}
+
 /// How the `InstanceName`s have to change for one workload.
 #[derive(Debug, Default)]
 pub struct InstanceNameChanges<'a> {
     /// Those that it lacks.
     pub created: Vec<Resource>,
+    /// Those whose address has changed, each with the stored one.
+    pub updated: Vec<(Resource, &'a StoredResource)>,
     /// Those of stopped instances that exceed the limit.
     pub evicted: Vec<&'a StoredResource>,
 }
@@ -59,11 +75,22 @@ impl Mesh {
         let Some(workload) = WorkloadEntry::of(&entry.spec) else { return changes };
         let instance = registered_name(&entry.id, workload);
         for host in self.registry.serving(&entry.id.namespace, &workload.labels) {
-            let id = InstanceName::id(instance, host.stored.id());
-            if !host.is_service() || self.snapshot.get(&id).is_some() {
+            if !host.is_service() {
                 continue;
             }
-            let name = Resource::new(id, Spec::InstanceName(InstanceName {}));
+            let id = InstanceName::id(instance, host.stored.id());
+            let name = Resource::new(id, Spec::InstanceName(spec_for(host, workload)));
+            if let Some(stored) = self.snapshot.get(&name.id) {
+                // Workloads of two service accounts may have one name, and would overwrite each other's address forever.
+                let is_namesake = |(id, other): &(Option<&Id>, &WorkloadEntry)| {
+                    id.is_some_and(|id| *id != entry.id && registered_name(id, other) == instance)
+                };
+                let has_changed = stored.is_by_workload && stored.resource.spec != name.spec;
+                if has_changed && !host.endpoints().iter().any(is_namesake) {
+                    changes.updated.push((name, stored));
+                }
+                continue;
+            }
             // A workload's name may be too long for a DNS label.
             let [errors, _] = name.validate();
             if errors.is_empty() {
@@ -119,7 +146,10 @@ mod tests {
     /// Adds names in this order. An administrator has applied those that begin with `applied`.
     fn with_names(mut snapshot: Snapshot, names: &[&str]) -> Snapshot {
         for (name, at) in names.iter().zip(10..) {
-            let name = Resource::new(Id::new(Kind::InstanceName, "default", name), Spec::InstanceName(InstanceName {}));
+            let name = Resource::new(
+                Id::new(Kind::InstanceName, "default", name),
+                Spec::InstanceName(InstanceName::default()),
+            );
             let is_by_workload = !name.id.name.starts_with("applied");
             snapshot
                 .replace(StoredResource { is_by_workload, ..StoredResource::new(name, revision(at), revision(at)) });
@@ -132,7 +162,7 @@ mod tests {
         let names = ["running.db", "applied.db", "older.db", "newer.db", "other.peers"];
         let mesh = Mesh::new(with_names(mesh(&format!("{SERVICES}{}", entry("running"))), &names), None);
         let changes = |name: &str| {
-            let InstanceNameChanges { created, evicted } =
+            let InstanceNameChanges { created, evicted, .. } =
                 mesh.instance_name_changes(&read(&entry(name))[0].resource, 1);
             let created = created.into_iter().map(|name| format!("+{}", name.id.name));
             created.chain(evicted.iter().map(|stored| format!("-{}", stored.id().name))).collect::<Vec<_>>()
@@ -140,6 +170,30 @@ mod tests {
         assert_eq!(changes("new"), ["+new.db", "+new.peers", "-older.db"]);
         assert_eq!(changes("older"), ["+older.peers"]);
         assert_eq!(changes(&"a".repeat(64)), [""; 0]);
+    }
+
+    #[test]
+    fn a_name_has_the_last_address_at_which_its_ports_reach_the_instance() {
+        let mapped = "{apiVersion: v1, kind: Service, metadata: {name: mapped},
+            spec: {selector: {app: db}, ports: [{port: 80, targetPort: 1}]}}";
+        let namesake =
+            istio("WorkloadEntry", "twin.other", "address: 10.0.0.2, serviceAccount: other, labels: {app: db}");
+        let snapshot = mesh(&format!("{SERVICES}{mapped}\n---\n{namesake}"));
+        let mesh = Mesh::new(with_names(snapshot, &["one.db", "applied.db", "twin.db"]), None);
+        let addresses = |entry: &str| {
+            let InstanceNameChanges { created, updated, .. } = mesh.instance_name_changes(&read(entry)[0].resource, 9);
+            let names = updated.into_iter().map(|(name, _)| name).chain(created);
+            let address = |name: Resource| {
+                let InstanceName { address, ports } = InstanceName::of(&name.spec).expect("a name");
+                (!address.is_empty()).then(|| format!("{} {address} {ports:?}", name.id.name))
+            };
+            names.filter_map(address).collect::<Vec<_>>()
+        };
+        assert_eq!(addresses(&entry("one")), ["one.db 10.0.0.1 [1]", "one.peers 10.0.0.1 [2]"]);
+        assert_eq!(addresses(&entry("applied")), ["applied.peers 10.0.0.1 [2]"]);
+        assert_eq!(addresses(&entry("twin")), ["twin.peers 10.0.0.1 [2]"]);
+        let unverified = entry("one").replace("app: db", &format!("app: db, {UNVERIFIED_ADDRESS_LABEL}: 'true'"));
+        assert_eq!(addresses(&unverified), [""; 0]);
     }
 
     #[test]

@@ -7,7 +7,6 @@
 use resources::{
     Id, Kind, ROOT_NAMESPACE, Resource, StoredResource, covers, kinds::editor_grant::EditorGrant, visible,
 };
-use types::ClusterDomain;
 
 use super::Snapshot;
 
@@ -50,20 +49,12 @@ pub(super) fn namespace_local_export_to(
     export_to: &[String],
 ) -> Option<Vec<String>> {
     let own = entry.id().namespace.as_str();
-    if !entry.resource.is_from_kubernetes()
-        || own == ROOT_NAMESPACE
-        || namespace_of_host(host, &entry.domain) == Some(own)
-    {
+    if !entry.resource.is_from_kubernetes() || own == ROOT_NAMESPACE || entry.domain.namespace_of(host) == Some(own) {
         return None;
     }
     let cluster = format!("*.{}", entry.domain);
     let only = if visible(export_to, own, own) { "." } else { "~" };
     (covers(&cluster, host) || covers(host, &cluster)).then(|| vec![only.to_owned()])
-}
-
-/// The namespace of a host such as `reviews.shop.svc.cluster.local`, or of an instance below it.
-pub fn namespace_of_host<'a>(host: &'a str, domain: &ClusterDomain) -> Option<&'a str> {
-    Some(host.strip_suffix(domain.as_str())?.strip_suffix(".svc.")?.rsplit_once('.')?.1)
 }
 
 fn find<'a>(snapshot: &'a Snapshot, namespace: &str) -> Option<&'a Resource> {

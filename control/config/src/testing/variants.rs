@@ -76,7 +76,7 @@ pub const RESOURCES: &[(&str, &str, &[&str])] = &[
             "hosts: [www.example.com], addresses: [10.9.0.0/24, 10.9.0.1], ports: [{number: 81, name: tcp}]",
         ],
     ),
-    ("meshstore.io/v1/InstanceName", "default/one.a", &[""]),
+    ("meshstore.io/v1/InstanceName", "default/one.a", &["", "address: 10.0.0.9"]),
     ("meshstore.io/v1/Rollout", "default/a", &["stable: v1, canary: v2", "stable: v2, canary: v3"]),
     ("networking.istio.io/v1/WorkloadEntry", "other/one", &["address: 10.0.0.9, labels: {app: a}"]),
     (

@@ -1,5 +1,7 @@
 //! `InstanceName`: a DNS name of a Service's instance that outlives the instance's registration.
 
+use std::net::Ipv4Addr;
+
 use super::{
     ConfigKind, Id, Kind, KindNames,
     check::{ResourceCheck, is_dns_label},
@@ -9,9 +11,14 @@ use crate::document::field::message;
 message! {
     /// Keeps the DNS name `INSTANCE.SERVICE` resolvable while that instance is not registered. Connections to it are refused meanwhile.
     ///
-    /// The resource has that name, and no fields. A workload creates it when it registers, if it has a `--name`; it is then deleted with its
-    /// Service. Apply one for an instance that has never run: that stays until you delete it.
-    InstanceName {}
+    /// The resource has that name. A workload creates and updates it when it registers, if it has a `--name`; it is then deleted with its
+    /// Service. Apply one for an instance that has never run: that stays as it is until you delete it.
+    InstanceName {
+        /// The IPv4 address that the name has under `meshstore run` while the instance is not registered. Default: a virtual IP.
+        address: String,
+        /// The ports of the Service that the instance has at that address. Default: all.
+        ports: Vec<u32>,
+    }
 }
 
 impl ConfigKind for InstanceName {
@@ -23,10 +30,30 @@ impl ConfigKind for InstanceName {
             let suggestion = "use two DNS labels, such as db-0.db, and leave namespace and domain out";
             check.error("metadata.name", "the name is not INSTANCE.SERVICE", suggestion);
         }
+        if !self.address.is_empty() && self.ip().is_none() {
+            let message = format!("{:?} is not the IPv4 address of a host", self.address);
+            check.error("spec.address", message, "write one such as 10.0.0.5, or leave it out for a virtual IP");
+        }
+        if self.address.is_empty() && !self.ports.is_empty() {
+            check.error("spec.ports", "ports need an address", "set spec.address, or leave them out");
+        }
+        for (index, port) in self.ports.iter().enumerate() {
+            check.port(format_args!("spec.ports[{index}]"), *port);
+        }
     }
 }
 
 impl InstanceName {
+    fn ip(&self) -> Option<Ipv4Addr> {
+        let is_unicast = |ip: &Ipv4Addr| !ip.is_unspecified() && !ip.is_multicast() && !ip.is_broadcast();
+        self.address.parse().ok().filter(is_unicast)
+    }
+
+    /// The address of the instance for a port of its Service.
+    pub fn address_at(&self, port: u16) -> Option<Ipv4Addr> {
+        self.ip().filter(|_| self.ports.is_empty() || self.ports.contains(&port.into()))
+    }
+
     /// The resource for an instance of a Service.
     pub fn id(instance: &str, service: &Id) -> Id {
         Id::new(Kind::InstanceName, &service.namespace, &format!("{instance}.{}", service.name))
@@ -49,8 +76,23 @@ mod tests {
         let too_long = format!("{}.db", "a".repeat(64));
         for (name, is_valid) in [("db-0.db", true), ("db", false), ("db-0.db.default", false), (&too_long, false)] {
             let id = Id::new(Kind::InstanceName, "default", name);
-            let [errors, _] = Resource::new(id, Spec::InstanceName(InstanceName {})).validate();
+            let [errors, _] = Resource::new(id, Spec::InstanceName(InstanceName::default())).validate();
             assert_eq!(errors.is_empty(), is_valid, "{name}");
         }
+    }
+
+    #[test]
+    fn the_address_is_that_of_an_ipv4_host() {
+        let errors = |address: &str, ports: &[u32]| {
+            let spec = Spec::InstanceName(InstanceName { address: address.into(), ports: ports.into() });
+            let [errors, _] = Resource::new(Id::new(Kind::InstanceName, "default", "db-0.db"), spec).validate();
+            errors.into_iter().map(|error| error.field).collect::<Vec<_>>()
+        };
+        assert_eq!(errors("10.0.0.1", &[80]), [""; 0]);
+        for address in ["db.example.com", "fd00::1", "0.0.0.0", "224.0.0.1"] {
+            assert_eq!(errors(address, &[]), ["spec.address"], "{address}");
+        }
+        assert_eq!(errors("", &[80]), ["spec.ports"]);
+        assert_eq!(errors("10.0.0.1", &[80, 65_536]), ["spec.ports[1]"]);
     }
 }

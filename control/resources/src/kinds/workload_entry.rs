@@ -119,6 +119,12 @@ impl WorkloadEntry {
         self.ports.get(name).copied()
     }
 
+    /// The port of its application behind the port `number` of its proxy.
+    pub fn app_port(&self, number: u16) -> Option<u16> {
+        let mut registered = app_ports(&self.labels);
+        registered.find(|(name, _)| self.ports.get(*name) == Some(&number.into())).map(|(_, port)| port)
+    }
+
     /// Its locality: from its field, else from its labels.
     pub fn locality(&self) -> Locality<'_> {
         if self.locality.is_empty() { Locality::of_labels(&self.labels) } else { Locality::parse(&self.locality) }

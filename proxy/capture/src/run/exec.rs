@@ -32,7 +32,7 @@ const RESPONSE_BYTES_MAX: u64 = 32 << 10;
 
 /// The names of an instance of `meshstore run`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct InstanceName {
+pub struct InstanceId {
     /// Its namespace in the mesh.
     pub namespace: String,
     /// Its service.
@@ -45,7 +45,7 @@ pub struct InstanceName {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RunningInstance {
     /// What it is called.
-    pub name: InstanceName,
+    pub name: InstanceId,
     /// The PID of `meshstore run`.
     pub pid: u32,
     context: ApplicationContext,
@@ -63,7 +63,7 @@ pub struct RunningInstances {
 }
 
 /// Starts the task that describes this instance to its user.
-pub(super) fn serve(name: InstanceName, context: ApplicationContext, tasks: &TaskGroup) -> io::Result<()> {
+pub(super) fn serve(name: InstanceId, context: ApplicationContext, tasks: &TaskGroup) -> io::Result<()> {
     let listener = UnixListener::from_std(abstract_socket::bind(NAME_PREFIX)?)?;
     let description = serde_json::to_vec(&RunningInstance { name, pid: std::process::id(), context })?;
     spawn(tasks, "exec", async move {

@@ -49,7 +49,7 @@ use self::{
 };
 pub use self::{
     application::SOCKET_ACTIVATION_WARNING,
-    exec::{InstanceName, RunningInstance, RunningInstances},
+    exec::{InstanceId, RunningInstance, RunningInstances},
     namespace_sockets::NamespaceSockets,
     network::{NetworkNamespace, NetworkSettings, check_support},
     sidecar::run_proxy_only,
@@ -65,7 +65,7 @@ const ABORT_DELAY: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub struct ApplicationSpec<'a> {
     /// The names by which `meshstore exec` finds it.
-    pub name: InstanceName,
+    pub name: InstanceId,
     /// The program and its arguments.
     pub command: &'a [OsString],
     /// They are added to its environment.

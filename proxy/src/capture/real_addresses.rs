@@ -1,0 +1,199 @@
+//! Resolves the name of an instance to its real address, which is the one that its servers see. Clustered software compares the two.
+//!
+//! - It does so only if a connection to that address reaches that instance. Otherwise the name has a virtual IP.
+//! - The address is then pinned to the name's Service: while that has a port, no other Service gets the connections to it. They never pass through.
+//! - Only the sidecar of `meshstore run` does this. Any other may restart without its application, and would lose the pins.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
+    sync::Once,
+};
+
+use serde::{Deserialize, Serialize};
+use types::virtual_ip;
+use xds::EndpointConfig;
+
+use super::{ApplicationState, names::MeshName};
+use crate::{
+    downstream::{Destination, Instance},
+    snapshot::{HostPort, Snapshot},
+};
+
+/// Pinned pairs of address and port. None is evicted, since the application may keep it. Further names get virtual IPs.
+const PINS_MAX: usize = 16_384;
+
+/// The real addresses that the application has from DNS.
+pub(super) type Pins = BTreeMap<SocketAddrV4, PinnedInstance>;
+
+/// The instance whose name has resolved to an address.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct PinnedInstance {
+    host: String,
+    name: String,
+    /// The address as it is registered. For one on loopback, the application has got the host's.
+    registered: Ipv4Addr,
+}
+
+impl PinnedInstance {
+    fn instance(&self, port: u16) -> Instance {
+        Instance::Resolved { name: self.name.as_str().into(), address: (self.registered, port).into() }
+    }
+
+    fn destination(&self, port: u16) -> Destination {
+        Destination::of_instance(self.instance(port), &self.host, port)
+    }
+
+    /// The endpoint that a connection to the pinned address reaches.
+    fn endpoint<'a>(&self, port: &'a HostPort) -> Option<&'a EndpointConfig> {
+        port.cluster.endpoint_of(&self.instance(port.number))
+    }
+
+    /// Whether the instance runs on another host, or has stopped and leaves no name.
+    fn has_left(&self, port: &HostPort) -> bool {
+        match port.cluster.endpoint_of(&Instance::Named(self.name.as_str().into())) {
+            Some(endpoint) => endpoint.address.ip() != self.registered,
+            None => !port.cluster.config.instance_names.contains(&self.name),
+        }
+    }
+}
+
+impl ApplicationState {
+    /// The address in the A record of a name.
+    pub(super) fn address_of(&self, snapshot: &Snapshot, name: &MeshName) -> Ipv4Addr {
+        if let Some(own) = self.names.own_address_for(snapshot.services(), name) {
+            return own;
+        }
+        // This comes first: it also records that the application knows the name's namespace, whose addresses count from now on.
+        let virtual_ip = self.names.virtual_ip(name);
+        self.pin_real_address(snapshot, name).unwrap_or(virtual_ip)
+    }
+
+    /// The real address of an instance, which is now pinned. `None` if the name needs a virtual IP.
+    fn pin_real_address(&self, snapshot: &Snapshot, name: &MeshName) -> Option<Ipv4Addr> {
+        static IS_FULL: Once = Once::new();
+        let instance = name.instance.as_deref().filter(|_| self.has_network_namespace())?;
+        let (registered, ports) = self.registered_address(snapshot, &name.host, instance)?;
+        let ip = if registered.is_loopback() { self.names.own_address? } else { registered };
+        let has_own_port = ports.iter().any(|port| self.own_ports.iter().any(|own| own.port() == port.number));
+        let reaches_own_listener = has_own_port && net::is_local_address(registered.into());
+        if reaches_own_listener || virtual_ip::contains(ip) {
+            return None;
+        }
+        let wanted = PinnedInstance { host: name.host.clone(), name: instance.to_owned(), registered };
+        let address = |port: &HostPort| SocketAddrV4::new(ip, port.number);
+        let mut pins = self.pins.lock();
+        let can_pin = |port: &&HostPort| {
+            let is_available = match pins.get(&address(port)) {
+                Some(pin) if pin.host == wanted.host => pin.name == wanted.name || pin.has_left(port),
+                Some(pin) if snapshot.may_have_port(&pin.host, port.number) => false,
+                _ => !self.belongs_to_other(snapshot, address(port).into(), &wanted, port),
+            };
+            is_available && wanted.endpoint(port).is_none_or(|reached| reached.instance_name() == instance)
+        };
+        if !ports.iter().all(can_pin) {
+            return None;
+        }
+        if pins.len() + ports.iter().filter(|port| !pins.contains_key(&address(port))).count() > PINS_MAX {
+            IS_FULL.call_once(|| {
+                tracing::warn!(max = PINS_MAX, "too many addresses of instances, new ones get virtual IPs");
+            });
+            return None;
+        }
+        pins.extend(ports.iter().map(|port| (address(port), wanted.clone())));
+        Some(ip)
+    }
+
+    /// The address of an instance, and the Service's ports that it has there. For a stopped one, the last ones.
+    fn registered_address<'a>(
+        &self,
+        snapshot: &'a Snapshot,
+        host: &str,
+        name: &str,
+    ) -> Option<(Ipv4Addr, Vec<&'a HostPort>)> {
+        let services = snapshot.services();
+        let named = Instance::Named(name.into());
+        let mut found = Vec::new();
+        for port in services.ports(host) {
+            let Some(endpoint) = port.cluster.endpoint_of(&named) else { continue };
+            let IpAddr::V4(ip) = endpoint.address.ip() else { return None };
+            // If the Service maps port 80 to 8080, port 80 of that host is another server's.
+            if endpoint.workload_port() != port.number || !self.names.trusts_address(endpoint) {
+                return None;
+            }
+            found.push((ip, port));
+        }
+        if found.is_empty() {
+            let stored = |port: &'a HostPort| Some((*port.cluster.config.instance_addresses.get(name)?, port));
+            found.extend(services.ports(host).iter().filter_map(stored));
+        }
+        if found.is_empty() {
+            let pins = self.pins.lock();
+            let earlier = pins.iter().filter(|(_, pin)| pin.name == name && pin.host == host);
+            found.extend(earlier.filter_map(|(at, pin)| Some((pin.registered, services.port(host, at.port())?))));
+        }
+        let (ips, ports): (Vec<_>, _) = found.into_iter().unzip();
+        let ip = *ips.first()?;
+        ips.iter().all(|other| *other == ip).then_some((ip, ports))
+    }
+
+    /// Whether another workload than `wanted` is registered at an address, or the application has called another there.
+    fn belongs_to_other(
+        &self,
+        snapshot: &Snapshot,
+        address: SocketAddr,
+        wanted: &PinnedInstance,
+        port: &HostPort,
+    ) -> bool {
+        let own = wanted.endpoint(port);
+        let sidecar = own.map_or((wanted.registered, port.number).into(), |own| own.address);
+        // Its own endpoint in another Service is no other workload.
+        let is_registered = self.instance_at(snapshot, address).is_some_and(|(_, found)| {
+            own.is_none_or(|own| (own.address, &own.workload) != (found.address, &found.workload))
+        });
+        is_registered
+            || self.called_instances.get(&address).is_some_and(|called| {
+                called.host != wanted.host
+                    && called.sidecar != sidecar
+                    && snapshot.may_have_port(&called.host, called.port)
+            })
+    }
+
+    /// The instance that an address is pinned to, while its Service has that port.
+    pub(super) fn pinned_destination(&self, snapshot: &Snapshot, address: SocketAddrV4) -> Option<Destination> {
+        let pins = self.pins.lock();
+        let pin = pins.get(&address).filter(|pin| snapshot.may_have_port(&pin.host, address.port()))?;
+        Some(pin.destination(address.port()))
+    }
+
+    /// The pinned instance whose Service has gained or lost this port since the lookup. Its calls must not pass through.
+    pub(super) fn destination_after_port_change(
+        &self,
+        snapshot: &Snapshot,
+        address: SocketAddrV4,
+    ) -> Option<Destination> {
+        let pins = self.pins.lock();
+        let at_ip = pins.range(SocketAddrV4::new(*address.ip(), 0)..=SocketAddrV4::new(*address.ip(), u16::MAX));
+        let has_port = |pin: &&PinnedInstance| snapshot.services().port(&pin.host, address.port()).is_some();
+        let pin = at_ip.map(|(_, pin)| pin).find(has_port).or_else(|| pins.get(&address))?;
+        Some(pin.destination(address.port()))
+    }
+
+    /// Says why a connection was refused although a workload is registered at its address.
+    pub(super) fn warn_if_pinned_elsewhere(&self, snapshot: &Snapshot, address: SocketAddr) {
+        let SocketAddr::V4(v4) = address else { return };
+        let Some(pin) = self.pins.lock().get(&v4).cloned() else { return };
+        if snapshot.services().port(&pin.host, address.port()).is_some_and(|port| pin.endpoint(port).is_none())
+            && let Some((port, endpoint)) = self.instance_at(snapshot, address)
+            && *port.host != pin.host
+        {
+            tracing::warn!(
+                %address,
+                resolved = format_args!("{}.{}", pin.name, pin.host),
+                registered = format_args!("{}.{}", endpoint.instance_name(), port.host),
+                "connection refused: the application has this address from the name of another Service's instance; \
+                 call the registered one by its name, or restart the application"
+            );
+        }
+    }
+}

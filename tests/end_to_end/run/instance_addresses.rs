@@ -1,0 +1,131 @@
+//! Which address the name of an instance resolves to, and whom that address reaches later.
+
+use std::collections::HashMap;
+
+use types::virtual_ip;
+
+use super::{
+    host::{Host, User},
+    transparency::two_hosts,
+};
+
+/// Responds with its first argument, on the port that is its second.
+const NAMED: &str = "import http.server, sys
+class Named(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.wfile.write(b'HTTP/1.0 200 OK\\r\\n\\r\\n' + sys.argv[1].encode())
+http.server.HTTPServer(('', int(sys.argv[2])), Named).serve_forever()
+";
+
+/// Starts an instance that responds with its name.
+async fn serve(host: &mut Host, service: &str, name: &str, flags: &str) {
+    host.write("named.py", NAMED);
+    host.start(
+        name,
+        &format!("meshstore run --service {service} --name {name} --port 8080 {flags} -- python3 named.py {name} 8080"),
+    );
+    host.expect(&format!("meshstore mesh get workloadentries -A -o name | grep -c '/{name}\\.'"), "1").await;
+}
+
+/// Starts an application whose sidecar outlives the commands that run in it.
+async fn start_client(host: &mut Host, flags: &str) {
+    host.start("client", &format!("meshstore run --service shop {flags} -- sh -c 'echo started; exec sleep infinity'"));
+    host.printed("client", "started").await;
+}
+
+/// Prints the addresses of a name, with `virtual` for a virtual IP.
+fn resolve(application: &str, name: &str) -> String {
+    format!(r"meshstore {application} -- getent hosts {name} | sed 's/ .*//; s/^2[45].\..*/virtual/' | sort | xargs")
+}
+
+/// Prints the response, or `refused`.
+fn call(application: &str, target: &str) -> String {
+    format!("meshstore {application} -- curl --silent {target} || {{ [ $? = 7 ] && echo refused; }}")
+}
+
+const CLIENT: &str = "exec shop";
+const NEW_CLIENT: &str = "run --service shop";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resolved_address_reaches_only_the_service_of_its_name() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    serve(&mut first, "web", "one", "").await;
+    start_client(&mut second, "").await;
+    second.expect(&resolve(CLIENT, "one.web"), "10.0.0.1").await;
+    first.terminate("one").await;
+    second.reload(second.pid("client")).await;
+    for application in [CLIENT, NEW_CLIENT] {
+        second.expect(&resolve(application, "one.web"), "10.0.0.1").await;
+    }
+    let cached = call(CLIENT, "10.0.0.1:8080");
+
+    serve(&mut first, "other", "intruder", "").await;
+    second.expect(&call(CLIENT, "intruder.other:8080"), "intruder").await;
+    assert_eq!(second.run(&cached).await.unwrap(), "refused\n");
+    assert!(second.log("client").contains("intruder.other.default"), "{}", second.log("client"));
+    first.terminate("intruder").await;
+
+    serve(&mut first, "web", "successor", "").await;
+    second.expect(&cached, "successor").await;
+    assert_eq!(second.run(&call(CLIENT, "one.web:8080")).await.unwrap(), "refused\n");
+    first.terminate("successor").await;
+
+    first.start("outside", "python3 named.py outside 8080");
+    first.start("undeclared", "python3 named.py undeclared 8081");
+    second.expect("curl --silent 10.0.0.1:8080", "outside").await;
+    second.expect(&call(CLIENT, "one.web:8081"), "undeclared").await;
+    assert_eq!(second.run(&cached).await.unwrap(), "refused\n");
+    first.run("meshstore mesh delete service web").await.unwrap();
+    second.expect(&format!("({cached}) | cut -c 1-10"), "no service").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_has_a_virtual_ip_where_its_address_would_reach_another_server() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    serve(&mut host, "web", "one", "").await;
+    serve(&mut host, "web", "two", "").await;
+    host.apply(
+        "{apiVersion: v1, kind: Service, metadata: {name: all}, spec: {clusterIP: None, selector: {app: web}, ports: [{port: 8080}]}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: mapped}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}}",
+    )
+    .await;
+    start_client(&mut host, "").await;
+    host.expect(&resolve(NEW_CLIENT, "all"), "10.0.0.1 virtual").await;
+    for (application, name, port, address) in [
+        (CLIENT, "two.web", 8080, "virtual"),
+        (CLIENT, "one.web", 8080, "10.0.0.1"),
+        // The first Service has pinned the address, and its routes and policies may differ.
+        (CLIENT, "one.all", 8080, "virtual"),
+        (CLIENT, "one.mapped", 80, "virtual"),
+        // It listens on that port itself.
+        ("exec two", "one.web", 8080, "virtual"),
+    ] {
+        host.expect(&resolve(application, name), address).await;
+        host.expect(&call(application, &format!("{name}:{port}")), &name[..3]).await;
+    }
+    host.terminate("one").await;
+    host.expect(&resolve(CLIENT, "all"), "virtual").await;
+    assert_eq!(host.run(&call(CLIENT, "10.0.0.1:8080")).await.unwrap(), "refused\n", "not its neighbor");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_virtual_ip_from_elsewhere_reaches_only_a_known_namespace_in_a_large_mesh() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    let address = |service: &str, namespace: &str| virtual_ip::of(&format!("{service}.{namespace}.svc.cluster.local"));
+    let names = |prefix| (0..50_000).map(move |number| format!("{prefix}{number}"));
+    let own: HashMap<_, _> = names("own").map(|name| (address(&name, "default"), name)).collect();
+    let collision = names("foreign").find_map(|name| Some((own.get(&address(&name, "other"))?, name)));
+    let (own, foreign) = collision.expect("two names with one hash");
+    let target = format!("{}:8080", address(own, "default"));
+    let on_demand = format!("{NEW_CLIENT} --limit preloaded-hosts-max=0");
+
+    host.start("server", "meshstore server");
+    serve(&mut host, &foreign, "foreign", "--namespace other").await;
+    assert_eq!(host.run(&call(&on_demand, &target)).await.unwrap(), "refused\n");
+    serve(&mut host, "known", "known", "--namespace other").await;
+    host.expect(&call(&on_demand, &format!("known.other:8080 {target}")), "knownforeign").await;
+    serve(&mut host, own, "own", "").await;
+    host.expect(&call(&on_demand, &target), "own").await;
+}
