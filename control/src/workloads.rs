@@ -210,6 +210,7 @@ impl workloads_server::Workloads for Workloads {
             requests: request.into_inner(),
             next_message: Instant::now(),
             registered: None,
+            written_at: None,
             has_stable_name: false,
         };
         let responses = stream::try_unfold(registration, |mut registration| async move {
@@ -334,6 +335,8 @@ struct Registration {
     /// When the next message is read.
     next_message: Instant,
     registered: Option<RegisteredWorkload>,
+    /// The revision of an entry that the current request has written.
+    written_at: Option<Revision>,
     has_stable_name: bool,
 }
 
@@ -354,8 +357,8 @@ impl Registration {
             (Some(register_request::Request::Workload(workload)), _) => self.register(workload).await?,
             (Some(register_request::Request::KeepAlive(_)), Some(_)) => self.renew().await?,
             (Some(register_request::Request::Deregister(_)), _) => {
-                let deregistered_revision = self.deregister().await?.map_or(0, Revision::get);
-                return Ok(Some(RegisterResponse { ttl_seconds: 0, deregistered_revision }));
+                let revision = self.deregister().await?.map_or(0, Revision::get);
+                return Ok(Some(RegisterResponse { ttl_seconds: 0, revision }));
             }
             (Some(register_request::Request::KeepAlive(_)), None) => {
                 return Err(Status::failed_precondition("the first message must register the workload"));
@@ -364,7 +367,7 @@ impl Registration {
         };
         self.keep_name().await;
         let ttl_seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
-        Ok(Some(RegisterResponse { ttl_seconds, deregistered_revision: 0 }))
+        Ok(Some(RegisterResponse { ttl_seconds, revision: self.written_at.take().map_or(0, Revision::get) }))
     }
 
     /// Runs with each message, since a Service may be applied after its workloads have registered.
@@ -476,9 +479,12 @@ impl Registration {
         }
         let granted = self.client().lease_grant(self.shared.config.limits.workload_ttl, None).await;
         let granted = granted.map_err(|error| status(&error))?;
-        if let Err(error) = self.put(&resource, found, granted.id).await {
-            self.revoke(granted.id).await;
-            return Err(error);
+        match self.put(&resource, found, granted.id).await {
+            Ok(revision) => self.written_at = revision,
+            Err(error) => {
+                self.revoke(granted.id).await;
+                return Err(error);
+            }
         }
         if self.may_log() {
             info!(peer = %self.peer(), workload = %resource.id, lease = %granted.id, "workload registered");
@@ -581,14 +587,19 @@ impl Registration {
     }
 
     /// Writes the workload's entry, unless it belongs to another workload. `found`: the entry that the store has.
-    async fn put(&self, resource: &Resource, mut found: Option<Record>, lease: LeaseId) -> Result<(), Status> {
+    async fn put(
+        &self,
+        resource: &Resource,
+        mut found: Option<Record>,
+        lease: LeaseId,
+    ) -> Result<Option<Revision>, Status> {
         for _ in 0..ATTEMPTS {
             if let Some(found) = &found {
                 check_owner(found, resource)?;
             }
             let seen = found.as_ref().map(|record| record.version.modified);
             let outcome = self.commit(Change::put(resource.clone()).with_lease(lease).if_revision(seen)).await?;
-            let Some(error) = outcome.errors.first() else { return Ok(()) };
+            let Some(error) = outcome.errors.first() else { return Ok(outcome.revision) };
             found = self.entry(resource).await?;
             if found.as_ref().map(|record| record.version.modified) == seen {
                 return Err(Status::failed_precondition(format!("{}: {}", error.field, error.message)));

@@ -99,6 +99,11 @@ impl Destination {
         self.instance.as_ref().filter(|(own, _)| **own == *cluster).map(|(_, instance)| instance)
     }
 
+    /// The instance that the application has called.
+    pub(crate) fn instance(&self) -> Option<&Instance> {
+        self.instance.as_ref().map(|(_, instance)| instance)
+    }
+
     /// Whether the application has called one instance, rather than a service.
     pub(crate) fn is_instance(&self) -> bool {
         self.instance.is_some()

@@ -284,6 +284,18 @@ async fn a_name_belongs_to_one_workload() {
 }
 
 #[tokio::test]
+async fn only_the_response_to_a_write_has_a_revision() {
+    let (store, stop) = (Store::new(), CancellationToken::new());
+    let server = serve(&store, REVIEWS, &stop).await;
+    let mut peer = Peer::open(&server, register(workload())).await.expect("opened");
+    peer.requests.send(keep_alive()).await.expect("open");
+    for is_write in [true, false] {
+        let response = peer.responses.message().await.expect("accepted").expect("open");
+        assert_eq!(response.revision > 0, is_write);
+    }
+}
+
+#[tokio::test]
 async fn a_name_is_stored_once_all_members_can_decode_it() {
     const NAME: &str = "/mesh/config/meshstore.io/InstanceName/default/reviews-1.reviews";
     const SCHEMA: &str = "/mesh/config-schemas/a1";

@@ -437,9 +437,9 @@ pub struct RegisterResponse {
     /// The workload stays registered for this many seconds without a message; 0 after it has deregistered.
     #[prost(int64, tag = "1")]
     pub ttl_seconds: i64,
-    /// The store revision at which the workload deregistered.
+    /// The store revision at which this request has registered or deregistered the workload; 0 if it has changed nothing.
     #[prost(int64, tag = "2")]
-    pub deregistered_revision: i64,
+    pub revision: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServersRequest {}

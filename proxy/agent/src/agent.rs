@@ -129,6 +129,7 @@ impl Agent {
         let registration = Registration {
             config: self.config.clone(),
             instance,
+            servers: self.servers.clone(),
             connections: self.connections.clone(),
             open,
             healthy,

@@ -28,6 +28,7 @@ mod roots;
 mod servers;
 mod settings;
 pub mod sock_diag;
+mod start_gate;
 mod state_dir;
 mod workload_api;
 mod workload_network;
@@ -52,5 +53,6 @@ pub use settings::{
     InvalidHealthCheck, InvalidPodProbe, InvalidServerAddress, JoinToken, Limits, OutboundUser, PodProbe, Role,
     ServerAddress, SocketRequest, TcpOutbound, TokenSource,
 };
+pub use start_gate::StartGate;
 pub use state_dir::StateDir;
 pub use workload_network::{OriginalAddresses, WorkloadNetwork};

@@ -13,6 +13,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     net::{IpAddr, SocketAddr},
+    pin::pin,
     time::{Duration, Instant},
 };
 
@@ -32,7 +33,7 @@ use tonic::{Code, Status, Streaming};
 use crate::{
     problems::{PORTS_UNPROTECTED, ProblemSource, Problems},
     readiness::Readiness,
-    servers::{ServerConnection, ServerConnections},
+    servers::{ServerConnection, ServerConnections, Servers},
     settings::{Config, Role},
     workload_network::WorkloadNetwork,
 };
@@ -54,6 +55,7 @@ pub(crate) struct Registration {
     pub(crate) config: Config,
     /// Distinguishes this workload from others with the same name.
     pub(crate) instance: String,
+    pub(crate) servers: Servers,
     pub(crate) connections: ServerConnections,
     /// The addresses of the proxy's open listeners.
     pub(crate) open: watch::Receiver<BTreeSet<SocketAddr>>,
@@ -159,6 +161,19 @@ impl Registration {
         }
     }
 
+    /// Lets the application's calls pass once its callers have the registration of this revision.
+    async fn open_start_gate(&self, revision: i64) -> std::convert::Infallible {
+        if let Some(application) = &self.config.application {
+            let acknowledged = async {
+                if revision > 0 {
+                    Box::pin(self.servers.await_proxies(revision)).await;
+                }
+            };
+            application.start_gate.open_after(acknowledged).await;
+        }
+        std::future::pending().await
+    }
+
     fn report_started(&self) {
         if let Some(application) = &self.config.application {
             application.registered.cancel();
@@ -211,8 +226,8 @@ impl Registration {
         let outgoing = stream::poll_fn(move |cx| queue.poll_recv(cx));
         let mut api = WorkloadsClient::new(connection.channel.clone());
         let mut responses = api.register(outgoing).await?.into_inner();
-        let ttl = next(&mut responses).await?.ttl_seconds;
-        let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0).max(1));
+        let RegisterResponse { ttl_seconds, revision } = next(&mut responses).await?;
+        let ttl = Duration::from_secs(u64::try_from(ttl_seconds).unwrap_or(0).max(1));
         *was_registered = true;
         self.report_started();
         // Only now, since the first problem of a workload without an entry counts as the reason for that.
@@ -220,8 +235,10 @@ impl Registration {
         let is_unprotected = application.is_some() && capture.is_none() && proxyless.is_none();
         self.problems.set(ProblemSource::Registration, is_unprotected.then(|| PORTS_UNPROTECTED.to_owned()));
         tracing::info!(ttl_seconds = ttl.as_secs(), "workload registered");
+        let mut open_gate = pin!(self.open_start_gate(revision));
         loop {
             tokio::select! {
+                never = &mut open_gate => match never {},
                 response = next(&mut responses) => drop(response?),
                 () = sleep(ttl / KEEP_ALIVES) => send(Request::KeepAlive(KeepAlive {})).await?,
                 () = connection.lost.cancelled() => return Ok(StreamOutcome::FailedOver),
@@ -234,7 +251,7 @@ impl Registration {
             // Responses to keep-alives may still be in flight.
             let response = next(&mut responses).await?;
             if response.ttl_seconds == 0 {
-                break response.deregistered_revision;
+                break response.revision;
             }
         };
         tracing::info!("workload deregistered");

@@ -17,11 +17,12 @@ use socket2::SockRef;
 use tokio::{
     net::{TcpSocket, TcpStream},
     sync::{mpsc, oneshot},
+    task::spawn_blocking,
 };
 use types::names::INBOUND_SOURCE;
 
 use crate::{
-    listening_sockets::ListenerCache,
+    listening_sockets::{self, ListenerCache},
     outbound_sockets,
     settings::{Config, InboundUpstream, SocketRequest},
 };
@@ -91,7 +92,10 @@ impl WorkloadNetwork {
         let Some(workload) = &self.0 else { return false };
         let Some(InboundUpstream { proc_net: Some(proc_net), .. }) = &workload.upstream else { return false };
         let is_app_port = |socket: &SocketAddr| workload.app_ports.contains(&socket.port());
-        workload.listeners.any(proc_net, is_app_port).await.is_ok_and(|found| !found)
+        // The cache would delay this read, and with it a call of the application.
+        let proc_net = proc_net.clone();
+        let sockets = spawn_blocking(move || listening_sockets::read(&proc_net)).await;
+        matches!(sockets, Ok(Ok(sockets)) if !sockets.iter().any(is_app_port))
     }
 
     /// The addresses of a connection from `caller` to `local`, if they can be preserved. A caller on the same host has that of the host.

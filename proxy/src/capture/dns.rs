@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::{OptionFuture, join_all, select_ok};
+use futures_util::future::{OptionFuture, join_all, select_ok, try_join_all};
 use hickory_resolver::proto::{
     op::{Message, Query, ResponseCode},
     rr::Record,
@@ -40,6 +40,8 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILOVER_DELAY: Duration = Duration::from_millis(500);
 /// The search path tries every short name in the cluster domain first, which a server seldom has. It must not wait long there.
 const CLUSTER_DOMAIN_TIMEOUT: Duration = Duration::from_millis(750);
+/// A resolver may time out, and continue its search, before on-demand xDS does. Its shortest timeout is a second.
+const SLOW_LOAD: Duration = Duration::from_millis(500);
 /// A connection without a query is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest DNS message.
@@ -113,10 +115,8 @@ pub(super) async fn respond(
     }
     let name = name_of(query);
     let respond_locally = |code, records| local_response(&message, code, records, transport);
-    for host in possible_hosts(&name) {
-        if shared.load_host(host).await.is_err() {
-            return respond_locally(ResponseCode::ServFail, Vec::new());
-        }
+    if !load_hosts(egress, &name).await {
+        return respond_locally(ResponseCode::ServFail, Vec::new());
     }
     let records = records::find(state, &shared.snapshot.load(), query);
     let without_server = match records {
@@ -127,6 +127,9 @@ pub(super) async fn respond(
             return respond_locally(ResponseCode::NoError, records);
         }
         MeshRecords::NameOnly => Some(ResponseCode::NoError),
+        MeshRecords::Unknown if state.failed_searches.follows_failure(&name, || state.resolver.search_domains()) => {
+            return respond_locally(ResponseCode::ServFail, Vec::new());
+        }
         MeshRecords::Unknown => is_subdomain(&name, state.names.domain.as_str()).then_some(ResponseCode::NXDomain),
     };
     let limit = if without_server == Some(ResponseCode::NXDomain) { CLUSTER_DOMAIN_TIMEOUT } else { SERVER_TIMEOUT };
@@ -145,6 +148,25 @@ pub(super) async fn respond(
         }
         (Err(_), None) => None,
     }
+}
+
+/// Requests the hosts that a name may belong to by on-demand xDS, and returns whether they are loaded.
+async fn load_hosts(Egress { shared, state }: &Egress, name: &str) -> bool {
+    let mut loaded = pin!(try_join_all(possible_hosts(name).into_iter().map(|host| shared.load_host(host))));
+    let is_loaded = tokio::select! {
+        biased;
+        result = &mut loaded => result.is_ok(),
+        () = sleep(SLOW_LOAD) => {
+            state.failed_searches.record(name);
+            loaded.await.is_ok()
+        }
+    };
+    if is_loaded {
+        state.failed_searches.clear(name);
+    } else {
+        state.failed_searches.record(name);
+    }
+    is_loaded
 }
 
 /// The hosts that a name may belong to. An instance's name has one label more than its host, and an SRV record's has two.

@@ -53,6 +53,16 @@ impl Unreachable {
     }
 }
 
+/// What decides about the datagrams to an address.
+enum DatagramPath {
+    /// An instance is registered there, so they pass: gossip uses the same port for TCP and UDP.
+    Instance,
+    /// The address is pinned to an instance that is not there.
+    Stopped,
+    /// The route that a TCP connection to this destination would have.
+    Routed(Destination),
+}
+
 /// The proxy's decisions about the traffic that leaves an application's network namespace. Clones share them.
 #[derive(Clone)]
 pub struct Egress {
@@ -74,6 +84,12 @@ impl Egress {
         let Ok(destination) = routes.loaded(&state.destination(shared, server)).await else {
             return ConnectDecision::Refuse;
         };
+        // Without the control plane, the application cannot register.
+        if let Some((application, network)) = state.starting.as_ref().filter(|_| destination.address.is_none())
+            && shared.telemetry.proxy_stats.xds_connected.get()
+        {
+            application.pass_start_gate(network).await;
+        }
         let destination = routes.named(&destination, None).await;
         let Some(attempt) = preconnect(routes, &destination).await else { return ConnectDecision::Accept };
         let decision = match attempt.failure() {
@@ -130,7 +146,28 @@ impl Egress {
 
     fn needs_loading(&self, address: SocketAddr) -> bool {
         self.shared.snapshot.load().needs_loading(&address.to_string())
-            && self.state.destination(&self.shared, address).address.is_some()
+            && matches!(self.datagram_path(address), DatagramPath::Routed(to) if to.address.is_some())
+    }
+
+    fn datagram_path(&self, address: SocketAddr) -> DatagramPath {
+        let Self { shared, state } = self;
+        let snapshot = shared.snapshot.load();
+        let called = state.destination(shared, address);
+        let port = snapshot.services().port(called.host(), called.port);
+        let endpoint = match (called.instance(), port) {
+            (Some(instance @ Instance::Resolved { .. }), Some(port)) => match port.cluster.endpoint_of(instance) {
+                None => return DatagramPath::Stopped,
+                endpoint => endpoint,
+            },
+            (Some(Instance::Named(_)) | None, _) if called.address.is_none() => return DatagramPath::Routed(called),
+            _ => state.instance_at(&snapshot, address).map(|(_, endpoint)| endpoint),
+        };
+        // Any server may be at an unverified address, and no mTLS would tell.
+        if endpoint.is_some_and(|endpoint| !endpoint.is_address_unverified) {
+            DatagramPath::Instance
+        } else {
+            DatagramPath::Routed(Destination::of_address(address))
+        }
     }
 
     /// Requests an address by on-demand xDS, if it needs that. `None` if it fails.
@@ -155,14 +192,12 @@ impl Egress {
         let listener = state.listener.load_full()?;
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
-        let destination = routes.named(&state.destination(shared, server), None).await;
+        let destination = match self.datagram_path(server) {
+            DatagramPath::Instance => return Some(server),
+            DatagramPath::Stopped => return None,
+            DatagramPath::Routed(destination) => routes.named(&destination, None).await,
+        };
         let cluster = routes.cluster(&destination).await.ok()?;
-        // Gossip uses the same port for TCP and UDP.
-        match destination.instance_in(&cluster.config.name) {
-            Some(Instance::At(_)) => return Some(server),
-            Some(resolved @ Instance::Resolved { .. }) => return cluster.instance(resolved).map(|_| server),
-            _ => {}
-        }
         let current = cluster.balancer.endpoints().find(|endpoint| Some(endpoint.address) == current);
         let endpoint = match (current, destination.instance_in(&cluster.config.name)) {
             (Some(current), _) => current,

@@ -16,6 +16,7 @@ mod addresses;
 mod destination;
 mod dns;
 mod egress;
+mod failed_searches;
 mod names;
 mod pod;
 mod reachability;
@@ -31,7 +32,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::{Capture, Config, HotRestart};
+use agent::{Application, Capture, Config, HotRestart, WorkloadNetwork};
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
@@ -40,7 +41,7 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use xds::{EndpointConfig, HttpConfig, ListenerConfig};
 
-use self::{names::MeshNames, reachability::ReachableSidecars, real_addresses::Pins};
+use self::{failed_searches::FailedSearches, names::MeshNames, reachability::ReachableSidecars, real_addresses::Pins};
 use crate::{
     downstream::{Destination, Instance},
     resolve::Resolver,
@@ -82,6 +83,9 @@ struct InstancePort {
     sidecar: SocketAddr,
     host: String,
     port: u16,
+    /// That of its workload. Empty if an earlier release has saved it.
+    #[serde(default)]
+    namespace: String,
 }
 
 impl InstancePort {
@@ -96,7 +100,10 @@ pub(crate) struct ApplicationState {
     sockets: Option<Arc<Capture>>,
     hot_restart: HotRestart,
     is_in_pod: bool,
+    /// Only for a server that this process has started.
+    starting: Option<(Application, WorkloadNetwork)>,
     names: MeshNames,
+    failed_searches: FailedSearches,
     resolver: Resolver,
     /// The application's own addresses, each with the ports that it serves.
     own_ports: Vec<SocketAddr>,
@@ -131,11 +138,15 @@ impl ApplicationState {
         config.http_outbound?;
         let host_address = config.inbound_upstream.as_ref().map(|upstream| IpAddr::from(upstream.destination));
         let own_ports = config.inbound.iter().filter_map(|port| Some(SocketAddr::new(host_address?, port.app_port)));
+        let server =
+            config.application.as_ref().filter(|_| config.has_inbound() && !config.hot_restart.is_taking_over());
         Some(Arc::new(Self {
+            starting: server.map(|server| (server.clone(), WorkloadNetwork::new(config))),
             sockets: config.capture.clone(),
             hot_restart: config.hot_restart.clone(),
             is_in_pod: config.is_in_pod(),
             names: MeshNames::new(config),
+            failed_searches: FailedSearches::new(config),
             resolver: resolver.clone(),
             own_ports: own_ports.collect(),
             host_address,
@@ -191,24 +202,43 @@ impl ApplicationState {
         } else {
             v4.and_then(|v4| self.pinned_destination(&snapshot, v4))
                 .or_else(|| self.called_instance(&snapshot, address))
-                .or_else(|| self.destination_after_port_change(&snapshot, v4?))
+                .or_else(|| self.destination_after_service_change(&snapshot, v4?))
         };
         in_mesh.unwrap_or_else(|| Destination::of_address(address))
     }
 
     /// The instance that is registered at an address, or else the one that the application has called there before.
+    /// `None` also if on-demand xDS has to load the address first.
     fn called_instance(&self, snapshot: &Snapshot, address: SocketAddr) -> Option<Destination> {
+        let last = self.called_instances.get(&address).filter(|last| snapshot.may_have_port(&last.host, last.port));
         let Some((port, endpoint)) = self.instance_at(snapshot, address) else {
-            let last = self.called_instances.get(&address)?;
-            return snapshot.may_have_port(&last.host, last.port).then(|| last.destination());
+            return last.map(|last| last.destination());
         };
-        let instance = InstancePort { sidecar: endpoint.address, host: port.host.to_string(), port: port.number };
+        // Any workload can claim the ports of its host. So the calls stay in their namespace while their instance restarts, and a foreign
+        // namespace gets them only once all workloads at that address are loaded.
+        let namespace = &endpoint.workload.namespace;
+        let is_own = self.names.is_own_namespace(namespace);
+        let takes_over = is_own && endpoint.address.port() == address.port();
+        match last {
+            Some(last) if !last.namespace.is_empty() && last.namespace != *namespace && !takes_over => {
+                return Some(last.destination());
+            }
+            None if !is_own && snapshot.needs_loading(&address.to_string()) => return None,
+            _ => {}
+        }
+        let instance = InstancePort {
+            sidecar: endpoint.address,
+            host: port.host.to_string(),
+            port: port.number,
+            namespace: namespace.clone(),
+        };
         let destination = instance.destination();
         self.called_instances.insert(address, instance);
         Some(destination)
     }
 
-    /// The sidecar that serves an address. One whose address is verified comes first.
+    /// The sidecar that serves an address. One whose address is verified comes first, then one that listens on that port itself, then one of
+    /// the application's namespace.
     fn instance_at<'a>(
         &self,
         snapshot: &'a Snapshot,
@@ -220,7 +250,10 @@ impl ApplicationState {
         let addresses = [address].into_iter().chain(on_loopback);
         let instances = addresses.flat_map(|address| snapshot.services().instances_at(address));
         let trusted = instances.filter(|(_, endpoint)| self.names.trusts_address(endpoint));
-        trusted.min_by_key(|(_, endpoint)| endpoint.is_address_unverified)
+        trusted.min_by_key(|(_, one)| {
+            let is_foreign = !self.names.is_own_namespace(&one.workload.namespace);
+            (one.is_address_unverified, one.address.port() != address.port(), is_foreign)
+        })
     }
 
     /// The real address of an instance behind the virtual IP of a Service, or of one instance. A Service port becomes

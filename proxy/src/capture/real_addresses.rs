@@ -1,7 +1,8 @@
 //! Resolves the name of an instance to its real address, which is the one that its servers see. Clustered software compares the two.
 //!
 //! - It does so only if a connection to that address reaches that instance. Otherwise the name has a virtual IP.
-//! - The address is then pinned to the name's Service: while that has a port, no other Service gets the connections to it. They never pass through.
+//! - The address is then pinned to the name's Service: while that has a port, no other Service gets the connections to it. Those to a sidecar never pass through.
+//! - Only for the application's own namespace. A workload of another one could otherwise capture a port of its host with one lookup.
 //! - Only the sidecar of `meshstore run` does this. Any other may restart without its application, and would lose the pins.
 
 use std::{
@@ -33,6 +34,8 @@ pub(super) struct PinnedInstance {
     name: String,
     /// The address as it is registered. For one on loopback, the application has got the host's.
     registered: Ipv4Addr,
+    /// It has never had a sidecar on this port, so its address may pass through once its Service is deleted.
+    is_plaintext: bool,
 }
 
 impl PinnedInstance {
@@ -61,18 +64,18 @@ impl PinnedInstance {
 impl ApplicationState {
     /// The address in the A record of a name.
     pub(super) fn address_of(&self, snapshot: &Snapshot, name: &MeshName) -> Ipv4Addr {
-        if let Some(own) = self.names.own_address_for(snapshot.services(), name) {
-            return own;
-        }
-        // This comes first: it also records that the application knows the name's namespace, whose addresses count from now on.
-        let virtual_ip = self.names.virtual_ip(name);
-        self.pin_real_address(snapshot, name).unwrap_or(virtual_ip)
+        self.names.own_address_for(snapshot.services(), name).unwrap_or_else(|| {
+            // It is allocated in any case, since that records that the application knows the name.
+            let virtual_ip = self.names.virtual_ip(name);
+            self.pin_real_address(snapshot, name).unwrap_or(virtual_ip)
+        })
     }
 
     /// The real address of an instance, which is now pinned. `None` if the name needs a virtual IP.
     fn pin_real_address(&self, snapshot: &Snapshot, name: &MeshName) -> Option<Ipv4Addr> {
         static IS_FULL: Once = Once::new();
-        let instance = name.instance.as_deref().filter(|_| self.has_network_namespace())?;
+        let is_own_namespace = self.names.domain.namespace_of(&name.host) == Some(self.names.namespace.as_str());
+        let instance = name.instance.as_deref().filter(|_| is_own_namespace && self.has_network_namespace())?;
         let (registered, ports) = self.registered_address(snapshot, &name.host, instance)?;
         let ip = if registered.is_loopback() { self.names.own_address? } else { registered };
         let has_own_port = ports.iter().any(|port| self.own_ports.iter().any(|own| own.port() == port.number));
@@ -80,7 +83,8 @@ impl ApplicationState {
         if reaches_own_listener || virtual_ip::contains(ip) {
             return None;
         }
-        let wanted = PinnedInstance { host: name.host.clone(), name: instance.to_owned(), registered };
+        let wanted =
+            PinnedInstance { host: name.host.clone(), name: instance.to_owned(), registered, is_plaintext: false };
         let address = |port: &HostPort| SocketAddrV4::new(ip, port.number);
         let mut pins = self.pins.lock();
         let can_pin = |port: &&HostPort| {
@@ -100,7 +104,12 @@ impl ApplicationState {
             });
             return None;
         }
-        pins.extend(ports.iter().map(|port| (address(port), wanted.clone())));
+        for port in ports {
+            let earlier = pins.get(&address(port)).map(|pin| pin.is_plaintext);
+            let is_plaintext =
+                wanted.endpoint(port).map_or(earlier == Some(true), |one| !one.is_proxy() && earlier != Some(false));
+            pins.insert(address(port), PinnedInstance { is_plaintext, ..wanted.clone() });
+        }
         Some(ip)
     }
 
@@ -118,7 +127,7 @@ impl ApplicationState {
             let Some(endpoint) = port.cluster.endpoint_of(&named) else { continue };
             let IpAddr::V4(ip) = endpoint.address.ip() else { return None };
             // If the Service maps port 80 to 8080, port 80 of that host is another server's.
-            if endpoint.workload_port() != port.number || !self.names.trusts_address(endpoint) {
+            if endpoint.workload_port() != port.number {
                 return None;
             }
             found.push((ip, port));
@@ -161,13 +170,17 @@ impl ApplicationState {
 
     /// The instance that an address is pinned to, while its Service has that port.
     pub(super) fn pinned_destination(&self, snapshot: &Snapshot, address: SocketAddrV4) -> Option<Destination> {
-        let pins = self.pins.lock();
-        let pin = pins.get(&address).filter(|pin| snapshot.may_have_port(&pin.host, address.port()))?;
+        let mut pins = self.pins.lock();
+        let pin = pins.get_mut(&address).filter(|pin| snapshot.may_have_port(&pin.host, address.port()))?;
+        if pin.is_plaintext {
+            let endpoint = snapshot.services().port(&pin.host, address.port()).and_then(|port| pin.endpoint(port));
+            pin.is_plaintext = !endpoint.is_some_and(EndpointConfig::is_proxy);
+        }
         Some(pin.destination(address.port()))
     }
 
-    /// The pinned instance whose Service has gained or lost this port since the lookup. Its calls must not pass through.
-    pub(super) fn destination_after_port_change(
+    /// The pinned instance whose Service has been deleted since the lookup, or has gained or lost this port. Its calls must not pass through.
+    pub(super) fn destination_after_service_change(
         &self,
         snapshot: &Snapshot,
         address: SocketAddrV4,
@@ -175,7 +188,8 @@ impl ApplicationState {
         let pins = self.pins.lock();
         let at_ip = pins.range(SocketAddrV4::new(*address.ip(), 0)..=SocketAddrV4::new(*address.ip(), u16::MAX));
         let has_port = |pin: &&PinnedInstance| snapshot.services().port(&pin.host, address.port()).is_some();
-        let pin = at_ip.map(|(_, pin)| pin).find(has_port).or_else(|| pins.get(&address))?;
+        let pin =
+            at_ip.map(|(_, pin)| pin).find(has_port).or_else(|| pins.get(&address).filter(|pin| !pin.is_plaintext))?;
         Some(pin.destination(address.port()))
     }
 

@@ -9,6 +9,7 @@ use hickory_resolver::proto::{
         rdata::{PTR, SRV},
     },
 };
+use rand::seq::SliceRandom;
 
 use super::{
     ApplicationState,
@@ -54,7 +55,10 @@ pub(super) fn find(state: &ApplicationState, snapshot: &Snapshot, query: &Query)
             let targets = MeshNames::targets(&name, services.ports(&name.host));
             // Instances on different ports share the address of their host.
             let addresses: BTreeSet<_> = targets.iter().map(|target| state.address_of(snapshot, target)).collect();
-            Some(addresses.into_iter().map(|address| RData::A(address.into())).collect())
+            let mut records: Vec<_> = addresses.into_iter().map(|address| RData::A(address.into())).collect();
+            // Most clients use the first. Source: the `loadbalance` plugin of `CoreDNS`.
+            records.shuffle(&mut rand::rng());
+            Some(records)
         }
         // A real AAAA or CNAME record would bypass the mesh.
         (RecordType::AAAA | RecordType::CNAME, Some(_)) => Some(Vec::new()),

@@ -132,6 +132,12 @@ impl Resolver {
         self.stub().servers.clone()
     }
 
+    /// The search domains of resolv.conf, in lower case and without the trailing dot.
+    pub(crate) fn search_domains(&self) -> Vec<String> {
+        let text = |domain: &Name| domain.to_ascii().trim_end_matches('.').to_ascii_lowercase();
+        self.stub().search.iter().map(text).collect()
+    }
+
     /// Whether it was one of the servers when the proxy started. An application's copy of resolv.conf may still name it.
     pub(crate) fn was_server(&self, address: SocketAddr) -> bool {
         self.0.initial_servers.contains(&address)

@@ -512,7 +512,7 @@ impl Workloads for FakeControlPlane {
                 }
                 _ => 3,
             };
-            Ok(RegisterResponse { ttl_seconds, deregistered_revision: 0 })
+            Ok(RegisterResponse { ttl_seconds, revision: 0 })
         });
         Ok(Response::new(Box::pin(responses)))
     }

@@ -77,6 +77,17 @@ async fn a_resolved_address_reaches_only_the_service_of_its_name() {
     assert_eq!(second.run(&cached).await.unwrap(), "refused\n");
     first.run("meshstore mesh delete service web").await.unwrap();
     second.expect(&format!("({cached}) | cut -c 1-10"), "no service").await;
+
+    // A server without a sidecar has got plaintext anyway.
+    first.apply(
+        "{apiVersion: v1, kind: Service, metadata: {name: legacy}, spec: {selector: {app: legacy}, ports: [{port: 8081}]}}
+---
+{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {name: one}, spec: {address: 10.0.0.1, labels: {app: legacy}}}",
+    ).await;
+    second.expect(&resolve(CLIENT, "one.legacy"), "10.0.0.1").await;
+    first.run("meshstore mesh delete service legacy").await.unwrap();
+    second.expect(&resolve(CLIENT, "legacy"), "").await;
+    assert_eq!(second.run(&call(CLIENT, "10.0.0.1:8081")).await.unwrap(), "undeclared");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,4 +139,49 @@ async fn a_virtual_ip_from_elsewhere_reaches_only_a_known_namespace_in_a_large_m
     host.expect(&call(&on_demand, &format!("known.other:8080 {target}")), "knownforeign").await;
     serve(&mut host, own, "own", "").await;
     host.expect(&call(&on_demand, &target), "own").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lookup_gives_another_namespace_no_address_of_its_neighbor() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    serve(&mut first, "db", "owner", "").await;
+    serve(&mut first, "evil", "claimant", "--namespace other").await;
+    start_client(&mut second, "--limit preloaded-hosts-max=0").await;
+    second.expect(&call(CLIENT, "claimant.evil.other.svc:8080"), "claimant").await;
+    let by_address = call(CLIENT, "10.0.0.1:8080");
+    assert_eq!(second.run(&by_address).await.unwrap(), "owner");
+    first.terminate("owner").await;
+    assert_eq!(second.run(&by_address).await.unwrap(), "refused\n");
+}
+
+/// Listens, announces itself to the seed, and prints the outcome of the seed's only attempt to call it back.
+const MEMBER: &str = "import socket, sys, threading
+server = socket.create_server(('', 7000))
+def respond(connection, peer):
+    request = connection.recv(1)
+    try:
+        connection.sendall(call(peer[0], b'\\2') if request == b'\\1' else b'called back')
+    except OSError as error:
+        connection.sendall(repr(error).encode())
+def call(host, request):
+    connection = socket.create_connection((host, 7000))
+    connection.sendall(request)
+    return connection.recv(99)
+def serve():
+    while True:
+        threading.Thread(target=respond, args=server.accept(), daemon=True).start()
+threading.Thread(target=serve, daemon=len(sys.argv) > 1).start()
+if sys.argv[1:]:
+    print(call(sys.argv[1], b'\\1').decode())
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_starting_member_can_be_called_back() {
+    let Some([mut first, second]) = two_hosts(User::Nobody).await else { return };
+    first.write("member.py", MEMBER);
+    second.write("member.py", MEMBER);
+    first.serve("seed", "--protocol tcp --port 7000 -- python3 member.py").await;
+    // One start could also succeed by chance.
+    let join = "meshstore run --service shop --protocol tcp --port 7000 -- python3 member.py seed";
+    second.expect(&format!("for attempt in 1 2 3; do {join}; done | uniq"), "called back").await;
 }

@@ -874,7 +874,11 @@ while True:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_egress_policy_checks_each_port_of_a_udp_flow() {
-    let Some([mut first, second]) = two_hosts(User::Nobody).await else { return };
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    // It claims the forbidden port.
+    second
+        .start("claim", "meshstore run --service shop --address 10.0.0.1 --port 7002 --health none -- sleep infinity");
+    first.expect("meshstore mesh get workloadentries -o name | grep -c shop", "1").await;
     // Its address makes a sidecar of a large mesh ask the control plane about those of its network.
     first.serve("web", "--port 8080 -- python3 web.py").await;
     first
@@ -993,4 +997,27 @@ async fn the_git_protocol_is_not_mistaken_for_http() {
     host.serve("git", "--port 9418 -- git daemon --export-all --base-path=.").await;
     host.run("meshstore run --service shop -- git clone git://git/repo copy").await.unwrap();
     host.expect("git -C copy log --format=%s", "first").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_the_control_plane_a_search_domain_does_not_replace_a_service() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    host.write("name_server.py", NAME_SERVER);
+    host.start("dns", "python3 name_server.py 10.0.0.1");
+    host.write("resolv.conf", "nameserver 10.0.0.1\nsearch corp.example\noptions attempts:1\n");
+    let flags = "--limit preloaded-hosts-max=0 --limit host-load-timeout=200ms";
+    let client = format!("meshstore run --service shop {flags} -- sh -c \"echo started; exec sleep infinity\"");
+    host.start(
+        "client",
+        &format!("unshare --mount sh -c 'mount --bind resolv.conf /etc/resolv.conf && exec {client}'"),
+    );
+    host.printed("client", "started").await;
+    host.terminate("server").await;
+    let resolve = |name: &str| format!("meshstore exec shop -- getent hosts {name} | cut -d ' ' -f 1");
+    host.expect(&resolve("wiki.corp.example"), "10.0.0.1").await;
+    for name in ["web", "web.default.svc.cluster.local"] {
+        assert_eq!(host.run(&resolve(name)).await.unwrap(), "", "{name}");
+    }
 }

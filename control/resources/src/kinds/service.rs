@@ -153,6 +153,11 @@ impl ConfigKind for Service {
             None if self.ports.is_empty() && self.cluster_ip != HEADLESS => {
                 check.error("spec.ports", "at least one port is required", "");
             }
+            None if self.ports.is_empty() => {
+                let message =
+                    "without a port, this Service and its instances have no DNS names outside Kubernetes pods";
+                check.warn("spec.ports", message, "list the ports that its instances call each other on");
+            }
             _ => {}
         }
         check.port_list(self.ports.iter().map(|port| (port.is_tcp().then_some(port.port), &*port.name)));

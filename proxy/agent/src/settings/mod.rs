@@ -138,6 +138,8 @@ pub struct Application {
     pub listening: CancellationToken,
     /// The application is registered for service discovery, or is ready and has waited for that long enough.
     pub registered: CancellationToken,
+    /// Holds its calls into the mesh while it listens, but its callers do not know that yet.
+    pub start_gate: crate::StartGate,
     /// The application gets no new requests: it should exit. Its own connections still work.
     pub should_exit: CancellationToken,
     /// The application has exited. `meshstore run` cancels it.
