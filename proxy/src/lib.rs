@@ -35,6 +35,7 @@ mod downstream;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod http;
+mod instance_check;
 mod listener;
 mod proxyless;
 mod rate_limits;

@@ -14,6 +14,7 @@ use agent::{
 use arc_swap::ArcSwap;
 use futures_util::{FutureExt, future::OptionFuture};
 use limiter::{Limiter, UsageCounters};
+use resolver::Resolver;
 use tasks::TaskGroup;
 use tokio::{
     sync::{Semaphore, oneshot},
@@ -32,7 +33,7 @@ use crate::{
     proxyless, rate_limits,
     reauthentication::InboundBindings,
     reports::Reporter,
-    resolve::{DnsClusters, DynamicForwardProxy, Resolver},
+    resolve::{DnsClusters, DynamicForwardProxy},
     saved_usage,
     snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
     telemetry::{LocalWorkload, SharedFlag, Telemetry},
@@ -244,6 +245,7 @@ impl DataPlane {
             app_stopping: (config.is_in_pod() && config.role == Role::Sidecar).then(Arc::default),
             window_budget: clusters.window_budget.clone(),
             own_id,
+            own_name: config.name.clone(),
         });
         let workers =
             Workers::start(limits.worker_count(), &config.supervisor).map_err(cannot("start a worker thread"))?;

@@ -53,6 +53,8 @@ pub(crate) struct ProxyShared {
     pub(crate) dynamic_forward_proxy: DynamicForwardProxy,
     /// This proxy's SPIFFE ID.
     pub(crate) own_id: String,
+    /// The name of its workload.
+    pub(crate) own_name: String,
 }
 
 impl ProxyShared {

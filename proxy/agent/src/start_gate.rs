@@ -14,8 +14,6 @@ use std::{
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Application, WorkloadNetwork};
-
 /// An application may need these calls to become ready, so the gate also opens after this time. It is below the connect timeout
 /// of one second that many clients have.
 const HOLD_MAX: Duration = Duration::from_millis(750);
@@ -30,23 +28,20 @@ pub struct StartGate {
     open: CancellationToken,
 }
 
-impl Application {
-    /// Waits until one of its calls into the mesh may pass. Before it listens, no peer could call it back.
-    pub async fn pass_start_gate(&self, network: &WorkloadNetwork) {
-        let StartGate { calls, has_waiting_call, open } = &self.start_gate;
-        if open.is_cancelled() {
+impl StartGate {
+    /// Waits until a call may pass. Before the application listens, no peer could call it back. `listens` finds that out, unless it `is_listening` already.
+    pub(crate) async fn pass(&self, is_listening: bool, listens: impl Future<Output = bool>) {
+        if self.open.is_cancelled() {
             return;
         }
-        let may_check = calls.fetch_add(1, Ordering::Relaxed) < CHECKED_CALLS_MAX;
-        if self.listening.is_cancelled() || (may_check && !network.are_all_ports_closed().await) {
-            has_waiting_call.cancel();
-            let _opened = timeout(HOLD_MAX, open.cancelled()).await;
-            open.cancel();
+        let may_check = self.calls.fetch_add(1, Ordering::Relaxed) < CHECKED_CALLS_MAX;
+        if is_listening || (may_check && listens.await) {
+            self.has_waiting_call.cancel();
+            let _opened = timeout(HOLD_MAX, self.open.cancelled()).await;
+            self.open.cancel();
         }
     }
-}
 
-impl StartGate {
     /// Opens the gate of a workload that has just registered. `acknowledged` costs a call to each member, so it runs only if a call waits.
     pub(crate) async fn open_after(&self, acknowledged: impl Future<Output = ()>) {
         let for_waiting_call = async {
@@ -66,17 +61,18 @@ mod tests {
 
     /// How long a call of a listening application waits on a paused clock, if its callers need `acknowledgement` after `registration`.
     async fn held(registration: Duration, acknowledgement: Duration) -> Duration {
-        let application = Application::default();
-        application.listening.cancel();
+        let gate = StartGate::default();
         let started = Instant::now();
         let call = async {
-            application.pass_start_gate(&WorkloadNetwork::default()).await;
-            application.pass_start_gate(&WorkloadNetwork::default()).await;
+            gate.pass(false, async { false }).await;
+            assert_eq!(started.elapsed(), Duration::ZERO);
+            gate.pass(false, async { true }).await;
+            gate.pass(true, async { true }).await;
             started.elapsed()
         };
         let registered = async {
             sleep(registration).await;
-            application.start_gate.open_after(sleep(acknowledgement)).await;
+            gate.open_after(sleep(acknowledgement)).await;
         };
         tokio::join!(call, registered).0
     }

@@ -24,7 +24,7 @@ use types::names::INBOUND_SOURCE;
 use crate::{
     listening_sockets::{self, ListenerCache},
     outbound_sockets,
-    settings::{Config, InboundUpstream, SocketRequest},
+    settings::{Application, Config, InboundUpstream, SocketRequest},
 };
 
 /// A port is open, but the application has bound it to loopback only.
@@ -96,6 +96,12 @@ impl WorkloadNetwork {
         let proc_net = proc_net.clone();
         let sockets = spawn_blocking(move || listening_sockets::read(&proc_net)).await;
         matches!(sockets, Ok(Ok(sockets)) if !sockets.iter().any(is_app_port))
+    }
+
+    /// Waits until a call of the application into the mesh may pass its [`StartGate`](crate::StartGate).
+    pub async fn pass_start_gate(&self, application: &Application) {
+        let listens = async { !self.are_all_ports_closed().await };
+        application.start_gate.pass(application.listening.is_cancelled(), listens).await;
     }
 
     /// The addresses of a connection from `caller` to `local`, if they can be preserved. A caller on the same host has that of the host.

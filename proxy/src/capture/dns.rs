@@ -17,7 +17,7 @@ use std::{
 use futures_util::future::{OptionFuture, join_all, select_ok, try_join_all};
 use hickory_resolver::proto::{
     op::{Message, Query, ResponseCode},
-    rr::Record,
+    rr::{Record, RecordType},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -113,10 +113,20 @@ pub(super) async fn respond(
     if state.is_in_pod {
         return respond_in_pod(egress, &message, forward(egress, bytes, server, transport), transport).await;
     }
-    let name = name_of(query);
+    let (name, kind) = (name_of(query), query.query_type());
     let respond_locally = |code, records| local_response(&message, code, records, transport);
-    if !load_hosts(egress, &name).await {
+    // A Service is what the search is for. Any other host would replace it, also that of a ServiceEntry.
+    let is_service = || state.names.find(&shared.snapshot.load(), &name).is_some_and(|found| found.is_service);
+    let ended = || state.searches.code_for(&name, kind, &state.resolver.search_domains()).filter(|_| !is_service());
+    // After a failure, this query may be the one that finds the control plane again.
+    if let Some(code) = ended().filter(|code| *code != ResponseCode::ServFail) {
+        return respond_locally(code, Vec::new());
+    }
+    if !load_hosts(egress, &name, kind).await {
         return respond_locally(ResponseCode::ServFail, Vec::new());
+    }
+    if let Some(code) = ended() {
+        return respond_locally(code, Vec::new());
     }
     let records = records::find(state, &shared.snapshot.load(), query);
     let without_server = match records {
@@ -124,12 +134,12 @@ pub(super) async fn respond(
             for host in possible_hosts(&name) {
                 state.record_used(host);
             }
+            if records.is_empty() && matches!(kind, RecordType::A | RecordType::AAAA | RecordType::SRV) {
+                state.searches.end(&name, kind, ResponseCode::NoError);
+            }
             return respond_locally(ResponseCode::NoError, records);
         }
         MeshRecords::NameOnly => Some(ResponseCode::NoError),
-        MeshRecords::Unknown if state.failed_searches.follows_failure(&name, || state.resolver.search_domains()) => {
-            return respond_locally(ResponseCode::ServFail, Vec::new());
-        }
         MeshRecords::Unknown => is_subdomain(&name, state.names.domain.as_str()).then_some(ResponseCode::NXDomain),
     };
     let limit = if without_server == Some(ResponseCode::NXDomain) { CLUSTER_DOMAIN_TIMEOUT } else { SERVER_TIMEOUT };
@@ -151,20 +161,20 @@ pub(super) async fn respond(
 }
 
 /// Requests the hosts that a name may belong to by on-demand xDS, and returns whether they are loaded.
-async fn load_hosts(Egress { shared, state }: &Egress, name: &str) -> bool {
+async fn load_hosts(Egress { shared, state }: &Egress, name: &str, kind: RecordType) -> bool {
     let mut loaded = pin!(try_join_all(possible_hosts(name).into_iter().map(|host| shared.load_host(host))));
     let is_loaded = tokio::select! {
         biased;
         result = &mut loaded => result.is_ok(),
         () = sleep(SLOW_LOAD) => {
-            state.failed_searches.record(name);
+            state.searches.end(name, kind, ResponseCode::ServFail);
             loaded.await.is_ok()
         }
     };
     if is_loaded {
-        state.failed_searches.clear(name);
+        state.searches.clear_failure(name, kind);
     } else {
-        state.failed_searches.record(name);
+        state.searches.end(name, kind, ResponseCode::ServFail);
     }
     is_loaded
 }

@@ -1,8 +1,14 @@
 //! Applies the egress policy to the packets of an application in its own network namespace: TCP SYNs,
 //! datagrams and DNS queries.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Instant};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use tokio::time::timeout;
 use xds::{ConnectionInfo, PeerLabels, TcpConfig, Transport};
 
 use super::{
@@ -16,6 +22,9 @@ use crate::{
     upstream::ConnectFailure,
     worker::ProxyShared,
 };
+
+/// Usually the instance has stopped, and its client waits for the refusal to fail over.
+const VACANT_LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The outcome of an outbound `connect` of the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +90,7 @@ impl Egress {
         let Some(listener) = state.listener.load_full() else { return ConnectDecision::Accept };
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
+        self.load_vacant_address(server).await;
         let Ok(destination) = routes.loaded(&state.destination(shared, server)).await else {
             return ConnectDecision::Refuse;
         };
@@ -88,7 +98,7 @@ impl Egress {
         if let Some((application, network)) = state.starting.as_ref().filter(|_| destination.address.is_none())
             && shared.telemetry.proxy_stats.xds_connected.get()
         {
-            application.pass_start_gate(network).await;
+            network.pass_start_gate(application).await;
         }
         let destination = routes.named(&destination, None).await;
         let Some(attempt) = preconnect(routes, &destination).await else { return ConnectDecision::Accept };
@@ -130,7 +140,7 @@ impl Egress {
         self.load_address(server).await?;
         let instance = self.state.instance_address(&self.shared, server, preferred).unwrap_or(server);
         self.load_address(instance).await?;
-        self.route_datagrams(client, instance, preferred).await
+        self.route_datagrams(client, instance, instance != server, preferred).await
     }
 
     /// Whether an open flow may keep the `target` that [`Self::datagram_target`] has given it. It may while on-demand xDS has evicted its
@@ -141,7 +151,7 @@ impl Egress {
             // Otherwise its instance has gone, and another one has been chosen.
             return instance == server || instance == target;
         }
-        self.route_datagrams(client, instance, Some(target)).await == Some(target)
+        self.route_datagrams(client, instance, instance != server, Some(target)).await == Some(target)
     }
 
     fn needs_loading(&self, address: SocketAddr) -> bool {
@@ -170,9 +180,20 @@ impl Egress {
         }
     }
 
+    /// The workload of a pinned address may still be there, in a Service that on-demand xDS has not loaded.
+    async fn load_vacant_address(&self, address: SocketAddr) {
+        let Self { shared, state } = self;
+        if state.vacant_pin(&shared.snapshot.load(), address).is_some()
+            && shared.telemetry.proxy_stats.xds_connected.get()
+        {
+            let _still_pinned = timeout(VACANT_LOAD_TIMEOUT, shared.load_host(&address.to_string())).await;
+        }
+    }
+
     /// Requests an address by on-demand xDS, if it needs that. `None` if it fails.
     async fn load_address(&self, address: SocketAddr) -> Option<()> {
         let Self { shared, state } = self;
+        self.load_vacant_address(address).await;
         state.record_used(state.destination(shared, address).host());
         if self.needs_loading(address) {
             // Datagrams that wait hold memory that all flows share.
@@ -186,6 +207,7 @@ impl Egress {
         &self,
         client: SocketAddr,
         server: SocketAddr,
+        is_by_virtual_ip: bool,
         current: Option<SocketAddr>,
     ) -> Option<SocketAddr> {
         let Self { shared, state } = self;
@@ -194,7 +216,13 @@ impl Egress {
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
         let destination = match self.datagram_path(server) {
             DatagramPath::Instance => return Some(server),
-            DatagramPath::Stopped => return None,
+            DatagramPath::Stopped => {
+                // The virtual IP has chosen the workload that is there now.
+                let is_verified = state
+                    .instance_at(&shared.snapshot.load(), server)
+                    .is_some_and(|(_, one)| !one.is_address_unverified);
+                return (is_by_virtual_ip && is_verified).then_some(server);
+            }
             DatagramPath::Routed(destination) => routes.named(&destination, None).await,
         };
         let cluster = routes.cluster(&destination).await.ok()?;

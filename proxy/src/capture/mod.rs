@@ -16,7 +16,6 @@ mod addresses;
 mod destination;
 mod dns;
 mod egress;
-mod failed_searches;
 mod names;
 mod pod;
 mod reachability;
@@ -37,14 +36,14 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use rand::seq::IndexedRandom;
+use resolver::{EndedSearches, Resolver};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use xds::{EndpointConfig, HttpConfig, ListenerConfig};
 
-use self::{failed_searches::FailedSearches, names::MeshNames, reachability::ReachableSidecars, real_addresses::Pins};
+use self::{names::MeshNames, reachability::ReachableSidecars, real_addresses::Pins};
 use crate::{
     downstream::{Destination, Instance},
-    resolve::Resolver,
     snapshot::{HostPort, Snapshot},
     tcp::ConnectAttempt,
     worker::ProxyShared,
@@ -103,7 +102,7 @@ pub(crate) struct ApplicationState {
     /// Only for a server that this process has started.
     starting: Option<(Application, WorkloadNetwork)>,
     names: MeshNames,
-    failed_searches: FailedSearches,
+    searches: EndedSearches,
     resolver: Resolver,
     /// The application's own addresses, each with the ports that it serves.
     own_ports: Vec<SocketAddr>,
@@ -146,7 +145,7 @@ impl ApplicationState {
             hot_restart: config.hot_restart.clone(),
             is_in_pod: config.is_in_pod(),
             names: MeshNames::new(config),
-            failed_searches: FailedSearches::new(config),
+            searches: EndedSearches::new(&config.namespace, &config.cluster_domain),
             resolver: resolver.clone(),
             own_ports: own_ports.collect(),
             host_address,

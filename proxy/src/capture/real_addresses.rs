@@ -13,7 +13,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use types::virtual_ip;
-use xds::EndpointConfig;
+use xds::{EndpointConfig, Workload};
 
 use super::{ApplicationState, names::MeshName};
 use crate::{
@@ -36,6 +36,9 @@ pub(super) struct PinnedInstance {
     registered: Ipv4Addr,
     /// It has never had a sidecar on this port, so its address may pass through once its Service is deleted.
     is_plaintext: bool,
+    /// Its last `app` label, which unlike its name no other service account can have. Empty if it is unknown.
+    #[serde(default)]
+    app: String,
 }
 
 impl PinnedInstance {
@@ -50,6 +53,15 @@ impl PinnedInstance {
     /// The endpoint that a connection to the pinned address reaches.
     fn endpoint<'a>(&self, port: &'a HostPort) -> Option<&'a EndpointConfig> {
         port.cluster.endpoint_of(&self.instance(port.number))
+    }
+
+    /// Takes over what the instance's endpoint says, if it has one.
+    fn update(&mut self, port: &HostPort) {
+        let Some(endpoint) = self.endpoint(port) else { return };
+        self.is_plaintext &= !endpoint.is_proxy();
+        if endpoint.instance_name() == self.name {
+            self.app.clone_from(&endpoint.workload.app);
+        }
     }
 
     /// Whether the instance runs on another host, or has stopped and leaves no name.
@@ -83,14 +95,19 @@ impl ApplicationState {
         if reaches_own_listener || virtual_ip::contains(ip) {
             return None;
         }
-        let wanted =
-            PinnedInstance { host: name.host.clone(), name: instance.to_owned(), registered, is_plaintext: false };
+        let wanted = PinnedInstance {
+            host: name.host.clone(),
+            name: instance.to_owned(),
+            registered,
+            is_plaintext: false,
+            app: String::new(),
+        };
         let address = |port: &HostPort| SocketAddrV4::new(ip, port.number);
         let mut pins = self.pins.lock();
         let can_pin = |port: &&HostPort| {
             let is_available = match pins.get(&address(port)) {
                 Some(pin) if pin.host == wanted.host => pin.name == wanted.name || pin.has_left(port),
-                Some(pin) if snapshot.may_have_port(&pin.host, port.number) => false,
+                Some(pin) if self.holds(snapshot, pin, address(port)) => false,
                 _ => !self.belongs_to_other(snapshot, address(port).into(), &wanted, port),
             };
             is_available && wanted.endpoint(port).is_none_or(|reached| reached.instance_name() == instance)
@@ -105,10 +122,12 @@ impl ApplicationState {
             return None;
         }
         for port in ports {
-            let earlier = pins.get(&address(port)).map(|pin| pin.is_plaintext);
-            let is_plaintext =
-                wanted.endpoint(port).map_or(earlier == Some(true), |one| !one.is_proxy() && earlier != Some(false));
-            pins.insert(address(port), PinnedInstance { is_plaintext, ..wanted.clone() });
+            let earlier = pins.get(&address(port));
+            let is_plaintext = earlier.map_or(wanted.endpoint(port).is_some(), |pin| pin.is_plaintext);
+            let app = earlier.filter(|pin| pin.name == wanted.name).map(|pin| pin.app.clone()).unwrap_or_default();
+            let mut pin = PinnedInstance { is_plaintext, app, ..wanted.clone() };
+            pin.update(port);
+            pins.insert(address(port), pin);
         }
         Some(ip)
     }
@@ -168,13 +187,25 @@ impl ApplicationState {
             })
     }
 
-    /// The instance that an address is pinned to, while its Service has that port.
+    /// Whether a pin counts: its Service has the port. But if its workload has left only that Service, as a former primary does, the
+    /// address is that workload's in its other ones.
+    fn holds(&self, snapshot: &Snapshot, pin: &PinnedInstance, address: SocketAddrV4) -> bool {
+        let Some(port) = snapshot.services().port(&pin.host, address.port()) else {
+            return snapshot.needs_loading(&pin.host);
+        };
+        let is_same_workload = |(_, found): (_, &EndpointConfig)| {
+            let Workload { name, namespace, app, .. } = &found.workload;
+            (name, app) == (&pin.name, &pin.app) && !app.is_empty() && self.names.is_own_namespace(namespace)
+        };
+        pin.endpoint(port).is_some() || !self.instance_at(snapshot, address.into()).is_some_and(is_same_workload)
+    }
+
+    /// The instance that an address is pinned to.
     pub(super) fn pinned_destination(&self, snapshot: &Snapshot, address: SocketAddrV4) -> Option<Destination> {
         let mut pins = self.pins.lock();
-        let pin = pins.get_mut(&address).filter(|pin| snapshot.may_have_port(&pin.host, address.port()))?;
-        if pin.is_plaintext {
-            let endpoint = snapshot.services().port(&pin.host, address.port()).and_then(|port| pin.endpoint(port));
-            pin.is_plaintext = !endpoint.is_some_and(EndpointConfig::is_proxy);
+        let pin = pins.get_mut(&address).filter(|pin| self.holds(snapshot, pin, address))?;
+        if let Some(port) = snapshot.services().port(&pin.host, address.port()) {
+            pin.update(port);
         }
         Some(pin.destination(address.port()))
     }
@@ -193,11 +224,18 @@ impl ApplicationState {
         Some(pin.destination(address.port()))
     }
 
+    /// The pin of an address whose Service has no instance there.
+    pub(super) fn vacant_pin(&self, snapshot: &Snapshot, address: SocketAddr) -> Option<PinnedInstance> {
+        let SocketAddr::V4(address) = address else { return None };
+        let pins = self.pins.lock();
+        let pin = pins.get(&address)?;
+        let port = snapshot.services().port(&pin.host, address.port())?;
+        (pin.endpoint(port).is_none() && self.holds(snapshot, pin, address)).then(|| pin.clone())
+    }
+
     /// Says why a connection was refused although a workload is registered at its address.
     pub(super) fn warn_if_pinned_elsewhere(&self, snapshot: &Snapshot, address: SocketAddr) {
-        let SocketAddr::V4(v4) = address else { return };
-        let Some(pin) = self.pins.lock().get(&v4).cloned() else { return };
-        if snapshot.services().port(&pin.host, address.port()).is_some_and(|port| pin.endpoint(port).is_none())
+        if let Some(pin) = self.vacant_pin(snapshot, address)
             && let Some((port, endpoint)) = self.instance_at(snapshot, address)
             && *port.host != pin.host
         {

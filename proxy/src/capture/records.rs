@@ -46,8 +46,11 @@ pub(super) fn find(state: &ApplicationState, snapshot: &Snapshot, query: &Query)
         (RecordType::PTR, None) => ptr_record(names, snapshot, query.name()).map(|data| vec![data]),
         (RecordType::SRV, found) if found.as_ref().is_none_or(|name| !name.is_service) => {
             let (port, name) = port_and_host(&text).map(|(port, host)| (port, names.find(snapshot, host))).unzip();
-            let records = name.flatten().map(|name| srv_records(services, &name, port));
-            records.filter(|records| !records.is_empty())
+            let has_port = |name: &MeshName| {
+                name.is_service
+                    && services.ports(&name.host).iter().any(|one| Some(&*one.cluster.config.port_name) == port)
+            };
+            name.flatten().filter(has_port).map(|name| srv_records(services, &name, port))
         }
         (_, None) => None,
         (RecordType::SRV, Some(name)) => Some(srv_records(services, &name, None)),

@@ -323,7 +323,7 @@ impl AcceptLoop {
         };
         let ProxyShared { credentials, bindings, parents, limits, .. } = &*self.shared;
         let server = generation.tls.get(context).ok_or(CloseReason::NoChain)?;
-        let handshake = timeout(limits.tls_handshake_timeout, server.accept(stream, credentials)).await;
+        let handshake = timeout(limits.tls_handshake_timeout, server.accept(stream, &self.shared)).await;
         let mut stream = handshake.map_err(|_| CloseReason::TlsTimeout)??;
         let (_, session) = stream.get_ref();
         // Certificates of other CAs prove no identity in the mesh.

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use net::ReadAhead;
-use tls::{ClientAuth, Credentials, SessionCache};
+use tls::{ClientAuth, SessionCache};
 use tokio::net::TcpStream;
 use tokio_rustls::{
     LazyConfigAcceptor,
@@ -22,7 +22,7 @@ use tokio_rustls::{
 use xds::{ClientCertificate, ClientValidation, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
-use crate::{reauthentication, telemetry::peer_metadata, worker::ProxyShared};
+use crate::{instance_check, reauthentication, telemetry::peer_metadata, worker::ProxyShared};
 
 /// The server side of one TLS context.
 pub(super) struct TlsServer {
@@ -69,19 +69,18 @@ impl TlsServer {
     }
 
     /// Performs the handshake. Internal protocols have configurations of their own: a server with any ALPN protocol rejects the clients that offer only others.
-    pub(super) async fn accept(
-        &self,
-        stream: TcpStream,
-        credentials: &Credentials,
-    ) -> io::Result<TlsStream<ReadAhead>> {
+    pub(super) async fn accept(&self, stream: TcpStream, shared: &ProxyShared) -> io::Result<TlsStream<ReadAhead>> {
         let mut stream = ReadAhead::new(stream);
         stream.ignores_reset_on_write = true;
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        instance_check::check(start.client_hello().alpn().into_iter().flatten(), &shared.own_name)?;
         let is_offered = |config: &&Arc<ServerConfig>| {
             start.client_hello().alpn().is_some_and(|mut all| all.any(|one| one == config.alpn_protocols[0]))
         };
         let config = match self.internal.iter().find(is_offered) {
-            Some(tcp) if tcp.alpn_protocols[0] == peer_metadata::ALPN => self.sessions.server_config(tcp, credentials),
+            Some(tcp) if tcp.alpn_protocols[0] == peer_metadata::ALPN => {
+                self.sessions.server_config(tcp, &shared.credentials)
+            }
             other => other.unwrap_or(&self.config).clone(),
         };
         let mut accepted = start.into_stream(config).await?;

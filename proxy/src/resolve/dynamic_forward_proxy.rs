@@ -18,10 +18,11 @@ use std::{
 use agent::Config;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
+use resolver::{DnsResponse, Resolver};
 use types::names::TLS_MODE_KEY;
 use xds::{ClusterConfig, EndpointConfig, Locality, LookupFamily, Service, Transport, Workload};
 
-use super::{Resolver, is_on_loopback, resolver::DnsResponse};
+use super::is_on_loopback;
 use crate::upstream::{Cluster, ClusterBuilder};
 
 /// The port of a host without one.

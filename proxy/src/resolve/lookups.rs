@@ -7,11 +7,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use resolver::DnsResponse;
 use tokio::time::sleep;
 use tokio_util::sync::DropGuard;
 use xds::{Dns, DnsType, EndpointConfig};
 
-use super::{LookupContext, is_on_loopback, lookup_interval::RefreshInterval, resolver::DnsResponse};
+use super::{LookupContext, is_on_loopback, lookup_interval::RefreshInterval};
 use crate::telemetry::DnsFailure;
 
 /// The lookups of one cluster. Dropping the value stops them.

@@ -1,6 +1,6 @@
 //! DNS service discovery for `STRICT_DNS` and `LOGICAL_DNS` clusters.
 //!
-//! Owns: the resolver, and a task for each host name of each DNS cluster.
+//! Owns: a task for each host name of each DNS cluster.
 //! In:   DNS clusters, DNS responses.
 //! Out:  the endpoints of each cluster, and a notification when they change.
 //!
@@ -11,20 +11,17 @@
 mod dynamic_forward_proxy;
 mod lookup_interval;
 mod lookups;
-mod resolver;
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
+use resolver::Resolver;
 use tokio::sync::Notify;
 use xds::{Dns, EndpointConfig};
 
 use self::lookups::Lookups;
 use crate::telemetry::Telemetry;
 
-pub(crate) use self::{
-    dynamic_forward_proxy::{DynamicForwardProxy, HostFailure, reaches_own_listener},
-    resolver::Resolver,
-};
+pub(crate) use self::dynamic_forward_proxy::{DynamicForwardProxy, HostFailure, reaches_own_listener};
 
 /// Whether a connection to `ip` would reach a socket that is bound to loopback.
 fn is_on_loopback(ip: IpAddr) -> bool {

@@ -23,7 +23,7 @@ use crate::{
     downstream::{Downstream, Instance},
     resolve::{HostFailure, reaches_own_listener},
     telemetry::{ByteCounters, PeerLabelsId},
-    upstream::{BreakerResource, Cluster, ConnectFailure, InFlightGuard, Permit},
+    upstream::{BreakerResource, ClientAddresses, Cluster, ConnectFailure, InFlightGuard, Permit},
     worker::ProxyShared,
 };
 
@@ -114,7 +114,9 @@ impl Upstream {
             let endpoint = endpoint.ok_or(Failure::NoHealthyUpstream)?;
             let in_flight = endpoint.track_in_flight();
             tried.push(endpoint.id());
-            let connected = match cluster.open_stream(endpoint, Some(client.into())).await {
+            let mut addresses = ClientAddresses::from(client);
+            addresses.names_instance = cluster.checks_name(instance, endpoint);
+            let connected = match cluster.open_stream(endpoint, Some(addresses)).await {
                 Err(_) if tried.len() < attempts_max => continue,
                 connected => connected?,
             };

@@ -85,6 +85,12 @@ impl Cluster {
         self.balancer.endpoints().find(|endpoint| endpoint.id() == address.into())
     }
 
+    /// Whether a call needs the endpoint to confirm its name. One without an `InstanceName` has another after each restart.
+    pub(crate) fn checks_name(&self, instance: Option<&Instance>, endpoint: &Endpoint) -> bool {
+        matches!(instance, Some(Instance::Named(_) | Instance::Resolved { .. }))
+            && self.config.instance_names.contains(&endpoint.workload.name)
+    }
+
     /// What EDS says about an instance.
     pub(crate) fn endpoint_of(&self, instance: &Instance) -> Option<&EndpointConfig> {
         match instance {

@@ -25,6 +25,7 @@ use super::{
     proxy_protocol,
 };
 use crate::{
+    instance_check,
     reauthentication::{self, ChannelBinding, OutboundBinding, PeerCertificate, ROTATION_INTERVAL},
     telemetry::peer_metadata,
 };
@@ -156,6 +157,10 @@ impl Endpoint {
         let is_mesh_tcp = offered.is_empty() && settings.is_proxy && matches!(settings.transport, Transport::Tls(_));
         let metadata = self.telemetry.own_metadata().filter(|_| is_mesh_tcp);
         offered.extend(metadata.map(|_| peer_metadata::ALPN.to_vec()));
+        // A server may reject a client that offers only protocols that it does not know.
+        if settings.is_proxy && !offered.is_empty() && client.is_some_and(|client| client.names_instance) {
+            offered.push(instance_check::alpn(&self.workload.name));
+        }
         let offered = [self.connector.istio_alpn(http), offered].concat();
         let resuming = metadata.map(|_| self.tls_sessions.client_config(connector.config(), credentials).into());
         let connector = resuming.as_ref().unwrap_or(connector).with_alpn(offered);

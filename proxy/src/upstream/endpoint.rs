@@ -63,11 +63,26 @@ pub(crate) struct ConnectionSettings {
     pub(crate) head_bytes_max: usize,
 }
 
+/// What depends on the client that a connection was opened for. Only clients with an equal key share it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PoolKey {
+    original: Option<OriginalAddresses>,
+    pub(super) names_instance: bool,
+}
+
 impl Connector {
-    /// The addresses of a connection for this client, if they depend on the client. Only such clients share it.
+    /// The addresses of a connection for this client, if they depend on the client.
     pub(super) fn original_addresses(&self, client: Option<ClientAddresses>) -> Option<OriginalAddresses> {
-        let ClientAddresses { source, destination, is_in_mesh } = client?;
+        let ClientAddresses { source, destination, is_in_mesh, .. } = client?;
         self.network.original_addresses(source.ip(), destination.ip(), is_in_mesh)
+    }
+
+    /// Which connections a client may share.
+    pub(super) fn pool_key(&self, client: Option<ClientAddresses>) -> PoolKey {
+        PoolKey {
+            original: self.original_addresses(client),
+            names_instance: client.is_some_and(|one| one.names_instance),
+        }
     }
 
     /// Whether the cluster's settings drain connections, which can be as often as clients send requests.

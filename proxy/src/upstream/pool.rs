@@ -19,7 +19,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::OriginalAddresses;
 use http1::BufferedSocket;
 use net::http2::ActiveUpstreamGuard;
 use parking_lot::Mutex;
@@ -35,7 +34,7 @@ use super::{
     PinnedConnections,
     accept_queue::{AcceptQueue, AcceptedGuard},
     connect::CertificateExpiry,
-    endpoint::{Connector, InFlightGuard},
+    endpoint::{Connector, InFlightGuard, PoolKey},
     http1_client::Client,
     http2_client,
 };
@@ -78,8 +77,9 @@ struct PoolState {
     #[expect(clippy::vec_box, reason = "a pooled connection takes the box as it is")]
     idle: Vec<Box<Http1Connection>>,
     h2: Vec<Arc<Http2Connection>>,
-    /// Downstream connections with uploads need an upstream connection each, and connect in parallel.
-    connect_locks: HashMap<Option<DownstreamId>, Weak<ConnectLock>>,
+    /// Downstream connections with uploads need an upstream connection each, and connect in parallel. So do calls that name
+    /// the instance, which may fail for that.
+    connect_locks: HashMap<(Option<DownstreamId>, bool), Weak<ConnectLock>>,
 }
 
 /// An HTTP/1.1 connection.
@@ -90,8 +90,7 @@ pub(crate) struct Http1Connection {
     pub(crate) address: SocketAddr,
     /// The client that has authenticated on it. It never returns to the pool.
     pub(super) owner: Option<Weak<PinnedConnections>>,
-    /// See [`Connector::original_addresses`].
-    original: Option<OriginalAddresses>,
+    key: PoolKey,
     certificates: Option<CertificateExpiry>,
     served: u32,
     opened: Instant,
@@ -106,8 +105,7 @@ pub(crate) struct Http2Connection {
     pub(super) client: http2_client::Client,
     pub(crate) labels: PeerLabelsId,
     pub(crate) address: SocketAddr,
-    /// See [`Connector::original_addresses`].
-    original: Option<OriginalAddresses>,
+    key: PoolKey,
     certificates: Option<CertificateExpiry>,
     served: AtomicU32,
     /// The streams that upload a body, and the [`DownstreamId`] of their client if there are any.
@@ -224,12 +222,12 @@ impl Pool {
     fn reuse(
         &self,
         version: HttpVersion,
-        original: Option<OriginalAddresses>,
+        key: PoolKey,
         downstream_id: Option<DownstreamId>,
         connector: &Connector,
     ) -> Option<Checkout> {
-        let shared = || self.share_h2(original, downstream_id, connector).map(Checkout::H2);
-        let idle = || self.take_idle(original, connector).map(Checkout::H1);
+        let shared = || self.share_h2(key, downstream_id, connector).map(Checkout::H2);
+        let idle = || self.take_idle(key, connector).map(Checkout::H1);
         match version {
             HttpVersion::H1 => idle(),
             HttpVersion::H2 => shared(),
@@ -238,10 +236,10 @@ impl Pool {
     }
 
     /// Takes the most recently used connection (LIFO). It is the least likely to be closed soon.
-    fn take_idle(&self, original: Option<OriginalAddresses>, connector: &Connector) -> Option<Box<Http1Connection>> {
+    fn take_idle(&self, key: PoolKey, connector: &Connector) -> Option<Box<Http1Connection>> {
         let idle = &mut self.state.lock().idle;
         loop {
-            let position = idle.iter().rposition(|connection| connection.original == original)?;
+            let position = idle.iter().rposition(|connection| connection.key == key)?;
             let mut connection = idle.remove(position);
             if connection.is_usable(connector) {
                 return Some(connection);
@@ -249,19 +247,12 @@ impl Pool {
         }
     }
 
-    fn share_h2(
-        &self,
-        original: Option<OriginalAddresses>,
-        downstream_id: Option<DownstreamId>,
-        connector: &Connector,
-    ) -> Option<Stream> {
+    fn share_h2(&self, key: PoolKey, downstream_id: Option<DownstreamId>, connector: &Connector) -> Option<Stream> {
         let all = &mut self.state.lock().h2;
         loop {
             let position = |is_allowed: &dyn Fn(&Http2Connection) -> bool| {
                 all.iter().position(|one| {
-                    one.original == original
-                        && is_allowed(one)
-                        && one.client.has_capacity(connector.settings.h2_streams_max)
+                    one.key == key && is_allowed(one) && one.client.has_capacity(connector.settings.h2_streams_max)
                 })
             };
             // The client's own connection comes first, so that it does not occupy all idle ones.
@@ -287,11 +278,12 @@ impl Pool {
         false
     }
 
-    fn connect_lock(&self, downstream_id: Option<DownstreamId>) -> Arc<ConnectLock> {
+    fn connect_lock(&self, downstream_id: Option<DownstreamId>, key: PoolKey) -> Arc<ConnectLock> {
+        let key = (downstream_id, key.names_instance);
         let locks = &mut self.state.lock().connect_locks;
-        locks.get(&downstream_id).and_then(Weak::upgrade).unwrap_or_else(|| {
+        locks.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let lock = Arc::default();
-            locks.insert(downstream_id, Arc::downgrade(&lock));
+            locks.insert(key, Arc::downgrade(&lock));
             lock
         })
     }
@@ -310,8 +302,8 @@ impl Endpoint {
         let DownstreamContext { addresses: client, mut downstream_id, .. } = *downstream;
         let pool = &self.pools[worker];
         let connector = &*self.connector;
-        let original = connector.original_addresses(client);
-        if let Some(open) = pool.reuse(version, original, downstream_id, connector) {
+        let key = connector.pool_key(client);
+        if let Some(open) = pool.reuse(version, key, downstream_id, connector) {
             return Ok(open);
         }
         // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
@@ -322,11 +314,11 @@ impl Endpoint {
         // HTTP/1.1 requests need a connection each, and connect in parallel.
         let mut connect_lock = match version {
             HttpVersion::H1 => None,
-            HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.connect_lock(downstream_id).lock_owned().await),
+            HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.connect_lock(downstream_id, key).lock_owned().await),
         };
         loop {
             // A connection may have been opened or returned while this request waited.
-            if let Some(open) = pool.reuse(version, original, downstream_id, connector) {
+            if let Some(open) = pool.reuse(version, key, downstream_id, connector) {
                 return Ok(open);
             }
             // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
@@ -340,9 +332,8 @@ impl Endpoint {
             // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
             // An HTTP/2 connection that a certificate or a GOAWAY has draining does not count: its streams may last for hours.
             // Nor does one whose grown windows allow only a few streams.
-            let counts = |one: &Arc<Http2Connection>| {
-                one.original == original && one.is_usable(connector) && one.client.has_window()
-            };
+            let counts =
+                |one: &Arc<Http2Connection>| one.key == key && one.is_usable(connector) && one.client.has_window();
             let has_h2 = || pool.state.lock().h2.iter().any(counts);
             let first =
                 pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !connector.limits_reuse() && !has_h2());
@@ -351,7 +342,7 @@ impl Endpoint {
                 // At the limit, clients with uploads share connections after all, and one attempt to open them.
                 None if downstream_id.is_some() && connect_lock.is_some() => {
                     downstream_id = None;
-                    connect_lock = Some(pool.connect_lock(None).lock_owned().await);
+                    connect_lock = Some(pool.connect_lock(None, key).lock_owned().await);
                     continue;
                 }
                 None if first => Some(breakers.acquire_unchecked(BreakerResource::Connections)),
@@ -418,7 +409,7 @@ impl Endpoint {
         let settings = &self.connector.settings;
         let connected = self.connect(Some(version), client).await?;
         let address = self.address;
-        let original = self.connector.original_addresses(client);
+        let key = self.connector.pool_key(client);
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let h2 = version == HttpVersion::H2 || (version == HttpVersion::Negotiated && connected.io.negotiated_h2());
         if h2 {
@@ -430,7 +421,7 @@ impl Endpoint {
                 client,
                 labels,
                 address,
-                original,
+                key,
                 certificates: connected.certificates,
                 served: AtomicU32::new(0),
                 uploads: AtomicU32::new(0),
@@ -450,7 +441,7 @@ impl Endpoint {
             labels,
             address,
             owner: None,
-            original,
+            key,
             certificates: connected.certificates,
             served: 0,
             opened: Instant::now(),

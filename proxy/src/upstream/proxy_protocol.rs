@@ -15,6 +15,8 @@ pub(crate) struct ClientAddresses {
     pub(super) source: SocketAddr,
     pub(super) destination: SocketAddr,
     pub(super) is_in_mesh: bool,
+    /// It has called the endpoint by its name, which that has to [confirm](crate::instance_check).
+    pub(crate) names_instance: bool,
 }
 
 impl From<&ConnectionInfo> for ClientAddresses {
@@ -23,6 +25,7 @@ impl From<&ConnectionInfo> for ClientAddresses {
             source: client.peer_address,
             destination: client.local_address,
             is_in_mesh: client.peer_identity.is_some(),
+            names_instance: false,
         }
     }
 }

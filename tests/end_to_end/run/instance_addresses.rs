@@ -185,3 +185,37 @@ async fn a_starting_member_can_be_called_back() {
     let join = "meshstore run --service shop --protocol tcp --port 7000 -- python3 member.py seed";
     second.expect(&format!("for attempt in 1 2 3; do {join}; done | uniq"), "called back").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_keeps_its_address_when_it_leaves_one_of_its_services() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    let primary = |app: &str| {
+        let spec = format!("{{clusterIP: None, selector: {{app: {app}}}, ports: [{{port: 8080}}]}}");
+        format!("{{apiVersion: v1, kind: Service, metadata: {{name: primary}}, spec: {spec}}}")
+    };
+    first.apply(&primary("db")).await;
+    serve(&mut first, "db", "one", "").await;
+    start_client(&mut second, "--limit preloaded-hosts-max=0").await;
+    second.expect(&resolve(CLIENT, "primary"), "10.0.0.1").await;
+    first.apply(&primary("other")).await;
+    second.expect(&resolve(CLIENT, "primary"), "").await;
+    second.expect(&call(CLIENT, "10.0.0.1:8080"), "one").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_by_name_does_not_reach_the_instance_that_has_taken_its_port() {
+    for (protocol, expected) in [("--protocol http", "503"), ("--protocol tcp", "000")] {
+        let Some([mut first, mut second]) = two_hosts(User::Root).await else { return };
+        serve(&mut first, "db", "one", protocol).await;
+        start_client(&mut second, "").await;
+        second.expect(&call(CLIENT, "one.db:8080"), "one").await;
+        // The client keeps its endpoints.
+        first.run("ip rule add to 10.0.0.2 ipproto tcp sport 15012 blackhole").await.unwrap();
+        first.terminate("one").await;
+        serve(&mut first, "db", "two", protocol).await;
+        // With HTTP, this leaves a connection in the pool.
+        second.expect(&call(CLIENT, "db:8080"), "two").await;
+        let status = format!("meshstore {CLIENT} -- curl -so /dev/null -w '%{{http_code}}' one.db:8080 || true");
+        assert_eq!(second.run(&status).await.unwrap(), expected);
+    }
+}

@@ -1000,22 +1000,36 @@ async fn the_git_protocol_is_not_mistaken_for_http() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_the_control_plane_a_search_domain_does_not_replace_a_service() {
+async fn a_search_domain_does_not_replace_a_service() {
     let Some(mut host) = Host::new(User::Root) else { return };
     host.start("server", "meshstore server");
     host.serve("web", "--port 8080 -- python3 web.py").await;
     host.write("name_server.py", NAME_SERVER);
     host.start("dns", "python3 name_server.py 10.0.0.1");
     host.write("resolv.conf", "nameserver 10.0.0.1\nsearch corp.example\noptions attempts:1\n");
-    let flags = "--limit preloaded-hosts-max=0 --limit host-load-timeout=200ms";
+    let flags = "--limit preloaded-hosts-max=0 --limit host-load-timeout=1s";
     let client = format!("meshstore run --service shop {flags} -- sh -c \"echo started; exec sleep infinity\"");
     host.start(
         "client",
         &format!("unshare --mount sh -c 'mount --bind resolv.conf /etc/resolv.conf && exec {client}'"),
     );
     host.printed("client", "started").await;
-    host.terminate("server").await;
     let resolve = |name: &str| format!("meshstore exec shop -- getent hosts {name} | cut -d ' ' -f 1");
+    host.apply("{apiVersion: v1, kind: Service, metadata: {name: empty}, spec: {clusterIP: None, ports: [{port: 1}]}}")
+        .await;
+    host.apply(
+        "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: old},
+ spec: {hosts: [empty.corp.example], ports: [{number: 1, name: tcp, protocol: TCP}], resolution: DNS}}",
+    )
+    .await;
+    host.expect(&format!("{} | grep -c '^2'", resolve("empty.corp.example")), "1").await;
+    for name in ["empty", "empty.default", "empty.default.svc.cluster.local"] {
+        let lookup =
+            format!("import socket\ntry: print(socket.gethostbyname('{name}'))\nexcept OSError: print('none')");
+        host.write("lookup.py", &lookup);
+        host.expect("meshstore exec shop -- python3 lookup.py", "none").await;
+    }
+    host.terminate("server").await;
     host.expect(&resolve("wiki.corp.example"), "10.0.0.1").await;
     for name in ["web", "web.default.svc.cluster.local"] {
         assert_eq!(host.run(&resolve(name)).await.unwrap(), "", "{name}");

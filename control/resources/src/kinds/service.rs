@@ -262,3 +262,16 @@ impl<'de> Deserialize<'de> for TargetPort {
         deserializer.deserialize_any(TargetPortVisitor)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Id, Kind, Resource, Spec};
+
+    #[test]
+    fn a_headless_service_without_ports_gets_a_warning() {
+        let headless = Spec::Service(Service { cluster_ip: HEADLESS.into(), ..Service::default() });
+        let [errors, warnings] = Resource::new(Id::new(Kind::Service, "default", "db"), headless).validate();
+        assert!(errors.is_empty() && warnings.iter().any(|warning| warning.field == "spec.ports"));
+    }
+}

@@ -35,6 +35,9 @@ impl Handler for Balance {
             (None, Some(pinned)) => pinned,
             (None, None) => cluster.balancer.choose(context).await.ok_or(Failure::NoHealthyUpstream)?.clone(),
         };
+        if let Some(client) = &mut exchange.downstream.addresses {
+            client.names_instance = cluster.checks_name(exchange.instance.as_ref(), &endpoint);
+        }
         let Some(mut request) = exchange.request.take() else { return Err(Failure::Reset) };
         let permit = exchange.permit.take();
         let permit = permit.unwrap_or_else(|| cluster.breakers.acquire_unchecked(BreakerResource::Requests));

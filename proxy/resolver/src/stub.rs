@@ -36,7 +36,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Looks up DNS names. Clones share one resolver.
 #[derive(Clone)]
-pub(crate) struct Resolver(Arc<Inner>);
+pub struct Resolver(Arc<Inner>);
 
 struct Inner {
     current: Mutex<LoadedConfig>,
@@ -66,7 +66,7 @@ struct StubResolver {
 
 /// A DNS response.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum DnsResponse {
+pub enum DnsResponse {
     /// The addresses in the order of the response, and their TTL.
     Addresses(Vec<IpAddr>, Duration),
     /// The name has no address.
@@ -75,11 +75,14 @@ pub(super) enum DnsResponse {
 
 /// Why a lookup failed. Another lookup may succeed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LookupFailure {
+pub enum LookupFailure {
+    /// The name is malformed.
     #[error("it is not a valid DNS name: {0}")]
     Name(#[from] ProtoError),
+    /// A server has failed, or cannot be reached.
     #[error("{}", dns_error(.0))]
     Dns(#[from] NetError),
+    /// All attempts together have taken too long.
     #[error("no response within {} s", LOOKUP_TIMEOUT.as_secs())]
     Timeout,
 }
@@ -91,7 +94,7 @@ impl Resolver {
     ///
     /// # Errors
     /// The resolver cannot be created.
-    pub(crate) fn new(server: Option<SocketAddr>) -> Result<Self, NetError> {
+    pub fn new(server: Option<SocketAddr>) -> Result<Self, NetError> {
         let (config, options) = match server {
             Some(server) => (only(server), ResolverOpts::default()),
             None => read_system_conf().unwrap_or_else(|error| {
@@ -128,29 +131,32 @@ impl Resolver {
     }
 
     /// The DNS servers that are queried, in order.
-    pub(crate) fn servers(&self) -> Vec<SocketAddr> {
+    pub fn servers(&self) -> Vec<SocketAddr> {
         self.stub().servers.clone()
     }
 
     /// The search domains of resolv.conf, in lower case and without the trailing dot.
-    pub(crate) fn search_domains(&self) -> Vec<String> {
+    pub fn search_domains(&self) -> Vec<String> {
         let text = |domain: &Name| domain.to_ascii().trim_end_matches('.').to_ascii_lowercase();
         self.stub().search.iter().map(text).collect()
     }
 
     /// Whether it was one of the servers when the proxy started. An application's copy of resolv.conf may still name it.
-    pub(crate) fn was_server(&self, address: SocketAddr) -> bool {
+    pub fn was_server(&self, address: SocketAddr) -> bool {
         self.0.initial_servers.contains(&address)
     }
 
     /// Whether a name has this address now.
-    pub(crate) async fn resolves_to(&self, host: &str, address: IpAddr) -> bool {
+    pub async fn resolves_to(&self, host: &str, address: IpAddr) -> bool {
         let found = self.lookup(host, if address.is_ipv4() { LookupFamily::V4 } else { LookupFamily::V6 }).await;
         matches!(found, Ok(DnsResponse::Addresses(addresses, _)) if addresses.contains(&address))
     }
 
     /// Looks up the addresses of a name. The timeout starts when the lookup does.
-    pub(super) async fn lookup(&self, host: &str, family: LookupFamily) -> Lookup {
+    ///
+    /// # Errors
+    /// It is not known whether the name has addresses.
+    pub async fn lookup(&self, host: &str, family: LookupFamily) -> Lookup {
         let _slot = self.0.slots.acquire().await;
         timeout(LOOKUP_TIMEOUT, self.stub().search(host, family)).await.map_err(|_| LookupFailure::Timeout)?
     }

@@ -1,0 +1,106 @@
+//! Ends a resolver's search at a name of the mesh that has no address, or that on-demand xDS cannot load.
+//!
+//! After NODATA or SERVFAIL for `db.default.svc.cluster.local`, glibc and Go continue with the other search domains. If the system's DNS
+//! had `db.corp.example`, the calls for the Service would go there, in plaintext. A query for that full name looks the same, so it gets
+//! the same response for a while.
+
+use std::time::{Duration, Instant};
+
+use hickory_resolver::proto::{op::ResponseCode, rr::RecordType};
+use quick_cache::sync::Cache;
+use types::{ClusterDomain, Namespace};
+
+/// After NODATA, a resolver continues immediately.
+const AFTER_NO_DATA: Duration = Duration::from_secs(2);
+/// After a failure, it may first retry, or wait for its timeouts.
+const AFTER_FAILURE: Duration = Duration::from_secs(30);
+const NAMES_MAX: usize = 4_096;
+
+/// The searches that have met such a name.
+pub struct EndedSearches {
+    /// The search domains that come before those of the host.
+    mesh_domains: [String; 2],
+    /// By the name that the application may have given its resolver.
+    ends: Cache<(String, RecordType), SearchEnd>,
+}
+
+#[derive(Clone)]
+struct SearchEnd {
+    query: String,
+    code: ResponseCode,
+    expires: Instant,
+}
+
+impl EndedSearches {
+    /// For an application of this namespace.
+    pub fn new(namespace: &Namespace, cluster_domain: &ClusterDomain) -> Self {
+        let mesh_domains = [format!("{namespace}.svc.{cluster_domain}"), cluster_domain.to_string()];
+        Self { mesh_domains, ends: Cache::new(NAMES_MAX) }
+    }
+
+    /// Records that a query gets no records, with this code.
+    pub fn end(&self, query: &str, kind: RecordType, code: ResponseCode) {
+        let expires = Instant::now() + if code == ResponseCode::NoError { AFTER_NO_DATA } else { AFTER_FAILURE };
+        for name in self.searched_names(query) {
+            self.ends.insert((name.to_owned(), kind), SearchEnd { query: query.to_owned(), code, expires });
+        }
+    }
+
+    /// Records that the hosts of a query are loaded.
+    pub fn clear_failure(&self, query: &str, kind: RecordType) {
+        for name in self.searched_names(query) {
+            let is_own = |end: &SearchEnd| end.query == query && end.code == ResponseCode::ServFail;
+            self.ends.remove_if(&(name.to_owned(), kind), is_own);
+        }
+    }
+
+    /// The response code for a query that is the name of an ended search, followed by a search domain.
+    pub fn code_for(&self, query: &str, kind: RecordType, host_domains: &[String]) -> Option<ResponseCode> {
+        let mut names = self.mesh_domains.iter().chain(host_domains).filter_map(|domain| strip(query, domain));
+        let mut ends = names.clone().filter_map(|name| self.ends.get(&(name.to_owned(), kind)));
+        let ended = ends.find(|end| end.query != query && Instant::now() < end.expires).map(|end| end.code);
+        // An FQDN of the mesh with a search domain after it could only match a wildcard.
+        let [_, cluster_domain] = &self.mesh_domains;
+        let is_fqdn = |name| strip(name, cluster_domain).is_some_and(|name| strip(name, "svc").is_some());
+        ended.or_else(|| names.any(is_fqdn).then_some(ResponseCode::NXDomain))
+    }
+
+    fn searched_names<'a>(&'a self, query: &'a str) -> impl Iterator<Item = &'a str> {
+        [query].into_iter().chain(self.mesh_domains.iter().filter_map(|domain| strip(query, domain)))
+    }
+}
+
+fn strip<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
+    name.strip_suffix(domain)?.strip_suffix('.')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_ends_at_its_failed_query_until_that_is_loaded() {
+        const FQDN: &str = "web.default.svc.cluster.local";
+        let searches = EndedSearches::new(&"default".parse().expect("a namespace"), &ClusterDomain::default());
+        let has_ended = |query: &str, kind| searches.code_for(query, kind, &["corp.example".into()]).is_some();
+        searches.end(FQDN, RecordType::A, ResponseCode::ServFail);
+        // As glibc continues with a short name, and with an FQDN that has no trailing dot.
+        let domains = ["cluster.local", "corp.example"].map(|domain| format!("web.{domain}"));
+        let later = [domains, ["default.svc.cluster.local", "corp.example"].map(|domain| format!("{FQDN}.{domain}"))];
+        for query in later.as_flattened() {
+            searches.clear_failure(query, RecordType::A);
+            assert_eq!(
+                searches.code_for(query, RecordType::A, &["corp.example".into()]),
+                Some(ResponseCode::ServFail),
+                "{query}"
+            );
+        }
+        assert!(!has_ended(FQDN, RecordType::A) && !has_ended("web.corp.example", RecordType::AAAA));
+        assert!(!has_ended("wiki.corp.example", RecordType::A) && !has_ended("web.example.com", RecordType::A));
+        searches.clear_failure(FQDN, RecordType::A);
+        let [short, with_fqdn] = &later;
+        assert!(!short.iter().any(|query| has_ended(query, RecordType::A)));
+        assert!(with_fqdn.iter().all(|query| has_ended(query, RecordType::TXT)));
+        assert!(!has_ended("api.svc.cluster.local.example.com", RecordType::A));
+    }
+}
