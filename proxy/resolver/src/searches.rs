@@ -46,19 +46,19 @@ impl EndedSearches {
         }
     }
 
-    /// Records that the hosts of a query are loaded.
-    pub fn clear_failure(&self, query: &str, kind: RecordType) {
-        for name in self.searched_names(query) {
-            let is_own = |end: &SearchEnd| end.query == query && end.code == ResponseCode::ServFail;
-            self.ends.remove_if(&(name.to_owned(), kind), is_own);
-        }
-    }
-
-    /// The response code for a query that is the name of an ended search, followed by a search domain.
-    pub fn code_for(&self, query: &str, kind: RecordType, host_domains: &[String]) -> Option<ResponseCode> {
+    /// The response code for a query that is the name of an ended search, followed by a search domain. A failure counts while the hosts of
+    /// its own query are missing.
+    pub fn code_for(
+        &self,
+        query: &str,
+        kind: RecordType,
+        host_domains: &[String],
+        is_missing: impl Fn(&str) -> bool,
+    ) -> Option<ResponseCode> {
         let mut names = self.mesh_domains.iter().chain(host_domains).filter_map(|domain| strip(query, domain));
-        let mut ends = names.clone().filter_map(|name| self.ends.get(&(name.to_owned(), kind)));
-        let ended = ends.find(|end| end.query != query && Instant::now() < end.expires).map(|end| end.code);
+        let ends = names.clone().filter_map(|name| self.ends.get(&(name.to_owned(), kind)));
+        let mut ends = ends.filter(|end| end.query != query && Instant::now() < end.expires);
+        let ended = ends.find(|end| end.code == ResponseCode::NoError || is_missing(&end.query)).map(|end| end.code);
         // An FQDN of the mesh with a search domain after it could only match a wildcard.
         let [_, cluster_domain] = &self.mesh_domains;
         let is_fqdn = |name| strip(name, cluster_domain).is_some_and(|name| strip(name, "svc").is_some());
@@ -82,25 +82,19 @@ mod tests {
     fn a_search_ends_at_its_failed_query_until_that_is_loaded() {
         const FQDN: &str = "web.default.svc.cluster.local";
         let searches = EndedSearches::new(&"default".parse().expect("a namespace"), &ClusterDomain::default());
-        let has_ended = |query: &str, kind| searches.code_for(query, kind, &["corp.example".into()]).is_some();
+        let code =
+            |query: &str, kind, is_missing| searches.code_for(query, kind, &["corp.example".into()], |_| is_missing);
         searches.end(FQDN, RecordType::A, ResponseCode::ServFail);
         // As glibc continues with a short name, and with an FQDN that has no trailing dot.
-        let domains = ["cluster.local", "corp.example"].map(|domain| format!("web.{domain}"));
-        let later = [domains, ["default.svc.cluster.local", "corp.example"].map(|domain| format!("{FQDN}.{domain}"))];
-        for query in later.as_flattened() {
-            searches.clear_failure(query, RecordType::A);
-            assert_eq!(
-                searches.code_for(query, RecordType::A, &["corp.example".into()]),
-                Some(ResponseCode::ServFail),
-                "{query}"
-            );
+        for (name, once_loaded) in [("web", None), (FQDN, Some(ResponseCode::NXDomain))] {
+            for query in ["cluster.local", "corp.example"].map(|domain| format!("{name}.{domain}")) {
+                assert_eq!(code(&query, RecordType::A, true), Some(ResponseCode::ServFail), "{query}");
+                assert_eq!(code(&query, RecordType::A, false), once_loaded, "{query}");
+                assert_eq!(code(&query, RecordType::AAAA, true), once_loaded, "{query}");
+            }
         }
-        assert!(!has_ended(FQDN, RecordType::A) && !has_ended("web.corp.example", RecordType::AAAA));
-        assert!(!has_ended("wiki.corp.example", RecordType::A) && !has_ended("web.example.com", RecordType::A));
-        searches.clear_failure(FQDN, RecordType::A);
-        let [short, with_fqdn] = &later;
-        assert!(!short.iter().any(|query| has_ended(query, RecordType::A)));
-        assert!(with_fqdn.iter().all(|query| has_ended(query, RecordType::TXT)));
-        assert!(!has_ended("api.svc.cluster.local.example.com", RecordType::A));
+        for other in [FQDN, "wiki.corp.example", "web.example.com", "api.svc.cluster.local.example.com"] {
+            assert_eq!(code(other, RecordType::A, true), None, "{other}");
+        }
     }
 }

@@ -165,7 +165,12 @@ impl Resolver {
 impl StubResolver {
     fn new(config: ResolverConfig, mut options: ResolverOpts) -> Result<Self, NetError> {
         options.cache_size = 0;
-        let search = config.search().to_vec();
+        // Without a search list, the domain of the hostname is one.
+        let search = if config.search().is_empty() {
+            config.domain().into_iter().cloned().collect()
+        } else {
+            config.search().to_vec()
+        };
         let ndots = options.ndots;
         let servers = config.name_servers().iter().filter_map(address).collect();
         let provider = TokioRuntimeProvider::default();

@@ -116,8 +116,13 @@ pub(super) async fn respond(
     let (name, kind) = (name_of(query), query.query_type());
     let respond_locally = |code, records| local_response(&message, code, records, transport);
     // A Service is what the search is for. Any other host would replace it, also that of a ServiceEntry.
-    let is_service = || state.names.find(&shared.snapshot.load(), &name).is_some_and(|found| found.is_service);
-    let ended = || state.searches.code_for(&name, kind, &state.resolver.search_domains()).filter(|_| !is_service());
+    let ended = || {
+        let snapshot = shared.snapshot.load();
+        let is_missing = |failed: &str| possible_hosts(failed).iter().any(|host| snapshot.needs_loading(host));
+        let code = state.searches.code_for(&name, kind, &state.resolver.search_domains(), is_missing)?;
+        let host = port_and_host(&name).map_or(&*name, |(_, host)| host);
+        state.names.find(&snapshot, host).is_none_or(|found| !found.is_service).then_some(code)
+    };
     // After a failure, this query may be the one that finds the control plane again.
     if let Some(code) = ended().filter(|code| *code != ResponseCode::ServFail) {
         return respond_locally(code, Vec::new());
@@ -171,9 +176,7 @@ async fn load_hosts(Egress { shared, state }: &Egress, name: &str, kind: RecordT
             loaded.await.is_ok()
         }
     };
-    if is_loaded {
-        state.searches.clear_failure(name, kind);
-    } else {
+    if !is_loaded {
         state.searches.end(name, kind, ResponseCode::ServFail);
     }
     is_loaded

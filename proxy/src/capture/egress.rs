@@ -139,7 +139,9 @@ impl Egress {
     ) -> Option<SocketAddr> {
         self.load_address(server).await?;
         let instance = self.state.instance_address(&self.shared, server, preferred).unwrap_or(server);
-        self.load_address(instance).await?;
+        if instance != server {
+            self.load_address(instance).await?;
+        }
         self.route_datagrams(client, instance, instance != server, preferred).await
     }
 

@@ -207,6 +207,7 @@ async fn a_call_by_name_does_not_reach_the_instance_that_has_taken_its_port() {
     for (protocol, expected) in [("--protocol http", "503"), ("--protocol tcp", "000")] {
         let Some([mut first, mut second]) = two_hosts(User::Root).await else { return };
         serve(&mut first, "db", "one", protocol).await;
+        first.expect("meshstore mesh get instancenames -o name | wc -l", "1").await;
         start_client(&mut second, "").await;
         second.expect(&call(CLIENT, "one.db:8080"), "one").await;
         // The client keeps its endpoints.

@@ -225,9 +225,9 @@ fn name_servers(resolv_conf: &str) -> Vec<Ipv4Addr> {
 
 /// The host's resolv.conf, with names of the mesh first.
 fn resolv_conf(host: &str, servers: &[Ipv4Addr], namespace: &str, domain: &str) -> String {
-    let words =
-        |key: &str| host.lines().rev().find_map(|line| line.trim().strip_prefix(key)).unwrap_or_default().trim();
-    let domains = if words("search").is_empty() { words("domain") } else { words("search") };
+    let hostname = gethostname().unwrap_or_default();
+    let hostname = hostname.to_string_lossy();
+    let domains = search_domains(host, &hostname);
     // Unlike in Kubernetes, `svc.DOMAIN` is missing. It would expand every `SERVICE.NAMESPACE`, which the DNS proxy does only
     // where that name is unambiguous.
     let search = format!("search {namespace}.svc.{domain} {domain} {domains}");
@@ -235,6 +235,13 @@ fn resolv_conf(host: &str, servers: &[Ipv4Addr], namespace: &str, domain: &str) 
     let servers = servers.iter().map(|server| format!("nameserver {server}"));
     let lines: Vec<_> = servers.chain([search.trim()].into_iter().chain(options).map(str::to_owned)).collect();
     lines.join("\n") + "\n"
+}
+
+/// The search list of a resolv.conf: its last `search` or `domain` line, or else the domain of the hostname. Source: resolv.conf(5).
+fn search_domains<'a>(resolv_conf: &'a str, hostname: &'a str) -> &'a str {
+    let value = |line: &'a str| ["search", "domain"].into_iter().find_map(|key| line.trim().strip_prefix(key));
+    let named = resolv_conf.lines().rev().filter_map(value).map(str::trim).find(|domains| !domains.is_empty());
+    named.or_else(|| Some(hostname.split_once('.')?.1)).unwrap_or_default()
 }
 
 /// The host's nsswitch.conf, if it resolves host names by other sources than DNS.
@@ -266,9 +273,9 @@ mod tests {
         let host = "# by hand\nnameserver 10.0.0.1\nnameserver fe80::1%eth0\nsearch corp.example\noptions ndots:2\n";
         let own = "nameserver 10.0.0.1\nnameserver 169.254.99.53\nsearch shop.svc.cluster.local cluster.local corp.example\noptions ndots:2\n";
         assert_eq!(resolv_conf(host, &name_servers(host), "shop", "cluster.local"), own);
-        assert!(
-            resolv_conf("", &[], "shop", "cluster.local").ends_with("search shop.svc.cluster.local cluster.local\n")
-        );
+        assert_eq!(search_domains("search old.example\ndomain corp.example\n", "h.other.example"), "corp.example");
+        assert_eq!(search_domains("nameserver 10.0.0.1\n", "h.corp.example"), "corp.example");
+        assert_eq!(search_domains("", "h"), "");
         let switch = "passwd: files\nhosts: files resolve [!UNAVAIL=return] dns\n";
         assert_eq!(nsswitch_conf(switch).as_deref(), Some("passwd: files\nhosts: files dns\n"));
         assert_eq!(nsswitch_conf("hosts: files dns\n"), None);
