@@ -46,23 +46,33 @@ impl EndedSearches {
         }
     }
 
-    /// The response code for a query that is the name of an ended search, followed by a search domain. A failure counts while the hosts of
-    /// its own query are missing.
+    /// Records that a query which had failed is answered.
+    pub fn clear_failure(&self, query: &str, kind: RecordType) {
+        for name in self.searched_names(query) {
+            let is_own = |end: &SearchEnd| end.query == query && end.code == ResponseCode::ServFail;
+            self.ends.remove_if(&(name.to_owned(), kind), is_own);
+        }
+    }
+
+    /// The response code for a query that is the name of an ended search, followed by a search domain. A failure counts while its own
+    /// query may be for a Service.
     pub fn code_for(
         &self,
         query: &str,
         kind: RecordType,
         host_domains: &[String],
-        is_missing: impl Fn(&str) -> bool,
+        may_be_service: impl Fn(&str) -> bool,
     ) -> Option<ResponseCode> {
-        let mut names = self.mesh_domains.iter().chain(host_domains).filter_map(|domain| strip(query, domain));
-        let ends = names.clone().filter_map(|name| self.ends.get(&(name.to_owned(), kind)));
-        let mut ends = ends.filter(|end| end.query != query && Instant::now() < end.expires);
-        let ended = ends.find(|end| end.code == ResponseCode::NoError || is_missing(&end.query)).map(|end| end.code);
+        let names = self.mesh_domains.iter().chain(host_domains).filter_map(|domain| strip(query, domain));
         // An FQDN of the mesh with a search domain after it could only match a wildcard.
         let [_, cluster_domain] = &self.mesh_domains;
         let is_fqdn = |name| strip(name, cluster_domain).is_some_and(|name| strip(name, "svc").is_some());
-        ended.or_else(|| names.any(is_fqdn).then_some(ResponseCode::NXDomain))
+        if names.clone().any(is_fqdn) {
+            return Some(ResponseCode::NXDomain);
+        }
+        let ends = names.filter_map(|name| self.ends.get(&(name.to_owned(), kind)));
+        let mut ends = ends.filter(|end| end.query != query && Instant::now() < end.expires);
+        ends.find(|end| end.code == ResponseCode::NoError || may_be_service(&end.query)).map(|end| end.code)
     }
 
     fn searched_names<'a>(&'a self, query: &'a str) -> impl Iterator<Item = &'a str> {
@@ -82,19 +92,26 @@ mod tests {
     fn a_search_ends_at_its_failed_query_until_that_is_loaded() {
         const FQDN: &str = "web.default.svc.cluster.local";
         let searches = EndedSearches::new(&"default".parse().expect("a namespace"), &ClusterDomain::default());
-        let code =
-            |query: &str, kind, is_missing| searches.code_for(query, kind, &["corp.example".into()], |_| is_missing);
+        let code = |query: &str, kind, may_be_service| {
+            searches.code_for(query, kind, &["corp.example".into()], |_| may_be_service)
+        };
         searches.end(FQDN, RecordType::A, ResponseCode::ServFail);
-        // As glibc continues with a short name, and with an FQDN that has no trailing dot.
-        for (name, once_loaded) in [("web", None), (FQDN, Some(ResponseCode::NXDomain))] {
-            for query in ["cluster.local", "corp.example"].map(|domain| format!("{name}.{domain}")) {
-                assert_eq!(code(&query, RecordType::A, true), Some(ResponseCode::ServFail), "{query}");
-                assert_eq!(code(&query, RecordType::A, false), once_loaded, "{query}");
-                assert_eq!(code(&query, RecordType::AAAA, true), once_loaded, "{query}");
-            }
+        for domain in ["cluster.local", "corp.example"] {
+            let query = format!("web.{domain}");
+            searches.clear_failure(&query, RecordType::A);
+            assert_eq!(code(&query, RecordType::A, true), Some(ResponseCode::ServFail), "{query}");
+            assert_eq!(
+                [code(&query, RecordType::A, false), code(&query, RecordType::AAAA, true)],
+                [None; 2],
+                "{query}"
+            );
+            // As glibc continues with an FQDN that has no trailing dot.
+            assert_eq!(code(&format!("{FQDN}.{domain}"), RecordType::A, true), Some(ResponseCode::NXDomain));
         }
         for other in [FQDN, "wiki.corp.example", "web.example.com", "api.svc.cluster.local.example.com"] {
             assert_eq!(code(other, RecordType::A, true), None, "{other}");
         }
+        searches.clear_failure(FQDN, RecordType::A);
+        assert_eq!(code("web.corp.example", RecordType::A, true), None);
     }
 }

@@ -118,10 +118,11 @@ pub(super) async fn respond(
     // A Service is what the search is for. Any other host would replace it, also that of a ServiceEntry.
     let ended = || {
         let snapshot = shared.snapshot.load();
-        let is_missing = |failed: &str| possible_hosts(failed).iter().any(|host| snapshot.needs_loading(host));
-        let code = state.searches.code_for(&name, kind, &state.resolver.search_domains(), is_missing)?;
-        let host = port_and_host(&name).map_or(&*name, |(_, host)| host);
-        state.names.find(&snapshot, host).is_none_or(|found| !found.is_service).then_some(code)
+        let is_service = |host: &str| state.names.find(&snapshot, host).is_some_and(|found| found.is_service);
+        let may_be_service =
+            |failed: &str| possible_hosts(failed).iter().any(|host| snapshot.needs_loading(host) || is_service(host));
+        let code = state.searches.code_for(&name, kind, &state.resolver.search_domains(), may_be_service)?;
+        (!is_service(port_and_host(&name).map_or(&name, |(_, host)| host))).then_some(code)
     };
     // After a failure, this query may be the one that finds the control plane again.
     if let Some(code) = ended().filter(|code| *code != ResponseCode::ServFail) {
@@ -176,7 +177,9 @@ async fn load_hosts(Egress { shared, state }: &Egress, name: &str, kind: RecordT
             loaded.await.is_ok()
         }
     };
-    if !is_loaded {
+    if is_loaded {
+        state.searches.clear_failure(name, kind);
+    } else {
         state.searches.end(name, kind, ResponseCode::ServFail);
     }
     is_loaded
