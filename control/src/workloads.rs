@@ -12,7 +12,7 @@
 //! - Its address identifies the same host for all clients: see [`address`].
 //! - A registration belongs to the workload, not to a stream. After a stream closes, the workload stays registered
 //!   until its lease expires. If the proxy reconnects before, to this or another member, the registration continues.
-//! - If the proxy deregisters, the workload is removed immediately.
+//! - If the proxy deregisters, the workload is removed immediately. So is one that is terminating, if that cannot be stored.
 
 mod address;
 mod instance_names;
@@ -33,7 +33,7 @@ use proto::mesh::{
     RegisterResponse, RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse,
     Workload, register_request, workloads_server,
 };
-use resources::kinds::workload_entry::GATEWAY_TLS_MODE;
+use resources::kinds::workload_entry::{GATEWAY_TLS_MODE, SECONDARY_ADDRESS_PREFIX, TERMINATING_LABEL};
 use resources::{Author, Id, Kind, Record, Resource, Spec, kinds::workload_entry::WorkloadEntry};
 use tasks::TaskGroup;
 use tls::PeerInfo;
@@ -57,7 +57,7 @@ use crate::{
     status::status,
     stream_limiter::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, rate_limited, stopping},
 };
-use address::{check_address, check_own_address};
+use address::{check_address, check_own_address, check_secondary_addresses, check_secondary_labels};
 use owner::{INSTANCE, check_owner};
 use watch_stream::Watchers;
 
@@ -210,6 +210,7 @@ impl workloads_server::Workloads for Workloads {
             requests: request.into_inner(),
             next_message: Instant::now(),
             registered: None,
+            last_workload: None,
             written_at: None,
             has_stable_name: false,
         };
@@ -335,6 +336,8 @@ struct Registration {
     /// When the next message is read.
     next_message: Instant,
     registered: Option<RegisteredWorkload>,
+    /// The last one that the proxy has sent, without its secondary addresses.
+    last_workload: Option<Workload>,
     /// The revision of an entry that the current request has written.
     written_at: Option<Revision>,
     has_stable_name: bool,
@@ -354,12 +357,21 @@ impl Registration {
         let Some(request) = next? else { return Ok(None) };
         self.next_message = Instant::now() + MESSAGE_INTERVAL_MIN;
         let ttl = match (request.request, &self.registered) {
-            (Some(register_request::Request::Workload(workload)), _) => self.register(workload).await?,
-            (Some(register_request::Request::KeepAlive(_)), Some(_)) => self.renew().await?,
-            (Some(register_request::Request::Deregister(_)), _) => {
-                let revision = self.deregister().await?.map_or(0, Revision::get);
-                return Ok(Some(RegisterResponse { ttl_seconds: 0, revision }));
+            (Some(register_request::Request::Workload(workload)), _) => {
+                let is_terminating = workload.is_terminating;
+                let without_addresses = Workload { secondary_addresses: Vec::new(), ..workload.clone() };
+                let is_address_update = self.last_workload.as_ref() == Some(&without_addresses);
+                self.last_workload = Some(without_addresses);
+                match self.register(workload).await {
+                    // Its callers must stop sending requests, also if its service account has used up its write quota.
+                    Err(_) if is_terminating && self.registered.is_some() => return self.deregister().await.map(Some),
+                    // A failover of a floating IP must not remove its instances while the store is full.
+                    Err(error) if is_address_update && error.code() == Code::ResourceExhausted => self.renew().await?,
+                    registered => registered?,
+                }
             }
+            (Some(register_request::Request::KeepAlive(_)), Some(_)) => self.renew().await?,
+            (Some(register_request::Request::Deregister(_)), _) => return self.deregister().await.map(Some),
             (Some(register_request::Request::KeepAlive(_)), None) => {
                 return Err(Status::failed_precondition("the first message must register the workload"));
             }
@@ -403,6 +415,7 @@ impl Registration {
             return Err(Status::invalid_argument(format!("spec.address: {:?} is not an IP address", workload.address)));
         }
         check_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
+        check_secondary_addresses(&workload.secondary_addresses)?;
         if is_gateway(&workload) {
             check_own_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
         }
@@ -411,6 +424,9 @@ impl Registration {
         }
         self.has_stable_name = workload.has_stable_name;
         let mut resource = resource(workload)?;
+        if let Spec::WorkloadEntry(entry) = &resource.spec {
+            check_secondary_labels(entry)?;
+        }
         if let Some(certificate) = &self.certificate {
             resource.annotations.insert(SERIAL.to_owned(), format!("{:032x}", u128::from_be_bytes(certificate.serial)));
             resource.annotations.extend(certificate.host_name().map(|host| (HOST.to_owned(), host.to_owned())));
@@ -450,12 +466,12 @@ impl Registration {
 
     /// Stores the workload in place of the one that the stream has registered.
     async fn replace(&mut self, described: Resource) -> Result<Duration, Status> {
-        let earlier = self.registered.take();
+        let earlier = self.registered.as_ref().map(|registered| registered.lease);
         let ttl = self.store(described).await?;
         if let Some(earlier) = earlier
-            && self.registered.as_ref().is_some_and(|registered| registered.lease != earlier.lease)
+            && self.registered.as_ref().is_some_and(|registered| registered.lease != earlier)
         {
-            self.revoke(earlier.lease).await;
+            self.revoke(earlier).await;
         }
         Ok(ttl)
     }
@@ -655,9 +671,9 @@ impl Registration {
         }
     }
 
-    /// Removes the workload. Returns the revision that removed it, unless it had already expired.
-    async fn deregister(&mut self) -> Result<Option<Revision>, Status> {
-        let Some(registered) = self.registered.take() else { return Ok(None) };
+    /// Removes the workload. The response has the revision that removed it, unless it had already expired.
+    async fn deregister(&mut self) -> Result<RegisterResponse, Status> {
+        let Some(registered) = self.registered.take() else { return Ok(RegisterResponse::default()) };
         let revision = match self.client().lease_revoke(registered.lease).await {
             Ok((_, revision)) => Some(revision),
             Err(ClientError::Rejected { code: Code::NotFound, .. }) => None,
@@ -666,7 +682,7 @@ impl Registration {
         if self.may_log() {
             info!(peer = %self.peer(), workload = %registered.resource.id, "workload deregistered");
         }
-        Ok(revision)
+        Ok(RegisterResponse { ttl_seconds: 0, revision: revision.map_or(0, Revision::get) })
     }
 
     /// Revokes a lease. If that fails, the lease expires by itself.
@@ -700,6 +716,9 @@ pub(crate) fn resource(workload: Workload) -> Result<Resource, Status> {
     let id = Id { kind: Kind::WorkloadEntry, namespace: workload.namespace, name };
     let mut labels: BTreeMap<_, _> = workload.labels.into_iter().collect();
     labels.insert(TLS_MODE_LABEL.to_owned(), tls_mode.to_owned());
+    let secondary = workload.secondary_addresses.iter().map(|address| format!("{SECONDARY_ADDRESS_PREFIX}{address}"));
+    let terminating = workload.is_terminating.then(|| TERMINATING_LABEL.to_owned());
+    labels.extend(secondary.chain(terminating).map(|label| (label, "true".to_owned())));
     let annotations = Some((INSTANCE.to_owned(), workload.instance)).filter(|(_, instance)| !instance.is_empty());
     let spec = WorkloadEntry {
         address: workload.address,

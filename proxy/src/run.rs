@@ -155,9 +155,15 @@ pub async fn run_captured(
         if let Some(status) = status.filter(|_| config.role == Role::Gateway && failure.is_none()) {
             status.pre_stop().await;
         }
-        let signal_delay = deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
-        draining.cancel();
-        drain_with_parents(&workers, &shared, &config, signal_delay).await
+        let signal_delay = deregister_and_wait(failure.as_ref(), &mut agent, &shared, &config).await;
+        let closed = async {
+            if let Some(application) = config.application.as_ref().filter(|_| shared.terminating.is_cancelled()) {
+                application.exited.run_until_cancelled(WorkloadNetwork::new(&config).ports_closed()).await;
+            }
+            draining.cancel();
+            agent.finish_termination().await;
+        };
+        tokio::join!(closed, drain_with_parents(&workers, &shared, &config, signal_delay)).1
     };
     rate_limits::flush(&shared, &agent.connections).await;
     updates.shutdown().await;
@@ -243,6 +249,7 @@ impl DataPlane {
             compressions: Arc::new(Semaphore::new(limits.compressed_responses_max.min(Semaphore::MAX_PERMITS))),
             pending_uploads: TaskTracker::new(),
             app_stopping: (config.is_in_pod() && config.role == Role::Sidecar).then(Arc::default),
+            terminating: CancellationToken::new(),
             window_budget: clusters.window_budget.clone(),
             own_id,
             own_name: config.name.clone(),
@@ -280,14 +287,22 @@ impl DataPlane {
     }
 }
 
-/// Deregisters the workload, and continues serving until the callers have the update. Returns how much longer the application's stop signal may be delayed.
-async fn deregister_and_wait(failure: Option<&ProxyError>, agent: &mut Agent, config: &Config) -> Duration {
+/// Deregisters the workload or marks it as terminating, and continues serving until the callers have the update. Returns how much longer the
+/// application's stop signal may be delayed.
+async fn deregister_and_wait(
+    failure: Option<&ProxyError>,
+    agent: &mut Agent,
+    shared: &ProxyShared,
+    config: &Config,
+) -> Duration {
     if let Some(error) = failure {
         tracing::error!(%error, "stopping");
     }
     let started = Instant::now();
+    let mut is_terminating = false;
     match failure {
-        None | Some(ProxyError::Task(_)) => agent.deregister().await,
+        None => is_terminating = agent.start_termination().await,
+        Some(ProxyError::Task(_)) => agent.deregister().await,
         // The control plane has rejected the proxy, so it would not accept a deregistration either.
         Some(_) => agent.stop_without_deregistering(),
     }
@@ -295,6 +310,9 @@ async fn deregister_and_wait(failure: Option<&ProxyError>, agent: &mut Agent, co
     let signal_delay = config.limits.application_signal_delay.saturating_sub(started.elapsed());
     tracing::info!(?signal_delay, "draining");
     tokio::time::sleep(delay(config)).await;
+    if is_terminating {
+        shared.terminating.cancel();
+    }
     signal_delay
 }
 

@@ -49,6 +49,8 @@ pub(crate) struct ProxyShared {
     pub(crate) pending_uploads: TaskTracker,
     /// In a pod's sidecar: notified when callers without a proxy should close their HTTP connections, since the application stops soon.
     pub(crate) app_stopping: Option<Arc<Notify>>,
+    /// Cancelled when the open connections of a stopping application should drain, while its peers may still open new ones.
+    pub(crate) terminating: CancellationToken,
     /// Hosts outside the mesh.
     pub(crate) dynamic_forward_proxy: DynamicForwardProxy,
     /// This proxy's SPIFFE ID.

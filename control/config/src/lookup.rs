@@ -83,25 +83,26 @@ impl CompiledMesh {
             let exists = is_registered || self.snapshot.get(&InstanceName::id(instance, host.id())).is_some();
             exists.then(|| CalledInstance { name: instance.to_owned(), host, port, is_registered, needs_lookup: false })
         };
-        let workloads = self.workload_addresses.at(name, &self.snapshot).into_iter();
-        let by_address = workloads.filter(|(_, entry)| !entry.is_pod()).find_map(|(stored, entry)| {
-            let called = u32::from(port?);
-            let sidecar_port = u16::try_from(entry.proxy_port(called).unwrap_or(called)).ok();
-            let hosts = self.registry.serving(&stored.id().namespace, &entry.labels).into_iter();
-            let mut ports = hosts
-                .filter(|host| host.is_visible(namespace))
-                .flat_map(|host| host.ports.iter().map(move |port| (host, port)));
-            let (host, port) = ports.find(|(_, port)| port.at(entry) == sidecar_port)?;
-            let name = registered_name(stored.id(), entry).to_owned();
-            let needs_lookup = host.namespace() != namespace;
-            Some(CalledInstance {
-                name,
-                host: ServiceHost(host),
-                port: Some(port.number),
-                is_registered: true,
-                needs_lookup,
-            })
-        });
+        let workloads = self.workload_addresses.at(name, namespace, &self.snapshot).into_iter();
+        let by_address =
+            workloads.filter(|(_, entry)| !entry.is_pod() && !entry.is_terminating()).find_map(|(stored, entry)| {
+                let called = u32::from(port?);
+                let sidecar_port = u16::try_from(entry.proxy_port(called).unwrap_or(called)).ok();
+                let hosts = self.registry.serving(&stored.id().namespace, &entry.labels).into_iter();
+                let mut ports = hosts
+                    .filter(|host| host.is_visible(namespace))
+                    .flat_map(|host| host.ports.iter().map(move |port| (host, port)));
+                let (host, port) = ports.find(|(_, port)| port.at(entry) == sidecar_port)?;
+                let name = registered_name(stored.id(), entry).to_owned();
+                let needs_lookup = host.namespace() != namespace;
+                Some(CalledInstance {
+                    name,
+                    host: ServiceHost(host),
+                    port: Some(port.number),
+                    is_registered: true,
+                    needs_lookup,
+                })
+            });
         by_address.or_else(by_name)
     }
 

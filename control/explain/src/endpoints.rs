@@ -105,7 +105,8 @@ impl Walk<'_> {
             );
             return self.without_proxy(host.name(), &cluster.transport, name);
         }
-        self.endpoints(xds, &destination, &endpoints, request);
+        let serving: Vec<_> = endpoints.iter().filter(|endpoint| !endpoint.is_terminating).cloned().collect();
+        self.endpoints(xds, &destination, &serving, request);
     }
 
     fn endpoints(

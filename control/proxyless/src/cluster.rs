@@ -48,8 +48,9 @@ fn supported(name: &str, builder: &mut TranslationBuilder<'_>) -> Option<(Cluste
         DiscoveryType::StrictDns | DiscoveryType::LogicalDns => (sidecar.load_assignment.take()?.endpoints, true),
         DiscoveryType::Static | DiscoveryType::OriginalDst => return None,
     };
+    retain(&mut localities, |one| !matches!(one.health_status(), HealthStatus::Unhealthy | HealthStatus::Draining));
     // An east-west gateway needs an SNI and another cluster's roots.
-    retain(&mut localities, |one| one.health_status() != HealthStatus::Unhealthy && !has_label(one, PEER_KEY));
+    retain(&mut localities, |one| !has_label(one, PEER_KEY));
     let transport_socket = match choose_transport(&sidecar, &mut localities) {
         Some(socket) if socket.name != "envoy.transport_sockets.raw_buffer" => {
             Some(tls::upstream(tls::accepted_peers(socket)?))

@@ -7,10 +7,32 @@
 //!   workload's certificate.
 //! - Callers of a gateway might not require a certificate. So a gateway can register only the address that it connects from.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use net::special_address_kind;
+use resources::kinds::workload_entry::WorkloadEntry;
 use tonic::Status;
+use types::names::SECONDARY_ADDRESSES_MAX;
+
+/// Checks the other addresses that a proxy reports for its host.
+pub(super) fn check_secondary_addresses(addresses: &[String]) -> Result<(), Status> {
+    if addresses.len() > SECONDARY_ADDRESSES_MAX {
+        let text = format!("secondary_addresses: a workload has at most {SECONDARY_ADDRESSES_MAX}");
+        return Err(Status::invalid_argument(text));
+    }
+    match addresses.iter().find(|address| address.parse::<Ipv4Addr>().is_err()) {
+        Some(other) => Err(Status::invalid_argument(format!("secondary_addresses: {other:?} is not an IPv4 address"))),
+        None => Ok(()),
+    }
+}
+
+/// Checks the secondary addresses of an entry, which a proxy can also give as labels.
+pub(super) fn check_secondary_labels(entry: &WorkloadEntry) -> Result<(), Status> {
+    match entry.secondary_addresses().find_map(|ip| Some((ip, special_address_kind(ip.into())?))) {
+        Some((ip, kind)) => Err(Status::invalid_argument(format!("secondary_addresses: {ip} is {kind}"))),
+        None => Ok(()),
+    }
+}
 
 /// Checks the `address` that the proxy at `peer` registers.
 pub(super) fn check_address(address: &str, peer: Option<SocketAddr>) -> Result<(), Status> {

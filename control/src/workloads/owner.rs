@@ -1,7 +1,7 @@
 //! Which workload a name belongs to.
 //!
 //! - The service account is a part of the name, so only workloads of one service account can have the same name.
-//! - A name belongs to the workload that registered it, until it deregisters or its lease expires. The workload is
+//! - A name belongs to the workload that registered it, until it is terminating, deregisters or its lease expires. The workload is
 //!   recognized by its random instance ID, which its proxy keeps on disk. So it keeps its name when it restarts or
 //!   fails over to another member.
 
@@ -23,6 +23,9 @@ pub(super) fn check_owner(found: &Record, new: &Resource) -> Result<(), Status> 
     }
     let Ok(stored) = &found.content else { return Ok(()) };
     let Some(entry) = WorkloadEntry::of(&stored.spec) else { return Ok(()) };
+    if entry.is_terminating() && WorkloadEntry::of(&new.spec).is_some_and(|new| !new.is_terminating()) {
+        return Ok(());
+    }
     let instance = |resource: &Resource| resource.annotations.get(INSTANCE).cloned();
     if let (Some(stored), Some(new)) = (instance(stored), instance(new))
         && stored != new

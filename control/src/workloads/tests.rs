@@ -60,7 +60,7 @@ fn workload() -> Workload {
         address: "127.0.0.1".to_owned(),
         ports: [("http".to_owned(), 20001)].into(),
         instance: "one".to_owned(),
-        has_stable_name: false,
+        ..Workload::default()
     }
 }
 
@@ -131,6 +131,37 @@ async fn a_workload_stays_while_its_proxy_keeps_it_alive() {
     peer.requests.send(deregister()).await.expect("open");
     assert_eq!(peer.response().await.expect("deregistered"), Some(0));
     assert_eq!(store.get(KEY), None);
+}
+
+#[tokio::test]
+async fn a_new_workload_takes_the_name_of_a_terminating_one() {
+    let store = Store::new();
+    let stop = CancellationToken::new();
+    let server = serve(&store, REVIEWS, &stop).await;
+    let terminating = Workload { is_terminating: true, ..workload() };
+    let mut old = Peer::open(&server, register(terminating.clone())).await.expect("opened");
+    assert_eq!(old.response().await.expect("registered"), Some(10));
+    assert!(store.get(KEY).expect("stored").0.contains(TERMINATING_LABEL));
+
+    let successor = Workload { instance: "two".to_owned(), ..workload() };
+    assert_eq!(outcome(&server, register(successor)).await.expect("registered"), Some(10));
+    // It cannot take the name back, and is deregistered instead.
+    old.requests.send(register(terminating)).await.expect("open");
+    assert_eq!(old.response().await.expect("deregistered"), Some(0));
+    assert!(!store.get(KEY).expect("the successor").0.contains(TERMINATING_LABEL));
+}
+
+#[tokio::test]
+async fn secondary_addresses_are_limited_and_validated() {
+    let stop = CancellationToken::new();
+    let server = serve(&Store::new(), REVIEWS, &stop).await;
+    for (address, count, is_valid) in
+        [("10.0.0.9", 16, true), ("10.0.0.9", 17, false), ("fd00::9", 1, false), ("169.254.169.254", 1, false)]
+    {
+        let claim = Workload { secondary_addresses: vec![address.to_owned(); count], ..workload() };
+        let code = outcome(&server, register(claim)).await.err().map(|status| status.code());
+        assert_eq!(code, (!is_valid).then_some(Code::InvalidArgument), "{count} of {address}");
+    }
 }
 
 #[tokio::test]

@@ -431,6 +431,12 @@ pub struct Workload {
     /// Whether the workload has the same name after a restart. It then gets an InstanceName in each of its Services.
     #[prost(bool, tag = "8")]
     pub has_stable_name: bool,
+    /// The other IPv4 addresses of its host, at most 16. They are unverified, so only its own namespace calls it there.
+    #[prost(string, repeated, tag = "9")]
+    pub secondary_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the workload is stopping. It then gets no calls of its Services, but their other instances can still call it.
+    #[prost(bool, tag = "10")]
+    pub is_terminating: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterResponse {

@@ -12,7 +12,7 @@ use tls::{Credentials, Svid};
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +31,8 @@ use crate::{
 
 /// How often a replaced proxy looks for a renewed certificate.
 const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a terminating workload waits for its removal. Its callers have left already, and its entry expires anyway.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The agent of one workload.
 pub struct Agent {
@@ -45,6 +47,10 @@ pub struct Agent {
     serving: TaskGroup,
     /// Yields the revision since when the workload has no entry, or 0.
     registration: Option<JoinHandle<Option<i64>>>,
+    /// The revision since when the workload is terminating.
+    terminating: watch::Receiver<Option<i64>>,
+    /// Cancelled when a terminating workload should deregister.
+    closed: CancellationToken,
     /// Why a task has failed permanently. It is set before the supervisor detects that the task has exited.
     cause: Arc<Mutex<Option<ProxyError>>>,
 }
@@ -107,6 +113,8 @@ impl Agent {
             probes,
             serving,
             registration: None,
+            terminating: watch::channel(None).1,
+            closed: CancellationToken::new(),
             cause,
         })
     }
@@ -126,6 +134,8 @@ impl Agent {
         let checker = HealthChecker::new(&self.config, problems.clone());
         let healthy = checker.healthy();
         self.serving.spawn("workload-health-check", async move { checker.run(&refused).await });
+        let terminating = watch::Sender::new(None);
+        self.terminating = terminating.subscribe();
         let registration = Registration {
             config: self.config.clone(),
             instance,
@@ -135,6 +145,9 @@ impl Agent {
             healthy,
             probes: self.probes.clone(),
             problems,
+            addresses: watch::Sender::default(),
+            terminating,
+            closed: self.closed.clone(),
         };
         let registered = registration.run(self.serving.stop_token().clone());
         let cause = self.cause.clone();
@@ -162,6 +175,38 @@ impl Agent {
     /// Deregisters the workload, and waits until no other proxy sends requests here any more. Without a control plane, the
     /// entry expires.
     pub async fn deregister(&mut self) {
+        self.deregister_until(Instant::now() + self.config.limits.deregister_timeout).await;
+    }
+
+    /// As [`Self::deregister`], except that the application of `meshstore run` stays registered as terminating, if it can. Returns
+    /// whether it does. [`Self::finish_termination`] then has to follow.
+    pub async fn start_termination(&mut self) -> bool {
+        self.serving.stop_token().cancel();
+        let deadline = Instant::now() + self.config.limits.deregister_timeout;
+        let stored = async { *self.terminating.wait_for(Option::is_some).await.ok()? };
+        let Ok(Some(revision)) = timeout_at(deadline, stored).await else {
+            self.deregister_until(deadline).await;
+            return false;
+        };
+        if timeout_at(deadline, self.servers.await_proxies(revision)).await.is_err() {
+            tracing::warn!(
+                "not all proxies acknowledged that the workload is terminating: some may still send requests"
+            );
+        }
+        true
+    }
+
+    /// Removes the entry of a terminating workload.
+    pub async fn finish_termination(&mut self) {
+        self.closed.cancel();
+        let Some(mut registration) = self.registration.take() else { return };
+        if timeout(REMOVAL_TIMEOUT, &mut registration).await.is_err() {
+            registration.abort();
+        }
+    }
+
+    async fn deregister_until(&mut self, deadline: Instant) {
+        self.closed.cancel();
         self.serving.stop_token().cancel();
         let Some(mut registration) = self.registration.take() else { return };
         let deregistered = async {
@@ -169,7 +214,7 @@ impl Agent {
                 self.servers.await_proxies(revision).await;
             }
         };
-        if timeout(self.config.limits.deregister_timeout, deregistered).await.is_err() {
+        if timeout_at(deadline, deregistered).await.is_err() {
             registration.abort();
             tracing::warn!(
                 "not all proxies acknowledged that the workload was deregistered: some may still send requests"

@@ -1,23 +1,24 @@
 //! Registers the workload, so that other proxies discover it.
 //!
 //! Owns: the stream that keeps the registration.
-//! In:   the connection to the control plane, the open listeners, and the workload's health.
+//! In:   the connection to the control plane, the open listeners, the workload's health, and the host's addresses.
 //! Out:  the workload's entry in the mesh.
 //!
 //! - The workload is registered while it is ready: its inbound listeners are open, it is healthy, and its group's probe passes.
 //! - The registration belongs to the workload. It fails over to another control plane server without a gap.
 //! - A workload that stops being ready is deregistered immediately. Its entry does not have to expire.
+//! - The application of `meshstore run` stays registered as terminating while it stops, so that its peers can still call it.
 //! - A gateway registers too, so that a Service can select it. If the control plane rejects that, the gateway serves traffic
 //!   anyway.
 
 use std::{
     collections::{BTreeSet, HashMap},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     pin::pin,
     time::{Duration, Instant},
 };
 
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use proto::mesh::{
     Deregister, KeepAlive, Probe, ProbesRequest, RegisterRequest, RegisterResponse, Workload,
     register_request::Request, workloads_client::WorkloadsClient,
@@ -31,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, Streaming};
 
 use crate::{
+    host_addresses,
     problems::{PORTS_UNPROTECTED, ProblemSource, Problems},
     readiness::Readiness,
     servers::{ServerConnection, ServerConnections, Servers},
@@ -63,6 +65,12 @@ pub(crate) struct Registration {
     /// See [`watch_probes`].
     pub(crate) probes: watch::Receiver<Option<Probe>>,
     pub(crate) problems: Problems,
+    /// See [`host_addresses::read`]. Empty if the workload does not listen on them.
+    pub(crate) addresses: watch::Sender<Vec<Ipv4Addr>>,
+    /// Gets the revision since when the workload is terminating.
+    pub(crate) terminating: watch::Sender<Option<i64>>,
+    /// Cancelled when the workload accepts no more connections, so that it is not terminating either.
+    pub(crate) closed: CancellationToken,
 }
 
 /// What a stream has changed when it closes without an error.
@@ -84,7 +92,12 @@ impl Registration {
         let app = WorkloadNetwork::new(&self.config);
         let readiness = Readiness { app, problems: self.problems.clone(), ready };
         let role = self.config.role;
+        let has_all_addresses = self.config.listens_on_all_addresses();
+        if has_all_addresses {
+            self.addresses.send_replace(host_addresses::read());
+        }
         let result = tokio::select! {
+            never = host_addresses::follow(&self.addresses), if has_all_addresses => match never {},
             never = Box::pin(readiness.run(self.probes.clone())) => match never {},
             never = self.report_started_while_disconnected() => match never {},
             result = self.register(&is_ready, stop.clone()) => result,
@@ -143,7 +156,9 @@ impl Registration {
                     self.problems
                         .set(ProblemSource::Registration, Some(format!("not registered: {}", status.message())));
                     tracing::warn!(error = net::call_error(&status), "the workload is not registered, trying again");
-                    stop.run_until_cancelled(backoff.sleep()).await;
+                    let is_terminating = self.terminating.borrow().is_some();
+                    let ended = if is_terminating { &self.closed } else { &stop };
+                    ended.run_until_cancelled(backoff.sleep()).await;
                 }
             }
         }
@@ -205,7 +220,15 @@ impl Registration {
         }
     }
 
-    /// Registers the workload on this connection and keeps it alive, until it stops being ready.
+    /// Whether a stopping workload stays registered as terminating. Only in its own network namespace, the proxy sees when it closes its ports.
+    fn may_be_terminating(&self) -> bool {
+        let Config { application, capture, .. } = &self.config;
+        capture.as_ref().is_some_and(|capture| capture.sockets.is_some())
+            && application.as_ref().is_some_and(|application| !application.exited.is_cancelled())
+            && !self.closed.is_cancelled()
+    }
+
+    /// Registers the workload on this connection and keeps it alive, until it stops being ready or has stopped.
     async fn keep_alive(
         &self,
         connection: &ServerConnection,
@@ -213,21 +236,17 @@ impl Registration {
         was_registered: &mut bool,
         stop: &CancellationToken,
     ) -> Result<StreamOutcome, Status> {
-        let (requests, mut queue) = mpsc::channel::<RegisterRequest>(1);
-        let send = async |request: Request| {
-            let sent = requests.send(RegisterRequest { request: Some(request) }).await;
-            sent.map_err(|_| Status::unavailable("the stream is closed"))
-        };
-        send(Request::Workload(Workload {
+        let mut addresses = self.addresses.subscribe();
+        let mut entry = Workload {
             instance: self.instance.clone(),
+            is_terminating: self.terminating.borrow().is_some(),
             ..workload(&self.config, connection.address)
-        }))
-        .await?;
-        let outgoing = stream::poll_fn(move |cx| queue.poll_recv(cx));
-        let mut api = WorkloadsClient::new(connection.channel.clone());
-        let mut responses = api.register(outgoing).await?.into_inner();
-        let RegisterResponse { ttl_seconds, revision } = next(&mut responses).await?;
-        let ttl = Duration::from_secs(u64::try_from(ttl_seconds).unwrap_or(0).max(1));
+        };
+        let primary = self.config.advertise_address(connection.address);
+        entry.secondary_addresses = host_addresses::secondary(&addresses.borrow_and_update(), primary, &self.config);
+        let mut stream = RegisterStream::open(connection, entry.clone()).await?;
+        let mut response = stream.next().await?;
+        let ttl = Duration::from_secs(u64::try_from(response.ttl_seconds).unwrap_or(0).max(1));
         *was_registered = true;
         self.report_started();
         // Only now, since the first problem of a workload without an entry counts as the reason for that.
@@ -235,27 +254,91 @@ impl Registration {
         let is_unprotected = application.is_some() && capture.is_none() && proxyless.is_none();
         self.problems.set(ProblemSource::Registration, is_unprotected.then(|| PORTS_UNPROTECTED.to_owned()));
         tracing::info!(ttl_seconds = ttl.as_secs(), "workload registered");
-        let mut open_gate = pin!(self.open_start_gate(revision));
-        loop {
+        let mut open_gate = pin!(self.open_start_gate(response.revision));
+        while !entry.is_terminating {
             tokio::select! {
                 never = &mut open_gate => match never {},
-                response = next(&mut responses) => drop(response?),
-                () = sleep(ttl / KEEP_ALIVES) => send(Request::KeepAlive(KeepAlive {})).await?,
+                response = stream.next() => drop(response?),
+                () = sleep(ttl / KEEP_ALIVES) => stream.send(Request::KeepAlive(KeepAlive {})).await?,
+                Ok(()) = addresses.changed() => {
+                    entry.secondary_addresses = host_addresses::secondary(&addresses.borrow_and_update(), primary, &self.config);
+                    stream.send(Request::Workload(entry.clone())).await?;
+                }
                 () = connection.lost.cancelled() => return Ok(StreamOutcome::FailedOver),
-                () = self.until_ready(ready, false) => break,
-                () = stop.cancelled() => break,
+                () = self.until_ready(ready, false) => return stream.deregister().await,
+                () = stop.cancelled() => {
+                    if !self.may_be_terminating() {
+                        return stream.deregister().await;
+                    }
+                    entry.is_terminating = true;
+                    response = stream.call(Request::Workload(entry.clone())).await?;
+                }
             }
         }
-        send(Request::Deregister(Deregister {})).await?;
-        let revision = loop {
-            // Responses to keep-alives may still be in flight.
-            let response = next(&mut responses).await?;
-            if response.ttl_seconds == 0 {
-                break response.revision;
+        if response.ttl_seconds == 0 {
+            return Ok(StreamOutcome::Deregistered(response.revision));
+        }
+        // A control plane of an earlier release has ignored the field, and changed nothing.
+        let is_ignored = response.revision == 0 && self.terminating.borrow().is_none();
+        if is_ignored || !self.may_be_terminating() {
+            return stream.deregister().await;
+        }
+        tracing::info!("workload is terminating");
+        self.terminating.send_replace(Some(response.revision));
+        loop {
+            tokio::select! {
+                response = stream.next() => drop(response?),
+                () = sleep(ttl / KEEP_ALIVES) => stream.send(Request::KeepAlive(KeepAlive {})).await?,
+                () = connection.lost.cancelled() => return Ok(StreamOutcome::FailedOver),
+                () = self.closed.cancelled() => return stream.deregister().await,
             }
-        };
+        }
+    }
+}
+
+/// One call of `Register`. Each request gets one response.
+struct RegisterStream {
+    requests: mpsc::Sender<RegisterRequest>,
+    responses: Streaming<RegisterResponse>,
+    unanswered: usize,
+}
+
+impl RegisterStream {
+    async fn open(connection: &ServerConnection, workload: Workload) -> Result<Self, Status> {
+        let (requests, mut queue) = mpsc::channel(1);
+        let first = RegisterRequest { request: Some(Request::Workload(workload)) };
+        let outgoing = stream::iter([first]).chain(stream::poll_fn(move |cx| queue.poll_recv(cx)));
+        let responses = WorkloadsClient::new(connection.channel.clone()).register(outgoing).await?.into_inner();
+        Ok(Self { requests, responses, unanswered: 1 })
+    }
+
+    async fn send(&mut self, request: Request) -> Result<(), Status> {
+        self.unanswered += 1;
+        let sent = self.requests.send(RegisterRequest { request: Some(request) }).await;
+        sent.map_err(|_| Status::unavailable("the stream is closed"))
+    }
+
+    async fn next(&mut self) -> Result<RegisterResponse, Status> {
+        let response = self.responses.message().await?;
+        self.unanswered = self.unanswered.saturating_sub(1);
+        response.ok_or_else(|| Status::unavailable("the control plane closed the stream"))
+    }
+
+    /// The response to this request. Those to earlier ones may still be in flight.
+    async fn call(&mut self, request: Request) -> Result<RegisterResponse, Status> {
+        self.send(request).await?;
+        loop {
+            let response = self.next().await?;
+            if self.unanswered == 0 {
+                return Ok(response);
+            }
+        }
+    }
+
+    async fn deregister(mut self) -> Result<StreamOutcome, Status> {
+        let response = self.call(Request::Deregister(Deregister {})).await?;
         tracing::info!("workload deregistered");
-        Ok(StreamOutcome::Deregistered(revision))
+        Ok(StreamOutcome::Deregistered(response.revision))
     }
 }
 
@@ -304,10 +387,6 @@ fn labels(config: &Config) -> HashMap<String, String> {
 fn app_ports(config: &Config) -> impl Iterator<Item = (String, String)> {
     let ports = config.inbound.iter();
     ports.map(|port| (format!("app-port.meshstore.io/{}", port.name), port.app_port.to_string()))
-}
-
-async fn next(responses: &mut Streaming<RegisterResponse>) -> Result<RegisterResponse, Status> {
-    responses.message().await?.ok_or_else(|| Status::unavailable("the control plane closed the stream"))
 }
 
 /// The workload's entry. `server`: the control plane address, which decides how others reach this host.

@@ -2,14 +2,15 @@
 //!
 //! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, an application sees the original source address
 //!   of its caller.
-//! - There, a caller outside the mesh reaches only a listener for its original destination, or a wildcard one.
-//!   One in the mesh reaches the workload on any of its addresses.
+//! - There, a caller reaches only a listener for its original destination, or a wildcard one. But one in the mesh that
+//!   calls the workload's own address reaches it on any of its addresses.
 //! - With an [`InboundUpstream`], a port that the application has bound to loopback is refused, unless it is published.
 
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
 
 use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
@@ -18,7 +19,9 @@ use tokio::{
     net::{TcpSocket, TcpStream},
     sync::{mpsc, oneshot},
     task::spawn_blocking,
+    time::sleep,
 };
+use tokio_util::sync::CancellationToken;
 use types::names::INBOUND_SOURCE;
 
 use crate::{
@@ -26,6 +29,9 @@ use crate::{
     outbound_sockets,
     settings::{Application, Config, InboundUpstream, SocketRequest},
 };
+
+/// How often the ports of a stopping application are checked.
+const CLOSE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A port is open, but the application has bound it to loopback only.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -52,8 +58,9 @@ struct Workload {
     sockets: Option<mpsc::Sender<SocketRequest>>,
     upstream: Option<InboundUpstream>,
     listeners: ListenerCache,
-    /// The workload is registered only while these are open.
+    /// The workload is registered only while these are open, until it is `stopping`.
     checked_ports: Vec<u16>,
+    stopping: CancellationToken,
     /// All ports that callers may reach.
     app_ports: Vec<u16>,
 }
@@ -67,6 +74,11 @@ impl WorkloadNetwork {
             upstream: config.inbound_upstream.clone(),
             listeners: ListenerCache::new(),
             checked_ports: config.checked_ports(),
+            stopping: config
+                .application
+                .as_ref()
+                .map(|application| application.should_exit.clone())
+                .unwrap_or_default(),
             app_ports: config.inbound.iter().map(|port| port.app_port).collect(),
         })))
     }
@@ -75,9 +87,8 @@ impl WorkloadNetwork {
     /// if that is not known, as without a network namespace of its own.
     pub async fn is_closed(&self, address: SocketAddr) -> bool {
         let port = address.port();
-        let Some(workload) = self.0.as_ref().filter(|workload| !workload.checked_ports.contains(&port)) else {
-            return false;
-        };
+        let may_be_closed = |one: &&Arc<Workload>| !one.checked_ports.contains(&port) || one.stopping.is_cancelled();
+        let Some(workload) = self.0.as_ref().filter(may_be_closed) else { return false };
         let Some(InboundUpstream { proc_net: Some(proc_net), publishes_loopback, .. }) = workload.upstream_for(port)
         else {
             return false;
@@ -98,6 +109,14 @@ impl WorkloadNetwork {
         matches!(sockets, Ok(Ok(sockets)) if !sockets.iter().any(is_app_port))
     }
 
+    /// Waits until the workload listens on none of its ports.
+    pub async fn ports_closed(&self) {
+        // Twice, since a read may skip a socket while others close.
+        while !(self.are_all_ports_closed().await && self.are_all_ports_closed().await) {
+            sleep(CLOSE_INTERVAL).await;
+        }
+    }
+
     /// Waits until a call of the application into the mesh may pass its [`StartGate`](crate::StartGate).
     pub async fn pass_start_gate(&self, application: &Application) {
         let listens = async { !self.are_all_ports_closed().await };
@@ -112,7 +131,9 @@ impl WorkloadNetwork {
             IpAddr::V4(caller) => caller,
             IpAddr::V6(_) => upstream.source,
         };
-        let destination = Some(local.to_canonical()).filter(|local| !is_in_mesh && !local.is_loopback());
+        let is_secondary = |local: &IpAddr| local.is_ipv4() && *local != upstream.destination;
+        let destination =
+            Some(local.to_canonical()).filter(|local| !local.is_loopback() && (!is_in_mesh || is_secondary(local)));
         Some(OriginalAddresses { source, destination })
     }
 

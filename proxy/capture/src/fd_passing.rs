@@ -85,7 +85,7 @@ pub(crate) fn parent_socket() -> io::Result<UnixDatagram> {
     into_async(io::stdin().as_fd().try_clone_to_owned()?)
 }
 
-fn try_receive(socket: impl AsFd) -> io::Result<(String, Vec<OwnedFd>)> {
+pub(crate) fn try_receive(socket: impl AsFd) -> io::Result<(String, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut payload = vec![0; MESSAGE_BYTES_MAX];

@@ -317,7 +317,7 @@ pub(super) fn endpoints_for<'a>(
 }
 
 fn has_no_endpoints(cluster: &Cluster) -> bool {
-    cluster.config.dynamic_forward_proxy_family().is_none() && cluster.endpoints.is_empty()
+    cluster.config.dynamic_forward_proxy_family().is_none() && cluster.balancer.endpoints().next().is_none()
 }
 
 /// The requested name, else those that the application has looked up for the address. The latest overrides a `Host` that is none of them.

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Usually the instance has stopped, and its client waits for the refusal to fail over.
-const VACANT_LOAD_TIMEOUT: Duration = Duration::from_millis(500);
+const PINNED_LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The outcome of an outbound `connect` of the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,15 +90,15 @@ impl Egress {
         let Some(listener) = state.listener.load_full() else { return ConnectDecision::Accept };
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
-        self.load_vacant_address(server).await;
+        self.load_pinned_address(server).await;
         let Ok(destination) = routes.loaded(&state.destination(shared, server)).await else {
             return ConnectDecision::Refuse;
         };
         // Without the control plane, the application cannot register.
-        if let Some((application, network)) = state.starting.as_ref().filter(|_| destination.address.is_none())
+        if let Some(application) = state.application.as_ref().filter(|_| destination.address.is_none())
             && shared.telemetry.proxy_stats.xds_connected.get()
         {
-            network.pass_start_gate(application).await;
+            state.network.pass_start_gate(application).await;
         }
         let destination = routes.named(&destination, None).await;
         let Some(attempt) = preconnect(routes, &destination).await else { return ConnectDecision::Accept };
@@ -175,7 +175,7 @@ impl Egress {
             _ => state.instance_at(&snapshot, address).map(|(_, endpoint)| endpoint),
         };
         // Any server may be at an unverified address, and no mTLS would tell.
-        if endpoint.is_some_and(|endpoint| !endpoint.is_address_unverified) {
+        if endpoint.is_some_and(|endpoint| endpoint.is_verified_at(address.ip())) {
             DatagramPath::Instance
         } else {
             DatagramPath::Routed(Destination::of_address(address))
@@ -183,19 +183,19 @@ impl Egress {
     }
 
     /// The workload of a pinned address may still be there, in a Service that on-demand xDS has not loaded.
-    async fn load_vacant_address(&self, address: SocketAddr) {
+    async fn load_pinned_address(&self, address: SocketAddr) {
         let Self { shared, state } = self;
-        if state.vacant_pin(&shared.snapshot.load(), address).is_some()
+        if state.pin_without_endpoint(&shared.snapshot.load(), address).is_some()
             && shared.telemetry.proxy_stats.xds_connected.get()
         {
-            let _still_pinned = timeout(VACANT_LOAD_TIMEOUT, shared.load_host(&address.to_string())).await;
+            let _still_pinned = timeout(PINNED_LOAD_TIMEOUT, shared.load_host(&address.to_string())).await;
         }
     }
 
     /// Requests an address by on-demand xDS, if it needs that. `None` if it fails.
     async fn load_address(&self, address: SocketAddr) -> Option<()> {
         let Self { shared, state } = self;
-        self.load_vacant_address(address).await;
+        self.load_pinned_address(address).await;
         state.record_used(state.destination(shared, address).host());
         if self.needs_loading(address) {
             // Datagrams that wait hold memory that all flows share.
@@ -222,7 +222,7 @@ impl Egress {
                 // The virtual IP has chosen the workload that is there now.
                 let is_verified = state
                     .instance_at(&shared.snapshot.load(), server)
-                    .is_some_and(|(_, one)| !one.is_address_unverified);
+                    .is_some_and(|(_, one)| one.is_verified_at(server.ip()));
                 return (is_by_virtual_ip && is_verified).then_some(server);
             }
             DatagramPath::Routed(destination) => routes.named(&destination, None).await,

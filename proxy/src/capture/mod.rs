@@ -100,7 +100,8 @@ pub(crate) struct ApplicationState {
     hot_restart: HotRestart,
     is_in_pod: bool,
     /// Only for a server that this process has started.
-    starting: Option<(Application, WorkloadNetwork)>,
+    application: Option<Application>,
+    network: WorkloadNetwork,
     names: MeshNames,
     searches: EndedSearches,
     resolver: Resolver,
@@ -140,7 +141,8 @@ impl ApplicationState {
         let server =
             config.application.as_ref().filter(|_| config.has_inbound() && !config.hot_restart.is_taking_over());
         Some(Arc::new(Self {
-            starting: server.map(|server| (server.clone(), WorkloadNetwork::new(config))),
+            application: server.cloned(),
+            network: WorkloadNetwork::new(config),
             sockets: config.capture.clone(),
             hot_restart: config.hot_restart.clone(),
             is_in_pod: config.is_in_pod(),
@@ -226,7 +228,7 @@ impl ApplicationState {
             _ => {}
         }
         let instance = InstancePort {
-            sidecar: endpoint.address,
+            sidecar: endpoint.secondary_addresses().find(|one| one.ip() == address.ip()).unwrap_or(endpoint.address),
             host: port.host.to_string(),
             port: port.number,
             namespace: namespace.clone(),
@@ -236,8 +238,8 @@ impl ApplicationState {
         Some(destination)
     }
 
-    /// The sidecar that serves an address. One whose address is verified comes first, then one that listens on that port itself, then one of
-    /// the application's namespace.
+    /// The sidecar that serves an address. One whose address is verified comes first, then one that has registered it as its own, then one
+    /// that listens on that port itself, then one of the application's namespace.
     fn instance_at<'a>(
         &self,
         snapshot: &'a Snapshot,
@@ -248,10 +250,15 @@ impl ApplicationState {
             (Some(address.ip()) == self.host_address).then(|| (Ipv4Addr::LOCALHOST, address.port()).into());
         let addresses = [address].into_iter().chain(on_loopback);
         let instances = addresses.flat_map(|address| snapshot.services().instances_at(address));
-        let trusted = instances.filter(|(_, endpoint)| self.names.trusts_address(endpoint));
+        let ip = address.ip();
+        // Each host may have this address for itself, as all machines of Vagrant have 10.0.2.15.
+        let is_of_other_host = |one: &EndpointConfig| {
+            one.secondary_ips.contains(&ip) && net::is_local_address(ip) && !net::is_local_address(one.address.ip())
+        };
+        let trusted = instances.filter(|(_, one)| self.names.trusts_address(one, ip) && !is_of_other_host(one));
         trusted.min_by_key(|(_, one)| {
             let is_foreign = !self.names.is_own_namespace(&one.workload.namespace);
-            (one.is_address_unverified, one.address.port() != address.port(), is_foreign)
+            (!one.is_verified_at(ip), one.secondary_ips.contains(&ip), one.address.port() != address.port(), is_foreign)
         })
     }
 
@@ -269,8 +276,9 @@ impl ApplicationState {
         let declared = snapshot.services().port(&name.host, virtual_ip.port());
         let port = declared.or_else(|| snapshot.services().ports(&name.host).first())?;
         let is_destination = |endpoint: &&EndpointConfig| {
-            let has_name = name.instance.as_ref().is_none_or(|instance| endpoint.instance_name() == *instance);
-            endpoint.is_proxy() && !endpoint.is_remote_gateway() && has_name
+            let is_called =
+                name.instance.as_ref().map_or(!endpoint.is_terminating, |one| endpoint.instance_name() == *one);
+            endpoint.is_proxy() && !endpoint.is_remote_gateway() && is_called
         };
         let address = |endpoint: &EndpointConfig| {
             let ip = endpoint.address.ip();

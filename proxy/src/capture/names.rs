@@ -5,7 +5,11 @@
 //! - `SERVICE.NAMESPACE` exists only if the routes have it: the control plane withholds it where it is ambiguous.
 //! - A name that matches a wildcard has a virtual IP only if the mesh has endpoints for it.
 
-use std::{borrow::Cow, collections::BTreeSet, net::Ipv4Addr};
+use std::{
+    borrow::Cow,
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use agent::Config;
 use types::{
@@ -124,7 +128,8 @@ impl MeshNames {
             return vec![name.clone()];
         }
         let named = |instance: Cow<'_, str>| MeshName { instance: Some(instance.into_owned()), ..name.clone() };
-        instance_names(ports).collect::<BTreeSet<_>>().into_iter().map(named).collect()
+        let ready = endpoints(ports).filter(|endpoint| !endpoint.is_terminating).map(EndpointConfig::instance_name);
+        ready.collect::<BTreeSet<_>>().into_iter().map(named).collect()
     }
 
     /// The application's address, if the name is its own.
@@ -167,10 +172,10 @@ impl MeshNames {
         self.is_own_namespace(namespace) || self.addresses.any(|key| self.domain.namespace_of(key) == Some(namespace))
     }
 
-    /// Whether the address of an endpoint counts as its own. A workload may register any, which must not divert the connections of other namespaces.
-    pub(super) fn trusts_address(&self, endpoint: &EndpointConfig) -> bool {
+    /// Whether an address of an endpoint counts as its own. A workload may register any, which must not divert the connections of other namespaces.
+    pub(super) fn trusts_address(&self, endpoint: &EndpointConfig, ip: IpAddr) -> bool {
         let namespace = &endpoint.workload.namespace;
-        if endpoint.is_address_unverified { self.is_own_namespace(namespace) } else { self.knows_namespace(namespace) }
+        if endpoint.is_verified_at(ip) { self.knows_namespace(namespace) } else { self.is_own_namespace(namespace) }
     }
 
     pub(super) fn is_own_namespace(&self, namespace: &str) -> bool {
@@ -178,12 +183,12 @@ impl MeshNames {
     }
 }
 
-fn instance_names(ports: &[HostPort]) -> impl Iterator<Item = Cow<'_, str>> {
-    ports.iter().flat_map(|port| port.cluster.local_endpoints()).map(EndpointConfig::instance_name)
+fn endpoints(ports: &[HostPort]) -> impl Iterator<Item = &EndpointConfig> {
+    ports.iter().flat_map(|port| port.cluster.local_endpoints())
 }
 
 /// Also the stopped instances, which each port lists: nginx does not start if one of its upstreams does not resolve.
 fn resolvable_instances(ports: &[HostPort]) -> impl Iterator<Item = Cow<'_, str>> {
     let stored = ports.first().into_iter().flat_map(|port| &port.cluster.config.instance_names);
-    stored.map(Cow::from).chain(instance_names(ports))
+    stored.map(Cow::from).chain(endpoints(ports).map(EndpointConfig::instance_name))
 }

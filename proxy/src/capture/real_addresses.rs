@@ -73,6 +73,26 @@ impl PinnedInstance {
     }
 }
 
+/// Pins these ports of `ip`, or none if there would be too many. Returns whether it has.
+fn insert_pins(pins: &mut Pins, wanted: &PinnedInstance, ip: Ipv4Addr, ports: &[&HostPort]) -> bool {
+    static IS_FULL: Once = Once::new();
+    let address = |port: &HostPort| SocketAddrV4::new(ip, port.number);
+    if pins.len() + ports.iter().filter(|port| !pins.contains_key(&address(port))).count() > PINS_MAX {
+        IS_FULL
+            .call_once(|| tracing::warn!(max = PINS_MAX, "too many addresses of instances, new ones get virtual IPs"));
+        return false;
+    }
+    for port in ports {
+        let earlier = pins.get(&address(port));
+        let is_plaintext = earlier.map_or(wanted.endpoint(port).is_some(), |pin| pin.is_plaintext);
+        let app = earlier.filter(|pin| pin.name == wanted.name).map(|pin| pin.app.clone()).unwrap_or_default();
+        let mut pin = PinnedInstance { is_plaintext, app, ..wanted.clone() };
+        pin.update(port);
+        pins.insert(address(port), pin);
+    }
+    true
+}
+
 impl ApplicationState {
     /// The address in the A record of a name.
     pub(super) fn address_of(&self, snapshot: &Snapshot, name: &MeshName) -> Ipv4Addr {
@@ -85,7 +105,6 @@ impl ApplicationState {
 
     /// The real address of an instance, which is now pinned. `None` if the name needs a virtual IP.
     fn pin_real_address(&self, snapshot: &Snapshot, name: &MeshName) -> Option<Ipv4Addr> {
-        static IS_FULL: Once = Once::new();
         let is_own_namespace = self.names.domain.namespace_of(&name.host) == Some(self.names.namespace.as_str());
         let instance = name.instance.as_deref().filter(|_| is_own_namespace && self.has_network_namespace())?;
         let (registered, ports) = self.registered_address(snapshot, &name.host, instance)?;
@@ -102,34 +121,27 @@ impl ApplicationState {
             is_plaintext: false,
             app: String::new(),
         };
-        let address = |port: &HostPort| SocketAddrV4::new(ip, port.number);
         let mut pins = self.pins.lock();
-        let can_pin = |port: &&HostPort| {
-            let is_available = match pins.get(&address(port)) {
-                Some(pin) if pin.host == wanted.host => pin.name == wanted.name || pin.has_left(port),
-                Some(pin) if self.holds(snapshot, pin, address(port)) => false,
-                _ => !self.belongs_to_other(snapshot, address(port).into(), &wanted, port),
-            };
-            is_available && wanted.endpoint(port).is_none_or(|reached| reached.instance_name() == instance)
+        let can_pin = ports.iter().all(|port| self.can_pin(snapshot, &pins, &wanted, ip, port));
+        (can_pin && insert_pins(&mut pins, &wanted, ip, &ports)).then_some(ip)
+    }
+
+    /// Whether a connection to this port of `ip` would reach `wanted`, and no other instance needs that address.
+    fn can_pin(
+        &self,
+        snapshot: &Snapshot,
+        pins: &Pins,
+        wanted: &PinnedInstance,
+        ip: Ipv4Addr,
+        port: &HostPort,
+    ) -> bool {
+        let address = SocketAddrV4::new(ip, port.number);
+        let is_available = match pins.get(&address) {
+            Some(pin) if pin.host == wanted.host => pin.name == wanted.name || pin.has_left(port),
+            Some(pin) if self.holds(snapshot, pin, address) => false,
+            _ => !self.belongs_to_other(snapshot, address.into(), wanted, port),
         };
-        if !ports.iter().all(can_pin) {
-            return None;
-        }
-        if pins.len() + ports.iter().filter(|port| !pins.contains_key(&address(port))).count() > PINS_MAX {
-            IS_FULL.call_once(|| {
-                tracing::warn!(max = PINS_MAX, "too many addresses of instances, new ones get virtual IPs");
-            });
-            return None;
-        }
-        for port in ports {
-            let earlier = pins.get(&address(port));
-            let is_plaintext = earlier.map_or(wanted.endpoint(port).is_some(), |pin| pin.is_plaintext);
-            let app = earlier.filter(|pin| pin.name == wanted.name).map(|pin| pin.app.clone()).unwrap_or_default();
-            let mut pin = PinnedInstance { is_plaintext, app, ..wanted.clone() };
-            pin.update(port);
-            pins.insert(address(port), pin);
-        }
-        Some(ip)
+        is_available && wanted.endpoint(port).is_none_or(|reached| reached.instance_name() == wanted.name)
     }
 
     /// The address of an instance, and the Service's ports that it has there. For a stopped one, the last ones.
@@ -225,7 +237,7 @@ impl ApplicationState {
     }
 
     /// The pin of an address whose Service has no instance there.
-    pub(super) fn vacant_pin(&self, snapshot: &Snapshot, address: SocketAddr) -> Option<PinnedInstance> {
+    pub(super) fn pin_without_endpoint(&self, snapshot: &Snapshot, address: SocketAddr) -> Option<PinnedInstance> {
         let SocketAddr::V4(address) = address else { return None };
         let pins = self.pins.lock();
         let pin = pins.get(&address)?;
@@ -235,7 +247,7 @@ impl ApplicationState {
 
     /// Says why a connection was refused although a workload is registered at its address.
     pub(super) fn warn_if_pinned_elsewhere(&self, snapshot: &Snapshot, address: SocketAddr) {
-        if let Some(pin) = self.vacant_pin(snapshot, address)
+        if let Some(pin) = self.pin_without_endpoint(snapshot, address)
             && let Some((port, endpoint)) = self.instance_at(snapshot, address)
             && *port.host != pin.host
         {

@@ -53,6 +53,8 @@ pub(crate) struct AcceptLoop {
     pub(super) stop_accepting: CancellationToken,
     /// Cancelled when its connections get the drain timeout, too. A hot restart does not do that.
     pub(crate) closed: CancellationToken,
+    /// [`ProxyShared::terminating`], unless the listener's connections outlast that.
+    pub(super) terminating: Option<CancellationToken>,
     /// Cancelled when the listener gets no more configuration.
     pub(super) removed: CancellationToken,
     /// How long its connections may drain after that.
@@ -102,11 +104,23 @@ impl AcceptLoop {
     /// Accepts connections until the listener is closed.
     pub(crate) async fn run(self, listener: TcpListener) {
         let this = Arc::new(self);
+        if let Some(terminating) = &this.terminating {
+            // Later connections are those of peers, which must not be closed before their first request.
+            let earlier = this.closed.child_token();
+            if terminating.run_until_cancelled(this.accept_all(&listener, &earlier)).await.is_none() {
+                earlier.cancel();
+            }
+        }
+        this.accept_all(&listener, &this.closed).await;
+    }
+
+    /// The connections drain when `drain` is cancelled.
+    async fn accept_all(self: &Arc<Self>, listener: &TcpListener, drain: &CancellationToken) {
         let mut has_warned = false;
-        while let Some(accepted) = this.stop_accepting.run_until_cancelled(accept(&listener)).await {
+        while let Some(accepted) = self.stop_accepting.run_until_cancelled(accept(listener)).await {
             let Some((stream, address)) = accepted else { continue };
             // Before anything else, since the client may close its socket soon.
-            if let Err(error) = this.check_user(&stream, address) {
+            if let Err(error) = self.check_user(&stream, address) {
                 if std::mem::replace(&mut has_warned, true) {
                     tracing::debug!(peer = %address, %error, "connection rejected");
                 } else {
@@ -114,14 +128,15 @@ impl AcceptLoop {
                 }
                 continue;
             }
-            let Some((slot, evicted)) = this.shared.connections.admit(address.ip()) else {
+            let Some((slot, evicted)) = self.shared.connections.admit(address.ip()) else {
                 tracing::debug!(peer = %address, "connection refused: the connection limit is reached and none is idle");
                 continue;
             };
-            let accept = this.clone();
-            this.connections.spawn(async move {
+            let accept = self.clone();
+            let drain = drain.child_token();
+            self.connections.spawn(async move {
                 // Pinned here, the future is not copied. It is most of an idle connection's memory.
-                let mut served = pin!(accept.serve(stream, address, &slot));
+                let mut served = pin!(accept.serve(stream, address, &slot, drain));
                 tokio::select! {
                     served = served.as_mut() => if let Err(error) = served {
                         tracing::debug!(peer = %address, %error, "connection closed");
@@ -141,7 +156,13 @@ impl AcceptLoop {
         users.check(client, stream.local_addr()?)
     }
 
-    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, slot: &Slot) -> Result<(), CloseReason> {
+    async fn serve(
+        &self,
+        mut stream: TcpStream,
+        mut address: SocketAddr,
+        slot: &Slot,
+        drain: CancellationToken,
+    ) -> Result<(), CloseReason> {
         stream.set_nodelay(true)?;
         let mut local = stream.local_addr()?;
         let generation = self.current.load_full();
@@ -197,7 +218,6 @@ impl AcceptLoop {
             Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
         downstream.labels = downstream.labels_of(metadata, &self.shared.telemetry);
         self.set_client_principals(&chain, &io, &mut downstream.info);
-        let drain = self.closed.child_token();
         let http_drain = self.stop_accepting.child_token();
         // The control plane notifies callers with a proxy that the pod terminates.
         let is_plain_inbound = identity.is_none() && generation.config.direction == Direction::Inbound;
@@ -298,7 +318,7 @@ impl AcceptLoop {
         let drained = Box::pin(self.removed.run_until_cancelled(sleep(self.shared.limits.drain_timeout)));
         if drained.await.is_none() {
             sleep(self.removal_grace).await;
-        } else if self.has_application && self.closed.is_cancelled() {
+        } else if self.has_application && (self.closed.is_cancelled() || self.shared.terminating.is_cancelled()) {
             self.removed.cancelled().await;
         }
     }

@@ -7,7 +7,7 @@
 //! - A port that cannot be bound is retried with exponential backoff. The failure is logged once and reported.
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
 //! - The listener of an application that `meshstore run` starts stays open until the application has exited.
-//! - Its inbound listeners open when it listens itself.
+//! - Its inbound listeners open when it listens itself. While it is terminating, they stay open until it has closed its ports.
 //! - New configuration also applies to open connections, immediately: see [`serve`]. So do the new routes of an
 //!   outbound listener.
 //! - No policy reaches the connections of a removed listener, so they are closed within a second.
@@ -330,6 +330,7 @@ impl Listeners {
                 },
                 stop_accepting: listener.stop_accepting.clone(),
                 closed: listener.stop.clone(),
+                terminating: (!outlives_drain).then(|| self.shared.terminating.clone()),
                 removed: removed.clone(),
                 removal_grace,
                 has_application: self.has_application,

@@ -207,6 +207,8 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
         workload: Workload::default(),
         app_port: None,
         is_address_unverified: false,
+        secondary_ips: Vec::new(),
+        is_terminating: false,
         sni: None,
     }
 }

@@ -196,6 +196,8 @@ mod tests {
             workload: Workload::default(),
             app_port: None,
             is_address_unverified: false,
+            secondary_ips: Vec::new(),
+            is_terminating: false,
             sni: None,
         }
     }

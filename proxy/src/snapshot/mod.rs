@@ -21,7 +21,7 @@ use std::{
 
 use proto::{envoy::config::endpoint::v3::ClusterLoadAssignment, google::protobuf::Any};
 use tokio::sync::Notify;
-use types::names::ROOTS_SECRET;
+use types::names::{ClusterName, ROOTS_SECRET};
 use xds::{
     ClusterConfig, Discovery, EndpointConfig, ListenerConfig, RouteTable, Secret, SecretContent, XdsError, endpoints,
     unpack,
@@ -228,7 +228,9 @@ impl SnapshotBuilder {
             }
         }
         self.cluster_builder.certificates.replace(&self.secrets);
+        let inbound = self.clusters.values().map(|(config, _)| config).filter(|config| config.is_inbound());
         let sources = ClusterSources {
+            own_hosts: inbound.flat_map(|config| &config.hosts).map(String::as_str).collect(),
             builder: &self.cluster_builder,
             endpoints: &self.endpoints,
             dns_clusters: &self.dns_clusters,
@@ -299,6 +301,8 @@ struct ClusterSources<'a> {
     builder: &'a ClusterBuilder,
     endpoints: &'a BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
     dns_clusters: &'a DnsClusters,
+    /// The hosts that select the proxy's own workload.
+    own_hosts: HashSet<&'a str>,
 }
 
 impl ClusterSources<'_> {
@@ -309,12 +313,25 @@ impl ClusterSources<'_> {
         }
         let endpoints = match &config.discovery {
             Discovery::Static(endpoints) => Some(endpoints.clone()),
-            Discovery::Eds(service) => self.endpoints.get(service).cloned(),
+            Discovery::Eds(service) => self.endpoints.get(service).map(|all| self.callable(config, all)),
             Discovery::Dns(dns) => self.dns_clusters.endpoints(&config.name, dns),
             // Each host gets a cluster of its own.
             Discovery::DynamicForwardProxy(_) => Some(Arc::default()),
         };
         endpoints.map(|endpoints| self.builder.cluster(config, &endpoints, old))
+    }
+
+    /// Only the other instances of its host can call a terminating endpoint. A client that balances by itself has to fail over before
+    /// the application gets its signal, or some of its requests would arrive as the application closes its port.
+    fn callable(&self, config: &ClusterConfig, all: &Arc<Vec<EndpointConfig>>) -> Arc<Vec<EndpointConfig>> {
+        let host = || ClusterName::parse(&config.name).and_then(ClusterName::host);
+        // They have the last priority.
+        if !all.last().is_some_and(|last| last.is_terminating)
+            || host().is_some_and(|host| self.own_hosts.contains(host))
+        {
+            return all.clone();
+        }
+        Arc::new(all.iter().filter(|endpoint| !endpoint.is_terminating).cloned().collect())
     }
 }
 

@@ -105,8 +105,7 @@ impl OutageWatch<'_> {
     /// Whether the endpoint was in the mesh, and has left its cluster. An address that has left a DNS record may well be alive.
     fn is_removed(&self) -> bool {
         let snapshot = self.shared.snapshot.load();
-        let mut current =
-            snapshot.clusters.get(self.cluster).into_iter().flat_map(|cluster| cluster.balancer.endpoints());
+        let mut current = snapshot.clusters.get(self.cluster).into_iter().flat_map(|cluster| cluster.all_endpoints());
         matches!(self.endpoint.connector.settings.transport, Transport::Tls(_))
             && !current.any(|one| one.id() == self.endpoint.id())
     }

@@ -1,7 +1,7 @@
 //! Builds clusters from their configuration. Unchanged endpoints keep their state.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fmt,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -34,8 +34,11 @@ use crate::{
 /// One active xDS cluster.
 pub(crate) struct Cluster {
     pub(crate) config: Arc<ClusterConfig>,
+    /// Also terminating ones, which `balancer` lacks.
     pub(crate) endpoints: Arc<Vec<EndpointConfig>>,
     pub(crate) balancer: LoadBalancer,
+    /// The endpoints that only the calls to an instance reach: terminating ones, and secondary addresses.
+    direct: HashMap<SocketAddr, Arc<Endpoint>>,
     pub(crate) breakers: Arc<CircuitBreakers>,
     /// The service, as telemetry labels it until an endpoint is chosen.
     pub(crate) labels: PeerLabelsId,
@@ -81,8 +84,14 @@ impl Cluster {
 
     /// The endpoint of an instance, whatever its health: the request is addressed to that instance.
     pub(crate) fn instance(&self, instance: &Instance) -> Option<&Arc<Endpoint>> {
-        let address = self.endpoint_of(instance)?.address;
-        self.balancer.endpoints().find(|endpoint| endpoint.id() == address.into())
+        let registered = self.endpoint_of(instance)?.address;
+        let address = if let Instance::At(called) = instance { *called } else { registered };
+        self.balancer.endpoints().find(|endpoint| endpoint.id() == address.into()).or(self.direct.get(&address))
+    }
+
+    /// The endpoints that this proxy may have connections to.
+    pub(crate) fn all_endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
+        self.balancer.endpoints().chain(self.direct.values())
     }
 
     /// Whether a call needs the endpoint to confirm its name. One without an `InstanceName` has another after each restart.
@@ -95,7 +104,12 @@ impl Cluster {
     pub(crate) fn endpoint_of(&self, instance: &Instance) -> Option<&EndpointConfig> {
         match instance {
             Instance::Named(name) => self.local_endpoints().find(|one| one.instance_name() == **name),
-            Instance::At(address) => self.local_endpoints().find(|one| one.address == *address),
+            Instance::At(address) => {
+                let has_it = |one: &&EndpointConfig| one.secondary_addresses().any(|other| other == *address);
+                self.local_endpoints()
+                    .find(|one| one.address == *address)
+                    .or_else(|| self.local_endpoints().find(has_it))
+            }
             Instance::Resolved { name, address } => {
                 let has_address =
                     |one: &&EndpointConfig| (one.address.ip(), one.workload_port()) == (address.ip(), address.port());
@@ -142,7 +156,7 @@ impl Cluster {
 
     /// Closes connections that have been idle for too long, on every worker.
     pub(crate) fn sweep(&self, now: Instant) {
-        for endpoint in self.balancer.endpoints() {
+        for endpoint in self.all_endpoints() {
             endpoint.pools.iter().for_each(|pool| pool.sweep(now, &endpoint.connector));
         }
     }
@@ -169,7 +183,7 @@ impl Cluster {
     pub(crate) fn health(&self) -> (usize, usize) {
         let now = Instant::now();
         let ejected = self.balancer.endpoints().filter(|endpoint| endpoint.health.is_ejected(now)).count();
-        (self.endpoints.len(), ejected)
+        (self.balancer.lb_endpoints.len(), ejected)
     }
 }
 
@@ -218,66 +232,17 @@ impl ClusterBuilder {
             return old.clone();
         }
         let changes = old.map(|old| old.balancer.changes.clone()).unwrap_or_default();
-        let lb_endpoints = self.lb_endpoints(config, endpoints, old.map(Arc::as_ref), &changes);
+        let mut builder = EndpointBuilder::new(self, config, old.map(Arc::as_ref));
+        let lb_endpoints = builder.lb_endpoints(endpoints, &changes);
         let labels = PeerLabels { service: config.service.clone(), ..PeerLabels::default() };
         Arc::new(Cluster {
             balancer: LoadBalancer::new(config.balancing, lb_endpoints, changes),
+            direct: builder.direct_endpoints(endpoints),
             breakers: old.map(|old| old.breakers.clone()).unwrap_or_default(),
             labels: self.telemetry.peer_labels(labels),
             config: config.clone(),
             endpoints: endpoints.clone(),
         })
-    }
-
-    fn lb_endpoints(
-        &self,
-        config: &ClusterConfig,
-        endpoints: &[EndpointConfig],
-        old: Option<&Cluster>,
-        changes: &Arc<HealthChanges>,
-    ) -> Vec<LbEndpoint> {
-        let known: HashMap<EndpointId, &LbEndpoint> = old
-            .iter()
-            .flat_map(|old| &old.balancer.lb_endpoints)
-            .map(|lb_endpoint| (lb_endpoint.endpoint.id(), lb_endpoint))
-            .collect();
-        let logical = old.and_then(|old| old.logical(config));
-        let mut connectors = HashMap::new();
-        let mut lb_endpoints = Vec::with_capacity(endpoints.len());
-        let now = Instant::now();
-        for wire in endpoints {
-            let before = known.get(&wire.id()).copied();
-            let settings = self.connection_settings(config, wire);
-            let same = |endpoint: &&Arc<Endpoint>| {
-                endpoint.connector.settings == settings
-                    && endpoint.workload == wire.workload
-                    && endpoint.service == config.service
-            };
-            let endpoint = match before.map(|lb_endpoint| &lb_endpoint.endpoint).or(logical).filter(same) {
-                Some(kept) if kept.address == wire.address => kept.clone(),
-                Some(kept) => Arc::new(kept.with_address(wire.address, self.epoch)),
-                None => {
-                    let connector = connectors
-                        .entry(settings.clone())
-                        .or_insert_with(|| Arc::new(self.connector(settings.clone(), config.is_inbound())));
-                    self.endpoint(config, wire, connector.clone())
-                }
-            };
-            if old.is_some_and(|old| old.config.outlier != config.outlier) {
-                endpoint.health.uneject();
-            }
-            let checker = checker(config, &endpoint, before, changes);
-            let added_at = before.map_or(now, |lb_endpoint| lb_endpoint.added_at);
-            lb_endpoints.push(LbEndpoint {
-                endpoint,
-                weight: wire.weight,
-                locality: wire.locality,
-                healthy: wire.healthy,
-                added_at,
-                checker,
-            });
-        }
-        lb_endpoints
     }
 
     fn endpoint(&self, config: &ClusterConfig, wire: &EndpointConfig, connector: Arc<Connector>) -> Arc<Endpoint> {
@@ -344,6 +309,82 @@ impl ClusterBuilder {
             network,
             accept_queue: is_inbound.then(Arc::default),
             window_budget: self.window_budget.clone(),
+        }
+    }
+}
+
+/// Builds the endpoints of one version of a cluster. It reuses those of the `old` version.
+struct EndpointBuilder<'a> {
+    clusters: &'a ClusterBuilder,
+    config: &'a ClusterConfig,
+    old: Option<&'a Cluster>,
+    known: HashMap<EndpointId, &'a Arc<Endpoint>>,
+    connectors: HashMap<ConnectionSettings, Arc<Connector>>,
+}
+
+impl<'a> EndpointBuilder<'a> {
+    fn new(clusters: &'a ClusterBuilder, config: &'a ClusterConfig, old: Option<&'a Cluster>) -> Self {
+        let known = old.into_iter().flat_map(Cluster::all_endpoints).map(|one| (one.id(), one)).collect();
+        Self { clusters, config, old, known, connectors: HashMap::new() }
+    }
+
+    fn lb_endpoints(&mut self, endpoints: &[EndpointConfig], changes: &Arc<HealthChanges>) -> Vec<LbEndpoint> {
+        let balanced = self.old.into_iter().flat_map(|old| &old.balancer.lb_endpoints);
+        let balanced: HashMap<_, _> = balanced.map(|lb_endpoint| (lb_endpoint.endpoint.id(), lb_endpoint)).collect();
+        let now = Instant::now();
+        let lb_endpoint = |wire: &EndpointConfig| {
+            let before = balanced.get(&wire.id()).copied();
+            let endpoint = self.endpoint(wire);
+            if self.old.is_some_and(|old| old.config.outlier != self.config.outlier) {
+                endpoint.health.uneject();
+            }
+            LbEndpoint {
+                checker: checker(self.config, &endpoint, before, changes),
+                endpoint,
+                weight: wire.weight,
+                locality: wire.locality,
+                healthy: wire.healthy,
+                added_at: before.map_or(now, |lb_endpoint| lb_endpoint.added_at),
+            }
+        };
+        endpoints.iter().filter(|wire| !wire.is_terminating).map(lb_endpoint).collect()
+    }
+
+    /// A call to a secondary address goes to that address. So the network decides which host has a floating IP, also without the control plane.
+    fn direct_endpoints(&mut self, endpoints: &[EndpointConfig]) -> HashMap<SocketAddr, Arc<Endpoint>> {
+        let primary = || endpoints.iter().map(|wire| wire.address);
+        let mut taken = None::<HashSet<_>>;
+        let mut direct = HashMap::new();
+        for wire in endpoints {
+            if wire.is_terminating {
+                direct.insert(wire.address, self.endpoint(wire));
+            }
+            for address in wire.secondary_addresses() {
+                if taken.get_or_insert_with(|| primary().collect()).insert(address) {
+                    direct.insert(address, self.endpoint(&wire.at(address)));
+                }
+            }
+        }
+        direct
+    }
+
+    fn endpoint(&mut self, wire: &EndpointConfig) -> Arc<Endpoint> {
+        let Self { clusters, config, .. } = *self;
+        let settings = clusters.connection_settings(config, wire);
+        let is_same = |endpoint: &&Arc<Endpoint>| {
+            endpoint.connector.settings == settings
+                && endpoint.workload == wire.workload
+                && endpoint.service == config.service
+        };
+        match self.known.get(&wire.id()).copied().or_else(|| self.old?.logical(config)).filter(is_same) {
+            Some(kept) if kept.address == wire.address => kept.clone(),
+            Some(kept) => Arc::new(kept.with_address(wire.address, clusters.epoch)),
+            None => {
+                let connector = self.connectors.entry(settings.clone());
+                let connector =
+                    connector.or_insert_with(|| Arc::new(clusters.connector(settings, config.is_inbound())));
+                clusters.endpoint(config, wire, connector.clone())
+            }
         }
     }
 }

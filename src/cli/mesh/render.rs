@@ -8,6 +8,7 @@ use crate::cli::{
 };
 use client::mesh::{Change, Diagnostic, Resource};
 use resources::kinds::gateway_api::GROUP;
+use resources::kinds::workload_entry::TERMINATING_LABEL;
 use serde_json::{Value, json};
 use std::io::Write;
 
@@ -128,7 +129,8 @@ fn hosts(resource: &Resource, cluster_domain: &str) -> String {
         spec["listeners"].as_array().into_iter().flatten().flat_map(|listener| texts(&listener["hostname"]));
     let named = ["hosts", "hostnames", "host", "address"].into_iter().flat_map(|field| texts(&spec[field]));
     let hosts: Vec<_> = named.chain(servers).chain(listeners).collect();
-    if hosts.is_empty() { "-".to_owned() } else { hosts.join(",") }
+    let state = if spec["labels"].get(TERMINATING_LABEL).is_some() { " (terminating)" } else { "" };
+    if hosts.is_empty() { "-".to_owned() } else { hosts.join(",") + state }
 }
 
 /// Formats `reviews.default.svc.cluster.local:9080,9443`.

@@ -1,6 +1,9 @@
 //! Graceful shutdown of an application: it deregisters, drains its requests, and then gets the signal.
 
-use super::host::{Host, User, signal};
+use super::{
+    host::{Host, User, signal},
+    transparency::two_hosts,
+};
 use harness::eventually;
 use rustix::process::Signal;
 
@@ -306,4 +309,87 @@ async fn the_child_of_a_daemon_is_stopped_after_it() {
     host.process("web").terminate();
     host.assert_no_leftover_processes().await;
     assert!(host.log("web").contains("saved"), "{}", host.log("web"));
+}
+
+/// After SIGTERM it serves until it has the file `close`, and exits when it has `exit`.
+const LEAVING: &str = "import http.server, os, signal, threading, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+server = http.server.HTTPServer(('', 8000), http.server.SimpleHTTPRequestHandler)
+threading.Thread(target=server.serve_forever).start()
+def wait_for(name):
+    while not os.path.exists(name):
+        time.sleep(0.05)
+signal.sigwait([signal.SIGTERM])
+print('leaving', flush=True)
+wait_for('close')
+server.shutdown()
+server.server_close()
+wait_for('exit')
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peers_reach_a_terminating_instance_until_it_closes_its_ports() {
+    for protocol in ["http", "tcp"] {
+        let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+        first.write("leaving.py", LEAVING);
+        first.write("index.html", "old");
+        second.write("index.html", "peer");
+        let member = |name| format!("meshstore run --service shop --name {name} --protocol {protocol} --port 8000 --");
+        first.start("old", &format!("{} python3 leaving.py", member("old")));
+        second.start("peer", &format!("{} python3 -m http.server 8000", member("peer")));
+        let call = |application: &str, host: &str| {
+            format!("meshstore {application} -- curl --silent {host}:8000 || {{ [ $? = 7 ] && echo refused; }}")
+        };
+        second.expect(&call("exec peer", "old.shop"), "old").await;
+
+        first.process("old").terminate();
+        first.printed("old", "leaving").await;
+        first.expect("meshstore mesh get workloadentries | grep -c '(terminating)'", "1").await;
+        for host in ["old.shop", "10.0.0.1"] {
+            assert_eq!(second.run(&call("exec peer", host)).await.unwrap(), "old", "{protocol} {host}");
+        }
+        let balanced = "meshstore exec peer -- curl --silent 'shop:8000/?[1-8]'";
+        assert_eq!(second.run(balanced).await.unwrap(), "peer".repeat(8));
+        assert_eq!(first.run(&call("run --service client", "old.shop")).await.unwrap(), "refused\n", "it is no peer");
+
+        first.write("close", "");
+        first.expect("meshstore mesh get workloadentries -o name | wc -l", "1").await;
+        second.expect(&call("exec peer", "old.shop"), "refused").await;
+        first.run("python3 -c \"import socket; socket.create_server(('', 8000))\"").await.expect("its port is free");
+        first.write("exit", "");
+        assert!(first.process("old").wait().success());
+    }
+}
+
+/// Prints each SIGTERM, and exits on SIGUSR2.
+const SIGNAL_COUNTER: &str = "import signal, socket
+listener = socket.create_server(('', 8000))
+watched = [signal.SIGTERM, signal.SIGUSR2]
+signal.pthread_sigmask(signal.SIG_BLOCK, watched)
+while signal.sigwait(watched) == signal.SIGTERM:
+    print('got TERM', flush=True)
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_application_gets_one_sigterm_whichever_processes_are_signalled() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.write("counter.py", SIGNAL_COUNTER);
+    host.start("server", "meshstore server");
+    // This test is the user's service manager in the first case, and `pkill meshstore` in the second.
+    for (name, manager) in [("unit", std::process::id()), ("pkill", 1)] {
+        let run = format!("meshstore run --service {name} --port 8000 -- python3 counter.py");
+        host.start(name, &format!("env MANAGERPID={manager} {run}"));
+        host.registered(name).await;
+        let is_helper = |process: &u32| {
+            std::fs::read_to_string(format!("/proc/{process}/comm")).is_ok_and(|name| name.trim() == "meshstore")
+        };
+        let children = host.children(name).into_iter().filter(|child| name == "unit" || is_helper(child));
+        for process in children.chain([host.pid(name)]) {
+            signal(process, Signal::TERM);
+        }
+        host.printed(name, if name == "unit" { "KillMode=mixed" } else { "got TERM" }).await;
+        signal(host.pid(name), Signal::USR2);
+        assert!(host.process(name).wait().success());
+        assert_eq!(host.log(name).matches("got TERM").count(), 1, "{}", host.log(name));
+    }
 }

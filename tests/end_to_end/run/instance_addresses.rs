@@ -220,3 +220,81 @@ async fn a_call_by_name_does_not_reach_the_instance_that_has_taken_its_port() {
         assert_eq!(second.run(&status).await.unwrap(), expected);
     }
 }
+
+/// Responds with its argument, and the address that its caller has connected to.
+const FLOATING: &str = "import http.server, sys
+class Floating(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.wfile.write(f'HTTP/1.0 200 OK\\r\\n\\r\\n{sys.argv[1]} {self.connection.getsockname()[0]}'.encode())
+http.server.HTTPServer(('', 8080), Floating).serve_forever()
+";
+
+const DECLARED: &str = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: floating}, spec: {
+hosts: [floating.internal], addresses: [10.0.1.100], location: MESH_INTERNAL, resolution: STATIC,
+ports: [{name: tcp, number: 8080, protocol: TCP}],
+endpoints: [{address: 10.0.1.100, serviceAccount: shop, labels: {security.istio.io/tlsMode: istio}}]}}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_floating_ip_reaches_the_instance_whose_host_has_it() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    for (host, name) in [(&mut first, "one"), (&mut second, "two")] {
+        host.write("floating.py", FLOATING);
+        host.start(
+            name,
+            &format!("meshstore run --service shop --name {name} --port 8080 -- python3 floating.py {name}"),
+        );
+    }
+    first.expect("meshstore mesh get workloadentries -o name | wc -l", "2").await;
+    // In a subnet that has no workload's own address.
+    let floating = |verb| format!("ip address {verb} 10.0.1.100/24 dev eth0 && ip neighbour flush all");
+    first.run_as_root("ip route add 10.0.1.0/24 dev eth0 metric 9").await.unwrap();
+    second.run_as_root(&floating("add")).await.unwrap();
+    let on_demand = "run --service client --limit preloaded-hosts-max=0";
+    first.start("client", &format!("meshstore {on_demand} -- sh -c 'echo started; exec sleep infinity'"));
+    first.printed("client", "started").await;
+    // STRICT mTLS would reject plaintext.
+    let target = "10.0.1.100:8080";
+    for application in [on_demand, "exec client"] {
+        first.expect(&call(application, target), "two 10.0.1.100").await;
+    }
+    let foreign = call("run --service client --namespace other", target);
+    assert!(first.run(&foreign).await.is_err(), "it is unverified");
+    first.apply(DECLARED).await;
+    first.expect(&foreign, "two 10.0.1.100").await;
+    first.run("meshstore mesh delete serviceentry floating").await.unwrap();
+
+    second.run_as_root(&floating("del")).await.unwrap();
+    first.expect(&call("exec client", target), "refused").await;
+    first.run_as_root(&floating("add")).await.unwrap();
+    first.expect(&call("exec client", target), "one 10.0.1.100").await;
+
+    // The sidecar of a replacement gets another port.
+    first.start("three", "meshstore run --service shop --name three --port 8080 -- python3 floating.py three");
+    first.expect("meshstore mesh get workloadentries -o name | wc -l", "3").await;
+    first.terminate("one").await;
+    first.expect(&call("exec client", target), "three 10.0.1.100").await;
+    first.start("one", "meshstore run --service shop --name one --port 8080 -- python3 floating.py one");
+    first.expect(&call("exec client", target), "one 10.0.1.100").await;
+
+    first.terminate("server").await;
+    first.run_as_root(&floating("del")).await.unwrap();
+    second.run_as_root(&floating("add")).await.unwrap();
+    // A pooled connection from the address that has left gets no reset.
+    first.expect(&call("exec client", &format!("--max-time 2 {target}")), "two 10.0.1.100").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_that_each_host_has_for_itself_stays_out_of_the_mesh() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    let bridge = "ip link add docker0 up type veth && ip address add 172.17.0.1/16 dev docker0";
+    first.run_as_root(bridge).await.unwrap();
+    for host in [&first, &second] {
+        host.run_as_root("ip address add 10.0.2.15/24 dev eth0").await.unwrap();
+    }
+    serve(&mut first, "web", "one", "").await;
+    let claimed = "meshstore mesh get workloadentries -o yaml | grep -o 'secondary-address[^:]*' | sort -u";
+    first.expect(claimed, "secondary-address.meshstore.io/10.0.2.15").await;
+    second.write("named.py", NAMED);
+    second.start("outside", "python3 named.py outside 8080");
+    second.expect(&call(NEW_CLIENT, "web:8080 10.0.2.15:8080"), "oneoutside").await;
+}

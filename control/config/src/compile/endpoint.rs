@@ -21,7 +21,7 @@ use resources::{
 };
 use types::{
     TrustDomain,
-    names::{DISCOVERY_METADATA, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
+    names::{DISCOVERY_METADATA, SECONDARY_ADDRESSES_KEY, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
 };
 
 use super::{
@@ -49,6 +49,27 @@ pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment
     let mut assignment = local_assignment(destination);
     add_endpoints(&mut assignment.endpoints, destination);
     assignment
+}
+
+/// Adds the terminating instances to the assignment of all instances of a host. They are `DRAINING`, and have a priority of their own, so
+/// that they change the load of no locality.
+pub(super) fn add_terminating(assignment: &mut ClusterLoadAssignment, destination: &Destination<'_>) {
+    let Destination { host, port, subset: None, version: None, peer_authentications: policies, .. } = *destination
+    else {
+        return;
+    };
+    let mut terminating = Vec::new();
+    for (id, workload) in host.terminating().filter(|(_, workload)| workload.has_ip()) {
+        let Some(number) = port.at(workload) else { continue };
+        let mut draining = workload_endpoint(policies, port, Some(id), workload, number);
+        draining.health_status = HealthStatus::Draining.into();
+        let mut others = assignment.endpoints.iter().flat_map(|locality| &locality.lb_endpoints).chain(&terminating);
+        if !others.any(|other| other.host_identifier == draining.host_identifier) {
+            terminating.push(draining);
+        }
+    }
+    let priority = (!terminating.is_empty()).then(|| BTreeMap::from([(Locality::default(), terminating)]));
+    add_priorities(&mut assignment.endpoints, priority.into_iter(), None);
 }
 
 /// Like [`assignment`], without the endpoints in other clusters.
@@ -101,9 +122,7 @@ fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a Worklo
     });
     workloads.sort_by_key(|(_, workload, _)| !host.is_ready(workload));
     for (id, workload, number) in workloads {
-        let accepts_tls = terminates_mtls(policies, port, workload, number);
-        let app_port = workload.app_port(number).filter(|app_port| *app_port != number);
-        let mut endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls, app_port);
+        let mut endpoint = workload_endpoint(policies, port, id, workload, number);
         // It stays an endpoint, so that callers of its address know its identity.
         if !host.is_ready(workload) {
             endpoint.health_status = HealthStatus::Unhealthy.into();
@@ -154,27 +173,34 @@ fn policy_ports(port: &Port, workload: &WorkloadEntry, number: u16) -> [u16; 2] 
     [workload.app_port(number).unwrap_or(target), number]
 }
 
-fn endpoint(
+/// The endpoint of a workload that serves `port` on its port `number`.
+fn workload_endpoint(
+    policies: &Policies,
+    port: &Port,
     id: Option<&Id>,
     workload: &WorkloadEntry,
-    address: Address,
-    accepts_tls: bool,
-    app_port: Option<u16>,
+    number: u16,
 ) -> LbEndpoint {
     let mut entries = Vec::new();
-    let app_port = app_port.map(|port| ("app_port", string_value(&port.to_string())));
-    let unverified =
-        workload.labels.get(UNVERIFIED_ADDRESS_LABEL).map(|value| (UNVERIFIED_ADDRESS_LABEL, string_value(value)));
-    if app_port.is_some() || unverified.is_some() {
-        entries.push((DISCOVERY_METADATA, fields(app_port.into_iter().chain(unverified))));
+    let app_port = workload.app_port(number).filter(|app_port| *app_port != number);
+    let secondary: Vec<_> = workload.secondary_addresses().map(|ip| ip.to_string()).collect();
+    let discovery = [
+        ("app_port", app_port.map(|port| port.to_string())),
+        (UNVERIFIED_ADDRESS_LABEL, workload.labels.get(UNVERIFIED_ADDRESS_LABEL).cloned()),
+        (SECONDARY_ADDRESSES_KEY, (!secondary.is_empty()).then(|| secondary.join(","))),
+    ];
+    if discovery.iter().any(|(_, value)| value.is_some()) {
+        let present = discovery.into_iter().filter_map(|(key, value)| Some((key, string_value(&value?))));
+        entries.push((DISCOVERY_METADATA, fields(present)));
     }
-    if accepts_tls {
+    if terminates_mtls(policies, port, workload, number) {
         let proxyless = workload.labels.contains_key(PROXYLESS_LABEL).then(|| (PROXYLESS_LABEL, string_value("true")));
         entries.push((SOCKET_MATCH, fields([(TLS_MODE_KEY, string_value(TLS_MODE))].into_iter().chain(proxyless))));
     }
     if let Some(id) = id {
         entries.push(telemetry_metadata(registered_name(id, workload), &id.namespace, workload));
     }
+    let address = socket(&*workload.address, number);
     LbEndpoint { metadata: (!entries.is_empty()).then(|| metadata(entries)), ..plain(address, workload.weight) }
 }
 
@@ -214,12 +240,14 @@ pub(super) fn identities(host: &Host, trust_domain: &TrustDomain) -> Vec<String>
         names.sort();
         return names;
     }
+    let workloads = host.endpoints().into_iter().map(|(_, workload)| workload);
+    let workloads = workloads.chain(host.terminating().map(|(_, workload)| workload));
     // A gateway has the label with another value. It presents its mesh certificate on ports with `ISTIO_MUTUAL`.
-    let with_mtls = host.endpoints().into_iter().filter(|(_, workload)| workload.labels.contains_key(TLS_MODE_LABEL));
+    let with_mtls = workloads.filter(|workload| workload.labels.contains_key(TLS_MODE_LABEL));
     let namespace = host.namespace();
     let mut uris: Vec<_> = with_mtls
-        .filter(|(_, workload)| !workload.service_account.is_empty())
-        .map(|(_, workload)| format!("spiffe://{trust_domain}/ns/{namespace}/sa/{}", workload.service_account))
+        .filter(|workload| !workload.service_account.is_empty())
+        .map(|workload| format!("spiffe://{trust_domain}/ns/{namespace}/sa/{}", workload.service_account))
         .collect();
     uris.sort();
     uris.dedup();

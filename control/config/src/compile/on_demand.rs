@@ -45,7 +45,7 @@ pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Optio
     let mut domains: Vec<_> = hosts.chain(pods).cloned().collect();
     // An application may have the address of an instance, or a virtual IP, from another application.
     if !has_all_hosts && loads_addresses(proxy) {
-        domains.extend(mesh.workload_addresses.host_ranges().cloned());
+        domains.extend(mesh.workload_addresses.host_ranges(&proxy.namespace).into_iter().cloned());
         domains.extend(virtual_ip::FIRST_OCTETS.map(|octet| format!("{octet}.*")));
     }
     let domains = wire::list(domains.iter().map(|domain| wire::string_value(domain)).collect());
@@ -58,7 +58,8 @@ pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> 
     let Mesh { snapshot, registry, virtual_services, host_names, workload_addresses, .. } = &**compiled;
     let mut candidates = host_names.candidates(name, &proxy.namespace, &snapshot.domain);
     // No route has the address of a workload. With the clusters of its services, the sidecar finds the instance there.
-    for (stored, entry) in loads_addresses(proxy).then(|| workload_addresses.at(name, snapshot)).into_iter().flatten() {
+    let at_address = loads_addresses(proxy).then(|| workload_addresses.at(name, &proxy.namespace, snapshot));
+    for (stored, entry) in at_address.into_iter().flatten() {
         candidates.extend(registry.serving(&stored.id().namespace, &entry.labels).iter().map(|host| host.name.clone()));
     }
     let exists = |host: &String| {

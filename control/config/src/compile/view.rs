@@ -302,11 +302,9 @@ fn compile(
             let cluster = cluster::outbound(&destination);
             clusters.push(EncodedResource::new(&cluster.name, &cluster, snapshot.revision));
             if cluster.eds_cluster_config.is_some() {
-                endpoints.push(EncodedResource::new(
-                    &cluster.name,
-                    &endpoint::assignment(&destination),
-                    snapshot.revision,
-                ));
+                let mut assignment = endpoint::assignment(&destination);
+                endpoint::add_terminating(&mut assignment, &destination);
+                endpoints.push(EncodedResource::new(&cluster.name, &assignment, snapshot.revision));
             }
         }
     }

@@ -64,6 +64,8 @@ pub(crate) enum Read {
     PodRanges,
     /// Which have other workloads with a sidecar.
     HostRanges,
+    /// Which ranges have unverified addresses of this namespace's workloads.
+    UnverifiedRanges(String),
     /// Which hosts have this virtual IP, or an instance with it.
     VirtualIp(String),
     /// The services that select workloads of a namespace by a label.

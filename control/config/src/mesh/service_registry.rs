@@ -131,7 +131,7 @@ impl Host {
             || self.stored.spec::<Service>().is_some_and(|service| service.publish_not_ready_addresses)
     }
 
-    /// Its endpoints, also unready ones. Those that are resources of their own have a name.
+    /// Its endpoints, also unready ones, but no [terminating](Self::terminating) ones. Those that are resources of their own have a name.
     pub(crate) fn endpoints(&self) -> Vec<(Option<&Id>, &WorkloadEntry)> {
         let mut all: Vec<_> = self.declarations().flat_map(Self::declared_endpoints).collect();
         if !self.merged.is_empty() {
@@ -162,9 +162,18 @@ impl Host {
         record_read(|| Read::Workloads(self.name.clone()));
         let listed = self.stored.spec::<ServiceEntry>().map(|entry| &entry.endpoints[..]).unwrap_or_default();
         let listed = listed.iter().map(|endpoint| (None, endpoint));
-        let workloads = self.workloads.iter();
-        let selected = workloads.filter_map(|stored| Some((Some(stored.id()), stored.spec::<WorkloadEntry>()?)));
-        listed.chain(selected).collect()
+        let selected = self.selected().filter(|(_, workload)| !workload.is_terminating());
+        listed.chain(selected.map(|(id, workload)| (Some(id), workload))).collect()
+    }
+
+    /// The selected workloads that are stopping. Its other instances can still call them.
+    pub(crate) fn terminating(&self) -> impl Iterator<Item = (&Id, &WorkloadEntry)> {
+        record_read(|| Read::Workloads(self.name.clone()));
+        self.selected().filter(|(_, workload)| workload.is_terminating())
+    }
+
+    fn selected(&self) -> impl Iterator<Item = (&Id, &WorkloadEntry)> {
+        self.workloads.iter().filter_map(|stored| Some((stored.id(), stored.spec::<WorkloadEntry>()?)))
     }
 }
 

@@ -1,14 +1,17 @@
 //! Indexes the workloads with a sidecar by their addresses.
+//!
+//! A workload may claim any unverified address. So those count only in its own namespace, whose sidecars alone get their ranges.
 
-use std::net::Ipv4Addr;
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use resources::{
     Id, Kind, StoredResource,
     kinds::workload_entry::{TLS_MODE_LABEL, WorkloadEntry},
 };
-use types::names::UNVERIFIED_ADDRESS_LABEL;
 
 use super::{ChangedResource, Changes, OrderedMap, Read, Snapshot, record_read};
+
+type Workload<'a> = (&'a StoredResource, &'a WorkloadEntry);
 
 /// The workloads, and their address ranges, each with a reference count.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +20,8 @@ pub(crate) struct WorkloadAddresses {
     entries: OrderedMap<(String, String, String), usize>,
     pod_ranges: OrderedMap<String, usize>,
     host_ranges: OrderedMap<String, usize>,
+    /// Namespace and range.
+    unverified_ranges: OrderedMap<(String, String), usize>,
 }
 
 impl WorkloadAddresses {
@@ -26,21 +31,31 @@ impl WorkloadAddresses {
         let new = changed.iter().flat_map(|change| &change.after).map(|stored| (stored, 1));
         let old = changed.iter().flat_map(|change| &change.before).map(|stored| (stored, -1));
         for (stored, delta) in new.chain(old) {
-            let Some((address, entry)) = address_of(stored) else { continue };
-            let Id { namespace, name, .. } = stored.id().clone();
-            if self.entries.count((address.to_string(), namespace, name), delta) {
-                history.change(Read::WorkloadsAt(address.to_string()));
+            let Some(entry) = stored.spec::<WorkloadEntry>() else { continue };
+            for address in addresses_of(entry) {
+                self.count(stored.id(), entry, address, delta, history);
             }
-            let [first, second, third, _] = address.octets();
-            // Hosts share their network with servers outside the mesh, whose first call also needs the control plane. So their ranges are narrow.
-            let (ranges, range, read) = if entry.is_pod() {
-                (&mut self.pod_ranges, format!("{first}.{second}.*"), Read::PodRanges)
-            } else {
-                (&mut self.host_ranges, format!("{first}.{second}.{third}.*"), Read::HostRanges)
-            };
-            if ranges.count(range, delta) {
-                history.change(read);
-            }
+        }
+    }
+
+    fn count(&mut self, id: &Id, entry: &WorkloadEntry, address: Ipv4Addr, delta: isize, history: &mut Changes) {
+        let text = address.to_string();
+        if self.entries.count((text.clone(), id.namespace.clone(), id.name.clone()), delta) {
+            history.change(Read::WorkloadsAt(text.clone()));
+        }
+        let [first, second, third, _] = address.octets();
+        // Hosts share their network with servers outside the mesh, whose first call also needs the control plane. So their ranges are narrow.
+        let narrow = format!("{first}.{second}.{third}.*");
+        let (is_changed, read) = if !entry.is_verified_at(&text) {
+            let key = (id.namespace.clone(), narrow);
+            (self.unverified_ranges.count(key, delta), Read::UnverifiedRanges(id.namespace.clone()))
+        } else if entry.is_pod() {
+            (self.pod_ranges.count(format!("{first}.{second}.*"), delta), Read::PodRanges)
+        } else {
+            (self.host_ranges.count(narrow, delta), Read::HostRanges)
+        };
+        if is_changed {
+            history.change(read);
         }
     }
 
@@ -50,14 +65,29 @@ impl WorkloadAddresses {
         self.pod_ranges.keys()
     }
 
-    /// The ranges of the other workloads, such as `10.0.3.*`.
-    pub(crate) fn host_ranges(&self) -> impl Iterator<Item = &String> {
+    /// The ranges of the other workloads for a client in `namespace`, such as `10.0.3.*`.
+    pub(crate) fn host_ranges(&self, namespace: &str) -> BTreeSet<&String> {
         record_read(|| Read::HostRanges);
-        self.host_ranges.keys()
+        record_read(|| Read::UnverifiedRanges(namespace.to_owned()));
+        let from_first = self.unverified_ranges.from(&(namespace.to_owned(), String::new())).map(|(key, _)| key);
+        let unverified = from_first.take_while(|(known, _)| known == namespace).map(|(_, range)| range);
+        self.host_ranges.keys().chain(unverified).collect()
     }
 
-    /// The workloads with this address.
-    pub(crate) fn at<'a>(&self, address: &str, snapshot: &'a Snapshot) -> Vec<(&'a StoredResource, &'a WorkloadEntry)> {
+    /// The workloads with this address, for a client in `namespace`.
+    pub(crate) fn at<'a>(&self, address: &str, namespace: &str, snapshot: &'a Snapshot) -> Vec<Workload<'a>> {
+        let mut all = self.claimants(address, snapshot);
+        all.retain(|(stored, entry)| entry.is_verified_at(address) || stored.id().namespace == namespace);
+        all
+    }
+
+    /// The pod with this address. A deleted pod may still be listed when the next has its address, so the newest wins.
+    pub(crate) fn pod<'a>(&self, address: &str, snapshot: &'a Snapshot) -> Option<&'a StoredResource> {
+        let pods = self.claimants(address, snapshot).into_iter().filter(|(_, entry)| entry.is_pod());
+        pods.map(|(stored, _)| stored).max_by(|left, right| left.age().cmp(&right.age()))
+    }
+
+    fn claimants<'a>(&self, address: &str, snapshot: &'a Snapshot) -> Vec<Workload<'a>> {
         record_read(|| Read::WorkloadsAt(address.to_owned()));
         let from_first = self.entries.from(&(address.to_owned(), String::new(), String::new()));
         let keys = from_first.map(|(key, _)| key).take_while(|(known, ..)| known == address);
@@ -65,18 +95,11 @@ impl WorkloadAddresses {
             keys.filter_map(|(_, namespace, name)| snapshot.get(&Id::new(Kind::WorkloadEntry, namespace, name)));
         stored.filter_map(|stored| Some((&**stored, stored.spec()?))).collect()
     }
-
-    /// The pod with this address. A deleted pod may still be listed when the next has its address, so the newest wins.
-    pub(crate) fn pod<'a>(&self, address: &str, snapshot: &'a Snapshot) -> Option<&'a StoredResource> {
-        let pods = self.at(address, snapshot).into_iter().filter(|(_, entry)| entry.is_pod());
-        pods.map(|(stored, _)| stored).max_by(|left, right| left.age().cmp(&right.age()))
-    }
 }
 
-/// A workload may claim any unverified address, and each new range is pushed to all sidecars.
-fn address_of(stored: &StoredResource) -> Option<(Ipv4Addr, &WorkloadEntry)> {
-    let entry = stored.spec::<WorkloadEntry>().filter(|entry| !entry.labels.contains_key(UNVERIFIED_ADDRESS_LABEL))?;
-    entry.labels.get(TLS_MODE_LABEL).filter(|mode| *mode == "istio")?;
-    let address: Ipv4Addr = entry.address.parse().ok()?;
-    (entry.is_pod() || !address.is_loopback()).then_some((address, entry))
+/// The IPv4 addresses of a workload, if it has a sidecar.
+fn addresses_of(entry: &WorkloadEntry) -> impl Iterator<Item = Ipv4Addr> {
+    let has_sidecar = entry.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == "istio");
+    let own = entry.address.parse().ok().filter(|address: &Ipv4Addr| entry.is_pod() || !address.is_loopback());
+    own.into_iter().chain(entry.secondary_addresses()).filter(move |_| has_sidecar)
 }

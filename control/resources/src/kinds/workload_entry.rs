@@ -1,10 +1,13 @@
 //! Istio's `WorkloadEntry`. Source: `networking/v1alpha3/workload_entry.proto` in istio/api.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use types::{
     is_dns_name,
-    names::{CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL},
+    names::{CREATE_SERVICE_LABEL, SECONDARY_ADDRESSES_MAX, UNVERIFIED_ADDRESS_LABEL},
     pod,
 };
 
@@ -52,22 +55,28 @@ pub const GATEWAY_TLS_MODE: &str = "disabled";
 pub const GROUP_LABEL: &str = "meshstore.io/workload-group";
 /// See [`app_ports`].
 const APP_PORT_PREFIX: &str = "app-port.meshstore.io/";
+/// With an address after it, the label of one of [`WorkloadEntry::secondary_addresses`].
+pub const SECONDARY_ADDRESS_PREFIX: &str = "secondary-address.meshstore.io/";
+/// See [`WorkloadEntry::is_terminating`].
+pub const TERMINATING_LABEL: &str = "meshstore.io/terminating";
 
 /// Whether any workload may have this label, with any value. Every other label, except `app` with the name of the workload's
 /// service account, needs an administrator's binding.
 pub fn is_self_assignable_label(key: &str) -> bool {
     ["version", ISTIO_LOCALITY_LABEL, TLS_MODE_LABEL, GROUP_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL]
         .contains(&key)
-        || key == PROXYLESS_LABEL
+        || [PROXYLESS_LABEL, TERMINATING_LABEL].contains(&key)
         || LOCALITY_LABELS.contains(&key)
         || key.starts_with(APP_PORT_PREFIX)
+        || key.starts_with(SECONDARY_ADDRESS_PREFIX)
 }
 
 /// Whether a label is only how a proxy passes its own settings to the control plane, or the syncer those of a pod.
 pub fn is_internal_label(key: &str) -> bool {
-    [TLS_MODE_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL, PROXYLESS_LABEL].contains(&key)
+    [TLS_MODE_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL, PROXYLESS_LABEL, TERMINATING_LABEL].contains(&key)
         || POD_LABELS.contains(&key)
         || key.starts_with(APP_PORT_PREFIX)
+        || key.starts_with(SECONDARY_ADDRESS_PREFIX)
 }
 
 /// The labels that only the control plane gives to a pod.
@@ -111,6 +120,25 @@ impl WorkloadEntry {
     /// Whether it is the entry of a Kubernetes pod.
     pub fn is_pod(&self) -> bool {
         self.labels.contains_key(pod::UID_LABEL)
+    }
+
+    /// Whether a registered workload is stopping, and still listens. Only the other instances of its Services can call it then.
+    pub fn is_terminating(&self) -> bool {
+        self.labels.contains_key(TERMINATING_LABEL)
+    }
+
+    /// The other addresses of its host, as the workload reports them.
+    pub fn secondary_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+        let claimed = self.labels.keys().filter_map(|key| key.strip_prefix(SECONDARY_ADDRESS_PREFIX)?.parse().ok());
+        // A sidecar takes an endpoint on loopback for one of its own host.
+        claimed
+            .filter(|ip: &Ipv4Addr| !ip.is_loopback() && ip.to_string() != self.address)
+            .take(SECONDARY_ADDRESSES_MAX)
+    }
+
+    /// Whether `ip` is its address, and the control plane has verified that or an administrator has declared it.
+    pub fn is_verified_at(&self, ip: &str) -> bool {
+        self.address == ip && !self.labels.contains_key(UNVERIFIED_ADDRESS_LABEL)
     }
 
     /// The port of its proxy in front of the application's port `number`.

@@ -218,6 +218,13 @@ async fn supervise(
             },
             () = application.should_exit.cancelled(), if !is_signalled => {
                 is_signalled = true;
+                let mut received = network.iter().flat_map(|network| network.signals_from_systemd());
+                if received.any(|signal| process.stop_signal.starts_shutdown(signal)) {
+                    tracing::warn!(
+                        "systemd has signalled the application before its callers were drained: give its unit KillMode=mixed"
+                    );
+                    process.is_signalled_by_systemd = true;
+                }
                 process.terminate();
             }
             reason = network::lost(network.as_deref_mut()), if failure.is_none() => failure = Some(reason),

@@ -23,10 +23,7 @@ use rustix::mount::{
     unmount,
 };
 use socket2::{Domain, SockRef, Socket, Type};
-use tokio::{
-    runtime,
-    signal::unix::{SignalKind, signal},
-};
+use tokio::runtime;
 
 use super::{
     addresses::{HostAddresses, InterfaceAddress},
@@ -35,6 +32,7 @@ use super::{
     namespaces,
     processes::{netns_of, terminate_all},
     rules::{self, DNS_LISTENER_PORT, INJECTED_MARK, PROXY_PORT},
+    signals::HolderSignals,
 };
 use crate::{
     fd_passing::{parent_socket, receive, send, send_named},
@@ -64,6 +62,8 @@ pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
 pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
 /// The start of a message with new [`HostAddresses`], as JSON. It has no response.
 pub(super) const ADDRESSES: &str = "addresses ";
+/// The start of a message from the holder, with the number of a signal that systemd has sent to the whole unit.
+pub(super) const SIGNALLED: &str = "signalled ";
 
 /// The `net.*` sysctls that operators tune for servers. A new network namespace starts with the kernel's defaults.
 const INHERITED_SYSCTLS: [&str; 15] = [
@@ -142,8 +142,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn hold(args: &Args) -> anyhow::Result<()> {
-    // A supervisor that signals all processes simultaneously, as systemd does, still gets a graceful shutdown.
-    let _ignored = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?];
+    let signals = HolderSignals::block()?;
     let proxy = parent_socket()?;
     let name_servers = match prepare(args).await {
         Ok((text, files, name_servers)) => {
@@ -153,6 +152,8 @@ async fn hold(args: &Args) -> anyhow::Result<()> {
         }
         Err(error) => return Ok(send(&proxy, &format!("{error:#}"), &[])?),
     };
+    let report = |number| send(io::stdin(), &format!("{SIGNALLED}{number}"), &[]);
+    thread::Builder::new().name("signals".to_owned()).spawn(move || signals.sent_by_systemd().try_for_each(report))?;
     let mut addresses = args.addresses.clone();
     // An error is treated as EOF.
     while let Some((request, reply_to)) = receive(&proxy).await.ok().filter(|(request, _)| !request.is_empty()) {

@@ -6,31 +6,24 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR, RTMGRP_LINK};
-use proxy::HotRestart;
+use proxy::{AddressEvents, HotRestart};
 use rustix::{
-    io::Errno,
-    net::{AddressFamily, Shutdown, SocketFlags, SocketType, bind, netlink::SocketAddrNetlink, shutdown, socket_with},
-    process::Pid,
+    net::{Shutdown, shutdown},
+    process::{Pid, Signal},
 };
 use tasks::TaskGroup;
 use tempfile::TempDir;
-use tokio::{
-    io::Interest,
-    net::{UdpSocket, UnixDatagram},
-    process::Child,
-    time::timeout,
-};
+use tokio::{io::Interest, net::UnixDatagram, process::Child, time::timeout};
 use types::{ClusterDomain, Namespace};
 
 use super::{
     addresses::HostAddresses,
-    namespace_holder::{ADDRESSES, READY, READY_WITH_IPV6, inherited_sysctls},
+    namespace_holder::{ADDRESSES, READY, READY_WITH_IPV6, SIGNALLED, inherited_sysctls},
     namespace_sockets::{API_SOCKET, HOLDER_SOCKET, LAYOUT, NamespaceLayout, spawn},
     processes,
 };
 use crate::{
-    fd_passing::{into_async, pair, receive, receive_named, send},
+    fd_passing::{into_async, pair, receive, receive_named, send, try_receive},
     subprocess,
 };
 
@@ -174,6 +167,12 @@ impl NetworkNamespace {
         });
     }
 
+    /// The signals that systemd has sent to each process of the unit, and so to the application.
+    pub(super) fn signals_from_systemd(&self) -> impl Iterator<Item = Signal> {
+        let messages = std::iter::from_fn(|| try_receive(&self.socket).ok().filter(|(text, _)| !text.is_empty()));
+        messages.filter_map(|(text, _)| Signal::from_named_raw(text.strip_prefix(SIGNALLED)?.parse().ok()?))
+    }
+
     /// The ID of the namespace (`net:[INODE]`), by which its processes are found.
     pub(super) fn netns_id(&self) -> PathBuf {
         self.netns_id.clone()
@@ -196,11 +195,7 @@ impl NetworkNamespace {
 }
 
 async fn send_address_changes(holder: Arc<UnixDatagram>, mut sent: HostAddresses) -> io::Result<Infallible> {
-    let events =
-        socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
-    bind(&events, &SocketAddrNetlink::new(0, (RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR).cast_unsigned()))?;
-    // Tokio has no type for netlink, whose datagrams are read in the same way.
-    let events = UdpSocket::from_std(events.into())?;
+    let events = AddressEvents::subscribe()?;
     loop {
         let current = sent.read_again()?;
         if current != sent {
@@ -208,11 +203,7 @@ async fn send_address_changes(holder: Arc<UnixDatagram>, mut sent: HostAddresses
             holder.async_io(Interest::WRITABLE, || send(&holder, &message, &[])).await?;
             sent = current;
         }
-        // All addresses are read again, so neither the content of events matters, nor their loss.
-        match events.recv(&mut [0]).await {
-            Err(error) if Errno::from_io_error(&error) != Some(Errno::NOBUFS) => return Err(error),
-            _ => while events.try_recv(&mut [0]).is_ok() {},
-        }
+        events.changed().await?;
     }
 }
 

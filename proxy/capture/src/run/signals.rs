@@ -1,7 +1,12 @@
 //! The signals that reach `meshstore run`, and which of them it forwards to the application.
 
-use std::{future::poll_fn, io, task::Poll};
+use std::{collections::HashSet, env, future::poll_fn, io, task::Poll};
 
+use clap::ValueEnum;
+use nix::sys::{
+    signal::SigSet,
+    signalfd::{SfdFlags, SignalFd},
+};
 use rustix::{
     process::{Signal, getpgrp, getpid},
     termios::tcgetpgrp,
@@ -117,6 +122,38 @@ impl Signals {
             arrived.map_or(Poll::Pending, Poll::Ready)
         })
         .await
+    }
+}
+
+/// The stop signals and SIGHUP that reach the namespace holder. It outlives them all.
+///
+/// With its default `KillMode`, systemd signals each process of a unit. So if the holder gets a signal from systemd, the application has it, too.
+/// The sender matters: `pkill meshstore` also reaches the holder, but not the application.
+pub(super) struct HolderSignals {
+    signals: SignalFd,
+    /// The PID of the service manager, if this process belongs to a unit. Source: `systemd.exec(5)`.
+    manager: Option<u32>,
+}
+
+impl HolderSignals {
+    /// Blocks the signals. The process must not have a second thread yet.
+    pub(super) fn block() -> io::Result<Self> {
+        let mut blocked = SigSet::empty();
+        for signal in StopSignal::value_variants().iter().map(|stop| Signal::from(*stop)).chain([Signal::HUP]) {
+            blocked.add(signal.as_raw().try_into()?);
+        }
+        blocked.thread_block()?;
+        let signals = SignalFd::with_flags(&blocked, SfdFlags::SFD_CLOEXEC)?;
+        let user_manager = env::var("MANAGERPID").ok().and_then(|pid| pid.parse().ok());
+        let manager = user_manager.or_else(|| env::var_os("INVOCATION_ID").map(|_| 1));
+        Ok(Self { signals, manager })
+    }
+
+    /// The numbers of the signals that systemd sends, each once. The iterator blocks.
+    pub(super) fn sent_by_systemd(self) -> impl Iterator<Item = u32> {
+        let mut seen = HashSet::new();
+        let all = self.signals.filter(move |received| Some(received.ssi_pid) == self.manager);
+        all.map(|received| received.ssi_signo).filter(move |number| seen.insert(*number))
     }
 }
 

@@ -38,6 +38,8 @@ fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Clus
         workload: Workload::default(),
         app_port: None,
         is_address_unverified: false,
+        secondary_ips: Vec::new(),
+        is_terminating: false,
         sni: None,
     });
     cluster_builder().cluster(&Arc::new(config), &Arc::new(endpoints.collect()), old)
