@@ -211,8 +211,8 @@ impl workloads_server::Workloads for Workloads {
             next_message: Instant::now(),
             registered: None,
             last_workload: None,
+            pending_update: None,
             written_at: None,
-            has_stable_name: false,
         };
         let responses = stream::try_unfold(registration, |mut registration| async move {
             Ok(registration.response().await?.map(|response| (response, registration)))
@@ -336,11 +336,12 @@ struct Registration {
     /// When the next message is read.
     next_message: Instant,
     registered: Option<RegisteredWorkload>,
-    /// The last one that the proxy has sent, without its secondary addresses.
+    /// The last workload that the proxy has sent, without its secondary addresses.
     last_workload: Option<Workload>,
+    /// New secondary addresses that could not be stored. The next keep-alive tries again.
+    pending_update: Option<Workload>,
     /// The revision of an entry that the current request has written.
     written_at: Option<Revision>,
-    has_stable_name: bool,
 }
 
 impl Registration {
@@ -356,20 +357,17 @@ impl Registration {
         };
         let Some(request) = next? else { return Ok(None) };
         self.next_message = Instant::now() + MESSAGE_INTERVAL_MIN;
-        let ttl = match (request.request, &self.registered) {
-            (Some(register_request::Request::Workload(workload)), _) => {
-                let is_terminating = workload.is_terminating;
-                let without_addresses = Workload { secondary_addresses: Vec::new(), ..workload.clone() };
-                let is_address_update = self.last_workload.as_ref() == Some(&without_addresses);
-                self.last_workload = Some(without_addresses);
-                match self.register(workload).await {
-                    // Its callers must stop sending requests, also if its service account has used up its write quota.
-                    Err(_) if is_terminating && self.registered.is_some() => return self.deregister().await.map(Some),
-                    // A failover of a floating IP must not remove its instances while the store is full.
-                    Err(error) if is_address_update && error.code() == Code::ResourceExhausted => self.renew().await?,
-                    registered => registered?,
-                }
+        let request = match (request.request, self.pending_update.take()) {
+            (Some(register_request::Request::KeepAlive(_)), Some(update)) => {
+                Some(register_request::Request::Workload(update))
             }
+            (request, _) => request,
+        };
+        let ttl = match (request, &self.registered) {
+            (Some(register_request::Request::Workload(workload)), _) => match self.update(workload).await? {
+                Some(ttl) => ttl,
+                None => return self.deregister().await.map(Some),
+            },
             (Some(register_request::Request::KeepAlive(_)), Some(_)) => self.renew().await?,
             (Some(register_request::Request::Deregister(_)), _) => return self.deregister().await.map(Some),
             (Some(register_request::Request::KeepAlive(_)), None) => {
@@ -382,9 +380,28 @@ impl Registration {
         Ok(Some(RegisterResponse { ttl_seconds, revision: self.written_at.take().map_or(0, Revision::get) }))
     }
 
+    /// Registers the workload, or changes its entry. `None` if it has to be deregistered instead.
+    async fn update(&mut self, workload: Workload) -> Result<Option<Duration>, Status> {
+        let without_addresses = Workload { secondary_addresses: Vec::new(), ..workload.clone() };
+        let is_address_update = self.last_workload.as_ref() == Some(&without_addresses);
+        self.last_workload = Some(without_addresses);
+        match self.register(workload.clone()).await {
+            // Its callers must stop sending requests, also if its service account has used up its write quota.
+            Err(_) if workload.is_terminating && self.registered.is_some() => Ok(None),
+            // A failover of a floating IP must not remove its instances while the store is full.
+            Err(error) if is_address_update && error.code() == Code::ResourceExhausted => {
+                self.pending_update = Some(workload);
+                self.renew().await.map(Some)
+            }
+            registered => registered.map(Some),
+        }
+    }
+
     /// Runs with each message, since a Service may be applied after its workloads have registered.
     async fn keep_name(&self) {
-        if let Some(registered) = self.registered.as_ref().filter(|_| self.has_stable_name)
+        // The successor of a terminating workload may have the name already.
+        let has_name = self.last_workload.as_ref().is_some_and(|last| last.has_stable_name && !last.is_terminating);
+        if let Some(registered) = self.registered.as_ref().filter(|_| has_name)
             && let Err(error) = instance_names::create_or_update(&self.shared, &self.stream, &registered.resource).await
             && self.may_log()
         {
@@ -422,7 +439,6 @@ impl Registration {
         if !address::is_verified(&workload.address, self.info.as_ref().map(|peer| peer.addr)) {
             workload.labels.insert(types::names::UNVERIFIED_ADDRESS_LABEL.to_owned(), "true".to_owned());
         }
-        self.has_stable_name = workload.has_stable_name;
         let mut resource = resource(workload)?;
         if let Spec::WorkloadEntry(entry) = &resource.spec {
             check_secondary_labels(entry)?;

@@ -155,7 +155,7 @@ pub async fn run_captured(
         if let Some(status) = status.filter(|_| config.role == Role::Gateway && failure.is_none()) {
             status.pre_stop().await;
         }
-        let signal_delay = deregister_and_wait(failure.as_ref(), &mut agent, &shared, &config).await;
+        let signal_delay = leave_load_balancing(failure.as_ref(), &mut agent, &shared, &config).await;
         let closed = async {
             if let Some(application) = config.application.as_ref().filter(|_| shared.terminating.is_cancelled()) {
                 application.exited.run_until_cancelled(WorkloadNetwork::new(&config).ports_closed()).await;
@@ -289,7 +289,7 @@ impl DataPlane {
 
 /// Deregisters the workload or marks it as terminating, and continues serving until the callers have the update. Returns how much longer the
 /// application's stop signal may be delayed.
-async fn deregister_and_wait(
+async fn leave_load_balancing(
     failure: Option<&ProxyError>,
     agent: &mut Agent,
     shared: &ProxyShared,

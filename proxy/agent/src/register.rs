@@ -65,7 +65,7 @@ pub(crate) struct Registration {
     /// See [`watch_probes`].
     pub(crate) probes: watch::Receiver<Option<Probe>>,
     pub(crate) problems: Problems,
-    /// See [`host_addresses::read`]. Empty if the workload does not listen on them.
+    /// See [`host_addresses::reachable`]. Empty if the workload does not listen on them.
     pub(crate) addresses: watch::Sender<Vec<Ipv4Addr>>,
     /// Gets the revision since when the workload is terminating.
     pub(crate) terminating: watch::Sender<Option<i64>>,
@@ -94,7 +94,7 @@ impl Registration {
         let role = self.config.role;
         let has_all_addresses = self.config.listens_on_all_addresses();
         if has_all_addresses {
-            self.addresses.send_replace(host_addresses::read());
+            self.addresses.send_replace(host_addresses::reachable().unwrap_or_default());
         }
         let result = tokio::select! {
             never = host_addresses::follow(&self.addresses), if has_all_addresses => match never {},
@@ -243,7 +243,8 @@ impl Registration {
             ..workload(&self.config, connection.address)
         };
         let primary = self.config.advertise_address(connection.address);
-        entry.secondary_addresses = host_addresses::secondary(&addresses.borrow_and_update(), primary, &self.config);
+        let secondary = || host_addresses::secondary(&self.addresses.borrow(), primary, &self.config);
+        entry.secondary_addresses = secondary();
         let mut stream = RegisterStream::open(connection, entry.clone()).await?;
         let mut response = stream.next().await?;
         let ttl = Duration::from_secs(u64::try_from(response.ttl_seconds).unwrap_or(0).max(1));
@@ -259,10 +260,10 @@ impl Registration {
             tokio::select! {
                 never = &mut open_gate => match never {},
                 response = stream.next() => drop(response?),
-                () = sleep(ttl / KEEP_ALIVES) => stream.send(Request::KeepAlive(KeepAlive {})).await?,
-                Ok(()) = addresses.changed() => {
-                    entry.secondary_addresses = host_addresses::secondary(&addresses.borrow_and_update(), primary, &self.config);
-                    stream.send(Request::Workload(entry.clone())).await?;
+                // Each time, since the application may bind a new address later.
+                _due = timeout(ttl / KEEP_ALIVES, addresses.changed()) => {
+                    let is_changed = std::mem::replace(&mut entry.secondary_addresses, secondary()) != entry.secondary_addresses;
+                    stream.send(if is_changed { Request::Workload(entry.clone()) } else { Request::KeepAlive(KeepAlive {}) }).await?;
                 }
                 () = connection.lost.cancelled() => return Ok(StreamOutcome::FailedOver),
                 () = self.until_ready(ready, false) => return stream.deregister().await,

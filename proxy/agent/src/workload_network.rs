@@ -2,8 +2,8 @@
 //!
 //! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, an application sees the original source address
 //!   of its caller.
-//! - There, a caller reaches only a listener for its original destination, or a wildcard one. But one in the mesh that
-//!   calls the workload's own address reaches it on any of its addresses.
+//! - There, a caller outside the mesh reaches only a listener for its original destination, or a wildcard one.
+//!   One in the mesh reaches that first, and otherwise the workload on any of its addresses.
 //! - With an [`InboundUpstream`], a port that the application has bound to loopback is refused, unless it is published.
 
 use std::{
@@ -46,6 +46,8 @@ pub struct OriginalAddresses {
     source: Ipv4Addr,
     /// `None` if any address of the workload will do.
     destination: Option<IpAddr>,
+    /// A secondary address that a caller in the mesh has connected to. It is tried first, and not only: NAT may have chosen it.
+    preferred: Option<IpAddr>,
 }
 
 /// The network path to an endpoint. By default it is not the workload, and the connection is an ordinary one.
@@ -131,10 +133,9 @@ impl WorkloadNetwork {
             IpAddr::V4(caller) => caller,
             IpAddr::V6(_) => upstream.source,
         };
-        let is_secondary = |local: &IpAddr| local.is_ipv4() && *local != upstream.destination;
-        let destination =
-            Some(local.to_canonical()).filter(|local| !local.is_loopback() && (!is_in_mesh || is_secondary(local)));
-        Some(OriginalAddresses { source, destination })
+        let local = Some(local.to_canonical()).filter(|local| !local.is_loopback());
+        let preferred = local.filter(|local| is_in_mesh && local.is_ipv4() && *local != upstream.destination);
+        Some(OriginalAddresses { source, destination: local.filter(|_| !is_in_mesh), preferred })
     }
 
     /// Connects for a caller, with what [`Self::original_addresses`] has returned. A loopback `address` means the workload.
@@ -186,12 +187,17 @@ impl Workload {
         let connect_to =
             async |destinations: &[IpAddr]| self.connect_to_any(upstream, source, destinations, port).await;
         let original_dst = original.and_then(|original| original.destination);
-        let public: Vec<IpAddr> = match original_dst {
+        let mut public: Vec<IpAddr> = match original_dst {
             Some(original_dst) => self.addresses_for(upstream, original_dst).await?,
             None => {
                 [upstream.destination.into()].into_iter().chain(upstream.ipv6.map(|v6| v6.destination.into())).collect()
             }
         };
+        if let Some(preferred) = original.and_then(|original| original.preferred)
+            && self.is_assigned(preferred).await?
+        {
+            public.insert(0, preferred);
+        }
         let may_try_more = original_dst.is_none() || upstream.publishes_loopback;
         match connect_to(&public).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && may_try_more => {}
@@ -218,14 +224,16 @@ impl Workload {
         if original_dst.is_ipv6() {
             return Ok(vec![original_dst, wildcard]);
         }
-        // The application could not respond from an address that only a local route gives the host.
-        let is_assigned = original_dst == upstream.destination || {
-            let socket = self.unbound_socket(false).await?;
-            SockRef::from(&socket).set_ip_transparent_v4(false)?;
-            socket.bind((original_dst, 0).into()).is_ok()
-        };
+        let is_assigned = original_dst == upstream.destination || self.is_assigned(original_dst).await?;
         let ipv4 = if is_assigned { original_dst } else { wildcard };
         Ok([ipv4].into_iter().chain(upstream.ipv6.map(|v6| v6.destination.into())).collect())
+    }
+
+    /// Whether the application has this IPv4 address. It could not respond from one that only a local route gives the host.
+    async fn is_assigned(&self, address: IpAddr) -> io::Result<bool> {
+        let socket = self.unbound_socket(false).await?;
+        SockRef::from(&socket).set_ip_transparent_v4(false)?;
+        Ok(socket.bind((address, 0).into()).is_ok())
     }
 
     /// Connects to the first of these destinations that does not refuse. It skips those of IPv6 if the upstream lacks that.

@@ -46,11 +46,14 @@ impl EndedSearches {
         }
     }
 
-    /// Records that a query which had failed is answered.
-    pub fn clear_failure(&self, query: &str, kind: RecordType) {
+    /// Records that a query which had failed is answered. The search of another thread may already have continued, so it stays ended briefly.
+    pub fn shorten_failure(&self, query: &str, kind: RecordType) {
         for name in self.searched_names(query) {
-            let is_own = |end: &SearchEnd| end.query == query && end.code == ResponseCode::ServFail;
-            self.ends.remove_if(&(name.to_owned(), kind), is_own);
+            let key = (name.to_owned(), kind);
+            if let Some(end) = self.ends.get(&key).filter(|end| end.query == query) {
+                let expires = end.expires.min(Instant::now() + AFTER_NO_DATA);
+                self.ends.insert(key, SearchEnd { expires, ..end });
+            }
         }
     }
 
@@ -98,7 +101,7 @@ mod tests {
         searches.end(FQDN, RecordType::A, ResponseCode::ServFail);
         for domain in ["cluster.local", "corp.example"] {
             let query = format!("web.{domain}");
-            searches.clear_failure(&query, RecordType::A);
+            searches.shorten_failure(&query, RecordType::A);
             assert_eq!(code(&query, RecordType::A, true), Some(ResponseCode::ServFail), "{query}");
             assert_eq!(
                 [code(&query, RecordType::A, false), code(&query, RecordType::AAAA, true)],
@@ -111,7 +114,8 @@ mod tests {
         for other in [FQDN, "wiki.corp.example", "web.example.com", "api.svc.cluster.local.example.com"] {
             assert_eq!(code(other, RecordType::A, true), None, "{other}");
         }
-        searches.clear_failure(FQDN, RecordType::A);
-        assert_eq!(code("web.corp.example", RecordType::A, true), None);
+        searches.shorten_failure(FQDN, RecordType::A);
+        let end = searches.ends.get(&("web".to_owned(), RecordType::A)).expect("still ended");
+        assert!(end.expires <= Instant::now() + AFTER_NO_DATA);
     }
 }

@@ -178,7 +178,7 @@ async fn load_hosts(Egress { shared, state }: &Egress, name: &str, kind: RecordT
         }
     };
     if is_loaded {
-        state.searches.clear_failure(name, kind);
+        state.searches.shorten_failure(name, kind);
     } else {
         state.searches.end(name, kind, ResponseCode::ServFail);
     }

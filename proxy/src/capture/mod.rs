@@ -238,7 +238,7 @@ impl ApplicationState {
         Some(destination)
     }
 
-    /// The sidecar that serves an address. One whose address is verified comes first, then one that has registered it as its own, then one
+    /// The sidecar that serves an address. One whose address is verified comes first, then one that has it as its primary address, then one
     /// that listens on that port itself, then one of the application's namespace.
     fn instance_at<'a>(
         &self,

@@ -313,25 +313,17 @@ impl ClusterSources<'_> {
         }
         let endpoints = match &config.discovery {
             Discovery::Static(endpoints) => Some(endpoints.clone()),
-            Discovery::Eds(service) => self.endpoints.get(service).map(|all| self.callable(config, all)),
+            Discovery::Eds(service) => self.endpoints.get(service).cloned(),
             Discovery::Dns(dns) => self.dns_clusters.endpoints(&config.name, dns),
             // Each host gets a cluster of its own.
             Discovery::DynamicForwardProxy(_) => Some(Arc::default()),
         };
-        endpoints.map(|endpoints| self.builder.cluster(config, &endpoints, old))
-    }
-
-    /// Only the other instances of its host can call a terminating endpoint. A client that balances by itself has to fail over before
-    /// the application gets its signal, or some of its requests would arrive as the application closes its port.
-    fn callable(&self, config: &ClusterConfig, all: &Arc<Vec<EndpointConfig>>) -> Arc<Vec<EndpointConfig>> {
-        let host = || ClusterName::parse(&config.name).and_then(ClusterName::host);
-        // They have the last priority.
-        if !all.last().is_some_and(|last| last.is_terminating)
-            || host().is_some_and(|host| self.own_hosts.contains(host))
-        {
-            return all.clone();
-        }
-        Arc::new(all.iter().filter(|endpoint| !endpoint.is_terminating).cloned().collect())
+        let is_own = || {
+            ClusterName::parse(&config.name)
+                .and_then(ClusterName::host)
+                .is_some_and(|host| self.own_hosts.contains(host))
+        };
+        endpoints.map(|endpoints| self.builder.cluster_of_host(config, &endpoints, old, is_own))
     }
 }
 

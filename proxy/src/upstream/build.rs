@@ -38,7 +38,7 @@ pub(crate) struct Cluster {
     pub(crate) endpoints: Arc<Vec<EndpointConfig>>,
     pub(crate) balancer: LoadBalancer,
     /// The endpoints that only the calls to an instance reach: terminating ones, and secondary addresses.
-    direct: HashMap<SocketAddr, Arc<Endpoint>>,
+    direct_endpoints: HashMap<SocketAddr, Arc<Endpoint>>,
     pub(crate) breakers: Arc<CircuitBreakers>,
     /// The service, as telemetry labels it until an endpoint is chosen.
     pub(crate) labels: PeerLabelsId,
@@ -86,12 +86,15 @@ impl Cluster {
     pub(crate) fn instance(&self, instance: &Instance) -> Option<&Arc<Endpoint>> {
         let registered = self.endpoint_of(instance)?.address;
         let address = if let Instance::At(called) = instance { *called } else { registered };
-        self.balancer.endpoints().find(|endpoint| endpoint.id() == address.into()).or(self.direct.get(&address))
+        self.balancer
+            .endpoints()
+            .find(|endpoint| endpoint.id() == address.into())
+            .or(self.direct_endpoints.get(&address))
     }
 
     /// The endpoints that this proxy may have connections to.
     pub(crate) fn all_endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
-        self.balancer.endpoints().chain(self.direct.values())
+        self.balancer.endpoints().chain(self.direct_endpoints.values())
     }
 
     /// Whether a call needs the endpoint to confirm its name. One without an `InstanceName` has another after each restart.
@@ -105,10 +108,10 @@ impl Cluster {
         match instance {
             Instance::Named(name) => self.local_endpoints().find(|one| one.instance_name() == **name),
             Instance::At(address) => {
-                let has_it = |one: &&EndpointConfig| one.secondary_addresses().any(|other| other == *address);
+                let has_secondary = |one: &&EndpointConfig| one.secondary_addresses().any(|other| other == *address);
                 self.local_endpoints()
                     .find(|one| one.address == *address)
-                    .or_else(|| self.local_endpoints().find(has_it))
+                    .or_else(|| self.local_endpoints().find(has_secondary))
             }
             Instance::Resolved { name, address } => {
                 let has_address =
@@ -225,6 +228,18 @@ impl ClusterBuilder {
         endpoints: &Arc<Vec<EndpointConfig>>,
         old: Option<&Arc<Cluster>>,
     ) -> Arc<Cluster> {
+        self.cluster_of_host(config, endpoints, old, || false)
+    }
+
+    /// As [`Self::cluster`]. Its terminating endpoints can be called only if its host `is_own`: it selects this proxy's workload. A client that
+    /// balances by itself has to fail over before the application gets its signal, or requests would arrive as that closes its port.
+    pub(crate) fn cluster_of_host(
+        &self,
+        config: &Arc<ClusterConfig>,
+        endpoints: &Arc<Vec<EndpointConfig>>,
+        old: Option<&Arc<Cluster>>,
+        is_own: impl FnOnce() -> bool,
+    ) -> Arc<Cluster> {
         if let Some(old) = old
             && (Arc::ptr_eq(&old.config, config) || old.config == *config)
             && (Arc::ptr_eq(&old.endpoints, endpoints) || old.endpoints == *endpoints)
@@ -237,7 +252,7 @@ impl ClusterBuilder {
         let labels = PeerLabels { service: config.service.clone(), ..PeerLabels::default() };
         Arc::new(Cluster {
             balancer: LoadBalancer::new(config.balancing, lb_endpoints, changes),
-            direct: builder.direct_endpoints(endpoints),
+            direct_endpoints: builder.direct_endpoints(endpoints, is_own()),
             breakers: old.map(|old| old.breakers.clone()).unwrap_or_default(),
             labels: self.telemetry.peer_labels(labels),
             config: config.clone(),
@@ -351,11 +366,15 @@ impl<'a> EndpointBuilder<'a> {
     }
 
     /// A call to a secondary address goes to that address. So the network decides which host has a floating IP, also without the control plane.
-    fn direct_endpoints(&mut self, endpoints: &[EndpointConfig]) -> HashMap<SocketAddr, Arc<Endpoint>> {
+    fn direct_endpoints(
+        &mut self,
+        endpoints: &[EndpointConfig],
+        with_terminating: bool,
+    ) -> HashMap<SocketAddr, Arc<Endpoint>> {
         let primary = || endpoints.iter().map(|wire| wire.address);
         let mut taken = None::<HashSet<_>>;
         let mut direct = HashMap::new();
-        for wire in endpoints {
+        for wire in endpoints.iter().filter(|wire| with_terminating || !wire.is_terminating) {
             if wire.is_terminating {
                 direct.insert(wire.address, self.endpoint(wire));
             }

@@ -1,4 +1,4 @@
-//! Graceful shutdown of an application: it deregisters, drains its requests, and then gets the signal.
+//! Graceful shutdown of an application: it leaves load balancing, drains its requests, and then gets the signal.
 
 use super::{
     host::{Host, User, signal},
@@ -350,7 +350,9 @@ async fn peers_reach_a_terminating_instance_until_it_closes_its_ports() {
         }
         let balanced = "meshstore exec peer -- curl --silent 'shop:8000/?[1-8]'";
         assert_eq!(second.run(balanced).await.unwrap(), "peer".repeat(8));
-        assert_eq!(first.run(&call("run --service client", "old.shop")).await.unwrap(), "refused\n", "it is no peer");
+        for host in ["old.shop", "10.0.0.1"] {
+            assert_eq!(first.run(&call("run --service client", host)).await.unwrap(), "refused\n", "it is no peer");
+        }
 
         first.write("close", "");
         first.expect("meshstore mesh get workloadentries -o name | wc -l", "1").await;
@@ -368,6 +370,8 @@ watched = [signal.SIGTERM, signal.SIGUSR2]
 signal.pthread_sigmask(signal.SIG_BLOCK, watched)
 while signal.sigwait(watched) == signal.SIGTERM:
     print('got TERM', flush=True)
+if signal.SIGTERM in signal.sigpending():
+    print('got TERM')
 ";
 
 #[tokio::test(flavor = "multi_thread")]

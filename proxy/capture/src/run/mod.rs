@@ -188,7 +188,7 @@ fn not_ready(limit: Duration) -> anyhow::Error {
     )
 }
 
-/// Waits for the application to exit. After the first SIGTERM or stop signal, the workload is deregistered before the application is stopped.
+/// Waits for the application to exit. After the first SIGTERM or stop signal, the workload leaves load balancing before the application is stopped.
 async fn supervise(
     mut process: ApplicationProcess,
     signals: &mut Signals,
@@ -218,12 +218,11 @@ async fn supervise(
             },
             () = application.should_exit.cancelled(), if !is_signalled => {
                 is_signalled = true;
-                let mut received = network.iter().flat_map(|network| network.signals_from_systemd());
-                if received.any(|signal| process.stop_signal.starts_shutdown(signal)) {
+                process.sent_by_systemd = network.iter().flat_map(|network| network.signals_from_systemd()).collect();
+                if process.sent_by_systemd.iter().any(|signal| process.stop_signal.starts_shutdown(*signal)) {
                     tracing::warn!(
                         "systemd has signalled the application before its callers were drained: give its unit KillMode=mixed"
                     );
-                    process.is_signalled_by_systemd = true;
                 }
                 process.terminate();
             }

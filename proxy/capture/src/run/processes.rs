@@ -92,8 +92,8 @@ pub(super) struct ApplicationProcess {
     /// The deadline of the wait for the session.
     deadline: Option<Instant>,
     has_warned: bool,
-    /// Whether all of its processes already have their stop signal. Many abort their graceful shutdown on a second one.
-    pub(super) is_signalled_by_systemd: bool,
+    /// The signals that all of its processes have already. Many abort their graceful shutdown if they get one again.
+    pub(super) sent_by_systemd: Vec<Signal>,
 }
 
 impl ApplicationProcess {
@@ -117,7 +117,7 @@ impl ApplicationProcess {
             exited_at: None,
             deadline: None,
             has_warned: false,
-            is_signalled_by_systemd: false,
+            sent_by_systemd: Vec::new(),
         }
     }
 
@@ -222,13 +222,14 @@ impl ApplicationProcess {
     fn stop(&mut self, processes: Vec<Pid>) {
         self.next_stop = Some(Instant::now() + STOP_TIMEOUT);
         let signal = self.stop_signal.into();
-        let has_signal_already = std::mem::take(&mut self.is_signalled_by_systemd);
+        let sent = std::mem::take(&mut self.sent_by_systemd);
         for process in processes {
             let Entry::Vacant(entry) = self.signalled.entry(process) else { continue };
             // A blocked signal is read by `sigwait` or `signalfd`.
             let is_handled = *entry.insert(["SigCgt:", "SigBlk:"].iter().any(|mask| has_signal(process, mask, signal)));
-            if !has_signal_already {
-                let _exited = kill_process(process, if is_handled { signal } else { Signal::TERM });
+            let signal = if is_handled { signal } else { Signal::TERM };
+            if !sent.contains(&signal) {
+                let _exited = kill_process(process, signal);
             }
         }
     }
