@@ -33,7 +33,7 @@ use proto::mesh::{
     RegisterResponse, RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse,
     Workload, register_request, workloads_server,
 };
-use resources::kinds::workload_entry::{GATEWAY_TLS_MODE, SECONDARY_ADDRESS_PREFIX, TERMINATING_LABEL};
+use resources::kinds::workload_entry::{GATEWAY_TLS_MODE, TERMINATING_LABEL};
 use resources::{Author, Id, Kind, Record, Resource, Spec, kinds::workload_entry::WorkloadEntry};
 use tasks::TaskGroup;
 use tls::PeerInfo;
@@ -57,7 +57,7 @@ use crate::{
     status::status,
     stream_limiter::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, rate_limited, stopping},
 };
-use address::{check_address, check_own_address, check_secondary_addresses, check_secondary_labels};
+use address::{address_labels, check_address, check_own_address, check_secondary_labels};
 use owner::{INSTANCE, check_owner};
 use watch_stream::Watchers;
 
@@ -336,9 +336,9 @@ struct Registration {
     /// When the next message is read.
     next_message: Instant,
     registered: Option<RegisteredWorkload>,
-    /// The last workload that the proxy has sent, without its secondary addresses.
+    /// The last workload that the proxy has sent, without its secondary and bound addresses.
     last_workload: Option<Workload>,
-    /// New secondary addresses that could not be stored. The next keep-alive tries again.
+    /// New addresses that could not be stored. The next keep-alive tries again.
     pending_update: Option<Workload>,
     /// The revision of an entry that the current request has written.
     written_at: Option<Revision>,
@@ -382,7 +382,8 @@ impl Registration {
 
     /// Registers the workload, or changes its entry. `None` if it has to be deregistered instead.
     async fn update(&mut self, workload: Workload) -> Result<Option<Duration>, Status> {
-        let without_addresses = Workload { secondary_addresses: Vec::new(), ..workload.clone() };
+        let without_addresses =
+            Workload { secondary_addresses: Vec::new(), bound_addresses: Vec::new(), ..workload.clone() };
         let is_address_update = self.last_workload.as_ref() == Some(&without_addresses);
         self.last_workload = Some(without_addresses);
         match self.register(workload.clone()).await {
@@ -432,7 +433,6 @@ impl Registration {
             return Err(Status::invalid_argument(format!("spec.address: {:?} is not an IP address", workload.address)));
         }
         check_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
-        check_secondary_addresses(&workload.secondary_addresses)?;
         if is_gateway(&workload) {
             check_own_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
         }
@@ -729,12 +729,12 @@ pub(crate) fn resource(workload: Workload) -> Result<Resource, Status> {
     // `a` of the service account `b.c`.
     let name = format!("{}.{}", workload.name.replace('.', "-"), workload.service_account);
     let tls_mode = if is_gateway(&workload) { GATEWAY_TLS_MODE } else { "istio" };
+    let addresses = address_labels(&workload)?;
     let id = Id { kind: Kind::WorkloadEntry, namespace: workload.namespace, name };
     let mut labels: BTreeMap<_, _> = workload.labels.into_iter().collect();
     labels.insert(TLS_MODE_LABEL.to_owned(), tls_mode.to_owned());
-    let secondary = workload.secondary_addresses.iter().map(|address| format!("{SECONDARY_ADDRESS_PREFIX}{address}"));
     let terminating = workload.is_terminating.then(|| TERMINATING_LABEL.to_owned());
-    labels.extend(secondary.chain(terminating).map(|label| (label, "true".to_owned())));
+    labels.extend(addresses.into_iter().chain(terminating).map(|label| (label, "true".to_owned())));
     let annotations = Some((INSTANCE.to_owned(), workload.instance)).filter(|(_, instance)| !instance.is_empty());
     let spec = WorkloadEntry {
         address: workload.address,

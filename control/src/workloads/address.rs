@@ -7,23 +7,33 @@
 //!   workload's certificate.
 //! - Callers of a gateway might not require a certificate. So a gateway can register only the address that it connects from.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::{
+    net::{AddrParseError, IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
+    str::FromStr,
+};
 
 use net::special_address_kind;
-use resources::kinds::workload_entry::WorkloadEntry;
+use proto::mesh::Workload;
+use resources::kinds::workload_entry::{BOUND_ADDRESS_PREFIX, SECONDARY_ADDRESS_PREFIX, WorkloadEntry};
 use tonic::Status;
-use types::names::SECONDARY_ADDRESSES_MAX;
+use types::names::{BOUND_ADDRESSES_MAX, SECONDARY_ADDRESSES_MAX};
 
-/// Checks the other addresses that a proxy reports for its host.
-pub(super) fn check_secondary_addresses(addresses: &[String]) -> Result<(), Status> {
-    if addresses.len() > SECONDARY_ADDRESSES_MAX {
-        let text = format!("secondary_addresses: a workload has at most {SECONDARY_ADDRESSES_MAX}");
-        return Err(Status::invalid_argument(text));
+/// The labels for the secondary and the bound addresses that a proxy reports.
+pub(super) fn address_labels(workload: &Workload) -> Result<Vec<String>, Status> {
+    let secondary: Vec<Ipv4Addr> =
+        parse_all("secondary_addresses", &workload.secondary_addresses, SECONDARY_ADDRESSES_MAX)?;
+    let bound: Vec<SocketAddrV4> = parse_all("bound_addresses", &workload.bound_addresses, BOUND_ADDRESSES_MAX)?;
+    let bound = bound.iter().map(|socket| format!("{BOUND_ADDRESS_PREFIX}{}-{}", socket.port(), socket.ip()));
+    Ok(secondary.iter().map(|ip| format!("{SECONDARY_ADDRESS_PREFIX}{ip}")).chain(bound).collect())
+}
+
+fn parse_all<T: FromStr<Err = AddrParseError>>(field: &str, texts: &[String], max: usize) -> Result<Vec<T>, Status> {
+    if texts.len() > max {
+        return Err(Status::invalid_argument(format!("{field}: a workload has at most {max}")));
     }
-    match addresses.iter().find(|address| address.parse::<Ipv4Addr>().is_err()) {
-        Some(other) => Err(Status::invalid_argument(format!("secondary_addresses: {other:?} is not an IPv4 address"))),
-        None => Ok(()),
-    }
+    let parse =
+        |text: &String| text.parse().map_err(|error| Status::invalid_argument(format!("{field}: {text:?}: {error}")));
+    texts.iter().map(parse).collect()
 }
 
 /// Checks the secondary addresses of an entry, which a proxy can also give as labels.

@@ -1,6 +1,7 @@
 //! Follows the addresses of the host, so that callers reach the workload on each of them by mTLS.
 
 use std::{
+    collections::BTreeSet,
     convert::Infallible,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -13,18 +14,16 @@ use nix::{
     libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR, RTMGRP_LINK},
     net::if_::InterfaceFlags,
 };
+use proto::mesh::Workload;
 use rustix::{
     io::Errno,
     net::{AddressFamily, SocketFlags, SocketType, bind, netlink::SocketAddrNetlink, socket_with},
 };
 use tasks::Backoff;
 use tokio::{net::UdpSocket, sync::watch};
-use types::names::SECONDARY_ADDRESSES_MAX;
+use types::names::{BOUND_ADDRESSES_MAX, SECONDARY_ADDRESSES_MAX};
 
-use crate::{
-    listening_sockets,
-    settings::{Config, InboundPort},
-};
+use crate::{listening_sockets, settings::Config};
 
 /// The interfaces of container runtimes and hypervisors, by the start of their names. Many hosts have the same address there, such as
 /// 172.17.0.1.
@@ -101,16 +100,35 @@ async fn publish_changes(addresses: &watch::Sender<Vec<Ipv4Addr>>) -> io::Result
     }
 }
 
-/// Those of a host's `addresses` besides `primary` on which the application listens. If there are too many, the kernel's first ones.
-pub(crate) fn secondary(addresses: &[Ipv4Addr], primary: IpAddr, config: &Config) -> Vec<String> {
-    static HAS_TOO_MANY: Once = Once::new();
+/// Gives an entry the other `addresses` of its host, and those to which its application is bound. Returns whether that has changed it.
+pub(crate) fn update(entry: &mut Workload, addresses: &[Ipv4Addr], config: &Config) -> bool {
+    let Ok(primary) = entry.address.parse::<IpAddr>() else { return false };
+    let mut secondary = Vec::new();
+    let mut bound = Vec::new();
     // No other host can reach a workload on loopback.
-    if primary.is_loopback() || addresses.iter().all(|ip| *ip == primary) {
-        return Vec::new();
+    if !primary.is_loopback() && addresses.iter().any(|ip| *ip != primary) {
+        let proc_net = config.inbound_upstream.as_ref().and_then(|upstream| upstream.proc_net.as_ref());
+        let sockets = proc_net.and_then(|proc_net| listening_sockets::read(proc_net).ok());
+        // Where the sidecar has not got the application's port, another server may have that on some addresses.
+        if sockets.is_some() || config.inbound.iter().all(|port| port.bind.port() == port.app_port) {
+            secondary = secondary_addresses(addresses, primary);
+        }
+        // NAT may lead from the primary address to any of the host's.
+        let translated =
+            if let IpAddr::V4(ip) = primary { Some(ip).filter(|ip| !addresses.contains(ip)) } else { None };
+        let ports = config.inbound.iter().map(|port| port.app_port);
+        bound = bound_addresses(ports, &sockets.unwrap_or_default(), translated, &entry.bound_addresses);
     }
-    let proc_net = config.inbound_upstream.as_ref().and_then(|upstream| upstream.proc_net.as_ref());
-    let sockets = proc_net.and_then(|proc_net| listening_sockets::read(proc_net).ok());
-    let others = addresses.iter().filter(|ip| **ip != primary && is_served(**ip, &config.inbound, sockets.as_deref()));
+    let is_changed = secondary != entry.secondary_addresses || bound != entry.bound_addresses;
+    entry.secondary_addresses = secondary;
+    entry.bound_addresses = bound;
+    is_changed
+}
+
+/// If there are too many, the kernel's first ones.
+fn secondary_addresses(addresses: &[Ipv4Addr], primary: IpAddr) -> Vec<String> {
+    static HAS_TOO_MANY: Once = Once::new();
+    let others = addresses.iter().filter(|ip| **ip != primary);
     if others.clone().count() > SECONDARY_ADDRESSES_MAX {
         HAS_TOO_MANY.call_once(|| {
             tracing::warn!(
@@ -122,19 +140,30 @@ pub(crate) fn secondary(addresses: &[Ipv4Addr], primary: IpAddr, config: &Config
     others.take(SECONDARY_ADDRESSES_MAX).map(ToString::to_string).collect()
 }
 
-/// Whether the calls to `ip` are for an application with these listening `sockets`, which are `None` if they are unknown.
-fn is_served(ip: Ipv4Addr, ports: &[InboundPort], sockets: Option<&[SocketAddr]>) -> bool {
-    let has_sidecar_port = |port: &InboundPort| port.bind.port() == port.app_port;
-    let Some(sockets) = sockets else { return ports.iter().all(has_sidecar_port) };
-    // A published port on loopback is reached at any address.
-    let covers = |bound: IpAddr| bound.is_unspecified() || bound.is_loopback() || bound == ip;
-    let listens = |port: &InboundPort| {
-        let bound = sockets.iter().filter(|socket| socket.port() == port.app_port);
-        bound.map(|socket| covers(socket.ip().to_canonical())).max()
-    };
-    // Where the sidecar has not got the application's port, another server may have that on this address.
-    ports.iter().all(|port| has_sidecar_port(port) || listens(port) != Some(false))
-        && ports.iter().filter_map(listens).max().unwrap_or(true)
+/// The listening `sockets` of those `ports` that have only specific IPv4 ones, each port also with `extra`. A port that exceeds the limit is left out.
+/// One without a socket keeps its `earlier` ones: a read may skip a socket, and a server may be rebinding.
+fn bound_addresses(
+    ports: impl Iterator<Item = u16>,
+    sockets: &[SocketAddr],
+    extra: Option<Ipv4Addr>,
+    earlier: &[String],
+) -> Vec<String> {
+    let mut all = Vec::new();
+    for port in ports {
+        let ips = sockets.iter().filter(|socket| socket.port() == port).map(|socket| socket.ip().to_canonical());
+        let specific: BTreeSet<_> = ips.clone().filter(|ip| ip.is_ipv4() && !ip.is_loopback()).collect();
+        let bound: Vec<_> = if ips.clone().next().is_none() {
+            earlier.iter().filter(|socket| socket.ends_with(&format!(":{port}"))).cloned().collect()
+        } else if specific.is_empty() || ips.clone().any(|ip| ip.is_unspecified()) {
+            continue;
+        } else {
+            specific.into_iter().chain(extra.map(IpAddr::V4)).map(|ip| format!("{ip}:{port}")).collect()
+        };
+        if all.len() + bound.len() <= BOUND_ADDRESSES_MAX {
+            all.extend(bound);
+        }
+    }
+    all
 }
 
 #[cfg(test)]
@@ -142,25 +171,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_claimed_where_the_application_listens_and_no_other_server_may() {
-        let port = |app_port, sidecar| InboundPort {
-            name: String::new(),
-            protocol: String::new(),
-            bind: (Ipv4Addr::UNSPECIFIED, sidecar).into(),
-            app_port,
-        };
-        for (sidecar_ports, sockets, expected) in [
-            ([80, 81], Some(["0.0.0.0:80", "10.0.0.1:81"]), true),
-            ([80, 81], Some(["10.0.0.1:80", "10.0.0.1:81"]), false),
-            ([80, 15100], Some(["0.0.0.0:80", "10.0.0.1:81"]), false),
-            ([15100, 15101], Some(["[::]:80", "10.0.0.2:81"]), true),
-            ([80, 81], None, true),
-            ([80, 15100], None, false),
-        ] {
-            let ports = [port(80, sidecar_ports[0]), port(81, sidecar_ports[1])];
-            let sockets = sockets.map(|all| all.map(|socket| socket.parse().expect("an address")).to_vec());
-            assert_eq!(is_served(Ipv4Addr::new(10, 0, 0, 2), &ports, sockets.as_deref()), expected, "{sockets:?}");
-        }
+    fn only_a_port_without_a_wildcard_listener_is_bound() {
+        let sockets = ["[::]:80", "10.0.0.1:80", "127.0.0.1:81", "[::ffff:10.0.0.2]:82", "127.0.0.1:82", "10.0.0.2:99"];
+        let sockets = sockets.map(|socket| socket.parse().expect("an address"));
+        assert_eq!(
+            bound_addresses(80..84, &sockets, None, &["10.0.0.9:80".into(), "10.0.0.9:83".into()]),
+            ["10.0.0.2:82", "10.0.0.9:83"]
+        );
+        let public = Some(Ipv4Addr::new(192, 0, 2, 1));
+        assert_eq!(bound_addresses(80..84, &sockets, public, &[]), ["10.0.0.2:82", "192.0.2.1:82"]);
     }
 
     #[test]

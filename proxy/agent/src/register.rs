@@ -242,9 +242,8 @@ impl Registration {
             is_terminating: self.terminating.borrow().is_some(),
             ..workload(&self.config, connection.address)
         };
-        let primary = self.config.advertise_address(connection.address);
-        let secondary = || host_addresses::secondary(&self.addresses.borrow(), primary, &self.config);
-        entry.secondary_addresses = secondary();
+        let update = |entry: &mut Workload| host_addresses::update(entry, &self.addresses.borrow(), &self.config);
+        update(&mut entry);
         let mut stream = RegisterStream::open(connection, entry.clone()).await?;
         let mut response = stream.next().await?;
         let ttl = Duration::from_secs(u64::try_from(response.ttl_seconds).unwrap_or(0).max(1));
@@ -262,7 +261,7 @@ impl Registration {
                 response = stream.next() => drop(response?),
                 // Each time, since the application may bind a new address later.
                 _due = timeout(ttl / KEEP_ALIVES, addresses.changed()) => {
-                    let is_changed = std::mem::replace(&mut entry.secondary_addresses, secondary()) != entry.secondary_addresses;
+                    let is_changed = update(&mut entry);
                     stream.send(if is_changed { Request::Workload(entry.clone()) } else { Request::KeepAlive(KeepAlive {}) }).await?;
                 }
                 () = connection.lost.cancelled() => return Ok(StreamOutcome::FailedOver),

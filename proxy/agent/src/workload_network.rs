@@ -46,7 +46,7 @@ pub struct OriginalAddresses {
     source: Ipv4Addr,
     /// `None` if any address of the workload will do.
     destination: Option<IpAddr>,
-    /// A secondary address that a caller in the mesh has connected to. It is tried first, and not only: NAT may have chosen it.
+    /// A secondary address that a caller in the mesh has connected to. The others are tried after it, since NAT may have led a call by name there.
     preferred: Option<IpAddr>,
 }
 

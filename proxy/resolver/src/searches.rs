@@ -46,7 +46,7 @@ impl EndedSearches {
         }
     }
 
-    /// Records that a query which had failed is answered. The search of another thread may already have continued, so it stays ended briefly.
+    /// Records that a query which had failed now has a response. The search of another thread may already have continued, so it stays ended briefly.
     pub fn shorten_failure(&self, query: &str, kind: RecordType) {
         for name in self.searched_names(query) {
             let key = (name.to_owned(), kind);

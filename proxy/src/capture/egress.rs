@@ -114,7 +114,7 @@ impl Egress {
             },
             Some(_) => ConnectDecision::Refuse,
         };
-        state.warn_if_pinned_elsewhere(&shared.snapshot.load(), server);
+        state.explain_refusal(&shared.snapshot.load(), server);
         let is_request = state.has_sent_http(&destination);
         let downstream = Downstream {
             info,

@@ -12,7 +12,6 @@
 //! - In a Kubernetes pod, the names and addresses of the cluster come first: see [`pod`].
 //! - A connection to an address outside the mesh is passed through as it is, unless the outbound traffic policy is `REGISTRY_ONLY`.
 
-mod addresses;
 mod destination;
 mod dns;
 mod egress;
@@ -27,7 +26,10 @@ use std::{
     collections::HashMap,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener as StdListener},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -85,9 +87,16 @@ struct InstancePort {
     /// That of its workload. Empty if an earlier release has saved it.
     #[serde(default)]
     namespace: String,
+    /// For an unverified address: whether an mTLS handshake has succeeded there. Otherwise the address leaves the mesh with its claim.
+    #[serde(skip)]
+    is_confirmed: Option<Arc<AtomicBool>>,
 }
 
 impl InstancePort {
+    fn stays_in_mesh(&self) -> bool {
+        self.is_confirmed.as_ref().is_none_or(|is_confirmed| is_confirmed.load(Relaxed))
+    }
+
     fn destination(&self) -> Destination {
         Destination::of_instance(Instance::At(self.sidecar), &self.host, self.port)
     }
@@ -115,6 +124,8 @@ pub(crate) struct ApplicationState {
     /// The instances that the application has called by address. One that deregisters must not become a passthrough destination, which
     /// would get plaintext. An entry does not expire, or an attacker would only have to block the registration for long enough.
     called_instances: Cache<SocketAddr, InstancePort>,
+    /// The addresses among them whose refusal was logged.
+    logged_refusals: Cache<SocketAddr, ()>,
     pins: Mutex<Pins>,
     /// The hosts that the application has used without a subscription. If the mesh grows, they need one before the control
     /// plane fails, and a pooled connection makes no new call that would load them.
@@ -153,6 +164,7 @@ impl ApplicationState {
             host_address,
             resolved: Cache::new(RESOLVED_ADDRESSES_MAX),
             called_instances: Cache::new(CALLED_INSTANCES_MAX),
+            logged_refusals: Cache::new(USED_HOSTS_MAX),
             pins: Mutex::default(),
             used_hosts: Cache::new(USED_HOSTS_MAX),
             used_addresses: Cache::new(USED_HOSTS_MAX),
@@ -211,35 +223,49 @@ impl ApplicationState {
     /// The instance that is registered at an address, or else the one that the application has called there before.
     /// `None` also if on-demand xDS has to load the address first.
     fn called_instance(&self, snapshot: &Snapshot, address: SocketAddr) -> Option<Destination> {
-        let last = self.called_instances.get(&address).filter(|last| snapshot.may_have_port(&last.host, last.port));
+        let last = self.called_instances.get(&address);
+        let last = last.filter(|last| last.stays_in_mesh() && snapshot.may_have_port(&last.host, last.port));
         let Some((port, endpoint)) = self.instance_at(snapshot, address) else {
             return last.map(|last| last.destination());
         };
+        if !endpoint.listens_on(address.ip()) {
+            // The server that does may belong to a Service that is not loaded.
+            if snapshot.needs_loading(&address.to_string()) {
+                return last.map(|last| last.destination());
+            }
+            // Its sidecar has the port on all addresses. No endpoint has port 0, so the call is refused instead of reaching that sidecar in plaintext.
+            let absent = Instance::At((address.ip(), 0).into());
+            return Some(Destination::of_instance(absent, &port.host, port.number));
+        }
         // Any workload can claim the ports of its host. So the calls stay in their namespace while their instance restarts, and a foreign
         // namespace gets them only once all workloads at that address are loaded.
         let namespace = &endpoint.workload.namespace;
         let is_own = self.names.is_own_namespace(namespace);
         let takes_over = is_own && endpoint.address.port() == address.port();
-        match last {
+        match &last {
             Some(last) if !last.namespace.is_empty() && last.namespace != *namespace && !takes_over => {
                 return Some(last.destination());
             }
             None if !is_own && snapshot.needs_loading(&address.to_string()) => return None,
             _ => {}
         }
+        let sidecar = endpoint.secondary_addresses().find(|one| one.ip() == address.ip()).unwrap_or(endpoint.address);
+        let is_unconfirmed = last.is_none() && !endpoint.is_verified_at(address.ip());
+        let is_authenticated = || port.cluster.instance(&Instance::At(sidecar)).map(|one| one.is_authenticated.clone());
         let instance = InstancePort {
-            sidecar: endpoint.secondary_addresses().find(|one| one.ip() == address.ip()).unwrap_or(endpoint.address),
+            sidecar,
             host: port.host.to_string(),
             port: port.number,
             namespace: namespace.clone(),
+            is_confirmed: is_unconfirmed.then(|| is_authenticated().unwrap_or_default()),
         };
         let destination = instance.destination();
         self.called_instances.insert(address, instance);
         Some(destination)
     }
 
-    /// The sidecar that serves an address. One whose address is verified comes first, then one that has it as its primary address, then one
-    /// that listens on that port itself, then one of the application's namespace.
+    /// The sidecar that serves an address. The criteria, in order: its application listens there, the address is verified, it is the
+    /// primary one, it is not terminating, the sidecar itself has that port, and it is of the application's namespace.
     fn instance_at<'a>(
         &self,
         snapshot: &'a Snapshot,
@@ -255,10 +281,19 @@ impl ApplicationState {
         let is_of_other_host = |one: &EndpointConfig| {
             one.secondary_ips.contains(&ip) && net::is_local_address(ip) && !net::is_local_address(one.address.ip())
         };
+        let has_port = |one: &EndpointConfig| one.address.port() == address.port();
         let trusted = instances.filter(|(_, one)| self.names.trusts_address(one, ip) && !is_of_other_host(one));
-        trusted.min_by_key(|(_, one)| {
+        trusted.filter(|(_, one)| one.listens_on(ip) || has_port(one)).min_by_key(|(port, one)| {
             let is_foreign = !self.names.is_own_namespace(&one.workload.namespace);
-            (!one.is_verified_at(ip), one.secondary_ips.contains(&ip), one.address.port() != address.port(), is_foreign)
+            let is_leaving = !port.cluster.is_callable(one);
+            [
+                !one.listens_on(ip),
+                !one.is_verified_at(ip),
+                one.secondary_ips.contains(&ip),
+                is_leaving,
+                !has_port(one),
+                is_foreign,
+            ]
         })
     }
 

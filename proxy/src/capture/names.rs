@@ -12,13 +12,13 @@ use std::{
 };
 
 use agent::Config;
+use resolver::AddressAllocator;
 use types::{
     ClusterDomain, Namespace,
     virtual_ip::{self, SEPARATOR, instance_key},
 };
 use xds::EndpointConfig;
 
-use super::addresses::AddressAllocator;
 use crate::{
     downstream::{Destination, Instance},
     snapshot::{HostPort, ServiceIndex, Snapshot},

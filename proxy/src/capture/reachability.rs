@@ -63,10 +63,11 @@ impl ReachableSidecars {
     /// # Errors
     /// None is reachable: the address that has failed last, and why.
     pub(super) async fn check(&self, mut endpoints: Vec<&Arc<Endpoint>>) -> Result<(), (SocketAddr, ConnectFailure)> {
-        let is_cached = |address| self.reached.get(&address).is_some_and(|probed| probed.elapsed() < PROBE_TTL);
-        if endpoints.is_empty()
-            || endpoints.iter().any(|one| !one.connector.settings.is_proxy || is_cached(one.address))
-        {
+        let is_cached = |one: &Endpoint| {
+            let is_recent = self.reached.get(&one.address).is_some_and(|probed| probed.elapsed() < PROBE_TTL);
+            is_recent && !one.health.is_unreachable(Instant::now())
+        };
+        if endpoints.is_empty() || endpoints.iter().any(|one| !one.connector.settings.is_proxy || is_cached(one)) {
             return Ok(());
         }
         // Subsets overlap.

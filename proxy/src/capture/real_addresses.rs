@@ -158,7 +158,7 @@ impl ApplicationState {
             let Some(endpoint) = port.cluster.endpoint_of(&named) else { continue };
             let IpAddr::V4(ip) = endpoint.address.ip() else { return None };
             // If the Service maps port 80 to 8080, port 80 of that host is another server's.
-            if endpoint.workload_port() != port.number {
+            if endpoint.workload_port() != port.number || !endpoint.listens_on(ip.into()) {
                 return None;
             }
             found.push((ip, port));
@@ -189,11 +189,13 @@ impl ApplicationState {
         let sidecar = own.map_or((wanted.registered, port.number).into(), |own| own.address);
         // Its own endpoint in another Service is no other workload.
         let is_registered = self.instance_at(snapshot, address).is_some_and(|(_, found)| {
-            own.is_none_or(|own| (own.address, &own.workload) != (found.address, &found.workload))
+            found.listens_on(address.ip())
+                && own.is_none_or(|own| (own.address, &own.workload) != (found.address, &found.workload))
         });
         is_registered
             || self.called_instances.get(&address).is_some_and(|called| {
-                called.host != wanted.host
+                called.stays_in_mesh()
+                    && called.host != wanted.host
                     && called.sidecar != sidecar
                     && snapshot.may_have_port(&called.host, called.port)
             })
@@ -245,8 +247,20 @@ impl ApplicationState {
         (pin.endpoint(port).is_none() && self.holds(snapshot, pin, address)).then(|| pin.clone())
     }
 
-    /// Says why a connection was refused although a workload is registered at its address.
-    pub(super) fn warn_if_pinned_elsewhere(&self, snapshot: &Snapshot, address: SocketAddr) {
+    /// Says why a connection was refused although a server may be at its address.
+    pub(super) fn explain_refusal(&self, snapshot: &Snapshot, address: SocketAddr) {
+        if let Some(called) = self.called_instances.get(&address).filter(|called| called.stays_in_mesh())
+            && self.instance_at(snapshot, address).is_none()
+            && self.logged_refusals.get(&address).is_none()
+        {
+            self.logged_refusals.insert(address, ());
+            tracing::warn!(
+                %address,
+                service = called.host,
+                "connection refused: the application has called an instance at this address, and none is registered now; \
+                 if a server outside the mesh has taken it, apply a WorkloadEntry for that server, or restart the application"
+            );
+        }
         if let Some(pin) = self.pin_without_endpoint(snapshot, address)
             && let Some((port, endpoint)) = self.instance_at(snapshot, address)
             && *port.host != pin.host

@@ -39,7 +39,7 @@ impl Egress {
         let external = self.state.resolved.iter();
         let external =
             external.map(|(address, names)| (address, names.iter().rev().map(ToString::to_string).collect()));
-        let instances = self.state.called_instances.iter().collect();
+        let instances = self.state.called_instances.iter().filter(|(_, called)| called.stays_in_mesh()).collect();
         let used =
             self.state.used_hosts.iter().chain(self.state.used_addresses.iter()).map(|(host, ())| host).collect();
         let names = ResolvedNames {

@@ -27,7 +27,7 @@ use super::{
     layers::{self, Handler, within},
     limits::UsageGuard,
     mirror,
-    reply::{Failure, NO_RESPONSE, NoResponse, direct_reply, plain},
+    reply::{Failure, NO_RESPONSE, NoResponse, ServerDown, direct_reply, plain},
     report::RequestReporter,
     response_body::ResponseBody,
     rewrite::{Rewrite, rewrite_response},
@@ -109,6 +109,15 @@ pub(super) async fn handle(
         Err(failure) => Err(failure),
     };
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc, &mut report));
+    if let Some(destination) = &connection.downstream.destination
+        && response.extensions().get::<ServerDown>().is_some()
+    {
+        // A crashed instance stays an endpoint for a while. The client's next `connect` finds out whether another one is left.
+        connection.upstream_down.cancel();
+        if destination.is_instance() {
+            response.extensions_mut().insert(NoResponse);
+        }
+    }
     filters::mutate_response(&connection, &mut response, &mut report);
     if response.status() == StatusCode::SERVICE_UNAVAILABLE && response.extensions().get::<NoResponse>().is_some() {
         if may_close && connection.downstream.destination.is_some() {

@@ -30,10 +30,14 @@ pub(super) static DEFAULT_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("
 #[derive(Clone, Copy)]
 pub(super) struct Unprocessed;
 
-/// Among the extensions of a 503 that had [`NO_RESPONSE`]. The connection of a captured HTTP/1.1 client is closed instead, since
+/// Among the extensions of a 503 that had [`NO_RESPONSE`], or whose called instance is down. The connection of a captured HTTP/1.1 client is closed instead, since
 /// nginx and others fail over after that, but not after a 503.
 #[derive(Clone, Copy)]
 pub(super) struct NoResponse;
+
+/// Among the extensions of a response: the endpoint or its workload did not accept a connection.
+#[derive(Clone, Copy)]
+pub(super) struct ServerDown;
 
 /// Why a request gets no response from an endpoint.
 #[derive(Debug)]
@@ -172,6 +176,9 @@ impl Failure {
         match self {
             Self::Connect(failure) if matches!(**failure, ConnectFailure::WorkloadClosed(_)) => {
                 response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static("1"));
+            }
+            Self::Connect(failure) if matches!(**failure, ConnectFailure::Timeout | ConnectFailure::Io(_)) => {
+                response.extensions_mut().insert(ServerDown);
             }
             Self::RefusedStream { is_unprocessed: true } => {
                 response.extensions_mut().insert(Unprocessed);

@@ -208,6 +208,7 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
         app_port: None,
         is_address_unverified: false,
         secondary_ips: Vec::new(),
+        bound_ips: Vec::new(),
         is_terminating: false,
         sni: None,
     }

@@ -197,6 +197,7 @@ mod tests {
             app_port: None,
             is_address_unverified: false,
             secondary_ips: Vec::new(),
+            bound_ips: Vec::new(),
             is_terminating: false,
             sni: None,
         }

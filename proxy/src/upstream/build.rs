@@ -92,6 +92,11 @@ impl Cluster {
             .or(self.direct_endpoints.get(&address))
     }
 
+    /// Whether this proxy may call an endpoint at its primary address. Only its peers may call a terminating one.
+    pub(crate) fn is_callable(&self, endpoint: &EndpointConfig) -> bool {
+        !endpoint.is_terminating || self.direct_endpoints.contains_key(&endpoint.address)
+    }
+
     /// The endpoints that this proxy may have connections to.
     pub(crate) fn all_endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
         self.balancer.endpoints().chain(self.direct_endpoints.values())
@@ -116,7 +121,7 @@ impl Cluster {
             Instance::Resolved { name, address } => {
                 let has_address =
                     |one: &&EndpointConfig| (one.address.ip(), one.workload_port()) == (address.ip(), address.port());
-                let candidates = || self.local_endpoints().filter(has_address);
+                let candidates = || self.local_endpoints().filter(has_address).filter(|one| self.is_callable(one));
                 // A successor gets the calls, as without the mesh. One whose sidecar is on another port may only share the host.
                 let may_return = || self.config.instance_names.iter().any(|stored| **stored == **name);
                 candidates()
@@ -231,8 +236,8 @@ impl ClusterBuilder {
         self.cluster_of_host(config, endpoints, old, || false)
     }
 
-    /// As [`Self::cluster`]. Its terminating endpoints can be called only if its host `is_own`: it selects this proxy's workload. A client that
-    /// balances by itself has to fail over before the application gets its signal, or requests would arrive as that closes its port.
+    /// As [`Self::cluster`]. `is_own`: whether its host selects this proxy's workload, which can then call terminating endpoints. Other
+    /// clients have to fail over before the application gets its signal, or their requests would arrive while it closes its port.
     pub(crate) fn cluster_of_host(
         &self,
         config: &Arc<ClusterConfig>,
@@ -374,8 +379,9 @@ impl<'a> EndpointBuilder<'a> {
         let primary = || endpoints.iter().map(|wire| wire.address);
         let mut taken = None::<HashSet<_>>;
         let mut direct = HashMap::new();
-        for wire in endpoints.iter().filter(|wire| with_terminating || !wire.is_terminating) {
-            if wire.is_terminating {
+        for wire in endpoints {
+            // The callers of a floating IP have no other address to fail over to.
+            if wire.is_terminating && with_terminating {
                 direct.insert(wire.address, self.endpoint(wire));
             }
             for address in wire.secondary_addresses() {

@@ -4,7 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     pin::pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, SystemTime},
 };
 
@@ -122,6 +122,7 @@ impl Endpoint {
         match connected {
             Ok(Ok(connected)) => {
                 self.health.mark_reachable();
+                self.is_authenticated.fetch_or(connected.peer.is_some(), Relaxed);
                 Ok(connected)
             }
             Ok(Err(failure)) => {

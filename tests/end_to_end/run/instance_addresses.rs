@@ -298,3 +298,100 @@ async fn an_address_that_each_host_has_for_itself_stays_out_of_the_mesh() {
     second.start("outside", "python3 named.py outside 8080");
     second.expect(&call(NEW_CLIENT, "web:8080 10.0.2.15:8080"), "oneoutside").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn servers_that_share_a_port_on_different_addresses_get_their_own_calls() {
+    for order in [["front", "back"], ["back", "front"]] {
+        let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+        first.run_as_root("ip address add 10.0.0.100/24 dev eth0").await.unwrap();
+        let address = |name| if name == "front" { "10.0.0.100" } else { "10.0.0.1" };
+        for name in order {
+            first.write(&format!("{name}.py"), &NAMED.replace("(''", &format!("('{}'", address(name))));
+            first.serve(name, &format!("--name {name}-0 --port 8080 -- python3 {name}.py {name} 8080")).await;
+        }
+        start_client(&mut second, "--limit preloaded-hosts-max=0").await;
+        let targets = "front-0.front:8080 10.0.0.1:8080 10.0.0.100:8080 back-0.back:8080";
+        second.expect(&call(CLIENT, targets), "frontbackfrontback").await;
+        first.terminate(order[1]).await;
+        for application in [CLIENT, NEW_CLIENT] {
+            let stopped = call(application, &format!("{}:8080", address(order[1])));
+            assert_eq!(second.run(&stopped).await.unwrap(), "refused\n", "{application}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_secondary_address_can_leave_the_mesh() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    serve(&mut first, "web", "one", "").await;
+    start_client(&mut second, "").await;
+    let floating = |verb| format!("ip address {verb} 10.0.0.100/24 dev eth0 && ip neighbour flush all");
+    let target = call(CLIENT, "10.0.0.100:8080");
+    first.run_as_root(&floating("add")).await.unwrap();
+    second.expect(&target, "one").await;
+    first.run_as_root(&floating("del")).await.unwrap();
+    second.run_as_root(&floating("add")).await.unwrap();
+    second.write("named.py", NAMED);
+    second.start("outside", "python3 named.py outside 8080");
+    second.expect(&call(NEW_CLIENT, "10.0.0.100:8080"), "outside").await;
+    second.expect(&target, "refused").await;
+    second.printed("client", "apply a WorkloadEntry").await;
+    let spec = "{address: 10.0.0.100, ports: {auto-8080: 8080}, labels: {app: web}}";
+    first
+        .apply(&format!(
+            "{{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {{name: outside}}, spec: {spec}}}"
+        ))
+        .await;
+    second.expect(&target, "outside").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_false_claim_to_an_address_ends_when_it_is_withdrawn() {
+    let Some([mut first, mut second, mut third]) = Host::several(User::Nobody) else { return };
+    first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
+    first.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
+    let join = first.run("meshstore host add vm --service-accounts shop --server 10.0.0.1:15012").await;
+    second.join(&join.unwrap()).await;
+    third.write("named.py", NAMED);
+    third.start("outside", "python3 named.py outside 8080");
+    serve(&mut first, "web", "one", "").await;
+    start_client(&mut second, "").await;
+    let target = format!("meshstore {CLIENT} -- curl --silent --fail 10.0.0.3:8080 || echo failed");
+    second.expect(&target, "outside").await;
+    let claim = "echo 1 > /proc/sys/net/ipv4/conf/all/arp_ignore && ip address add 10.0.0.3/32 dev lo";
+    first.run_as_root(claim).await.unwrap();
+    second.expect(&target, "failed").await;
+    first.run_as_root("ip address del 10.0.0.3/32 dev lo").await.unwrap();
+    second.expect(&target, "outside").await;
+}
+
+/// Sends a second request on its connection once it has the file `crashed`, and then connects again.
+const KEEP_ALIVE_CLIENT: &str = "import http.client, os, time
+connection = http.client.HTTPConnection('one.web', 8080)
+def request():
+    try:
+        connection.request('GET', '/')
+        response = connection.getresponse()
+        response.read()
+        return response.status
+    except OSError as error:
+        connection.close()
+        return type(error).__name__
+print('first:', request(), flush=True)
+while not os.path.exists('crashed'):
+    time.sleep(0.05)
+print(request(), request())
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_to_a_dead_instance_closes_without_the_control_plane() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    first.serve("web", "--name one --port 8080 -- python3 -m http.server --protocol HTTP/1.1 8080").await;
+    second.write("client.py", KEEP_ALIVE_CLIENT);
+    second.start("client", "meshstore run --service shop -- python3 client.py");
+    second.printed("client", "first: 200").await;
+    first.terminate("server").await;
+    first.terminate("web").await;
+    second.write("crashed", "");
+    second.printed("client", "RemoteDisconnected ConnectionRefusedError").await;
+}

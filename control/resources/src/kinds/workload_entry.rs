@@ -7,7 +7,7 @@ use std::{
 
 use types::{
     is_dns_name,
-    names::{CREATE_SERVICE_LABEL, SECONDARY_ADDRESSES_MAX, UNVERIFIED_ADDRESS_LABEL},
+    names::{BOUND_ADDRESSES_MAX, CREATE_SERVICE_LABEL, SECONDARY_ADDRESSES_MAX, UNVERIFIED_ADDRESS_LABEL},
     pod,
 };
 
@@ -57,6 +57,10 @@ pub const GROUP_LABEL: &str = "meshstore.io/workload-group";
 const APP_PORT_PREFIX: &str = "app-port.meshstore.io/";
 /// With an address after it, the label of one of [`WorkloadEntry::secondary_addresses`].
 pub const SECONDARY_ADDRESS_PREFIX: &str = "secondary-address.meshstore.io/";
+/// With `PORT-IP` after it, the label of one of [`WorkloadEntry::bound_addresses`].
+pub const BOUND_ADDRESS_PREFIX: &str = "bound-address.meshstore.io/";
+/// The labels in which a proxy describes its application's sockets.
+const SOCKET_PREFIXES: [&str; 3] = [APP_PORT_PREFIX, SECONDARY_ADDRESS_PREFIX, BOUND_ADDRESS_PREFIX];
 /// See [`WorkloadEntry::is_terminating`].
 pub const TERMINATING_LABEL: &str = "meshstore.io/terminating";
 
@@ -67,16 +71,14 @@ pub fn is_self_assignable_label(key: &str) -> bool {
         .contains(&key)
         || [PROXYLESS_LABEL, TERMINATING_LABEL].contains(&key)
         || LOCALITY_LABELS.contains(&key)
-        || key.starts_with(APP_PORT_PREFIX)
-        || key.starts_with(SECONDARY_ADDRESS_PREFIX)
+        || SOCKET_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// Whether a label is only how a proxy passes its own settings to the control plane, or the syncer those of a pod.
 pub fn is_internal_label(key: &str) -> bool {
     [TLS_MODE_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL, PROXYLESS_LABEL, TERMINATING_LABEL].contains(&key)
         || POD_LABELS.contains(&key)
-        || key.starts_with(APP_PORT_PREFIX)
-        || key.starts_with(SECONDARY_ADDRESS_PREFIX)
+        || SOCKET_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// The labels that only the control plane gives to a pod.
@@ -134,6 +136,12 @@ impl WorkloadEntry {
         claimed
             .filter(|ip: &Ipv4Addr| !ip.is_loopback() && ip.to_string() != self.address)
             .take(SECONDARY_ADDRESSES_MAX)
+    }
+
+    /// The only addresses on which the application listens on `port`. There are none if it has a wildcard listener.
+    pub fn bound_addresses(&self, port: u16) -> impl Iterator<Item = Ipv4Addr> {
+        let prefix = format!("{BOUND_ADDRESS_PREFIX}{port}-");
+        self.labels.keys().filter_map(move |key| key.strip_prefix(&prefix)?.parse().ok()).take(BOUND_ADDRESSES_MAX)
     }
 
     /// Whether `ip` is its address, and the control plane has verified that or an administrator has declared it.

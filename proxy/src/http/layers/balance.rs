@@ -9,7 +9,7 @@ use crate::{
     http::{
         exchange::{Exchange, Outcome},
         headers::strip_hop_by_hop,
-        reply::{Failure, NO_RESPONSE, NoResponse, WORKLOAD_CLOSED},
+        reply::{Failure, NO_RESPONSE, NoResponse, ServerDown, WORKLOAD_CLOSED},
         response_body::ResponseBody,
     },
     telemetry::peer_metadata,
@@ -68,6 +68,9 @@ impl Handler for Balance {
                 }
                 if sent.response.headers_mut().remove(WORKLOAD_CLOSED).is_some() {
                     endpoint.health.mark_unreachable(REFUSED_BACKOFF);
+                    if endpoint.connector.settings.is_proxy {
+                        sent.response.extensions_mut().insert(ServerDown);
+                    }
                 }
                 if sent.response.status() == StatusCode::SERVICE_UNAVAILABLE
                     && sent.response.headers_mut().remove(NO_RESPONSE).is_some()

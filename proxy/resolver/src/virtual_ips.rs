@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use types::virtual_ip;
 
 /// Gives each host an address. If there are too many hosts, the table evicts the oldest.
-pub(super) struct AddressAllocator {
+pub struct AddressAllocator {
     hosts_max: usize,
     table: Mutex<AllocationTable>,
 }
@@ -33,12 +33,13 @@ impl AllocationTable {
 }
 
 impl AddressAllocator {
-    pub(super) fn new(hosts_max: usize) -> Self {
+    /// For at most this many hosts.
+    pub fn new(hosts_max: usize) -> Self {
         Self { hosts_max: hosts_max.clamp(1, virtual_ip::COUNT as usize / 2), table: Mutex::default() }
     }
 
     /// The address of a host.
-    pub(super) fn of(&self, host: &str) -> Ipv4Addr {
+    pub fn of(&self, host: &str) -> Ipv4Addr {
         let mut table = self.table.lock();
         let address = table.probe(host);
         if table.hosts.insert(address, host.into()).is_none() {
@@ -53,13 +54,13 @@ impl AddressAllocator {
     }
 
     /// Whether a host has an address.
-    pub(super) fn contains(&self, host: &str) -> bool {
+    pub fn contains(&self, host: &str) -> bool {
         let table = self.table.lock();
         table.hosts.contains_key(&table.probe(host))
     }
 
     /// The host with this address. If the table does not have it, the only one of `known` that would get it.
-    pub(super) fn host(&self, address: Ipv4Addr, known: impl Iterator<Item = String>) -> Option<Arc<str>> {
+    pub fn host(&self, address: Ipv4Addr, known: impl Iterator<Item = String>) -> Option<Arc<str>> {
         if !virtual_ip::contains(address) {
             return None;
         }
@@ -72,13 +73,13 @@ impl AddressAllocator {
     }
 
     /// The hosts, the oldest first. In this order, another allocator resolves their hash collisions in the same way.
-    pub(super) fn hosts(&self) -> Vec<String> {
+    pub fn hosts(&self) -> Vec<String> {
         let table = self.table.lock();
         table.oldest_first.iter().filter_map(|address| table.hosts.get(address)).map(ToString::to_string).collect()
     }
 
     /// Whether any host with an address matches.
-    pub(super) fn any(&self, matches: impl Fn(&str) -> bool) -> bool {
+    pub fn any(&self, matches: impl Fn(&str) -> bool) -> bool {
         self.table.lock().hosts.values().any(|host| matches(host))
     }
 }
