@@ -4,6 +4,7 @@
 
 mod clustered;
 mod exec;
+mod failover;
 mod graceful_shutdown;
 pub(crate) mod host;
 mod instance_addresses;

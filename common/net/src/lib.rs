@@ -7,6 +7,7 @@
 //! - No client can take all connections of a listener, or all memory for unfinished requests.
 //! - A connection is closed when its peer's certificate is revoked.
 
+mod accept_queue;
 mod activity;
 mod address;
 mod balance;
@@ -28,6 +29,7 @@ mod relayed;
 mod revocable;
 mod stream;
 
+pub use accept_queue::{AcceptQueue, AcceptedGuard};
 pub use activity::{ActiveRequestGuard, Activity};
 pub use address::{AddressFilter, is_local_address, source_address, special_address_kind};
 pub use connection_table::{ClientKey, ConnectionTable, Evicted, Slot};

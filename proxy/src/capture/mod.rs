@@ -283,7 +283,10 @@ impl ApplicationState {
         };
         let has_port = |one: &EndpointConfig| one.address.port() == address.port();
         let trusted = instances.filter(|(_, one)| self.names.trusts_address(one, ip) && !is_of_other_host(one));
-        trusted.filter(|(_, one)| one.listens_on(ip) || has_port(one)).min_by_key(|(port, one)| {
+        // With `SO_REUSEPORT`, a server outside the mesh may have the sidecar's port on a floating IP.
+        let has_socket =
+            |one: &EndpointConfig| one.listens_on(ip) || (has_port(one) && !one.secondary_ips.contains(&ip));
+        trusted.filter(|(_, one)| has_socket(one)).min_by_key(|(port, one)| {
             let is_foreign = !self.names.is_own_namespace(&one.workload.namespace);
             let is_leaving = !port.cluster.is_callable(one);
             [

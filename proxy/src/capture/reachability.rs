@@ -4,6 +4,7 @@
 //! - A probe is a TCP handshake and a half-close. It sends no byte, so the sidecar neither reports it nor passes it to its workload.
 //! - The sidecar responds with [`PORT_CLOSED`] if its workload does not listen on that port, as a follower of `ZooKeeper` does not on
 //!   its quorum port. Any other outcome counts as open, since Envoy and load balancers close or reset such a connection.
+//! - For a second after such a probe, a handshake is enough. It takes the round trip that `connect` would take without the mesh.
 //! - The response is not authenticated, but neither is the reset of a closed port.
 
 use std::{
@@ -42,15 +43,25 @@ const ENDPOINTS_MAX: usize = 32;
 const PROBE_DELAY: Duration = Duration::from_millis(10);
 /// Probes of all pending TCP handshakes. Beyond that, `connect` succeeds.
 const PROBES_MAX: usize = 4_096;
-/// How long a successful probe is cached.
+/// How long the response to a probe is cached.
 const PROBE_TTL: Duration = Duration::from_secs(1);
+/// How long a handshake is cached. A client that connects in this time to a host that has just died waits for its read timeout.
+const HANDSHAKE_TTL: Duration = Duration::from_millis(20);
+/// The others wait this much longer for an endpoint that was just reached, so that a long round trip does not multiply the handshakes.
+const HEAD_START: Duration = Duration::from_millis(100);
 const ADDRESSES_MAX: usize = 1_024;
 
 /// What is known about the reachability of other sidecars.
 pub(super) struct ReachableSidecars {
-    /// The time of the last successful probe of each address.
-    reached: Cache<SocketAddr, Instant>,
+    reached: Cache<SocketAddr, Reached>,
     probes: Semaphore,
+}
+
+/// The last successes of the probes of one address.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Reached {
+    handshake: Instant,
+    response: Instant,
 }
 
 impl ReachableSidecars {
@@ -63,10 +74,11 @@ impl ReachableSidecars {
     /// # Errors
     /// None is reachable: the address that has failed last, and why.
     pub(super) async fn check(&self, mut endpoints: Vec<&Arc<Endpoint>>) -> Result<(), (SocketAddr, ConnectFailure)> {
-        let is_cached = |one: &Endpoint| {
-            let is_recent = self.reached.get(&one.address).is_some_and(|probed| probed.elapsed() < PROBE_TTL);
-            is_recent && !one.health.is_unreachable(Instant::now())
+        let recent = |one: &Endpoint| {
+            let reached = self.reached.get(&one.address).filter(|reached| reached.response.elapsed() < PROBE_TTL);
+            reached.filter(|_| !one.health.is_unreachable(Instant::now()))
         };
+        let is_cached = |one: &Endpoint| recent(one).is_some_and(|reached| reached.handshake.elapsed() < HANDSHAKE_TTL);
         if endpoints.is_empty() || endpoints.iter().any(|one| !one.connector.settings.is_proxy || is_cached(one)) {
             return Ok(());
         }
@@ -79,14 +91,21 @@ impl ReachableSidecars {
         let Ok(_permits) = self.probes.try_acquire_many(endpoints.len().try_into().unwrap_or(u32::MAX)) else {
             return Ok(());
         };
-        let probes: Vec<_> = (0..).zip(endpoints).map(|(at, one)| Box::pin(probe(one, PROBE_DELAY * at))).collect();
-        let (address, _slower) = select_ok(probes).await?;
-        self.reached.insert(address, Instant::now());
+        let head_start = if recent(endpoints[0]).is_some() { HEAD_START } else { Duration::ZERO };
+        let delay = |at: u32| head_start * at.min(1) + PROBE_DELAY * at;
+        let probes = (0..).zip(endpoints).map(|(at, one)| Box::pin(probe(one, delay(at), recent(one))));
+        let ((address, reached), _slower) = select_ok(probes).await?;
+        self.reached.insert(address, reached);
         Ok(())
     }
 }
 
-async fn probe(endpoint: &Endpoint, delay: Duration) -> Result<SocketAddr, (SocketAddr, ConnectFailure)> {
+/// After a `recent` response, it does not wait for another.
+async fn probe(
+    endpoint: &Endpoint,
+    delay: Duration,
+    recent: Option<Reached>,
+) -> Result<(SocketAddr, Reached), (SocketAddr, ConnectFailure)> {
     if !delay.is_zero() {
         sleep(delay).await;
     }
@@ -97,14 +116,15 @@ async fn probe(endpoint: &Endpoint, delay: Duration) -> Result<SocketAddr, (Sock
         SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
         socket.connect(address).await
     };
-    match timeout(endpoint.connector.settings.connect_timeout, connect).await {
-        Ok(Ok(stream)) => match timeout(RESPONSE_TIMEOUT, read_response(stream)).await {
-            Ok(Ok(PORT_CLOSED)) => Err((address, ConnectFailure::Io(io::ErrorKind::ConnectionRefused.into()))),
-            _ => Ok(address),
-        },
-        Ok(Err(error)) => Err((address, ConnectFailure::Io(error))),
-        Err(_) => Err((address, ConnectFailure::Timeout)),
+    let stream = match timeout(endpoint.connector.settings.connect_timeout, connect).await {
+        Ok(connected) => connected.map_err(|error| (address, ConnectFailure::Io(error)))?,
+        Err(_) => return Err((address, ConnectFailure::Timeout)),
+    };
+    if recent.is_none() && matches!(timeout(RESPONSE_TIMEOUT, read_response(stream)).await, Ok(Ok(PORT_CLOSED))) {
+        return Err((address, ConnectFailure::Io(io::ErrorKind::ConnectionRefused.into())));
     }
+    let now = Instant::now();
+    Ok((address, Reached { handshake: now, response: recent.map_or(now, |recent| recent.response) }))
 }
 
 async fn read_response(mut stream: TcpStream) -> io::Result<[u8; PORT_CLOSED.len()]> {

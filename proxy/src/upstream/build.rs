@@ -5,7 +5,7 @@ use std::{
     fmt,
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use agent::{Limits, WorkloadNetwork};
@@ -30,6 +30,9 @@ use crate::{
     downstream::Instance,
     telemetry::{PeerLabelsId, Telemetry},
 };
+
+/// The idle timeout of connections to a secondary address. They must have closed when a floating IP moves from a dead host, some three seconds later.
+const FLOATING_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// One active xDS cluster.
 pub(crate) struct Cluster {
@@ -395,7 +398,10 @@ impl<'a> EndpointBuilder<'a> {
 
     fn endpoint(&mut self, wire: &EndpointConfig) -> Arc<Endpoint> {
         let Self { clusters, config, .. } = *self;
-        let settings = clusters.connection_settings(config, wire);
+        let mut settings = clusters.connection_settings(config, wire);
+        if wire.secondary_ips.contains(&wire.address.ip()) {
+            settings.idle_timeout = settings.idle_timeout.min(FLOATING_IDLE_TIMEOUT);
+        }
         let is_same = |endpoint: &&Arc<Endpoint>| {
             endpoint.connector.settings == settings
                 && endpoint.workload == wire.workload

@@ -11,7 +11,10 @@ use std::{
 };
 
 use agent::{OriginalAddresses, WorkloadNetwork};
-use net::http2::{WindowBudget, Windows};
+use net::{
+    AcceptQueue,
+    http2::{WindowBudget, Windows},
+};
 use tls::{Credentials, SessionCache};
 use tokio_rustls::{
     TlsConnector,
@@ -20,7 +23,7 @@ use tokio_rustls::{
 use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{
-    ClientAddresses, accept_queue::AcceptQueue, connect::CertificateExpiry, outlier::OutlierState, pool::Pool,
+    ClientAddresses, connect::CertificateExpiry, outlier::OutlierState, pool::Pool,
     tls_origination::TlsOriginationError,
 };
 use crate::telemetry::{PeerLabelsId, Telemetry};

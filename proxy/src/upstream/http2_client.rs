@@ -88,7 +88,7 @@ impl Client {
         // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
         let times = settings.h2_keepalive.or(settings.is_proxy.then_some((PING_INTERVAL, PING_TIMEOUT)));
         let run = async move {
-            let should_ping = || pings_while_idle || streams.load(Relaxed) > 0;
+            let should_ping = || pings_while_idle || streams.load(Relaxed) > 0 || meter.is_hanging(Duration::ZERO);
             let ping_timeout =
                 OptionFuture::from(times.map(|times| meter.keep_alive(connection.ping_pong(), times, should_ping)));
             let closed = poll_fn(|cx| {

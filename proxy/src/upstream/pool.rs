@@ -20,7 +20,7 @@ use std::{
 };
 
 use http1::BufferedSocket;
-use net::http2::ActiveUpstreamGuard;
+use net::{AcceptQueue, AcceptedGuard, http2::ActiveUpstreamGuard};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard},
@@ -32,7 +32,6 @@ use xds::{TcpTimeouts, Thresholds};
 use super::{
     BreakerResource, CircuitBreakers, ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, Permit,
     PinnedConnections,
-    accept_queue::{AcceptQueue, AcceptedGuard},
     connect::CertificateExpiry,
     endpoint::{Connector, InFlightGuard, PoolKey},
     http1_client::Client,
@@ -216,6 +215,11 @@ impl Pool {
         });
         // Nothing else wakes them when a connection starts draining, or when another pool frees a permit.
         self.freed.notify_waiters();
+    }
+
+    /// Whether the workload has left the probe for a client's PING without a response for `limit`.
+    pub(crate) fn is_hanging(&self, limit: Duration) -> bool {
+        self.state.lock().h2.iter().any(|connection| connection.client.meter.is_hanging(limit))
     }
 
     /// An open connection that can take another request.

@@ -8,13 +8,15 @@ use http::{
     response,
 };
 use http1::Malformed;
-use net::{ByteStream, http2::Incoming};
+use net::{
+    AcceptQueue, ByteStream,
+    http2::{ActiveUpstreamGuard, Incoming},
+};
 use xds::Protocol;
 
 use super::{
     ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, H2Upload, InterimResponses, Permit,
     PooledConnection,
-    accept_queue::AcceptQueue,
     http1_client::ExchangeFailure,
     outlier::RequestResult,
     pinned::has_connection_auth,
@@ -119,6 +121,7 @@ pub(crate) async fn send(
                 {
                     return Err(SendFailure::Malformed(Malformed::ContentLength));
                 }
+                let active = active.map(ActiveUpstreamGuard::responded);
                 let mut pooled = PooledConnection::new(held, worker, in_flight, permit, active);
                 let switched = (is_tunnel || parts.status == StatusCode::SWITCHING_PROTOCOLS)
                     .then(|| pooled.take_socket())

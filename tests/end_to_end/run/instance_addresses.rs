@@ -313,7 +313,8 @@ async fn servers_that_share_a_port_on_different_addresses_get_their_own_calls() 
         let targets = "front-0.front:8080 10.0.0.1:8080 10.0.0.100:8080 back-0.back:8080";
         second.expect(&call(CLIENT, targets), "frontbackfrontback").await;
         first.terminate(order[1]).await;
-        for application in [CLIENT, NEW_CLIENT] {
+        // Only a client that has called the floating IP knows that it is in the mesh.
+        for application in [CLIENT].into_iter().chain((order[1] == "back").then_some(NEW_CLIENT)) {
             let stopped = call(application, &format!("{}:8080", address(order[1])));
             assert_eq!(second.run(&stopped).await.unwrap(), "refused\n", "{application}");
         }
@@ -363,35 +364,4 @@ async fn a_false_claim_to_an_address_ends_when_it_is_withdrawn() {
     second.expect(&target, "failed").await;
     first.run_as_root("ip address del 10.0.0.3/32 dev lo").await.unwrap();
     second.expect(&target, "outside").await;
-}
-
-/// Sends a second request on its connection once it has the file `crashed`, and then connects again.
-const KEEP_ALIVE_CLIENT: &str = "import http.client, os, time
-connection = http.client.HTTPConnection('one.web', 8080)
-def request():
-    try:
-        connection.request('GET', '/')
-        response = connection.getresponse()
-        response.read()
-        return response.status
-    except OSError as error:
-        connection.close()
-        return type(error).__name__
-print('first:', request(), flush=True)
-while not os.path.exists('crashed'):
-    time.sleep(0.05)
-print(request(), request())
-";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_connection_to_a_dead_instance_closes_without_the_control_plane() {
-    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
-    first.serve("web", "--name one --port 8080 -- python3 -m http.server --protocol HTTP/1.1 8080").await;
-    second.write("client.py", KEEP_ALIVE_CLIENT);
-    second.start("client", "meshstore run --service shop -- python3 client.py");
-    second.printed("client", "first: 200").await;
-    first.terminate("server").await;
-    first.terminate("web").await;
-    second.write("crashed", "");
-    second.printed("client", "RemoteDisconnected ConnectionRefusedError").await;
 }

@@ -49,6 +49,19 @@ const TOKENS_PER_DATA_FRAME: f64 = 20.0;
 #[derive(Clone)]
 pub struct FrameMeter(Arc<Mutex<Counters>>);
 
+/// A [`FrameMeter`] that does not keep its share of the [`WindowBudget`] after its connection has closed.
+pub(super) struct WeakFrameMeter(Weak<Mutex<Counters>>);
+
+impl WeakFrameMeter {
+    pub(super) fn new(meter: &FrameMeter) -> Self {
+        Self(Arc::downgrade(&meter.0))
+    }
+
+    pub(super) fn upgrade(&self) -> Option<FrameMeter> {
+        self.0.upgrade().map(FrameMeter)
+    }
+}
+
 struct Counters {
     received: FrameScanner,
     sent: FrameScanner,
@@ -56,9 +69,12 @@ struct Counters {
     last_read: Instant,
     /// When the unacknowledged PING was sent.
     pinged: Option<Instant>,
-    /// When the peer last sent DATA or acknowledged SETTINGS. A proxy does neither for a workload that hangs.
-    responded: Instant,
+    /// When the peer last sent DATA or acknowledged SETTINGS after the preface. A proxy does neither for a workload that hangs.
+    responded: Option<Instant>,
     is_probe_wanted: bool,
+    /// Since when a probe waits for that.
+    probed: Option<Instant>,
+    is_closed: bool,
     /// The waker of the connection's task.
     waker: Waker,
     /// When a client last got DATA.
@@ -93,8 +109,10 @@ impl FrameMeter {
             opened: Instant::now(),
             last_read: Instant::now(),
             pinged: None,
-            responded: Instant::now(),
+            responded: None,
             is_probe_wanted: false,
+            probed: None,
+            is_closed: false,
             waker: Waker::noop().clone(),
             data_sent: None,
             settings_frames: 0,
@@ -164,12 +182,19 @@ impl FrameMeter {
     /// Whether the peer's last response `is_recent`. If not, the connection's task sends SETTINGS, unless some are unacknowledged.
     pub(super) fn probe(&self, is_recent: impl FnOnce(Instant) -> bool) -> bool {
         let mut counters = self.0.lock();
-        if is_recent(counters.responded) {
+        if counters.is_closed || counters.responded.is_some_and(is_recent) {
             return true;
         }
         counters.is_probe_wanted = true;
+        counters.probed.get_or_insert_with(Instant::now);
         counters.waker.wake_by_ref();
         false
+    }
+
+    /// Whether the server behind an open connection has left a probe of a [`PingRelay`] without a response for `limit`.
+    pub fn is_hanging(&self, limit: Duration) -> bool {
+        let counters = self.0.lock();
+        !counters.is_closed && counters.probed.is_some_and(|probed| probed.elapsed() > limit)
     }
 
     /// Counts a request that the proxy serves.
@@ -222,9 +247,10 @@ impl Counters {
         }
         self.received.scan(bytes, |FrameHead { kind, flags, length, .. }| {
             self.frames_in_poll += 1;
-            if kind == DATA || (kind == SETTINGS && flags & ACK != 0) {
-                self.responded = now;
+            if kind == DATA || (kind == SETTINGS && flags & ACK != 0 && self.settings_frames != 1) {
+                self.responded = Some(now);
                 self.is_probe_wanted = false;
+                self.probed = None;
             }
             if kind == DATA && length > 0 {
                 self.small_frames += u32::from(length < SMALL_FRAME_BYTES);
@@ -312,6 +338,12 @@ struct Metered<T> {
     relay: Option<PingRelay>,
     /// Nothing else has the meter, to begin a poll or to check for a flood.
     is_standalone: bool,
+}
+
+impl<T> Drop for Metered<T> {
+    fn drop(&mut self) {
+        self.meter.0.lock().is_closed = true;
+    }
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {

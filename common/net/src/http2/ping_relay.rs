@@ -6,6 +6,7 @@
 //!   other proxies immediately.
 //! - Only a client's probe causes a probe, and at most one a second on each upstream connection. Servers such as Tomcat close a connection
 //!   that has only control frames for long.
+//! - A server also counts if its last stream was cancelled before its response, as by a deadline.
 //! - `h2` acknowledges what it reads, so a probe is withheld from its input. All other frames pass meanwhile.
 
 use std::{
@@ -22,7 +23,7 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-use super::meter::{FRAME_HEADER_BYTES, FrameMeter, FrameScanner, PREFACE_BYTES, SETTINGS};
+use super::meter::{FRAME_HEADER_BYTES, FrameMeter, FrameScanner, PREFACE_BYTES, SETTINGS, WeakFrameMeter};
 
 const HEADERS: u8 = 1;
 const PING: u8 = 6;
@@ -43,35 +44,69 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// The upstream HTTP/2 connections that carry the open streams of one client connection. Clones share them.
 #[derive(Clone, Default)]
-pub struct ActiveUpstreams(Arc<Mutex<Vec<Weak<FrameMeter>>>>);
+pub struct ActiveUpstreams(Arc<Mutex<Upstreams>>);
+
+#[derive(Default)]
+struct Upstreams {
+    of_open_streams: Vec<Weak<FrameMeter>>,
+    /// That of the last stream that has closed without a response, and since when, until its server responds.
+    suspected: Option<(WeakFrameMeter, Instant)>,
+}
 
 /// Guard of one stream in [`ActiveUpstreams`].
 pub struct ActiveUpstreamGuard {
-    _meter: Arc<FrameMeter>,
+    meter: Arc<FrameMeter>,
+    /// Until the response begins.
+    waiting_in: Option<ActiveUpstreams>,
+}
+
+impl ActiveUpstreamGuard {
+    /// Records that the stream's response has begun.
+    #[must_use]
+    pub fn responded(mut self) -> Self {
+        self.waiting_in = None;
+        self
+    }
+}
+
+impl Drop for ActiveUpstreamGuard {
+    fn drop(&mut self) {
+        if let Some(upstreams) = &self.waiting_in {
+            upstreams.0.lock().suspected = Some((WeakFrameMeter::new(&self.meter), Instant::now()));
+        }
+    }
 }
 
 impl ActiveUpstreams {
     /// Adds the upstream connection of a stream, until the guard is dropped.
     pub fn add(&self, upstream: &FrameMeter) -> ActiveUpstreamGuard {
         let meter = Arc::new(upstream.clone());
-        let mut all = self.0.lock();
+        let all = &mut self.0.lock().of_open_streams;
         // Before the list grows, the entries of finished streams are removed.
         if all.len() == all.capacity() {
             all.retain(|one| one.strong_count() > 0);
         }
         all.push(Arc::downgrade(&meter));
-        ActiveUpstreamGuard { _meter: meter }
+        ActiveUpstreamGuard { meter, waiting_in: Some(self.clone()) }
     }
 
     fn is_empty(&self) -> bool {
-        self.0.lock().iter().all(|one| one.strong_count() == 0)
+        let upstreams = self.0.lock();
+        upstreams.suspected.is_none() && upstreams.of_open_streams.iter().all(|one| one.strong_count() == 0)
     }
 
     /// Probes those that have not responded to a client's probe of that time. Returns whether all have.
     fn probe(&self, arrived: Instant) -> bool {
-        let mut all_responded = true;
-        for upstream in self.0.lock().iter().filter_map(Weak::upgrade) {
-            all_responded &= upstream.probe(|responded| arrived.saturating_duration_since(responded) < ALIVE_FOR);
+        let is_recent = |responded| arrived.saturating_duration_since(responded) < ALIVE_FOR;
+        let mut upstreams = self.0.lock();
+        upstreams.suspected.take_if(|(upstream, since)| {
+            upstream
+                .upgrade()
+                .is_none_or(|upstream| upstream.probe(|responded| responded > *since || is_recent(responded)))
+        });
+        let mut all_responded = upstreams.suspected.is_none();
+        for upstream in upstreams.of_open_streams.iter().filter_map(Weak::upgrade) {
+            all_responded &= upstream.probe(is_recent);
         }
         all_responded
     }
@@ -240,7 +275,10 @@ mod tests {
         let ack = frame(SETTINGS, 1, &[]);
         let (mut far, near) = duplex(1 << 10);
         far.write_all(&ack).await.unwrap();
-        server.wrap(near, None).read_exact(&mut [0; FRAME_HEADER_BYTES]).await.unwrap();
+        let mut socket = server.wrap(near, None);
+        assert!(server.is_hanging(ALIVE_FOR));
+        socket.read_exact(&mut [0; FRAME_HEADER_BYTES]).await.unwrap();
+        assert!(!server.is_hanging(Duration::ZERO));
         assert!(connection.pass(&[]).await.is_empty(), "inside a header block");
         let rest = frame(CONTINUATION, END_HEADERS, b"b");
         assert_eq!(connection.pass(&rest).await, [rest, ping].concat());
@@ -249,7 +287,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_proxys_repeated_settings_wait_and_only_while_a_stream_is_open() {
         let upstreams = ActiveUpstreams::default();
-        let stream = upstreams.add(&FrameMeter::upstream(WINDOWS, WindowBudget::new(0)));
+        let stream = upstreams.add(&FrameMeter::upstream(WINDOWS, WindowBudget::new(0))).responded();
         let mut connection = Connection::new(PingRelay::for_proxy(upstreams)).await;
         let window = |size| frame(SETTINGS, 0, &[0, 4, 0, size, 0, 0]);
         assert_eq!(connection.pass(&window(1)).await, window(1));
@@ -259,5 +297,20 @@ mod tests {
         }
         drop(stream);
         assert_eq!(connection.pass(&[]).await, EMPTY_SETTINGS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_ping_waits_for_the_server_of_a_cancelled_stream_until_its_connection_closes() {
+        let upstreams = ActiveUpstreams::default();
+        let server = FrameMeter::upstream(WINDOWS, WindowBudget::new(0));
+        let socket = server.wrap(duplex(1).0, None);
+        let mut connection = Connection::new(PingRelay::for_application(upstreams.clone())).await;
+        drop(upstreams.add(&server));
+        let ping = frame(PING, 0, &[7; 8]);
+        assert!(connection.pass(&ping).await.is_empty());
+        assert!(server.is_hanging(ALIVE_FOR));
+        drop(socket);
+        assert_eq!(connection.pass(&[]).await, ping);
+        assert!(!server.is_hanging(ALIVE_FOR));
     }
 }

@@ -1,0 +1,109 @@
+//! A client that fails over by itself notices a failed instance as it does without the mesh.
+
+use rustix::process::Signal;
+
+use super::{
+    host::{Host, User, signal},
+    transparency::two_hosts,
+};
+
+/// Sends a second request on its connection once it has the file `crashed`, and then connects again.
+const KEEP_ALIVE_CLIENT: &str = "import http.client, os, time
+connection = http.client.HTTPConnection('one.web', 8080)
+def request():
+    try:
+        connection.request('GET', '/')
+        response = connection.getresponse()
+        response.read()
+        return response.status
+    except OSError as error:
+        connection.close()
+        return type(error).__name__
+print('first:', request(), flush=True)
+while not os.path.exists('crashed'):
+    time.sleep(0.05)
+print(request(), request())
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_to_a_dead_instance_closes_without_the_control_plane() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    first.serve("web", "--name one --port 8080 -- python3 -m http.server --protocol HTTP/1.1 8080").await;
+    second.write("client.py", KEEP_ALIVE_CLIENT);
+    second.start("client", "meshstore run --service shop -- python3 client.py");
+    second.printed("client", "first: 200").await;
+    first.terminate("server").await;
+    first.terminate("web").await;
+    second.write("crashed", "");
+    second.printed("client", "RemoteDisconnected ConnectionRefusedError").await;
+}
+
+/// Connects, and again once it has the file `dead`.
+const CONNECTING_CLIENT: &str = "import os, socket, time
+def connect():
+    try:
+        socket.create_connection(('one.web', 8080), 2).close()
+        return 'connected'
+    except OSError as error:
+        return type(error).__name__
+while connect() != 'connected':
+    time.sleep(0.05)
+print('has connected', flush=True)
+while not os.path.exists('dead'):
+    time.sleep(0.05)
+time.sleep(0.05)
+print('then:', connect())
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connect_times_out_right_after_a_host_has_died() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    first.serve("web", "--name one --port 8080 -- python3 -m http.server 8080").await;
+    second.write("client.py", CONNECTING_CLIENT);
+    second.start("client", "meshstore run --service shop -- python3 client.py");
+    second.printed("client", "has connected").await;
+    first.run_as_root("ip rule add to 10.0.0.2 blackhole").await.unwrap();
+    second.write("dead", "");
+    second.printed("client", "then: TimeoutError").await;
+}
+
+/// With a port and a name, a gRPC server that responds with that. Otherwise a client of two such servers, whose deadlines expire before its keepalive does.
+const GRPC: &str = "import grpc, sys, time
+from concurrent.futures import ThreadPoolExecutor
+if sys.argv[1:]:
+    method = grpc.unary_unary_rpc_method_handler(lambda *_: sys.argv[2].encode())
+    server = grpc.server(ThreadPoolExecutor(), [grpc.method_handlers_generic_handler('Test', {'Name': method})])
+    server.add_insecure_port(f'0.0.0.0:{sys.argv[1]}')
+    server.start()
+    server.wait_for_termination()
+keepalive = [(f'grpc.{name}_ms', 3000) for name in ['keepalive_time', 'keepalive_timeout', 'http2.ping_timeout']]
+call = grpc.insecure_channel('ipv4:10.0.0.1:7001,10.0.0.1:7002', keepalive).unary_unary('/Test/Name')
+while True:
+    try:
+        print('served by', call(b'', timeout=0.5).decode(), flush=True)
+    except grpc.RpcError as error:
+        print(error.code(), flush=True)
+    time.sleep(0.05)
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn grpc_with_deadlines_and_keepalive_leaves_an_instance_that_hangs() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    let python = format!("{}/.cache/meshstore/venv/streams/bin/python", std::env::var("HOME").unwrap());
+    host.write("pair.py", GRPC);
+    host.start("server", "meshstore server");
+    for (name, port) in [("one", 7001), ("two", 7002)] {
+        host.serve(name, &format!("--port {port} -- {python} pair.py {port} {name}")).await;
+    }
+    host.start("client", &format!("meshstore run --service shop -- {python} pair.py"));
+    host.printed("client", "served by").await;
+    let [hanging, other] = if host.log("client").contains("served by one") { ["one", "two"] } else { ["two", "one"] };
+    let children = host.children(hanging);
+    let is_server = |child: &u32| {
+        std::fs::read_to_string(format!("/proc/{child}/cmdline")).is_ok_and(|command| command.contains("pair.py"))
+    };
+    let server = children.into_iter().find(is_server).expect("the server");
+    signal(server, Signal::STOP);
+    host.printed("client", &format!("served by {other}")).await;
+    signal(server, Signal::CONT);
+}
