@@ -102,23 +102,17 @@ async fn publish_changes(addresses: &watch::Sender<Vec<Ipv4Addr>>) -> io::Result
 
 /// Gives an entry the other `addresses` of its host, and those to which its application is bound. Returns whether that has changed it.
 pub(crate) fn update(entry: &mut Workload, addresses: &[Ipv4Addr], config: &Config) -> bool {
-    let Ok(primary) = entry.address.parse::<IpAddr>() else { return false };
-    let mut secondary = Vec::new();
-    let mut bound = Vec::new();
     // No other host can reach a workload on loopback.
-    if !primary.is_loopback() && addresses.iter().any(|ip| *ip != primary) {
-        let proc_net = config.inbound_upstream.as_ref().and_then(|upstream| upstream.proc_net.as_ref());
-        let sockets = proc_net.and_then(|proc_net| listening_sockets::read(proc_net).ok());
-        // Where the sidecar has not got the application's port, another server may have that on some addresses.
-        if sockets.is_some() || config.inbound.iter().all(|port| port.bind.port() == port.app_port) {
-            secondary = secondary_addresses(addresses, primary);
-        }
-        // NAT may lead from the primary address to any of the host's.
-        let translated =
-            if let IpAddr::V4(ip) = primary { Some(ip).filter(|ip| !addresses.contains(ip)) } else { None };
-        let ports = config.inbound.iter().map(|port| port.app_port);
-        bound = bound_addresses(ports, &sockets.unwrap_or_default(), translated, &entry.bound_addresses);
-    }
+    let Some(primary) = entry.address.parse::<IpAddr>().ok().filter(|ip| !ip.is_loopback()) else { return false };
+    let proc_net = config.inbound_upstream.as_ref().and_then(|upstream| upstream.proc_net.as_ref());
+    let sockets = proc_net.and_then(|proc_net| listening_sockets::read(proc_net).ok());
+    // Where the sidecar has not got the application's port, another server may have that on some addresses.
+    let may_claim = sockets.is_some() || config.inbound.iter().all(|port| port.bind.port() == port.app_port);
+    let secondary = if may_claim { secondary_addresses(addresses, primary) } else { Vec::new() };
+    // NAT may lead from the primary address to any of the host's.
+    let translated = if let IpAddr::V4(ip) = primary { Some(ip).filter(|ip| !addresses.contains(ip)) } else { None };
+    let ports = config.inbound.iter().map(|port| port.app_port);
+    let bound = bound_addresses(ports, &sockets.unwrap_or_default(), translated, &entry.bound_addresses);
     let is_changed = secondary != entry.secondary_addresses || bound != entry.bound_addresses;
     entry.secondary_addresses = secondary;
     entry.bound_addresses = bound;

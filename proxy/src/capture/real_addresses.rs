@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use types::virtual_ip;
 use xds::{EndpointConfig, Workload};
 
-use super::{ApplicationState, names::MeshName};
+use super::{ApplicationState, InstancePort, names::MeshName};
 use crate::{
     downstream::{Destination, Instance},
     snapshot::{HostPort, Snapshot},
@@ -249,7 +249,7 @@ impl ApplicationState {
 
     /// Says why a connection was refused although a server may be at its address.
     pub(super) fn explain_refusal(&self, snapshot: &Snapshot, address: SocketAddr) {
-        if let Some(called) = self.called_instances.get(&address).filter(|called| called.stays_in_mesh())
+        if let Some(called) = self.called_instances.get(&address).filter(InstancePort::stays_in_mesh)
             && self.instance_at(snapshot, address).is_none()
             && self.logged_refusals.get(&address).is_none()
         {

@@ -11,7 +11,11 @@ use xds::{Codec, FilterRequest, HttpConfig, RequestView, Route, RouteTable};
 
 use super::{headers::client_address, http1_server, http2_server};
 use crate::{
-    body::BodyError, downstream::Downstream, telemetry::TagsId, upstream::PinnedConnections, worker::ProxyShared,
+    body::BodyError,
+    downstream::Downstream,
+    telemetry::TagsId,
+    upstream::{GoawayRelay, PinnedConnections},
+    worker::ProxyShared,
 };
 
 /// A connection with the latest configuration of its listener.
@@ -35,6 +39,8 @@ pub(crate) struct HttpConnection {
     pub(crate) activity: Arc<Activity>,
     pub(crate) pinned: Arc<PinnedConnections>,
     pub(crate) upstreams: ActiveUpstreams,
+    /// Only if the connection leads to one server: a called instance, or the workload of this sidecar.
+    pub(crate) goaway: Option<Arc<GoawayRelay>>,
     /// The labels that the listener adds to metrics, if they are the same for all requests.
     pub(crate) tags: TagsId,
 }

@@ -37,7 +37,7 @@ use crate::{
     capture,
     snapshot::Snapshot,
     telemetry::peer_metadata,
-    upstream::{Cluster, DownstreamContext, DownstreamId, InterimResponses},
+    upstream::{Cluster, DownstreamContext, DownstreamId, GoawayRelay, InterimResponses},
     websocket::mark_upgrade,
 };
 
@@ -119,6 +119,13 @@ pub(super) async fn handle(
         }
     }
     filters::mutate_response(&connection, &mut response, &mut report);
+    if connection.goaway.as_deref().is_some_and(GoawayRelay::take_due) {
+        if connection.downstream.info.peer_identity.is_some() {
+            response.headers_mut().insert(GoawayRelay::HEADER, HeaderValue::from_static("1"));
+        } else {
+            connection.drain.cancel();
+        }
+    }
     if response.status() == StatusCode::SERVICE_UNAVAILABLE && response.extensions().get::<NoResponse>().is_some() {
         if may_close && connection.downstream.destination.is_some() {
             // Without a body, the request is reported as complete, although nothing is sent.
@@ -484,6 +491,7 @@ async fn forward(
             pinned,
             interim: Some(interim),
             downstream_id,
+            goaway: connection.goaway.clone().filter(|_| request.version() == Version::HTTP_2),
             upstreams: (request.version() == Version::HTTP_2).then(|| connection.upstreams.clone()),
             forwards_connect: forward.forwards_connect,
         },

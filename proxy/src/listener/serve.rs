@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     capture::{CapturedRoutes, RequestedName},
-    downstream::Downstream,
+    downstream::{Destination, Downstream},
     http::{self, HttpConnection},
     tcp::{
         self, ConnectAttempt,
@@ -180,7 +180,11 @@ impl ActiveConnection<'_> {
     fn http_connection(&self, config: &Arc<HttpConfig>, previous: Option<&HttpConnection>) -> Arc<HttpConnection> {
         let shared = self.listener.shared.clone();
         let client_cert = config.headers.client_cert.element(&self.downstream.info, &shared.own_id);
+        let has_one_server = (config.direction == Direction::Inbound && !config.is_edge_proxy)
+            || self.downstream.destination.as_ref().is_some_and(Destination::is_instance);
+        let goaway = || has_one_server.then(Arc::default);
         Arc::new(HttpConnection {
+            goaway: previous.map_or_else(goaway, |previous| previous.goaway.clone()),
             tags: config.metrics.as_ref().map(|metrics| shared.telemetry.tags(metrics, None)).unwrap_or_default(),
             shared,
             worker: self.listener.worker,

@@ -30,7 +30,7 @@ use net::{
 };
 
 use super::{
-    InterimResponses, SendFailure, UpstreamBody,
+    GoawayRelay, InterimResponses, SendFailure, UpstreamBody,
     endpoint::{ConnectionSettings, Connector},
 };
 use crate::{
@@ -54,6 +54,9 @@ pub(super) struct Client {
     pub(super) streams: Arc<AtomicU32>,
     /// Requests that are in flight, or whose response was not read completely.
     unfinished: AtomicU32,
+    /// Grows when the pool finds that a server has sent a graceful `GOAWAY`, and when a proxy relays one.
+    pub(super) goaways: Arc<AtomicU32>,
+    is_proxy: bool,
 }
 
 /// The part of a request's body that was not sent before the response began.
@@ -82,7 +85,14 @@ impl Client {
             }
         })
         .await?;
-        let client = Self { sender, meter: meter.clone(), streams: Arc::default(), unfinished: AtomicU32::new(0) };
+        let client = Self {
+            sender,
+            meter: meter.clone(),
+            streams: Arc::default(),
+            unfinished: AtomicU32::new(0),
+            goaways: Arc::default(),
+            is_proxy: settings.is_proxy,
+        };
         let streams = client.streams.clone();
         let pings_while_idle = settings.h2_keepalive.is_some();
         // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
@@ -132,7 +142,11 @@ impl Client {
     /// A sender without a waiting stream of its own is ready, unless the connection is closing.
     fn open_sender(&self) -> Option<SendRequest<Bytes>> {
         let mut sender = self.sender.clone();
-        matches!(sender.poll_ready(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(()))).then_some(sender)
+        let ready = sender.poll_ready(&mut Context::from_waker(Waker::noop()));
+        if !self.is_proxy && matches!(&ready, Poll::Ready(Err(error)) if is_graceful_goaway(error)) {
+            self.goaways.fetch_add(1, Relaxed);
+        }
+        matches!(ready, Poll::Ready(Ok(()))).then_some(sender)
     }
 
     /// Sends a request and waits for the response's head.
@@ -162,6 +176,9 @@ impl Client {
             Pin::new(&mut response).poll(cx).map_err(failure)
         });
         let (mut head, stream) = response.await?.into_parts();
+        if head.headers.remove(GoawayRelay::HEADER).is_some() {
+            self.goaways.fetch_add(1, Relaxed);
+        }
         let incoming = Incoming::new(stream, &head.headers, &self.meter);
         let Some((upgrade, stream)) = tunnel.filter(|_| head.status == StatusCode::OK) else {
             return Ok((head, UpstreamBody::H2(incoming, upload)));
@@ -205,10 +222,13 @@ fn builder(settings: &ConnectionSettings) -> Builder {
     builder
 }
 
+fn is_graceful_goaway(error: &h2::Error) -> bool {
+    error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
+}
+
 fn failure(error: h2::Error) -> SendFailure {
     // A graceful GOAWAY fails only the streams above its last stream ID (RFC 9113, section 8.7).
-    let is_unprocessed = error.reason() == Some(h2::Reason::REFUSED_STREAM)
-        || (error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR));
+    let is_unprocessed = error.reason() == Some(h2::Reason::REFUSED_STREAM) || is_graceful_goaway(&error);
     if is_unprocessed { SendFailure::Refused } else { SendFailure::Reset(error.into()) }
 }
 

@@ -105,6 +105,9 @@ pub(crate) async fn send(
         let labels = held.labels();
         let address = held.address();
         let _accept_queue_watch = if reused { None } else { endpoint.watch_accept_queue() };
+        if let (Checkout::H2(stream), Some(goaway)) = (&held, &downstream.goaway) {
+            goaway.record(&stream.connection.client.goaways);
+        }
         let active = match (&held, &downstream.upstreams) {
             (Checkout::H2(stream), Some(upstreams)) => Some(upstreams.add(&stream.connection.client.meter)),
             _ => None,

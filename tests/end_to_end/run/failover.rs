@@ -107,3 +107,34 @@ async fn grpc_with_deadlines_and_keepalive_leaves_an_instance_that_hangs() {
     host.printed("client", &format!("served by {other}")).await;
     signal(server, Signal::CONT);
 }
+
+/// With an argument, a gRPC server with a `MaxConnectionAge`. Otherwise a client that prints when it has had three connections.
+const AGING: &str = "import grpc, sys, time
+from concurrent.futures import ThreadPoolExecutor
+if sys.argv[1:]:
+    handler = grpc.method_handlers_generic_handler('Test', {'Call': grpc.unary_unary_rpc_method_handler(lambda *_: b'')})
+    server = grpc.server(ThreadPoolExecutor(), [handler], options=[('grpc.max_connection_age_ms', 1000)])
+    server.add_insecure_port('0.0.0.0:7001')
+    server.start()
+    server.wait_for_termination()
+call = grpc.insecure_channel('ipv4:10.0.0.1:7001').unary_unary('/Test/Call')
+ports = set()
+while len(ports) < 3:
+    call(b'', wait_for_ready=True)
+    for table in ['tcp', 'tcp6']:
+        sockets = map(str.split, open(f'/proc/net/{table}'))
+        ports |= {row[1] for row in sockets if row[2].endswith(':1B59') and row[3] == '01'}
+    time.sleep(0.05)
+print('three connections')
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_goaway_of_an_instance_reaches_its_client() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    let python = format!("{}/.cache/meshstore/venv/streams/bin/python", std::env::var("HOME").unwrap());
+    host.write("aging.py", AGING);
+    host.start("server", "meshstore server");
+    host.serve("aging", &format!("--port 7001 -- {python} aging.py serve")).await;
+    host.start("client", &format!("meshstore run --service shop -- {python} aging.py"));
+    host.printed("client", "three connections").await;
+}

@@ -365,3 +365,14 @@ async fn a_false_claim_to_an_address_ends_when_it_is_withdrawn() {
     first.run_as_root("ip address del 10.0.0.3/32 dev lo").await.unwrap();
     second.expect(&target, "outside").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_on_a_standby_floating_ip_gets_no_calls_to_the_address_of_its_host() {
+    let Some([mut first, second]) = two_hosts(User::Nobody).await else { return };
+    first.run_as_root("echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind").await.unwrap();
+    for (name, address) in [("front", "10.0.0.100"), ("back", "10.0.0.1")] {
+        first.write(&format!("{name}.py"), &NAMED.replace("(''", &format!("('{address}'")));
+        first.serve(name, &format!("--port 8080 -- python3 {name}.py {name} 8080")).await;
+    }
+    second.expect(&call(NEW_CLIENT, "10.0.0.1:8080 front:8080"), "backfront").await;
+}
