@@ -4,10 +4,9 @@ use std::{net::SocketAddr, sync::Arc};
 
 use http::HeaderValue;
 use parking_lot::Mutex;
+use telemetry::{PeerLabelsId, Telemetry};
 use types::names::{ClusterName, service_of_host};
 use xds::{ConnectionInfo, without_port};
-
-use crate::telemetry::{PeerLabelsId, Telemetry};
 
 /// The client at the other end of a connection.
 #[derive(Clone, Debug)]
@@ -63,6 +62,8 @@ pub(crate) enum Instance {
         name: Arc<str>,
         address: SocketAddr,
     },
+    /// By an address of its host on which it does not listen. The call is refused.
+    NotListening,
 }
 
 impl Destination {

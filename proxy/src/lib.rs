@@ -15,7 +15,7 @@
 //!   exit.
 //!
 //! A module imports only what comes after it on the request path: `listener` accepts a connection, `http` or `tcp` routes it by
-//! the `snapshot` that all `worker`s share, `upstream` sends it to an endpoint, and `telemetry` counts it.
+//! the `snapshot` that all `worker`s share, `upstream` sends it to an endpoint, and the crate `telemetry` counts it.
 //!
 //! Above that path is what drives it: `run`, the `ads` client that builds each snapshot with the crate `xds`, `admin` and
 //! `reports`. Below it is what several steps share: `authz_cache`, `body`, `reauthentication`, and the crate `http1`.
@@ -46,7 +46,6 @@ mod run;
 mod saved_usage;
 mod snapshot;
 mod tcp;
-mod telemetry;
 mod upstream;
 mod websocket;
 mod worker;

@@ -3,10 +3,11 @@
 use std::{path::Path, sync::Arc};
 
 use agent::{Agent, Config, Identity, Problems, ProxyError, StateDir, cannot, serve_proxyless};
+use telemetry::SharedFlag;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::{admin::StatusPort, telemetry::SharedFlag};
+use crate::admin::StatusPort;
 
 /// Runs until `stop`, and until the application has exited. `grpc_dir` gets the files that gRPC reads.
 pub(crate) async fn run(config: Config, grpc_dir: &Path, stop: CancellationToken) -> Result<(), ProxyError> {

@@ -16,6 +16,7 @@ use futures_util::{FutureExt, future::OptionFuture};
 use limiter::{Limiter, UsageCounters};
 use resolver::Resolver;
 use tasks::TaskGroup;
+use telemetry::{LocalWorkload, SharedFlag, Telemetry};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::timeout,
@@ -36,7 +37,6 @@ use crate::{
     resolve::{DnsClusters, DynamicForwardProxy},
     saved_usage,
     snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
-    telemetry::{LocalWorkload, SharedFlag, Telemetry},
     upstream::ClusterBuilder,
     worker::{ProxyShared, Workers},
 };

@@ -10,6 +10,7 @@ use arc_swap::ArcSwap;
 use limiter::{Limiter, UsageCounters};
 use net::http2::WindowBudget;
 use tasks::{Supervisor, TaskGroup};
+use telemetry::Telemetry;
 use tls::Credentials;
 use tokio::{
     runtime,
@@ -24,7 +25,6 @@ use crate::{
     reauthentication::InboundBindings,
     resolve::{DynamicForwardProxy, HostFailure},
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},
-    telemetry::Telemetry,
 };
 
 /// The state that all workers share.

@@ -8,6 +8,7 @@
 //!   another stream.
 //! - One task drives both directions of a request. Dropping it resets the stream.
 
+mod active_streams;
 mod cork;
 mod incoming;
 mod meter;
@@ -19,11 +20,12 @@ mod window;
 use http::{HeaderMap, header::TE};
 
 pub use self::{
+    active_streams::{ActiveStreamGuard, ActiveStreams},
     cork::Cork,
     incoming::Incoming,
     meter::FrameMeter,
     outgoing::{Outgoing, SendBodyError},
-    ping_relay::{ActiveUpstreamGuard, ActiveUpstreams, PingRelay},
+    ping_relay::{PeerKind, PingRelay},
     tunnel::TunnelStream,
     window::{WINDOW_BYTES_MAX, WindowBudget, WindowChange, Windows},
 };

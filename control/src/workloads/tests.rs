@@ -2,7 +2,10 @@
 
 use std::net::Ipv4Addr;
 
-use proto::mesh::{Deregister, KeepAlive, workloads_client::WorkloadsClient, workloads_server::WorkloadsServer};
+use proto::mesh::{
+    Deregister, KeepAlive, register_request, workloads_client::WorkloadsClient, workloads_server::WorkloadsServer,
+};
+use tls::PeerInfo;
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 
@@ -352,4 +355,24 @@ async fn a_name_is_stored_once_all_members_can_decode_it() {
     timeout(TIMEOUT, stored).await.expect("in time");
     let (json, lease) = store.get(NAME).expect("stored");
     assert!(lease == 0 && !json.contains("rejected"), "{json} {lease}");
+}
+
+#[tokio::test]
+async fn a_workload_stays_registered_if_its_new_addresses_exceed_the_quota() {
+    let store = Store::new();
+    let stop = CancellationToken::new();
+    let limits = Limits { account_registration_bytes_max: 8000, workload_bytes_max: 4000, ..Limits::default() };
+    let server = serve_with(&store, REVIEWS, &stop, limits).await;
+    let mut peer = Peer::open(&server, register(workload())).await.expect("opened");
+    peer.response().await.expect("registered");
+    for host in 1..100 {
+        let address = format!("10.0.{host}.9");
+        let moved = Workload { secondary_addresses: vec![address.clone()], ..workload() };
+        peer.requests.send(register(moved)).await.expect("open");
+        assert_eq!(peer.response().await.expect("renewed"), Some(10));
+        if !store.get(KEY).expect("still stored").0.contains(&address) {
+            return;
+        }
+    }
+    panic!("the quota was never exceeded");
 }

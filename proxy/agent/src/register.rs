@@ -245,36 +245,53 @@ impl Registration {
         let update = |entry: &mut Workload| host_addresses::update(entry, &self.addresses.borrow(), &self.config);
         update(&mut entry);
         let mut stream = RegisterStream::open(connection, entry.clone()).await?;
-        let mut response = stream.next().await?;
+        let response = stream.next().await?;
         let ttl = Duration::from_secs(u64::try_from(response.ttl_seconds).unwrap_or(0).max(1));
+        let interval = ttl / KEEP_ALIVES;
         *was_registered = true;
+        self.report_registered(ttl);
+        if entry.is_terminating {
+            return self.keep_terminating(connection, stream, &response, interval).await;
+        }
+        let mut open_gate = pin!(self.open_start_gate(response.revision));
+        loop {
+            tokio::select! {
+                never = &mut open_gate => match never {},
+                response = stream.next() => drop(response?),
+                // Each time, since the application may bind a new address later.
+                _due = timeout(interval, addresses.changed()) => {
+                    let is_changed = update(&mut entry);
+                    stream.send(if is_changed { Request::Workload(entry.clone()) } else { Request::KeepAlive(KeepAlive {}) }).await?;
+                }
+                () = connection.lost.cancelled() => return Ok(StreamOutcome::FailedOver),
+                () = self.until_ready(ready, false) => return stream.deregister().await,
+                () = stop.cancelled() => break,
+            }
+        }
+        if !self.may_be_terminating() {
+            return stream.deregister().await;
+        }
+        let response = stream.call(Request::Workload(Workload { is_terminating: true, ..entry })).await?;
+        self.keep_terminating(connection, stream, &response, interval).await
+    }
+
+    fn report_registered(&self, ttl: Duration) {
         self.report_started();
         // Only now, since the first problem of a workload without an entry counts as the reason for that.
         let Config { application, capture, proxyless, .. } = &self.config;
         let is_unprotected = application.is_some() && capture.is_none() && proxyless.is_none();
         self.problems.set(ProblemSource::Registration, is_unprotected.then(|| PORTS_UNPROTECTED.to_owned()));
         tracing::info!(ttl_seconds = ttl.as_secs(), "workload registered");
-        let mut open_gate = pin!(self.open_start_gate(response.revision));
-        while !entry.is_terminating {
-            tokio::select! {
-                never = &mut open_gate => match never {},
-                response = stream.next() => drop(response?),
-                // Each time, since the application may bind a new address later.
-                _due = timeout(ttl / KEEP_ALIVES, addresses.changed()) => {
-                    let is_changed = update(&mut entry);
-                    stream.send(if is_changed { Request::Workload(entry.clone()) } else { Request::KeepAlive(KeepAlive {}) }).await?;
-                }
-                () = connection.lost.cancelled() => return Ok(StreamOutcome::FailedOver),
-                () = self.until_ready(ready, false) => return stream.deregister().await,
-                () = stop.cancelled() => {
-                    if !self.may_be_terminating() {
-                        return stream.deregister().await;
-                    }
-                    entry.is_terminating = true;
-                    response = stream.call(Request::Workload(entry.clone())).await?;
-                }
-            }
-        }
+    }
+
+    /// Keeps a terminating workload registered until it closes its ports. `response`: to the request that has marked it so.
+    async fn keep_terminating(
+        &self,
+        connection: &ServerConnection,
+        mut stream: RegisterStream,
+        response: &RegisterResponse,
+        interval: Duration,
+    ) -> Result<StreamOutcome, Status> {
         if response.ttl_seconds == 0 {
             return Ok(StreamOutcome::Deregistered(response.revision));
         }
@@ -288,7 +305,7 @@ impl Registration {
         loop {
             tokio::select! {
                 response = stream.next() => drop(response?),
-                () = sleep(ttl / KEEP_ALIVES) => stream.send(Request::KeepAlive(KeepAlive {})).await?,
+                () = sleep(interval) => stream.send(Request::KeepAlive(KeepAlive {})).await?,
                 () = connection.lost.cancelled() => return Ok(StreamOutcome::FailedOver),
                 () = self.closed.cancelled() => return stream.deregister().await,
             }

@@ -26,16 +26,13 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::{Value, json};
 use tasks::TaskGroup;
+use telemetry::{SharedFlag, Telemetry};
 use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::{pod::STATUS_PORT, prometheus::Exposition};
 
 use self::cross_origin::is_cross_origin;
-use crate::{
-    ads::Resources,
-    telemetry::{SharedFlag, Telemetry},
-    worker::ProxyShared,
-};
+use crate::{ads::Resources, worker::ProxyShared};
 
 pub(crate) use self::status::StatusPort;
 

@@ -20,6 +20,7 @@ use futures_util::FutureExt;
 use http::{HeaderMap, Request, StatusCode, header::USER_AGENT, uri::Authority};
 use hyper::body::Incoming;
 use tasks::TaskGroup;
+use telemetry::SharedFlag;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Mutex, Notify},
@@ -28,7 +29,7 @@ use tokio::{
 use types::pod::{PRE_STOP_PATH, PROBE_PATH, READY_PATH, REDIRECT_PROBE_ADDRESS, STATUS_PORT};
 
 use super::{METRICS_PATH, Reply, metrics, serve, text};
-use crate::{http::DRAIN_GRACE, telemetry::SharedFlag, worker::ProxyShared};
+use crate::{http::DRAIN_GRACE, worker::ProxyShared};
 
 /// The minimum duration of the `preStop` hook, in which kube-proxy and load balancers remove the pod for callers
 /// without a proxy.

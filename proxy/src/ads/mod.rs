@@ -17,6 +17,7 @@ use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Ins
 
 use agent::{Config, ProblemSource, Role, ServerConnections, StateDir, TrustStore};
 use futures_util::future::OptionFuture;
+use telemetry::SharedFlag;
 use tokio::{sync::watch, time::sleep_until};
 use tokio_util::sync::CancellationToken;
 use xds::{EXTERNAL_CAS_SECRET, SecretContent};
@@ -24,7 +25,6 @@ use xds::{EXTERNAL_CAS_SECRET, SecretContent};
 use crate::{
     listener::Listeners,
     snapshot::{ResourceError, ResourceType, SnapshotBuilder},
-    telemetry::SharedFlag,
     worker::{ProxyShared, Workers},
 };
 

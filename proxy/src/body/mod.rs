@@ -28,6 +28,7 @@ use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
 use http1::Malformed;
 use net::http2::Incoming;
+use telemetry::UploadProgress;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::{
@@ -117,13 +118,19 @@ pub(crate) struct BodyStats {
     awaits_client: AtomicBool,
 }
 
+impl UploadProgress for BodyStats {
+    fn messages(&self) -> u64 {
+        self.messages.load(Relaxed)
+    }
+
+    fn awaits_client(&self) -> bool {
+        self.awaits_client.load(Relaxed)
+    }
+}
+
 impl BodyStats {
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
-    }
-
-    pub(crate) fn messages(&self) -> u64 {
-        self.messages.load(Relaxed)
     }
 
     /// What is wrong with the body, if the client caused the failure.
@@ -131,11 +138,6 @@ impl BodyStats {
         [ClientBodyError::Malformed, ClientBodyError::Stalled, ClientBodyError::TooLarge]
             .into_iter()
             .find(|client_error| *client_error as u8 == self.client_error.load(Relaxed))
-    }
-
-    /// Whether the request is stalled by its client, and not by the endpoint.
-    pub(crate) fn awaits_client(&self) -> bool {
-        self.awaits_client.load(Relaxed)
     }
 
     pub(crate) fn responded(&self) {

@@ -233,9 +233,8 @@ impl ApplicationState {
             if snapshot.needs_loading(&address.to_string()) {
                 return last.map(|last| last.destination());
             }
-            // Its sidecar has the port on all addresses. No endpoint has port 0, so the call is refused instead of reaching that sidecar in plaintext.
-            let absent = Instance::At((address.ip(), 0).into());
-            return Some(Destination::of_instance(absent, &port.host, port.number));
+            // Its sidecar has the port on all addresses. A passthrough would reach it in plaintext.
+            return Some(Destination::of_instance(Instance::NotListening, &port.host, port.number));
         }
         // Any workload can claim the ports of its host. So the calls stay in their namespace while their instance restarts, and a foreign
         // namespace gets them only once all workloads at that address are loaded.

@@ -16,13 +16,13 @@ use prost::{Message, Name};
 use proto::envoy::{config::route::v3::RouteConfiguration, service::discovery::v3::Resource};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, SanType};
 use resolver::Resolver;
+use telemetry::{LocalWorkload, Telemetry};
 use tls::{Credentials, TrustBundle};
 use xds::{Action, RequestView, RouteTable};
 
 use crate::{
     resolve::DnsClusters,
     snapshot::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
-    telemetry::{LocalWorkload, Telemetry},
     upstream::{ClusterBuilder, LoadBalancerContext},
 };
 

@@ -4,7 +4,8 @@ use std::{io, sync::Arc, time::Duration};
 
 use http::{HeaderValue, request::Parts};
 use http1::BufferedSocket;
-use net::{Activity, http2::ActiveUpstreams};
+use net::{Activity, http2::ActiveStreams};
+use telemetry::TagsId;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 use xds::{Codec, FilterRequest, HttpConfig, RequestView, Route, RouteTable};
@@ -13,7 +14,6 @@ use super::{headers::client_address, http1_server, http2_server};
 use crate::{
     body::BodyError,
     downstream::Downstream,
-    telemetry::TagsId,
     upstream::{GoawayRelay, PinnedConnections},
     worker::ProxyShared,
 };
@@ -38,7 +38,8 @@ pub(crate) struct HttpConnection {
     pub(crate) upstream_down: CancellationToken,
     pub(crate) activity: Arc<Activity>,
     pub(crate) pinned: Arc<PinnedConnections>,
-    pub(crate) upstreams: ActiveUpstreams,
+    /// Only HTTP/2 has them.
+    pub(crate) streams: ActiveStreams,
     /// Only if the connection leads to one server: a called instance, or the workload of this sidecar.
     pub(crate) goaway: Option<Arc<GoawayRelay>>,
     /// The labels that the listener adds to metrics, if they are the same for all requests.

@@ -8,13 +8,13 @@ use std::{
 
 use http::{Request, Response, StatusCode, request::Parts};
 use http1::{AbsoluteForm, ClientCloses, OriginalHead};
+use telemetry::{ClientSpans, InFlightId, PeerLabelsId, UploadProgress};
 use xds::{EndpointId, ResponseFlags, RetryPolicy};
 
 use super::{reply::Failure, response_body::ResponseBody};
 use crate::{
     body::{BodyStats, Replay, RequestBody},
     downstream::Instance,
-    telemetry::{ClientSpans, InFlightId, PeerLabelsId},
     upstream::{Cluster, DownstreamContext, Endpoint, Permit},
 };
 
@@ -53,6 +53,8 @@ pub(crate) struct Exchange {
 pub(crate) struct AttemptStats {
     pub(crate) flags: ResponseFlags,
     pub(crate) attempts: u32,
+    /// Whether a server may have processed one of them.
+    pub(crate) may_be_processed: bool,
     /// The endpoint of the last attempt.
     pub(crate) endpoint: Option<EndpointId>,
     pub(crate) upstream: Option<SocketAddr>,

@@ -78,9 +78,7 @@ pub(crate) async fn check_authorization(
         let mut exchange = Exchange::once(authz_check.clone().map(RequestBody::Full), worker, cluster, timeout);
         let response = match layers::stack().handle(&mut exchange).await {
             Ok(response) => response,
-            Err(Failure::Connect(_) | Failure::Unsent | Failure::RefusedStream { .. } | Failure::Reset)
-                if !is_retry =>
-            {
+            Err(Failure::Connect(_) | Failure::Unsent | Failure::RefusedStream | Failure::Reset) if !is_retry => {
                 is_retry = true;
                 continue;
             }

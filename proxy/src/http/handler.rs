@@ -7,6 +7,7 @@ use http::{
     uri::Scheme,
 };
 use http_body::Body;
+use telemetry::peer_metadata;
 use types::names::{BLOCK_ALL_ROUTE, ClusterName};
 use xds::{
     Action, ClusterEntry, DirectResponse, Direction, Forward, GrpcWebCall, Malformed, OriginalPath, Protocol, Redirect,
@@ -27,7 +28,7 @@ use super::{
     layers::{self, Handler, within},
     limits::UsageGuard,
     mirror,
-    reply::{Failure, NO_RESPONSE, NoResponse, ServerDown, direct_reply, plain},
+    reply::{Failure, NO_RESPONSE, NoResponse, ServerDown, Unprocessed, direct_reply, plain},
     report::RequestReporter,
     response_body::ResponseBody,
     rewrite::{Rewrite, rewrite_response},
@@ -36,7 +37,6 @@ use crate::{
     body::{BodyStats, ClientBody, RequestBody, StreamingBody},
     capture,
     snapshot::Snapshot,
-    telemetry::peer_metadata,
     upstream::{Cluster, DownstreamContext, DownstreamId, GoawayRelay, InterimResponses},
     websocket::mark_upgrade,
 };
@@ -117,15 +117,16 @@ pub(super) async fn handle(
         if destination.is_instance() {
             response.extensions_mut().insert(NoResponse);
         }
-    }
-    filters::mutate_response(&connection, &mut response, &mut report);
-    if connection.goaway.as_deref().is_some_and(GoawayRelay::take_due) {
-        if connection.downstream.info.peer_identity.is_some() {
-            response.headers_mut().insert(GoawayRelay::HEADER, HeaderValue::from_static("1"));
-        } else {
-            connection.drain.cancel();
+        // gRPC retries a refused stream once, on another connection. Other clients may repeat that for a minute.
+        if grpc {
+            response.extensions_mut().insert(Unprocessed);
         }
     }
+    if report.may_be_processed {
+        response.extensions_mut().remove::<Unprocessed>();
+    }
+    filters::mutate_response(&connection, &mut response, &mut report);
+    relay_goaway(&connection, &mut response);
     if response.status() == StatusCode::SERVICE_UNAVAILABLE && response.extensions().get::<NoResponse>().is_some() {
         if may_close && connection.downstream.destination.is_some() {
             // Without a body, the request is reported as complete, although nothing is sent.
@@ -135,6 +136,20 @@ pub(super) async fn handle(
     }
     compression::compress(&connection, coding, &mut response);
     finish_response(response, report)
+}
+
+/// Tells the client if its server has sent `GOAWAY`.
+fn relay_goaway(connection: &HttpConnection, response: &mut Response<ResponseBody>) {
+    let Some(goaway) = &connection.goaway else { return };
+    // The headers of such a response are not sent.
+    if response.extensions().get::<Unprocessed>().is_some() || !goaway.take_due() {
+        return;
+    }
+    if connection.downstream.info.peer_identity.is_some() {
+        response.headers_mut().insert(GoawayRelay::HEADER, HeaderValue::from_static("1"));
+    } else {
+        connection.drain.cancel();
+    }
 }
 
 /// Sends a local reply to a request whose head could not be parsed. `line` is what was parsed of its method and
@@ -483,8 +498,9 @@ async fn forward(
     // An HTTP/2 connection may carry the requests of many clients.
     let pinned = (request.version() != Version::HTTP_2).then(|| connection.pinned.clone());
     let is_upload = body_stats.is_some() || upgrade.is_some();
-    let downstream_id =
-        (is_upload && connection.config.is_inbound_or_gateway()).then(|| DownstreamId::of(&connection.pinned));
+    let is_exclusive = (is_upload && connection.config.is_inbound_or_gateway())
+        || (request.version() == Version::HTTP_2 && !connection.config.is_edge_proxy);
+    let downstream_id = is_exclusive.then(|| DownstreamId::of(&connection.pinned));
     let mut exchange = Exchange {
         downstream: DownstreamContext {
             addresses: Some((&connection.downstream.info).into()),
@@ -492,7 +508,7 @@ async fn forward(
             interim: Some(interim),
             downstream_id,
             goaway: connection.goaway.clone().filter(|_| request.version() == Version::HTTP_2),
-            upstreams: (request.version() == Version::HTTP_2).then(|| connection.upstreams.clone()),
+            streams: (request.version() == Version::HTTP_2).then(|| connection.streams.clone()),
             forwards_connect: forward.forwards_connect,
         },
         instance: captured

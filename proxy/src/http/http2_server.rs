@@ -28,7 +28,8 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use http1::{BufferedSocket, date};
 use net::http2::{
-    Cork, FrameMeter, Incoming, Outgoing, PingRelay, SendBodyError, TunnelStream, Windows, strip_connection_headers,
+    Cork, FrameMeter, Incoming, Outgoing, PeerKind, PingRelay, SendBodyError, TunnelStream, Windows,
+    strip_connection_headers,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -77,6 +78,10 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     // A connection may carry the requests of many clients, which must not wait for each other's uploads.
     let windows = limits.h2_windows(streams_max);
     let meter = FrameMeter::downstream(limits.h2_control_frames_max, windows, client.shared.window_budget.clone());
+    // At a gateway, a client that ignores probes could make servers close connections, and so get them ejected for all clients.
+    if !client.config.is_edge_proxy {
+        client.streams.set_downstream(&meter);
+    }
     let rewriter = client.downstream.destination.is_some().then(AuthorityRewriter::default);
     let cork = Cork::new(meter.wrap(LingeringSocket { socket, rewriter, linger_timer: None }, ping_relay(&client)));
     let handshake = builder(&client, streams_max, windows).handshake(cork.clone());
@@ -93,8 +98,9 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             poll_fn(|cx| cork.batch(cx, |cx| poll_streams(cx, &mut connection, &meter, &versions, &mut streams)));
         tokio::select! {
             biased;
-            ended = served => break ended,
+            // First, so that a client has the GOAWAY before it retries a refused stream.
             _ = &mut drains => connection.graceful_shutdown(),
+            ended = served => break ended,
             () = &mut is_dead => return Ok(()),
             () = &mut ignores_goaway => return Ok(()),
         }
@@ -113,12 +119,12 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
 
 /// A gateway is the server for clients outside the mesh: one backend that hangs must not cost them the connection to all others.
 fn ping_relay(client: &HttpConnection) -> Option<PingRelay> {
-    let upstreams = client.upstreams.clone();
-    if client.downstream.info.peer_identity.is_some() {
-        Some(PingRelay::for_proxy(upstreams))
-    } else {
-        (!client.config.is_edge_proxy).then(|| PingRelay::for_application(upstreams))
-    }
+    let peer = match client.downstream.info.peer_identity {
+        Some(_) => PeerKind::Proxy,
+        None if client.config.is_edge_proxy => return None,
+        None => PeerKind::Application,
+    };
+    Some(PingRelay::downstream(peer, client.streams.clone()))
 }
 
 /// Runs the connection for one poll, and starts a task for each new stream. Ready when it has closed or is flooded.

@@ -25,7 +25,7 @@ const OVERLOADED: HeaderName = HeaderName::from_static("x-envoy-overloaded");
 /// The type of a local reply with a body.
 pub(super) static DEFAULT_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain");
 
-/// Among the extensions of a local reply: an HTTP/2 client gets `REFUSED_STREAM` in its place. The client can then retry the request,
+/// Among the extensions of a response: an HTTP/2 client gets `REFUSED_STREAM` in its place, unless an earlier attempt may have been processed. The client can then retry the request,
 /// as it would without a proxy (RFC 9113, section 8.7), also if its body was too long for the proxy's retries.
 #[derive(Clone, Copy)]
 pub(super) struct Unprocessed;
@@ -53,10 +53,7 @@ pub(crate) enum Failure {
     /// The connection closed before the request was sent.
     Unsent,
     /// The endpoint has refused the stream of the last attempt.
-    RefusedStream {
-        /// Whether all earlier attempts were safe to repeat, too.
-        is_unprocessed: bool,
-    },
+    RefusedStream,
     Reset,
     /// The connection to the endpoint has failed after the response began.
     BrokenResponse,
@@ -99,7 +96,7 @@ impl Failure {
             Self::Overflow => ResponseFlags::UPSTREAM_OVERFLOW,
             Self::Connect(_) => ResponseFlags::UPSTREAM_CONNECTION_FAILURE,
             Self::Unsent | Self::Reset | Self::BrokenResponse => ResponseFlags::UPSTREAM_CONNECTION_TERMINATION,
-            Self::RefusedStream { .. } => ResponseFlags::UPSTREAM_REMOTE_RESET,
+            Self::RefusedStream => ResponseFlags::UPSTREAM_REMOTE_RESET,
             Self::Timeout | Self::PerTryTimeout | Self::DeadlineExceeded => ResponseFlags::UPSTREAM_REQUEST_TIMEOUT,
             Self::Filter(local_reply) => local_reply.flags,
         }
@@ -140,7 +137,7 @@ impl Failure {
             Self::Connect(_) => unavailable(format!("{RESET}remote connection failure")),
             Self::Unsent | Self::Reset => unavailable(format!("{RESET}connection termination")),
             Self::BrokenResponse => unavailable("upstream connection termination".to_owned()),
-            Self::RefusedStream { .. } => unavailable(format!("{RESET}remote refused stream reset")),
+            Self::RefusedStream => unavailable(format!("{RESET}remote refused stream reset")),
             Self::Timeout | Self::PerTryTimeout | Self::DeadlineExceeded => {
                 (StatusCode::GATEWAY_TIMEOUT, Bytes::from_static(b"upstream request timeout"))
             }
@@ -180,7 +177,7 @@ impl Failure {
             Self::Connect(failure) if matches!(**failure, ConnectFailure::Timeout | ConnectFailure::Io(_)) => {
                 response.extensions_mut().insert(ServerDown);
             }
-            Self::RefusedStream { is_unprocessed: true } => {
+            Self::RefusedStream => {
                 response.extensions_mut().insert(Unprocessed);
             }
             Self::Overflow => {

@@ -7,6 +7,10 @@ use std::{
 };
 
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, header, request::Parts};
+use telemetry::{
+    ActiveRequest, Call, ClientSpans, InFlightId, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats,
+    StreamKey, TagsId, Telemetry, Trace, UploadProgress, trace_of,
+};
 use types::rate::ApiCall;
 use xds::{AuditedRules, DryRun, HttpInfo, RequestView, ResponseFlags, Route, StreamInfo, is_grpc};
 
@@ -17,13 +21,7 @@ use super::{
     limits::usage_status,
     reply::Failure,
 };
-use crate::{
-    body::{BodyStats, GrpcMessages},
-    telemetry::{
-        ActiveRequest, Call, ClientSpans, InFlightId, OpenCall, PeerLabelsId, RequestKey, RequestProtocol,
-        RequestStats, StreamKey, TagsId, Telemetry, Trace, trace_of,
-    },
-};
+use crate::body::{BodyStats, GrpcMessages};
 
 /// A client that disconnects after it has waited this long for the rest of a response has timed out.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -44,6 +42,8 @@ pub(crate) struct RequestReporter {
     /// Bytes that a tunnel received from the client.
     bytes_tunnelled: u64,
     body_stats: Option<Arc<BodyStats>>,
+    /// Whether a server may have processed one of the attempts.
+    pub(crate) may_be_processed: bool,
     complete: bool,
     /// More data is expected: the rest of a declared length, or the first message of a gRPC call with a deadline. Other
     /// streams may be idle.
@@ -95,6 +95,7 @@ impl RequestReporter {
             messages_sent: GrpcMessages::default(),
             bytes_tunnelled: 0,
             body_stats: None,
+            may_be_processed: false,
             complete: false,
             is_body_due: request.headers().keys().any(|name| name.as_str() == "grpc-timeout"),
             stalled: None,
@@ -228,7 +229,8 @@ impl RequestReporter {
         self.destination = destination;
         self.summary.route = (!route.label.is_empty()).then(|| route.label.clone());
         if self.in_flight.is_none() {
-            let active = ActiveRequest::new(self.stream_key(), self.started, self.body_stats.clone());
+            let upload = self.body_stats.clone().map(|stats| stats as Arc<dyn UploadProgress>);
+            let active = ActiveRequest::new(self.stream_key(), self.started, upload);
             let in_flight = self.telemetry().shard(self.connection.worker).request_began(active);
             self.in_flight = Some(in_flight);
         }
@@ -269,6 +271,7 @@ impl RequestReporter {
         self.flags.add(stats.flags);
         self.destination = stats.labels.unwrap_or(self.destination);
         self.client_spans = stats.spans;
+        self.may_be_processed = stats.may_be_processed;
         (self.summary.upstream, self.summary.attempts) = (stats.upstream, stats.attempts);
         for destination in stats.retried {
             self.telemetry().shard(self.connection.worker).retried(StreamKey { destination, ..self.stream_key() });

@@ -36,7 +36,7 @@ impl Tunnel {
         access: &mut RequestAuthorization,
         client: impl ByteStream,
     ) {
-        let counters = crate::telemetry::ByteCounters::default();
+        let counters = telemetry::ByteCounters::default();
         let timeouts = self.pooled.as_ref().map(PooledConnection::timeouts).unwrap_or_default();
         let relayed = access.guard(pin!(tcp::relay(shared, client, self.endpoint, timeouts, &counters, None))).await;
         if let Some(report) = &mut self.report {

@@ -14,6 +14,7 @@ use arc_swap::ArcSwap;
 use futures_util::future::OptionFuture;
 use net::{Io, Revocable, Slot, expiry};
 use tasks::PollOnWake;
+use telemetry::peer_metadata;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
@@ -36,7 +37,6 @@ use crate::{
     capture::{ApplicationState, redirected_from, respond_to_probe},
     downstream::Downstream,
     reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
-    telemetry::peer_metadata,
     worker::ProxyShared,
 };
 

@@ -6,14 +6,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use telemetry::{TagsId, TcpKey};
 use types::RateLimiter;
 use xds::{ListenerConfig, ResponseFlags, StreamInfo};
 
-use crate::{
-    downstream::Downstream,
-    telemetry::{TagsId, TcpKey},
-    worker::ProxyShared,
-};
+use crate::{downstream::Downstream, worker::ProxyShared};
 
 /// Rejections of one address that are shown within [`PERIOD`], for each listener and worker.
 const SHOWN_MAX: u64 = 5;

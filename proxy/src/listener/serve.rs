@@ -196,7 +196,7 @@ impl ActiveConnection<'_> {
             upstream_down: self.upstream_down.clone(),
             activity: self.slot.activity().clone(),
             pinned: previous.map(|previous| previous.pinned.clone()).unwrap_or_default(),
-            upstreams: previous.map(|previous| previous.upstreams.clone()).unwrap_or_default(),
+            streams: previous.map(|previous| previous.streams.clone()).unwrap_or_default(),
         })
     }
 

@@ -3,6 +3,7 @@
 use std::{io, sync::Arc};
 
 use net::ReadAhead;
+use telemetry::peer_metadata;
 use tls::{ClientAuth, SessionCache};
 use tokio::net::TcpStream;
 use tokio_rustls::{
@@ -22,7 +23,7 @@ use tokio_rustls::{
 use xds::{ClientCertificate, ClientValidation, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
-use crate::{instance_check, reauthentication, telemetry::peer_metadata, worker::ProxyShared};
+use crate::{instance_check, reauthentication, worker::ProxyShared};
 
 /// The server side of one TLS context.
 pub(super) struct TlsServer {

@@ -15,11 +15,11 @@ mod lookups;
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use resolver::Resolver;
+use telemetry::Telemetry;
 use tokio::sync::Notify;
 use xds::{Dns, EndpointConfig};
 
 use self::lookups::Lookups;
-use crate::telemetry::Telemetry;
 
 pub(crate) use self::dynamic_forward_proxy::{DynamicForwardProxy, HostFailure, reaches_own_listener};
 

@@ -15,6 +15,7 @@ use http1::BufferedSocket;
 use net::{ByteStream, Io, RelayedStream};
 use parking_lot::Mutex;
 use tasks::PollOnWake;
+use telemetry::{ByteCounters, PeerLabelsId};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
 
@@ -22,7 +23,6 @@ use self::{outage::OutageWatch, report::ConnectionReporter};
 use crate::{
     downstream::{Downstream, Instance},
     resolve::{HostFailure, reaches_own_listener},
-    telemetry::{ByteCounters, PeerLabelsId},
     upstream::{BreakerResource, ClientAddresses, Cluster, ConnectFailure, InFlightGuard, Permit},
     worker::ProxyShared,
 };

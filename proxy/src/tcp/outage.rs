@@ -12,11 +12,11 @@ use agent::sock_diag;
 use net::{ByteStream, Io};
 use parking_lot::Mutex;
 use socket2::{SockFilter, Socket};
+use telemetry::ByteCounters;
 use tokio::time::sleep;
 use xds::{Direction, Transport};
 
 use crate::{
-    telemetry::ByteCounters,
     upstream::{Endpoint, RELAY_KEEPALIVE, keep_alive},
     worker::ProxyShared,
 };

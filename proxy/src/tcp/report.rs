@@ -6,17 +6,13 @@ use std::{
     time::{Instant, SystemTime},
 };
 
+use telemetry::{
+    ByteCounters, Call, InFlightId, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId, TcpKey,
+};
 use xds::{ResponseFlags, StreamInfo, TcpConfig};
 
 use super::ConnectAttempt;
-use crate::{
-    downstream::Downstream,
-    telemetry::{
-        ByteCounters, Call, InFlightId, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId,
-        TcpKey,
-    },
-    worker::ProxyShared,
-};
+use crate::{downstream::Downstream, worker::ProxyShared};
 
 /// Collects the data of a connection and records it when dropped, so that a connection that is aborted is recorded too.
 pub(super) struct ConnectionReporter<'a> {

@@ -11,6 +11,7 @@ use std::{
 use agent::{Limits, WorkloadNetwork};
 use http1::NextHop;
 use net::http2::WindowBudget;
+use telemetry::{PeerLabelsId, Telemetry};
 use tls::Credentials;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
@@ -26,10 +27,7 @@ use super::{
     tls_origination::{self, ClientCertificates},
     tunnel,
 };
-use crate::{
-    downstream::Instance,
-    telemetry::{PeerLabelsId, Telemetry},
-};
+use crate::downstream::Instance;
 
 /// The idle timeout of connections to a secondary address. They must have closed when a floating IP moves from a dead host, some three seconds later.
 const FLOATING_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -115,6 +113,7 @@ impl Cluster {
     pub(crate) fn endpoint_of(&self, instance: &Instance) -> Option<&EndpointConfig> {
         match instance {
             Instance::Named(name) => self.local_endpoints().find(|one| one.instance_name() == **name),
+            Instance::NotListening => None,
             Instance::At(address) => {
                 let has_secondary = |one: &&EndpointConfig| one.secondary_addresses().any(|other| other == *address);
                 self.local_endpoints()

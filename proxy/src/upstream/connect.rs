@@ -11,6 +11,7 @@ use std::{
 use futures_util::FutureExt;
 use net::{Io, ReadAhead, Revocable, expiry};
 use socket2::{SockRef, Socket, TcpKeepalive};
+use telemetry::peer_metadata;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::task::AbortOnDropHandle;
@@ -27,7 +28,6 @@ use super::{
 use crate::{
     instance_check,
     reauthentication::{self, ChannelBinding, OutboundBinding, PeerCertificate, ROTATION_INTERVAL},
-    telemetry::peer_metadata,
 };
 
 /// If connecting takes longer than this, other requests prefer other endpoints.

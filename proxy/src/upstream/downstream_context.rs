@@ -9,7 +9,7 @@ use std::{
 };
 
 use http::{HeaderName, Response, StatusCode, response};
-use net::http2::ActiveUpstreams;
+use net::http2::ActiveStreams;
 use parking_lot::Mutex;
 
 use super::{ClientAddresses, DownstreamId, PinnedConnections};
@@ -24,9 +24,10 @@ pub(crate) struct DownstreamContext {
     /// Keeps the connections on which the client authenticates. Without it, such a connection is closed after its response.
     pub(crate) pinned: Option<Arc<PinnedConnections>>,
     pub(crate) interim: Option<Arc<InterimResponses>>,
+    /// Only if the request does not share an HTTP/2 connection with those of other clients.
     pub(crate) downstream_id: Option<DownstreamId>,
-    /// The connections that the client's PINGs wait for, if it speaks HTTP/2.
-    pub(crate) upstreams: Option<ActiveUpstreams>,
+    /// The open streams of the client's connection, if it speaks HTTP/2.
+    pub(crate) streams: Option<ActiveStreams>,
     /// Only if the client speaks HTTP/2 to one server.
     pub(crate) goaway: Option<Arc<GoawayRelay>>,
     /// Whether the endpoint gets a `CONNECT` request. Otherwise the connection to it is the tunnel.

@@ -15,6 +15,7 @@ use net::{
     AcceptQueue,
     http2::{WindowBudget, Windows},
 };
+use telemetry::{PeerLabelsId, Telemetry};
 use tls::{Credentials, SessionCache};
 use tokio_rustls::{
     TlsConnector,
@@ -26,7 +27,6 @@ use super::{
     ClientAddresses, connect::CertificateExpiry, outlier::OutlierState, pool::Pool,
     tls_origination::TlsOriginationError,
 };
-use crate::telemetry::{PeerLabelsId, Telemetry};
 
 /// Opens connections to an endpoint. Endpoints of a cluster share it.
 #[derive(Clone)]

@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, Method, Request, StatusCode, response};
+use http::{HeaderMap, HeaderName, Method, Request, StatusCode, request, response};
 use http_body::{Body, Frame};
 use http1::{
     BodyLength, BufferedSocket, Decoded, Decoder, HeadLimits, Malformed, NextHop, OutgoingMessage, ResponseHead,
@@ -48,6 +48,16 @@ pub(crate) struct Client {
     /// Whether it has carried a request before.
     reused: bool,
     next_hop: NextHop,
+}
+
+/// Among the extensions of a 503: the request, if it can be sent again. The 503 may mean that no server has got it.
+#[derive(Clone)]
+pub(crate) struct SentRequest(request::Parts, Bytes);
+
+impl From<SentRequest> for Request<RequestBody> {
+    fn from(SentRequest(head, body): SentRequest) -> Self {
+        Self::from_parts(head, RequestBody::Full(body))
+    }
 }
 
 /// Why there is no response.
@@ -134,22 +144,26 @@ impl Client {
         let read = read.await;
         let first = !std::mem::replace(&mut self.reused, true);
         let last_chunk = std::mem::take(&mut self.last_chunk);
+        let has_whole_body = length == BodyLength::Exact(last_chunk.len() as u64);
         match read {
-            Ok(response) => {
+            Ok(mut response) => {
                 self.has_responded_early |= self.is_uploading();
                 self.decoder = response.length.into();
                 self.keep_alive = response.keep_alive
                     && version.is_some_and(|version| http1::keeps_alive(version, &response.parts.headers));
                 self.closes_at = keep_alive_timeout(&response.parts.headers)
                     .map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
+                if response.parts.status == StatusCode::SERVICE_UNAVAILABLE && has_whole_body {
+                    response.parts.extensions.insert(SentRequest(head, last_chunk));
+                }
                 Ok(response.parts)
             }
             Err(ExchangeFailure::Io(error)) => {
                 // The endpoint may close a persistent connection at any time (RFC 9112, section 9.3.1).
                 let nothing_received = !has_interim && self.socket.input.is_empty();
                 let unsent = !self.outgoing.begun || (!first && nothing_received && head.method.is_idempotent());
-                if unsent && length == BodyLength::Exact(last_chunk.len() as u64) {
-                    return Err(ExchangeFailure::Unsent(Request::from_parts(head, RequestBody::Full(last_chunk))));
+                if unsent && has_whole_body {
+                    return Err(ExchangeFailure::Unsent(SentRequest(head, last_chunk).into()));
                 }
                 Err(ExchangeFailure::Io(error))
             }

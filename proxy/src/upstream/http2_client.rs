@@ -1,6 +1,6 @@
 //! An HTTP/2 connection to an endpoint, which the requests of many clients share.
 //!
-//! - Nothing that one client does makes either side close the connection.
+//! - Nothing that one client does makes either side close the connection while other clients use it.
 //! - The request's body is sent while the response is awaited and read, by the task that polls the response.
 
 use std::{
@@ -26,11 +26,15 @@ use http::{
 use http_body::Body;
 use net::{
     Io,
-    http2::{Cork, FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, strip_connection_headers},
+    http2::{
+        ActiveStreamGuard, ActiveStreams, Cork, FrameMeter, Incoming, Outgoing, PeerKind, PingRelay, SendBodyError,
+        TunnelStream, strip_connection_headers,
+    },
 };
+use xds::Transport;
 
 use super::{
-    GoawayRelay, InterimResponses, SendFailure, UpstreamBody,
+    DownstreamContext, GoawayRelay, InterimResponses, SendFailure, UpstreamBody,
     endpoint::{ConnectionSettings, Connector},
 };
 use crate::{
@@ -55,7 +59,9 @@ pub(super) struct Client {
     /// Requests that are in flight, or whose response was not read completely.
     unfinished: AtomicU32,
     /// Grows when the pool finds that a server has sent a graceful `GOAWAY`, and when a proxy relays one.
-    pub(super) goaways: Arc<AtomicU32>,
+    goaways: Arc<AtomicU32>,
+    /// The streams whose clients the server's PINGs wait for.
+    active: ActiveStreams,
     is_proxy: bool,
 }
 
@@ -74,7 +80,11 @@ impl Client {
     ) -> Result<(Self, impl Future<Output = Result<(), h2::Error>> + Send + use<>), h2::Error> {
         let settings = &connector.settings;
         let meter = FrameMeter::upstream(settings.h2_windows, connector.window_budget.clone());
-        let cork = Cork::new(meter.wrap(io, None));
+        let active = ActiveStreams::default();
+        // A gateway is not marked as a proxy, and would close the connection if its own PING waited.
+        let may_be_proxy = settings.is_proxy || matches!(settings.transport, Transport::Tls(_));
+        let peer = if may_be_proxy { PeerKind::Proxy } else { PeerKind::Application };
+        let cork = Cork::new(meter.wrap(io, Some(PingRelay::upstream(peer, active.clone()))));
         let (sender, mut connection) = builder(settings).handshake(cork.clone()).await?;
         poll_fn(|cx| {
             meter.begin_poll(0, |_| false);
@@ -91,6 +101,7 @@ impl Client {
             streams: Arc::default(),
             unfinished: AtomicU32::new(0),
             goaways: Arc::default(),
+            active,
             is_proxy: settings.is_proxy,
         };
         let streams = client.streams.clone();
@@ -115,6 +126,14 @@ impl Client {
             }
         };
         Ok((client, run))
+    }
+
+    /// Links a request's client to this connection, so that PING and `GOAWAY` are relayed between them.
+    pub(super) fn link(&self, downstream: &DownstreamContext) -> ActiveStreamGuard {
+        if let Some(goaway) = &downstream.goaway {
+            goaway.record(&self.goaways);
+        }
+        self.active.add(&self.meter, downstream.streams.as_ref())
     }
 
     /// Records that a response has been read completely.

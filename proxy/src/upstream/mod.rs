@@ -31,6 +31,7 @@ pub(crate) use build::{Cluster, ClusterBuilder};
 pub(crate) use connect::{ConnectFailure, RELAY_KEEPALIVE, SLOW_KEEPALIVE, keep_alive};
 pub(crate) use downstream_context::{DownstreamContext, GoawayRelay, InterimResponses};
 pub(crate) use endpoint::{Endpoint, InFlightGuard};
+pub(crate) use http1_client::SentRequest;
 pub(crate) use http2_client::H2Upload;
 pub(crate) use outlier::REFUSED_BACKOFF;
 pub(crate) use pinned::PinnedConnections;

@@ -5,8 +5,8 @@
 //! - A connection returns to the pool only after its request was sent and its response was read completely.
 //! - A connection gets no more requests well before a certificate of its handshake expires. Those in flight continue.
 //! - Requests that wait for an HTTP/2 connection share one attempt to open it, and its failure.
-//! - An HTTP/2 connection carries the uploads of one downstream connection at a time. What an endpoint does not read
-//!   uses up the connection's flow-control window, which would stall the uploads of other clients.
+//! - An HTTP/2 connection carries the exclusive streams of one downstream connection at a time. Servers balance connections over their
+//!   processes, and close the connection of a dead client. Also, an unread upload uses up the flow-control window of the whole connection.
 
 use std::{
     collections::HashMap,
@@ -20,8 +20,9 @@ use std::{
 };
 
 use http1::BufferedSocket;
-use net::{AcceptQueue, AcceptedGuard, http2::ActiveUpstreamGuard};
+use net::{AcceptQueue, AcceptedGuard, http2::ActiveStreamGuard};
 use parking_lot::Mutex;
+use telemetry::PeerLabelsId;
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard},
     time::timeout,
@@ -37,7 +38,6 @@ use super::{
     http1_client::Client,
     http2_client,
 };
-use crate::telemetry::PeerLabelsId;
 
 /// A connection to the workload that has been idle this long may be about to close: keep-alive timeouts begin at one second.
 const STALE_AFTER: Duration = Duration::from_millis(500);
@@ -51,7 +51,7 @@ pub(crate) struct Pool {
     freed: Arc<Notify>,
 }
 
-/// Identifies the downstream connection of a request with a body, where clients do not trust each other.
+/// Identifies the downstream connection of an exclusive stream: any stream of a sidecar's HTTP/2 client, and an upload at a gateway or an inbound port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct DownstreamId(usize);
 
@@ -76,7 +76,7 @@ struct PoolState {
     #[expect(clippy::vec_box, reason = "a pooled connection takes the box as it is")]
     idle: Vec<Box<Http1Connection>>,
     h2: Vec<Arc<Http2Connection>>,
-    /// Downstream connections with uploads need an upstream connection each, and connect in parallel. So do calls that name
+    /// Downstream connections with exclusive streams need an upstream connection each, and connect in parallel. So do calls that name
     /// the instance, which may fail for that.
     connect_locks: HashMap<(Option<DownstreamId>, bool), Weak<ConnectLock>>,
 }
@@ -107,8 +107,8 @@ pub(crate) struct Http2Connection {
     key: PoolKey,
     certificates: Option<CertificateExpiry>,
     served: AtomicU32,
-    /// The streams that upload a body, and the [`DownstreamId`] of their client if there are any.
-    uploads: AtomicU32,
+    /// The exclusive streams, and the [`DownstreamId`] of their client if there are any.
+    exclusive_streams: AtomicU32,
     downstream_id: AtomicUsize,
     opened: Instant,
     /// When the last request finished: milliseconds after `opened`.
@@ -139,14 +139,14 @@ impl Http2Connection {
         self.client.streams.fetch_add(1, Relaxed);
         self.served.fetch_add(1, Relaxed);
         if let Some(DownstreamId(number)) = downstream_id {
-            self.uploads.fetch_add(1, Relaxed);
+            self.exclusive_streams.fetch_add(1, Relaxed);
             self.downstream_id.store(number, Relaxed);
         }
-        Stream { connection: self.clone(), is_upload: downstream_id.is_some() }
+        Stream { connection: self.clone(), is_exclusive: downstream_id.is_some() }
     }
 
     fn downstream_id(&self) -> Option<DownstreamId> {
-        (self.uploads.load(Relaxed) > 0).then(|| DownstreamId(self.downstream_id.load(Relaxed)))
+        (self.exclusive_streams.load(Relaxed) > 0).then(|| DownstreamId(self.downstream_id.load(Relaxed)))
     }
 
     fn is_idle(&self, now: Instant, limit: Duration) -> bool {
@@ -164,7 +164,7 @@ pub(crate) enum Checkout {
 /// Guard of one stream of a shared connection.
 pub(crate) struct Stream {
     pub(crate) connection: Arc<Http2Connection>,
-    is_upload: bool,
+    is_exclusive: bool,
 }
 
 impl Drop for Stream {
@@ -172,7 +172,7 @@ impl Drop for Stream {
         let now = u64::try_from(self.connection.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.connection.last_end.store(now, Relaxed);
         self.connection.client.streams.fetch_sub(1, Relaxed);
-        self.connection.uploads.fetch_sub(self.is_upload.into(), Relaxed);
+        self.connection.exclusive_streams.fetch_sub(self.is_exclusive.into(), Relaxed);
         self.connection.freed.notify_one();
     }
 }
@@ -311,8 +311,10 @@ impl Endpoint {
             return Ok(open);
         }
         // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
-        let _pending =
-            breakers.acquire(BreakerResource::Pending, thresholds.pending).ok_or(CheckoutFailure::Overflow)?;
+        let Some(_pending) = breakers.acquire(BreakerResource::Pending, thresholds.pending) else {
+            // Sharing another client's connection is better than failing.
+            return pool.reuse(version, key, None, connector).ok_or(CheckoutFailure::Overflow);
+        };
         let arrived = Instant::now();
         // One HTTP/2 connection serves many requests, so a burst must not open one each: they queue behind one attempt.
         // HTTP/1.1 requests need a connection each, and connect in parallel.
@@ -343,7 +345,7 @@ impl Endpoint {
                 pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !connector.limits_reuse() && !has_h2());
             let permit = match breakers.acquire(BreakerResource::Connections, thresholds.connections) {
                 Some(permit) => Some(permit),
-                // At the limit, clients with uploads share connections after all, and one attempt to open them.
+                // At the limit, clients share connections after all, and one attempt to open them.
                 None if downstream_id.is_some() && connect_lock.is_some() => {
                     downstream_id = None;
                     connect_lock = Some(pool.connect_lock(None, key).lock_owned().await);
@@ -428,7 +430,7 @@ impl Endpoint {
                 key,
                 certificates: connected.certificates,
                 served: AtomicU32::new(0),
-                uploads: AtomicU32::new(0),
+                exclusive_streams: AtomicU32::new(0),
                 downstream_id: AtomicUsize::new(0),
                 opened: Instant::now(),
                 last_end: AtomicU64::new(0),
@@ -517,7 +519,7 @@ pub(crate) struct PooledConnection {
     worker: usize,
     in_flight: InFlightGuard,
     _request: Permit,
-    _active: Option<ActiveUpstreamGuard>,
+    _active: Option<ActiveStreamGuard>,
     /// Counts a connection that has become a tunnel.
     tunnel: Option<Box<(OpenConnectionGuard, TcpTimeouts)>>,
 }
@@ -528,7 +530,7 @@ impl PooledConnection {
         worker: usize,
         in_flight: InFlightGuard,
         request: Permit,
-        active: Option<ActiveUpstreamGuard>,
+        active: Option<ActiveStreamGuard>,
     ) -> Self {
         Self { held: Some(held), worker, in_flight, _request: request, _active: active, tunnel: None }
     }

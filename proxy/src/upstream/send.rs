@@ -10,8 +10,9 @@ use http::{
 use http1::Malformed;
 use net::{
     AcceptQueue, ByteStream,
-    http2::{ActiveUpstreamGuard, Incoming},
+    http2::{ActiveStreamGuard, Incoming},
 };
+use telemetry::PeerLabelsId;
 use xds::Protocol;
 
 use super::{
@@ -22,10 +23,7 @@ use super::{
     pinned::has_connection_auth,
     pool::{Checkout, CheckoutFailure, HttpVersion},
 };
-use crate::{
-    body::{BodyError, RequestBody},
-    telemetry::PeerLabelsId,
-};
+use crate::body::{BodyError, RequestBody};
 
 /// A response, and the endpoint that sends it.
 pub(crate) struct UpstreamResponse {
@@ -105,12 +103,9 @@ pub(crate) async fn send(
         let labels = held.labels();
         let address = held.address();
         let _accept_queue_watch = if reused { None } else { endpoint.watch_accept_queue() };
-        if let (Checkout::H2(stream), Some(goaway)) = (&held, &downstream.goaway) {
-            goaway.record(&stream.connection.client.goaways);
-        }
-        let active = match (&held, &downstream.upstreams) {
-            (Checkout::H2(stream), Some(upstreams)) => Some(upstreams.add(&stream.connection.client.meter)),
-            _ => None,
+        let active = match &held {
+            Checkout::H1(_) => None,
+            Checkout::H2(stream) => Some(stream.connection.client.link(downstream)),
         };
         match held.exchange(request, downstream.interim.as_deref()).await {
             Ok((parts, body)) => {
@@ -124,7 +119,7 @@ pub(crate) async fn send(
                 {
                     return Err(SendFailure::Malformed(Malformed::ContentLength));
                 }
-                let active = active.map(ActiveUpstreamGuard::responded);
+                let active = active.map(ActiveStreamGuard::responded);
                 let mut pooled = PooledConnection::new(held, worker, in_flight, permit, active);
                 let switched = (is_tunnel || parts.status == StatusCode::SWITCHING_PROTOCOLS)
                     .then(|| pooled.take_socket())

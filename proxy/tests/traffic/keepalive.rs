@@ -1,13 +1,16 @@
-//! A client's HTTP/2 keepalive covers the server behind both sidecars.
+//! The HTTP/2 keepalive of a client or a server covers its peer behind both sidecars.
 
 use std::{future::poll_fn, net::SocketAddr, pin::pin, time::Duration};
 
-use h2::Ping;
-use tempfile::tempdir;
+use bytes::Bytes;
+use h2::{Ping, PingPong, SendStream};
+use http::Response;
+use tempfile::{TempDir, tempdir};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
-    sync::watch,
+    sync::{mpsc, watch},
+    task::JoinSet,
     time::{sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -23,7 +26,7 @@ use crate::{
 };
 
 const SERVER: &str = "spiffe://cluster.local/ns/default/sa/server";
-/// The client's timeout for a ping.
+/// An application's timeout for a ping.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Forwards one connection to `server`, except while it is `stopped`, as by SIGSTOP.
@@ -46,13 +49,8 @@ async fn stoppable(server: SocketAddr, mut stopped: watch::Receiver<bool>) -> (S
     (address, AbortOnDropHandle::new(task))
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_ping_is_not_acknowledged_while_the_server_is_stopped() {
-    let mesh = Mesh::start();
-    let dir = tempdir().unwrap();
-    let app = streaming_app().await;
-    let (stop, stopped) = watch::channel(false);
-    let (address, _link) = stoppable(app.address, stopped).await;
+/// The sidecars of a client and of the server at `address`, and the address that the client calls.
+async fn sidecars(mesh: &Mesh, dir: &TempDir, address: SocketAddr) -> ([Proxy; 2], SocketAddr) {
     let outbound = free_port();
     let inbound = free_port();
     mesh.state.put_for("server", "local", &h2_cluster("local"));
@@ -63,23 +61,73 @@ async fn a_ping_is_not_acknowledged_while_the_server_is_stopped() {
     mesh.state.put_for("client", "remote", &mesh_assignment("remote", &[local(inbound)]));
     mesh.state.put_for("client", "out", &table("out", vec![route_to("remote")]));
     mesh.state.put_for("client", "outbound", &http_listener("outbound", outbound, &manager("out")));
-    let _server_sidecar = Proxy::ready(mesh.config("server", &dir)).await;
-    let _client_sidecar = Proxy::ready(mesh.config("client", &dir)).await;
-    let mut client = H2Client::new(Box::new(TcpStream::connect(local(outbound)).await.unwrap())).await;
-    let mut call = client.call("/").await;
-    call.assert_echoes().await;
+    let server = Proxy::ready(mesh.config("server", dir)).await;
+    let client = Proxy::ready(mesh.config("client", dir)).await;
+    ([server, client], local(outbound))
+}
 
+/// Stops the peer until a ping has timed out. Only the sender of that ping would close the connection, so it is acknowledged afterwards.
+async fn assert_detects(pings: &mut PingPong, stop: &watch::Sender<bool>) {
     stop.send_replace(true);
     let detected = async {
-        while let Ok(pong) = timeout(KEEPALIVE_TIMEOUT, client.pings.ping(Ping::opaque())).await {
+        while let Ok(pong) = timeout(KEEPALIVE_TIMEOUT, pings.ping(Ping::opaque())).await {
             pong.unwrap();
             sleep(Duration::from_millis(200)).await;
         }
     };
     timeout(TEST_TIMEOUT, detected).await.expect("a ping times out");
-
-    // Only the client's own timeout closes the connection.
     stop.send_replace(false);
-    timeout(TEST_TIMEOUT, poll_fn(|cx| client.pings.poll_pong(cx))).await.expect("the acknowledgement").unwrap();
+    timeout(TEST_TIMEOUT, poll_fn(|cx| pings.poll_pong(cx))).await.expect("the acknowledgement").unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ping_is_not_acknowledged_while_the_server_is_stopped() {
+    let (mesh, dir) = (Mesh::start(), tempdir().unwrap());
+    let app = streaming_app().await;
+    let (stop, stopped) = watch::channel(false);
+    let (address, _link) = stoppable(app.address, stopped).await;
+    let (_sidecars, outbound) = sidecars(&mesh, &dir, address).await;
+    let mut client = H2Client::new(Box::new(TcpStream::connect(outbound).await.unwrap())).await;
+    let mut call = client.call("/").await;
     call.assert_echoes().await;
+
+    assert_detects(&mut client.pings, &stop).await;
+    call.assert_echoes().await;
+}
+
+/// Begins the response to the first request of a connection, and hands it over with the connection's pings.
+async fn serve_one_call(socket: TcpStream, accepted: mpsc::UnboundedSender<(PingPong, SendStream<Bytes>)>) {
+    let mut connection = h2::server::handshake(socket).await.unwrap();
+    let (_request, mut respond) = connection.accept().await.unwrap().unwrap();
+    let response = respond.send_response(Response::new(()), false).unwrap();
+    accepted.send((connection.ping_pong().unwrap(), response)).unwrap();
+    assert!(!matches!(connection.accept().await, Some(Ok(_))), "two clients share a connection");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_servers_ping_is_not_acknowledged_while_its_client_is_stopped() {
+    let (mesh, dir) = (Mesh::start(), tempdir().unwrap());
+    let listener = TcpListener::bind(local(0)).await.unwrap();
+    let (_sidecars, outbound) = sidecars(&mesh, &dir, listener.local_addr().unwrap()).await;
+    let (accepted, mut opened) = mpsc::unbounded_channel();
+    let _server = AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut connections = JoinSet::new();
+        loop {
+            connections.spawn(serve_one_call(listener.accept().await.unwrap().0, accepted.clone()));
+        }
+    }));
+    let (stop, stopped) = watch::channel(false);
+    let (address, _link) = stoppable(outbound, stopped).await;
+    let client = H2Client::new(Box::new(TcpStream::connect(address).await.unwrap())).await;
+    let mut call = client.call("/").await;
+    let (mut pings, mut response) = opened.recv().await.unwrap();
+    // Another process of the same workload has its own connection, and does not hide the first one.
+    let other_client = H2Client::new(Box::new(TcpStream::connect(outbound).await.unwrap())).await;
+    let _other_call = other_client.call("/").await;
+    let (mut other_pings, _other_response) = opened.recv().await.unwrap();
+
+    assert_detects(&mut pings, &stop).await;
+    timeout(TEST_TIMEOUT, other_pings.ping(Ping::opaque())).await.expect("the acknowledgement").unwrap();
+    response.send_data("still open".into(), false).unwrap();
+    assert_eq!(timeout(TEST_TIMEOUT, call.response.data()).await.unwrap().unwrap().unwrap(), "still open");
 }

@@ -7,6 +7,11 @@ use super::{
     transparency::two_hosts,
 };
 
+/// The Python that has `grpcio`.
+fn grpc_python() -> String {
+    format!("{}/.cache/meshstore/venv/streams/bin/python", std::env::var("HOME").unwrap())
+}
+
 /// Sends a second request on its connection once it has the file `crashed`, and then connects again.
 const KEEP_ALIVE_CLIENT: &str = "import http.client, os, time
 connection = http.client.HTTPConnection('one.web', 8080)
@@ -89,7 +94,7 @@ while True:
 #[tokio::test(flavor = "multi_thread")]
 async fn grpc_with_deadlines_and_keepalive_leaves_an_instance_that_hangs() {
     let Some(mut host) = Host::new(User::Root) else { return };
-    let python = format!("{}/.cache/meshstore/venv/streams/bin/python", std::env::var("HOME").unwrap());
+    let python = grpc_python();
     host.write("pair.py", GRPC);
     host.start("server", "meshstore server");
     for (name, port) in [("one", 7001), ("two", 7002)] {
@@ -131,10 +136,76 @@ print('three connections')
 #[tokio::test(flavor = "multi_thread")]
 async fn the_goaway_of_an_instance_reaches_its_client() {
     let Some(mut host) = Host::new(User::Root) else { return };
-    let python = format!("{}/.cache/meshstore/venv/streams/bin/python", std::env::var("HOME").unwrap());
+    let python = grpc_python();
     host.write("aging.py", AGING);
     host.start("server", "meshstore server");
     host.serve("aging", &format!("--port 7001 -- {python} aging.py serve")).await;
     host.start("client", &format!("meshstore run --service shop -- {python} aging.py"));
     host.printed("client", "three connections").await;
+}
+
+/// With a name, a server of gRPC and HTTP/1.1 that closes both ports once it has the file `stop`, and keeps running.
+/// Otherwise three clients: of the service by both protocols, and of its instances.
+const SELF_STOPPING: &str = "import grpc, http.client, http.server, os, sys, threading, time
+from concurrent.futures import ThreadPoolExecutor
+if sys.argv[1:]:
+    name = sys.argv[1].encode()
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(200)
+            self.send_header('Content-Length', len(name))
+            self.end_headers()
+            self.wfile.write(name)
+        def log_message(*_):
+            pass
+    web = http.server.ThreadingHTTPServer(('', 8080), Handler)
+    threading.Thread(target=web.serve_forever).start()
+    handler = grpc.method_handlers_generic_handler('Test', {'Call': grpc.unary_unary_rpc_method_handler(lambda *_: name)})
+    server = grpc.server(ThreadPoolExecutor(), [handler])
+    server.add_insecure_port('0.0.0.0:7001')
+    server.start()
+    while not os.path.exists('stop'):
+        time.sleep(0.05)
+    server.stop(60)
+    web.shutdown()
+    web.server_close()
+    time.sleep(600)
+def rpc(target):
+    method = grpc.insecure_channel(target, [('grpc.lb_policy_name', 'round_robin')]).unary_unary('/Test/Call')
+    return lambda: method(b'', wait_for_ready=True)
+def get():
+    connection.request('GET', '/')
+    response = connection.getresponse()
+    assert response.status == 200, response.status
+    return response.read()
+connection = http.client.HTTPConnection('web', 8080)
+def use(call):
+    seen = set()
+    while len(seen) < 2:
+        seen.add(call())
+    balanced.wait()
+    in_a_row = 0
+    while in_a_row < 200:
+        in_a_row = in_a_row + 1 if call() == b'two' else 0
+balanced = threading.Barrier(3, lambda: print('balanced', flush=True))
+list(ThreadPoolExecutor(3).map(use, [get, rpc('web:7001'), rpc('ipv4:10.0.0.1:7001,10.0.0.2:7001')]))
+print('no call has failed')
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_call_fails_when_a_server_closes_its_port_by_itself() {
+    let Some([mut first, mut second]) = two_hosts(User::Root).await else { return };
+    let python = grpc_python();
+    for (host, name) in [(&mut first, "one"), (&mut second, "two")] {
+        host.write("pair.py", SELF_STOPPING);
+        let command = format!("meshstore run --service web --name {name} --port 7001 --port 8080 -- {python} pair.py");
+        host.start(name, &format!("{command} {name}"));
+    }
+    for name in ["one", "two"] {
+        first.registered(name).await;
+    }
+    second.start("client", &format!("meshstore run --service shop -- {python} pair.py"));
+    second.printed("client", "balanced").await;
+    first.write("stop", "");
+    second.printed("client", "no call has failed").await;
 }

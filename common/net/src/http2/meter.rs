@@ -50,6 +50,7 @@ const TOKENS_PER_DATA_FRAME: f64 = 20.0;
 pub struct FrameMeter(Arc<Mutex<Counters>>);
 
 /// A [`FrameMeter`] that does not keep its share of the [`WindowBudget`] after its connection has closed.
+#[derive(Clone)]
 pub(super) struct WeakFrameMeter(Weak<Mutex<Counters>>);
 
 impl WeakFrameMeter {
@@ -191,7 +192,7 @@ impl FrameMeter {
         false
     }
 
-    /// Whether the server behind an open connection has left a probe of a [`PingRelay`] without a response for `limit`.
+    /// Whether the application behind an open connection has left a probe of a [`PingRelay`] without a response for `limit`.
     pub fn is_hanging(&self, limit: Duration) -> bool {
         let counters = self.0.lock();
         !counters.is_closed && counters.probed.is_some_and(|probed| probed.elapsed() > limit)
@@ -368,7 +369,10 @@ impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
         ready!(Pin::new(&mut this.io).poll_read(cx, buffer))?;
         counters.count_received(&buffer.filled()[before..]);
         if let Some(relay) = this.relay.as_mut().filter(|_| buffer.filled().len() > before) {
-            relay.hold(buffer, before, counters.data_sent);
+            let data_sent = counters.data_sent;
+            // The relay locks the meters of other connections.
+            drop(counters);
+            relay.hold(buffer, before, data_sent);
             // An empty read would mean EOF.
             if buffer.filled().len() == before {
                 cx.waker().wake_by_ref();

@@ -1,7 +1,10 @@
 //! The innermost layer: chooses an endpoint and sends the request.
 
+use std::mem;
+
 use http::{HeaderName, HeaderValue, Response, StatusCode, header::UPGRADE};
 use http1::OriginCloses;
+use telemetry::peer_metadata;
 use xds::Transport;
 
 use super::Handler;
@@ -12,8 +15,9 @@ use crate::{
         reply::{Failure, NO_RESPONSE, NoResponse, ServerDown, WORKLOAD_CLOSED},
         response_body::ResponseBody,
     },
-    telemetry::peer_metadata,
-    upstream::{BreakerResource, LoadBalancerContext, REFUSED_BACKOFF, SendFailure, UpstreamResponse, send},
+    upstream::{
+        BreakerResource, LoadBalancerContext, REFUSED_BACKOFF, SendFailure, SentRequest, UpstreamResponse, send,
+    },
     websocket::mark_upgrade,
 };
 
@@ -58,6 +62,8 @@ impl Handler for Balance {
         if let Some(spans) = &mut exchange.stats.spans {
             spans.begin(request.headers_mut(), endpoint.address);
         }
+        // It stays set if this attempt is abandoned.
+        let was_processed = mem::replace(&mut exchange.stats.may_be_processed, true);
         match send(&cluster, &endpoint, exchange.worker, request, permit, &exchange.downstream).await {
             Ok(mut sent) => {
                 exchange.stats.labels = Some(sent.labels);
@@ -66,10 +72,13 @@ impl Handler for Balance {
                 if let Some(spans) = &mut exchange.stats.spans {
                     spans.end(Ok(sent.response.status().as_u16()));
                 }
+                let request = sent.response.extensions_mut().remove::<SentRequest>();
                 if sent.response.headers_mut().remove(WORKLOAD_CLOSED).is_some() {
                     endpoint.health.mark_unreachable(REFUSED_BACKOFF);
                     if endpoint.connector.settings.is_proxy {
                         sent.response.extensions_mut().insert(ServerDown);
+                        exchange.request = request.map(Into::into);
+                        exchange.stats.may_be_processed = was_processed;
                     }
                 }
                 if sent.response.status() == StatusCode::SERVICE_UNAVAILABLE
@@ -84,6 +93,9 @@ impl Handler for Balance {
                 respond(exchange, sent)
             }
             Err(failure) => {
+                if !matches!(failure, SendFailure::Malformed(_) | SendFailure::Reset(_)) {
+                    exchange.stats.may_be_processed = was_processed;
+                }
                 let failure = keep_unsent(exchange, failure);
                 if let Some(spans) = &mut exchange.stats.spans {
                     spans.end(Err(failure.reason()));
@@ -119,7 +131,7 @@ fn keep_unsent(exchange: &mut Exchange, failure: SendFailure) -> Failure {
         SendFailure::Overflow(request) => (Some(request), Failure::Overflow),
         SendFailure::Connect(request, failure) => (Some(request), Failure::Connect(failure)),
         SendFailure::Unsent(request) => (Some(request), Failure::Unsent),
-        SendFailure::Refused => (None, Failure::RefusedStream { is_unprocessed: true }),
+        SendFailure::Refused => (None, Failure::RefusedStream),
         SendFailure::Malformed(error) => {
             tracing::debug!(%error, "the endpoint's response is malformed");
             (None, Failure::BadResponse)

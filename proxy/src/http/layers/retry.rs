@@ -9,7 +9,7 @@ use super::Handler;
 use crate::{
     http::{
         exchange::{Exchange, Outcome, head_of},
-        reply::Failure,
+        reply::{Failure, ServerDown},
     },
     upstream::Permit,
 };
@@ -29,15 +29,9 @@ impl<S: Handler> Handler for WithRetry<S> {
             exchange.buffer_body();
         }
         let mut retrying: Option<Permit> = None;
-        let mut may_be_processed = false;
         for retry in 1.. {
             let saved_head = exchange.request.as_ref().filter(|_| replay).map(head_of);
-            let mut outcome = self.0.handle(exchange).await;
-            match &mut outcome {
-                Err(Failure::RefusedStream { is_unprocessed }) => *is_unprocessed = !may_be_processed,
-                Err(Failure::Connect(_) | Failure::Unsent) => {}
-                _ => may_be_processed = true,
-            }
+            let outcome = self.0.handle(exchange).await;
             if !should_retry(&policy, &outcome) {
                 return outcome;
             }
@@ -72,10 +66,12 @@ fn should_retry(policy: &RetryPolicy, outcome: &Outcome) -> bool {
     match outcome {
         // Retries at each hop of a routing loop would multiply.
         Ok(response) if response.status() == StatusCode::LOOP_DETECTED => false,
+        // The endpoint's sidecar could not connect to its workload.
+        Ok(response) if on.connect_failure && response.extensions().get::<ServerDown>().is_some() => true,
         Ok(response) => policy.retries_response(response.status(), response.headers()),
         Err(Failure::Connect(_)) => any_error || on.reset || on.reset_before_request || on.connect_failure,
         Err(Failure::Unsent) => any_error || on.reset || on.reset_before_request,
-        Err(Failure::RefusedStream { .. }) => any_error || on.reset || on.refused_stream,
+        Err(Failure::RefusedStream) => any_error || on.reset || on.refused_stream,
         Err(Failure::Reset | Failure::BadResponse | Failure::PerTryTimeout) => any_error || on.reset,
         Err(_) => false,
     }

@@ -24,11 +24,11 @@ pub(crate) struct ExportQueue<T> {
 }
 
 impl<T> ExportQueue<T> {
-    pub(super) fn new(max: usize, size: fn(&T) -> usize) -> Self {
+    pub(crate) fn new(max: usize, size: fn(&T) -> usize) -> Self {
         Self { waiting: Mutex::default(), max, size, filled: Notify::new(), dropped: Counter::default() }
     }
 
-    pub(super) fn push(&self, item: T) {
+    pub(crate) fn push(&self, item: T) {
         let mut waiting = self.waiting.lock();
         if waiting.len() >= self.max {
             return self.dropped.add();
@@ -40,7 +40,7 @@ impl<T> ExportQueue<T> {
     }
 
     /// Waits for items and returns the oldest, as many as fit into a message.
-    pub(super) async fn next(&self) -> Vec<T> {
+    pub(crate) async fn next(&self) -> Vec<T> {
         loop {
             let taken = self.take();
             if !taken.is_empty() {
@@ -66,12 +66,12 @@ impl<T> ExportQueue<T> {
     }
 
     /// The items that were dropped so far.
-    pub(super) fn dropped(&self) -> u64 {
+    pub(crate) fn dropped(&self) -> u64 {
         self.dropped.get()
     }
 
     /// Counts items that could not be sent.
-    pub(super) fn count_dropped(&self, items: usize) {
+    pub(crate) fn count_dropped(&self, items: usize) {
         self.dropped.inc_by(items as u64);
     }
 }

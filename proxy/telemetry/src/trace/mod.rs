@@ -24,12 +24,13 @@ const CLIENT_TRACE_ID: &str = "x-client-trace-id";
 
 /// The sampled trace of one request.
 #[derive(Debug)]
-pub(crate) struct Trace {
-    pub(crate) id: u128,
+pub struct Trace {
+    /// The trace ID.
+    pub id: u128,
     /// The parent span of the request; 0 for a root span.
     parent: u64,
     /// The server span. `None`: there are only client spans.
-    pub(crate) server_span_id: Option<u64>,
+    pub server_span_id: Option<u64>,
     /// The vendor-specific `tracestate`.
     state: String,
     has_client_spans: bool,
@@ -38,7 +39,7 @@ pub(crate) struct Trace {
 
 impl Trace {
     /// Continues or starts the trace of a request, and injects the trace context. `None`: it is not sampled.
-    pub(crate) fn begin(config: &HttpConfig, headers: &mut HeaderMap) -> Option<Self> {
+    pub fn begin(config: &HttpConfig, headers: &mut HeaderMap) -> Option<Self> {
         let tracing = config.tracing.as_ref()?;
         let incoming = ExtractedContext::extract(headers);
         let is_sampled = incoming.sampled.unwrap_or_else(|| tracing.samples(headers.contains_key(CLIENT_TRACE_ID)));
@@ -70,7 +71,7 @@ impl Trace {
     }
 
     /// The client spans of this request.
-    pub(crate) fn client_spans(&self) -> Option<ClientSpans> {
+    pub fn client_spans(&self) -> Option<ClientSpans> {
         let trace = self.id;
         let propagates = self.propagates;
         self.has_client_spans.then(|| ClientSpans { trace, propagates, spans: Vec::new() })
@@ -90,7 +91,7 @@ fn span_kinds(tracing: &Tracing, config: &HttpConfig) -> (bool, bool) {
 
 impl Telemetry {
     /// Queues the spans of a request that has completed.
-    pub(crate) fn trace(
+    pub fn trace(
         &self,
         tracing: &Tracing,
         stream_info: &StreamInfo,
@@ -105,13 +106,13 @@ impl Telemetry {
 }
 
 /// The trace that the headers name, sampled or not, and the parent span of the request.
-pub(crate) fn trace_of(headers: &HeaderMap) -> Option<(u128, u64)> {
+pub fn trace_of(headers: &HeaderMap) -> Option<(u128, u64)> {
     ExtractedContext::extract(headers).context.map(|context| (context.trace, context.span))
 }
 
 /// The client spans of one request.
 #[derive(Debug)]
-pub(crate) struct ClientSpans {
+pub struct ClientSpans {
     trace: u128,
     propagates: bool,
     spans: Vec<ClientSpan>,
@@ -130,7 +131,8 @@ pub(crate) struct ClientSpan {
 }
 
 impl ClientSpans {
-    pub(crate) fn begin(&mut self, headers: &mut HeaderMap, endpoint: SocketAddr) {
+    /// Begins the span of an attempt, and writes its context into the request's `headers` if that is propagated.
+    pub fn begin(&mut self, headers: &mut HeaderMap, endpoint: SocketAddr) {
         let id = context::new_id();
         if self.propagates {
             SpanContext { trace: self.trace, span: id }.inject(headers);
@@ -140,7 +142,7 @@ impl ClientSpans {
     }
 
     /// Records the outcome of the last one.
-    pub(crate) fn end(&mut self, outcome: Result<u16, String>) {
+    pub fn end(&mut self, outcome: Result<u16, String>) {
         if let Some(span) = self.spans.last_mut() {
             (span.end_time, span.outcome) = (Some(SystemTime::now()), outcome);
         }

@@ -15,62 +15,86 @@ use xds::{Direction, ResponseFlags};
 
 use super::{PeerLabelsId, TagsId};
 
-pub(crate) use proxy_stats::ProxyStats;
-pub(crate) use shard::{ActiveRequest, InFlightId, Shard};
+pub use proxy_stats::ProxyStats;
+pub use shard::{ActiveRequest, InFlightId, Shard, UploadProgress};
 
 /// The properties by which requests are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct RequestKey {
-    pub(crate) direction: Direction,
-    pub(crate) source: PeerLabelsId,
-    pub(crate) destination: PeerLabelsId,
-    pub(crate) protocol: RequestProtocol,
-    pub(crate) status: u16,
-    pub(crate) grpc_status: Option<u32>,
-    pub(crate) flags: ResponseFlags,
-    pub(crate) tags: TagsId,
-    pub(crate) is_denied: bool,
+pub struct RequestKey {
+    /// Decides the label `reporter`.
+    pub direction: Direction,
+    /// The `source_*` labels.
+    pub source: PeerLabelsId,
+    /// The `destination_*` labels.
+    pub destination: PeerLabelsId,
+    /// The label `request_protocol`.
+    pub protocol: RequestProtocol,
+    /// The label `response_code`.
+    pub status: u16,
+    /// The label `grpc_response_status`.
+    pub grpc_status: Option<u32>,
+    /// The label `response_flags`.
+    pub flags: ResponseFlags,
+    /// The labels that a `Telemetry` resource adds.
+    pub tags: TagsId,
+    /// Whether a policy has denied it.
+    pub is_denied: bool,
     /// The IDs of its route and of its gRPC method, which the shard sets. Only reports have them.
-    pub(crate) routes: [u32; 2],
+    pub routes: [u32; 2],
 }
 
 /// The properties by which requests are counted before they complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct StreamKey {
-    pub(crate) direction: Direction,
-    pub(crate) source: PeerLabelsId,
-    pub(crate) destination: PeerLabelsId,
-    pub(crate) tags: TagsId,
+pub struct StreamKey {
+    /// Decides the label `reporter`.
+    pub direction: Direction,
+    /// The `source_*` labels.
+    pub source: PeerLabelsId,
+    /// The `destination_*` labels.
+    pub destination: PeerLabelsId,
+    /// The labels that a `Telemetry` resource adds.
+    pub tags: TagsId,
 }
 
+/// The label `request_protocol`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum RequestProtocol {
+pub enum RequestProtocol {
+    /// Any version of HTTP.
     Http,
+    /// gRPC, by its content type.
     Grpc,
 }
 
 /// The properties by which TCP connections are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct TcpKey {
-    pub(crate) direction: Direction,
-    pub(crate) source: PeerLabelsId,
-    pub(crate) destination: PeerLabelsId,
-    pub(crate) flags: ResponseFlags,
-    pub(crate) tags: TagsId,
-    pub(crate) is_denied: bool,
+pub struct TcpKey {
+    /// Decides the label `reporter`.
+    pub direction: Direction,
+    /// The `source_*` labels.
+    pub source: PeerLabelsId,
+    /// The `destination_*` labels.
+    pub destination: PeerLabelsId,
+    /// The label `response_flags`.
+    pub flags: ResponseFlags,
+    /// The labels that a `Telemetry` resource adds.
+    pub tags: TagsId,
+    /// Whether a policy has denied it.
+    pub is_denied: bool,
 }
 
 /// What is measured of one request.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct RequestStats {
-    pub(crate) duration: Duration,
+pub struct RequestStats {
+    /// From the start of the request to the end of the response.
+    pub duration: Duration,
     /// Bytes of the request's body.
-    pub(crate) received: u64,
+    pub received: u64,
     /// Bytes of the response's body.
-    pub(crate) sent: u64,
-    /// Messages of gRPC in both directions.
-    pub(crate) request_messages: u64,
-    pub(crate) response_messages: u64,
+    pub sent: u64,
+    /// gRPC messages of the request.
+    pub request_messages: u64,
+    /// gRPC messages of the response.
+    pub response_messages: u64,
 }
 
 #[derive(Clone, Default)]

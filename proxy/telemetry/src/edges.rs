@@ -11,30 +11,30 @@ use super::{PeerLabelsId, Telemetry};
 
 /// An edge, by the IDs of its labels.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(super) struct EdgeKey {
-    pub(super) direction: Direction,
-    pub(super) source: PeerLabelsId,
-    pub(super) destination: PeerLabelsId,
+pub(crate) struct EdgeKey {
+    pub(crate) direction: Direction,
+    pub(crate) source: PeerLabelsId,
+    pub(crate) destination: PeerLabelsId,
     /// A route, or a gRPC method.
-    pub(super) route: Option<Arc<str>>,
+    pub(crate) route: Option<Arc<str>>,
 }
 
 impl EdgeKey {
-    pub(super) fn new(direction: Direction, source: PeerLabelsId, destination: PeerLabelsId) -> Self {
+    pub(crate) fn new(direction: Direction, source: PeerLabelsId, destination: PeerLabelsId) -> Self {
         Self { direction, source, destination, route: None }
     }
 }
 
 /// The edges of one report.
 #[derive(Default)]
-pub(super) struct Edges(HashMap<EdgeKey, (Traffic, Vec<Responses>)>);
+pub(crate) struct Edges(HashMap<EdgeKey, (Traffic, Vec<Responses>)>);
 
 impl Edges {
-    pub(super) fn traffic(&mut self, key: EdgeKey) -> &mut Traffic {
+    pub(crate) fn traffic(&mut self, key: EdgeKey) -> &mut Traffic {
         &mut self.0.entry(key).or_default().0
     }
 
-    pub(super) fn add(&mut self, key: EdgeKey, traffic: &Traffic, responses: Responses) {
+    pub(crate) fn add(&mut self, key: EdgeKey, traffic: &Traffic, responses: Responses) {
         let edge = self.0.entry(key).or_default();
         edge.0.add(traffic);
         edge.1.push(responses);
@@ -43,7 +43,7 @@ impl Edges {
 
 impl Telemetry {
     /// The edges with traffic since the last call, or with active requests or connections.
-    pub(crate) fn traffic_since_last(&self) -> Vec<ReportedEdge> {
+    pub fn traffic_since_last(&self) -> Vec<ReportedEdge> {
         let mut edges = Edges::default();
         for shard in &self.shards {
             shard.lock().report(&mut edges, Instant::now());
@@ -52,7 +52,7 @@ impl Telemetry {
     }
 
     /// The peer metadata of the proxy's own workload.
-    pub(crate) fn local_workload(&self) -> TrafficPeer {
+    pub fn local_workload(&self) -> TrafficPeer {
         let own = &self.own;
         traffic_peer(&PeerLabels {
             workload: own.workload.clone(),
@@ -78,7 +78,7 @@ impl Telemetry {
 }
 
 /// The peer metadata of a workload. The service account is that of its certificate.
-pub(super) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
+pub(crate) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
     let workload = &labels.workload;
     let spiffe_id = types::SpiffeId::parse(&labels.principal).ok();
     let service_account = spiffe_id.as_ref().and_then(|id| id.service_account());
@@ -100,7 +100,7 @@ mod tests {
     use xds::{ResponseFlags, Service, Workload};
 
     use super::*;
-    use crate::telemetry::{LocalWorkload, RequestKey, RequestProtocol, RequestStats, TagsId, TcpKey};
+    use crate::{LocalWorkload, RequestKey, RequestProtocol, RequestStats, TagsId, TcpKey};
     use agent::Config;
 
     fn orders() -> PeerLabels {

@@ -8,24 +8,26 @@ use super::Telemetry;
 
 /// This proxy's own workload.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LocalWorkload {
-    pub(crate) workload: Workload,
-    pub(crate) principal: String,
+pub struct LocalWorkload {
+    /// Its names and labels.
+    pub workload: Workload,
+    /// Its SPIFFE ID.
+    pub principal: String,
 }
 
 impl Telemetry {
     /// The interned ID of a peer's labels. Called for each connection and cluster, not for each request.
-    pub(crate) fn peer_labels(&self, labels: PeerLabels) -> PeerLabelsId {
+    pub fn peer_labels(&self, labels: PeerLabels) -> PeerLabelsId {
         self.peers.lock().intern(labels).map_or(PeerLabelsId::UNKNOWN, PeerLabelsId)
     }
 
     /// The labels with this ID.
-    pub(super) fn peer(&self, id: PeerLabelsId) -> Arc<PeerLabels> {
+    pub(crate) fn peer(&self, id: PeerLabelsId) -> Arc<PeerLabels> {
         self.peers.lock().get(id.0)
     }
 
     /// The source and the destination of a request. One of them is this proxy's workload.
-    pub(crate) fn source_and_destination(
+    pub fn source_and_destination(
         &self,
         direction: Direction,
         source: PeerLabelsId,
@@ -48,9 +50,9 @@ impl Telemetry {
 
 /// The interned ID of a [`PeerLabels`]. The default is [`Self::UNKNOWN`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct PeerLabelsId(u32);
+pub struct PeerLabelsId(u32);
 
 impl PeerLabelsId {
     /// Nothing is known about the peer.
-    pub(crate) const UNKNOWN: Self = Self(0);
+    pub const UNKNOWN: Self = Self(0);
 }

@@ -4,7 +4,7 @@ use types::istio_labels::{self, UNKNOWN, or_unknown};
 use xds::{Direction, Labels, PeerLabels, Workload};
 
 use super::{RequestKey, RequestProtocol, StreamKey, TcpKey};
-use crate::telemetry::{PeerLabelsId, Telemetry};
+use crate::{PeerLabelsId, Telemetry};
 
 impl Telemetry {
     pub(super) fn request_labels(&self, key: RequestKey) -> Labels {

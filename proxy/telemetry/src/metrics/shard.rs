@@ -17,12 +17,9 @@ use xds::{Direction, ResponseFlags};
 
 use super::{RequestCounts, RequestKey, RequestProtocol, RequestStats, StreamCounts, StreamKey, TcpCounts, TcpKey};
 use crate::{
-    body::BodyStats,
-    telemetry::{
-        ByteCounters, PeerLabelsId,
-        edges::{EdgeKey, Edges},
-        label_table::LabelTable,
-    },
+    ByteCounters, PeerLabelsId,
+    edges::{EdgeKey, Edges},
+    label_table::LabelTable,
 };
 
 /// The cardinality limit of one worker. Beyond it, source and destination are `unknown`.
@@ -40,21 +37,31 @@ const SLOWEST_REPORTS: u32 = 60;
 
 /// An open request or connection of a shard.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct InFlightId(usize);
+pub struct InFlightId(usize);
+
+/// How far the body of a request in flight has arrived.
+pub trait UploadProgress: Send + Sync {
+    /// The gRPC messages that have begun.
+    fn messages(&self) -> u64;
+
+    /// Whether the request is stalled by its client, and not by the endpoint.
+    fn awaits_client(&self) -> bool;
+}
 
 /// A request in flight.
-pub(crate) struct ActiveRequest {
+pub struct ActiveRequest {
     key: StreamKey,
     /// Since when the proxy has waited for the head of the response, or for more of its body.
     waiting_since: Option<Instant>,
-    body: Option<Arc<BodyStats>>,
+    body: Option<Arc<dyn UploadProgress>>,
     response_messages: u64,
     /// The messages of the request and of the response that are counted already.
     counted: [u64; 2],
 }
 
 impl ActiveRequest {
-    pub(crate) fn new(key: StreamKey, started: Instant, body: Option<Arc<BodyStats>>) -> Self {
+    /// A request that has waited for its response since it `started`.
+    pub fn new(key: StreamKey, started: Instant, body: Option<Arc<dyn UploadProgress>>) -> Self {
         Self { key, waiting_since: Some(started), body, response_messages: 0, counted: [0; 2] }
     }
 
@@ -98,7 +105,7 @@ impl<C> Entry<C> {
 }
 
 /// The counts of one worker.
-pub(crate) struct Shard {
+pub struct Shard {
     pub(super) requests: HashMap<RequestKey, Entry<RequestCounts>>,
     pub(super) streams: HashMap<StreamKey, Entry<StreamCounts>>,
     pub(super) connections: HashMap<TcpKey, Entry<TcpCounts>>,
@@ -139,12 +146,13 @@ fn tcp(all: &mut HashMap<TcpKey, Entry<TcpCounts>>, key: TcpKey) -> &mut Entry<T
 }
 
 impl Shard {
-    pub(crate) fn request_began(&mut self, request: ActiveRequest) -> InFlightId {
+    /// Counts a request as active, until [`Self::request`] completes it.
+    pub fn request_began(&mut self, request: ActiveRequest) -> InFlightId {
         InFlightId(self.active.insert(request))
     }
 
     /// An attempt goes to this endpoint.
-    pub(crate) fn attempt_began(&mut self, open: InFlightId, destination: PeerLabelsId) {
+    pub fn attempt_began(&mut self, open: InFlightId, destination: PeerLabelsId) {
         if let Some(request) = self.active.get_mut(open.0) {
             request.key.destination = destination;
         }
@@ -152,7 +160,7 @@ impl Shard {
 
     /// The response has begun. `messages`: those of a gRPC response so far. `stalled`: since when more of it is
     /// expected.
-    pub(crate) fn response_began(
+    pub fn response_began(
         &mut self,
         open: InFlightId,
         key: StreamKey,
@@ -166,13 +174,13 @@ impl Shard {
     }
 
     /// Counts an attempt that has failed, and is retried.
-    pub(crate) fn retried(&mut self, key: StreamKey) {
+    pub fn retried(&mut self, key: StreamKey) {
         stream(&mut self.streams, key).retried += 1;
     }
 
     /// Counts a request that has completed. `routes`: the label of its route and the path of its gRPC method, each
     /// perhaps empty. Returns whether the flight recorder should get it.
-    pub(crate) fn request(
+    pub fn request(
         &mut self,
         open: Option<InFlightId>,
         mut key: RequestKey,
@@ -211,13 +219,14 @@ impl Shard {
         is_slowest || (!is_plain_success && entry.records_failure())
     }
 
-    pub(crate) fn tcp_opened(&mut self, key: TcpKey, bytes: Arc<ByteCounters>) -> InFlightId {
+    /// Counts a connection, and its `bytes` until it closes.
+    pub fn tcp_opened(&mut self, key: TcpKey, bytes: Arc<ByteCounters>) -> InFlightId {
         tcp(&mut self.connections, key).counts.opened += 1;
         InFlightId(self.open.insert(OpenConnection { key, bytes, counted: (0, 0) }))
     }
 
     /// `is_reset`: by the server, in place of a response. Returns whether the flight recorder should get the connection.
-    pub(crate) fn tcp_closed(&mut self, open: InFlightId, is_reset: bool) -> bool {
+    pub fn tcp_closed(&mut self, open: InFlightId, is_reset: bool) -> bool {
         let Some(mut connection) = self.open.try_remove(open.0) else { return false };
         let entry = tcp(&mut self.connections, connection.key);
         connection.count_bytes(&mut entry.counts);
@@ -227,7 +236,7 @@ impl Shard {
     }
 
     /// Counts a connection that was closed immediately. Returns whether the flight recorder should get it.
-    pub(crate) fn tcp_denied(&mut self, key: TcpKey) -> bool {
+    pub fn tcp_denied(&mut self, key: TcpKey) -> bool {
         let entry = tcp(&mut self.connections, key);
         entry.counts.opened += 1;
         entry.counts.closed += 1;
@@ -251,7 +260,7 @@ impl Shard {
     }
 
     /// Adds what has happened since the last report, and what is open now.
-    pub(in crate::telemetry) fn report(&mut self, edges: &mut Edges, now: Instant) {
+    pub(crate) fn report(&mut self, edges: &mut Edges, now: Instant) {
         self.count_open();
         self.reports = (self.reports + 1) % SLOWEST_REPORTS;
         self.report_requests(edges);

@@ -3,7 +3,7 @@
 use std::{borrow::Borrow, collections::HashMap, hash::Hash, sync::Arc};
 
 /// Label sets with their IDs. Equal ones share an ID.
-pub(super) struct LabelTable<T: ?Sized> {
+pub(crate) struct LabelTable<T: ?Sized> {
     ids: HashMap<Arc<T>, u32>,
     all: Vec<Arc<T>>,
     max: usize,
@@ -11,19 +11,19 @@ pub(super) struct LabelTable<T: ?Sized> {
 
 impl<T: Eq + Hash + ?Sized> LabelTable<T> {
     /// A table with a first set, whose ID is 0.
-    pub(super) fn new(first: impl Into<Arc<T>>, max: usize) -> Self {
+    pub(crate) fn new(first: impl Into<Arc<T>>, max: usize) -> Self {
         let first = first.into();
         Self { ids: HashMap::from([(first.clone(), 0)]), all: vec![first], max }
     }
 
     /// `None` if the table is full.
-    pub(super) fn intern(&mut self, labels: impl Borrow<T> + Into<Arc<T>>) -> Option<u32> {
+    pub(crate) fn intern(&mut self, labels: impl Borrow<T> + Into<Arc<T>>) -> Option<u32> {
         let has_capacity = self.all.len() < self.max;
         self.ids.get::<T>(labels.borrow()).copied().or_else(|| has_capacity.then(|| self.intern_unbounded(labels)))
     }
 
     /// For the few sets that must have an ID.
-    pub(super) fn intern_unbounded(&mut self, labels: impl Into<Arc<T>>) -> u32 {
+    pub(crate) fn intern_unbounded(&mut self, labels: impl Into<Arc<T>>) -> u32 {
         let labels = labels.into();
         if let Some(id) = self.ids.get(&labels) {
             return *id;
@@ -34,7 +34,7 @@ impl<T: Eq + Hash + ?Sized> LabelTable<T> {
         id
     }
 
-    pub(super) fn get(&self, id: u32) -> Arc<T> {
+    pub(crate) fn get(&self, id: u32) -> Arc<T> {
         self.all.get(id as usize).unwrap_or(&self.all[0]).clone()
     }
 }

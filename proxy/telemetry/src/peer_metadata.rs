@@ -21,10 +21,10 @@ static METADATA_ID: HeaderName = HeaderName::from_static("x-envoy-peer-metadata-
 /// Longest header that is parsed, bytes.
 const BYTES_MAX: usize = 8 << 10;
 /// The ALPN protocol of a connection that begins with the metadata.
-pub(crate) const ALPN: &[u8] = b"meshstore-peer-metadata/1";
+pub const ALPN: &[u8] = b"meshstore-peer-metadata/1";
 
 /// Writes the length in two bytes, and the metadata.
-pub(crate) async fn send(stream: &mut (impl AsyncWrite + Unpin), metadata: &HeaderValue) -> io::Result<()> {
+pub async fn send(stream: &mut (impl AsyncWrite + Unpin), metadata: &HeaderValue) -> io::Result<()> {
     let metadata = Some(metadata.as_bytes()).filter(|bytes| bytes.len() <= BYTES_MAX).unwrap_or_default();
     let length = u16::try_from(metadata.len()).unwrap_or_default();
     stream.write_all(&[&length.to_be_bytes(), metadata].concat()).await?;
@@ -32,7 +32,7 @@ pub(crate) async fn send(stream: &mut (impl AsyncWrite + Unpin), metadata: &Head
 }
 
 /// Reads what [`send`] has written, and nothing more.
-pub(crate) async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<HeaderValue>> {
+pub async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<HeaderValue>> {
     let length = usize::from(stream.read_u16().await?);
     if length > BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer metadata is too long"));
@@ -43,7 +43,7 @@ pub(crate) async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result
 }
 
 /// Removes the header from a request and returns it.
-pub(crate) fn take(headers: &mut HeaderMap) -> Option<HeaderValue> {
+pub fn take(headers: &mut HeaderMap) -> Option<HeaderValue> {
     // Cheaper than hashing two long names that most requests lack.
     headers.keys().find(|name| **name == METADATA || **name == METADATA_ID)?;
     headers.remove(&METADATA_ID);
@@ -51,12 +51,12 @@ pub(crate) fn take(headers: &mut HeaderMap) -> Option<HeaderValue> {
 }
 
 /// Sets the header.
-pub(crate) fn set(headers: &mut HeaderMap, metadata: HeaderValue) {
+pub fn set(headers: &mut HeaderMap, metadata: HeaderValue) {
     headers.insert(&METADATA, metadata);
 }
 
 /// The header for a workload.
-pub(super) fn encode(workload: &Workload) -> Option<HeaderValue> {
+pub(crate) fn encode(workload: &Workload) -> Option<HeaderValue> {
     let text = |text: &str| Value { kind: Some(Kind::StringValue(text.to_owned())) };
     let fields = |pairs: &[(&str, &str)]| {
         let pairs = pairs.iter().filter(|(_, value)| !value.is_empty());
@@ -75,7 +75,7 @@ pub(super) fn encode(workload: &Workload) -> Option<HeaderValue> {
 }
 
 /// The workload that a header names.
-pub(super) fn decode(metadata: &HeaderValue) -> Option<Workload> {
+pub(crate) fn decode(metadata: &HeaderValue) -> Option<Workload> {
     let bytes = STANDARD.decode(Some(metadata.as_bytes()).filter(|text| text.len() <= BYTES_MAX)?).ok()?;
     let message = Struct::decode(&*bytes).ok()?;
     let labels = match message.fields.get("LABELS").and_then(|value| value.kind.as_ref()) {

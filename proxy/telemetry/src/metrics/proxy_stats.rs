@@ -5,23 +5,31 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use agent::IssuanceCounters;
 use types::prometheus::Exposition;
 
-use crate::telemetry::{Counter, SharedFlag, Telemetry};
+use crate::{Counter, SharedFlag, Telemetry};
 
 /// Counters and flags of the proxy itself. All workers share them.
 #[derive(Debug, Default)]
-pub(crate) struct ProxyStats {
-    pub(crate) xds_accepted: Counter,
-    pub(crate) xds_rejected: Counter,
-    pub(crate) xds_connected: SharedFlag,
-    pub(crate) issuance: Arc<IssuanceCounters>,
-    pub(crate) dns_failures: Counter,
+pub struct ProxyStats {
+    /// xDS resources that were accepted.
+    pub xds_accepted: Counter,
+    /// xDS resources that were rejected (NACK).
+    pub xds_rejected: Counter,
+    /// Whether the proxy is connected to the control plane.
+    pub xds_connected: SharedFlag,
+    /// The requests for certificates and JWT-SVIDs.
+    pub issuance: Arc<IssuanceCounters>,
+    /// DNS lookups that returned no address.
+    pub dns_failures: Counter,
     /// Requests and connections that `AUDIT` policies match.
-    pub(crate) audited: Counter,
-    /// These four count the checks of external authorization services that have a cache.
-    pub(crate) authz_proxy_hits: Counter,
-    pub(crate) authz_control_plane_hits: Counter,
-    pub(crate) authz_misses: Counter,
-    pub(crate) authz_masked_failures: Counter,
+    pub audited: Counter,
+    /// `ext_authz` checks that this proxy's cache has answered.
+    pub authz_proxy_hits: Counter,
+    /// Those that the control plane's cache has answered.
+    pub authz_control_plane_hits: Counter,
+    /// Those that neither cache has answered.
+    pub authz_misses: Counter,
+    /// Failed checks for which a stale cached response was used.
+    pub authz_masked_failures: Counter,
 }
 
 impl Telemetry {

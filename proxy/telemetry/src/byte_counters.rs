@@ -12,7 +12,7 @@ use tokio::{
 use tokio_util::io::InspectReader;
 
 /// The bytes that passed a connection, and the time of the last one.
-pub(crate) struct ByteCounters {
+pub struct ByteCounters {
     epoch: Instant,
     from_client: AtomicU64,
     from_endpoint: AtomicU64,
@@ -29,12 +29,12 @@ impl Default for ByteCounters {
 
 impl ByteCounters {
     /// Bytes from the client, and bytes from the endpoint.
-    pub(crate) fn bytes(&self) -> (u64, u64) {
+    pub fn bytes(&self) -> (u64, u64) {
         (self.from_client.load(Relaxed), self.from_endpoint.load(Relaxed))
     }
 
     /// Waits until no byte has passed for `limit`.
-    pub(crate) async fn idle(&self, limit: Duration) {
+    pub async fn idle(&self, limit: Duration) {
         loop {
             let deadline = self.epoch + Duration::from_millis(self.last.load(Relaxed)) + limit;
             if deadline <= Instant::now() {
@@ -45,7 +45,7 @@ impl ByteCounters {
     }
 
     /// Both sides of the connection, which count the bytes that are read from them.
-    pub(crate) fn wrap(
+    pub fn wrap(
         &self,
         client: impl AsyncRead + AsyncWrite + Unpin,
         endpoint: impl AsyncRead + AsyncWrite + Unpin,

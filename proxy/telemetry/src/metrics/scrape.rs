@@ -6,7 +6,7 @@ use types::prometheus::Exposition;
 use xds::{Labels, Metric};
 
 use super::{Counts, Histogram, RequestCounts, StreamCounts, TcpCounts};
-use crate::telemetry::{Telemetry, tags::Tags};
+use crate::{Telemetry, tags::Tags};
 
 /// Counts by their labels.
 struct Series<C> {
@@ -45,7 +45,7 @@ impl<C: Counts> Series<C> {
 
 impl Telemetry {
     /// All metrics, in the format of `exposition`.
-    pub(crate) fn render(&self, mut exposition: Exposition) -> String {
+    pub fn render(&self, mut exposition: Exposition) -> String {
         let mut requests = Vec::new();
         let mut streams = Vec::new();
         let mut connections = Vec::new();
@@ -165,7 +165,7 @@ mod tests {
     use xds::{Direction, ResponseFlags};
 
     use super::*;
-    use crate::telemetry::{LocalWorkload, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId};
+    use crate::{LocalWorkload, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId};
     use agent::Config;
 
     fn telemetry() -> Arc<Telemetry> {

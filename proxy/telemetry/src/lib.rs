@@ -19,7 +19,7 @@ mod export_queue;
 mod label_table;
 mod metrics;
 mod peer_labels;
-pub(crate) mod peer_metadata;
+pub mod peer_metadata;
 mod requests;
 mod tags;
 mod taps;
@@ -46,22 +46,23 @@ use tokio::sync::Notify;
 use xds::{LogConfig, LogSink, PeerLabels, SpanTarget, StreamInfo, Workload};
 
 use self::{
-    access_log::LogFiles, dns_failures::DnsFailures, export_queue::ExportQueue, label_table::LabelTable,
-    metrics::Shard, tags::Tags, taps::Taps,
+    access_log::LogFiles, dns_failures::DnsFailures, export_queue::ExportQueue, label_table::LabelTable, tags::Tags,
+    taps::Taps,
 };
 
-pub(crate) use byte_counters::ByteCounters;
-pub(crate) use calls::{Call, CallTable, OpenCall};
-pub(crate) use dns_failures::DnsFailure;
-pub(crate) use metrics::{
-    ActiveRequest, InFlightId, ProxyStats, RequestKey, RequestProtocol, RequestStats, StreamKey, TcpKey,
+pub use byte_counters::ByteCounters;
+pub use calls::{Call, CallTable, OpenCall};
+pub use dns_failures::DnsFailure;
+pub use metrics::{
+    ActiveRequest, InFlightId, ProxyStats, RequestKey, RequestProtocol, RequestStats, Shard, StreamKey, TcpKey,
+    UploadProgress,
 };
-pub(crate) use peer_labels::{LocalWorkload, PeerLabelsId};
-pub(crate) use tags::TagsId;
-pub(crate) use trace::{ClientSpans, Trace, trace_of};
+pub use peer_labels::{LocalWorkload, PeerLabelsId};
+pub use tags::TagsId;
+pub use trace::{ClientSpans, Trace, trace_of};
 
 /// The telemetry of all workers.
-pub(crate) struct Telemetry {
+pub struct Telemetry {
     own: LocalWorkload,
     /// The metadata exchange header of this proxy's workload.
     own_metadata: Option<HeaderValue>,
@@ -69,7 +70,7 @@ pub(crate) struct Telemetry {
     tags: Mutex<LabelTable<Tags>>,
     shards: Box<[Mutex<Shard>]>,
     /// By worker.
-    pub(crate) calls: Box<[CallTable]>,
+    pub calls: Box<[CallTable]>,
     logs: LogFiles,
     taps: Taps,
     /// For the control plane.
@@ -77,19 +78,23 @@ pub(crate) struct Telemetry {
     /// For the control plane.
     spans: ExportQueue<(Arc<SpanTarget>, Span)>,
 
-    pub(crate) dns_failures: DnsFailures,
+    /// The DNS names that did not resolve at the last lookup.
+    pub dns_failures: DnsFailures,
     /// For the flight recorder, until the next report.
     recorded: Mutex<Vec<AccessLogEntry>>,
-    pub(crate) problems: Problems,
-    pub(crate) proxy_stats: Arc<ProxyStats>,
+    /// What is wrong with this proxy, for its reports.
+    pub problems: Problems,
+    /// The metrics of the proxy itself.
+    pub proxy_stats: Arc<ProxyStats>,
     /// The state of its tasks is a part of the metrics, of readiness and of the reports.
-    pub(crate) supervisor: Supervisor,
+    pub supervisor: Supervisor,
     /// A port of this host refused a connection, perhaps the workload's.
-    pub(crate) refused_locally: Arc<Notify>,
+    pub refused_locally: Arc<Notify>,
 }
 
 impl Telemetry {
-    pub(crate) fn new(own: LocalWorkload, config: &Config) -> io::Result<Self> {
+    /// Opens the access logs, and fails if one cannot be opened.
+    pub fn new(own: LocalWorkload, config: &Config) -> io::Result<Self> {
         let limits = &config.limits;
         Ok(Self {
             own_metadata: peer_metadata::encode(&own.workload),
@@ -111,17 +116,18 @@ impl Telemetry {
         })
     }
 
-    pub(crate) fn workers(&self) -> usize {
+    /// The number of workers, each of which has a shard.
+    pub fn workers(&self) -> usize {
         self.shards.len()
     }
 
     /// The metadata exchange header of this proxy's workload.
-    pub(crate) fn own_metadata(&self) -> Option<&HeaderValue> {
+    pub fn own_metadata(&self) -> Option<&HeaderValue> {
         self.own_metadata.as_ref()
     }
 
     /// The labels of a client with the workload from its peer metadata. `None` if the client is unauthenticated.
-    pub(crate) fn labels_from_metadata(&self, client: PeerLabelsId, metadata: &HeaderValue) -> Option<PeerLabelsId> {
+    pub fn labels_from_metadata(&self, client: PeerLabelsId, metadata: &HeaderValue) -> Option<PeerLabelsId> {
         let mut labels = PeerLabels::clone(&self.peer(client));
         let workload = peer_metadata::decode(metadata).filter(|_| labels.mutual_tls)?;
         let namespace = std::mem::take(&mut labels.workload.namespace);
@@ -130,24 +136,24 @@ impl Telemetry {
     }
 
     /// The counts of a worker.
-    pub(crate) fn shard(&self, worker: usize) -> MutexGuard<'_, Shard> {
+    pub fn shard(&self, worker: usize) -> MutexGuard<'_, Shard> {
         self.shards[worker].lock()
     }
 
     /// The distinct calls since the last report, and the number of calls that were not recorded.
-    pub(crate) fn calls_since_last(&self) -> (Vec<ReportedCall>, u64) {
+    pub fn calls_since_last(&self) -> (Vec<ReportedCall>, u64) {
         let mut calls = Vec::new();
         let dropped = self.calls.iter().map(|table| table.report(&mut calls)).sum();
         (calls, dropped)
     }
 
     /// Whether requests are recorded although their listener has no log.
-    pub(crate) fn records_all_requests(&self) -> bool {
+    pub fn records_all_requests(&self) -> bool {
         self.logs.has_default_log() || self.taps.is_active()
     }
 
     /// Logs a request or connection that has completed, in its listener's logs and for open taps.
-    pub(crate) fn log(&self, stream_info: &StreamInfo, logs: &[LogConfig]) {
+    pub fn log(&self, stream_info: &StreamInfo, logs: &[LogConfig]) {
         self.logs.write_default_log(stream_info);
         let mut backends = Vec::new();
         for log in logs.iter().filter(|log| log.accepts(stream_info)) {
@@ -164,10 +170,11 @@ impl Telemetry {
 
 /// A counter that all workers share, for rare events.
 #[derive(Debug, Default)]
-pub(crate) struct Counter(AtomicU64);
+pub struct Counter(AtomicU64);
 
 impl Counter {
-    pub(crate) fn add(&self) {
+    /// Counts one event.
+    pub fn add(&self) {
         self.0.fetch_add(1, Relaxed);
     }
 
@@ -175,21 +182,24 @@ impl Counter {
         self.0.fetch_add(count, Relaxed);
     }
 
-    pub(crate) fn get(&self) -> u64 {
+    /// The events since the proxy has started.
+    pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
 
 /// A flag that all threads share.
 #[derive(Debug, Default)]
-pub(crate) struct SharedFlag(AtomicBool);
+pub struct SharedFlag(AtomicBool);
 
 impl SharedFlag {
-    pub(crate) fn set(&self, on: bool) {
+    /// Sets or clears it.
+    pub fn set(&self, on: bool) {
         self.0.store(on, Relaxed);
     }
 
-    pub(crate) fn get(&self) -> bool {
+    /// Whether it is set.
+    pub fn get(&self) -> bool {
         self.0.load(Relaxed)
     }
 }

@@ -25,21 +25,24 @@ const IDLE_REPORTS_MAX: u32 = 10;
 
 /// A request or a connection.
 #[derive(Clone, Copy)]
-pub(crate) struct Call<'a> {
-    pub(crate) direction: Direction,
-    pub(crate) info: &'a ConnectionInfo,
+pub struct Call<'a> {
+    /// Whether the workload is its caller or its callee.
+    pub direction: Direction,
+    /// The client's connection.
+    pub info: &'a ConnectionInfo,
     /// `HOST:PORT` of a captured connection's original destination.
-    pub(crate) destination: Option<&'a str>,
-    pub(crate) cluster: &'a str,
+    pub destination: Option<&'a str>,
+    /// The xDS cluster that it was routed to.
+    pub cluster: &'a str,
     /// `None` for TCP.
-    pub(crate) request: Option<RequestView<'a>>,
+    pub request: Option<RequestView<'a>>,
     /// The proxy has denied it, or has no route.
-    pub(crate) is_rejected: bool,
+    pub is_rejected: bool,
 }
 
 /// The slot of a call that is open. Pass it to [`CallTable::end`].
 #[derive(Debug)]
-pub(crate) struct OpenCall(usize);
+pub struct OpenCall(usize);
 
 #[derive(Default)]
 struct Slot {
@@ -62,7 +65,7 @@ struct CallDescriptions {
 }
 
 /// The calls of one worker.
-pub(crate) struct CallTable {
+pub struct CallTable {
     hasher: RandomState,
     slots: Box<[Slot]>,
     /// Keys change only under this lock.
@@ -79,7 +82,7 @@ impl Default for CallTable {
 
 impl CallTable {
     /// Counts a call. `None` if the table is full.
-    pub(crate) fn begin(&self, call: Call<'_>) -> Option<OpenCall> {
+    pub fn begin(&self, call: Call<'_>) -> Option<OpenCall> {
         let Call { info, destination, .. } = call;
         let mut hasher = self.hasher.build_hasher();
         (call.direction, &info.peer_identity, info.tls, call.cluster, call.is_rejected).hash(&mut hasher);
@@ -101,7 +104,7 @@ impl CallTable {
     }
 
     /// Records that the call has completed, if there is one.
-    pub(crate) fn end(&self, call: &mut Option<OpenCall>) {
+    pub fn end(&self, call: &mut Option<OpenCall>) {
         if let Some(OpenCall(at)) = call.take() {
             self.slots[at].open.fetch_sub(1, Relaxed);
         }
@@ -137,7 +140,7 @@ impl CallTable {
     }
 
     /// Adds the calls since the last report, and those that are open. Returns the number of calls that found no slot.
-    pub(super) fn report(&self, calls: &mut Vec<ReportedCall>) -> u64 {
+    pub(crate) fn report(&self, calls: &mut Vec<ReportedCall>) -> u64 {
         let CallDescriptions { by_slot, edge_sizes } = &mut *self.descriptions.lock();
         by_slot.retain(|at, description| {
             let slot = &self.slots[*at];

@@ -21,7 +21,7 @@ use tonic::{
 use xds::SpanTarget;
 
 use super::span::Attributes;
-use crate::telemetry::Telemetry;
+use crate::Telemetry;
 
 /// Timeout of one call.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Telemetry {
     /// Exports spans as they arrive.
-    pub(crate) async fn send_spans(&self, mut connections: ServerConnections) {
+    pub async fn send_spans(&self, mut connections: ServerConnections) {
         loop {
             let mut by_target = HashMap::<Arc<SpanTarget>, Vec<Span>>::new();
             for (target, span) in self.spans.next().await {

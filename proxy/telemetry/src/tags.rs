@@ -8,18 +8,18 @@ use super::Telemetry;
 
 /// A listener's metric overrides, with the values that a request has for its labels.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Tags {
-    pub(super) overrides: Arc<MetricOverrides>,
-    pub(super) values: Vec<String>,
+pub(crate) struct Tags {
+    pub(crate) overrides: Arc<MetricOverrides>,
+    pub(crate) values: Vec<String>,
 }
 
 /// The interned ID of a [`Tags`]. By default, metrics are unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct TagsId(u32);
+pub struct TagsId(u32);
 
 impl Telemetry {
     /// The labels that a listener adds to metrics. `stream_info`: the request, if they depend on it.
-    pub(crate) fn tags(&self, overrides: &Arc<MetricOverrides>, stream_info: Option<&StreamInfo>) -> TagsId {
+    pub fn tags(&self, overrides: &Arc<MetricOverrides>, stream_info: Option<&StreamInfo>) -> TagsId {
         let values =
             stream_info.map_or_else(|| overrides.unknown_values(), |stream_info| overrides.values(stream_info));
         let mut tags = self.tags.lock();
@@ -29,7 +29,7 @@ impl Telemetry {
         TagsId(id.unwrap_or_else(|| tags.intern_unbounded(unknown())))
     }
 
-    pub(super) fn tags_with(&self, id: TagsId) -> Option<Arc<Tags>> {
+    pub(crate) fn tags_with(&self, id: TagsId) -> Option<Arc<Tags>> {
         (id != TagsId::default()).then(|| self.tags.lock().get(id.0))
     }
 }

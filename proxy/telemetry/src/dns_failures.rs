@@ -9,28 +9,28 @@ use super::Telemetry;
 
 /// The names that do not resolve now.
 #[derive(Debug, Default)]
-pub(crate) struct DnsFailures(Mutex<Slab<Unresolved>>);
+pub struct DnsFailures(Mutex<Slab<Unresolved>>);
 
 /// A name that does not resolve, as the admin server shows it.
 #[derive(Clone, Debug)]
-pub(crate) struct Unresolved {
-    pub(crate) cluster: Arc<str>,
-    pub(crate) name: Arc<str>,
-    pub(crate) reason: String,
+pub struct Unresolved {
+    pub cluster: Arc<str>,
+    pub name: Arc<str>,
+    pub reason: String,
 }
 
 impl DnsFailures {
-    pub(crate) fn list(&self) -> Vec<Unresolved> {
+    pub fn list(&self) -> Vec<Unresolved> {
         self.0.lock().iter().map(|(_, unresolved)| unresolved.clone()).collect()
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.0.lock().len()
     }
 }
 
 /// The failures of one name of one cluster. The first failure and the recovery are logged as such.
-pub(crate) struct DnsFailure {
+pub struct DnsFailure {
     telemetry: Arc<Telemetry>,
     cluster: Arc<str>,
     name: Arc<str>,
@@ -40,14 +40,14 @@ pub(crate) struct DnsFailure {
 
 impl Telemetry {
     /// Records the lookups of one name.
-    pub(crate) fn dns_failure(self: &Arc<Self>, cluster: &Arc<str>, name: &Arc<str>) -> DnsFailure {
+    pub fn dns_failure(self: &Arc<Self>, cluster: &Arc<str>, name: &Arc<str>) -> DnsFailure {
         DnsFailure { telemetry: self.clone(), cluster: cluster.clone(), name: name.clone(), key: None }
     }
 }
 
 impl DnsFailure {
     /// Records a lookup without an address.
-    pub(crate) fn failed(&mut self, reason: &str) {
+    pub fn failed(&mut self, reason: &str) {
         self.telemetry.proxy_stats.dns_failures.add();
         let cluster = self.cluster.clone();
         let name = self.name.clone();
@@ -62,7 +62,7 @@ impl DnsFailure {
     }
 
     /// Records a lookup with an address.
-    pub(crate) fn recovered(&mut self) {
+    pub fn recovered(&mut self) {
         if self.clear() {
             tracing::info!(cluster = %self.cluster, name = %self.name, "DNS name resolves again");
         }

@@ -22,7 +22,7 @@ const RECORDED_MAX: usize = 100;
 
 impl Telemetry {
     /// Streams access log entries to the control plane, and receives its tap configuration.
-    pub(crate) async fn send_entries(self: &Arc<Self>, config: &Config, mut connections: ServerConnections) {
+    pub async fn send_entries(self: &Arc<Self>, config: &Config, mut connections: ServerConnections) {
         loop {
             let connection = connections.next().await;
             let node = node(config, config.advertise_address(connection.address)).id;
@@ -56,7 +56,7 @@ impl Telemetry {
     }
 
     /// Keeps a request or connection for the flight recorder.
-    pub(crate) fn record(&self, stream_info: &StreamInfo) {
+    pub fn record(&self, stream_info: &StreamInfo) {
         let mut entry = log_entry(stream_info);
         entry.redact();
         for text in [&mut entry.method, &mut entry.authority, &mut entry.path, &mut entry.request_id] {
@@ -71,12 +71,12 @@ impl Telemetry {
     }
 
     /// The entries for the flight recorder since the last call.
-    pub(crate) fn recorded_since_last(&self) -> Vec<AccessLogEntry> {
+    pub fn recorded_since_last(&self) -> Vec<AccessLogEntry> {
         std::mem::take(&mut self.recorded.lock())
     }
 
     /// Queues an access log entry for those backends, and for open taps.
-    pub(super) fn send(&self, stream_info: &StreamInfo, backends: Vec<String>) {
+    pub(crate) fn send(&self, stream_info: &StreamInfo, backends: Vec<String>) {
         let mut entry = log_entry(stream_info);
         let is_tapped = self.taps.is_active().then(|| self.taps.should_send(&entry)).flatten();
         if is_tapped == Some(false) {

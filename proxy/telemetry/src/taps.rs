@@ -10,7 +10,7 @@ use proto::mesh::{AccessLogEntry, TapConfig, TapFilter};
 
 /// The last tap configuration from the control plane. Without one, a request costs one read of a flag.
 #[derive(Default)]
-pub(super) struct Taps {
+pub(crate) struct Taps {
     is_active: AtomicBool,
     config: Mutex<ActiveTaps>,
 }
@@ -25,11 +25,11 @@ struct ActiveTaps {
 }
 
 impl Taps {
-    pub(super) fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.is_active.load(Relaxed)
     }
 
-    pub(super) fn set(&self, config: TapConfig) {
+    pub(crate) fn set(&self, config: TapConfig) {
         let TapConfig { filters, rate_max } = config;
         let is_active = !filters.is_empty() && rate_max > 0;
         *self.config.lock() = ActiveTaps { filters, rate_max, ..ActiveTaps::default() };
@@ -37,7 +37,7 @@ impl Taps {
     }
 
     /// Whether an access log entry is sent: `None` if no filter matches, `Some(false)` if it is rate-limited.
-    pub(super) fn should_send(&self, entry: &AccessLogEntry) -> Option<bool> {
+    pub(crate) fn should_send(&self, entry: &AccessLogEntry) -> Option<bool> {
         let mut config = self.config.lock();
         if !config.filters.iter().any(|filter| filter.matches(entry)) {
             return None;

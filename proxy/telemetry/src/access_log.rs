@@ -98,7 +98,7 @@ impl<'a> AccessLine<'a> {
 }
 
 /// The files to which logs go.
-pub(super) struct LogFiles {
+pub(crate) struct LogFiles {
     /// The default log, from the command line.
     default_log: Option<Writer>,
     /// The log files that the configuration names. `None`: the file cannot be opened.
@@ -111,7 +111,7 @@ pub(super) struct LogFiles {
 
 impl LogFiles {
     /// Opens the default log.
-    pub(super) fn open(config: &Config) -> io::Result<Self> {
+    pub(crate) fn open(config: &Config) -> io::Result<Self> {
         let mut files = Self {
             default_log: None,
             named: Mutex::default(),
@@ -138,12 +138,12 @@ impl LogFiles {
         Ok(Writer { _stop: stop.drop_guard(), lines, dropped: self.dropped.clone() })
     }
 
-    pub(super) fn has_default_log(&self) -> bool {
+    pub(crate) fn has_default_log(&self) -> bool {
         self.default_log.is_some()
     }
 
     /// Writes an entry to the default log.
-    pub(super) fn write_default_log(&self, stream_info: &StreamInfo) {
+    pub(crate) fn write_default_log(&self, stream_info: &StreamInfo) {
         let (Some(writer), Some(http)) = (&self.default_log, &stream_info.http) else { return };
         if let Ok(mut line) = serde_json::to_vec(&AccessLine::new(stream_info, http)) {
             line.push(b'\n');
@@ -152,7 +152,7 @@ impl LogFiles {
     }
 
     /// Writes a line to a file that the configuration names. The first line opens it.
-    pub(super) fn write(&self, path: &Arc<str>, line: Vec<u8>) {
+    pub(crate) fn write(&self, path: &Arc<str>, line: Vec<u8>) {
         let mut named = self.named.lock();
         if !named.contains_key(path) {
             if named.len() >= self.files_max {
@@ -176,7 +176,7 @@ impl LogFiles {
         writer.inspect_err(|error| tracing::warn!(path, %error, "cannot open an access log: its lines are lost")).ok()
     }
 
-    pub(super) fn dropped(&self) -> u64 {
+    pub(crate) fn dropped(&self) -> u64 {
         self.dropped.get()
     }
 }
