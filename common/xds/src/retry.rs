@@ -105,7 +105,8 @@ impl RetryPolicy {
     pub fn needs_replay(&self, protocol: Protocol, version: Version) -> bool {
         let is_http1 = protocol == Protocol::Http1 || (protocol == Protocol::Downstream && version != Version::HTTP_2);
         let only_unsent = RetryOn {
-            connect_failure: self.on.connect_failure,
+            // A sidecar reports its own connect failure in a response. Only an HTTP/1.1 connection still has the request then.
+            connect_failure: self.on.connect_failure && is_http1,
             reset_before_request: self.on.reset_before_request,
             // HTTP/1.1 has no streams that could be refused.
             refused_stream: self.on.refused_stream && is_http1,

@@ -347,6 +347,22 @@ impl ClientCloses {
     }
 }
 
+/// The extension of the first request on a client's connection, which a server's closing of idle connections cannot fail. Between
+/// sidecars it is a connection option of its own, as for [`OriginCloses`].
+#[derive(Clone, Copy, Debug)]
+pub struct NewConnection;
+
+impl NewConnection {
+    pub(crate) const OPTION: &str = "meshstore-new-connection";
+
+    /// Reads it from a request as received. `is_first`: on the connection that it has arrived on. An idempotent request has none,
+    /// since it can be sent again.
+    pub fn of(head: &request::Parts, is_first: bool) -> Option<Self> {
+        let is_new = || is_first || has_connection_option(&head.headers, Self::OPTION);
+        (!head.method.is_idempotent() && is_new()).then_some(Self)
+    }
+}
+
 /// What can be parsed of a malformed request, for the access log: its method and target.
 pub fn request_line(input: &[u8]) -> (String, String) {
     const SHOWN_MAX: usize = 1 << 10;

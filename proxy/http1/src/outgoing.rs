@@ -19,7 +19,7 @@ use tokio::io::AsyncWrite;
 
 use super::{
     framing::BodyLength,
-    head::{ClientCloses, HTTP_10_OPTION, OriginCloses},
+    head::{ClientCloses, HTTP_10_OPTION, NewConnection, OriginCloses},
     preserved_case::{OriginalHead, PreservedCase},
 };
 use net::Io;
@@ -96,7 +96,8 @@ impl OutgoingMessage {
             NextHop::Proxy => [closes.then_some(ClientCloses::OPTION), is_http_10.then_some(HTTP_10_OPTION)],
             NextHop::TlsOrigin => [None, None],
         };
-        for option in options.into_iter().flatten() {
+        let is_new = next_hop == NextHop::Proxy && head.extensions.get::<NewConnection>().is_some();
+        for option in options.into_iter().flatten().chain(is_new.then_some(NewConnection::OPTION)) {
             self.header(&CONNECTION, option.as_bytes());
         }
         let has_length = head.headers.contains_key(CONTENT_LENGTH);

@@ -36,6 +36,8 @@ pub(crate) struct HttpConnection {
     /// Cancelled when the server of a captured connection is down. The connection then takes no new request, but has no
     /// drain timeout.
     pub(crate) upstream_down: CancellationToken,
+    /// Whether the client's next `connect` is refused while that server is down.
+    pub(crate) can_refuse: bool,
     pub(crate) activity: Arc<Activity>,
     pub(crate) pinned: Arc<PinnedConnections>,
     /// Only HTTP/2 has them.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use http::{Request, Response, StatusCode, request::Parts};
-use http1::{AbsoluteForm, ClientCloses, OriginalHead};
+use http1::{AbsoluteForm, ClientCloses, NewConnection, OriginalHead};
 use telemetry::{ClientSpans, InFlightId, PeerLabelsId, UploadProgress};
 use xds::{EndpointId, ResponseFlags, RetryPolicy};
 
@@ -169,6 +169,9 @@ pub(super) fn head_of(request: &Request<RequestBody>) -> Parts {
     }
     if let Some(closes) = request.extensions().get::<ClientCloses>() {
         parts.extensions.insert(*closes);
+    }
+    if let Some(new) = request.extensions().get::<NewConnection>() {
+        parts.extensions.insert(*new);
     }
     if let Some(form) = request.extensions().get::<AbsoluteForm>() {
         parts.extensions.insert(form.clone());

@@ -117,7 +117,7 @@ pub(super) async fn handle(
         if destination.is_instance() {
             response.extensions_mut().insert(NoResponse);
         }
-        // gRPC retries a refused stream once, on another connection. Other clients may repeat that for a minute.
+        // gRPC retries a refused stream at most once, on another connection. Other clients may repeat that for a minute.
         if grpc {
             response.extensions_mut().insert(Unprocessed);
         }
@@ -535,7 +535,12 @@ async fn forward(
     let is_sent = exchange.stats.attempts > 0;
     report.attempted(exchange.stats);
     let client_error = exchange.body_stats.as_ref().and_then(|body_stats| body_stats.client_error());
-    let mut response = outcome.map_err(|failure| client_error.map_or(failure, Failure::Body))?;
+    // Where `connect` succeeds without a server, closing the connection would make its client reconnect in a loop.
+    let mut response = outcome.map_err(|failure| match (failure, client_error) {
+        (_, Some(client_error)) => Failure::Body(client_error),
+        (Failure::NoInstance, None) if !connection.can_refuse => Failure::NoHealthyUpstream,
+        (failure, None) => failure,
+    })?;
     if let Some(body_stats) = &exchange.body_stats {
         body_stats.responded();
     }

@@ -20,8 +20,8 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame};
 use http1::{
-    BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, OriginCloses, OutgoingMessage,
-    RequestHead, ResponseContext, request_line, take_request, yield_before_write,
+    BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, NewConnection, OriginCloses,
+    OutgoingMessage, RequestHead, ResponseContext, request_line, take_request, yield_before_write,
 };
 use net::ByteStream;
 use tasks::PollOnWake;
@@ -73,6 +73,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         timer: DeadlineTimer::after(connection.idle_timeout()),
         connection,
     };
+    let mut is_first = true;
     loop {
         let request = server.read_head(drained.as_mut()).await?;
         server.connection = access.begin();
@@ -80,8 +81,15 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         let next = match request {
             // Without a proxy, the client would find the connection closed, and fail over.
             NextRequest::Request(_) if upstream_down.is_cancelled() => AfterResponse::Close { sending: false },
-            // Boxed, so that an idle connection does not hold the memory of a request.
-            NextRequest::Request(head) => Box::pin(server.respond_to(head, &mut access)).await?,
+            NextRequest::Request(mut head) => {
+                let new = NewConnection::of(&head.parts, std::mem::take(&mut is_first));
+                // All clients of a gateway have its address, and would use up its ports.
+                if let Some(new) = new.filter(|_| !server.connection.config.is_edge_proxy) {
+                    head.parts.extensions.insert(new);
+                }
+                // Boxed, so that an idle connection does not hold the memory of a request.
+                Box::pin(server.respond_to(head, &mut access)).await?
+            }
             NextRequest::MalformedHead(malformed) => server.reject_head(&malformed, &mut access).await?,
             NextRequest::TimedOut => server.time_out(&mut access).await?,
             NextRequest::Closed => AfterResponse::Close { sending: false },

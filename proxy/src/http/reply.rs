@@ -16,16 +16,14 @@ use crate::{
 /// Each response has its own copy of `grpc-message`, unlike of a body. By default, gRPC clients accept 8 KiB of metadata.
 const GRPC_MESSAGE_BYTES_MAX: usize = 4096;
 
-/// In a response from a sidecar: its workload did not get the request, because its port is closed.
-pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static("x-meshstore-workload-closed");
-/// In a 503 from a sidecar to another proxy: its workload has closed the connection without a response.
-pub(super) const NO_RESPONSE: HeaderName = HeaderName::from_static("x-meshstore-no-response");
+pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static(types::names::WORKLOAD_CLOSED_HEADER);
+pub(super) const NO_RESPONSE: HeaderName = HeaderName::from_static(types::names::NO_RESPONSE_HEADER);
 /// In the response of an open circuit breaker, as in Envoy.
 const OVERLOADED: HeaderName = HeaderName::from_static("x-envoy-overloaded");
 /// The type of a local reply with a body.
 pub(super) static DEFAULT_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain");
 
-/// Among the extensions of a response: an HTTP/2 client gets `REFUSED_STREAM` in its place, unless an earlier attempt may have been processed. The client can then retry the request,
+/// Among the extensions of a response: an HTTP/2 client gets `REFUSED_STREAM` in its place, unless an earlier attempt may have been processed. Most clients then retry the request,
 /// as it would without a proxy (RFC 9113, section 8.7), also if its body was too long for the proxy's retries.
 #[derive(Clone, Copy)]
 pub(super) struct Unprocessed;
@@ -48,6 +46,8 @@ pub(crate) enum Failure {
     Loop,
     NoCluster(StatusCode),
     NoHealthyUpstream,
+    /// The instance that the client has called is no endpoint any more.
+    NoInstance,
     Overflow,
     Connect(Arc<ConnectFailure>),
     /// The connection closed before the request was sent.
@@ -92,7 +92,7 @@ impl Failure {
             Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE_FOUND,
             Self::NoCluster(_) | Self::Host(HostFailure::NotLoaded(_)) => ResponseFlags::NO_CLUSTER_FOUND,
             Self::Host(_) => ResponseFlags::DNS_RESOLUTION_FAILED,
-            Self::NoHealthyUpstream => ResponseFlags::NO_HEALTHY_UPSTREAM,
+            Self::NoHealthyUpstream | Self::NoInstance => ResponseFlags::NO_HEALTHY_UPSTREAM,
             Self::Overflow => ResponseFlags::UPSTREAM_OVERFLOW,
             Self::Connect(_) => ResponseFlags::UPSTREAM_CONNECTION_FAILURE,
             Self::Unsent | Self::Reset | Self::BrokenResponse => ResponseFlags::UPSTREAM_CONNECTION_TERMINATION,
@@ -129,7 +129,7 @@ impl Failure {
                 (StatusCode::LOOP_DETECTED, Bytes::from_static(b"routing loop: a route points back to a gateway"))
             }
             Self::NoCluster(status) => (*status, Bytes::new()),
-            Self::NoHealthyUpstream => unavailable("no healthy upstream".to_owned()),
+            Self::NoHealthyUpstream | Self::NoInstance => unavailable("no healthy upstream".to_owned()),
             Self::Overflow => unavailable(format!("{RESET}overflow")),
             Self::Connect(failure) if matches!(**failure, ConnectFailure::Timeout) => {
                 unavailable(format!("{RESET}connection timeout"))
@@ -175,6 +175,9 @@ impl Failure {
                 response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static("1"));
             }
             Self::Connect(failure) if matches!(**failure, ConnectFailure::Timeout | ConnectFailure::Io(_)) => {
+                response.extensions_mut().insert(ServerDown);
+            }
+            Self::NoInstance => {
                 response.extensions_mut().insert(ServerDown);
             }
             Self::RefusedStream => {

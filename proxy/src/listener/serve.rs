@@ -194,6 +194,7 @@ impl ActiveConnection<'_> {
             peer_ip: http::ip_header(self.downstream.info.peer_address.ip().to_canonical()),
             drain: self.http_drain.clone(),
             upstream_down: self.upstream_down.clone(),
+            can_refuse: self.listener.application.as_ref().is_some_and(|state| state.has_network_namespace()),
             activity: self.slot.activity().clone(),
             pinned: previous.map(|previous| previous.pinned.clone()).unwrap_or_default(),
             streams: previous.map(|previous| previous.streams.clone()).unwrap_or_default(),

@@ -44,7 +44,7 @@ pub(crate) struct GoawayRelay {
 
 impl GoawayRelay {
     /// In a response to another proxy, in place of a `GOAWAY`. A proxy also sends those for reasons of its own, which no application should see.
-    pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-meshstore-goaway");
+    pub(crate) const HEADER: HeaderName = HeaderName::from_static(types::names::GOAWAY_HEADER);
 
     /// Records the upstream connection of a request.
     pub(super) fn record(&self, goaways: &Arc<AtomicU32>) {

@@ -106,6 +106,11 @@ impl Client {
         self.reused
     }
 
+    /// Whether any of the last request was written.
+    pub(crate) fn has_written(&self) -> bool {
+        self.outgoing.begun
+    }
+
     /// Whether the last exchange was complete, and the endpoint allows keep-alive.
     pub(crate) fn is_complete(&self) -> bool {
         self.keep_alive && self.decoder.is_done() && !self.is_uploading()

@@ -28,11 +28,10 @@ use tokio::{
     time::timeout,
 };
 use tokio_util::task::AbortOnDropHandle;
-use xds::{TcpTimeouts, Thresholds};
+use xds::TcpTimeouts;
 
 use super::{
-    BreakerResource, CircuitBreakers, ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, Permit,
-    PinnedConnections,
+    BreakerResource, ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, Permit, PinnedConnections,
     connect::CertificateExpiry,
     endpoint::{Connector, InFlightGuard, PoolKey},
     http1_client::Client,
@@ -294,27 +293,32 @@ impl Pool {
 }
 
 impl Endpoint {
-    /// Takes an idle connection or shares one, or else opens a new one.
+    /// Takes an idle connection or shares one, or else opens a new one. `needs_new`: it opens one in place of an idle one.
     pub(crate) async fn checkout(
         self: &Arc<Self>,
         worker: usize,
         version: HttpVersion,
-        breakers: &Arc<CircuitBreakers>,
-        thresholds: &Thresholds,
+        cluster: &Cluster,
         downstream: &DownstreamContext,
+        needs_new: bool,
     ) -> Result<Checkout, CheckoutFailure> {
+        let (breakers, thresholds) = (&cluster.breakers, &cluster.config.thresholds);
         let DownstreamContext { addresses: client, mut downstream_id, .. } = *downstream;
         let pool = &self.pools[worker];
         let connector = &*self.connector;
         let key = connector.pool_key(client);
-        if let Some(open) = pool.reuse(version, key, downstream_id, connector) {
+        let reuse = |downstream_id| if needs_new { None } else { pool.reuse(version, key, downstream_id, connector) };
+        if let Some(open) = reuse(downstream_id) {
             return Ok(open);
         }
         // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
         let Some(_pending) = breakers.acquire(BreakerResource::Pending, thresholds.pending) else {
-            // Sharing another client's connection is better than failing.
+            // Any open connection is better than failing.
             return pool.reuse(version, key, None, connector).ok_or(CheckoutFailure::Overflow);
         };
+        if needs_new {
+            drop(pool.take_idle(key, connector));
+        }
         let arrived = Instant::now();
         // One HTTP/2 connection serves many requests, so a burst must not open one each: they queue behind one attempt.
         // HTTP/1.1 requests need a connection each, and connect in parallel.
@@ -324,7 +328,7 @@ impl Endpoint {
         };
         loop {
             // A connection may have been opened or returned while this request waited.
-            if let Some(open) = pool.reuse(version, key, downstream_id, connector) {
+            if let Some(open) = reuse(downstream_id) {
                 return Ok(open);
             }
             // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
@@ -343,10 +347,13 @@ impl Endpoint {
             let has_h2 = || pool.state.lock().h2.iter().any(counts);
             let first =
                 pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !connector.limits_reuse() && !has_h2());
-            let permit = match breakers.acquire(BreakerResource::Connections, thresholds.connections) {
+            // Exclusive connections leave half of the limit to requests that cannot share one.
+            let may_share = downstream_id.is_some() && connect_lock.is_some();
+            let limit = if may_share { thresholds.connections / 2 } else { thresholds.connections };
+            let permit = match breakers.acquire(BreakerResource::Connections, limit) {
                 Some(permit) => Some(permit),
-                // At the limit, clients share connections after all, and one attempt to open them.
-                None if downstream_id.is_some() && connect_lock.is_some() => {
+                // Beyond that, clients share connections after all, and one attempt to open them.
+                None if may_share => {
                     downstream_id = None;
                     connect_lock = Some(pool.connect_lock(None, key).lock_owned().await);
                     continue;

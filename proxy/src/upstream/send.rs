@@ -1,13 +1,13 @@
 //! Sends a request to one endpoint.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use http::{
     Method, Request, Response, StatusCode, Version,
     header::{CONTENT_LENGTH, TRANSFER_ENCODING},
     response,
 };
-use http1::Malformed;
+use http1::{Malformed, NewConnection, NextHop};
 use net::{
     AcceptQueue, ByteStream,
     http2::{ActiveStreamGuard, Incoming},
@@ -72,17 +72,25 @@ pub(crate) async fn send(
         Protocol::Downstream if request.version() == Version::HTTP_2 => HttpVersion::H2,
         Protocol::Downstream | Protocol::Http1 => HttpVersion::H1,
     };
-    let mut is_resend = false;
+    // A server may close a pooled connection at any time, as when it replaces a worker, and this request could not be sent again.
+    let needs_new = version == HttpVersion::H1
+        && endpoint.connector.settings.next_hop == NextHop::Origin
+        && request.extensions().get::<NewConnection>().is_some();
+    let (mut is_resend, mut was_written) = (false, false);
     loop {
         let checkout = match pinned.and_then(|pinned| pinned.take(endpoint)) {
             Some(connection) => Ok(Checkout::H1(connection)),
-            None => endpoint.checkout(worker, version, &cluster.breakers, &cluster.config.thresholds, downstream).await,
+            None => endpoint.checkout(worker, version, cluster, downstream, needs_new).await,
         };
         let mut held = match checkout {
             Ok(held) => held,
             Err(CheckoutFailure::Overflow) => return Err(SendFailure::Overflow(request)),
             Err(CheckoutFailure::Connect(failure)) => {
                 cluster.record_result(endpoint, RequestResult::NoResponse);
+                // The request may have crashed the workload, and must not be retried on its other instances.
+                if was_written && matches!(*failure, ConnectFailure::WorkloadClosed(_)) {
+                    return Err(SendFailure::Reset(io::Error::from(io::ErrorKind::ConnectionReset).into()));
+                }
                 return Err(SendFailure::Connect(request, failure));
             }
         };
@@ -130,6 +138,7 @@ pub(crate) async fn send(
             Err(SendFailure::Unsent(unsent)) if reused => {
                 request = unsent;
                 is_resend = true;
+                was_written |= matches!(&held, Checkout::H1(connection) if connection.client.has_written());
             }
             Err(failure) => return Err(failure),
         }

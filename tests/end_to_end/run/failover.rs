@@ -152,33 +152,41 @@ if sys.argv[1:]:
     name = sys.argv[1].encode()
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
+            # Only now, no request is in its accept queue.
+            if os.path.exists('stop'):
+                server.stop(60)
+                web.server_close()
             self.send_response(200)
             self.send_header('Content-Length', len(name))
             self.end_headers()
             self.wfile.write(name)
         def log_message(*_):
             pass
-    web = http.server.ThreadingHTTPServer(('', 8080), Handler)
-    threading.Thread(target=web.serve_forever).start()
+    web = http.server.HTTPServer(('', 8080), Handler)
     handler = grpc.method_handlers_generic_handler('Test', {'Call': grpc.unary_unary_rpc_method_handler(lambda *_: name)})
     server = grpc.server(ThreadPoolExecutor(), [handler])
     server.add_insecure_port('0.0.0.0:7001')
     server.start()
-    while not os.path.exists('stop'):
-        time.sleep(0.05)
-    server.stop(60)
-    web.shutdown()
-    web.server_close()
+    while web.fileno() >= 0:
+        web.handle_request()
     time.sleep(600)
-def rpc(target):
-    method = grpc.insecure_channel(target, [('grpc.lb_policy_name', 'round_robin')]).unary_unary('/Test/Call')
-    return lambda: method(b'', wait_for_ready=True)
+service = grpc.insecure_channel('shop:7001')
+def call_service():
+    return service.unary_unary('/Test/Call')(b'', wait_for_ready=True)
+instances = grpc.insecure_channel('ipv4:10.0.0.1:7001,10.0.0.2:7001', [('grpc.lb_policy_name', 'round_robin')])
+def call_instance():
+    try:
+        return instances.unary_unary('/Test/Call')(b'', wait_for_ready=True)
+    except grpc.RpcError as error:
+        # REFUSED_STREAM. The libraries for Go and Java retry it.
+        assert 'error code 7' in error.details(), error
+        return b'one'
 def get():
     connection.request('GET', '/')
     response = connection.getresponse()
     assert response.status == 200, response.status
     return response.read()
-connection = http.client.HTTPConnection('web', 8080)
+connection = http.client.HTTPConnection('shop', 8080)
 def use(call):
     seen = set()
     while len(seen) < 2:
@@ -188,7 +196,7 @@ def use(call):
     while in_a_row < 200:
         in_a_row = in_a_row + 1 if call() == b'two' else 0
 balanced = threading.Barrier(3, lambda: print('balanced', flush=True))
-list(ThreadPoolExecutor(3).map(use, [get, rpc('web:7001'), rpc('ipv4:10.0.0.1:7001,10.0.0.2:7001')]))
+list(ThreadPoolExecutor(3).map(use, [get, call_service, call_instance]))
 print('no call has failed')
 ";
 
@@ -198,14 +206,78 @@ async fn no_call_fails_when_a_server_closes_its_port_by_itself() {
     let python = grpc_python();
     for (host, name) in [(&mut first, "one"), (&mut second, "two")] {
         host.write("pair.py", SELF_STOPPING);
-        let command = format!("meshstore run --service web --name {name} --port 7001 --port 8080 -- {python} pair.py");
-        host.start(name, &format!("{command} {name}"));
+        let flags = format!("--service shop --name {name} --port 7001 --port 8080");
+        host.start(name, &format!("meshstore run {flags} -- {python} pair.py {name}"));
     }
     for name in ["one", "two"] {
         first.registered(name).await;
     }
-    second.start("client", &format!("meshstore run --service shop -- {python} pair.py"));
-    second.printed("client", "balanced").await;
+    first.start("client", &format!("meshstore run --service web -- {python} pair.py"));
+    first.printed("client", "balanced").await;
     first.write("stop", "");
-    second.printed("client", "no call has failed").await;
+    first.printed("client", "no call has failed").await;
+}
+
+/// Closes its port and its connection during a request for `/crash`.
+const CRASHING: &str = "import http.server, os
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = 'HTTP/1.1'
+    def do_GET(self):
+        if self.path == '/crash':
+            print('has crashed', flush=True)
+            server.socket.shutdown(2)
+            self.close_connection = True
+            return
+        self.send_response(200)
+        self.send_header('Content-Length', 0)
+        self.end_headers()
+server = http.server.ThreadingHTTPServer(('', 8080), Handler)
+server.serve_forever()
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_that_crashes_an_instance_is_not_sent_to_another() {
+    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    for (host, name) in [(&mut first, "one"), (&mut second, "two")] {
+        host.write("crashing.py", CRASHING);
+        host.start(name, &format!("meshstore run --service shop --name {name} --port 8080 -- python3 crashing.py"));
+    }
+    for name in ["one", "two"] {
+        first.registered(name).await;
+    }
+    // The first requests leave a pooled connection to each instance. Unlike curl, this client resends nothing.
+    first.write(
+        "client.py",
+        "import http.client
+connection = http.client.HTTPConnection('shop', 8080)
+for path in ['/'] * 20 + ['/crash']:
+    connection.request('GET', path)
+    connection.getresponse().read()
+",
+    );
+    let error = first.run("meshstore run --service web -- python3 client.py").await.expect_err("no response");
+    assert!(error.contains("RemoteDisconnected"), "{error}");
+    assert_eq!((first.log("one") + &second.log("two")).matches("has crashed").count(), 1);
+}
+
+/// Stands for a server that is replacing its worker: it closes each connection in place of reading a second request.
+const RETIRING: &str = "import socket, threading
+def serve(connection):
+    with connection:
+        if connection.recv(9999):
+            connection.sendall(b'HTTP/1.1 200 OK\\r\\nContent-Length: 0\\r\\n\\r\\n')
+            connection.recv(1, socket.MSG_PEEK)
+listener = socket.create_server(('', 8080))
+while True:
+    threading.Thread(target=serve, args=[listener.accept()[0]]).start()
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_post_on_a_new_connection_does_not_meet_the_close_of_an_idle_one() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.write("retiring.py", RETIRING);
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 -- python3 retiring.py").await;
+    let posts = "for _ in $(seq 20); do curl -fsS -X POST web:8080 || exit; done";
+    host.run(&format!("meshstore run --service shop -- sh -c '{posts}'")).await.unwrap();
 }

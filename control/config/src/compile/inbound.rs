@@ -20,7 +20,7 @@ use resources::{
         sidecar::{IngressListener, Sidecar},
     },
 };
-use types::names::ANY_PORT;
+use types::names::{ANY_PORT, GOAWAY_HEADER, NO_RESPONSE_HEADER, WORKLOAD_CLOSED_HEADER};
 
 use super::{
     Authorization, CompiledMesh, cluster,
@@ -81,7 +81,7 @@ pub(super) fn listeners(compiled: &CompiledMesh, proxy: &Proxy, authorization: &
         let serve = |served: Protocol| {
             let stats = listener::stat_prefix("inbound", inbound.bind, inbound.port, served);
             let filters = if served.is_http() {
-                let routes = Routes::Inline(Box::new(routes(&name, inbound.app_port)));
+                let routes = Routes::Inline(Box::new(routes(&name, inbound.app_port, proxy)));
                 let mut declared = serving(registry, proxy, inbound).map(|(_, port)| port.protocol).chain([protocol]);
                 let class = ListenerClass::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
                 let mut http = listener::http(&stats, routes, class, authorization.http(&ports), snapshot);
@@ -130,13 +130,19 @@ pub(super) fn clusters(registry: &ServiceRegistry, proxy: &Proxy, sidecar: Optio
     proxy.inbound.iter().map(one).collect()
 }
 
-fn routes(cluster: &str, port: u16) -> proto::envoy::config::route::v3::RouteConfiguration {
+fn routes(cluster: &str, port: u16, proxy: &Proxy) -> proto::envoy::config::route::v3::RouteConfiguration {
     let mut route = default_route(cluster.to_owned(), &MeshConfig::default());
     if let Some(proto::envoy::config::route::v3::route::Action::Route(action)) = &mut route.action {
         action.retry_policy = Some(inbound_retry_policy());
     }
     let mut table = listener::single_route(cluster.to_owned(), format!("inbound|http|{port}"), route);
     table.request_headers_to_remove.extend(SPOOFED_IDENTITY.map(str::to_owned));
+    // Callers trust these to come from a sidecar. Our proxy removes them by itself.
+    if proxy.is_envoy {
+        table
+            .response_headers_to_remove
+            .extend([WORKLOAD_CLOSED_HEADER, NO_RESPONSE_HEADER, GOAWAY_HEADER].map(str::to_owned));
+    }
     table
 }
 

@@ -35,7 +35,7 @@ impl Handler for Balance {
         let context = LoadBalancerContext { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
         let pinned = exchange.downstream.pinned.as_ref().and_then(|pinned| pinned.endpoint_in(&cluster));
         let endpoint = match (&exchange.instance, pinned) {
-            (Some(instance), _) => cluster.instance(instance).ok_or(Failure::NoHealthyUpstream)?.clone(),
+            (Some(instance), _) => cluster.instance(instance).ok_or(Failure::NoInstance)?.clone(),
             (None, Some(pinned)) => pinned,
             (None, None) => cluster.balancer.choose(context).await.ok_or(Failure::NoHealthyUpstream)?.clone(),
         };

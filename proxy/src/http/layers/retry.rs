@@ -63,13 +63,14 @@ fn jittered(bound: Duration) -> Duration {
 fn should_retry(policy: &RetryPolicy, outcome: &Outcome) -> bool {
     let on = policy.on;
     let any_error = on.any_5xx || on.gateway_error;
+    let on_connect_failure = any_error || on.reset || on.reset_before_request || on.connect_failure;
     match outcome {
         // Retries at each hop of a routing loop would multiply.
         Ok(response) if response.status() == StatusCode::LOOP_DETECTED => false,
         // The endpoint's sidecar could not connect to its workload.
-        Ok(response) if on.connect_failure && response.extensions().get::<ServerDown>().is_some() => true,
+        Ok(response) if on_connect_failure && response.extensions().get::<ServerDown>().is_some() => true,
         Ok(response) => policy.retries_response(response.status(), response.headers()),
-        Err(Failure::Connect(_)) => any_error || on.reset || on.reset_before_request || on.connect_failure,
+        Err(Failure::Connect(_)) => on_connect_failure,
         Err(Failure::Unsent) => any_error || on.reset || on.reset_before_request,
         Err(Failure::RefusedStream) => any_error || on.reset || on.refused_stream,
         Err(Failure::Reset | Failure::BadResponse | Failure::PerTryTimeout) => any_error || on.reset,
