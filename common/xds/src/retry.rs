@@ -107,7 +107,7 @@ impl RetryPolicy {
         let only_unsent = RetryOn {
             // A sidecar reports its own connect failure in a response. Only an HTTP/1.1 connection still has the request then.
             connect_failure: self.on.connect_failure && is_http1,
-            reset_before_request: self.on.reset_before_request,
+            reset_before_request: self.on.reset_before_request && is_http1,
             // HTTP/1.1 has no streams that could be refused.
             refused_stream: self.on.refused_stream && is_http1,
             ..RetryOn::default()

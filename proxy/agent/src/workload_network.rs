@@ -41,7 +41,7 @@ const CLOSE_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct LoopbackOnly(pub(crate) u16);
 
 /// The addresses of a caller's connection that the workload sees. Only callers with equal ones may share a connection to it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct OriginalAddresses {
     source: Ipv4Addr,
     /// `None` if any address of the workload will do.

@@ -21,7 +21,7 @@ use super::{
     CircuitBreakers, ClientAddresses, ConnectFailure, Endpoint, LoadBalancer,
     balancer::{HealthChanges, LbEndpoint, LoadBalancerContext},
     connect::Connected,
-    endpoint::{ConnectionSettings, Connector},
+    endpoint::{ConnectionSettings, Connector, ReplacementLimiter},
     health_check::EndpointHealthChecker,
     outlier::{RequestResult, may_eject},
     tls_origination::{self, ClientCertificates},
@@ -325,6 +325,7 @@ impl ClusterBuilder {
         };
         let network = if is_inbound { self.app.clone() } else { WorkloadNetwork::default() };
         Connector {
+            replacements: Arc::new(ReplacementLimiter::new()),
             settings,
             tls,
             credentials: self.credentials.clone(),

@@ -21,6 +21,7 @@ use tokio_rustls::{
     TlsConnector,
     rustls::{ClientConfig, pki_types::ServerName},
 };
+use types::RateLimiter;
 use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{
@@ -41,6 +42,25 @@ pub(crate) struct Connector {
     /// Only for the workload's own ports.
     pub(super) accept_queue: Option<Arc<AcceptQueue>>,
     pub(crate) window_budget: WindowBudget,
+    pub(super) replacements: Arc<ReplacementLimiter>,
+}
+
+/// Limits how often idle connections are replaced by new ones. Each leaves a port in `TIME_WAIT` for a minute, and a pair of addresses has
+/// about 28,000.
+pub(super) struct ReplacementLimiter(parking_lot::Mutex<RateLimiter<(SocketAddr, PoolKey)>>);
+
+impl ReplacementLimiter {
+    const PER_MINUTE_MAX: u64 = 8_000;
+    const KEYS_MAX: usize = 1_024;
+
+    pub(super) fn new() -> Self {
+        Self(RateLimiter::new(Self::PER_MINUTE_MAX, Duration::from_mins(1), Self::KEYS_MAX).into())
+    }
+
+    /// Counts one, unless it exceeds the limit.
+    pub(super) fn allows(&self, address: SocketAddr, key: PoolKey) -> bool {
+        self.0.lock().take(&(address, key), 1, Instant::now()).is_ok()
+    }
 }
 
 /// The settings that a [`Connector`] is built from.
@@ -67,7 +87,7 @@ pub(crate) struct ConnectionSettings {
 }
 
 /// What depends on the client that a connection was opened for. Only clients with an equal key share it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PoolKey {
     original: Option<OriginalAddresses>,
     pub(super) names_instance: bool,

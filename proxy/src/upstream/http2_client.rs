@@ -61,7 +61,7 @@ pub(super) struct Client {
     /// Grows when the pool finds that a server has sent a graceful `GOAWAY`, and when a proxy relays one.
     goaways: Arc<AtomicU32>,
     /// The streams whose clients the server's PINGs wait for.
-    active: ActiveStreams,
+    pub(super) active: ActiveStreams,
     is_proxy: bool,
 }
 

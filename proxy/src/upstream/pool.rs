@@ -207,6 +207,9 @@ impl Pool {
         state.connect_locks.retain(|_, lock| lock.strong_count() > 0);
         let mut unused = 0;
         state.h2.retain(|connection| {
+            // A stopping server such as Node's waits for its connections, which without a proxy close with their clients.
+            let is_orphan = connector.accept_queue.is_some() && connection.client.active.has_lost_client();
+            let idle = if is_orphan { Duration::ZERO } else { idle };
             let is_wanted = !connection.is_idle(now, idle) && connection.is_usable(connector);
             let is_unused = is_wanted && connection.client.streams.load(Relaxed) == 0;
             unused += usize::from(is_unused);
@@ -293,32 +296,27 @@ impl Pool {
 }
 
 impl Endpoint {
-    /// Takes an idle connection or shares one, or else opens a new one. `needs_new`: it opens one in place of an idle one.
+    /// Takes an idle connection or shares one, or else opens a new one.
     pub(crate) async fn checkout(
         self: &Arc<Self>,
         worker: usize,
         version: HttpVersion,
         cluster: &Cluster,
         downstream: &DownstreamContext,
-        needs_new: bool,
     ) -> Result<Checkout, CheckoutFailure> {
         let (breakers, thresholds) = (&cluster.breakers, &cluster.config.thresholds);
         let DownstreamContext { addresses: client, mut downstream_id, .. } = *downstream;
         let pool = &self.pools[worker];
         let connector = &*self.connector;
         let key = connector.pool_key(client);
-        let reuse = |downstream_id| if needs_new { None } else { pool.reuse(version, key, downstream_id, connector) };
-        if let Some(open) = reuse(downstream_id) {
+        if let Some(open) = pool.reuse(version, key, downstream_id, connector) {
             return Ok(open);
         }
         // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
         let Some(_pending) = breakers.acquire(BreakerResource::Pending, thresholds.pending) else {
-            // Any open connection is better than failing.
+            // Sharing another client's connection is better than failing.
             return pool.reuse(version, key, None, connector).ok_or(CheckoutFailure::Overflow);
         };
-        if needs_new {
-            drop(pool.take_idle(key, connector));
-        }
         let arrived = Instant::now();
         // One HTTP/2 connection serves many requests, so a burst must not open one each: they queue behind one attempt.
         // HTTP/1.1 requests need a connection each, and connect in parallel.
@@ -328,7 +326,7 @@ impl Endpoint {
         };
         loop {
             // A connection may have been opened or returned while this request waited.
-            if let Some(open) = reuse(downstream_id) {
+            if let Some(open) = pool.reuse(version, key, downstream_id, connector) {
                 return Ok(open);
             }
             // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
@@ -362,7 +360,8 @@ impl Endpoint {
                 None => None,
             };
             if let Some(permit) = permit {
-                let opening = Box::pin(self.clone().open(worker, version, permit, client, downstream_id));
+                let open = OpenConnectionGuard::new(self, worker, permit);
+                let opening = Box::pin(self.clone().open(version, open, client, downstream_id));
                 let opened = match connect_lock {
                     None => opening.await.map_err(Arc::new),
                     Some(connect_lock) => open_shared(opening, connect_lock).await,
@@ -375,6 +374,21 @@ impl Endpoint {
                 pool.freed.notified().await;
             }
         }
+    }
+
+    /// Opens a new connection in place of one that has been idle, with its permit. Beyond a rate limit, it returns the same one.
+    pub(super) async fn replace(
+        self: &Arc<Self>,
+        idle: Box<Http1Connection>,
+        client: Option<ClientAddresses>,
+    ) -> Result<Checkout, CheckoutFailure> {
+        if !self.connector.replacements.allows(self.address, idle.key) {
+            return Ok(Checkout::H1(idle));
+        }
+        // A single-threaded server accepts the new one only after the old one has closed.
+        let open = { idle }.open;
+        let opened = Box::pin(self.clone().open(HttpVersion::H1, open, client, None)).await;
+        opened.map_err(|failure| CheckoutFailure::Connect(failure.into()))
     }
 
     /// Closes idle connections of all workers for a request that may wait in the workload's accept queue, until the handle is dropped.
@@ -412,13 +426,12 @@ impl Endpoint {
 
     async fn open(
         self: Arc<Self>,
-        worker: usize,
         version: HttpVersion,
-        permit: Permit,
+        open: OpenConnectionGuard,
         client: Option<ClientAddresses>,
         downstream_id: Option<DownstreamId>,
     ) -> Result<Checkout, ConnectFailure> {
-        let open = OpenConnectionGuard::new(&self, worker, permit);
+        let worker = open.worker;
         let settings = &self.connector.settings;
         let connected = self.connect(Some(version), client).await?;
         let address = self.address;

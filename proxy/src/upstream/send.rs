@@ -73,24 +73,26 @@ pub(crate) async fn send(
         Protocol::Downstream | Protocol::Http1 => HttpVersion::H1,
     };
     // A server may close a pooled connection at any time, as when it replaces a worker, and this request could not be sent again.
-    let needs_new = version == HttpVersion::H1
-        && endpoint.connector.settings.next_hop == NextHop::Origin
+    let needs_new = endpoint.connector.settings.next_hop == NextHop::Origin
         && request.extensions().get::<NewConnection>().is_some();
     let (mut is_resend, mut was_written) = (false, false);
     loop {
         let checkout = match pinned.and_then(|pinned| pinned.take(endpoint)) {
             Some(connection) => Ok(Checkout::H1(connection)),
-            None => endpoint.checkout(worker, version, cluster, downstream, needs_new).await,
+            None => match endpoint.checkout(worker, version, cluster, downstream).await {
+                Ok(Checkout::H1(idle)) if needs_new && idle.client.was_used() => endpoint.replace(idle, client).await,
+                checkout => checkout,
+            },
         };
         let mut held = match checkout {
             Ok(held) => held,
             Err(CheckoutFailure::Overflow) => return Err(SendFailure::Overflow(request)),
             Err(CheckoutFailure::Connect(failure)) => {
-                cluster.record_result(endpoint, RequestResult::NoResponse);
                 // The request may have crashed the workload, and must not be retried on its other instances.
                 if was_written && matches!(*failure, ConnectFailure::WorkloadClosed(_)) {
                     return Err(SendFailure::Reset(io::Error::from(io::ErrorKind::ConnectionReset).into()));
                 }
+                cluster.record_result(endpoint, RequestResult::NoResponse);
                 return Err(SendFailure::Connect(request, failure));
             }
         };

@@ -131,3 +131,21 @@ async fn a_servers_ping_is_not_acknowledged_while_its_client_is_stopped() {
     response.send_data("still open".into(), false).unwrap();
     assert_eq!(timeout(TEST_TIMEOUT, call.response.data()).await.unwrap().unwrap().unwrap(), "still open");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_connection_to_a_workload_closes_with_that_of_its_last_client() {
+    let (mesh, dir) = (Mesh::start(), tempdir().unwrap());
+    let listener = TcpListener::bind(local(0)).await.unwrap();
+    let ([_server_sidecar, client_sidecar], outbound) = sidecars(&mesh, &dir, listener.local_addr().unwrap()).await;
+    let server = tokio::spawn(async move {
+        let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+        while let Some(Ok((_, mut respond))) = connection.accept().await {
+            respond.send_response(Response::new(()), true).unwrap();
+        }
+    });
+    let client = H2Client::new(Box::new(TcpStream::connect(outbound).await.unwrap())).await;
+    assert_eq!(client.status("GET", "/").await, 200);
+    drop(client);
+    client_sidecar.stop().await;
+    timeout(TEST_TIMEOUT, server).await.expect("closed before the idle timeout").unwrap();
+}

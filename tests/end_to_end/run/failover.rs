@@ -170,17 +170,16 @@ if sys.argv[1:]:
     while web.fileno() >= 0:
         web.handle_request()
     time.sleep(600)
-service = grpc.insecure_channel('shop:7001')
-def call_service():
-    return service.unary_unary('/Test/Call')(b'', wait_for_ready=True)
-instances = grpc.insecure_channel('ipv4:10.0.0.1:7001,10.0.0.2:7001', [('grpc.lb_policy_name', 'round_robin')])
-def call_instance():
-    try:
-        return instances.unary_unary('/Test/Call')(b'', wait_for_ready=True)
-    except grpc.RpcError as error:
-        # REFUSED_STREAM. The libraries for Go and Java retry it.
-        assert 'error code 7' in error.details(), error
-        return b'one'
+def rpc(target, may_be_refused):
+    method = grpc.insecure_channel(target, [('grpc.lb_policy_name', 'round_robin')]).unary_unary('/Test/Call')
+    def call():
+        try:
+            return method(b'', wait_for_ready=True)
+        except grpc.RpcError as error:
+            # The server itself cancels calls that race with its stop. The libraries for Go and Java retry REFUSED_STREAM.
+            assert error.code().name == 'CANCELLED' or (may_be_refused and 'error code 7' in error.details()), error
+            return b'one'
+    return call
 def get():
     connection.request('GET', '/')
     response = connection.getresponse()
@@ -196,7 +195,7 @@ def use(call):
     while in_a_row < 200:
         in_a_row = in_a_row + 1 if call() == b'two' else 0
 balanced = threading.Barrier(3, lambda: print('balanced', flush=True))
-list(ThreadPoolExecutor(3).map(use, [get, call_service, call_instance]))
+list(ThreadPoolExecutor(3).map(use, [get, rpc('shop:7001', False), rpc('ipv4:10.0.0.1:7001,10.0.0.2:7001', True)]))
 print('no call has failed')
 ";
 
@@ -219,12 +218,13 @@ async fn no_call_fails_when_a_server_closes_its_port_by_itself() {
 }
 
 /// Closes its port and its connection during a request for `/crash`.
-const CRASHING: &str = "import http.server, os
+const CRASHING: &str = "import http.server, signal
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = 'HTTP/1.1'
     def do_GET(self):
         if self.path == '/crash':
             print('has crashed', flush=True)
+            server.shutdown()
             server.socket.shutdown(2)
             self.close_connection = True
             return
@@ -233,6 +233,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
 server = http.server.ThreadingHTTPServer(('', 8080), Handler)
 server.serve_forever()
+signal.pause()
 ";
 
 #[tokio::test(flavor = "multi_thread")]

@@ -23,6 +23,8 @@ struct Streams {
     downstream: Option<WeakFrameMeter>,
     open: Vec<Weak<Connections>>,
     last_opened: Option<Instant>,
+    /// The downstream connection of the last stream, if this is an upstream one.
+    last_client: Option<WeakFrameMeter>,
     /// The upstream connection of the last stream that has closed without a response, and since when, until its server responds.
     unanswered: Option<(WeakFrameMeter, Instant)>,
 }
@@ -70,6 +72,7 @@ impl ActiveStreams {
             downstream: downstream.and_then(|streams| streams.0.lock().downstream.clone()),
             upstream: upstream.clone(),
         });
+        self.0.lock().last_client.clone_from(&connections.downstream);
         let now = Instant::now();
         for streams in [self].into_iter().chain(downstream) {
             let Streams { open, last_opened, .. } = &mut *streams.0.lock();
@@ -82,6 +85,11 @@ impl ActiveStreams {
             *last_opened = Some(now);
         }
         ActiveStreamGuard { connections, waiting_in: downstream.cloned() }
+    }
+
+    /// Whether the client of the last stream has disconnected. `false` if that is not known.
+    pub fn has_lost_client(&self) -> bool {
+        self.0.lock().last_client.as_ref().is_some_and(|client| client.upgrade().is_none_or(|meter| meter.is_closed()))
     }
 
     /// Probes the servers that have not responded to a client's probe of that time. Returns whether all have.

@@ -180,6 +180,10 @@ impl FrameMeter {
         bodies.push(Arc::downgrade(body));
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.lock().is_closed
+    }
+
     /// Whether the peer's last response `is_recent`. If not, the connection's task sends SETTINGS, unless some are unacknowledged.
     pub(super) fn probe(&self, is_recent: impl FnOnce(Instant) -> bool) -> bool {
         let mut counters = self.0.lock();

@@ -137,7 +137,7 @@ fn routes(cluster: &str, port: u16, proxy: &Proxy) -> proto::envoy::config::rout
     }
     let mut table = listener::single_route(cluster.to_owned(), format!("inbound|http|{port}"), route);
     table.request_headers_to_remove.extend(SPOOFED_IDENTITY.map(str::to_owned));
-    // Callers trust these to come from a sidecar. Our proxy removes them by itself.
+    // Callers trust these to come from a sidecar, and not from its workload.
     if proxy.is_envoy {
         table
             .response_headers_to_remove
