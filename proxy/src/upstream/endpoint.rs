@@ -47,19 +47,21 @@ pub(crate) struct Connector {
 
 /// Limits how often idle connections are replaced by new ones. Each leaves a port in `TIME_WAIT` for a minute, and a pair of addresses has
 /// about 28,000.
-pub(super) struct ReplacementLimiter(parking_lot::Mutex<RateLimiter<(SocketAddr, PoolKey)>>);
+pub(super) struct ReplacementLimiter(parking_lot::Mutex<RateLimiter<(SocketAddr, Option<OriginalAddresses>)>>);
 
 impl ReplacementLimiter {
-    const PER_MINUTE_MAX: u64 = 8_000;
+    /// The burst, which is refilled in each period: 8,000 a minute.
+    const BURST: u64 = 2_000;
+    const PERIOD: Duration = Duration::from_secs(15);
     const KEYS_MAX: usize = 1_024;
 
     pub(super) fn new() -> Self {
-        Self(RateLimiter::new(Self::PER_MINUTE_MAX, Duration::from_mins(1), Self::KEYS_MAX).into())
+        Self(RateLimiter::new(Self::BURST, Self::PERIOD, Self::KEYS_MAX).into())
     }
 
     /// Counts one, unless it exceeds the limit.
     pub(super) fn allows(&self, address: SocketAddr, key: PoolKey) -> bool {
-        self.0.lock().take(&(address, key), 1, Instant::now()).is_ok()
+        self.0.lock().take(&(address, key.original), 1, Instant::now()).is_ok()
     }
 }
 
@@ -87,7 +89,7 @@ pub(crate) struct ConnectionSettings {
 }
 
 /// What depends on the client that a connection was opened for. Only clients with an equal key share it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PoolKey {
     original: Option<OriginalAddresses>,
     pub(super) names_instance: bool,

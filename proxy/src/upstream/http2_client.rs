@@ -61,7 +61,7 @@ pub(super) struct Client {
     /// Grows when the pool finds that a server has sent a graceful `GOAWAY`, and when a proxy relays one.
     goaways: Arc<AtomicU32>,
     /// The streams whose clients the server's PINGs wait for.
-    pub(super) active: ActiveStreams,
+    active: ActiveStreams,
     is_proxy: bool,
 }
 
@@ -134,6 +134,11 @@ impl Client {
             goaway.record(&self.goaways);
         }
         self.active.add(&self.meter, downstream.streams.as_ref())
+    }
+
+    /// Whether the client of its last stream has disconnected, and no other client's PING waits for its server.
+    pub(super) fn is_orphan(&self) -> bool {
+        self.active.has_lost_client() && !self.meter.is_hanging(Duration::ZERO)
     }
 
     /// Records that a response has been read completely.

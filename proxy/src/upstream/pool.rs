@@ -207,10 +207,11 @@ impl Pool {
         state.connect_locks.retain(|_, lock| lock.strong_count() > 0);
         let mut unused = 0;
         state.h2.retain(|connection| {
-            // A stopping server such as Node's waits for its connections, which without a proxy close with their clients.
-            let is_orphan = connector.accept_queue.is_some() && connection.client.active.has_lost_client();
+            // A stopping server such as Node's waits until its connections close. Those of its sidecar's clients do when it drains.
+            let is_orphan = connector.accept_queue.is_some() && connection.client.is_orphan();
             let idle = if is_orphan { Duration::ZERO } else { idle };
-            let is_wanted = !connection.is_idle(now, idle) && connection.is_usable(connector);
+            // In this order, since `is_usable` is what notices a GOAWAY.
+            let is_wanted = connection.is_usable(connector) && !connection.is_idle(now, idle);
             let is_unused = is_wanted && connection.client.streams.load(Relaxed) == 0;
             unused += usize::from(is_unused);
             is_wanted && !(is_unused && unused > connector.settings.idle_max.max(1))

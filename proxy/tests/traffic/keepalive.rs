@@ -26,6 +26,8 @@ use crate::{
 };
 
 const SERVER: &str = "spiffe://cluster.local/ns/default/sa/server";
+/// The cluster of the server's own port.
+const WORKLOAD: &str = "inbound|80||";
 /// An application's timeout for a ping.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -53,10 +55,10 @@ async fn stoppable(server: SocketAddr, mut stopped: watch::Receiver<bool>) -> (S
 async fn sidecars(mesh: &Mesh, dir: &TempDir, address: SocketAddr) -> ([Proxy; 2], SocketAddr) {
     let outbound = free_port();
     let inbound = free_port();
-    mesh.state.put_for("server", "local", &h2_cluster("local"));
-    mesh.state.put_for("server", "local", &assignment("local", &[address]));
+    mesh.state.put_for("server", WORKLOAD, &h2_cluster(WORKLOAD));
+    mesh.state.put_for("server", WORKLOAD, &assignment(WORKLOAD, &[address]));
     mesh.state.put_for("server", "inbound", &inbound_listener("inbound", inbound, "in", Mode::Strict));
-    mesh.state.put_for("server", "in", &table("in", vec![route_to("local")]));
+    mesh.state.put_for("server", "in", &table("in", vec![route_to(WORKLOAD)]));
     mesh.state.put_for("client", "remote", &mesh_cluster("remote", &[SERVER], h2_cluster("remote"), &["h2"]));
     mesh.state.put_for("client", "remote", &mesh_assignment("remote", &[local(inbound)]));
     mesh.state.put_for("client", "out", &table("out", vec![route_to("remote")]));
