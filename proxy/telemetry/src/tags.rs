@@ -13,7 +13,7 @@ pub(crate) struct Tags {
     pub(crate) values: Vec<String>,
 }
 
-/// The interned ID of a [`Tags`]. By default, metrics are unchanged.
+/// The interned ID of the labels that a `Telemetry` resource adds. By default, metrics are unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TagsId(u32);
 
