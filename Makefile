@@ -75,6 +75,8 @@ within = timeout --foreground --verbose --kill-after=10s $(1)
 # A command without credentials would use the developer's cluster.
 test test-long test-upgrade: export KUBECONFIG := /dev/null
 test test-long test-upgrade test-kubernetes: export MESHSTORE_CONFIG := /dev/null
+# Most tests spend much of their time waiting for a lease, a timeout or another process.
+test: export RUST_TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
 test: setup $(dashboard) ## Installs what is missing, builds, runs all tests, end to end ones too
 	node control/dashboard/test.mjs
 	cargo test $(CARGO_FLAGS) --no-run

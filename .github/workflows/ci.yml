@@ -16,9 +16,6 @@ jobs:
   ci:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    env:
-      # The caches of incremental builds would fill the runner's disk.
-      CARGO_INCREMENTAL: 0
     steps:
       - uses: actions/checkout@v4
         with:

@@ -30,7 +30,7 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::{LazyLock, Mutex},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 pub use self::{
@@ -47,8 +47,9 @@ pub use self::{
 
 /// Timeout for a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
-/// Interval between two checks of a condition.
-const INTERVAL: Duration = Duration::from_millis(20);
+/// The bounds of the pause between two checks of a condition.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// The binary under test.
 pub fn meshstore() -> &'static str {
@@ -95,10 +96,12 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, condition:
     watchdog::arm();
     let polling = async {
         loop {
+            let started = Instant::now();
             if let Some(value) = condition().await {
                 return value;
             }
-            tokio::time::sleep(INTERVAL).await;
+            // A check that runs a command would otherwise take a whole core from the processes that it waits for.
+            tokio::time::sleep((2 * started.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         }
     };
     tokio::time::timeout(WAIT_TIMEOUT, polling)
