@@ -2,6 +2,7 @@
 //!
 //! Each test has a host of its own, without a link to others, on which default ports are free.
 
+mod ambiguous_paths;
 mod clustered;
 mod exec;
 mod failover;

@@ -174,6 +174,7 @@ impl Filter {
                     path: http.url_path(),
                     query: http.query(),
                     headers: &http.headers,
+                    ambiguous_path: None,
                     claims: None,
                 })
             }),

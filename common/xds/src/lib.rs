@@ -12,6 +12,7 @@
 
 mod access_log;
 mod action;
+mod ambiguous_path;
 mod api_clients;
 mod api_products;
 mod check;
@@ -36,6 +37,7 @@ mod mirror;
 mod mutation;
 mod network_filters;
 mod normalize;
+mod path_matcher;
 mod peer;
 mod proxy_headers;
 mod proxy_protocol;
@@ -55,6 +57,7 @@ mod wire;
 
 pub use access_log::{LogConfig, LogSink};
 pub use action::{Action, ClusterEntry, DirectResponse, Forward, Redirect};
+pub use ambiguous_path::AmbiguousPath;
 pub use api_clients::{ApiClientShard, Credential};
 pub use api_products::{
     AnonymousRequests, ApiProducts, KeyExpiry, PathTemplate, Secrets, TemplateError, anonymous_requests,
@@ -88,7 +91,9 @@ pub use listener::{
 pub use matcher::{RequestView, X_FORWARDED_PROTO};
 pub use metrics::{Labels, Metric, MetricOverrides};
 pub use network_filters::{ConnectionDecision, FilterState};
-pub use normalize::{EscapedSlashes, Malformed, OriginalPath, PathRules, RequestRules, URI_BYTES_MAX, normalize};
+pub use normalize::{
+    EscapedSlashes, Malformed, OriginalPath, PathRules, RequestRules, URI_BYTES_MAX, escape_path, normalize,
+};
 pub use peer::{PeerLabels, Service, Workload};
 pub use proxy_headers::GatewayHeaders;
 pub use proxy_protocol::ProxyProtocol;

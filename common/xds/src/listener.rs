@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use http::request::Parts;
 use prost::Name;
 use proto::{
     envoy::{
@@ -37,8 +38,9 @@ use proto::{
 use types::names::{DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY};
 
 use super::{
-    ConnectionInfo, Direction, EscapedSlashes, LogConfig, MetricOverrides, PathRules, RequestRules, Tracing,
-    access_log,
+    Action, ConnectionInfo, Direction, EscapedSlashes, LogConfig, Malformed, MetricOverrides, OriginalPath, PathRules,
+    RequestRules, Tracing, access_log,
+    ambiguous_path::has_traversal,
     http_filters::{HttpFilter, HttpFilters},
     network_filters::{self, NetworkFilter},
     proxy_headers::{GatewayHeaders, ProxyHeaders},
@@ -522,6 +524,25 @@ impl HttpConfig {
     /// the endpoint must get that, since it might interpret the original differently.
     pub fn forwards_original_path(&self, route: &Route) -> bool {
         self.normalizes_internally && !route.depends_on_path && !self.filters_read_path(route)
+    }
+
+    /// Checks the path of a normalized request that has passed the filters.
+    ///
+    /// # Errors
+    /// The route forwards the request, and the endpoint could serve a path that the routes of this gateway do not expose, or that an
+    /// application in front of this sidecar has not seen.
+    pub fn check_path(&self, route: &Route, head: &Parts) -> Result<(), Malformed> {
+        let Action::Forward(forward) = &route.action else { return Ok(()) };
+        if self.is_edge_proxy && self.paths.normalize && route.depends_on_path {
+            let path = head.uri.path();
+            // With the prefix `/static` rewritten to `/assets/`, `/static../key` would become `/assets/../key`.
+            let rewritten = forward.path.as_ref().filter(|_| path.contains("..")).map(|rewrite| rewrite.apply(path));
+            if has_traversal(path) || rewritten.transpose()?.is_some_and(|path| has_traversal(&path)) {
+                return Err(Malformed::Traversal);
+            }
+        }
+        let is_ambiguous = self.normalizes_internally && head.extensions.get().is_some_and(OriginalPath::is_ambiguous);
+        if is_ambiguous && !self.forwards_original_path(route) { Err(Malformed::AmbiguousSegments) } else { Ok(()) }
     }
 
     /// Whether a filter of this route decides by the path.

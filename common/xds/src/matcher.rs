@@ -24,7 +24,7 @@ use regex::bytes::Regex;
 use serde_json::Value;
 
 use super::{
-    ConnectionInfo, RecordedAttributes,
+    AmbiguousPath, ConnectionInfo, RecordedAttributes,
     wire::{XdsError, reject_unread_fields},
 };
 
@@ -48,6 +48,8 @@ pub struct RequestView<'a> {
     pub authority: &'a str,
     /// Without the query.
     pub path: &'a str,
+    /// Only if servers may interpret `path` differently.
+    pub ambiguous_path: Option<&'a AmbiguousPath>,
     /// Without the `?`.
     pub query: Option<&'a str>,
     /// All headers.
@@ -72,6 +74,7 @@ impl<'a> RequestView<'a> {
             authority: head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default(),
             // `OPTIONS *` is about the whole server (RFC 9110, section 9.3.7).
             path: if head.uri.path() == "*" { "/" } else { head.uri.path() },
+            ambiguous_path: head.extensions.get(),
             query: head.uri.query(),
             headers: &head.headers,
             claims: head.extensions.get(),
@@ -111,6 +114,14 @@ impl StringMatcher {
             MatchPattern::Custom(_) => return Err(XdsError::Unsupported("a custom string matcher".to_owned())),
         };
         Ok(Self { pattern, ignore_case })
+    }
+
+    /// Its text, or the source of its regular expression.
+    pub(crate) fn text(&self) -> &str {
+        match &self.pattern {
+            Pattern::Exact(text) | Pattern::Prefix(text) | Pattern::Suffix(text) | Pattern::Contains(text) => text,
+            Pattern::Regex(regex) => regex.as_str(),
+        }
     }
 
     /// The most steps that a string of this length takes.
@@ -408,7 +419,16 @@ mod tests {
     use super::*;
 
     fn request<'a>(method: &'a Method, headers: &'a HeaderMap, query: Option<&'a str>) -> RequestView<'a> {
-        RequestView { method, scheme: "http", authority: "reviews:9080", path: "/a", query, headers, claims: None }
+        RequestView {
+            method,
+            scheme: "http",
+            authority: "reviews:9080",
+            path: "/a",
+            query,
+            headers,
+            ambiguous_path: None,
+            claims: None,
+        }
     }
 
     fn regex(regex: &str) -> RegexMatcher {

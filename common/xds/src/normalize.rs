@@ -8,6 +8,9 @@
 use std::borrow::Cow;
 
 use http::{HeaderValue, Method, Uri, header::HOST, request::Parts, uri::PathAndQuery};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+
+use crate::ambiguous_path::{AmbiguousPath, resolves_unambiguously};
 
 /// The default limit of a request target, bytes.
 pub const URI_BYTES_MAX: usize = 32 << 10;
@@ -36,6 +39,14 @@ pub enum Malformed {
     /// The listener rejects `%2F` and `%5C`.
     #[error("the path has an escaped slash or backslash")]
     EscapedSlash,
+    /// A server could resolve the path to one that its route does not match.
+    #[error("the path has a \"..\" segment once it is decoded or rewritten")]
+    Traversal,
+    /// Normalization could turn the path into one that a reverse proxy in front of this proxy denies.
+    #[error(
+        "the path has a backslash, or dot segments that servers resolve differently: send %5C, and resolve the dots"
+    )]
+    AmbiguousSegments,
     /// The target of CONNECT is not `HOST:PORT`.
     #[error("CONNECT needs a host with a port")]
     Connect,
@@ -71,6 +82,11 @@ pub enum EscapedSlashes {
 pub struct OriginalPath(Uri);
 
 impl OriginalPath {
+    /// Whether a reverse proxy may have resolved it to another path than the normalized one.
+    pub(crate) fn is_ambiguous(&self) -> bool {
+        !resolves_unambiguously(self.0.path())
+    }
+
     /// `current` with the original path. It keeps its query, which a filter may have changed.
     pub fn in_place_of(&self, current: &Uri) -> Option<Uri> {
         let query = current.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -114,6 +130,9 @@ pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed
     let target = parts.uri.path_and_query().map_or(0, |target| target.as_str().len());
     if target > rules.uri_bytes_max {
         return Err(Malformed::TooLong);
+    }
+    if let Some(ambiguous) = AmbiguousPath::of(&path).filter(|_| rules.paths.normalize) {
+        parts.extensions.insert(ambiguous);
     }
     if origin && matches!(path, Cow::Borrowed(same) if same.len() == parts.uri.path().len()) {
         return Ok(());
@@ -258,6 +277,12 @@ fn decode(path: &[u8], rules: PathRules) -> Result<String, Malformed> {
         }
     }
     Ok(text)
+}
+
+/// Percent-encodes what a request's path cannot have literally: spaces, control characters, and all that is not ASCII.
+pub fn escape_path(path: &str) -> Cow<'_, str> {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ');
+    utf8_percent_encode(path, ESCAPED).into()
 }
 
 fn is_unreserved(byte: u8) -> bool {

@@ -189,14 +189,26 @@ impl Limit {
         })
     }
 
+    /// The cost of the first rule that matches. If that depends on how the server interprets the path, the highest.
+    fn cost(&self, input: RbacInput<'_>) -> Option<u64> {
+        let mut highest = None;
+        for (rule, is_certain) in self.rules.candidates(input) {
+            highest = highest.max(rule.parse().ok().and_then(|index: usize| self.costs.get(index)));
+            if is_certain {
+                break;
+            }
+        }
+        highest.copied()
+    }
+
     fn charge(&self, input: RbacInput<'_>, call: Option<&ApiCall>, route: &str) -> Option<Charge> {
         if !self.routes.is_empty() && !self.routes.iter().any(|name| is_route(name, route)) {
             return None;
         }
-        let rule: usize = self.rules.matched(input)?.parse().ok()?;
+        let cost = self.cost(input).filter(|cost| *cost > 0)?;
         Some(Charge {
             limit: self.id.clone(),
-            cost: self.costs.get(rule).copied().filter(|cost| *cost > 0)?,
+            cost,
             key: bucket_key(self.by.iter().map(|attribute| attribute.value(input, call, route))),
             client: None,
             rate: self.rate,

@@ -1,6 +1,7 @@
 //! Envoy's role-based access control (RBAC): which requests and connections policies allow.
 //!
 //! - The same rules serve HTTP requests and connections. On a connection, HTTP matchers never match.
+//! - If the match of a path depends on the server, an `ALLOW` rule does not match, and any other rule does.
 //! - Shadow rules have two uses, as in Istio. Those of a dry-run policy only report what they would deny. The others
 //!   set [`DynamicMetadata`], which enables a later `ext_authz` filter.
 
@@ -18,8 +19,8 @@ use proto::envoy::{
         rbac::v3::{Permission, Policy as WirePolicy, Principal, Rbac, permission::Rule, principal::Identifier, rbac},
     },
     r#type::matcher::v3::{
-        MetadataMatcher as WireMetadataMatcher, PathMatcher, metadata_matcher::path_segment::Segment, path_matcher,
-        value_matcher::MatchPattern,
+        MetadataMatcher as WireMetadataMatcher, PathMatcher as WirePathMatcher,
+        metadata_matcher::path_segment::Segment, path_matcher, value_matcher::MatchPattern,
     },
 };
 use types::names::EXT_AUTHZ_PREFIX;
@@ -28,6 +29,7 @@ use super::{
     ConnectionInfo, RecordedAttributes,
     claims::ClaimMatch,
     matcher::{HeaderMatch, RequestView, StringMatcher},
+    path_matcher::PathMatcher,
     wire::{ErrorContext, XdsError, number, reject_unread_fields},
 };
 use crate::wire::take_all;
@@ -58,7 +60,7 @@ enum Condition {
     Not(Box<Self>),
     Header(HeaderMatch),
     /// Without the query.
-    Path(StringMatcher),
+    Path(Box<PathMatcher>),
     DirectRemoteIp(IpNet),
     RemoteIp(IpNet),
     DestinationIp(IpNet),
@@ -151,16 +153,26 @@ impl Rules {
         conditions.any(Condition::reads_path)
     }
 
-    /// Whether the match of a policy depends on an attribute that was not recorded.
+    /// Whether the match of a policy depends on an attribute that was not recorded, or on an ambiguous path.
     pub(crate) fn is_indeterminate(&self, input: RbacInput<'_>, recorded: RecordedAttributes) -> bool {
-        let any = |conditions: &[Condition]| any_of(conditions.iter().map(|one| one.decide(input, recorded)));
-        let matches = |policy: &Policy| all_of([any(&policy.permissions), any(&policy.principals)]);
+        let matches = |policy: &Policy| policy.decide(input, recorded);
         self.action != rbac::Action::Log && any_of(self.policies.values().map(matches)).is_none()
     }
 
     /// The first policy that matches, in the order of their names.
-    pub(crate) fn matched(&self, input: RbacInput<'_>) -> Option<Arc<str>> {
-        self.policies.iter().find(|(_, policy)| policy.matches(input)).map(|(name, _)| name.clone())
+    fn matched(&self, input: RbacInput<'_>) -> Option<Arc<str>> {
+        let mut candidates = self.candidates(input);
+        candidates
+            .find(|(_, is_certain)| *is_certain || self.action != rbac::Action::Allow)
+            .map(|(name, _)| name.clone())
+    }
+
+    /// The policies that may match, in the order of their names, and whether each does so however the server interprets the path.
+    pub(crate) fn candidates(&self, input: RbacInput<'_>) -> impl Iterator<Item = (&Arc<str>, bool)> {
+        self.policies.iter().filter_map(move |(name, policy)| {
+            let matches = policy.decide(input, RecordedAttributes::All);
+            (matches != Some(false)).then_some((name, matches.is_some()))
+        })
     }
 }
 
@@ -236,9 +248,10 @@ impl Policy {
         Ok(Self { permissions, principals })
     }
 
-    fn matches(&self, input: RbacInput<'_>) -> bool {
-        let any = |conditions: &[Condition]| conditions.iter().any(|condition| condition.matches(input));
-        any(&self.permissions) && any(&self.principals)
+    /// See [`Condition::decide`].
+    fn decide(&self, input: RbacInput<'_>, recorded: RecordedAttributes) -> Option<bool> {
+        let any = |conditions: &Vec<Condition>| any_of(conditions.iter().map(|one| one.decide(input, recorded)));
+        all_of([&self.permissions, &self.principals].into_iter().map(any))
     }
 }
 
@@ -293,9 +306,9 @@ fn principal(wire: Principal) -> Result<Condition, XdsError> {
     })
 }
 
-fn path(matcher: PathMatcher) -> Result<StringMatcher, XdsError> {
+fn path(matcher: WirePathMatcher) -> Result<Box<PathMatcher>, XdsError> {
     match matcher.rule {
-        Some(path_matcher::Rule::Path(matcher)) => StringMatcher::compile(matcher),
+        Some(path_matcher::Rule::Path(matcher)) => PathMatcher::compile(&matcher).map(Box::new),
         None => Err(XdsError::Missing("path")),
     }
 }
@@ -326,28 +339,24 @@ pub(crate) fn all_of(values: impl IntoIterator<Item = Option<bool>>) -> Option<b
 }
 
 impl Condition {
-    /// As [`Self::matches`]. `None` if that depends on an unrecorded attribute.
-    fn decide(&self, input: RbacInput<'_>, recorded: RecordedAttributes) -> Option<bool> {
-        let needed = match self {
-            Self::All(inner) => return all_of(inner.iter().map(|one| one.decide(input, recorded))),
-            Self::Any(inner) => return any_of(inner.iter().map(|one| one.decide(input, recorded))),
-            Self::Not(inner) => return inner.decide(input, recorded).map(|value| !value),
-            Self::Header(matcher) => {
-                return input.request.map_or(Some(false), |(view, _)| matcher.decide(&view, recorded));
-            }
+    /// What has to be recorded to evaluate it, apart from its operands.
+    fn needs(&self, connection: &ConnectionInfo) -> RecordedAttributes {
+        match self {
             Self::Path(_) => RecordedAttributes::RequestLine,
             // The certificate of a gateway's external client is not recorded.
-            Self::Identity(_) if input.connection.tls && input.connection.peer_identity.is_none() => {
-                RecordedAttributes::All
-            }
+            Self::Identity(_) if connection.tls && connection.peer_identity.is_none() => RecordedAttributes::All,
             Self::DirectRemoteIp(_) | Self::RemoteIp(_) | Self::DestinationIp(_) | Self::Claim(_) => {
                 RecordedAttributes::All
             }
-            Self::Always(_) | Self::DestinationPort(_) | Self::ServerName(_) | Self::Identity(_) => {
-                RecordedAttributes::Connection
-            }
-        };
-        (recorded >= needed).then(|| self.matches(input))
+            Self::Always(_)
+            | Self::All(_)
+            | Self::Any(_)
+            | Self::Not(_)
+            | Self::Header(_)
+            | Self::DestinationPort(_)
+            | Self::ServerName(_)
+            | Self::Identity(_) => RecordedAttributes::Connection,
+        }
     }
 
     fn reads_path(&self) -> bool {
@@ -360,16 +369,22 @@ impl Condition {
         }
     }
 
-    fn matches(&self, input: RbacInput<'_>) -> bool {
+    /// Whether it matches. `None` if that depends on an unrecorded attribute, or on how the server interprets the path.
+    fn decide(&self, input: RbacInput<'_>, recorded: RecordedAttributes) -> Option<bool> {
         let RbacInput { connection, request } = input;
+        if recorded < self.needs(connection) {
+            return None;
+        }
         let within = |net: &IpNet, address: SocketAddr| net.contains(&address.ip().to_canonical());
-        match self {
+        Some(match self {
             Self::Always(always) => *always,
-            Self::All(inner) => inner.iter().all(|condition| condition.matches(input)),
-            Self::Any(inner) => inner.iter().any(|condition| condition.matches(input)),
-            Self::Not(inner) => !inner.matches(input),
-            Self::Header(matcher) => request.is_some_and(|(request, _)| matcher.matches(&request)),
-            Self::Path(matcher) => request.is_some_and(|(request, _)| matcher.matches(request.path.as_bytes())),
+            Self::All(inner) => all_of(inner.iter().map(|one| one.decide(input, recorded)))?,
+            Self::Any(inner) => any_of(inner.iter().map(|one| one.decide(input, recorded)))?,
+            Self::Not(inner) => !inner.decide(input, recorded)?,
+            Self::Header(matcher) => request.map_or(Some(false), |(view, _)| matcher.decide(&view, recorded))?,
+            Self::Path(matcher) => {
+                request.map_or(Some(false), |(view, _)| matcher.matches(view.path, view.ambiguous_path))?
+            }
             Self::DirectRemoteIp(net) => within(net, connection.peer_address),
             Self::RemoteIp(net) => request.map_or_else(
                 || within(net, connection.peer_address),
@@ -387,6 +402,6 @@ impl Condition {
                     connection.peer_identity.as_deref().into_iter().chain(external.map(String::as_str));
                 principals.any(|name| matcher.as_ref().is_none_or(|matcher| matcher.matches(name.as_bytes())))
             }
-        }
+        })
     }
 }

@@ -1,9 +1,9 @@
 //! Route tables: they map a request to a virtual host, and there to a route.
 //!
-//! - A table is immutable, and finding a route allocates nothing.
+//! - A table is immutable, and finding a route allocates nothing, unless the path is ambiguous.
 //! - A virtual host with a setting that the proxy does not support is rejected alone. Its last accepted version stays
 //!   active. If there is none, its requests get status 503. All other virtual hosts change.
-//! - The first route that matches wins, as in Envoy.
+//! - The first route that matches wins, as in Envoy. A route that denies requests also matches each interpretation of an ambiguous path.
 //! - Matching is bounded: a request that would take too long with its host's routes gets status 400.
 
 use std::{
@@ -35,7 +35,7 @@ use super::{
     mutation::{Mutations, take_mutations},
     wire::{ErrorContext, XdsError, flag, metadata_strings, number, reject_unread_fields},
 };
-use crate::{RecordedAttributes, rbac::all_of, wire::take_all};
+use crate::{AmbiguousPath, RecordedAttributes, rbac::all_of, wire::take_all};
 
 /// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
 const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
@@ -185,7 +185,7 @@ impl RouteTable {
         let mut random_value = None;
         let mut steps = 0;
         for (matcher, route) in &host.routes {
-            if matcher.matches(request, &mut steps)
+            if matcher.matches(request, request.ambiguous_path.filter(|_| route.denies()), &mut steps)
                 && matcher.fraction.is_none_or(|fraction| fraction.includes(&mut random_value))
             {
                 return Some(route);
@@ -335,6 +335,15 @@ impl Route {
         of_clusters.chain([&self.request, &self.response]).any(Mutations::has_operators)
     }
 
+    /// Whether it always responds with a client error, which is how a `VirtualService` blocks a path.
+    fn denies(&self) -> bool {
+        matches!(&self.action, Action::DirectResponse(direct) if direct.status.is_client_error())
+            || self
+                .filters
+                .injected_abort()
+                .is_some_and(|(fraction, reply)| fraction.as_percent() >= 100.0 && reply.status.is_client_error())
+    }
+
     fn direct_response(status: StatusCode, body: &'static str) -> Arc<Self> {
         Arc::new(Self::of(Action::DirectResponse(DirectResponse { status, body: Bytes::from_static(body.as_bytes()) })))
     }
@@ -439,15 +448,16 @@ impl RouteMatch {
         all_of(headers.chain([path, (!has_others).then_some(true)]))
     }
 
-    /// Adds its work to `steps`. False also if that exceeds [`MATCH_STEPS_MAX`].
-    fn matches(&self, request: &RequestView<'_>, steps: &mut usize) -> bool {
+    /// Adds its work to `steps`. False also if that exceeds [`MATCH_STEPS_MAX`]. With `ambiguous`, any interpretation of the path may match.
+    fn matches(&self, request: &RequestView<'_>, ambiguous: Option<&AmbiguousPath>, steps: &mut usize) -> bool {
         let mut within_budget = |more: usize| {
             *steps += more;
             *steps <= MATCH_STEPS_MAX
         };
+        let mut matches_path =
+            |path: &str| within_budget(self.path.steps(path)) && self.path.matches(path, self.ignore_case);
         (request.method == http::Method::CONNECT) == matches!(self.path, PathMatch::Connect)
-            && within_budget(self.path.steps(request.path))
-            && self.path.matches(request.path, self.ignore_case)
+            && (matches_path(request.path) || ambiguous.is_some_and(|ambiguous| ambiguous.may_match(matches_path)))
             && (!self.grpc_only || crate::is_grpc(request.headers))
             && self.headers.iter().all(|header| within_budget(header.steps(request)) && header.matches(request))
             && self
@@ -493,7 +503,16 @@ mod tests {
     }
 
     fn view<'a>(method: &'a http::Method, authority: &'a str, headers: &'a http::HeaderMap) -> RequestView<'a> {
-        RequestView { method, scheme: "http", authority, path: "/", query: None, headers, claims: None }
+        RequestView {
+            method,
+            scheme: "http",
+            authority,
+            path: "/",
+            query: None,
+            headers,
+            ambiguous_path: None,
+            claims: None,
+        }
     }
 
     #[test]

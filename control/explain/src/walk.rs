@@ -392,14 +392,7 @@ impl<'a> Walk<'a> {
         mut head: Parts,
     ) {
         if let Err(error) = xds::normalize(&mut head, config.request_rules(URI_BYTES_MAX)) {
-            let name = display_name(&xds.proxy);
-            return self.fail(
-                Stage::Route,
-                &name,
-                format!("{name} rejects the request: {error}"),
-                String::new(),
-                String::new(),
-            );
+            return self.malformed(xds, error);
         }
         let rds;
         let (routes, table) = match &config.routes {
@@ -424,9 +417,17 @@ impl<'a> Walk<'a> {
         {
             return;
         }
+        if let Some(Err(error)) = result.route.as_ref().map(|route| config.check_path(route, &head)) {
+            return self.malformed(xds, error);
+        }
         // Request extensions, such as verified JWT claims, do not propagate to the next hop.
         head.extensions.clear();
         self.route(xds, result.route.as_deref(), Some(head), None);
+    }
+
+    fn malformed(&mut self, xds: &ProxyXds, error: xds::Malformed) {
+        let name = display_name(&xds.proxy);
+        self.fail(Stage::Route, &name, format!("{name} rejects the request: {error}"), String::new(), String::new());
     }
 
     /// The step for a route. `head`: the request that it has matched. A connection has none, but may carry a `tunnelled` one.

@@ -122,8 +122,16 @@ fn request_route(table: &RouteTable, authority: &str, path: &str) {
     let mut headers = HeaderMap::new();
     let method = Method::GET;
     let query = Some("a=b&c");
-    let request =
-        RequestView { method: &method, scheme: "http", authority, path, query, headers: &headers, claims: None };
+    let request = RequestView {
+        method: &method,
+        scheme: "http",
+        authority,
+        path,
+        query,
+        headers: &headers,
+        ambiguous_path: None,
+        claims: None,
+    };
     let Some(route) = table.route(&request).cloned() else { return };
     match &route.action {
         Action::DirectResponse(_) => {}

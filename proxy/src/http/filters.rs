@@ -18,7 +18,7 @@ use crate::{body::RequestBody, upstream::InterimResponses};
 /// changed. The responses of external authorization services are added to `checks`.
 ///
 /// # Errors
-/// [`Failure::Filter`] with a filter's local reply.
+/// [`Failure::Filter`] with a filter's local reply, and [`Failure::Malformed`] for a path that the route must not forward.
 pub(super) async fn run(
     connection: &HttpConnection,
     table: Option<&Arc<RouteTable>>,
@@ -82,6 +82,9 @@ pub(super) async fn run(
     }
     if let Some(reply) = api_denial {
         return Err(Failure::Filter(reply));
+    }
+    if let Some(route) = &route {
+        connection.config.check_path(route, request.head).map_err(Failure::Malformed)?;
     }
     if let (Some(RequestBodyLimit(bytes_max)), RequestBody::Streaming(upload)) = (request.head.extensions.get(), body) {
         upload.limit(*bytes_max);

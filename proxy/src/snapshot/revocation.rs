@@ -31,8 +31,16 @@ impl Snapshot {
         let Some((base, table)) = self.active_tables(routes, authority) else { return false };
         // The egress policy depends on nothing else of a request.
         let headers = HeaderMap::new();
-        let request =
-            RequestView { method, scheme: "http", authority, path: "/", query: None, headers: &headers, claims: None };
+        let request = RequestView {
+            method,
+            scheme: "http",
+            authority,
+            path: "/",
+            query: None,
+            headers: &headers,
+            ambiguous_path: None,
+            claims: None,
+        };
         let is_blocked = table
             .route(&request)
             .is_some_and(|route| &*route.name == BLOCK_ALL_ROUTE && matches!(route.action, Action::DirectResponse(_)));

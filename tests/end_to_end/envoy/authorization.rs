@@ -143,7 +143,7 @@ const CASES: &[Case] = &[
         mesh: "pathNormalization: {normalization: MERGE_SLASHES}",
         action: "DENY",
         rules: "\n  - to: [{operation: {paths: [/a/b]}}]",
-        requests: &[("GET /x/../a/b", false), ("GET /%61/b", false), ("GET /a//b", false), ("GET /a%2fb", true)],
+        requests: &[("GET /x/../a/b", false), ("GET /%61/b", false), ("GET /a//b", false), ("GET /a%2fc", true)],
     },
     Case {
         mesh: "pathNormalization: {normalization: DECODE_AND_MERGE_SLASHES}",

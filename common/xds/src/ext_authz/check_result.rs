@@ -4,6 +4,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header::HOST, re
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
 use crate::{
+    AmbiguousPath,
     mutation::{Mutations, remove_other_spellings},
     query::with_parameters,
     wire::XdsError,
@@ -80,6 +81,10 @@ impl CheckMutations {
         let is_changed = !no_header || self.target.is_some() || !self.removed_parameters.is_empty();
         if let Some(target) = &self.target {
             head.uri = target.clone();
+            match AmbiguousPath::of(target.path()) {
+                Some(ambiguous) => head.extensions.insert(ambiguous),
+                None => head.extensions.remove(),
+            };
         }
         // CGI and WSGI applications would read a client's `x_user` as a part of the service's `x-user`.
         remove_other_spellings(&mut head.headers, &self.set.added_names().chain(&self.remove));

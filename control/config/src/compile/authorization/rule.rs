@@ -298,6 +298,8 @@ fn network<T>(block: &str, matcher: fn(CidrRange) -> T) -> Condition<T> {
 
 /// The path may be a template, in which `{*}` is one segment and `{**}` any text.
 fn path_matcher(path: &str) -> StringMatcher {
+    // Istio compares `/café/*` as it is written, which no request matches.
+    let path = &*xds::escape_path(path);
     if !path.contains(['{', '}']) {
         return string_matcher(path);
     }

@@ -117,8 +117,8 @@ message! {
 }
 
 enumeration! {
-    /// The levels of path normalization. Each includes the one before. None of them changes `/admin;x`, so prefer
-    /// `ALLOW` rules to `DENY` rules on paths.
+    /// The levels of path normalization. Each includes the one before. None of them changes `/admin;x`. Except with `NONE`,
+    /// the built-in proxy still applies a `DENY` rule on `/admin` to it, which Envoy does not.
     Normalization {
         /// As `BASE` for routes and policies. A built-in sidecar forwards the original path if none of them
         /// matches by path.
