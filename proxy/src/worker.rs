@@ -21,7 +21,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     authz_cache::AuthzCache,
-    body::MirrorBudget,
+    body::{MirrorBudget, RetryBufferBudget},
     reauthentication::InboundBindings,
     resolve::{DynamicForwardProxy, HostFailure},
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},
@@ -42,6 +42,7 @@ pub(crate) struct ProxyShared {
     pub(crate) usage: UsageCounters,
     pub(crate) authz_cache: Arc<AuthzCache>,
     pub(crate) mirrors: MirrorBudget,
+    pub(crate) retry_buffers: RetryBufferBudget,
     /// One permit for each response that is being compressed.
     pub(crate) compressions: Arc<Semaphore>,
     pub(crate) window_budget: WindowBudget,

@@ -157,6 +157,8 @@ pub const WORKLOAD_CLOSED_HEADER: &str = "x-meshstore-workload-closed";
 pub const NO_RESPONSE_HEADER: &str = "x-meshstore-no-response";
 /// In a response from a sidecar to another proxy: its workload has sent `GOAWAY`.
 pub const GOAWAY_HEADER: &str = "x-meshstore-goaway";
+/// In a request from a sidecar to another: the gRPC channel of the call.
+pub const CHANNEL_HEADER: &str = "x-meshstore-channel";
 /// The names of the secrets with clients begin with this.
 pub const API_SHARD_PREFIX: &str = "api-clients:";
 /// The gRPC metadata by which an Envoy names the `RateLimit` of a connection that it checks.

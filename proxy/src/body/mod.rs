@@ -40,7 +40,7 @@ use self::{
 pub(crate) use self::{
     client_stream::SharedSocket,
     grpc_messages::GrpcMessages,
-    replay::Replay,
+    replay::{Replay, RetryBuffer, RetryBufferBudget},
     tee::{MirrorBudget, tee},
 };
 

@@ -1,78 +1,126 @@
 //! A request body that can be sent again.
 //!
-//! - The data that the first attempt reads is buffered, up to a limit. A longer body still streams, but only once.
+//! - The data that attempts read is buffered, up to a limit. A longer body still streams, but only once.
+//! - Large bodies also share a budget, so that many uploads cannot exhaust the proxy's memory. Small ones never depend on it.
 //! - Only the latest attempt can read. Earlier attempts get an error.
 
 use std::{
+    mem,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
 };
 
+use agent::Limits;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
+use net::http2::STREAM_BYTES_MAX;
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{BodyError, StreamingBody};
 
-/// The body as one attempt reads it.
-pub(crate) struct Replay {
-    shared: Arc<Mutex<ReplayBuffer>>,
-    attempt: u32,
-    /// The number of buffered chunks that this attempt has sent.
-    position: usize,
+/// The bytes of each body that the shared budget does not count.
+const GUARANTEED_BYTES: usize = 64 << 10;
+
+/// The memory of all retry buffers. Clones share it.
+#[derive(Clone)]
+pub(crate) struct RetryBufferBudget {
+    request_bytes_max: usize,
+    shared_bytes: Arc<Semaphore>,
 }
 
-struct ReplayBuffer {
+impl RetryBufferBudget {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        let shared_bytes = Arc::new(Semaphore::new(limits.retry_buffer_total_bytes_max.min(Semaphore::MAX_PERMITS)));
+        Self { request_bytes_max: limits.retry_buffer_bytes_max, shared_bytes }
+    }
+
+    /// The budget of one request. If it `may_wait` in the queue of the next proxy, it sends a flow control window before a server has accepted it.
+    pub(crate) fn of_request(&self, may_wait: bool) -> Self {
+        let window = if may_wait { STREAM_BYTES_MAX as usize } else { 0 };
+        Self { request_bytes_max: self.request_bytes_max.saturating_add(window), ..self.clone() }
+    }
+}
+
+/// Buffers a body for further attempts, until it is dropped. The last attempt may continue for hours after that.
+pub(crate) struct RetryBuffer(Arc<Mutex<SharedBody>>);
+
+/// The body as one attempt reads it.
+pub(crate) struct Replay {
+    shared: Arc<Mutex<SharedBody>>,
+    attempt: u32,
+    /// What earlier attempts have read, and this one has yet to send.
+    data: Bytes,
+    trailers: Option<Box<HeaderMap>>,
+}
+
+struct SharedBody {
     body: StreamingBody,
     attempt: u32,
-    buffered: Vec<Bytes>,
-    trailers: Option<HeaderMap>,
-    bytes_left: usize,
-    overflowed: bool,
+    /// `None` if no further attempt is possible.
+    buffered: Option<Buffered>,
     ended: bool,
 }
 
-impl Replay {
-    pub(crate) fn new(body: StreamingBody, bytes_max: usize) -> Self {
-        let shared = ReplayBuffer {
-            body,
-            attempt: 0,
-            buffered: Vec::new(),
-            trailers: None,
-            bytes_left: bytes_max,
-            overflowed: false,
-            ended: false,
-        };
-        Self { shared: Arc::new(Mutex::new(shared)), attempt: 0, position: 0 }
+struct Buffered {
+    /// A copy, since a small frame would keep its whole read buffer alive.
+    data: Vec<u8>,
+    trailers: Option<Box<HeaderMap>>,
+    budget: RetryBufferBudget,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl RetryBuffer {
+    /// The buffer, and the body of the first attempt.
+    pub(crate) fn new(body: StreamingBody, budget: RetryBufferBudget) -> (Self, Replay) {
+        let buffered = Some(Buffered::new(budget));
+        let shared = Arc::new(Mutex::new(SharedBody { body, attempt: 0, buffered, ended: false }));
+        (Self(shared.clone()), Replay { shared, attempt: 0, data: Bytes::new(), trailers: None })
     }
 
-    /// A handle that later attempts are created from.
-    pub(crate) fn handle(&self) -> Self {
-        Self { shared: self.shared.clone(), attempt: self.attempt, position: 0 }
-    }
-
-    /// The whole body, for the next attempt. `None` if it was longer than the limit.
-    pub(crate) fn rewind(&self) -> Option<Self> {
-        let mut shared = self.shared.lock();
-        if shared.overflowed {
-            return None;
-        }
-        shared.attempt += 1;
-        Some(Self { shared: self.shared.clone(), attempt: shared.attempt, position: 0 })
+    /// The whole body, for the next attempt. `None` if it has exceeded the limit or the budget.
+    pub(crate) fn rewind(&self) -> Option<Replay> {
+        let SharedBody { buffered, attempt, .. } = &mut *self.0.lock();
+        let Buffered { data, trailers, .. } = buffered.as_ref()?;
+        *attempt += 1;
+        Some(Replay {
+            shared: self.0.clone(),
+            attempt: *attempt,
+            data: data.clone().into(),
+            trailers: trailers.clone(),
+        })
     }
 }
 
-impl ReplayBuffer {
-    fn buffer(&mut self, data: &Bytes) {
-        if self.overflowed || data.len() > self.bytes_left {
-            self.overflowed = true;
-            self.buffered.clear();
-        } else {
-            self.bytes_left -= data.len();
-            self.buffered.push(data.clone());
+impl Drop for RetryBuffer {
+    fn drop(&mut self) {
+        self.0.lock().buffered = None;
+    }
+}
+
+impl Buffered {
+    fn new(budget: RetryBufferBudget) -> Self {
+        Self { data: Vec::new(), trailers: None, budget, permit: None }
+    }
+
+    /// `None` if the frame exceeds the limit or the budget.
+    fn with(mut self, frame: &Frame<Bytes>) -> Option<Self> {
+        let Some(data) = frame.data_ref() else {
+            return Some(Self { trailers: frame.trailers_ref().cloned().map(Box::new), ..self });
+        };
+        let length = Some(self.data.len() + data.len()).filter(|length| *length <= self.budget.request_bytes_max)?;
+        if length > GUARANTEED_BYTES {
+            let charged = u32::try_from(data.len().min(length - GUARANTEED_BYTES)).ok()?;
+            let more = self.budget.shared_bytes.clone().try_acquire_many_owned(charged).ok()?;
+            match &mut self.permit {
+                Some(permit) => permit.merge(more),
+                None => self.permit = Some(more),
+            }
         }
+        self.data.extend_from_slice(data);
+        Some(self)
     }
 }
 
@@ -86,46 +134,49 @@ impl Body for Replay {
         if shared.attempt != this.attempt {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         }
-        if let Some(buffered) = shared.buffered.get(this.position) {
-            this.position += 1;
-            return Poll::Ready(Some(Ok(Frame::data(buffered.clone()))));
+        if !this.data.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(mem::take(&mut this.data)))));
         }
         if shared.ended {
-            let first = this.position <= shared.buffered.len();
-            this.position = usize::MAX;
-            let trailers = shared.trailers.clone().filter(|_| first && !shared.overflowed);
-            return Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))));
+            return Poll::Ready(this.trailers.take().map(|trailers| Ok(Frame::trailers(*trailers))));
         }
         let frame = ready!(Pin::new(&mut shared.body).poll_frame(cx)).transpose()?;
-        match &frame {
-            None => shared.ended = true,
-            Some(frame) => {
-                if let Some(data) = frame.data_ref() {
-                    shared.buffer(data);
-                    this.position = shared.buffered.len();
-                } else {
-                    shared.trailers = frame.trailers_ref().cloned();
-                    shared.ended = true;
-                    this.position = usize::MAX;
-                }
-            }
+        shared.ended = frame.as_ref().is_none_or(Frame::is_trailers);
+        if let Some(frame) = &frame {
+            shared.buffered = shared.buffered.take().and_then(|buffered| buffered.with(frame));
         }
         Poll::Ready(frame.map(Ok))
     }
 
     fn is_end_stream(&self) -> bool {
         let shared = self.shared.lock();
-        let sent = shared.overflowed || self.position >= shared.buffered.len();
-        shared.attempt == self.attempt && sent && shared.trailers.is_none() && shared.body.is_end_stream()
+        shared.attempt == self.attempt && self.data.is_empty() && self.trailers.is_none() && shared.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
         let shared = self.shared.lock();
-        if shared.overflowed {
-            return shared.body.size_hint();
-        }
-        let buffered: u64 = shared.buffered.iter().skip(self.position).map(|data| data.len() as u64).sum();
         let rest = if shared.ended { SizeHint::with_exact(0) } else { shared.body.size_hint() };
-        SizeHint::with_exact(buffered) + rest
+        SizeHint::with_exact(self.data.len() as u64) + rest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::body::ClientBody;
+
+    #[test]
+    fn large_bodies_share_the_budget_until_their_last_attempt() {
+        let budget = RetryBufferBudget::new(&Limits { retry_buffer_total_bytes_max: 100, ..Limits::default() });
+        let buffer = |bytes| Buffered::new(budget.clone()).with(&Frame::data(vec![0; bytes].into()));
+        let body = StreamingBody::new(ClientBody::Empty, Arc::default(), Duration::MAX, true);
+        let (first, _streaming) = RetryBuffer::new(body, budget.clone());
+        first.0.lock().buffered = buffer(GUARANTEED_BYTES + 100);
+        assert!(buffer(GUARANTEED_BYTES).is_some());
+        assert!(buffer(GUARANTEED_BYTES + 1).is_none());
+        drop(first);
+        assert!(buffer(GUARANTEED_BYTES + 100).is_some());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use http::{HeaderValue, request::Parts};
+use http::{HeaderValue, Version, request::Parts};
 use http1::BufferedSocket;
 use net::{Activity, http2::ActiveStreams};
 use telemetry::TagsId;
@@ -10,11 +10,15 @@ use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 use xds::{Codec, FilterRequest, HttpConfig, RequestView, Route, RouteTable};
 
-use super::{headers::client_address, http1_server, http2_server};
+use super::{
+    headers::client_address,
+    http1_server,
+    http2_server::{self, ExceedsWindow},
+};
 use crate::{
     body::BodyError,
     downstream::Downstream,
-    upstream::{GoawayRelay, PinnedConnections},
+    upstream::{ChannelId, GoawayRelay, PinnedConnections, is_from_channel},
     worker::ProxyShared,
 };
 
@@ -42,6 +46,8 @@ pub(crate) struct HttpConnection {
     pub(crate) pinned: Arc<PinnedConnections>,
     /// Only HTTP/2 has them.
     pub(crate) streams: ActiveStreams,
+    /// Identifies the connection if it is that of a gRPC channel.
+    pub(crate) channel: ChannelId,
     /// Only if the connection leads to one server: a called instance, or the workload of this sidecar.
     pub(crate) goaway: Option<Arc<GoawayRelay>>,
     /// The labels that the listener adds to metrics, if they are the same for all requests.
@@ -65,6 +71,18 @@ impl HttpConnection {
             Some(destination) => table.route_to(&destination.authority, &request).cloned(),
             None => table.route(&request).cloned(),
         }
+    }
+
+    /// The gRPC channel in whose queue a request may wait. A gateway's clients have none: for them, the gateway is the server.
+    pub(super) fn take_channel(&self, head: &mut Parts) -> Option<ChannelId> {
+        let relayed = ChannelId::take(&mut head.headers).filter(|_| self.downstream.info.peer_identity.is_some());
+        if head.version != Version::HTTP_2
+            || self.config.is_edge_proxy
+            || head.extensions.get::<ExceedsWindow>().is_some()
+        {
+            return None;
+        }
+        relayed.or_else(|| is_from_channel(&head.headers).then_some(self.channel))
     }
 
     /// A request of this connection, as filters see it.

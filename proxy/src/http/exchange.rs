@@ -13,7 +13,7 @@ use xds::{EndpointId, ResponseFlags, RetryPolicy};
 
 use super::{reply::Failure, response_body::ResponseBody};
 use crate::{
-    body::{BodyStats, Replay, RequestBody},
+    body::{BodyStats, RequestBody, RetryBuffer, RetryBufferBudget},
     downstream::Instance,
     upstream::{Cluster, DownstreamContext, Endpoint, Permit},
 };
@@ -26,7 +26,7 @@ pub(crate) struct Exchange {
     /// `None` while an attempt sends it.
     pub(crate) request: Option<Request<RequestBody>>,
     pub(crate) body_stats: Option<Arc<BodyStats>>,
-    pub(crate) replay: Option<Replay>,
+    pub(crate) retry_buffer: Option<RetryBuffer>,
     /// Whether the client wants to switch protocols.
     pub(crate) upgrade: bool,
     pub(crate) worker: usize,
@@ -38,7 +38,8 @@ pub(crate) struct Exchange {
     pub(crate) retry: Option<Arc<RetryPolicy>>,
     /// Without it, the policy only limits the time of the first attempt.
     pub(crate) may_retry: bool,
-    pub(crate) retry_buffer_bytes_max: usize,
+    /// Only for a client's request with a body, until that is buffered.
+    pub(crate) retry_buffer_budget: Option<RetryBufferBudget>,
     pub(crate) count_attempts: bool,
     /// The circuit breaker's permit for the next attempt.
     pub(crate) permit: Option<Permit>,
@@ -82,14 +83,14 @@ impl Exchange {
             downstream: DownstreamContext::default(),
             instance: None,
             body_stats: None,
-            replay: None,
+            retry_buffer: None,
             upgrade: false,
             worker,
             cluster,
             timeout,
             retry: None,
             may_retry: false,
-            retry_buffer_bytes_max: 0,
+            retry_buffer_budget: None,
             count_attempts: false,
             permit: None,
             hash: None,
@@ -100,12 +101,12 @@ impl Exchange {
 
     /// Buffers the body while it is sent, so that another attempt can send it again.
     pub(crate) fn buffer_body(&mut self) {
-        let Some(request) = &mut self.request else { return };
+        let (Some(request), Some(budget)) = (&mut self.request, self.retry_buffer_budget.take()) else { return };
         let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
         *request.body_mut() = match body {
             RequestBody::Streaming(body) => {
-                let replay = Replay::new(*body, self.retry_buffer_bytes_max);
-                self.replay = Some(replay.handle());
+                let (buffer, replay) = RetryBuffer::new(*body, budget);
+                self.retry_buffer = Some(buffer);
                 RequestBody::Replay(replay)
             }
             other => other,
@@ -119,8 +120,8 @@ impl Exchange {
             return true;
         }
         let Some(head) = saved_head else { return false };
-        let body = match (&self.replay, &self.body_stats) {
-            (Some(replay), Some(_)) => match replay.rewind() {
+        let body = match (&self.retry_buffer, &self.body_stats) {
+            (Some(buffer), Some(_)) => match buffer.rewind() {
                 Some(body) => RequestBody::Replay(body),
                 None => return false,
             },

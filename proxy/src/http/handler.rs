@@ -37,7 +37,7 @@ use crate::{
     body::{BodyStats, ClientBody, RequestBody, StreamingBody},
     capture,
     snapshot::Snapshot,
-    upstream::{Cluster, DownstreamContext, DownstreamId, GoawayRelay, InterimResponses},
+    upstream::{ChannelId, Cluster, DownstreamContext, DownstreamId, GoawayRelay, InterimResponses},
     websocket::mark_upgrade,
 };
 
@@ -58,6 +58,7 @@ struct NormalizedRequest {
     scheme: Option<Scheme>,
     /// The `cookie` metadata of a gRPC call, if it has several values. Routes and policies see them concatenated.
     cookies: Vec<HeaderValue>,
+    channel: Option<ChannelId>,
 }
 
 /// The cluster that was chosen for a request.
@@ -250,6 +251,7 @@ fn receive(
     if hops.is_some_and(|hops| hops > HOPS_MAX) {
         return Err(Failure::Loop);
     }
+    let channel = connection.take_channel(&mut head);
     set_forwarded(&mut head.headers, connection);
     let body_stats = (!body.is_end_stream()).then(|| Arc::new(BodyStats::default()));
     report.accepted(&mut head, body_stats.as_ref());
@@ -260,7 +262,7 @@ fn receive(
         ),
         None => RequestBody::Empty,
     };
-    Ok(Box::new(NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies }))
+    Ok(Box::new(NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies, channel }))
 }
 
 /// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
@@ -455,7 +457,7 @@ async fn forward(
     report: &mut RequestReporter,
 ) -> Outcome {
     let Destination { forward, cluster_entry, cluster } = destination;
-    let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies } = *received;
+    let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies, channel } = *received;
     // Such a policy could not check the paths inside the tunnel.
     if head.method == Method::CONNECT && forward.forwards_connect && connection.config.filters_read_path(route) {
         return Err(Failure::UpgradeRejected);
@@ -501,12 +503,14 @@ async fn forward(
     let is_exclusive = (is_upload && connection.config.is_inbound_or_gateway())
         || (request.version() == Version::HTTP_2 && !connection.config.is_edge_proxy);
     let downstream_id = is_exclusive.then(|| DownstreamId::of(&connection.pinned));
+    let may_wait = channel.is_some() && connection.config.direction == Direction::Outbound;
     let mut exchange = Exchange {
         downstream: DownstreamContext {
             addresses: Some((&connection.downstream.info).into()),
             pinned,
             interim: Some(interim),
             downstream_id,
+            channel,
             goaway: connection.goaway.clone().filter(|_| request.version() == Version::HTTP_2),
             streams: (request.version() == Version::HTTP_2).then(|| connection.streams.clone()),
             forwards_connect: forward.forwards_connect,
@@ -516,14 +520,14 @@ async fn forward(
             .and_then(|(to, cluster)| to.instance_in(&cluster.config.name).cloned()),
         request: Some(request),
         body_stats,
-        replay: None,
+        retry_buffer: None,
         upgrade: upgrade.is_some(),
         worker: connection.worker,
         cluster,
         timeout: forward.timeout,
         retry: forward.retry.clone(),
         may_retry: hops.is_none_or(|hops| hops <= RETRYING_HOPS_MAX),
-        retry_buffer_bytes_max: connection.shared.limits.retry_buffer_bytes_max,
+        retry_buffer_budget: is_upload.then(|| connection.shared.retry_buffers.of_request(may_wait)),
         count_attempts: route.attempt_count,
         permit: None,
         hash,

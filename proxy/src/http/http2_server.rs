@@ -68,6 +68,11 @@ const LINGER: Duration = Duration::from_secs(1);
 const SHORT_BODY_BYTES_MAX: u64 = 16_384;
 const SHORT_BODY_WAIT: Duration = Duration::from_millis(250);
 
+/// Stored in a request's extensions: the connection's flow control window does not cover its stream. If it waited in a queue, its unread
+/// body could stall the calls that it waits for.
+#[derive(Clone, Copy)]
+pub(super) struct ExceedsWindow;
+
 /// Serves requests until the connection closes.
 pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> Result<(), h2::Error> {
     let client = versions.borrow().clone();
@@ -154,7 +159,10 @@ fn poll_streams(
         // A request that is cancelled already causes no work.
         if respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_pending() {
             meter.stream_started();
-            let (head, stream) = request.into_parts();
+            let (mut head, stream) = request.into_parts();
+            if !meter.fits_streams(streams.len() + 1) {
+                head.extensions.insert(ExceedsWindow);
+            }
             let incoming = Incoming::new(stream, &head.headers, meter);
             let access = RequestAuthorization::of_stream(versions.clone());
             // Boxed, since spawning and completing a task copy its future several times.

@@ -38,6 +38,7 @@ use crate::{
         self, ConnectAttempt,
         request_line::{TcpClient, client_starts_http},
     },
+    upstream::ChannelId,
 };
 
 /// Keeps one connection under the current configuration of its listener.
@@ -197,6 +198,7 @@ impl ActiveConnection<'_> {
             can_refuse: self.listener.application.as_ref().is_some_and(|state| state.has_network_namespace()),
             activity: self.slot.activity().clone(),
             pinned: previous.map(|previous| previous.pinned.clone()).unwrap_or_default(),
+            channel: previous.map_or_else(ChannelId::random, |previous| previous.channel),
             streams: previous.map(|previous| previous.streams.clone()).unwrap_or_default(),
         })
     }

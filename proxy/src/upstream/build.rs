@@ -168,6 +168,7 @@ impl Cluster {
     pub(crate) fn sweep(&self, now: Instant) {
         for endpoint in self.all_endpoints() {
             endpoint.pools.iter().for_each(|pool| pool.sweep(now, &endpoint.connector));
+            endpoint.channels.sweep();
         }
     }
 

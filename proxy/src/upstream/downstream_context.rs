@@ -12,7 +12,7 @@ use http::{HeaderName, Response, StatusCode, response};
 use net::http2::ActiveStreams;
 use parking_lot::Mutex;
 
-use super::{ClientAddresses, DownstreamId, PinnedConnections};
+use super::{ChannelId, ClientAddresses, DownstreamId, PinnedConnections};
 
 /// Interim responses that wait for their client. More are dropped.
 const WAITING_MAX: usize = 16;
@@ -26,6 +26,8 @@ pub(crate) struct DownstreamContext {
     pub(crate) interim: Option<Arc<InterimResponses>>,
     /// Only if the request does not share an HTTP/2 connection with those of other clients.
     pub(crate) downstream_id: Option<DownstreamId>,
+    /// Only for a gRPC call that waits at its server's limit of streams.
+    pub(crate) channel: Option<ChannelId>,
     /// The open streams of the client's connection, if it speaks HTTP/2.
     pub(crate) streams: Option<ActiveStreams>,
     /// Only if the client speaks HTTP/2 to one server.

@@ -25,7 +25,7 @@ use types::RateLimiter;
 use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{
-    ClientAddresses, connect::CertificateExpiry, outlier::OutlierState, pool::Pool,
+    ClientAddresses, connect::CertificateExpiry, grpc_channel::ChannelQueues, outlier::OutlierState, pool::Pool,
     tls_origination::TlsOriginationError,
 };
 
@@ -144,6 +144,7 @@ pub(crate) struct Endpoint {
     pub(crate) is_authenticated: Arc<AtomicBool>,
     /// One for each worker.
     pub(crate) pools: Arc<[Pool]>,
+    pub(super) channels: Arc<ChannelQueues>,
     pub(super) tls_sessions: SessionCache<ClientConfig>,
     pub(crate) telemetry: Arc<Telemetry>,
     last_labels: parking_lot::Mutex<Option<PeerLabelsId>>,
@@ -175,6 +176,7 @@ impl Endpoint {
             health: OutlierState::new(epoch),
             is_authenticated: Arc::default(),
             pools,
+            channels: Arc::default(),
             tls_sessions: SessionCache::default(),
             telemetry,
             last_labels: parking_lot::Mutex::default(),
@@ -195,7 +197,7 @@ impl Endpoint {
             self.telemetry.clone(),
             epoch,
         );
-        Self { pools: self.pools.clone(), ..new }
+        Self { pools: self.pools.clone(), channels: self.channels.clone(), ..new }
     }
 
     /// The endpoint, as telemetry labels it.

@@ -59,7 +59,7 @@ pub(super) struct Client {
     /// Requests that are in flight, or whose response was not read completely.
     unfinished: AtomicU32,
     /// Grows when the pool finds that a server has sent a graceful `GOAWAY`, and when a proxy relays one.
-    goaways: Arc<AtomicU32>,
+    pub(super) goaways: Arc<AtomicU32>,
     /// The streams whose clients the server's PINGs wait for.
     active: ActiveStreams,
     is_proxy: bool,
@@ -152,10 +152,15 @@ impl Client {
         cancelled < CANCELLED_MAX && !self.meter.is_unresponsive(PING_INTERVAL) && self.open_sender().is_some()
     }
 
+    /// The endpoint's `SETTINGS_MAX_CONCURRENT_STREAMS`.
+    pub(super) fn streams_max(&self) -> usize {
+        self.sender.current_max_send_streams()
+    }
+
     /// Whether another stream is within `streams_max`, the endpoint's limit, and the connection's window.
     pub(super) fn has_capacity(&self, streams_max: u32) -> bool {
         let streams = self.streams.load(Relaxed);
-        streams < streams_max && (streams as usize) < self.sender.current_max_send_streams() && self.has_window()
+        streams < streams_max && (streams as usize) < self.streams_max() && self.has_window()
     }
 
     /// Whether the connection's receive window covers another stream. It may not, once the windows of streams have grown.

@@ -24,7 +24,7 @@ use net::{AcceptQueue, AcceptedGuard, http2::ActiveStreamGuard};
 use parking_lot::Mutex;
 use telemetry::PeerLabelsId;
 use tokio::{
-    sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard},
+    sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard, OwnedSemaphorePermit},
     time::timeout,
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -141,7 +141,7 @@ impl Http2Connection {
             self.exclusive_streams.fetch_add(1, Relaxed);
             self.downstream_id.store(number, Relaxed);
         }
-        Stream { connection: self.clone(), is_exclusive: downstream_id.is_some() }
+        Stream { connection: self.clone(), is_exclusive: downstream_id.is_some(), channel_permit: None }
     }
 
     fn downstream_id(&self) -> Option<DownstreamId> {
@@ -164,6 +164,8 @@ pub(crate) enum Checkout {
 pub(crate) struct Stream {
     pub(crate) connection: Arc<Http2Connection>,
     is_exclusive: bool,
+    /// Counts it for its gRPC channel.
+    pub(super) channel_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Drop for Stream {

@@ -1,6 +1,6 @@
 //! Sends a request to one endpoint.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
 use http::{
     Method, Request, Response, StatusCode, Version,
@@ -75,11 +75,20 @@ pub(crate) async fn send(
     // A server may close a pooled connection at any time, as when it replaces a worker, and this request could not be sent again.
     let needs_new = endpoint.connector.settings.next_hop == NextHop::Origin
         && request.extensions().get::<NewConnection>().is_some();
+    // A proxy's limit of streams says nothing about its server.
+    let queued_channel = downstream.channel.filter(|_| endpoint.connector.settings.next_hop != NextHop::Proxy);
     let (mut is_resend, mut was_written) = (false, false);
     loop {
-        let checkout = match pinned.and_then(|pinned| pinned.take(endpoint)) {
-            Some(connection) => Ok(Checkout::H1(connection)),
-            None => match endpoint.checkout(worker, version, cluster, downstream).await {
+        let checkout = match (pinned.and_then(|pinned| pinned.take(endpoint)), queued_channel) {
+            (Some(connection), _) => Ok(Checkout::H1(connection)),
+            (None, Some(channel)) => {
+                let arrived = Instant::now();
+                let from_pool = || endpoint.checkout(worker, version, cluster, downstream);
+                let checkout = endpoint.channels.checkout(channel, from_pool).await;
+                xds::grpc::timeout::subtract(request.headers_mut(), arrived.elapsed());
+                checkout
+            }
+            (None, None) => match endpoint.checkout(worker, version, cluster, downstream).await {
                 Ok(Checkout::H1(idle)) if needs_new && idle.client.was_used() => endpoint.replace(idle, client).await,
                 checkout => checkout,
             },

@@ -28,7 +28,7 @@ use crate::{
     routing::Fixture,
 };
 
-async fn client_of(fixture: &Fixture) -> H2Client {
+pub(crate) async fn client_of(fixture: &Fixture) -> H2Client {
     let socket = TcpStream::connect(local(fixture.port)).await.unwrap();
     socket.set_nodelay(true).unwrap();
     H2Client::new(Box::new(socket)).await

@@ -233,7 +233,7 @@ pub(crate) async fn status(socket: &mut Socket, path: &str) -> Option<u16> {
 
 /// An HTTP/2 connection.
 pub(crate) struct H2Client {
-    sender: SendRequest<Bytes>,
+    pub(crate) sender: SendRequest<Bytes>,
     pub(crate) pings: h2::PingPong,
     pub(crate) task: AbortOnDropHandle<()>,
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Method, Response};
+use http::{Method, Request, Response};
 use http_body_util::BodyExt;
 use proto::envoy::{
     config::{
@@ -26,6 +26,7 @@ use proto::envoy::{
 
 use crate::{
     app::{App, free_port, full, get, local, send},
+    grpc::client_of,
     mesh::eventually,
     resources::{
         any, assignment, bool_true, cluster, forward, http_listener, manager, millis, number, on_prefix, route_to,
@@ -54,9 +55,9 @@ async fn flaky(failures: usize) -> App {
 async fn a_failed_attempt_is_retried_with_its_body() {
     let action = RouteAction { retry_policy: Some(retry("5xx", 3)), ..forward("a") };
     let fixture = Fixture::with(vec![on_prefix("/", action)], flaky(2).await, flaky(0).await).await;
-    let body = Bytes::from(vec![b'x'; 40_000]);
+    let body = Bytes::from(vec![b'x'; 400_000]);
     let response = send(local(fixture.port), Method::POST, "/", &[], body.clone()).await.unwrap();
-    assert_eq!((response.status, response.body.len(), fixture.a.hits()), (200, 40_000, 3));
+    assert_eq!((response.status, response.body.len(), fixture.a.hits()), (200, 400_000, 3));
     fixture.proxy.stop().await;
 }
 
@@ -86,10 +87,22 @@ async fn requests_that_may_have_been_processed_are_not_retried_by_default() {
 async fn a_body_too_long_to_buffer_is_sent_once() {
     let action = RouteAction { retry_policy: Some(retry("5xx", 3)), ..forward("a") };
     let fixture = Fixture::with(vec![on_prefix("/", action)], flaky(1).await, flaky(0).await).await;
-    let body = Bytes::from(vec![b'x'; 200_000]);
+    let body = Bytes::from(vec![b'x'; 1_200_000]);
     let response = send(local(fixture.port), Method::POST, "/", &[], body).await.unwrap();
     assert_eq!((response.status, fixture.a.hits()), (503, 1));
     fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_of_a_grpc_channel_is_retried_after_a_whole_window() {
+    let action = RouteAction { retry_policy: Some(retry("5xx", 1)), ..forward("a") };
+    let fixture = Fixture::with(vec![on_prefix("/", action)], flaky(1).await, flaky(0).await).await;
+    let mut client = client_of(&fixture).await;
+    let call = Request::post("http://a/").header("content-type", "application/grpc").header("user-agent", "grpc-go/1");
+    let (response, mut body) = client.sender.send_request(call.body(()).unwrap(), false).unwrap();
+    body.send_data(vec![b'x'; 4 << 20].into(), true).unwrap();
+    let response = response.await.unwrap();
+    assert_eq!((response.status().as_u16(), fixture.a.hits()), (200, 2));
 }
 
 /// Responds after `wait`.

@@ -8,7 +8,7 @@ use super::{
 };
 
 /// The Python that has `grpcio`.
-fn grpc_python() -> String {
+pub(super) fn grpc_python() -> String {
     format!("{}/.cache/meshstore/venv/streams/bin/python", std::env::var("HOME").unwrap())
 }
 

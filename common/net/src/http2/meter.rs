@@ -171,6 +171,11 @@ impl FrameMeter {
         self.0.lock().windows.cover(streams)
     }
 
+    /// As [`Self::cover_streams`], for the streams that are open now: it leaves no window for further ones.
+    pub fn fits_streams(&self, streams: usize) -> bool {
+        self.0.lock().windows.fits(streams)
+    }
+
     pub(super) fn add(&self, body: &Arc<Mutex<ReceiveBuffer>>) {
         let bodies = &mut self.0.lock().bodies;
         // Before the list grows, the entries of finished streams are removed.

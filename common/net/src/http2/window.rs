@@ -13,7 +13,7 @@ use tokio::{
 };
 
 /// The largest window of a stream. It carries 100 MB/s over a round trip of 40 ms.
-const STREAM_BYTES_MAX: u32 = 4 << 20;
+pub const STREAM_BYTES_MAX: u32 = 4 << 20;
 const GROWTH_FACTOR: u32 = 4;
 /// The most that one connection takes from the budget. It covers eight streams with the largest window.
 const CONNECTION_GROWTH_BYTES_MAX: usize = 32 << 20;
@@ -103,6 +103,11 @@ impl WindowSizer {
         self.reserve(streams.min(streams_max), self.wanted.stream) && streams <= streams_max
     }
 
+    /// Whether this many streams can fill their windows. Unlike [`Self::cover`], it counts on the initial windows of streams that are not open.
+    pub(super) fn fits(&mut self, streams: usize) -> bool {
+        self.cover(streams) || streams.saturating_mul(self.wanted.stream as usize) <= self.wanted.connection as usize
+    }
+
     /// The initial window of the connection covers the initial windows of all its streams. This adds their growth.
     fn reserve(&mut self, streams: usize, stream_window: u32) -> bool {
         let needed = streams.saturating_mul((stream_window - self.initial.stream) as usize);
@@ -167,6 +172,13 @@ mod tests {
             assert_eq!(growth, allowed * (window - INITIAL.stream) as usize);
             assert!(sizer.cover(allowed));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unused_initial_windows_fit_further_grown_streams() {
+        let mut sizer = WindowSizer::new(Windows { connection: 64 << 20, ..INITIAL }, WindowBudget::new(1 << 30));
+        receive(&mut sizer, ROUND_TRIP, 1, 1 << 30).await;
+        assert!(!sizer.cover(23) && sizer.fits(23) && !sizer.fits(24));
     }
 
     #[tokio::test(start_paused = true)]

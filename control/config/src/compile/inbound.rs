@@ -20,7 +20,7 @@ use resources::{
         sidecar::{IngressListener, Sidecar},
     },
 };
-use types::names::{ANY_PORT, GOAWAY_HEADER, NO_RESPONSE_HEADER, WORKLOAD_CLOSED_HEADER};
+use types::names::{ANY_PORT, CHANNEL_HEADER, GOAWAY_HEADER, NO_RESPONSE_HEADER, WORKLOAD_CLOSED_HEADER};
 
 use super::{
     Authorization, CompiledMesh, cluster,
@@ -137,8 +137,9 @@ fn routes(cluster: &str, port: u16, proxy: &Proxy) -> proto::envoy::config::rout
     }
     let mut table = listener::single_route(cluster.to_owned(), format!("inbound|http|{port}"), route);
     table.request_headers_to_remove.extend(SPOOFED_IDENTITY.map(str::to_owned));
-    // Callers trust these to come from a sidecar, and not from its workload.
     if proxy.is_envoy {
+        table.request_headers_to_remove.push(CHANNEL_HEADER.to_owned());
+        // Callers trust these to come from a sidecar, and not from its workload.
         table
             .response_headers_to_remove
             .extend([WORKLOAD_CLOSED_HEADER, NO_RESPONSE_HEADER, GOAWAY_HEADER].map(str::to_owned));

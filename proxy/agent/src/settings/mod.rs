@@ -431,8 +431,8 @@ types::limits! {
         pub h2_header_bytes_max: u32 = 60 << 10,
         /// Maximum size of a request URI.
         pub uri_bytes_max: usize = xds::URI_BYTES_MAX,
-        /// Concurrent streams of a client's HTTP/2 connection. Proxies open another connection at this limit.
-        pub h2_streams_max: u32 = 100,
+        /// Concurrent streams of a client's HTTP/2 connection to a gateway or an inbound port. Each may buffer a flow control window.
+        pub h2_streams_max: u32 = 1_024,
         /// Concurrent streams of an HTTP/2 connection from a sidecar's own workload. A gRPC client opens no second
         /// connection.
         pub outbound_h2_streams_max: u32 = 16_384,
@@ -476,7 +476,9 @@ types::limits! {
         /// Streams on one HTTP/2 connection to an endpoint before another connection is opened.
         pub upstream_h2_streams_max: u32 = 100,
         /// Bytes of a request body that are buffered for a retry. A request with a longer body is not retried.
-        pub retry_buffer_bytes_max: usize = 64 << 10,
+        pub retry_buffer_bytes_max: usize = 1 << 20,
+        /// Bytes buffered for the retries of all requests, beyond 64 KiB for each. A request that needs more is not retried.
+        pub retry_buffer_total_bytes_max: usize = 64 << 20,
         /// Mirrored requests in flight. Further requests are not mirrored.
         pub mirrored_requests_max: usize = 512,
         /// Bytes buffered for all mirrored requests. A mirrored request that needs more is aborted.

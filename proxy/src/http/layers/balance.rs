@@ -59,6 +59,9 @@ impl Handler for Balance {
         {
             peer_metadata::set(request.headers_mut(), own.clone());
         }
+        if let Some(channel) = exchange.downstream.channel {
+            channel.relay(request.headers_mut(), &endpoint);
+        }
         if let Some(spans) = &mut exchange.stats.spans {
             spans.begin(request.headers_mut(), endpoint.address);
         }
