@@ -11,9 +11,6 @@ use crate::{
     matcher::StringMatcher,
 };
 
-/// The [`RESERVED`] characters that are no operators in a regular expression.
-const RESERVED_IN_REGEX: &[u8] = b"!&',;=:@\"<>`";
-
 /// A policy's condition on the path.
 #[derive(Debug)]
 pub(crate) struct PathMatcher {
@@ -26,21 +23,8 @@ pub(crate) struct PathMatcher {
 impl PathMatcher {
     pub(crate) fn compile(wire: &WireStringMatcher) -> Result<Self, XdsError> {
         let literal = StringMatcher::compile(wire.clone())?;
-        let decoding = |characters| {
-            let mut wire = wire.clone();
-            let (Exact(text)
-            | Prefix(text)
-            | Suffix(text)
-            | Contains(text)
-            | SafeRegex(RegexMatcher { regex: text, .. })) = wire.match_pattern.as_mut()?
-            else {
-                return None;
-            };
-            *text = text.contains('%').then(|| decode(text, characters))?;
-            Some(StringMatcher::compile(wire))
-        };
-        let reserved = if matches!(wire.match_pattern, Some(SafeRegex(_))) { RESERVED_IN_REGEX } else { RESERVED };
-        Ok(Self { decoded: decoding(reserved).transpose()?, upper_case: decoding(&[]).transpose()?, literal })
+        let variant = |characters| decode_pattern(wire.clone(), characters).map(StringMatcher::compile).transpose();
+        Ok(Self { literal, decoded: variant(RESERVED)?, upper_case: variant(&[])? })
     }
 
     /// `None` if the match depends on how the server interprets the path. `%2F` within a wildcard is a match, as in Istio.
@@ -62,6 +46,22 @@ impl PathMatcher {
         let needs_parameter = path.contains(';') && !self.literal.text().contains(';') && !matches(without_parameters);
         (!may_leave && !needs_parameter).then_some(true)
     }
+}
+
+/// As [`decode`]. `None` for a pattern without percent-encodings.
+fn decode_pattern(mut wire: WireStringMatcher, characters: &[u8]) -> Option<WireStringMatcher> {
+    match wire.match_pattern.as_mut()? {
+        Exact(text) | Prefix(text) | Suffix(text) | Contains(text) if text.contains('%') => {
+            *text = decode(text, characters);
+        }
+        SafeRegex(RegexMatcher { regex: text, .. }) if text.contains('%') => {
+            *text = characters.iter().fold(decode(text, &[]), |text, byte| {
+                text.replace(&format!("%{byte:02X}"), &regex::escape(&char::from(*byte).to_string()))
+            });
+        }
+        _ => return None,
+    }
+    Some(wire)
 }
 
 #[cfg(test)]
@@ -97,7 +97,7 @@ mod tests {
             ("/a|b", "/a%7Cb", None),
             ("/admin", &"/a%2F;b/%3Bc//".repeat(2_000), None),
             ("/queues/%2f/.+", "/queues/%2F/orders", Some(true)),
-            ("/%40scope/.+", "/@scope/x", None),
+            ("/%40a/%24b%26%5b/.+", "/@a/$b&[/x", None),
             ("/%40scope/*", "/@scope/x", None),
             ("/public/*", "/public/..%2Fadmin", None),
             ("/public/*", "/public/..%3B/admin", None),
