@@ -40,9 +40,9 @@ mod tests {
     use super::*;
 
     const SEEDS: [&[u8]; 3] = [
-        include_bytes!("../../tests/fuzz/seeds/untrusted_input/node"),
-        include_bytes!("../../tests/fuzz/seeds/untrusted_input/workload"),
-        include_bytes!("../../tests/fuzz/seeds/untrusted_input/service"),
+        include_bytes!("../../../tests/fuzz/seeds/untrusted_input/node"),
+        include_bytes!("../../../tests/fuzz/seeds/untrusted_input/workload"),
+        include_bytes!("../../../tests/fuzz/seeds/untrusted_input/service"),
     ];
 
     #[test]

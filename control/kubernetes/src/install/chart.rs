@@ -72,7 +72,7 @@ fn the_chart_has_the_manifests() {
         ("templates/webhooks.yaml", webhooks()),
         ("templates/gateway-class.yaml", gateway_class()),
     ] {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/helm/meshstore").join(name);
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/helm/meshstore").join(name);
         // Helm would send a file that has only a comment of YAML to the API server.
         let (open, close) = if name.starts_with("templates/") { ("{{/*", " */ -}}") } else { ("#", "") };
         let content = format!("{open} Generated. To update: {UPDATE}{close}\n{content}");

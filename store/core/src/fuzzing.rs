@@ -227,7 +227,7 @@ mod tests {
 
     /// The seed files of a fuzz target. Random bytes are hardly ever valid commands.
     fn seeds(target: &str) -> Vec<(String, Vec<u8>)> {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/seeds").join(target);
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fuzz/seeds").join(target);
         let files = fs::read_dir(dir).expect("a directory").map(|file| file.expect("readable").path());
         files.map(|file| (file.display().to_string(), fs::read(&file).expect("readable"))).collect()
     }

@@ -119,7 +119,7 @@ async fn two_kinds_have_the_name_gateway() {
     let istio = "apiVersion: networking.istio.io/v1\nkind: Gateway\nmetadata: {name: edge}\n\
                  spec: {servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}]}";
     fixture.apply(istio, false).await;
-    fixture.apply(include_str!("../../../examples/gateway-api/gateway.yaml"), false).await;
+    fixture.apply(include_str!("../../../../examples/gateway-api/gateway.yaml"), false).await;
     assert_eq!(fixture.get("gateways").await, ["Gateway edge", "Gateway edge"]);
     let names = vec![ResourceName { kind: "gateway".to_owned(), name: "edge".to_owned(), ..Default::default() }];
     let ambiguous =
