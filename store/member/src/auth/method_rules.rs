@@ -97,10 +97,10 @@ mod tests {
     use super::*;
 
     const PROTOS: [&str; 4] = [
-        include_str!("../../../proto/proto/etcd/rpc.proto"),
-        include_str!("../../../proto/proto/etcd/lock.proto"),
-        include_str!("../../../proto/proto/etcd/election.proto"),
-        include_str!("../../../proto/proto/meshstore/upgrade.proto"),
+        include_str!("../../../../proto/proto/etcd/rpc.proto"),
+        include_str!("../../../../proto/proto/etcd/lock.proto"),
+        include_str!("../../../../proto/proto/etcd/election.proto"),
+        include_str!("../../../../proto/proto/meshstore/upgrade.proto"),
     ];
 
     /// `/package.Service/Method` of each method that a `.proto` file declares.
