@@ -322,7 +322,7 @@ fn write_man_pages(directory: &Path) -> Result<(), Failure> {
 fn print_version() -> Result<(), Failure> {
     let mut stdout = io::stdout();
     writeln!(stdout, "meshstore version: {}", env!("CARGO_PKG_VERSION"))?;
-    Ok(writeln!(stdout, "etcd API version: {}", ::server::ETCD_API_VERSION)?)
+    Ok(writeln!(stdout, "etcd API version: {}", ::member::ETCD_API_VERSION)?)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use super::{
     server::MemberFlags,
     server_unit, token,
 };
-use member::bootstrap::{self, BootstrapOutput, MtlsMode, Settings};
+use server::bootstrap::{self, BootstrapOutput, MtlsMode, Settings};
 use std::{
     io::{self, Write},
     path::PathBuf,
@@ -203,17 +203,17 @@ impl FirstMember {
 
 /// Gives `member` the addresses of `host`, and its name: the given one, else the one that it has, else the host name.
 pub(super) fn first_member_config(
-    member: server::Config,
+    member: member::Config,
     name: Option<String>,
     host: &Host,
     start: bool,
-) -> Result<server::Config, Failure> {
+) -> Result<member::Config, Failure> {
     let data_dir = if start { server_unit::DATA_DIR.into() } else { member.data_dir };
     let name = name
-        .or_else(|| Some(server::last_boot(&data_dir).ok()??.name))
+        .or_else(|| Some(member::last_boot(&data_dir).ok()??.name))
         .or_else(|| cluster::member_name(nix::unistd::gethostname().ok()?.to_str()?).ok())
         .ok_or_else(|| Failure::bad_args("the host name is not a valid member name").hint("give --name"))?;
-    Ok(server::Config {
+    Ok(member::Config {
         name,
         data_dir,
         advertise_peer_urls: vec![host.peer_url()],
@@ -240,7 +240,7 @@ fn print_join_commands(done: &BootstrapOutput, endpoint: &str, start: bool) -> R
 }
 
 /// The member's control plane port, on the host of its https peer URL; `None` without such a URL.
-fn mesh_endpoint(member: &server::Config) -> Option<String> {
+fn mesh_endpoint(member: &member::Config) -> Option<String> {
     let url = member.advertise_peer_urls.iter().find_map(|url| url.strip_prefix("https://"))?;
     let (host, _) = url.trim_end_matches('/').rsplit_once(':')?;
     Some(format!("{host}:{}", default_mesh_address().port()))
@@ -283,7 +283,7 @@ mod tests {
             ["b", "c"]
         );
         assert!(new_members(&["--member-token", "b"]).is_err());
-        let member = server::Config { advertise_peer_urls: vec![url[1].to_owned()], ..server::Config::default() };
+        let member = member::Config { advertise_peer_urls: vec![url[1].to_owned()], ..member::Config::default() };
         assert_eq!(mesh_endpoint(&member).as_deref(), Some("[::1]:15012"));
     }
 

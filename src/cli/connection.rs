@@ -160,7 +160,7 @@ impl ConnectionFlags {
         let Some(context) = found.filter(|context| self.context.is_some() || has_endpoints(context)) else {
             return Ok(self);
         };
-        let [cert, key, cacert] = member::bootstrap::admin_files(&context.credentials).map(Some);
+        let [cert, key, cacert] = server::bootstrap::admin_files(&context.credentials).map(Some);
         let endpoints = match named {
             Some(named) => named,
             None => Box::pin(context.refreshed()).await.client_urls()?.to_vec(),

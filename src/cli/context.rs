@@ -12,7 +12,7 @@
 mod config_file;
 mod discovery;
 
-use member::bootstrap::admin_files;
+use server::bootstrap::admin_files;
 use std::{
     io::{self, Write},
     path::{Path, PathBuf},

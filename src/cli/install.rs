@@ -8,8 +8,8 @@ use std::{
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use kubernetes::install::{self, Cluster, Flags, InstallError, Plan};
-use member::bootstrap::MtlsMode;
 use serde_json::json;
+use server::bootstrap::MtlsMode;
 
 use super::{
     bool_flags,

@@ -1,6 +1,6 @@
 //! `--limit`, the flag for every limit that has no flag of its own.
 
-use member::ServerLimits;
+use server::ServerLimits;
 use types::Limits;
 
 use super::failure::Failure;

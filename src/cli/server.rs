@@ -25,8 +25,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ::member::bootstrap::{MtlsMode, warn_of_unused_mtls_flag};
-use ::member::{self as running, ClientPortCertificate, ListenerKind, ServerLimits, Settings};
+use ::server::bootstrap::{MtlsMode, warn_of_unused_mtls_flag};
+use ::server::{self as running, ClientPortCertificate, ListenerKind, ServerLimits, Settings};
 use auth::AuthFlags;
 use feature_gates::FeatureGateFlags;
 use initial_cluster::InitialClusterFlags;
@@ -35,9 +35,9 @@ pub(crate) use member::MemberFlags;
 use unsupported_flags::UnsupportedFlags;
 
 use client_tls::ClientTlsFlags;
+use member::{ServerError, TokenConfig};
 use peers::PeerFlags;
 use ports::PortFlags;
-use server::{ServerError, TokenConfig};
 use tls::CredentialsError;
 use traces::TraceFlags;
 use tracing::warn;
@@ -273,7 +273,7 @@ fn file_of(error: &anyhow::Error) -> Option<&Path> {
 
 /// Fails if an advertised URL has no scheme, host or port.
 fn check_advertised(flag: &str, urls: &[String]) -> Result<(), Failure> {
-    let Some(url) = urls.iter().find(|url| !server::is_advertisable(url)) else { return Ok(()) };
+    let Some(url) = urls.iter().find(|url| !member::is_advertisable(url)) else { return Ok(()) };
     Err(Failure::bad_args(format!("{flag}: invalid URL {url:?}"))
         .hint("write it as http://HOST:PORT or https://HOST:PORT"))
 }

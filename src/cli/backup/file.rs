@@ -52,7 +52,7 @@ impl Header {
     fn parse(line: &[u8]) -> Option<(Self, CaKeys)> {
         let header = serde_json::from_slice::<Self>(line).ok().filter(|header| header.format == FORMAT)?;
         let keys = IssuingCa::decode(BASE64_STANDARD.decode(&header.ca_keys).ok()?.as_slice()).ok()?;
-        Some((header, server::ca_keys_from_wire(&keys)))
+        Some((header, member::ca_keys_from_wire(&keys)))
     }
 }
 

@@ -8,8 +8,8 @@ use std::{
 };
 
 use ca::CaKeys;
-use member::bootstrap::Settings;
-use server::RestoreOptions;
+use member::RestoreOptions;
+use server::bootstrap::Settings;
 
 use super::{PassphraseFlag, file};
 use crate::cli::{
@@ -68,7 +68,7 @@ impl RestoreArgs {
         let host = host.ok_or_else(|| Failure::bad_args("cannot find this host's address").hint("give --advertise"))?;
         // With new IDs, a member of the old cluster that starts again cannot be mistaken for one of this.
         let cluster_token = format!("restored-{:x}", rand::random::<u64>());
-        let member = server::Config { data_dir: self.data_dir.clone(), cluster_token, ..server::Config::default() };
+        let member = member::Config { data_dir: self.data_dir.clone(), cluster_token, ..member::Config::default() };
         let member = first_member_config(member, self.name.clone(), &host, self.start)?;
         let first = FirstMember { host, start: self.start, has_context: true, context: self.context.clone() };
         first.prepare().await?;
@@ -86,7 +86,7 @@ impl RestoreArgs {
             bump_revision: Some(REVISION_BUMP),
             ca_keys: Some(keys),
         };
-        server::restore_snapshot(options, |_| ()).await.map_err(|error| snapshot_failure(&self.file, error))?;
+        member::restore_snapshot(options, |_| ()).await.map_err(|error| snapshot_failure(&self.file, error))?;
         drop(snapshot);
         writeln!(
             io::stderr(),
@@ -111,7 +111,7 @@ impl RestoreArgs {
         let mut snapshot = tempfile::tempfile_in(directory).map_err(|error| unwritable(directory, &error))?;
         let (header, keys) = file::decrypt(&self.file, &passphrase, &mut snapshot)?;
         let status =
-            server::snapshot_status(&path_of(&snapshot)).map_err(|error| snapshot_failure(&self.file, error))?;
+            member::snapshot_status(&path_of(&snapshot)).map_err(|error| snapshot_failure(&self.file, error))?;
         writeln!(
             io::stderr(),
             "{} is an intact backup of {} from {}, at revision {}.",

@@ -214,7 +214,7 @@ pub(crate) async fn granted_namespaces(client: &Client, editor: &str) -> Result<
 
 /// Short-lived credentials, issued with a member's CA keys.
 fn recovery(data_dir: &Path) -> Result<Credentials, Failure> {
-    let issued = ca::recovery_credential(&server::workload_ca_keys(data_dir), Time::now());
+    let issued = ca::recovery_credential(&member::workload_ca_keys(data_dir), Time::now());
     let (roots, svid) = issued.map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))?;
     Credentials::new(roots, Some(svid)).map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))
 }

@@ -67,7 +67,7 @@ impl JoinArgs {
             server_unit::prepare(&host).await?;
             self.data_dir = server_unit::DATA_DIR.into();
         }
-        if let Some(server::LastBoot { name, .. }) = server::last_boot(&self.data_dir).map_err(anyhow::Error::from)? {
+        if let Some(member::LastBoot { name, .. }) = member::last_boot(&self.data_dir).map_err(anyhow::Error::from)? {
             let failure = Failure::bad_args(format!(
                 "data directory {} belongs to member {name} already",
                 self.data_dir.display()
@@ -83,7 +83,7 @@ impl JoinArgs {
             None => vec![host.peer_url()],
         };
         let client = self.client()?;
-        let nonce = server::join_nonce(&self.data_dir).map_err(anyhow::Error::from)?;
+        let nonce = member::join_nonce(&self.data_dir).map_err(anyhow::Error::from)?;
         let request = JoinRequest {
             token: self.token.0.clone(),
             nonce: nonce.to_vec().into(),
@@ -92,7 +92,7 @@ impl JoinArgs {
         };
         let response = client.join_cluster(request).await.map_err(join_failed)?;
         SavedAddresses::of(&host).save(&self.data_dir)?;
-        let joined = server::create_joined_member(&self.data_dir, &self.name, &peer_urls, &response);
+        let joined = member::create_joined_member(&self.data_dir, &self.name, &peer_urls, &response);
         let joined = joined.map_err(anyhow::Error::from)?;
         let name = &self.name;
         let role = if response.learner {

@@ -9,9 +9,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use member::bootstrap::admin_files;
 use proxy::ServerAddress;
 use serde::{Deserialize, Serialize};
+use server::bootstrap::admin_files;
 use tls::{Credentials, Svid, TrustBundle};
 
 use crate::cli::{

@@ -7,7 +7,7 @@ mod status;
 
 use std::path::Path;
 
-use ::server::SnapshotError;
+use ::member::SnapshotError;
 
 use super::Context;
 use crate::cli::{connection::ConnectionFlags, failure::Failure};

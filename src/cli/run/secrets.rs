@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use server::workload_ca_keys;
+use member::workload_ca_keys;
 
 use super::Args;
 use crate::cli::{context::ConfigFile, failure::Failure, mesh::CREDENTIALS, server_unit};

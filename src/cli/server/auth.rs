@@ -4,7 +4,7 @@ mod auth_token;
 
 use std::time::Duration;
 
-use server::{AuthConfig, TokenConfig};
+use member::{AuthConfig, TokenConfig};
 
 /// Flags for authentication of users.
 #[derive(Debug, Default, clap::Args)]

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::builder::BoolishValueParser;
-use member::ClientPortCertificate;
+use server::ClientPortCertificate;
 use tls::{Policy, Version, web::ServerFiles};
 
 use super::variable;

@@ -9,9 +9,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use member::Settings;
-use member::bootstrap::{self, MtlsMode};
-use server::InitialCluster;
+use member::InitialCluster;
+use server::Settings;
+use server::bootstrap::{self, MtlsMode};
 use tracing::info;
 
 use crate::cli::{failure::Failure, mesh::CREDENTIALS};
@@ -48,8 +48,8 @@ fn is_new(data_dir: &Path) -> bool {
 }
 
 /// Whether the member has no peers, and expects none.
-fn is_standalone(member: &server::Config) -> bool {
-    let default = server::Config::default();
+fn is_standalone(member: &member::Config) -> bool {
+    let default = member::Config::default();
     matches!(member.initial_cluster, InitialCluster::Single)
         && !member.force_new_cluster
         && member.peer_files.is_none()

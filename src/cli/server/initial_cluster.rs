@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use clap::builder::BoolishValueParser;
-use server::{DnsDiscovery, InitialCluster, InitialMember};
+use member::{DnsDiscovery, InitialCluster, InitialMember};
 
 use super::{renamed_variable, variable};
 use crate::cli::failure::Failure;
@@ -46,14 +46,14 @@ enum ClusterState {
 
 impl InitialClusterFlags {
     /// Adds these flags to the member's configuration.
-    pub(super) fn resolve(&self, mut member: server::Config) -> Result<server::Config, Failure> {
+    pub(super) fn resolve(&self, mut member: member::Config) -> Result<member::Config, Failure> {
         member.initial_cluster = self.initial_members(&member)?;
         member.force_new_cluster = self.force_new_cluster.unwrap_or(member.force_new_cluster);
         member.learners_max = self.max_learners.unwrap_or(member.learners_max);
         Ok(member)
     }
 
-    fn initial_members(&self, member: &server::Config) -> Result<InitialCluster, Failure> {
+    fn initial_members(&self, member: &member::Config) -> Result<InitialCluster, Failure> {
         let named = members(self.initial_cluster.iter().flatten().filter(|one| !one.is_empty()))?;
         let is_existing = self.initial_cluster_state == Some(ClusterState::Existing);
         let domain = self.discovery_srv.as_ref().filter(|domain| !domain.is_empty());

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::builder::BoolishValueParser;
-use member::{KubernetesSettings, LocalPod};
+use server::{KubernetesSettings, LocalPod};
 
 use super::variable;
 use crate::cli::{failure::Failure, mesh::CREDENTIALS};

@@ -79,7 +79,7 @@ const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 impl MemberFlags {
     /// Fails if the heartbeat interval and the election timeout are incompatible.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        let default = server::Config::default();
+        let default = member::Config::default();
         let heartbeat = self.heartbeat_interval.unwrap_or(default.heartbeat);
         let election = self.election_timeout.unwrap_or(default.election_timeout);
         if election > ELECTION_TIMEOUT_MAX {
@@ -98,8 +98,8 @@ impl MemberFlags {
     }
 
     /// The member's configuration, except the advertised client URLs, which depend on the ports.
-    pub(crate) fn resolve(&self) -> server::Config {
-        let default = server::Config::default();
+    pub(crate) fn resolve(&self) -> member::Config {
+        let default = member::Config::default();
         let store = store::Limits {
             txn_ops_max: self.max_txn_ops.unwrap_or(default.store.txn_ops_max),
             quota_backend_bytes: self.quota_backend_bytes.unwrap_or(default.store.quota_backend_bytes),
@@ -108,11 +108,11 @@ impl MemberFlags {
         };
         let data_dir = self.data_dir.clone().unwrap_or(default.data_dir);
         // If the directory cannot be read, the member reports that when it starts.
-        let (name, peer_urls) = match server::last_boot(&data_dir).ok().flatten() {
-            Some(server::LastBoot { name, peer_urls }) => (name, peer_urls),
+        let (name, peer_urls) = match member::last_boot(&data_dir).ok().flatten() {
+            Some(member::LastBoot { name, peer_urls }) => (name, peer_urls),
             None => (default.name, default.advertise_peer_urls),
         };
-        server::Config {
+        member::Config {
             name: self.name.clone().unwrap_or(name),
             data_dir,
             wal_dir: self.wal_dir.clone(),
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn the_documented_defaults_are_the_real_ones() {
-        let config = server::Config::default();
+        let config = member::Config::default();
         let help = |id: &str| {
             let command = <MemberFlags as clap::Args>::augment_args(clap::Command::new("server"));
             let argument = command.get_arguments().find(|one| one.get_id() == id).expect("a flag").clone();

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::builder::BoolishValueParser;
-use server::PeerFiles;
+use member::PeerFiles;
 
 use super::variable;
 use crate::cli::failure::Failure;

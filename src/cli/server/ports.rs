@@ -6,9 +6,9 @@ use std::{
 };
 
 use clap::builder::BoolishValueParser;
-use member::{Listener, ListenerKind};
+use member::HttpAccess;
 use net::Http2Config;
-use server::HttpAccess;
+use server::{Listener, ListenerKind};
 
 use super::variable;
 use crate::cli::{

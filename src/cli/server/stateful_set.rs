@@ -10,9 +10,9 @@ use std::{fs, path::Path, time::Duration};
 use anyhow::{Context, anyhow, bail};
 use client::{Client, membership::JoinRequest};
 use kubernetes::{ApiClient, CONTROL_PLANE_PORT, published_trust_bundle, server_host, server_name};
-use member::LocalPod;
-use member::bootstrap::{self, MtlsMode};
-use server::{member_ca_keys, workload_ca_keys};
+use member::{member_ca_keys, workload_ca_keys};
+use server::LocalPod;
+use server::bootstrap::{self, MtlsMode};
 use tasks::Backoff;
 use tls::{Credentials, ExpectedPeer, TrustBundle};
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ enum Volume {
 
 impl Volume {
     fn of(data_dir: &Path) -> anyhow::Result<Self> {
-        Ok(if server::last_boot(data_dir)?.is_none() || !workload_ca_keys(data_dir).exists() {
+        Ok(if member::last_boot(data_dir)?.is_none() || !workload_ca_keys(data_dir).exists() {
             Self::Empty
         } else if member_ca_keys(data_dir).exists() {
             Self::Member
@@ -50,7 +50,7 @@ impl Volume {
 
 /// Returns once the data directory has a member of the mesh, or `stop` is cancelled.
 pub(super) async fn become_member(
-    member: &server::Config,
+    member: &member::Config,
     pod: &LocalPod,
     mtls: Option<MtlsMode>,
     stop: &CancellationToken,
@@ -90,7 +90,7 @@ fn bootstraps(name: &str, volume: Volume, is_recorded: bool) -> bool {
     name == server_name(0) && (volume == Volume::Restored || !is_recorded)
 }
 
-async fn create(member: &server::Config, pod: &LocalPod, mtls: Option<MtlsMode>) -> anyhow::Result<()> {
+async fn create(member: &member::Config, pod: &LocalPod, mtls: Option<MtlsMode>) -> anyhow::Result<()> {
     let settings = bootstrap::Settings {
         member: member.clone(),
         trust_domain: None,
@@ -104,7 +104,7 @@ async fn create(member: &server::Config, pod: &LocalPod, mtls: Option<MtlsMode>)
     Ok(())
 }
 
-async fn join(member: &server::Config, pod: &LocalPod, roots: &str) -> anyhow::Result<()> {
+async fn join(member: &member::Config, pod: &LocalPod, roots: &str) -> anyhow::Result<()> {
     let roots = TrustBundle::from_pem(roots.as_bytes()).context("the published trust bundle is invalid")?;
     let credentials = Credentials::new(roots, None)?;
     let trust_domain = credentials.trust_domain();
@@ -119,7 +119,7 @@ async fn join(member: &server::Config, pod: &LocalPod, roots: &str) -> anyhow::R
         fs::read_to_string(&pod.token_file).with_context(|| format!("cannot read {}", pod.token_file.display()))?;
     let request = JoinRequest {
         token: token.trim().to_owned(),
-        nonce: server::join_nonce(&member.data_dir)?.to_vec().into(),
+        nonce: member::join_nonce(&member.data_dir)?.to_vec().into(),
         name: member.name.clone(),
         peer_urls: member.advertise_peer_urls.clone(),
     };
@@ -130,7 +130,7 @@ async fn join(member: &server::Config, pod: &LocalPod, roots: &str) -> anyhow::R
              uninstall --purge'"
         )
     })?;
-    let joined = server::create_joined_member(&member.data_dir, &member.name, &member.advertise_peer_urls, &response)?;
+    let joined = member::create_joined_member(&member.data_dir, &member.name, &member.advertise_peer_urls, &response)?;
     info!(member = %joined.member, %trust_domain, "joined the other servers");
     Ok(())
 }
@@ -157,7 +157,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = directory.path().join("data");
         assert_eq!(Volume::of(&data_dir).unwrap(), Volume::Empty);
-        server::join_nonce(&data_dir).unwrap();
+        member::join_nonce(&data_dir).unwrap();
         assert_eq!(Volume::of(&data_dir).unwrap(), Volume::Empty);
     }
 }

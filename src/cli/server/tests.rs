@@ -25,7 +25,7 @@ fn error_of(flags: &[&str]) -> String {
 #[test]
 fn without_flags_the_server_listens_on_loopback() {
     let settings = resolved(&[]).unwrap();
-    let mut expected = server::Config::default();
+    let mut expected = member::Config::default();
     expected.store.auto_compaction = Some(store::AutoCompaction::WhenHalfFull(Duration::from_hours(2)));
     assert_eq!(format!("{:?}", settings.member), format!("{expected:?}"));
     let [listener] = settings.listeners[..] else { panic!("{:?}", settings.listeners) };
@@ -163,19 +163,19 @@ fn auth_flags_become_the_configuration() {
 fn clusters_are_created_and_joined_as_in_etcd() {
     let alone = ["--name", "a", "--initial-advertise-peer-urls", "http://10.0.0.1:2380"];
     let alone = resolved(&[&alone[..], &["--initial-cluster", "a=http://10.0.0.1:2380"]].concat()).unwrap();
-    assert_eq!((alone.member.initial_cluster, alone.listen_peers), (server::InitialCluster::Single, vec![]));
+    assert_eq!((alone.member.initial_cluster, alone.listen_peers), (member::InitialCluster::Single, vec![]));
     let local_member = ["--name", "a", "--initial-advertise-peer-urls", "https://10.0.0.1:2380"];
     let with = |more: &[&'static str]| [&local_member[..], more].concat();
     let two = "a=https://10.0.0.1:2380,b=https://10.0.0.2:2380";
     let formed = resolved(&with(&["--initial-cluster", two])).unwrap();
-    assert!(matches!(&formed.member.initial_cluster, server::InitialCluster::Members(all) if all.len() == 2));
+    assert!(matches!(&formed.member.initial_cluster, member::InitialCluster::Members(all) if all.len() == 2));
     assert_eq!((formed.listen_peers, formed.requires_peer_port), (vec!["10.0.0.1:2380".parse().unwrap()], false));
     let joined = resolved(&with(&["--initial-cluster", two, "--initial-cluster-state", "existing"])).unwrap();
-    assert!(matches!(joined.member.initial_cluster, server::InitialCluster::Existing(_)));
+    assert!(matches!(joined.member.initial_cluster, member::InitialCluster::Existing(_)));
     let existing = resolved(&["--initial-cluster-state", "existing"]).unwrap();
-    assert_eq!(existing.member.initial_cluster, server::InitialCluster::AlreadyFormed);
+    assert_eq!(existing.member.initial_cluster, member::InitialCluster::AlreadyFormed);
     let found = ["--discovery-srv", "example.com", "--discovery-srv-name", "blue", "--dns-resolver", "10.0.0.9:53"];
-    let server::InitialCluster::Dns(found) = resolved(&with(&found)).unwrap().member.initial_cluster else { panic!() };
+    let member::InitialCluster::Dns(found) = resolved(&with(&found)).unwrap().member.initial_cluster else { panic!() };
     assert_eq!((found.domain.as_str(), found.name.as_deref()), ("example.com", Some("blue")));
     assert_eq!(found.server, Some("10.0.0.9:53".parse().unwrap()));
     let twice = ["--discovery-srv", "example.com", "--initial-cluster", two];

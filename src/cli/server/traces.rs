@@ -2,7 +2,7 @@
 
 use clap::builder::{BoolishValueParser, RangedU64ValueParser};
 use http::uri::Authority;
-use server::TraceConfig;
+use member::TraceConfig;
 
 use super::renamed_variable;
 

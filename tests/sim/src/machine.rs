@@ -11,8 +11,8 @@ use std::{
 
 use engine::DiskLatency;
 use futures_util::FutureExt;
+use member::{AuthConfig, Config, InitialCluster, InitialMember, Member, ServerError, SimulatedDisk};
 use raft::{ClusterId, MemberId, RaftError};
-use server::{AuthConfig, Config, InitialCluster, InitialMember, Member, ServerError, SimulatedDisk};
 use tokio::{sync::Notify, time::sleep};
 use tonic::service::Routes;
 

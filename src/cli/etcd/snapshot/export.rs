@@ -24,7 +24,7 @@ impl Args {
         let Some(data_dir) = self.data_dir else {
             return SaveArgs { file: self.file }.run(Context::new(flags).await?).await;
         };
-        let exported = ::server::export_snapshot(&data_dir, self.file.clone()).await;
+        let exported = ::member::export_snapshot(&data_dir, self.file.clone()).await;
         exported.map_err(|error| snapshot_failure(&self.file, error))?;
         Ok(writeln!(io::stdout(), "Snapshot saved at {}", self.file.display())?)
     }

@@ -3,7 +3,7 @@
 use super::snapshot_failure;
 use crate::cli::{failure::Failure, progress_bar::ProgressBar};
 use ca::UnusedTokens;
-use server::{RestoreOptions, RestoreProgress, RestoreSummary};
+use member::{RestoreOptions, RestoreProgress, RestoreSummary};
 use std::{
     io::{self, Write},
     path::PathBuf,
@@ -56,7 +56,7 @@ impl Args {
         let data_dir = restore.config.data_dir.clone();
         let bytes = restore.snapshot.metadata().map_or(0, |file| file.len());
         let mut bar = ProgressBar::new(bytes);
-        let restored = ::server::restore_snapshot(restore, move |progress| match progress {
+        let restored = ::member::restore_snapshot(restore, move |progress| match progress {
             RestoreProgress::Verified(done) => bar.show("checking", done),
             RestoreProgress::Loaded(done) => bar.show("loading", done),
         });
@@ -74,15 +74,15 @@ impl Args {
             let failure = Failure::bad_args("--initial-cluster can have one member only");
             return Err(failure.hint("restore and start one member, then add the others with 'meshstore cluster add'"));
         }
-        let default = ::server::Config::default();
+        let default = ::member::Config::default();
         let name = self.name.unwrap_or(default.name);
-        let config = ::server::Config {
+        let config = ::member::Config {
             data_dir: self.data_dir.unwrap_or(default.data_dir),
             advertise_peer_urls: self.initial_advertise_peer_urls.unwrap_or(default.advertise_peer_urls),
             cluster_token: self.initial_cluster_token.unwrap_or(default.cluster_token),
             wal_dir: self.wal_dir,
             name,
-            ..::server::Config::default()
+            ..::member::Config::default()
         };
         let skip_hash_check = self.skip_hash_check;
         Ok(RestoreOptions { snapshot: self.file, config, skip_hash_check, bump_revision, ca_keys: None })

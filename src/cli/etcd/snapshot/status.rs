@@ -5,7 +5,7 @@ use crate::cli::{
     failure::Failure,
     output::{Format, size, table},
 };
-use server::SnapshotStatus;
+use member::SnapshotStatus;
 use std::{
     io::{self, Write},
     path::PathBuf,
@@ -32,7 +32,7 @@ impl Args {
         let named = named.map_err(|error| Failure::bad_args(format!("ETCDCTL_WRITE_OUT: {error}")))?;
         let format = self.write_out.or(named).unwrap_or_default();
         let reading = tokio::task::spawn_blocking(move || {
-            server::snapshot_status(&self.file).map_err(|error| snapshot_failure(&self.file, error))
+            member::snapshot_status(&self.file).map_err(|error| snapshot_failure(&self.file, error))
         });
         let status = reading.await.map_err(Failure::error)??;
         Ok(print(&status, format, &mut io::stdout().lock())?)

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use server::{JwtConfig, TokenConfig};
+use member::{JwtConfig, TokenConfig};
 
 use crate::cli::duration;
 
@@ -42,7 +42,7 @@ fn jwt<'a>(options: impl Iterator<Item = &'a str>) -> Result<JwtConfig, String> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use server::SignMethod;
+    use member::SignMethod;
     use std::time::Duration;
 
     #[test]

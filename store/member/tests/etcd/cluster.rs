@@ -1,6 +1,6 @@
 //! etcd's `Cluster` service of a single member.
 
-use meshstore_server::{Config, Member};
+use meshstore_member::{Config, Member};
 use proto::etcdserverpb::{self as pb, cluster_client::ClusterClient};
 use tempfile::TempDir;
 use tonic::{Code, Status, service::Routes};

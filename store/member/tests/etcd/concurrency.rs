@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meshstore_server::{Config, Member};
+use meshstore_member::{Config, Member};
 use proto::{
     etcdserverpb::{self as pb, kv_client::KvClient, lease_client::LeaseClient},
     v3electionpb::{

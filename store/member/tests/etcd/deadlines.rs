@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meshstore_server::{Config, GrpcService, Member};
+use meshstore_member::{Config, GrpcService, Member};
 use proto::{
     etcdserverpb::{
         self as pb, kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient,

@@ -10,7 +10,7 @@ use std::{
 };
 
 use harness::{Requirement, skip};
-use meshstore_server::{Config, Member, ServerError};
+use meshstore_member::{Config, Member, ServerError};
 use proto::etcdserverpb::{
     self as pb, AlarmType, alarm_request::AlarmAction, kv_client::KvClient, maintenance_client::MaintenanceClient,
 };

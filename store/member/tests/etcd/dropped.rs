@@ -2,7 +2,7 @@
 
 use std::{env, process::Command};
 
-use meshstore_server::{Config, Member};
+use meshstore_member::{Config, Member};
 use proto::etcdserverpb::{self as pb, kv_client::KvClient};
 
 /// The data directory for the child process.

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use meshstore_server::{Config, Member};
+use meshstore_member::{Config, Member};
 use proto::etcdserverpb::{
     self as pb, kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient, request_op,
 };

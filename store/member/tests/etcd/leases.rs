@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use meshstore_server::{Config, Member};
+use meshstore_member::{Config, Member};
 use proto::etcdserverpb::{
     self as pb, kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient, watch_request::RequestUnion,
 };

@@ -1,6 +1,6 @@
 //! etcd's `Maintenance` service.
 
-use meshstore_server::{Config, Member};
+use meshstore_member::{Config, Member};
 use proto::etcdserverpb::{
     self as pb, AlarmType, alarm_request::AlarmAction, downgrade_request::DowngradeAction, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, request_op,

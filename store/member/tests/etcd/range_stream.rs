@@ -1,6 +1,6 @@
 //! `RangeStream`.
 
-use meshstore_server::{Config, Member};
+use meshstore_member::{Config, Member};
 use proto::etcdserverpb::{self as pb, kv_client::KvClient, range_request::SortOrder};
 use tempfile::TempDir;
 use tonic::{Code, Status, service::Routes};

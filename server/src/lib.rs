@@ -33,8 +33,8 @@ use std::{
 use anyhow::{anyhow, bail};
 use dashboard::DashboardSite;
 use dispatch::Services;
+use member::{GrpcService, HttpAccess, HttpEndpoints, Member, PeerPort, member_ca_keys, workload_ca_keys};
 use net::{Http2Config, HttpServer, RequestLimits, Security};
-use server::{GrpcService, HttpAccess, HttpEndpoints, Member, PeerPort, member_ca_keys, workload_ca_keys};
 use tasks::systemd::{self, NotifyState};
 use tls::{Policy, web::ServerFiles};
 use tokio::time::timeout;
@@ -57,7 +57,7 @@ const SELF_SIGNED: &str = "fixtures/client";
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct Settings {
     /// The store and the cluster.
-    pub member: server::Config,
+    pub member: member::Config,
     /// Ports for etcd clients, health checks and metrics.
     pub listeners: Vec<Listener>,
     /// Addresses of the peer port.
@@ -179,7 +179,7 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
     let raft_thread = RaftThread::start()?;
     let has_mesh = workload_ca_keys(&settings.member.data_dir).exists();
     let advertise_mesh_address = has_mesh.then(|| settings.advertise_mesh.clone());
-    let config = server::Config { advertise_mesh_address, ..settings.member.clone() };
+    let config = member::Config { advertise_mesh_address, ..settings.member.clone() };
     let member = raft_thread.runtime.spawn(Member::start(config)).await??;
     let listeners = member.supervisor().group(stop.clone());
     serve_peers(&member, peer_ports, &raft_thread)?;

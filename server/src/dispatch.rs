@@ -18,8 +18,8 @@ use ca::CaLogView;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::{body::Incoming, service::Service};
+use member::{GrpcService, HttpService, ResponseBody, ResponseFuture};
 use net::{ActiveRequestGuard, Activity, BodyKind, Connection, ConnectionBudget, RequestBody, Router};
-use server::{GrpcService, HttpService, ResponseBody, ResponseFuture};
 use tls::PeerInfo;
 use tonic::{Status, body::Body};
 
@@ -76,7 +76,7 @@ impl Router for Services {
     type Service = Dispatcher;
 
     fn start_thread(self) -> Self {
-        tokio::spawn(server::batch_wakeups());
+        tokio::spawn(member::batch_wakeups());
         let grpc = self.grpc.as_ref().map(GrpcService::for_thread);
         Self { grpc, http: self.http.as_ref().map(HttpService::for_thread), ..self }
     }

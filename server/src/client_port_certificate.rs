@@ -14,8 +14,8 @@ use std::{
 
 use anyhow::Context;
 use ca::{Issuer, ServerIdentity};
+use member::{Member, workload_ca_keys};
 use net::{HttpServer, Security};
-use server::{Member, workload_ca_keys};
 use tasks::TaskGroup;
 use tls::{ClientAuth, Credentials, ExpectedPeer, Svid, TrustBundle};
 use tokio::sync::SetOnce;

@@ -48,7 +48,7 @@ mod tests {
     /// Creates a mesh with its credentials in `directory`, and returns its roots.
     async fn create_mesh(directory: &Path) -> TrustBundle {
         let settings = bootstrap::Settings {
-            member: server::Config { data_dir: directory.join("data"), ..server::Config::default() },
+            member: member::Config { data_dir: directory.join("data"), ..member::Config::default() },
             trust_domain: None,
             mtls: None,
             credentials_dir: directory.to_owned(),

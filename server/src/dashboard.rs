@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use member::WebUi;
 use observe::{Dashboard, is_dashboard_path};
-use server::WebUi;
 use tonic::body::Body;
 
 /// Metrics of the whole mesh, which ports for monitoring serve, too.

@@ -21,7 +21,7 @@ use anyhow::{Context, ensure};
 use ca::{CaLogCommand, CaSigner, Issuer, JoinToken, Time};
 use client::{Client, Get};
 use control::{DefaultPolicy, Directory};
-use server::{Member, workload_ca_keys};
+use member::{Member, workload_ca_keys};
 use tls::CaCertHash;
 use types::{Namespace, ServiceAccount, TrustDomain};
 
@@ -44,7 +44,7 @@ pub enum MtlsMode {
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The first member, with its data directory. It must not be running.
-    pub member: server::Config,
+    pub member: member::Config,
     /// The name of the trust domain; `None` for a random one.
     pub trust_domain: Option<TrustDomain>,
     /// The mode of a new mesh; `None` is strict.
