@@ -47,7 +47,7 @@ mod signals;
 mod token;
 
 use crate::browser;
-use capture::{HELPER_COMMAND, HelperProcess};
+use ::run::{HELPER_COMMAND, HelperProcess};
 use clap::{
     CommandFactory, FromArgMatches, Parser,
     error::{ContextKind, ContextValue, ErrorKind},
@@ -142,7 +142,7 @@ pub(crate) fn run() -> ExitCode {
         }
         Command::Server(_) => {}
         // These may start the user's programs.
-        _ => capture::huge_pages::restore(),
+        _ => ::run::huge_pages::restore(),
     }
     match runtime.enable_all().build() {
         Ok(runtime) => exit_code(runtime.block_on(Box::pin(execute(cli)))),

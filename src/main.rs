@@ -11,8 +11,8 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    capture::huge_pages::disable();
-    capture::open_files::raise_limit();
+    run::huge_pages::disable();
+    run::open_files::raise_limit();
     // A helper process changes its namespaces, which the kernel allows only before the runtime starts threads.
     cli::run_helper().unwrap_or_else(|| {
         tasks::exit_with_parent::watch();

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use capture::{RunningInstance, RunningInstances};
+use run::{RunningInstance, RunningInstances};
 use tokio::time::{Instant, sleep};
 use types::Namespace;
 
@@ -48,7 +48,7 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         if env::var_os("LISTEN_FDS").is_some() {
-            writeln!(io::stderr(), "Warning: {}", capture::SOCKET_ACTIVATION_WARNING)?;
+            writeln!(io::stderr(), "Warning: {}", run::SOCKET_ACTIVATION_WARNING)?;
         }
         let started = Instant::now();
         loop {

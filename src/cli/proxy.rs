@@ -13,13 +13,13 @@ use super::{
     token::label,
 };
 use crate::host_address;
-use capture::{FailClosedRules, HotRestarter, RedirectRules, pod::Redirect};
 use config::{GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT};
 use futures_util::future::OptionFuture;
 use proxy::{
     AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, PodProbe, Role, ServerAddress,
     TcpOutbound,
 };
+use run::{FailClosedRules, HotRestarter, RedirectRules, pod::Redirect};
 use std::{
     collections::BTreeMap,
     fs,
@@ -299,7 +299,7 @@ impl SidecarArgs {
             ..config
         };
         if config.is_in_pod() && config.proxyless.is_none() {
-            capture::pod::prepare(&mut config)?;
+            run::pod::prepare(&mut config)?;
         }
         if self.capture.is_empty() && self.capture_user.is_none() {
             return serve_until_stopped(config, None, host, restarter).await;
@@ -315,7 +315,7 @@ impl SidecarArgs {
         let cleanup = format!("meshstore proxy cleanup {} --namespace {}", config.name, config.namespace);
         let hot_restart = config.hot_restart.clone();
         let upstream =
-            capture::host_upstream(config.address.into_iter().chain(host_address::find()), self.publish_loopback);
+            run::host_upstream(config.address.into_iter().chain(host_address::find()), self.publish_loopback);
         // A hot restart keeps the addresses, which in release 0.2 are IPv4.
         let local_ips = if hot_restart.is_taking_over() {
             Vec::new()
@@ -419,7 +419,7 @@ impl ProxyArgs {
         let state_dir = self.state_dir.unwrap_or_else(|| default.state_dir.join(&name));
         let admin = match (self.admin, default.admin) {
             (None, Some(default_address)) if !self.pod => {
-                Some(capture::default_port(&default.hot_restart, &state_dir, "admin port", default_address)?)
+                Some(run::default_port(&default.hot_restart, &state_dir, "admin port", default_address)?)
             }
             (given, default_address) => given.or(default_address),
         };
@@ -488,7 +488,7 @@ fn outbound_user(text: &str) -> Result<OutboundUser, String> {
     if text == "*" {
         return Ok(OutboundUser::Any);
     }
-    capture::uid_of(text).map(OutboundUser::Uid).ok_or_else(|| format!("this host has no user {text:?}"))
+    run::uid_of(text).map(OutboundUser::Uid).ok_or_else(|| format!("this host has no user {text:?}"))
 }
 
 /// Parses `BIND:PORT=HOST:SERVICE_PORT`.

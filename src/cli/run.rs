@@ -19,16 +19,16 @@ use super::{
     token::{label, token_source},
 };
 use crate::host_address;
-use capture::{
-    ApplicationSpec, ApplicationUser, HotRestarter, InstanceId, NamespaceSockets, NetworkNamespace, NetworkSettings,
-    StopSignal, port_candidates, reserve_port,
-};
 use futures_util::future::select_ok;
 use proxy::{
     Application, Config, HealthCheck, HotRestart, InboundPort, JoinToken, Limits, OutboundUser, PORTS_UNPROTECTED,
     ServerAddress,
 };
 use rand::RngExt;
+use run::{
+    ApplicationSpec, ApplicationUser, HotRestarter, InstanceId, NamespaceSockets, NetworkNamespace, NetworkSettings,
+    StopSignal, port_candidates, reserve_port,
+};
 use std::{
     collections::BTreeMap,
     ffi::OsString,
@@ -269,8 +269,7 @@ impl Args {
             stop_signal: self.stop_signal,
         };
         let status =
-            Box::pin(host::with_certificate_renewal(host, capture::run(config, spec, network, sockets, restarter)))
-                .await;
+            Box::pin(host::with_certificate_renewal(host, run::run(config, spec, network, sockets, restarter))).await;
         exit_as(status)
     }
 
@@ -300,7 +299,7 @@ impl Args {
         let inbound_upstream = if let Some(sockets) = sockets {
             sockets.upstream(self.publish_loopback)
         } else {
-            capture::host_upstream(self.address.into_iter().chain(host_address::find()), self.publish_loopback)
+            run::host_upstream(self.address.into_iter().chain(host_address::find()), self.publish_loopback)
         };
         let in_memory = sockets.map(NamespaceSockets::directory);
         let servers = resolved.servers.iter().map(|server| server.parse().map_err(Failure::error));
@@ -347,7 +346,7 @@ impl Args {
                     .hint("give --proxy-ports one port for each --port of each application on this host")
             })?
         } else if let Some((state_dir, preferred_port)) = self.state_dir.as_ref().zip(preferred) {
-            capture::default_port(
+            run::default_port(
                 hot_restart,
                 state_dir,
                 &format!("inbound port for {preferred_port}"),

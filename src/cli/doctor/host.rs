@@ -16,7 +16,7 @@ const SERVER_PORTS: [(u16, &str); 3] =
 
 /// Whether `meshstore run` works here. A host without workloads does not need it.
 pub(super) async fn capture(has_joined: bool) -> CheckResult {
-    let Err(error) = capture::check_support().await else {
+    let Err(error) = run::check_support().await else {
         return CheckResult::ok("kernel", "network namespaces and nftables work");
     };
     let result = if has_joined { CheckResult::error } else { CheckResult::warning };

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use capture::{ReloadSummary, RunningProxy};
+use run::{ReloadSummary, RunningProxy};
 use serde_json::{Value, json};
 
 use crate::cli::{document::Output, failure::Failure, output::table};

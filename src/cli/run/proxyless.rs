@@ -2,8 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use capture::{ApplicationSpec, ApplicationUser, HotRestarter};
 use proxy::{Config, GRPC_BOOTSTRAP_FILE, HealthCheck, InboundPort};
+use run::{ApplicationSpec, ApplicationUser, HotRestarter};
 
 use super::{Args, exit_as, reload::ResolvedRunSettings, service::Port};
 use crate::cli::{
@@ -70,7 +70,7 @@ impl Args {
             waits_for_daemon: false,
             stop_signal: self.stop_signal,
         };
-        exit_as(Box::pin(host::with_certificate_renewal(host, capture::run(config, spec, None, None, restarter))).await)
+        exit_as(Box::pin(host::with_certificate_renewal(host, run::run(config, spec, None, None, restarter))).await)
     }
 
     fn check_proxyless(&self) -> Result<(), Failure> {

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, env, ffi::OsString, path::PathBuf};
 
-use capture::{HotRestarter, NamespaceSockets};
 use proxy::{Config, HotRestart, InboundPort};
+use run::{HotRestarter, NamespaceSockets};
 use serde::{Deserialize, Serialize};
 
 use super::Args;
@@ -63,6 +63,6 @@ impl Args {
         };
         let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports)?;
         let config = self.config(resolved, sockets.as_ref(), Config { hot_restart, ..join_config })?;
-        Ok(Box::pin(host::with_certificate_renewal(host, capture::run_proxy_only(config, sockets, restarter))).await?)
+        Ok(Box::pin(host::with_certificate_renewal(host, run::run_proxy_only(config, sockets, restarter))).await?)
     }
 }
