@@ -1,0 +1,129 @@
+//! `meshstore restore`: creates the first member of a new cluster from a backup.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    os::fd::AsRawFd,
+    path::{Path, PathBuf},
+};
+
+use ca::CaKeys;
+use member::RestoreOptions;
+use server::bootstrap::Settings;
+
+use super::{PassphraseFlag, file};
+use crate::{
+    addresses::Host,
+    bootstrap::{FirstMember, first_member_config, next_members},
+    cluster::member_name,
+    etcd::snapshot::snapshot_failure,
+    failure::{Failure, unwritable},
+};
+
+/// Is added to the revision, so that no proxy or etcd client sees a revision twice. Source: etcd's guide to disaster recovery.
+const REVISION_BUMP: u64 = 1_000_000_000;
+
+/// Creates the first member of a new cluster from a backup, and prints the commands with which the others join
+///
+/// Stop all members of the old cluster first. Hosts and proxies reconnect by themselves if a new member has the address of an
+/// old one.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples: restore a backup; only verify it
+  sudo meshstore restore mesh.backup --advertise 10.0.0.1 --start
+  meshstore restore mesh.backup --dry-run")]
+pub(crate) struct RestoreArgs {
+    /// File of 'meshstore backup'
+    file: PathBuf,
+    /// IP address or DNS name at which other hosts reach this one [default: its address on the default route]
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<Host>,
+    /// Run the member by the package's systemd unit, with its data in /var/lib/meshstore/server; needs root
+    #[arg(long, conflicts_with = "data_dir")]
+    start: bool,
+    /// Data directory; it must not exist yet, or be empty
+    #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", default_value = "default.meshstore")]
+    data_dir: PathBuf,
+    /// Name of this member [default: the host name]
+    #[arg(long, value_parser = member_name)]
+    name: Option<String>,
+    /// Make a join token for a member of this name, valid for a day; may be repeated [default: member-2 and member-3]
+    #[arg(long = "member-token", value_name = "NAME", value_parser = member_name)]
+    new_members: Vec<String>,
+    /// Name of the context with the new administrator's credentials [default: the trust domain]
+    #[arg(long, value_name = "NAME", global = true)]
+    context: Option<String>,
+    /// Only decrypt and verify the file
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    passphrase: PassphraseFlag,
+}
+
+impl RestoreArgs {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        if self.dry_run {
+            return self.extract(&std::env::temp_dir()).await.map(drop);
+        }
+        let host = self.advertise.clone().or_else(|| crate::host_address::find().map(Host::Ip));
+        let host = host.ok_or_else(|| Failure::bad_args("cannot find this host's address").hint("give --advertise"))?;
+        // With new IDs, a member of the old cluster that starts again cannot be mistaken for one of this.
+        let cluster_token = format!("restored-{:x}", rand::random::<u64>());
+        let member = member::Config { data_dir: self.data_dir.clone(), cluster_token, ..member::Config::default() };
+        let member = first_member_config(member, self.name.clone(), &host, self.start)?;
+        let first = FirstMember { host, start: self.start, has_context: true, context: self.context.clone() };
+        first.prepare().await?;
+        if fs::read_dir(&member.data_dir).is_ok_and(|mut entries| entries.next().is_some()) {
+            let failure = Failure::bad_args(format!("data directory {} is not empty", member.data_dir.display()));
+            return Err(failure.hint("a restore never overwrites data: move the directory away"));
+        }
+        // The member's own disk is trusted with this data, and has the space.
+        let nearest = member.data_dir.ancestors().find(|directory| directory.is_dir()).unwrap_or(Path::new("."));
+        let (snapshot, keys) = self.extract(nearest).await?;
+        let options = RestoreOptions {
+            snapshot: path_of(&snapshot),
+            config: member.clone(),
+            skip_hash_check: false,
+            bump_revision: Some(REVISION_BUMP),
+            ca_keys: Some(keys),
+        };
+        member::restore_snapshot(options, |_| ()).await.map_err(|error| snapshot_failure(&self.file, error))?;
+        drop(snapshot);
+        writeln!(
+            io::stderr(),
+            "Restored. Unused join tokens are revoked. Repeat the revocations that you made after the backup."
+        )?;
+        let new_members = if self.new_members.is_empty() { next_members(&member.name) } else { self.new_members };
+        first
+            .create(Settings {
+                member,
+                trust_domain: None,
+                mtls: None,
+                credentials_dir: PathBuf::new(),
+                join: Vec::new(),
+                new_members,
+            })
+            .await
+    }
+
+    /// Decrypts the snapshot into an unlinked temporary file in `directory`, verifies it, and says what the backup contains.
+    async fn extract(&self, directory: &Path) -> Result<(File, CaKeys), Failure> {
+        let passphrase = self.passphrase.read(false).await?;
+        let mut snapshot = tempfile::tempfile_in(directory).map_err(|error| unwritable(directory, &error))?;
+        let (header, keys) = file::decrypt(&self.file, &passphrase, &mut snapshot)?;
+        let status =
+            member::snapshot_status(&path_of(&snapshot)).map_err(|error| snapshot_failure(&self.file, error))?;
+        writeln!(
+            io::stderr(),
+            "{} is an intact backup of {} from {}, at revision {}.",
+            self.file.display(),
+            types::printable(&header.trust_domain),
+            types::printable(&header.created),
+            status.revision,
+        )?;
+        Ok((snapshot, keys))
+    }
+}
+
+fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}

@@ -1,0 +1,291 @@
+//! `cluster credential create`, and the renewal of the administrator's certificate.
+//!
+//! - Private keys are generated here and never sent.
+//! - Any command with the administrator's certificate renews it after half of its lifetime. The key stays, so that a single
+//!   file changes.
+
+use std::{
+    fs,
+    io::{self, Write},
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use ca::Time;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use client::{Client, ClientError, mesh::GetRequest};
+use rcgen::{CertificateParams, KeyPair};
+use tls::{Credentials, Svid};
+use types::UserRole;
+
+use crate::{
+    context::{ContextExport, reachable_addresses},
+    duration,
+    failure::{Failure, unwritable},
+    mesh::{AdminFlags, apply_one, print_warnings},
+};
+
+/// From this long before the certificate expires, a failed renewal is reported.
+const EXPIRY_WARNING: Duration = Duration::from_hours(30 * 24);
+
+/// Creates the credentials of viewers, editors and administrators
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Credential {
+    /// Creates the credentials of a user, with a role
+    ///
+    /// They are valid for a year. Each command that uses them renews them in time.
+    #[command(
+        after_help = "Examples: for alice, who then runs 'meshstore context import alice.yaml'; for the team of a namespace; for
+reading only; if all have expired
+  meshstore cluster credential create alice --file alice.yaml
+  meshstore cluster credential create bob --role editor --namespaces shop --hostnames shop.example.com
+  meshstore cluster credential create prometheus --role viewer
+  meshstore cluster credential create admin --data-dir default.meshstore"
+    )]
+    Create(CreateArgs),
+    /// Signs the CSR of an administrator, and prints the chain as JSON. Commands that use a kubeconfig run it in a server's pod
+    #[command(hide = true)]
+    Sign(SignArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SignArgs {
+    /// Name of the user
+    name: String,
+    /// Certificate signing request
+    #[arg(long, value_name = "PEM")]
+    csr: String,
+    /// Lifetime of the certificate
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
+    ttl: Duration,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CreateArgs {
+    /// Name of the user: lower-case letters, digits and hyphens
+    name: String,
+    /// A viewer reads configuration and telemetry. An editor also changes its namespaces. An administrator may do everything
+    #[arg(long, default_value = "administrator", value_parser = PossibleValuesParser::new(UserRole::ALL.map(UserRole::name)).try_map(|name| UserRole::parse(&name).ok_or("unknown role")))]
+    role: UserRole,
+    /// Namespaces that an editor may change
+    #[arg(long, value_name = "NAMESPACE,…", value_delimiter = ',', required_if_eq("role", "editor"))]
+    namespaces: Vec<String>,
+    /// Host names that an editor may route at shared gateways
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',', requires = "namespaces")]
+    hostnames: Vec<String>,
+    /// New directory for admin.crt, admin.key and ca.crt [default: credentials-NAME]
+    #[arg(long, value_name = "DIR")]
+    credentials_dir: Option<PathBuf>,
+    /// Write one new file for 'meshstore context import' instead, with the credentials and the servers' addresses
+    #[arg(long, value_name = "FILE", conflicts_with = "credentials_dir")]
+    file: Option<PathBuf>,
+    /// Data directory of a running member on this host, instead of --credentials: if every administrator's certificate has
+    /// expired
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["credentials", "context"])]
+    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl Credential {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        match self {
+            Self::Create(arguments) => arguments.run().await,
+            Self::Sign(SignArgs { name, csr, ttl, admin }) => {
+                let client = admin.client().await?;
+                let chain = client.create_credential(UserRole::Administrator, &name, &csr, Some(ttl)).await?;
+                Ok(writeln!(io::stdout(), "{}", serde_json::json!(chain))?)
+            }
+        }
+    }
+}
+
+impl CreateArgs {
+    async fn run(self) -> Result<(), Failure> {
+        let Self { name, role, namespaces, hostnames, credentials_dir, file, data_dir, mut admin } = self;
+        if role != UserRole::Editor && !namespaces.is_empty() {
+            let failure = Failure::bad_args(format!("--namespaces does not confine the role {}", role.name()));
+            return Err(failure.hint("add --role editor"));
+        }
+        let directory = credentials_dir.unwrap_or_else(|| PathBuf::from(format!("credentials-{name}")));
+        if let Some(file) = file.as_ref().filter(|file| file.exists()) {
+            return Err(Failure::bad_args(format!("{} already exists", file.display())).hint("give another --file"));
+        }
+        if file.is_none() && directory.join("admin.key").exists() {
+            let failure = Failure::bad_args(format!("{} has credentials already", directory.display()));
+            return Err(failure.hint("give another --credentials-dir"));
+        }
+        let key = KeyPair::generate().map_err(unusable_key)?;
+        admin.ignores_current_context = data_dir.is_some();
+        let client = match data_dir {
+            Some(data_dir) => admin.client_with(&recovery(&data_dir)?)?,
+            None => admin.client().await?,
+        };
+        let export = match file {
+            Some(file) => Some((file, export_addresses(&admin, &client).await?)),
+            None => None,
+        };
+        if role == UserRole::Editor {
+            let mut others = granted_namespaces(&client, &name).await?;
+            others.retain(|namespace| !namespaces.contains(namespace));
+            if let Some(first) = others.first() {
+                let message =
+                    format!("the editor {name} would also get the existing EditorGrants in: {}", others.join(", "));
+                return Err(Failure::error(message).hint(format!(
+                    "add them to --namespaces, choose another name, or delete each: meshstore mesh delete editorgrant {name} -n {first}"
+                )));
+            }
+        }
+        for namespace in &namespaces {
+            let grant = serde_json::json!({
+                "apiVersion": "meshstore.io/v1",
+                "kind": "EditorGrant",
+                "metadata": {"name": name, "namespace": namespace},
+                "spec": {"hostnames": hostnames},
+            });
+            print_warnings(&apply_one(&client, &format!("EditorGrant {name}"), &grant).await?)?;
+        }
+        let chain = client.create_credential(role, &name, &csr(&key)?, None).await?;
+        if let Some((file, (servers, endpoints))) = export {
+            let (client_certificate, roots) = split(&chain)?;
+            let client_key = key.serialize_pem();
+            let svid = Svid::from_pem(client_certificate.as_bytes(), client_key.as_bytes()).map_err(Failure::error)?;
+            let mesh =
+                admin.mesh_context()?.map_or_else(|| svid.id().trust_domain().to_string(), |context| context.name);
+            ContextExport {
+                name: mesh,
+                servers,
+                endpoints,
+                certificate_authority: roots.to_owned(),
+                client_certificate,
+                client_key,
+            }
+            .write(&file)?;
+            let file = file.display();
+            writeln!(
+                io::stderr(),
+                "This file has a private key. Give it to {name}, who runs: meshstore context import {file}"
+            )?;
+            return Ok(writeln!(io::stdout(), "{file}")?);
+        }
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o755)
+            .create(&directory)
+            .map_err(|error| unwritable(&directory, &error))?;
+        let mut stdout = io::stdout().lock();
+        for path in write_credentials(&directory, &key, &chain)? {
+            writeln!(stdout, "{}", path.display())?;
+        }
+        Ok(())
+    }
+}
+
+/// The control plane ports and the client URLs for another user's context.
+async fn export_addresses(admin: &AdminFlags, client: &Client) -> Result<(Vec<String>, Vec<String>), Failure> {
+    if let Some(context) = admin.mesh_context()? {
+        return Ok((context.servers, context.endpoints));
+    }
+    let named: Vec<_> = admin.servers()?.iter().map(ToString::to_string).collect();
+    let (servers, endpoints) =
+        reachable_addresses(client.member_addresses().await?, named.first().map_or("", String::as_str));
+    Ok((if servers.is_empty() { named } else { servers }, endpoints))
+}
+
+/// Writes a user's certificate, key and roots into a directory. Returns their paths.
+pub(crate) fn write_credentials(directory: &Path, key: &KeyPair, chain: &[String]) -> Result<[PathBuf; 3], Failure> {
+    let [certificate, key_file, roots] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
+    let (chain_pem, root) = split(chain)?;
+    let written = |path: &PathBuf, result: io::Result<()>| result.map_err(|error| unwritable(path, &error));
+    written(&key_file, tls::write_private(&key_file, key.serialize_pem().as_bytes()))?;
+    written(&certificate, tls::write_private(&certificate, chain_pem.as_bytes()))?;
+    written(&roots, tls::write_public(&roots, root.as_bytes()))?;
+    Ok([certificate, key_file, roots])
+}
+
+/// The namespaces that have an `EditorGrant` for this name. Every credential of an editor with the name gets them.
+pub(crate) async fn granted_namespaces(client: &Client, editor: &str) -> Result<Vec<String>, ClientError> {
+    let request = GetRequest { kind: "editorgrant".to_owned(), name: editor.to_owned(), ..GetRequest::default() };
+    Ok(client.mesh_get(request).await?.resources.into_iter().map(|grant| grant.namespace).collect())
+}
+
+/// Short-lived credentials, issued with a member's CA keys.
+fn recovery(data_dir: &Path) -> Result<Credentials, Failure> {
+    let issued = ca::recovery_credential(&member::workload_ca_keys(data_dir), Time::now());
+    let (roots, svid) = issued.map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))?;
+    Credentials::new(roots, Some(svid)).map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))
+}
+
+/// Rejects an expired certificate, with which no server accepts a connection.
+pub(crate) fn check_expiry(credentials: &Credentials, directory: &Path) -> Result<(), Failure> {
+    let expires_at = credentials.svid().map(|svid| svid.validity().not_after);
+    let Some(expires_at) = expires_at.filter(|expires_at| *expires_at <= SystemTime::now()) else { return Ok(()) };
+    let file = directory.join("admin.crt");
+    let expires_at = types::rfc3339(expires_at);
+    let failure =
+        Failure::bad_args(format!("the administrator's certificate in {} expired at {expires_at}", file.display()));
+    Err(failure.hint(
+        "create another on the host of a running member: meshstore cluster credential create NAME --data-dir DIR",
+    ))
+}
+
+/// Renews the certificate in `directory` after half of its lifetime, and returns whether it did. A failure is reported only if the
+/// certificate expires soon.
+pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, directory: &Path) -> bool {
+    let Some(svid) = credentials.svid() else { return false };
+    let now = SystemTime::now();
+    let expires_at = svid.validity().not_after;
+    if now < svid.validity().half_life() || now >= expires_at {
+        return false;
+    }
+    match renew(client, directory).await {
+        Ok(()) => true,
+        Err(failure) => {
+            if expires_at.duration_since(now).is_ok_and(|left| left < EXPIRY_WARNING) {
+                let expires_at = types::rfc3339(expires_at);
+                // Standard error may be closed.
+                drop(writeln!(
+                    io::stderr(),
+                    "The administrator's certificate expires at {expires_at}. Renewing it failed: {}",
+                    failure.text
+                ));
+            }
+            false
+        }
+    }
+}
+
+/// Rotates the certificate in `directory`, and the roots. The key is kept.
+pub(crate) async fn renew(client: &Client, directory: &Path) -> Result<(), Failure> {
+    let [certificate, key_file, roots_file] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
+    let key = fs::read_to_string(&key_file)?;
+    let pair = KeyPair::from_pem(&key).map_err(unusable_key)?;
+    let chain = client.renew_credential(&csr(&pair)?).await?;
+    let (chain_pem, roots) = split(&chain)?;
+    Svid::from_pem(chain_pem.as_bytes(), key.as_bytes()).map_err(Failure::bad_args)?;
+    // The roots first: they include the earlier ones.
+    tls::write_public(&roots_file, roots.as_bytes()).map_err(|error| unwritable(&roots_file, &error))?;
+    tls::write_private(&certificate, chain_pem.as_bytes()).map_err(|error| unwritable(&certificate, &error))
+}
+
+/// A CSR without SANs, PEM.
+pub(crate) fn csr(key: &KeyPair) -> Result<String, Failure> {
+    let request = CertificateParams::default().serialize_request(key).and_then(|request| request.pem());
+    request.map_err(unusable_key)
+}
+
+/// Splits a chain into the PEM that is presented to peers, and the root.
+pub(crate) fn split(chain: &[String]) -> Result<(String, &str), Failure> {
+    match chain {
+        [presented @ .., root] if !presented.is_empty() => Ok((presented.concat(), root)),
+        _ => Err(Failure::error("the server sent no certificate")),
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+pub(crate) fn unusable_key(error: rcgen::Error) -> Failure {
+    Failure::error(format!("cannot use the private key: {error}"))
+}

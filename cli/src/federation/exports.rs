@@ -1,0 +1,74 @@
+//! `federation export` and `unexport`: short ways to apply and delete a `ServiceExport`.
+
+use std::io::{self, Write};
+
+use serde_json::json;
+
+use super::status::NO_GATEWAY;
+use crate::{
+    failure::Failure,
+    mesh::{AdminFlags, apply_and_print, delete_one, failed},
+};
+
+const KIND: &str = "ServiceExport";
+
+/// Lets the workloads of peers call a service; replaces its earlier export
+///
+/// If an ALLOW policy selects the service's workloads, it has to name the peer's trust domain, too.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples: for one peer; in each of several clusters that fail over to each other
+  meshstore federation export default/reviews --to west
+  meshstore federation export reviews --merge")]
+pub(crate) struct ExportArgs {
+    /// The service
+    #[arg(value_name = "[NAMESPACE/]SERVICE")]
+    service: String,
+    /// The peers that may call it [default: all, also later ones]
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    to: Vec<String>,
+    /// Let this cluster's callers fail over to the services that these peers export under the same name
+    #[arg(long)]
+    merge: bool,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl ExportArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let (namespace, name) = namespace_and_name(&self.service);
+        let export = json!({
+            "apiVersion": "meshstore.io/v1",
+            "kind": KIND,
+            "metadata": { "name": name, "namespace": namespace },
+            "spec": { "to": self.to, "merge": self.merge },
+        });
+        let client = self.admin.client().await?;
+        apply_and_print(&client, &export).await?;
+        if client.federation_peers().await.map_err(failed)?.gateways.is_empty() {
+            writeln!(io::stderr(), "warning: {NO_GATEWAY}")?;
+        }
+        Ok(())
+    }
+}
+
+/// Stops exporting a service to any peer
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  meshstore federation unexport default/reviews")]
+pub(crate) struct UnexportArgs {
+    /// The service
+    #[arg(value_name = "[NAMESPACE/]SERVICE")]
+    service: String,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl UnexportArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let (namespace, name) = namespace_and_name(&self.service);
+        delete_one(self.admin, KIND, namespace, name).await
+    }
+}
+
+fn namespace_and_name(service: &str) -> (&str, &str) {
+    service.split_once('/').unwrap_or(("default", service))
+}

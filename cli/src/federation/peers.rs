@@ -1,0 +1,178 @@
+//! Commands about peerings: the exchange of trust bundles between clusters.
+
+use std::{
+    io::{self, Write},
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use client::{
+    Client,
+    federation::{Addresses, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, VerifyRequest, VerifyResponse},
+};
+use proxy::ServerAddress;
+use resources::kinds::cluster_peer::PEERS_NAMESPACE;
+use tokio::time::sleep;
+
+use crate::{
+    duration,
+    failure::{Exit, Failure},
+    mesh::{AdminFlags, delete_one, failed},
+};
+
+/// How long a command waits for other clusters, and how often it polls meanwhile.
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, clap::Args)]
+struct AdvertisedAddresses {
+    /// Where the other cluster reaches this one's control plane ports [default: those of --server, else what the members advertise]
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
+    advertise: Vec<ServerAddress>,
+    /// Where it reaches this one's east-west gateways, if they are behind a load balancer or NAT [default: their own addresses]
+    #[arg(long = "gateway", value_name = "HOST:PORT,…", value_delimiter = ',')]
+    gateways: Vec<String>,
+}
+
+impl AdvertisedAddresses {
+    fn resolve(self, admin: &mut AdminFlags) -> Result<Addresses, Failure> {
+        let servers = admin.advertised(self.advertise)?.iter().map(ToString::to_string).collect();
+        Ok(Addresses { servers, gateways: self.gateways })
+    }
+}
+
+/// Prints a peering token for 'federation join' in another cluster; it is secret, and can be used once
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  meshstore federation generate-token west --advertise mesh.east.example:15012")]
+pub(crate) struct GenerateTokenArgs {
+    /// What this cluster will call the other one, as in reviews.default.NAME.mesh
+    name: String,
+    /// Time until the peering token expires
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration::parse)]
+    ttl: Duration,
+    #[command(flatten)]
+    own: AdvertisedAddresses,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl GenerateTokenArgs {
+    pub(super) async fn run(mut self) -> Result<(), Failure> {
+        let own = Some(self.own.resolve(&mut self.admin)?);
+        let ttl_seconds = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
+        let request = GeneratePeeringTokenRequest { name: self.name.clone(), ttl_seconds, own };
+        let token = self.admin.client().await?.generate_peering_token(request).await.map_err(failed)?;
+        writeln!(
+            io::stderr(),
+            "In the cluster {}, run 'meshstore federation join' with this secret token:",
+            self.name
+        )?;
+        Ok(writeln!(io::stdout(), "{token}")?)
+    }
+}
+
+/// Uses the peering token of another cluster: afterwards, each knows the other's trust bundle, servers and gateways
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  meshstore federation join meshstore-peer-… --name east")]
+pub(crate) struct JoinArgs {
+    /// The token that 'federation generate-token' has printed; - for standard input
+    token: String,
+    /// What this cluster will call the other one [default: the first label of its trust domain]
+    #[arg(long)]
+    name: Option<String>,
+    #[command(flatten)]
+    own: AdvertisedAddresses,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl JoinArgs {
+    pub(super) async fn run(mut self) -> Result<(), Failure> {
+        let own = Some(self.own.resolve(&mut self.admin)?);
+        let token = if self.token == "-" { io::read_to_string(io::stdin())? } else { self.token };
+        let request = JoinRequest { token, name: self.name.unwrap_or_default(), own };
+        let client = self.admin.client().await?;
+        let JoinResponse { name, trust_domain } = client.federation_join(request).await.map_err(failed)?;
+        writeln!(io::stdout(), "Joined {name}, whose trust domain is {trust_domain}.")?;
+        // The other side acknowledges our roots only if it reaches our servers, too.
+        if let Some(lagging) = await_acknowledgements(&client, Some(&name)).await?.first() {
+            let hint = "Does it reach this cluster's control plane port? 'meshstore federation status' shows it there.";
+            writeln!(io::stderr(), "warning: no acknowledgement from {lagging}. {hint}")?;
+        }
+        writeln!(io::stdout(), "What it exports is SERVICE.NAMESPACE.{name}.mesh here.")?;
+        let peers = client.federation_peers().await.map_err(failed)?.peers;
+        match peers.iter().find(|peer| peer.name == name && !peer.exports.is_empty()) {
+            Some(peer) => writeln!(io::stdout(), "It may call {}.", peer.exports.join(", "))?,
+            None => {
+                writeln!(io::stdout(), "It may call nothing yet: 'meshstore federation export SERVICE' allows that.")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the cluster is federated with any other.
+pub(crate) async fn has_peers(client: &Client) -> Result<bool, Failure> {
+    Ok(!client.federation_peers().await.map_err(failed)?.peers.is_empty())
+}
+
+/// Fails if there are peers that have not acknowledged a revocation.
+pub(crate) fn fail_if_lagging(lagging: &[String]) -> Result<(), Failure> {
+    if lagging.is_empty() {
+        return Ok(());
+    }
+    let text = format!("the revocation is in effect here, but not yet in these clusters: {}", lagging.join(", "));
+    let hint = "'meshstore federation status' there shows why, and 'meshstore federation remove' there removes the peering immediately";
+    Err(Failure::error(text).hint(hint))
+}
+
+/// Waits until all peers, or `only` one, have this cluster's roots and CRLs. Returns those that have not acknowledged it in
+/// time, each with the reason.
+pub(crate) async fn await_acknowledgements(client: &Client, only: Option<&str>) -> Result<Vec<String>, Failure> {
+    let deadline = Instant::now() + ACKNOWLEDGEMENT_TIMEOUT;
+    loop {
+        let mut lagging = client.federation_lagging().await.map_err(failed)?.lagging;
+        lagging.retain(|peer| only.is_none_or(|name| peer.name == name));
+        if lagging.is_empty() || Instant::now() > deadline {
+            return Ok(lagging.iter().map(|peer| format!("{} ({})", peer.name, peer.reason)).collect());
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Stops trusting a peer and removes its services; the peer need not be reachable
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  meshstore federation remove west")]
+pub(crate) struct RemoveArgs {
+    /// Name of the peer
+    name: String,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl RemoveArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        delete_one(self.admin, "ClusterPeer", PEERS_NAMESPACE, &self.name).await
+    }
+}
+
+/// Verifies that a peer's certificate is valid, and that the latest known checkpoint of the peer's CA log includes it
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  meshstore federation verify tls.crt")]
+pub(crate) struct VerifyArgs {
+    /// The certificate, followed by its issuing certificate, PEM
+    certificate: PathBuf,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl VerifyArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let chain = tls::certificates_in_file(&self.certificate).map_err(|error| Failure::new(Exit::Io, error))?;
+        let request = VerifyRequest { chain: chain.iter().map(|der| der.to_vec().into()).collect() };
+        let verified = self.admin.client().await?.federation_verify(request).await.map_err(failed)?;
+        let VerifyResponse { peer, spiffe_id, leaf_index, ca_log_size } = verified;
+        writeln!(io::stdout(), "valid      {spiffe_id}")?;
+        Ok(writeln!(io::stdout(), "recorded   entry {leaf_index} of the CA log of {peer}, which has {ca_log_size}")?)
+    }
+}

@@ -1,0 +1,177 @@
+//! `host list`, `host drain`, `host uncordon` and `host remove`.
+
+use std::io;
+
+use client::hosts::JoinedHost;
+use serde_json::json;
+
+use crate::federation::{await_acknowledgements, fail_if_lagging, has_peers};
+use crate::{
+    document::Output,
+    expiry,
+    failure::Failure,
+    mesh::{AdminFlags, failed},
+    output::table,
+};
+
+/// Lists the hosts, what they may run, and their registered workloads
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  meshstore host list
+  meshstore host list -o json")]
+pub(crate) struct ListArgs {
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+/// Deregisters the workloads of a host, and lets no new one register
+///
+/// Its workloads keep running, and can still call others.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples: before maintenance; after it
+  meshstore host drain vm-1
+  meshstore host uncordon vm-1")]
+pub(crate) struct DrainArgs {
+    /// Name of the host
+    host: String,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+/// Lets the workloads of a drained host register again
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:
+  meshstore host uncordon vm-1")]
+pub(crate) struct UncordonArgs {
+    /// Name of the host
+    host: String,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+/// Removes a host: revokes its certificate and those of its workloads, and deletes its grants
+///
+/// The same services on other hosts are not affected. To rejoin, the host needs a new join token.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  meshstore host remove vm-1
+  meshstore host remove vm-2 --reason 'host was stolen'")]
+pub(crate) struct RemoveArgs {
+    /// Name of the host
+    host: String,
+    /// The reason. The CA log records it, with your name
+    #[arg(long, value_name = "TEXT", default_value = "host was removed")]
+    reason: String,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl ListArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let hosts = self.admin.reader().await?.list_hosts().await.map_err(failed)?;
+        let document = |host: &JoinedHost| {
+            let expires = u64::try_from(host.expires_at).ok().filter(|at| *at > 0).and_then(ca::Time::new);
+            json!({
+                "name": host.name,
+                "state": state(host),
+                "serviceAccounts": host.service_accounts,
+                "workloads": host.workloads,
+                "expires": expires.map(ca::Time::rfc3339),
+            })
+        };
+        let row = |host: &JoinedHost| {
+            vec![
+                host.name.clone(),
+                state(host).to_owned(),
+                host.workloads.len().to_string(),
+                host.service_accounts.join(","),
+                if host.expires_at > 0 { expiry::display(host.expires_at) } else { "-".to_owned() },
+            ]
+        };
+        let documents = json!({"hosts": hosts.iter().map(document).collect::<Vec<_>>()});
+        self.output.print(&documents, &mut io::stdout().lock(), |out| {
+            if hosts.is_empty() {
+                return writeln!(out, "No hosts. 'meshstore host add --help' shows how to add one.");
+            }
+            let rows: Vec<_> = hosts.iter().map(row).collect();
+            table::columns(&["NAME", "STATE", "WORKLOADS", "SERVICE ACCOUNTS", "EXPIRES"], &rows, out)?;
+            if hosts.iter().any(|host| host.locked_out) {
+                writeln!(
+                    out,
+                    "A host that is locked out has missed a CA rotation. Add it again with 'meshstore host add'.\n\
+                     After a restore, it may still have a valid certificate: try 'meshstore host renew' there first."
+                )?;
+            }
+            Ok(())
+        })
+    }
+}
+
+fn state(host: &JoinedHost) -> &'static str {
+    match (host.drained, host.expires_at) {
+        _ if host.locked_out => "locked out",
+        (true, _) => "drained",
+        (false, 0) => "not joined",
+        (false, _) => "joined",
+    }
+}
+
+impl DrainArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let Self { host, output, admin } = self;
+        let workloads = admin.client().await?.drain_host(&host).await.map_err(failed)?;
+        let document = json!({"name": host, "drained": true, "deregistered": workloads});
+        output.print(&document, &mut io::stdout().lock(), |out| {
+            writeln!(out, "host {host} drained; workloads deregistered: {}", workloads.len())
+        })
+    }
+}
+
+impl UncordonArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let Self { host, output, admin } = self;
+        admin.client().await?.uncordon_host(&host).await.map_err(failed)?;
+        output.print(&json!({"name": host, "drained": false}), &mut io::stdout().lock(), |out| {
+            writeln!(out, "host {host} uncordoned; its workloads register within 10 seconds")
+        })
+    }
+}
+
+impl RemoveArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let Self { host, reason, output, admin } = self;
+        let client = admin.client().await?;
+        let removed = client.remove_host(&host, &reason).await.map_err(failed)?;
+        crate::identity::revocation_warnings::warn_of_open_connections(&client).await?;
+        let document = json!({
+            "name": host,
+            "revokedCertificates": removed.certificates,
+            "deletedGrants": removed.grants,
+            "deregistered": removed.workloads,
+        });
+        output.print(&document, &mut io::stdout().lock(), |out| {
+            let certificates = removed.certificates;
+            let workloads = removed.workloads.len();
+            writeln!(
+                out,
+                "host {host} removed; certificates revoked: {certificates}, workloads deregistered: {workloads}"
+            )
+        })?;
+        if has_peers(&client).await? {
+            fail_if_lagging(&await_acknowledgements(&client, None).await?)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,146 @@
+//! `--limit`, the flag for every limit that has no flag of its own.
+
+use server::ServerLimits;
+use types::Limits;
+
+use super::failure::Failure;
+
+/// Deprecated aliases of limits, which still work.
+const RENAMED: &[(&str, &str)] = &[
+    ("answer-max", "member-query-timeout"),
+    ("authority-ttl", "ca-ttl"),
+    ("authorization-bytes-max", "ext-authz-response-bytes-max"),
+    ("backend-pause-max", "backend-backoff-max"),
+    ("captured-detect-timeout", "captured-protocol-detection-timeout"),
+    ("certificates-kept-max", "account-certificates-max"),
+    ("detect-timeout", "protocol-detection-timeout"),
+    ("discovery-bytes-max", "xds-request-bytes-max"),
+    ("drain", "drain-timeout"),
+    ("gone-listed", "disconnected-proxy-retention"),
+    ("head-bytes-max", "h1-header-bytes-max"),
+    ("head-timeout", "request-headers-timeout"),
+    ("health-failures", "health-failure-threshold"),
+    ("issuer-keys-bytes-max", "jwks-bytes-max"),
+    ("issuer-keys-refresh", "jwks-refresh-interval"),
+    ("issuer-local-addresses", "jwks-local-addresses"),
+    ("issuer-timeout", "jwks-fetch-timeout"),
+    ("leave-timeout", "deregister-timeout"),
+    ("linger", "lingering-close-timeout"),
+    ("peer-calls-max", "peer-requests-max"),
+    ("peer-trust-bytes-max", "peer-trust-bundle-bytes-max"),
+    ("questions-max", "dashboard-queries-max"),
+    ("replay-bytes-max", "retry-buffer-bytes-max"),
+    ("requested-hosts-max", "dns-cache-hosts-max"),
+    ("silence-max", "proxy-report-timeout"),
+    ("stranger-request-bytes-max", "unauthenticated-request-bytes-max"),
+    ("stranger-streams-max", "unauthenticated-streams-max"),
+    ("stranger-time-max", "unauthenticated-connection-age-max"),
+    ("strangers-max", "unauthenticated-connections-max"),
+    ("tls-timeout", "tls-handshake-timeout"),
+    ("unfinished-bytes-max", "pending-request-bytes-max"),
+    ("warming", "warming-timeout"),
+];
+
+/// Makes changes, each NAME=VALUE. `sets`: all limits of the command.
+pub(crate) fn change_limits(changes: &[String], sets: &mut [&mut dyn Limits]) -> Result<(), Failure> {
+    changes.iter().try_for_each(|change| {
+        let (name, value) = change.split_once('=').unwrap_or((change, ""));
+        let name = RENAMED.iter().find(|(old, _)| *old == name).map_or(name, |(_, now)| now);
+        let invalid = |reason: String| Failure::bad_args(format!("--limit {change}: {reason}"));
+        match sets.iter_mut().find_map(|limits| limits.set(name, value)) {
+            Some(set) => set.map_err(|error| invalid(error.to_string())),
+            None => Err(invalid(format!("there is no limit {name:?} here")).hint(hint(name, sets))),
+        }
+    })
+}
+
+/// Where a limit of this name is, or the names of this command's limits.
+fn hint(name: &str, sets: &[&mut dyn Limits]) -> String {
+    let has = |limits: &dyn Limits| limits.list().iter().any(|limit| limit.name == name);
+    if has(&proxy::Limits::default()) {
+        return "it is a limit of 'meshstore proxy'".to_owned();
+    }
+    if ServerLimits::default().sets().iter().any(|limits| has(*limits)) {
+        return "it is a limit of 'meshstore server'".to_owned();
+    }
+    let names: Vec<_> = sets.iter().flat_map(|limits| limits.list()).map(|limit| limit.name).collect();
+    format!("the limits are {}", names.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::reference::assert_is_current;
+
+    const INTRO: &str = "# Limits
+
+A limit bounds what one client or one workload may cost. Change one with `--limit NAME=VALUE`, repeatable, on `meshstore server`,
+`meshstore run` or `meshstore proxy`; or with `limit: NAME=VALUE,…` in the server's configuration file. A value is a number such
+as `100`, a size such as `64KiB`, or a duration such as `1m30s`.
+";
+
+    #[test]
+    fn limits_are_changed_by_name() {
+        let mut limits = proxy::Limits::default();
+        let change = |limits: &mut proxy::Limits, change: &str| {
+            change_limits(&[change.to_owned()], &mut [limits]).map_err(|failure| failure.to_string())
+        };
+        assert_eq!(change(&mut limits, "request-headers-timeout=5s"), Ok(()));
+        assert_eq!(limits.request_headers_timeout.as_secs(), 5);
+        let unknown = change(&mut limits, "request-header-timeout=5s").unwrap_err();
+        assert!(
+            unknown.contains(r#"there is no limit "request-header-timeout" here"#)
+                && unknown.contains("request-headers-timeout"),
+            "{unknown}"
+        );
+        let wrong = change(&mut limits, "request-headers-timeout=5").unwrap_err();
+        assert!(wrong.contains("is not a duration such as"), "{wrong}");
+    }
+
+    #[test]
+    fn a_deprecated_alias_names_a_limit_that_exists() {
+        let mut server = ServerLimits::default();
+        let mut limits = proxy::Limits::default().list();
+        limits.extend(server.sets().iter().flat_map(|set| set.list()));
+        for (old, now) in RENAMED {
+            let exists = |name: &str| limits.iter().any(|limit| limit.name == name);
+            assert!(exists(now) && !exists(old), "{old}");
+        }
+        let mut limits = proxy::Limits::default();
+        change_limits(&["drain=7s".to_owned()], &mut [&mut limits]).unwrap();
+        assert_eq!(limits.drain_timeout.as_secs(), 7);
+    }
+
+    fn table(sets: &mut [&mut dyn Limits]) -> String {
+        let limits = sets.iter().flat_map(|limits| limits.list());
+        let rows = limits.map(|limit| format!("| `{}` | {} | {} |\n", limit.name, limit.value, limit.description));
+        format!("| limit | default | meaning |\n|---|---|---|\n{}", rows.collect::<String>())
+    }
+
+    #[test]
+    fn the_reference_has_every_limit() {
+        let server = table(&mut ServerLimits::default().sets());
+        let proxy = table(&mut [&mut proxy::Limits::default()]);
+        assert_is_current(
+            "limits.md",
+            &format!(
+                "{INTRO}
+## Control plane
+
+{server}
+## Proxy
+
+{proxy}"
+            ),
+        );
+    }
+
+    #[test]
+    fn the_names_of_a_command_are_unique() {
+        let mut server = ServerLimits::default();
+        let names: Vec<_> = server.sets().iter().flat_map(|limits| limits.list()).map(|limit| limit.name).collect();
+        assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "{names:?}");
+    }
+}

@@ -1,0 +1,336 @@
+//! `mesh graph`: the service graph.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Write},
+    time::Duration,
+};
+
+use client::mesh::{Traffic, TrafficPeer, TrafficResponse};
+use serde_json::{Value, json};
+use types::{
+    names::{PASSTHROUGH_CLUSTER, service_of_host},
+    rounded_duration,
+};
+
+use super::{AdminFlags, failed, status::member_problem, watch::WatchFlags};
+use crate::{document::Output, failure::Failure, output::table};
+
+/// The name of a caller without an identity.
+pub(super) const NO_PROXY: &str = "(no proxy)";
+/// The name of the destination of a call that matched no service.
+pub(super) const NO_SERVICE: &str = "(no service)";
+
+const FORMATS: [(&str, Output); 5] = [
+    ("table", Output::Table),
+    ("wide", Output::Wide),
+    ("yaml", Output::Yaml),
+    ("json", Output::Json),
+    ("dot", Output::Dot),
+];
+
+/// Shows the service graph of the last minute or hours: rate, errors, latency and TLS
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  meshstore mesh graph
+  meshstore mesh graph --watch
+  meshstore mesh graph --since 15m
+  meshstore mesh graph -o dot | dot -Tsvg > mesh.svg")]
+pub(crate) struct GraphArgs {
+    #[command(flatten)]
+    watch: WatchFlags,
+    /// Output format; dot is a graph for Graphviz
+    #[arg(short, long, default_value = "table", value_parser = Output::one_of(&FORMATS))]
+    output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl GraphArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let admin = self.watch.with_timeout(self.admin);
+        let client = admin.reader().await?;
+        let show = async |request, out: &mut Vec<u8>| {
+            let response = client.mesh_traffic(request).await.map_err(failed)?;
+            print(&response, self.output, out)
+        };
+        self.watch.show(show).await
+    }
+}
+
+/// One row: all edges between two names.
+#[derive(Default)]
+struct Row {
+    traffic: Traffic,
+    seconds: f64,
+    /// Why the last request or connection has failed.
+    reason: String,
+}
+
+impl Row {
+    fn requests(&self) -> u64 {
+        observe::requests(&self.traffic)
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "a rate to print")]
+    fn rate(&self, count: u64) -> f64 {
+        if self.seconds > 0.0 { count as f64 / self.seconds } else { 0.0 }
+    }
+
+    /// The ratio of requests without a response or with a 5xx status, and of refused connections, in percent.
+    fn errors(&self) -> f64 {
+        observe::error_percent(&self.traffic).unwrap_or_default()
+    }
+
+    /// From the callers and to them, in requests and in TCP connections.
+    fn bytes(&self) -> (u64, u64) {
+        let Traffic { request_bytes, response_bytes, tcp_received_bytes, tcp_sent_bytes, .. } = self.traffic;
+        (request_bytes.saturating_add(tcp_received_bytes), response_bytes.saturating_add(tcp_sent_bytes))
+    }
+
+    fn quantile(&self, fraction: f64) -> Option<Duration> {
+        observe::quantile(&self.traffic, fraction)
+    }
+}
+
+/// Source, destination, and the TLS mode: `mutual`, `none`, or `-` if no connection was made.
+type EdgeKey = (String, String, &'static str);
+
+fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
+    let mut rows = BTreeMap::<EdgeKey, Row>::new();
+    for edge in &response.edges {
+        let Some(traffic) = &edge.traffic else { continue };
+        let peer = |peer: &Option<TrafficPeer>| peer.clone().unwrap_or_default();
+        let source = peer(&edge.source);
+        let destination = peer(&edge.destination);
+        let tls = match edge.mutual_tls {
+            true => "mutual",
+            false if observe::was_connected(traffic) => "none",
+            false => "-",
+        };
+        let row = rows.entry((caller(&source), callee(&destination), tls)).or_default();
+        row.traffic.add(traffic);
+        row.seconds = response.seconds;
+        // Only the destination's proxy knows the policy.
+        if !edge.reason.is_empty() && (edge.inbound || row.reason.is_empty()) {
+            row.reason.clone_from(&edge.reason);
+        }
+    }
+    rows
+}
+
+/// The app, or the service account of a caller that reports no telemetry.
+fn caller(peer: &TrafficPeer) -> String {
+    match [&peer.app, &peer.service_account].into_iter().find(|name| !name.is_empty()) {
+        Some(name) => in_cluster(in_namespace(name, &peer.namespace), peer),
+        None => NO_PROXY.to_owned(),
+    }
+}
+
+/// The service, and the version of the workload.
+pub(super) fn callee(peer: &TrafficPeer) -> String {
+    let name = match service_of_host(&peer.service) {
+        Some((name, namespace)) => in_namespace(name, namespace),
+        None if peer.service == PASSTHROUGH_CLUSTER => "(outside the mesh)".to_owned(),
+        None if !peer.service.is_empty() => peer.service.clone(),
+        None if !peer.app.is_empty() => in_namespace(&peer.app, &peer.namespace),
+        None => NO_SERVICE.to_owned(),
+    };
+    in_cluster(if peer.version.is_empty() { name } else { format!("{name} {}", peer.version) }, peer)
+}
+
+fn in_cluster(name: String, peer: &TrafficPeer) -> String {
+    if peer.cluster.is_empty() { name } else { format!("{name} in {}", peer.cluster) }
+}
+
+/// The namespace `default` is omitted.
+fn in_namespace(name: &str, namespace: &str) -> String {
+    if matches!(namespace, "" | "default") { name.to_owned() } else { format!("{name}.{namespace}") }
+}
+
+fn print(response: &TrafficResponse, output: Output, out: &mut dyn Write) -> Result<(), Failure> {
+    let rows = rows(response);
+    output.print(&document(&rows, response), out, |out| match output {
+        Output::Dot => dot(&rows, out),
+        _ => print_table(&rows, response, output == Output::Wide, out),
+    })
+}
+
+fn print_table(
+    rows: &BTreeMap<EdgeKey, Row>,
+    response: &TrafficResponse,
+    wide: bool,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    if rows.is_empty() {
+        let next = if response.reporting.is_empty() {
+            "no proxy reports. 'meshstore mesh status' lists the proxies."
+        } else {
+            "send one through a sidecar: http_proxy=127.0.0.1:PORT curl http://SERVICE/, with the port of --http-outbound."
+        };
+        writeln!(out, "No request in this time window: {next}")?;
+    } else {
+        let mut header = vec!["FROM", "TO", "REQ/S", "ERRORS", "P50", "P99", "TLS"];
+        if wide {
+            header.extend(["REQUESTS", "4XX", "5XX", "NO RESPONSE", "RETRIED", "OPEN", "RECEIVED/S", "SENT/S"]);
+        }
+        let cells: Vec<_> = rows.iter().map(|(key, row)| cells(key, row, header.len())).collect();
+        table::columns(&header, &cells, out)?;
+        for ((from, to, _), row) in rows {
+            let hung = Some(row.traffic.hung_requests).filter(|count| *count > 0);
+            let hung = hung.map(|count| format!("hung requests: {count}"));
+            for note in Some(row.reason.clone()).filter(|reason| !reason.is_empty()).into_iter().chain(hung) {
+                writeln!(out, "{}", types::printable(&format!("{from} → {to}: {note}")))?;
+            }
+        }
+    }
+    for member in response.members.iter().filter(|member| !member.problem.is_empty()) {
+        writeln!(out, "{}, so calls of its proxies are missing", member_problem(member))?;
+    }
+    if response.dropped_edges > 0 {
+        writeln!(out, "A member has reached its limit of edges: some were dropped")?;
+    }
+    Ok(())
+}
+
+fn cells((from, to, tls): &EdgeKey, row: &Row, columns: usize) -> Vec<String> {
+    let quantile = |fraction| row.quantile(fraction).map_or_else(|| "-".to_owned(), rounded_duration);
+    let traffic = &row.traffic;
+    let is_tcp = row.requests() == 0 && traffic.connections + traffic.open_connections > 0;
+    let rate = if is_tcp {
+        format!("{:.1} TCP", row.rate(traffic.connections))
+    } else {
+        format!("{:.1}", row.rate(row.requests()))
+    };
+    let errors = observe::error_percent(traffic).map_or_else(|| "-".to_owned(), |percent| format!("{percent:.1} %"));
+    #[expect(clippy::cast_possible_truncation, reason = "bytes per second are far below the limit")]
+    let bytes = |count| crate::output::size(row.rate(count) as i64);
+    let cells = [
+        from.clone(),
+        to.clone(),
+        rate,
+        errors,
+        quantile(0.5),
+        quantile(0.99),
+        (*tls).to_owned(),
+        row.requests().to_string(),
+        traffic.client_errors.to_string(),
+        traffic.server_errors.to_string(),
+        traffic.no_response.to_string(),
+        traffic.retried_attempts.to_string(),
+        (traffic.open_connections + traffic.active_requests).to_string(),
+        bytes(row.bytes().0),
+        bytes(row.bytes().1),
+    ];
+    cells.into_iter().take(columns).collect()
+}
+
+fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> Value {
+    let edge = |((from, to, tls), row): (&EdgeKey, &Row)| {
+        let milliseconds = |fraction| row.quantile(fraction).map(|duration| duration.as_secs_f64() * 1000.0);
+        json!({
+            "from": from,
+            "to": to,
+            "tls": tls,
+            "requestsPerSecond": row.rate(row.requests()),
+            "errorPercent": row.errors(),
+            "p50Ms": milliseconds(0.5),
+            "p99Ms": milliseconds(0.99),
+            "requests": row.requests(),
+            "clientErrors": row.traffic.client_errors,
+            "serverErrors": row.traffic.server_errors,
+            "noResponse": row.traffic.no_response,
+            "connections": row.traffic.connections,
+            "refusedConnections": observe::refused_connections(&row.traffic),
+            "openConnections": row.traffic.open_connections,
+            "activeRequests": row.traffic.active_requests,
+            "hungRequests": row.traffic.hung_requests,
+            "deniedRequests": row.traffic.denied_requests,
+            "retriedAttempts": row.traffic.retried_attempts,
+            "requestBytes": row.bytes().0,
+            "responseBytes": row.bytes().1,
+            "reason": row.reason,
+        })
+    };
+    let members = response.members.iter().map(|member| json!({"name": member.name, "problem": member.problem}));
+    json!({
+        "seconds": response.seconds,
+        "edges": rows.iter().map(edge).collect::<Vec<_>>(),
+        "members": members.collect::<Vec<_>>(),
+        "edgesOmitted": response.dropped_edges > 0,
+    })
+}
+
+fn dot(rows: &BTreeMap<EdgeKey, Row>, out: &mut dyn Write) -> io::Result<()> {
+    writeln!(out, "digraph mesh {{\n  rankdir=LR;")?;
+    for ((from, to, tls), row) in rows {
+        let label = format!("{:.1}/s, {:.1} % errors, TLS {tls}", row.rate(row.requests()), row.errors());
+        writeln!(out, "  {from:?} -> {to:?} [label={label:?}];")?;
+    }
+    writeln!(out, "}}")
+}
+
+#[cfg(test)]
+mod tests {
+    use client::mesh::Edge;
+
+    use super::*;
+
+    fn edge(from: &str, to: &str, version: &str, traffic: Traffic) -> Edge {
+        let source = TrafficPeer { namespace: "default".into(), app: from.into(), ..TrafficPeer::default() };
+        let service = format!("{to}.default.svc.cluster.local");
+        let destination = TrafficPeer { service, version: version.into(), ..TrafficPeer::default() };
+        let source = Some(source);
+        let destination = Some(destination);
+        let traffic = Some(traffic);
+        Edge { source, destination, mutual_tls: true, traffic, ..Edge::default() }
+    }
+
+    fn requests(succeeded: u64, server_errors: u64) -> Traffic {
+        let latencies = [(proto::latency_bucket(800), succeeded + server_errors)].into();
+        Traffic { succeeded, server_errors, latencies, ..Traffic::default() }
+    }
+
+    fn printed(edges: Vec<Edge>, output: Output) -> String {
+        let mut out = Vec::new();
+        print(&TrafficResponse { edges, seconds: 10.0, ..TrafficResponse::default() }, output, &mut out).unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn calls_are_printed_with_rate_and_errors() {
+        let edges = vec![
+            edge("shop", "orders", "v1", requests(50, 0)),
+            edge("shop", "orders", "v1", requests(49, 1)),
+            edge("shop", "orders", "v2", requests(9, 0)),
+        ];
+        let expected = "FROM   TO          REQ/S   ERRORS   P50      P99      TLS\n\
+                        shop   orders v1   10.0    1.0 %    0.8 ms   0.8 ms   mutual\n\
+                        shop   orders v2   0.9     0.0 %    0.8 ms   0.8 ms   mutual\n";
+        assert_eq!(printed(edges.clone(), Output::Table), expected);
+        let value: Value = serde_json::from_str(&printed(edges.clone(), Output::Json)).unwrap();
+        assert_eq!((&value["edges"][0]["requests"], &value["edges"][0]["serverErrors"]), (&json!(100), &json!(1)));
+        assert!(printed(edges, Output::Dot).contains("\"shop\" -> \"orders v2\" [label="));
+    }
+
+    #[test]
+    fn peers_are_named_by_what_is_known() {
+        let peer = |namespace: &str, service_account: &str, app: &str, service: &str| TrafficPeer {
+            namespace: namespace.into(),
+            service_account: service_account.into(),
+            app: app.into(),
+            service: service.into(),
+            ..TrafficPeer::default()
+        };
+        assert_eq!(caller(&peer("default", "shop", "", "")), "shop");
+        assert_eq!(caller(&peer("prod", "shop", "web", "")), "web.prod");
+        assert_eq!(caller(&TrafficPeer::default()), "(no proxy)");
+        assert_eq!(callee(&peer("", "", "", "orders.prod.svc.cluster.local")), "orders.prod");
+        assert_eq!(callee(&peer("", "", "", "api.example.com")), "api.example.com");
+    }
+
+    #[test]
+    fn without_calls_the_next_step_is_printed() {
+        assert!(printed(Vec::new(), Output::Table).starts_with("No request in this time window: "));
+    }
+}

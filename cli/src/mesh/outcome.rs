@@ -1,0 +1,164 @@
+//! Prints what `mesh apply`, `delete` and `rollback` have changed, or why they have changed nothing.
+
+use std::io::{self, Write};
+
+use client::{
+    Client,
+    mesh::{ApplyResponse, Change, Diagnostic, ResourceDiff},
+};
+use serde_json::{Value, json};
+
+use super::{
+    diff, rejections, render,
+    wait::{WaitFlags, WaitResult},
+};
+use crate::{
+    document::Output,
+    failure::{Exit, Failure},
+};
+
+/// The result of a change of the configuration.
+pub(super) struct ChangeResult {
+    /// The verb and its past participle: `apply`, `applied`.
+    pub(super) verb: [&'static str; 2],
+    pub(super) changes: Vec<Change>,
+    /// If there are any, they are printed instead of the changes.
+    pub(super) diffs: Vec<ResourceDiff>,
+    pub(super) errors: Vec<Diagnostic>,
+    pub(super) warnings: Vec<Diagnostic>,
+    pub(super) revision: i64,
+    pub(super) dry_run: bool,
+    /// Whether nothing to change is a success.
+    pub(super) may_be_empty: bool,
+}
+
+impl ChangeResult {
+    pub(super) fn of_apply(response: ApplyResponse, dry_run: bool) -> Self {
+        let ApplyResponse { changes, errors, warnings, revision } = response;
+        Self {
+            verb: ["apply", "applied"],
+            changes,
+            diffs: Vec::new(),
+            errors,
+            warnings,
+            revision,
+            dry_run,
+            may_be_empty: false,
+        }
+    }
+
+    /// Prints the result together with the proxies' response to it. Fails also if `--wait` does.
+    pub(super) async fn await_and_print(
+        mut self,
+        client: &Client,
+        wait: &WaitFlags,
+        output: Output,
+    ) -> Result<(), Failure> {
+        if !wait.is_set() || self.dry_run || !self.errors.is_empty() || (self.changes.is_empty() && !self.may_be_empty)
+        {
+            self.warnings.extend(rejections::of(client, &self.changes, self.revision).await);
+            return self.print(output);
+        }
+        // An unchanged resource is live when its last change is, so a retried command waits too.
+        let resources = self.changes.iter().filter_map(|change| change.resource.as_ref());
+        let opens_ports =
+            resources.clone().any(|resource| ["Gateway", "ListenerSet", "Sidecar"].contains(&&*resource.kind));
+        let revision = resources.map(|resource| resource.mod_revision).max();
+        if matches!(output, Output::Table | Output::Wide) {
+            self.print_lines(&mut io::stdout())?;
+        }
+        let waited = wait.wait_for(client, revision, opens_ports).await;
+        let mut document = self.document();
+        document["proxies"] = waited.as_ref().map(WaitResult::document).unwrap_or_default();
+        output
+            .print(&document, &mut io::stdout().lock(), |out| waited.iter().try_for_each(|waited| waited.print(out)))?;
+        waited?.check()
+    }
+
+    /// Fails if there are errors, or nothing to change.
+    pub(super) fn print(self, output: Output) -> Result<(), Failure> {
+        let [verb, done] = self.verb;
+        output.print(&self.document(), &mut io::stdout().lock(), |out| self.print_lines(out))?;
+        match self.errors.len() {
+            0 if self.changes.is_empty() && self.warnings.is_empty() && !self.may_be_empty => {
+                // Empty input is an error: probably the command that should have written it failed.
+                Err(Failure::new(Exit::InvalidInput, format!("-f: the files have no resources to {verb}")))
+            }
+            0 => Ok(()),
+            1 => Err(Failure::error(format!("1 problem, nothing was {done}"))),
+            count => Err(Failure::error(format!("{count} problems, nothing was {done}"))),
+        }
+    }
+
+    /// One line for each error or change.
+    fn print_lines(&self, stdout: &mut dyn Write) -> io::Result<()> {
+        for diagnostic in &self.errors {
+            writeln!(io::stderr(), "{}", render::diagnostic(diagnostic))?;
+        }
+        super::print_warnings(&self.warnings)?;
+        let note = if self.dry_run { " (dry run)" } else { "" };
+        if self.diffs.is_empty() {
+            for change in &self.changes {
+                writeln!(stdout, "{}{note}", render::change(change))?;
+            }
+        } else if self.errors.is_empty() {
+            write!(stdout, "{}", diff::render(&self.diffs))?;
+            if self.dry_run {
+                writeln!(stdout, "nothing was changed{note}")?;
+            }
+        }
+        if self.revision > 0 {
+            writeln!(stdout, "revision {}", self.revision)?;
+        }
+        Ok(())
+    }
+
+    fn document(&self) -> Value {
+        let diagnostic = |diagnostic: &Diagnostic| {
+            json!({
+                "file": diagnostic.source,
+                "line": diagnostic.line,
+                "field": diagnostic.field,
+                "message": diagnostic.message,
+                "suggestion": diagnostic.suggestion,
+                "resource": diagnostic.resource,
+            })
+        };
+        let changes = if self.diffs.is_empty() || !self.errors.is_empty() {
+            self.changes.iter().map(render::change_document).collect()
+        } else {
+            diff::document(&self.diffs)
+        };
+        json!({
+            "revision": self.revision,
+            "dryRun": self.dry_run,
+            "changes": changes,
+            "problems": self.errors.iter().map(diagnostic).collect::<Vec<_>>(),
+            "warnings": self.warnings.iter().map(diagnostic).collect::<Vec<_>>(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scripts_get_errors_and_changes() {
+        let diagnostic = Diagnostic { source: "a.yaml".into(), line: 3, message: "no".into(), ..Diagnostic::default() };
+        let outcome = ChangeResult {
+            verb: ["apply", "applied"],
+            changes: vec![Change::default()],
+            diffs: Vec::new(),
+            errors: vec![diagnostic.clone()],
+            warnings: vec![diagnostic],
+            revision: 0,
+            dry_run: true,
+            may_be_empty: false,
+        };
+        let document = outcome.document();
+        assert_eq!((&document["problems"][0]["line"], &document["dryRun"]), (&json!(3), &json!(true)));
+        assert_eq!(document["warnings"], document["problems"]);
+        assert_eq!(document["changes"][0]["action"], "unchanged");
+    }
+}

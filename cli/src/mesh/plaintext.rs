@@ -1,0 +1,79 @@
+//! The plaintext calls that sidecars have accepted, and that STRICT mTLS would reject.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Write},
+};
+
+use client::mesh::{Edge, ObserveRequest, Traffic};
+use serde_json::{Value, json};
+
+use super::graph::callee;
+use crate::output::table;
+
+/// The time window. It is short, so that a caller that has got its sidecar soon leaves the list.
+const MINUTES: u32 = 5;
+
+/// The traffic by callee. A sidecar reports no identity for a plaintext caller.
+#[derive(Default)]
+pub(super) struct PlaintextCalls(BTreeMap<String, Traffic>);
+
+impl PlaintextCalls {
+    pub(super) fn request() -> ObserveRequest {
+        ObserveRequest { seconds: MINUTES * 60, inbound_plaintext: true, ..ObserveRequest::default() }
+    }
+
+    pub(super) fn of(edges: Vec<Edge>) -> Self {
+        let mut calls = BTreeMap::<String, Traffic>::new();
+        // A member of an earlier release sends all edges.
+        for edge in edges.into_iter().filter(|edge| edge.inbound && !edge.mutual_tls) {
+            let traffic = edge.traffic.unwrap_or_default();
+            if observe::requests(&traffic) > 0 || traffic.connections > 0 {
+                calls.entry(callee(&edge.destination.unwrap_or_default())).or_default().add(&traffic);
+            }
+        }
+        Self(calls)
+    }
+
+    pub(super) fn document(&self) -> Value {
+        let one = |(to, traffic): (&String, &Traffic)| json!({"to": to, "requests": observe::requests(traffic), "connections": traffic.connections});
+        self.0.iter().map(one).collect()
+    }
+
+    /// Prints nothing if there are none.
+    pub(super) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let row = |(to, traffic): (&String, &Traffic)| {
+            vec![to.clone(), observe::requests(traffic).to_string(), traffic.connections.to_string()]
+        };
+        writeln!(out, "\nSTRICT mTLS would reject these plaintext calls of the last {MINUTES} minutes:")?;
+        table::columns(&["TO", "REQUESTS", "TCP CONNECTIONS"], &self.0.iter().map(row).collect::<Vec<_>>(), out)?;
+        writeln!(out, "The access log of the callee's sidecar has the addresses of the callers.")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use client::mesh::TrafficPeer;
+
+    use super::*;
+
+    #[test]
+    fn only_plaintext_that_a_sidecar_has_accepted_is_listed() {
+        let edge = |inbound, mutual_tls, succeeded| Edge {
+            destination: Some(TrafficPeer { app: "web".into(), namespace: "shop".into(), ..TrafficPeer::default() }),
+            inbound,
+            mutual_tls,
+            traffic: Some(Traffic { succeeded, ..Traffic::default() }),
+            ..Edge::default()
+        };
+        let mut out = Vec::new();
+        let harmless = vec![edge(true, true, 1), edge(false, false, 1), edge(true, false, 0)];
+        PlaintextCalls::of(harmless).print(&mut out).unwrap();
+        assert!(out.is_empty());
+        let calls = PlaintextCalls::of(vec![edge(true, false, 2), edge(true, true, 9), edge(true, false, 3)]);
+        assert_eq!(calls.document(), json!([{"to": "web.shop", "requests": 5, "connections": 0}]));
+    }
+}

@@ -1,0 +1,157 @@
+//! `mesh plan`: what a change would do to resources, proxies and observed calls.
+
+use std::{
+    io::{self, Write},
+    path::PathBuf,
+    time::Duration,
+};
+
+use client::explain::{AffectedCall, Effect, PlanRequest, PlanResponse};
+use observe::ProxyNode;
+use serde_json::{Value, json};
+use types::printable;
+
+use super::{AdminFlags, default_namespace, diff, failed, files, outcome::ChangeResult, print_warnings, render};
+use crate::{
+    document::Output,
+    duration,
+    failure::{Exit, Failure},
+    output::table,
+};
+
+/// The exit status if calls would break, as that of `terraform plan -detailed-exitcode` for changes.
+const BREAKS: Exit = Exit::Command(2);
+/// More than the default of the server's `--limit plan-timeout`.
+const REPLAY_TIME: Duration = Duration::from_mins(1);
+/// The most proxies that the text names.
+const NAMED_PROXIES_MAX: usize = 10;
+
+/// Shows what files would change, and which observed calls they would deny, break or reroute; stores nothing
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "The exit status is 0 if no observed call breaks, 1 if the files are invalid or the command fails, and 2 if calls would break.
+
+Examples:
+  meshstore mesh plan -f policy.yaml
+  meshstore mesh plan -R -f deploy/ --since 6h --strict
+  meshstore mesh plan --delete -f subsets.yaml"
+)]
+pub(crate) struct PlanArgs {
+    /// YAML or JSON file, directory of such files, or - for standard input; repeatable
+    #[arg(short, long = "filename", value_name = "FILE|DIR|-", required = true)]
+    filenames: Vec<PathBuf>,
+    /// Also read the subdirectories of directories
+    #[arg(short = 'R', long)]
+    recursive: bool,
+    /// Plan to delete the resources of the files
+    #[arg(long)]
+    delete: bool,
+    /// Replay the calls in this time window, up to 6h
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::parse_ttl)]
+    since: Duration,
+    /// Also exit with status 2 if calls could not be evaluated, or may be missing
+    #[arg(long)]
+    strict: bool,
+    /// Namespace; files must not name another one [default: default]
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl PlanArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let sources = files::collect(&self.filenames, self.recursive)?;
+        let default_namespace = default_namespace(self.namespace, &sources)?;
+        let mut admin = self.admin.with_timeout_for(&sources);
+        admin.extra_time += REPLAY_TIME;
+        let request = PlanRequest { sources, default_namespace, delete: self.delete, seconds: seconds(self.since) };
+        let mut plan = admin.reader().await?.mesh_plan(request).await.map_err(failed)?;
+        let result = plan.result.take().unwrap_or_default();
+        if !result.errors.is_empty() || result.changes.is_empty() {
+            return ChangeResult { verb: ["plan", "planned"], ..ChangeResult::of_apply(result, true) }
+                .print(self.output);
+        }
+        print_warnings(&result.warnings)?;
+        let mut document = document(&plan);
+        document["warnings"] = result.warnings.iter().map(render::diagnostic).collect();
+        self.output.print(&document, &mut io::stdout().lock(), |out| print(&plan, out))?;
+        let is_incomplete = count(&plan, Effect::NotEvaluated) > 0 || !plan.gaps.is_empty();
+        if broken(&plan) > 0 || self.strict && is_incomplete { Err(Failure::already_printed(BREAKS)) } else { Ok(()) }
+    }
+}
+
+/// `--since` as a request has it.
+pub(super) fn seconds(since: Duration) -> u32 {
+    u32::try_from(since.as_secs()).unwrap_or(u32::MAX)
+}
+
+fn count(plan: &PlanResponse, effect: Effect) -> usize {
+    plan.calls.iter().filter(|call| call.effect() == effect).count()
+}
+
+fn broken(plan: &PlanResponse) -> usize {
+    count(plan, Effect::Denied) + count(plan, Effect::Fails)
+}
+
+fn effect(call: &AffectedCall) -> String {
+    call.effect().as_str_name().to_lowercase().replace('_', " ")
+}
+
+fn proxy_names(plan: &PlanResponse) -> Vec<String> {
+    plan.changed_proxies.iter().map(|id| ProxyNode::parse(id).full_name()).collect()
+}
+
+fn document(plan: &PlanResponse) -> Value {
+    let call = |call: &AffectedCall| {
+        let AffectedCall { from, to, request, count, reason, resource, .. } = call;
+        json!({"effect": effect(call), "from": from, "to": to, "request": request, "count": count, "reason": reason, "resource": resource})
+    };
+    json!({
+        "changes": diff::document(&plan.diffs),
+        "proxies": {"connected": plan.proxies, "changed": proxy_names(plan)},
+        "replayed": plan.replayed,
+        "broken": broken(plan),
+        "notEvaluated": count(plan, Effect::NotEvaluated),
+        "calls": plan.calls.iter().map(call).collect::<Vec<_>>(),
+        "gaps": plan.gaps,
+    })
+}
+
+fn print(plan: &PlanResponse, out: &mut dyn Write) -> io::Result<()> {
+    let changes = if plan.diffs.is_empty() { "No resource changes.\n".to_owned() } else { diff::render(&plan.diffs) };
+    let mut names = proxy_names(plan);
+    if names.len() > NAMED_PROXIES_MAX {
+        names.splice(NAMED_PROXIES_MAX.., ["…".to_owned()]);
+    }
+    let names = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
+    let reached = plan.changed_proxies.len();
+    writeln!(
+        out,
+        "{changes}\n{reached} of {} proxies would get new configuration{}\n",
+        plan.proxies,
+        printable(&names)
+    )?;
+    if !plan.calls.is_empty() {
+        let row = |call: &AffectedCall| {
+            let AffectedCall { from, to, request, count, reason, resource, .. } = call.clone();
+            let reason = if resource.is_empty() { reason } else { format!("{reason} ({resource})") };
+            vec![effect(call), from, to, request, count.to_string(), reason]
+        };
+        let rows: Vec<_> = plan.calls.iter().map(row).collect();
+        table::columns(&["EFFECT", "FROM", "TO", "CALL", "COUNT", "WHY"], &rows, out)?;
+        writeln!(out)?;
+    }
+    writeln!(
+        out,
+        "Distinct calls: {} replayed, {} would break, {} would be rerouted, {} not evaluated.",
+        plan.replayed,
+        broken(plan),
+        count(plan, Effect::Rerouted),
+        count(plan, Effect::NotEvaluated)
+    )?;
+    plan.gaps.iter().try_for_each(|gap| writeln!(out, "Incomplete: {}.", printable(gap)))
+}

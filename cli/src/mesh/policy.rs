@@ -1,0 +1,57 @@
+//! `mesh policy suggest`: authorization policies from the observed calls.
+
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
+
+use client::explain::SuggestRequest;
+
+use super::{AdminFlags, failed, plan::seconds};
+use crate::{duration, failure::Failure};
+
+/// Helps to write authorization policies
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Policy {
+    /// Prints least-privilege ALLOW policies for the observed calls, and a default deny; stores nothing
+    #[command(after_help = "Examples:
+  meshstore mesh policy suggest -n shop > policies.yaml
+  meshstore mesh policy suggest shop/orders --paths --since 6h
+  meshstore mesh policy suggest | meshstore mesh plan -f -")]
+    Suggest(SuggestArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SuggestArgs {
+    /// Only for this Service, as NAME or NAMESPACE/NAME, and without a default deny
+    service: Option<String>,
+    /// Only for this namespace [default: all]
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// Use the calls in this time window, up to 6h
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::parse_ttl)]
+    since: Duration,
+    /// Also restrict methods and paths
+    #[arg(long)]
+    paths: bool,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl Policy {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let Self::Suggest(SuggestArgs { service, namespace, since, paths, admin }) = self;
+        let (namespace, service) = match service.as_deref() {
+            Some(name) => name.split_once('/').unwrap_or((namespace.as_deref().unwrap_or("default"), name)),
+            None => (namespace.as_deref().unwrap_or_default(), ""),
+        };
+        let request = SuggestRequest {
+            namespace: namespace.to_owned(),
+            service: service.to_owned(),
+            seconds: seconds(since),
+            paths,
+        };
+        let yaml = admin.reader().await?.mesh_suggest_policies(request).await.map_err(failed)?;
+        Ok(io::stdout().lock().write_all(yaml.as_bytes())?)
+    }
+}

@@ -1,0 +1,62 @@
+//! The flags for Kubernetes.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+};
+
+use clap::builder::BoolishValueParser;
+use server::{KubernetesSettings, LocalPod};
+
+use super::variable;
+use crate::{failure::Failure, mesh::CREDENTIALS};
+
+/// Flags that make a server the control plane of a Kubernetes cluster.
+#[derive(Debug, Default, clap::Args)]
+#[command(next_help_heading = "Kubernetes")]
+pub(super) struct KubernetesFlags {
+    /// Sync the cluster that this server runs in, or that of KUBECONFIG; 'meshstore install' sets these flags [default: false]
+    #[arg(long, value_name = "BOOL", env = variable("kubernetes"), value_parser = BoolishValueParser::new(),
+        num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    kubernetes: Option<bool>,
+    /// Image of sidecars and gateways
+    #[arg(long, value_name = "IMAGE", env = variable("kubernetes-image"), requires = "kubernetes")]
+    kubernetes_image: Option<String>,
+    /// Address at which pods reach the control plane port [default: meshstore.meshstore-system.svc:15012]
+    #[arg(long, value_name = "HOST:PORT", env = variable("kubernetes-server"), requires = "kubernetes")]
+    kubernetes_server: Option<String>,
+    /// Service account token of a pod of 'meshstore install'. With an empty data directory, the server joins the other pods with it
+    #[arg(long, value_name = "FILE", env = variable("kubernetes-token-file"), requires = "kubernetes")]
+    kubernetes_token_file: Option<PathBuf>,
+    /// Address of the admission webhooks [default: 0.0.0.0:15017]
+    #[arg(long, value_name = "IP:PORT", env = variable("listen-webhook-addr"), requires = "kubernetes")]
+    listen_webhook_addr: Option<SocketAddr>,
+}
+
+impl KubernetesFlags {
+    pub(super) fn is_enabled(&self) -> bool {
+        self.kubernetes.unwrap_or_default()
+    }
+
+    /// `None` without `--kubernetes`.
+    pub(super) fn resolve(self) -> Result<Option<KubernetesSettings>, Failure> {
+        if !self.is_enabled() {
+            return Ok(None);
+        }
+        let image = self.kubernetes_image.ok_or_else(|| {
+            Failure::bad_args("--kubernetes needs --kubernetes-image").hint("name the image of sidecars and gateways")
+        })?;
+        let server = self
+            .kubernetes_server
+            .unwrap_or_else(|| format!("{}:{}", kubernetes::server_host(), kubernetes::CONTROL_PLANE_PORT));
+        Ok(Some(KubernetesSettings {
+            controllers: kubernetes::Settings { image, server },
+            pod: self
+                .kubernetes_token_file
+                .map(|token_file| LocalPod { token_file, credentials_dir: CREDENTIALS.into() }),
+            listen_webhooks: self
+                .listen_webhook_addr
+                .unwrap_or((Ipv4Addr::UNSPECIFIED, kubernetes::WEBHOOK_PORT).into()),
+        }))
+    }
+}
