@@ -3,6 +3,7 @@
 //! - A backup is renamed into place only after it was synced and decrypted again. Only then are older ones deleted.
 //! - `backup` writes no plaintext. `restore` decrypts the snapshot into an unlinked temporary file, which no crash leaves behind.
 
+mod encryption;
 mod file;
 mod restore;
 
@@ -14,9 +15,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use age::secrecy::SecretString;
 use chrono::{NaiveDateTime, Utc};
-use client::{Client, ClientError, Code};
+use client::{Client, ClientError, Code, Password};
 use types::TrustDomain;
 use zeroize::Zeroizing;
 
@@ -95,12 +95,7 @@ impl BackupArgs {
     }
 }
 
-async fn save(
-    client: &Client,
-    trust_domain: &TrustDomain,
-    path: &Path,
-    passphrase: &SecretString,
-) -> Result<(), Failure> {
+async fn save(client: &Client, trust_domain: &TrustDomain, path: &Path, passphrase: &Password) -> Result<(), Failure> {
     let unwritten = |error: io::Error| unwritable(path, &error);
     let partial = tempfile::NamedTempFile::with_prefix_in(".partial-backup-", parent(path)).map_err(unwritten)?;
     let (keys, mut snapshot) = client.backup().await.map_err(|error| match error {
@@ -116,7 +111,7 @@ async fn save(
         writer.write_all(&bytes).map_err(unwritten)?;
     }
     writer.finish().and_then(File::sync_all).map_err(unwritten)?;
-    // The download has verified the snapshot's checksum, and age authenticates each byte and the end of the file.
+    // The download has verified the snapshot's checksum, and the decryption authenticates each byte and the end of the file.
     file::decrypt(partial.path(), passphrase, &mut io::sink())?;
     partial.persist(path).map_err(|error| unwritten(error.error))?;
     File::open(parent(path)).and_then(|directory| directory.sync_all()).map_err(unwritten)
@@ -140,14 +135,14 @@ fn parent(path: &Path) -> &Path {
 
 impl PassphraseFlag {
     /// Reads the file, or prompts: twice for a new passphrase.
-    async fn read(&self, is_new: bool) -> Result<SecretString, Failure> {
+    async fn read(&self, is_new: bool) -> Result<Password, Failure> {
         if let Some(file) = &self.passphrase_file {
             let text = Zeroizing::new(
                 fs::read_to_string(file).map_err(|error| unreadable("--passphrase-file", file, &error))?,
             );
             return match text.trim_end_matches(['\r', '\n']) {
                 "" => Err(Failure::bad_args(format!("--passphrase-file: {} is empty", file.display()))),
-                passphrase => Ok(passphrase.into()),
+                passphrase => Ok(Password::new(passphrase.to_owned())),
             };
         }
         if !io::stdin().is_terminal() {
@@ -158,7 +153,7 @@ impl PassphraseFlag {
         if is_new && passphrase != password::prompt_for("Repeat it: ").await? {
             return Err(Failure::bad_args("the passphrases differ"));
         }
-        Ok(passphrase.expose_secret().into())
+        Ok(passphrase)
     }
 }
 
