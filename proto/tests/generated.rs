@@ -1,9 +1,7 @@
 //! Compares the checked-in code with what the `.proto` files generate. `UPDATE_PROTO=1 cargo test -p meshstore-proto`
-//! rewrites it.
+//! rewrites it. Both need `protoc`.
 
-use std::{collections::BTreeMap, error::Error, fs, path::Path};
-
-use prost::Message;
+use std::{collections::BTreeMap, error::Error, fs, path::Path, process::Command};
 
 const FILES: [&str; 18] = [
     "etcd/auth.proto",
@@ -35,7 +33,7 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let checked_in = root.join("src/gen");
     let generated = tempfile::tempdir()?;
-    let descriptors = protox::compile(FILES, [root.join("proto")])?;
+    let sources = root.join("proto");
     let offer = ".meshstore.peer.v1.InstallSnapshotRequest.step.offer";
     // Every client is given a channel with our own TLS and timeouts, so none needs a `connect`.
     let builder = tonic_prost_build::configure().build_transport(false);
@@ -43,10 +41,14 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let builder = builder.btree_map(".meshstore.federation.v1.ExportedInstance.labels");
     // Quantiles are read from the buckets in order.
     let builder = builder.btree_map(".meshstore.mesh.v1.Traffic");
-    builder.bytes(".").boxed(offer).out_dir(generated.path()).compile_fds(descriptors)?;
-    let mut etcd = protox::Compiler::new([root.join("proto")])?;
-    let etcd = etcd.include_source_info(false).include_imports(true).open_files(ETCD_FILES)?.file_descriptor_set();
-    fs::write(generated.path().join("etcd.binpb"), etcd.encode_to_vec())?;
+    builder
+        .bytes(".")
+        .boxed(offer)
+        .out_dir(generated.path())
+        .compile_protos(&FILES.map(|file| sources.join(file)), std::slice::from_ref(&sources))?;
+    let mut protoc = Command::new("protoc");
+    protoc.current_dir(&sources).args(ETCD_FILES).arg("--descriptor_set_out").arg(generated.path().join("etcd.binpb"));
+    assert!(protoc.status()?.success(), "protoc has failed");
 
     if std::env::var_os("UPDATE_PROTO").is_some() {
         fs::remove_dir_all(&checked_in)?;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use etcd_client::{
+use harness::Server;
+use harness::etcd_client::{
     AlarmAction, AlarmType, Client, Compare, CompareOp, ConnectOptions, DeleteOptions, Error, EventType, GetOptions,
     LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, Permission, ProclaimOptions, PutOptions, ResignOptions,
     SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, WatchOptions,
 };
-use harness::Server;
 
 /// Lifetime of the server's tokens.
 const TOKEN_TTL: Duration = Duration::from_secs(2);
