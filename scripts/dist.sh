@@ -24,9 +24,9 @@ binary() {
   cd "$repository"
   export ROCKSDB_CXX="python3 -m ziglang c++ -g0 -target $machine-linux-gnu.$glibc"
   scripts/rocksdb.sh build
-  ROCKSDB_LIB_DIR=$(scripts/rocksdb.sh dir) ROCKSDB_STATIC=1 CARGO_PROFILE_RELEASE_DEBUG=false \
-    cargo zigbuild --locked --release --bin meshstore --target "$machine-unknown-linux-gnu.$glibc"
-  realpath "${CARGO_TARGET_DIR:-target}/$machine-unknown-linux-gnu/release/meshstore"
+  ROCKSDB_LIB_DIR=$(scripts/rocksdb.sh dir) ROCKSDB_STATIC=1 \
+    cargo zigbuild --locked --profile dist --bin meshstore --target "$machine-unknown-linux-gnu.$glibc"
+  realpath "${CARGO_TARGET_DIR:-target}/$machine-unknown-linux-gnu/dist/meshstore"
 }
 
 version() { "$1" --version | cut -d ' ' -f 2; }

@@ -1,7 +1,8 @@
 //! End-to-end tests: real processes of the binary, and other projects' clients such as etcdctl and Envoy.
 //!
-//! `cargo test --test end_to_end NAME` runs one test. A failing test prints the end of each process's log.
-//! `scripts/setup.sh test` installs the other programs. `MESHSTORE_TEST_LONG=1` runs some tests in long mode.
+//! `make test TEST=NAME` runs the tests whose name contains NAME. A failing test prints the end of each process's log.
+//! A new test is in the slow tier, unless `.config/nextest.toml` names it. `MESHSTORE_TEST_LONG=1` runs some tests in
+//! long mode.
 
 #![expect(
     clippy::unwrap_used,
@@ -51,6 +52,7 @@ mod security;
 mod snapshot;
 mod tasks;
 mod telemetry;
+mod tiers;
 mod traces;
 mod watch;
 mod workload_api;

@@ -107,6 +107,16 @@ fn policy(kind: &str, spec: &str) -> String {
     format!("{{apiVersion: security.istio.io/v1, kind: {kind}, metadata: {{name: echo}}, spec: {{{spec}}}}}")
 }
 
+/// The only test here that needs no Go toolchain, so that `make test` can run it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_python_client_calls_a_python_server() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.start("server", "meshstore server");
+    host.serve("echo", &format!("--proxyless --port 7002 -- {} serve 7002 python", python())).await;
+    host.start("client", &format!("meshstore run --proxyless --service shop -- {} client 8002", python()));
+    host.expect("curl -sS -m 10 127.0.0.1:8002/echo:7002/Name", "python").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn open_channels_follow_routes_and_endpoints() {
     let Some(mut host) = with_applications().await else { return };

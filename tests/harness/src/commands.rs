@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use super::{Requirement, assert_no_panic, skip, watchdog};
+use super::{Requirement, assert_no_panic, skip};
 
 /// An environment without contexts. A command without credentials would otherwise use those of the developer.
 pub(crate) const NO_CONTEXTS: [(&str, &str); 3] =
@@ -10,7 +10,6 @@ pub(crate) const NO_CONTEXTS: [(&str, &str); 3] =
 
 /// Runs a command, and fails the test if it prints a panic.
 pub async fn output(command: &mut tokio::process::Command) -> Output {
-    watchdog::arm();
     let source = format!("{:?}", command.as_std());
     for (variable, value) in NO_CONTEXTS {
         if command.as_std().get_envs().all(|(name, _)| name != variable) {

@@ -1,7 +1,7 @@
 //! Starts and stops real processes for tests and benchmarks.
 //!
 //! - A test fails if a process logs a panic. Start programs by [`Process`] or [`output`], or give them a [`Log`].
-//! - A test that uses the harness has a time limit: 10 minutes, 2 hours in a long run, or `MESHSTORE_TEST_TIME_LIMIT`.
+//! - The harness has no time limit for a test. nextest stops a test that hangs, as `.config/nextest.toml` says.
 
 #![expect(
     clippy::unwrap_used,
@@ -22,7 +22,6 @@ mod server;
 pub mod strace;
 #[cfg(test)]
 mod tests;
-mod watchdog;
 
 use std::{
     env,
@@ -61,7 +60,6 @@ pub fn meshstore() -> &'static str {
     // Cargo puts test programs into the directory `deps`, next to the binaries.
     static BINARY: LazyLock<PathBuf> =
         LazyLock::new(|| env::current_exe().unwrap().ancestors().nth(2).unwrap().join("meshstore"));
-    watchdog::arm();
     BINARY.to_str().unwrap()
 }
 
@@ -92,13 +90,11 @@ pub fn quick_or_long<T>(quick: T, long: T) -> T {
 /// A free port of 127.0.0.1 that no other test uses.
 pub fn free_port() -> SocketAddr {
     static PORTS: LazyLock<Mutex<net::FreePorts>> = LazyLock::new(Mutex::default);
-    watchdog::arm();
     PORTS.lock().unwrap().pick().unwrap()
 }
 
 /// Waits until `condition` returns `Some`. After a minute the test fails, and names the condition as `what`.
 pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, condition: impl Fn() -> F) -> T {
-    watchdog::arm();
     let polling = async {
         loop {
             let started = Instant::now();

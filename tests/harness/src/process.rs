@@ -10,10 +10,7 @@ use std::{
 
 use rustix::process::{Pid, Signal};
 
-use super::{
-    log::{Log, assert_no_panic_below},
-    watchdog,
-};
+use super::log::{Log, assert_no_panic_below};
 
 /// A running program, with its [`Log`].
 pub struct Process {
@@ -32,7 +29,6 @@ impl Process {
         arguments: impl IntoIterator<Item = A>,
         dir: &Path,
     ) -> Self {
-        watchdog::arm();
         let arguments: Vec<OsString> = arguments.into_iter().map(|word| word.as_ref().to_owned()).collect();
         let demo = arguments.iter().skip_while(|word| *word != "demo").skip_while(|word| *word != "--dir").nth(1);
         let log = Log::create(dir.join(format!("{name}.log")));
@@ -102,12 +98,6 @@ impl Drop for Process {
             assert_no_panic_below(dir);
         }
     }
-}
-
-/// The descendants of a process.
-pub(crate) fn descendants(id: u32) -> Vec<Pid> {
-    let with_descendants = |child: Pid| [child].into_iter().chain(descendants(child.as_raw_pid().cast_unsigned()));
-    children(id).into_iter().flat_map(with_descendants).collect()
 }
 
 /// The processes that all threads of a process have started. Empty on systems without `/proc`.

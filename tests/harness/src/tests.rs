@@ -1,6 +1,6 @@
 //! The harness fails the tests that it has to fail.
 
-use std::{env, fs, path::Path};
+use std::{fs, path::Path};
 
 use tokio::process::Command;
 
@@ -37,22 +37,4 @@ fn a_panic_of_a_process_of_the_demo_is_found() {
 #[should_panic(expected = "panicked at src/main.rs")]
 async fn a_panic_of_a_command_is_found() {
     output(Command::new("sh").args(["-c", PANICS])).await;
-}
-
-#[test]
-#[ignore = "the next test runs it"]
-fn hangs() {
-    let dir = tempfile::tempdir().unwrap();
-    Process::start("sleep", "sleep", ["600"], dir.path()).wait();
-    loop {
-        std::thread::park();
-    }
-}
-
-#[tokio::test]
-async fn a_test_that_hangs_fails_by_name() {
-    let mut tests = Command::new(env::current_exe().unwrap());
-    tests.args(["--ignored", "--test-threads=1", "hangs"]).env("MESHSTORE_TEST_TIME_LIMIT", "300ms");
-    let failure = super::outcome(&mut tests).await.unwrap_err();
-    assert!(failure.contains("test tests::hangs ... FAILED: timed out after 300ms"), "{failure}");
 }

@@ -13,7 +13,7 @@
 //!   recover within a minute.
 //! - The recorded history must be linearizable; watches must be complete and in order; leases must expire in time;
 //!   permissions must hold; and in the end all members must have the same data.
-//! - Debug builds contain deliberate bugs (`types::Bug`), which are off unless injected. `tests/injected_bugs.rs` checks that
+//! - Debug builds contain deliberate bugs (`types::Bug`), which are off unless injected. `tests/simulation/injected_bugs.rs` checks that
 //!   the simulation finds each of them.
 
 mod calls;

@@ -72,7 +72,7 @@ impl fmt::Display for FailedRun {
 
 /// The command that reproduces one seed.
 pub(crate) fn rerun_command(seed: u64) -> String {
-    format!("reproduce with: MESHSTORE_SIM_SEED={seed} cargo test --workspace --test seeds -- --nocapture")
+    format!("reproduce with: MESHSTORE_SIM_SEED={seed} make test TEST=all_seeds_pass")
 }
 
 /// Runs the plan of a seed on a new thread, after calling `prepare` there: random numbers depend on the thread.

@@ -5,7 +5,7 @@ use std::{
     fmt::Write,
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, LazyLock, Mutex,
         atomic::{AtomicU16, AtomicUsize, Ordering::SeqCst},
     },
 };
@@ -26,15 +26,10 @@ use tokio::{
 
 pub(crate) type Body = BoxBody<Bytes, Infallible>;
 
-/// A free port below 32768, where the kernel's ephemeral ports begin. Each call returns another one.
+/// A free port that no other test uses, also none in another process.
 pub(crate) fn free_port() -> u16 {
-    static TAKEN: AtomicU16 = AtomicU16::new(0);
-    loop {
-        let port = 8_000 + TAKEN.fetch_add(1, SeqCst) % 8_000;
-        if std::net::TcpListener::bind(local(port)).is_ok() {
-            return port;
-        }
-    }
+    static PORTS: LazyLock<Mutex<net::FreePorts>> = LazyLock::new(Mutex::default);
+    PORTS.lock().unwrap().pick().unwrap().port()
 }
 
 pub(crate) fn local(port: u16) -> SocketAddr {

@@ -1,10 +1,6 @@
 //! Calls, failover to another endpoint, and retries.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
-mod fake;
-
-use fake::{Fake, Node, PutFault, wait_until};
+use crate::fake::{Fake, Node, PutFault, wait_until};
 use meshstore_client::{Client, ClientError, Code, Compare, Config, Get, Op, OpResponse, Put, Txn};
 use std::{net::TcpListener, time::Duration};
 use types::{LeaseId, Revision};

@@ -1,10 +1,6 @@
 //! Renewal of leases, and their loss.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
-mod fake;
-
-use fake::{Fake, Node, wait_until};
+use crate::fake::{Fake, Node, wait_until};
 use meshstore_client::{Client, Config, LeaseLost};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};

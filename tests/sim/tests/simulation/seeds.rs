@@ -3,14 +3,12 @@
 //! - `MESHSTORE_SIM_SEEDS=1000` runs the seeds 1 to 1000.
 //! - `MESHSTORE_SIM_SEED=7` runs seed 7 alone, and shows its logs.
 
-mod processes;
-
 use std::env;
 
-use processes::{RunResult, in_parallel, run};
+use crate::processes::{RunResult, in_parallel, run};
 
-/// Number of seeds by default: about a minute and a half on two cores.
-const SEEDS: u64 = 50;
+/// Number of seeds by default. A seed takes about four seconds. `make test-all` and `make test-long` ask for more.
+const SEEDS: u64 = 4;
 /// Log filter for a single seed.
 const LOG: &str = "info,turmoil=warn,openraft=warn";
 

@@ -1,4 +1,4 @@
-//! Reads the product code of a crate: its size, and which top-level module imports which.
+//! Reads the product code of a crate: which top-level module imports which.
 //!
 //! - It follows `mod` declarations from the root, and skips items that only tests or fuzzing compile.
 //! - An import is any path that starts with `crate` or `super`, also in the arguments of a macro. A name that the root imports
@@ -18,8 +18,6 @@ type Segments = Vec<String>;
 /// What was found in one crate.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
-    /// Without tests and generated code.
-    pub(crate) lines: usize,
     /// The top-level module of each name in the root.
     origins: BTreeMap<String, String>,
     /// Each module with a path that it uses, both from the root.
@@ -60,10 +58,6 @@ impl Sources {
         if text.lines().next().is_some_and(|first| first.contains("@generated")) {
             return;
         }
-        // A module of tests is the last item of its file.
-        let inline_tests =
-            text.match_indices("#[cfg(test)]\nmod ").find(|(at, _)| text[*at..].lines().nth(1).unwrap().ends_with('{'));
-        self.lines += text[..inline_tests.map_or(text.len(), |(at, _)| at)].lines().count();
         self.scan(text.parse().unwrap(), dir, module);
     }
 

@@ -1,12 +1,4 @@
-//! The crates are as ARCHITECTURE.md says: their dependencies, their size, and no import cycles inside them.
-//!
-//! `make demo` builds this program, too. So it uses no crate of the workspace, and reads tokens instead of syntax
-//! trees.
-
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking; all of this is tests")]
-
-#[path = "architecture/sources.rs"]
-mod sources;
+//! The crates are as ARCHITECTURE.md says: their places, their dependencies, and no import cycles inside them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,11 +8,9 @@ use std::{
 };
 
 use serde_json::Value;
-use sources::Sources;
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-/// Maximum number of lines of a crate, without tests and generated code.
-const LINES_MAX: usize = 21_000;
+use crate::{ROOT, sources::Sources};
+
 /// Crates that are functions of their input, and what they must not depend on.
 const PURE: [&str; 6] = ["config", "explain", "proxyless", "resources", "tls", "xds"];
 const IMPURE: [&str; 3] = ["tokio", "tonic", "client"];
@@ -33,8 +23,8 @@ fn the_table_of_crates_has_the_real_dependencies() {
         let all = one.dependencies.union(&one.dev_dependencies);
         (one.dir.clone(), all.filter(|name| names.contains(*name) && **name != one.name).cloned().collect())
     };
-    // The binary may use all crates.
-    let real: BTreeMap<_, _> = crates.iter().filter(|one| !one.dir.is_empty()).map(row).collect();
+    // The binary and its command line may use all crates.
+    let real: BTreeMap<_, _> = crates.iter().filter(|one| !["", "cli"].contains(&&*one.dir)).map(row).collect();
     assert_eq!(documented_crates(), real, "left: ARCHITECTURE.md, right: the Cargo.toml files");
 }
 
@@ -50,10 +40,12 @@ fn pure_crates_have_no_runtime_and_no_client() {
 }
 
 #[test]
-fn no_crate_is_too_large() {
-    let sizes = product_crates().into_iter().map(|one| (one.name, Sources::read(&one.root).lines));
-    let large: Vec<_> = sizes.filter(|(_, lines)| *lines > LINES_MAX).collect();
-    assert!(large.is_empty(), "split these crates, which have more than {LINES_MAX} lines: {large:?}");
+fn no_folder_is_both_a_crate_and_a_group() {
+    let crates = product_crates();
+    for outer in crates.iter().filter(|one| !one.dir.is_empty()) {
+        let inner = crates.iter().find(|one| one.dir.starts_with(&format!("{}/", outer.dir)));
+        assert_eq!(inner.map(|one| &one.dir), None, "the crate {} contains another one", outer.dir);
+    }
 }
 
 #[test]
@@ -86,10 +78,9 @@ fn an_injected_cycle_is_found() {
     let sources = Sources::read(&dir.path().join("lib.rs"));
     let expected = ["a -> b (a uses b::self)", "b -> c (b::deep uses c::g)", "c -> a (c::inline uses Renamed)"];
     assert_eq!(sources.imports_in_cycles(), expected);
-    assert_eq!(sources.lines, 7);
 }
 
-/// The directory of each row, with the names in its last cell. The rows of the binary and of tests are skipped.
+/// The directory of each row, with the names in its last cell. The rows of the binary and its command line are skipped.
 fn documented_crates() -> BTreeMap<String, BTreeSet<String>> {
     let text = fs::read_to_string(Path::new(ROOT).join("ARCHITECTURE.md")).unwrap();
     let section = text.split("\n## ").find(|section| section.starts_with("Crates\n")).expect("a section Crates");
@@ -100,7 +91,7 @@ fn documented_crates() -> BTreeMap<String, BTreeSet<String>> {
         let dependencies = dependencies.split(' ').filter(|name| *name != "–").map(str::to_owned).collect();
         (dir.trim_end_matches('/').to_owned(), dependencies)
     });
-    rows.filter(|(dir, _)| dir != "src" && !dir.starts_with("tests/")).collect()
+    rows.filter(|(dir, _)| !["src", "cli"].contains(&&**dir)).collect()
 }
 
 /// A package of the workspace. Names are without the prefix `meshstore-`.

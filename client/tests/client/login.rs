@@ -1,11 +1,7 @@
 //! Logins, and new logins after a rejected token.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
-mod fake;
-
+use crate::fake::Fake;
 use bytes::Bytes;
-use fake::Fake;
 use futures_util::StreamExt;
 use meshstore_client::{Client, ClientError, Config, Get, Password, Put, User, WatchOptions};
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, kv_server::KvServer, watch_server::WatchServer};

@@ -7,7 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+use crate::ROOT;
+
 /// Paths that are not in the repository: those of a data directory.
 const EXTERNAL_PATHS: [&str; 2] = ["DATA_DIR/", "state/"];
 

@@ -3,13 +3,9 @@
 //!
 //! - `MESHSTORE_TEST_LONG=1` tries all bugs. Otherwise one for each of four crates is tried, which a few seeds find.
 
-#![cfg(debug_assertions)]
-
-mod processes;
-
 use std::env;
 
-use processes::{in_parallel, run};
+use crate::processes::{in_parallel, run};
 use types::Bug;
 
 /// The bugs of a quick run.

@@ -1,10 +1,6 @@
 //! Watches: every event arrives once and in order, despite lost connections.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
-mod fake;
-
-use fake::{Fake, Node, WatchFault, wait_until};
+use crate::fake::{Fake, Node, WatchFault, wait_until};
 use meshstore_client::{Client, ClientError, Config, Event, EventFilter, Watch, WatchBatch, WatchOptions};
 use proptest::prelude::*;
 use std::{sync::atomic::Ordering, time::Duration};

@@ -1,7 +1,6 @@
 //! A fake etcd for tests, with injected faults. Several nodes can serve the same store.
 
-#![allow(dead_code, unreachable_pub, reason = "each test file uses its own part")]
-#![expect(clippy::panic, clippy::unwrap_used, clippy::unnecessary_wraps, reason = "a test may panic")]
+#![expect(clippy::panic, clippy::unnecessary_wraps, reason = "a test may panic")]
 
 use bytes::Bytes;
 use proto::{
@@ -34,7 +33,7 @@ use types::KeyRange;
 
 /// A fault of a watch connection.
 #[derive(Clone, Debug)]
-pub enum WatchFault {
+pub(crate) enum WatchFault {
     /// The stream fails after this many responses, not counting `created`.
     ResetAfter(usize),
     /// The watch is not created.
@@ -45,7 +44,7 @@ pub enum WatchFault {
 
 /// A fault of the next put.
 #[derive(Clone, Debug)]
-pub enum PutFault {
+pub(crate) enum PutFault {
     /// The key is written, and the response is an error.
     RespondWith(tonic::Code, String),
     /// The key is written, and there is no response.
@@ -53,41 +52,41 @@ pub enum PutFault {
 }
 
 #[derive(Default)]
-pub struct State {
-    pub revision: i64,
-    pub compacted: i64,
-    pub keys: BTreeMap<Bytes, mvccpb::KeyValue>,
-    pub history: Vec<mvccpb::Event>,
-    pub leases: BTreeMap<i64, i64>,
-    pub renewals: usize,
+pub(crate) struct State {
+    pub(crate) revision: i64,
+    pub(crate) compacted: i64,
+    pub(crate) keys: BTreeMap<Bytes, mvccpb::KeyValue>,
+    pub(crate) history: Vec<mvccpb::Event>,
+    pub(crate) leases: BTreeMap<i64, i64>,
+    pub(crate) renewals: usize,
     /// Maximum number of events in a fragment. 0: no fragments.
-    pub fragment_events: usize,
+    pub(crate) fragment_events: usize,
     /// Sends a progress notification after each batch.
-    pub progress: bool,
-    pub watch_faults: VecDeque<WatchFault>,
-    pub put_faults: VecDeque<PutFault>,
+    pub(crate) progress: bool,
+    pub(crate) watch_faults: VecDeque<WatchFault>,
+    pub(crate) put_faults: VecDeque<PutFault>,
 }
 
 /// The store. Clones share it.
 #[derive(Clone)]
-pub struct Fake {
+pub(crate) struct Fake {
     state: Arc<Mutex<State>>,
     changed: watch::Sender<i64>,
-    pub live_watches: Arc<AtomicUsize>,
+    pub(crate) live_watches: Arc<AtomicUsize>,
 }
 
 impl Fake {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let state = State { revision: 1, ..State::default() };
         Self { state: Arc::new(Mutex::new(state)), changed: watch::Sender::new(1), live_watches: Arc::default() }
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
 
     /// Writes all keys at one revision.
-    pub fn write(&self, keys: &[&str]) -> i64 {
+    pub(crate) fn write(&self, keys: &[&str]) -> i64 {
         let mut state = self.state();
         state.revision += 1;
         let revision = state.revision;
@@ -111,11 +110,11 @@ impl Fake {
         revision
     }
 
-    pub fn compact(&self, revision: i64) {
+    pub(crate) fn compact(&self, revision: i64) {
         self.state().compacted = revision;
     }
 
-    pub fn routes(&self) -> Routes {
+    pub(crate) fn routes(&self) -> Routes {
         Routes::new(KvServer::new(self.clone()))
             .add_service(WatchServer::new(self.clone()))
             .add_service(LeaseServer::new(self.clone()))
@@ -136,17 +135,17 @@ impl Fake {
 }
 
 /// A node with its own port. Killing it closes all its connections.
-pub struct Node {
-    pub address: SocketAddr,
+pub(crate) struct Node {
+    pub(crate) address: SocketAddr,
     runtime: Option<Runtime>,
 }
 
 impl Node {
-    pub fn start(fake: &Fake) -> Self {
+    pub(crate) fn start(fake: &Fake) -> Self {
         Self::start_at(fake, "127.0.0.1:0".parse().unwrap())
     }
 
-    pub fn start_at(fake: &Fake, address: SocketAddr) -> Self {
+    pub(crate) fn start_at(fake: &Fake, address: SocketAddr) -> Self {
         let listener = std::net::TcpListener::bind(address).unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
@@ -159,11 +158,11 @@ impl Node {
         Self { address, runtime: Some(runtime) }
     }
 
-    pub fn endpoint(&self) -> String {
+    pub(crate) fn endpoint(&self) -> String {
         self.address.to_string()
     }
 
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
@@ -177,7 +176,7 @@ impl Drop for Node {
 }
 
 /// Waits until `condition` is true. Panics after ten seconds.
-pub async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+pub(crate) async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let waiting = async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(2)).await;

@@ -1,0 +1,27 @@
+#!/usr/bin/env bash
+# Prints what some tests need and this machine does not allow, separated by commas.
+#
+# `make` passes the list to the tests in MESHSTORE_MAY_SKIP. In CI, a test that is skipped for any other reason fails.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+missing=()
+has() { command -v "$1" >/dev/null; }
+cannot() { ! "$@" >/dev/null 2>&1; }
+runs_container() (
+  script=$PWD/tests/end_to_end/run/programs/container.sh work=$(mktemp -d)
+  trap 'rm -rf "$work"' EXIT
+  cd "$work" && mkdir root && cp "$(command -v busybox)" root && unshare --mount sh "$script" true
+)
+
+cannot unshare --mount mount -t tmpfs tmpfs /mnt && missing+=(mount)
+{ cannot losetup --find || cannot test "$(id -u)" -eq 0; } && missing+=(loop)
+cannot unshare --net ip link set lo up && missing+=(namespaces)
+# A program that is not installed is no missing ability: the tests that need it must fail.
+has podman && cannot runs_container && missing+=(podman)
+has strace && cannot strace -f true && missing+=(strace)
+cannot tests/kubernetes/cluster.sh check && missing+=(kubernetes)
+
+[ ${#missing[@]} -eq 0 ] || echo "Tests that need these abilities are skipped on this machine: ${missing[*]}" >&2
+IFS=,
+echo "${missing[*]}"
