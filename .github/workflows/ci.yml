@@ -12,22 +12,63 @@ concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
+env:
+  CARGO_INCREMENTAL: 0
+
 jobs:
-  ci:
+  fast-tier:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - uses: actions/cache@v4
+      - uses: ./.github/actions/prepare
         with:
-          path: |
-            ~/.cache/meshstore
-            ~/.cargo/registry
-          key: ci-${{ runner.os }}-${{ hashFiles('Cargo.lock', 'scripts/*.sh') }}
-          restore-keys: ci-${{ runner.os }}-
-      # Ubuntu forbids them by default, and `meshstore run` needs them.
-      - name: Allow unprivileged user namespaces
-        run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
+          cache: fast
       - run: .ci/run
+
+  slow-tier:
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+        with:
+          cache: slow
+      - run: make test-slow SHARD=${{ matrix.shard }}/${{ strategy.job-total }}
+
+  rustdoc:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+        with:
+          cache: rustdoc
+      - run: make doc
+
+  # The suites start their own cluster, which needs root, Debian 12 and cgroup v1. GitHub's runners have neither of the last two.
+  # So the job runs only on a runner that the variable KUBERNETES_RUNNER names, and only for code that has been merged.
+  kubernetes:
+    if: vars.KUBERNETES_RUNNER != '' && github.event_name == 'push'
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [smoke, book, behaviours, proxyless, servers, store]
+    runs-on: ${{ vars.KUBERNETES_RUNNER }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: tests/kubernetes/cluster.sh check
+      - run: make test-kubernetes SUITE=${{ matrix.suite }}

@@ -1,0 +1,71 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  CARGO_INCREMENTAL: 0
+
+jobs:
+  long-runs:
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+        with:
+          cache: slow
+      - run: make test-long SHARD=${{ matrix.shard }}/${{ strategy.job-total }}
+
+  upgrade:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      # The previous release is built from its commit.
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+        with:
+          cache: slow
+      - run: make test-upgrade
+
+  fuzz:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+        with:
+          cache: fuzz
+      - run: make fuzz FUZZ_SECONDS=300
+
+  # See the job of the same name in ci.yml for the runner.
+  kubernetes:
+    if: vars.KUBERNETES_RUNNER != ''
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [behaviours, conformance, scale]
+    runs-on: ${{ vars.KUBERNETES_RUNNER }}
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: tests/kubernetes/cluster.sh check
+      - run: make test-kubernetes SUITE=${{ matrix.suite }} LONG=1
