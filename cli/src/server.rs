@@ -11,7 +11,7 @@ mod feature_gates;
 mod first_start;
 mod initial_cluster;
 mod kubernetes_flags;
-mod member;
+mod member_flags;
 mod peers;
 mod ports;
 mod stateful_set;
@@ -31,7 +31,7 @@ use auth::AuthFlags;
 use feature_gates::FeatureGateFlags;
 use initial_cluster::InitialClusterFlags;
 use kubernetes_flags::KubernetesFlags;
-pub(crate) use member::MemberFlags;
+pub(crate) use member_flags::MemberFlags;
 use unsupported_flags::UnsupportedFlags;
 
 use client_tls::ClientTlsFlags;
