@@ -103,7 +103,7 @@ impl Subscriber {
         admin: &Client,
         profiles: impl Iterator<Item = Profile>,
     ) -> anyhow::Result<Vec<Self>> {
-        capture::open_files::raise_limit();
+        run::open_files::raise_limit();
         stream::iter(profiles).map(|profile| Self::issue(admin, profile)).buffered(CONCURRENCY).try_collect().await
     }
 

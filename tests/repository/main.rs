@@ -1,6 +1,6 @@
 //! Checks of the repository itself: its crates, its documents and its build.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking; all of this is tests")]
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking; all of this is tests")]
 
 mod architecture;
 mod documentation;
