@@ -32,6 +32,7 @@ test-slow test-long test-upgrade: SETUP := test-all
 bench: SETUP := bench
 lint doc: SETUP := lint
 deny: SETUP := deny
+fuzz: SETUP := fuzz
 docs: SETUP := docs
 dist: SETUP := dist
 test-production: SETUP := hosts
@@ -130,7 +131,7 @@ endif
 FUZZ_SECONDS ?= 60
 FUZZ_TARGETS ?= $(patsubst tests/fuzz/fuzz_targets/%.rs,%,$(wildcard tests/fuzz/fuzz_targets/*.rs))
 
-fuzz: ## Runs each of FUZZ_TARGETS, all of them, for FUZZ_SECONDS, a minute (see tests/fuzz/README.md)
+fuzz: setup ## Runs each of FUZZ_TARGETS, all of them, for FUZZ_SECONDS, a minute (see tests/fuzz/README.md)
 	@for target in $(FUZZ_TARGETS); do \
 	  echo "== $$target"; tests/fuzz/run $$target -max_total_time=$(FUZZ_SECONDS) -verbosity=0 -print_final_stats=1 || exit; done
 
