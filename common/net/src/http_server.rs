@@ -9,6 +9,7 @@
 //!   closed immediately.
 //! - On a mesh listener, a flood of HTTP/2 control frames closes its connection.
 
+mod flood_protection;
 mod preface_timeout;
 mod request_body;
 
@@ -33,10 +34,9 @@ use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
 pub use self::request_body::{BodyKind, ConnectionBudget, RequestBody, RequestLimits};
-use self::{preface_timeout::PrefaceTimeout, request_body::Budget};
+use self::{flood_protection::FloodProtection, preface_timeout::PrefaceTimeout, request_body::Budget};
 use crate::{
     balance::{AcceptThread, ConnectionBalancer},
-    http2::FrameMeter,
     incoming::{Incoming, Limits, PortConnections, Security},
     revocable::expiry,
     stream::Connection,
@@ -293,7 +293,7 @@ async fn serve_connection<R: Router>(
         }
     };
     let io = match control_frames_max {
-        Some(frames_max) => Either::Left(FrameMeter::with_flood_protection(connection, frames_max)),
+        Some(frames_max) => Either::Left(FloodProtection::new(connection, frames_max)),
         None => Either::Right(connection),
     };
     let served = protocols.serve_connection(TokioIo::new(PrefaceTimeout::new(io, HEADER_TIMEOUT)), service);

@@ -18,6 +18,7 @@ mod free_ports;
 mod grpc_messages;
 mod happy_eyeballs;
 pub mod http2;
+pub mod http2_frames;
 mod http_client;
 mod http_server;
 mod incoming;

@@ -2,8 +2,7 @@
 //!
 //! - A connection reads a bounded number of frames in one poll. Then the other tasks of its worker run.
 //! - Small frames that wait for a slow reader are coalesced. This replaces `h2`'s limit on them, which closes the connection.
-//! - A client's control frames take tokens from a bucket. Time refills it, and so does useful work: a request that starts,
-//!   and data that the client has to acknowledge. A stream that is reset before it starts adds no tokens.
+//! - A client's control frames have a [`ControlFrameLimit`].
 
 use std::{
     io::{self, IoSlice},
@@ -25,25 +24,15 @@ use super::{
     ping_relay::PingRelay,
     window::{WindowBudget, WindowChange, WindowSizer, Windows},
 };
+use crate::http2_frames::{ControlFrameLimit, DATA, FRAMES_PER_POLL_MAX, FrameHead, FrameScanner, PREFACE_BYTES};
 
-pub(super) const PREFACE_BYTES: usize = 24;
-pub(super) const FRAME_HEADER_BYTES: usize = 9;
-const DATA: u8 = 0;
 pub(super) const SETTINGS: u8 = 4;
 const ACK: u8 = 1;
 
-/// After this many frames, a connection reads no more in this poll.
-const FRAMES_PER_POLL_MAX: u32 = 256;
 /// A shorter DATA frame is small. Up to 256 of its bytes may be padding.
 const SMALL_FRAME_BYTES: usize = 1 << 10;
 /// Waiting frames are coalesced whenever this many small ones have arrived.
 const SMALL_FRAMES_MAX: u32 = 256;
-/// The bucket holds the tokens of this many seconds, so that frames may arrive together after a pause of the proxy.
-const BURST_SECONDS: f64 = 5.0;
-/// Tokens for a request that starts: for its HEADERS, PRIORITY, `WINDOW_UPDATE`, `END_STREAM` and `RST_STREAM`.
-const TOKENS_PER_STREAM: f64 = 8.0;
-/// Tokens for a DATA frame to the client. Source: Envoy's limit of inbound `WINDOW_UPDATE` frames.
-const TOKENS_PER_DATA_FRAME: f64 = 20.0;
 
 /// The counters of one connection. Clones share them.
 #[derive(Clone)]
@@ -65,7 +54,6 @@ impl WeakFrameMeter {
 
 struct Counters {
     received: FrameScanner,
-    sent: FrameScanner,
     opened: Instant,
     last_read: Instant,
     /// When the unacknowledged PING was sent.
@@ -87,15 +75,14 @@ struct Counters {
     frames_in_poll: u32,
     small_frames: u32,
     bodies: Vec<Weak<Mutex<ReceiveBuffer>>>,
-    /// Tokens a second. `None` for an upstream connection, which has no limit.
-    rate: Option<f64>,
-    tokens: f64,
+    /// `None` for an upstream connection, which has no limit.
+    limit: Option<ControlFrameLimit>,
 }
 
 impl FrameMeter {
     /// For a client that may send `control_frames_max` control frames a second without useful work.
     pub fn downstream(control_frames_max: u32, windows: Windows, budget: WindowBudget) -> Self {
-        Self::new(PREFACE_BYTES, Some(control_frames_max.into()), WindowSizer::new(windows, budget))
+        Self::new(PREFACE_BYTES, Some(ControlFrameLimit::new(control_frames_max)), WindowSizer::new(windows, budget))
     }
 
     /// For an upstream connection, whose control frames have no limit.
@@ -103,10 +90,9 @@ impl FrameMeter {
         Self::new(0, None, WindowSizer::new(windows, budget))
     }
 
-    fn new(preface_bytes: usize, rate: Option<f64>, windows: WindowSizer) -> Self {
+    fn new(preface_bytes: usize, limit: Option<ControlFrameLimit>, windows: WindowSizer) -> Self {
         Self(Arc::new(Mutex::new(Counters {
             received: FrameScanner::after(preface_bytes),
-            sent: FrameScanner::default(),
             opened: Instant::now(),
             last_read: Instant::now(),
             pinged: None,
@@ -122,8 +108,7 @@ impl FrameMeter {
             frames_in_poll: 0,
             small_frames: 0,
             bodies: Vec::new(),
-            rate,
-            tokens: rate.unwrap_or_default() * BURST_SECONDS,
+            limit,
         })))
     }
 
@@ -133,21 +118,7 @@ impl FrameMeter {
         io: T,
         relay: Option<PingRelay>,
     ) -> impl AsyncRead + AsyncWrite + Unpin + use<T> {
-        Metered { io, meter: self.clone(), relay, is_standalone: false }
-    }
-
-    /// The byte stream for a server that sizes its own windows, as hyper does. Reading it fails when the client floods it.
-    pub(crate) fn with_flood_protection<T: AsyncRead + AsyncWrite + Unpin>(
-        io: T,
-        control_frames_max: u32,
-    ) -> impl AsyncRead + AsyncWrite + Unpin {
-        let unused = Windows { stream: 0, connection: 0 };
-        Metered {
-            io,
-            meter: Self::downstream(control_frames_max, unused, WindowBudget::new(0)),
-            relay: None,
-            is_standalone: true,
-        }
+        Metered { io, meter: self.clone(), relay }
     }
 
     /// Call it with the number of open streams whenever the connection's task is about to poll `h2`. If the receive windows should
@@ -209,12 +180,14 @@ impl FrameMeter {
 
     /// Counts a request that the proxy serves.
     pub fn stream_started(&self) {
-        self.0.lock().tokens += TOKENS_PER_STREAM;
+        if let Some(limit) = &mut self.0.lock().limit {
+            limit.stream_started();
+        }
     }
 
     /// Whether the client has sent too many control frames.
     pub fn is_flooded(&self) -> bool {
-        self.0.lock().tokens < 0.0
+        self.0.lock().limit.as_ref().is_some_and(ControlFrameLimit::is_exceeded)
     }
 
     /// Whether a ping has had no response for `limit`.
@@ -251,11 +224,10 @@ impl Counters {
     fn count_received(&mut self, bytes: &[u8]) {
         let now = Instant::now();
         let elapsed = now - std::mem::replace(&mut self.last_read, now);
-        if let Some(rate) = self.rate {
-            let refilled = (self.tokens + elapsed.as_secs_f64() * rate).min(rate * BURST_SECONDS);
-            self.tokens = self.tokens.max(refilled);
+        if let Some(limit) = &mut self.limit {
+            limit.refill(elapsed);
         }
-        self.received.scan(bytes, |FrameHead { kind, flags, length, .. }| {
+        self.received.scan(bytes, |head @ FrameHead { kind, flags, length, .. }| {
             self.frames_in_poll += 1;
             if kind == DATA || (kind == SETTINGS && flags & ACK != 0 && self.settings_frames != 1) {
                 self.responded = Some(now);
@@ -265,8 +237,9 @@ impl Counters {
             if kind == DATA && length > 0 {
                 self.small_frames += u32::from(length < SMALL_FRAME_BYTES);
                 self.windows.received(length);
-            } else {
-                self.tokens -= 1.0;
+            }
+            if let Some(limit) = &mut self.limit {
+                limit.count_received(head);
             }
             if kind == SETTINGS && self.settings_frames < 2 {
                 self.settings_frames += 1;
@@ -276,68 +249,9 @@ impl Counters {
     }
 
     /// Counts the first `written` bytes of `parts`.
-    fn count_sent(&mut self, parts: &[IoSlice<'_>], mut written: usize) {
-        for part in parts.iter().filter(|_| self.rate.is_some()) {
-            let bytes = &part[..written.min(part.len())];
-            written -= bytes.len();
-            self.sent.scan(bytes, |head| {
-                if head.kind == DATA {
-                    self.tokens += TOKENS_PER_DATA_FRAME;
-                    self.data_sent = Some(Instant::now());
-                }
-            });
-        }
-    }
-}
-
-/// The header of a frame.
-#[derive(Clone, Copy)]
-pub(super) struct FrameHead {
-    pub(super) kind: u8,
-    pub(super) flags: u8,
-    /// The length of the payload.
-    pub(super) length: usize,
-    /// Its offset in the scanned bytes. `None` if it began in earlier ones.
-    pub(super) start: Option<usize>,
-}
-
-/// The position in a sequence of frames.
-#[derive(Default)]
-pub(super) struct FrameScanner {
-    /// Bytes that are still to come before the next frame.
-    skipped: usize,
-    head: [u8; FRAME_HEADER_BYTES],
-    arrived: usize,
-}
-
-impl FrameScanner {
-    /// For frames that follow a preface of this length.
-    pub(super) fn after(preface_bytes: usize) -> Self {
-        Self { skipped: preface_bytes, ..Self::default() }
-    }
-
-    pub(super) fn is_between_frames(&self) -> bool {
-        self.skipped == 0 && self.arrived == 0
-    }
-
-    /// Calls `found` with each frame header that ends in `bytes`.
-    pub(super) fn scan(&mut self, mut bytes: &[u8], mut found: impl FnMut(FrameHead)) {
-        let total = bytes.len();
-        while !bytes.is_empty() {
-            let skipped = self.skipped.min(bytes.len());
-            self.skipped -= skipped;
-            let (head, rest) =
-                bytes[skipped..].split_at((bytes.len() - skipped).min(FRAME_HEADER_BYTES - self.arrived));
-            self.head[self.arrived..][..head.len()].copy_from_slice(head);
-            self.arrived += head.len();
-            bytes = rest;
-            if self.arrived == FRAME_HEADER_BYTES {
-                let [high, middle, low, kind, flags, ..] = self.head;
-                self.skipped = u32::from_be_bytes([0, high, middle, low]) as usize;
-                self.arrived = 0;
-                let start = (total - bytes.len()).checked_sub(FRAME_HEADER_BYTES);
-                found(FrameHead { kind, flags, length: self.skipped, start });
-            }
+    fn count_sent(&mut self, parts: &[IoSlice<'_>], written: usize) {
+        if self.limit.as_mut().is_some_and(|limit| limit.count_sent(parts, written)) {
+            self.data_sent = Some(Instant::now());
         }
     }
 }
@@ -346,8 +260,6 @@ struct Metered<T> {
     io: T,
     meter: FrameMeter,
     relay: Option<PingRelay>,
-    /// Nothing else has the meter, to begin a poll or to check for a flood.
-    is_standalone: bool,
 }
 
 impl<T> Drop for Metered<T> {
@@ -364,13 +276,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
         }
         let mut counters = this.meter.0.lock();
         counters.waker.clone_from(cx.waker());
-        if this.is_standalone && counters.tokens < 0.0 {
-            return Poll::Ready(Err(io::Error::other("the client has sent too many control frames")));
-        }
         if counters.frames_in_poll >= FRAMES_PER_POLL_MAX {
-            if this.is_standalone {
-                counters.frames_in_poll = 0;
-            }
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -419,22 +325,5 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Metered<T> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn frames_are_found_however_they_are_split() {
-        let frame = |kind, length: u8| [&[0, 0, length, kind, 0, 0, 0, 0, 1][..], &vec![7; length.into()]].concat();
-        let bytes = [vec![7; PREFACE_BYTES], frame(4, 0), frame(0, 200), frame(6, 8)].concat();
-        for size in [1, 2, 9, 10, 1_000] {
-            let mut scanner = FrameScanner::after(PREFACE_BYTES);
-            let mut found = Vec::new();
-            bytes.chunks(size).for_each(|part| scanner.scan(part, |head| found.push((head.kind, head.length))));
-            assert_eq!(found, [(4, 0), (0, 200), (6, 8)], "{size}");
-        }
     }
 }

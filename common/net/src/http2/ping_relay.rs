@@ -19,8 +19,9 @@ use tokio::{
 
 use super::{
     active_streams::{ALIVE_FOR, ActiveStreams},
-    meter::{FRAME_HEADER_BYTES, FrameScanner, PREFACE_BYTES, SETTINGS},
+    meter::SETTINGS,
 };
+use crate::http2_frames::{FRAME_HEADER_BYTES, FrameScanner, PREFACE_BYTES};
 
 const HEADERS: u8 = 1;
 const PING: u8 = 6;
