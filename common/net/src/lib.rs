@@ -7,46 +7,33 @@
 //! - No client can take all connections of a listener, or all memory for unfinished requests.
 //! - A connection is closed when its peer's certificate is revoked.
 
-mod accept_queue;
 mod activity;
 mod address;
 mod balance;
 mod connection_table;
 mod connector;
-mod copy;
 mod free_ports;
 mod grpc_messages;
 mod happy_eyeballs;
-pub mod http2;
 pub mod http2_frames;
 mod http_client;
 mod http_server;
 mod incoming;
-mod io;
 mod listen_error;
-mod read_ahead;
-mod read_buffer;
-mod relayed;
 mod revocable;
 mod stream;
 
-pub use accept_queue::{AcceptQueue, AcceptedGuard};
 pub use activity::{ActiveRequestGuard, Activity};
 pub use address::{AddressFilter, is_local_address, source_address, special_address_kind};
 pub use connection_table::{ClientKey, ConnectionTable, Evicted, Slot};
 pub use connector::{ClientStream, Connector, ConnectorError, call_error, connect_error};
-pub use copy::copy_bidirectional;
 pub use free_ports::FreePorts;
 pub use grpc_messages::{DecodeLimit, LimitedMessages};
 pub use happy_eyeballs::happy_eyeballs;
 pub use http_client::{HttpClient, HttpError, read_body};
 pub use http_server::{BodyKind, ConnectionBudget, Http2Config, HttpServer, RequestBody, RequestLimits, Router};
 pub use incoming::{Incoming, Limits, Security};
-pub use io::{ByteStream, Io};
 pub use listen_error::listen_error;
-pub use read_ahead::ReadAhead;
-pub use read_buffer::with_read_buffer;
-pub use relayed::RelayedStream;
 pub use revocable::{Revocable, expiry};
 pub use stream::Connection;
 

@@ -18,7 +18,7 @@
 //! the `snapshot` that all `worker`s share, `upstream` sends it to an endpoint, and the crate `telemetry` counts it.
 //!
 //! Above that path is what drives it: `run`, the `ads` client that builds each snapshot with the crate `xds`, `admin` and
-//! `reports`. Below it is what several steps share: `authz_cache`, `body`, `reauthentication`, and the crate `http1`.
+//! `reports`. Below it is what several steps share: `authz_cache`, `body`, `reauthentication`, and the crate `codecs`.
 //!
 //! Alongside it, the crate `agent` keeps the proxy's settings, identity, connection to the control plane, registration
 //! and Workload API. The crate `envoy` runs an Envoy with the same agent in place of our data plane, and `proxyless` runs the

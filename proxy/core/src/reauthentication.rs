@@ -20,7 +20,8 @@ use std::{
 };
 
 use agent::parent_processes::{ParentProcesses, Secret};
-use net::{ReadAhead, expiry};
+use codecs::ReadAhead;
+use net::expiry;
 use parking_lot::Mutex;
 use tls::{Credentials, PeerSvid, RevocationWatch, RootId};
 use tokio::{

@@ -7,8 +7,8 @@ use std::{io, sync::Arc, thread, time::Duration};
 
 use agent::{Limits, parent_processes::ParentProcesses};
 use arc_swap::ArcSwap;
+use codecs::http2::WindowBudget;
 use limiter::{Limiter, UsageCounters};
-use net::http2::WindowBudget;
 use tasks::{Supervisor, TaskGroup};
 use telemetry::Telemetry;
 use tls::Credentials;

@@ -15,7 +15,6 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use net::http2::{WINDOW_BYTES_MAX, Windows};
 use tasks::Supervisor;
 use tls::Credentials;
 use tokio::sync::{mpsc, oneshot};
@@ -540,12 +539,6 @@ types::limits! {
 }
 
 impl Limits {
-    /// The initial windows of an HTTP/2 connection on which `slow` streams can stall without blocking the others.
-    pub fn h2_windows(&self, slow: u32) -> Windows {
-        let stream = self.h2_window_bytes;
-        Windows { stream, connection: stream.saturating_mul(slow).min(WINDOW_BYTES_MAX) }
-    }
-
     /// Concurrent client connections of the whole proxy. Upstream connections need as many file descriptors again.
     pub fn client_connections(&self) -> usize {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;

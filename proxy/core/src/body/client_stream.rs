@@ -8,8 +8,11 @@ use std::{
 };
 
 use bytes::{Buf, Bytes, BytesMut};
+use codecs::{
+    BufferedSocket,
+    http1::{BodyLength, Decoded, Decoder},
+};
 use http_body::{Body, Frame, SizeHint};
-use http1::{BodyLength, BufferedSocket, Decoded, Decoder};
 use parking_lot::Mutex;
 use tokio::io::AsyncWrite;
 

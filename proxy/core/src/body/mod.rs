@@ -24,10 +24,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use codecs::{http1::Malformed, http2::Incoming};
 use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
-use http1::Malformed;
-use net::http2::Incoming;
 use telemetry::UploadProgress;
 use tokio::time::{Instant, Sleep, sleep_until};
 

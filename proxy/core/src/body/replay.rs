@@ -13,9 +13,9 @@ use std::{
 
 use agent::Limits;
 use bytes::Bytes;
+use codecs::http2::STREAM_BYTES_MAX;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
-use net::http2::STREAM_BYTES_MAX;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

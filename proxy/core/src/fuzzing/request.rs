@@ -1,8 +1,8 @@
 //! Parses and normalizes requests from arbitrary bytes.
 
 use bytes::BytesMut;
+use codecs::http1::{BodyLength, Decoded, Decoder, HeadLimits, take_request, take_response};
 use http::{Method, Request, Uri, Version, header::HOST, request::Parts};
-use http1::{BodyLength, Decoded, Decoder, HeadLimits, take_request, take_response};
 use xds::{EscapedSlashes, PathRules, RequestRules, normalize};
 
 /// Normalizes a request, and checks that the result is unambiguous. The first of `bytes` chooses method, version and

@@ -2,9 +2,9 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use codecs::{BufferedSocket, http2::ActiveStreams};
 use http::{HeaderValue, Version, request::Parts};
-use http1::BufferedSocket;
-use net::{Activity, http2::ActiveStreams};
+use net::Activity;
 use telemetry::TagsId;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;

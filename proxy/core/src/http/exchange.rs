@@ -6,8 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use codecs::http1::{AbsoluteForm, ClientCloses, NewConnection, OriginalHead};
 use http::{Request, Response, StatusCode, request::Parts};
-use http1::{AbsoluteForm, ClientCloses, NewConnection, OriginalHead};
 use telemetry::{ClientSpans, InFlightId, PeerLabelsId, UploadProgress};
 use xds::{EndpointId, ResponseFlags, RetryPolicy};
 

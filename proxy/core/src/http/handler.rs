@@ -2,6 +2,7 @@
 
 use std::{pin::pin, sync::Arc, time::Instant};
 
+use codecs::http1;
 use http::{
     Extensions, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts,
     uri::Scheme,

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
+use codecs::http2::strip_connection_headers;
 use http::{
     HeaderMap, HeaderName, HeaderValue,
     header::{CONNECTION, COOKIE, UPGRADE},
 };
-use net::http2::strip_connection_headers;
 use xds::{ConnectionInfo, Direction, HttpConfig, X_FORWARDED_PROTO};
 
 use super::connection::HttpConnection;

@@ -17,13 +17,15 @@ use std::{
 };
 
 use bytes::Bytes;
+use codecs::{
+    BufferedSocket, ByteStream,
+    http1::{
+        BodyLength, DeadlineTimer, HeadLimits, Malformed, MalformedHead, NewConnection, OriginCloses, OutgoingMessage,
+        RequestHead, ResponseContext, request_line, take_request, yield_before_write,
+    },
+};
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame};
-use http1::{
-    BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, NewConnection, OriginCloses,
-    OutgoingMessage, RequestHead, ResponseContext, request_line, take_request, yield_before_write,
-};
-use net::ByteStream;
 use tasks::PollOnWake;
 use tokio::time::Instant;
 

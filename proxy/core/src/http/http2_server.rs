@@ -14,6 +14,14 @@ use std::{
 
 use agent::AuthorityRewriter;
 use bytes::Bytes;
+use codecs::{
+    BufferedSocket,
+    http1::date,
+    http2::{
+        Cork, FrameMeter, Incoming, Outgoing, PeerKind, PingRelay, SendBodyError, TunnelStream, Windows,
+        strip_connection_headers,
+    },
+};
 use futures_util::FutureExt;
 use h2::{
     Reason,
@@ -26,11 +34,6 @@ use http::{
 };
 use http_body::Body;
 use http_body_util::BodyExt;
-use http1::{BufferedSocket, date};
-use net::http2::{
-    Cork, FrameMeter, Incoming, Outgoing, PeerKind, PingRelay, SendBodyError, TunnelStream, Windows,
-    strip_connection_headers,
-};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     task::JoinSet,
@@ -81,7 +84,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let is_own_workload = !client.config.is_edge_proxy && client.config.direction == Direction::Outbound;
     let streams_max = if is_own_workload { limits.outbound_h2_streams_max } else { limits.h2_streams_max };
     // A connection may carry the requests of many clients, which must not wait for each other's uploads.
-    let windows = limits.h2_windows(streams_max);
+    let windows = Windows::initial(limits.h2_window_bytes, streams_max);
     let meter = FrameMeter::downstream(limits.h2_control_frames_max, windows, client.shared.window_budget.clone());
     // At a gateway, a client that ignores probes could make servers close connections, and so get them ejected for all clients.
     if !client.config.is_edge_proxy {

@@ -1,7 +1,7 @@
 //! HTTP, from a client's request to an endpoint's response.
 //!
 //! Owns: the clients' HTTP connections, filter execution, and the layers that a forwarded request passes.
-//! In:   connections from `listener`, requests that `http1` and `h2` read from them, the configuration snapshot.
+//! In:   connections from `listener`, requests that `codecs::http1` and `h2` read from them, the configuration snapshot.
 //! Out:  requests to `upstream`, responses to clients, one report for each request to `telemetry`.
 //!
 //! - A request is normalized once. Routes, filters and endpoints see the same normalized form.

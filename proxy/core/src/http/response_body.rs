@@ -7,9 +7,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use codecs::{ByteStream, http2::Incoming};
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
-use net::{ByteStream, http2::Incoming};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{

@@ -5,13 +5,13 @@
 
 use std::pin::pin;
 
+use codecs::ByteStream;
 use h2::ext::Protocol;
 use http::{
     HeaderValue, Method, StatusCode,
     header::{CONTENT_LENGTH, SEC_WEBSOCKET_KEY},
     request, response,
 };
-use net::ByteStream;
 
 use super::{access::RequestAuthorization, report::RequestReporter};
 use crate::{

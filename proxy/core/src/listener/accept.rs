@@ -11,8 +11,9 @@ use std::{
 
 use agent::{LocalUsers, UserRejected};
 use arc_swap::ArcSwap;
+use codecs::Io;
 use futures_util::future::OptionFuture;
-use net::{Io, Revocable, Slot, expiry};
+use net::{Revocable, Slot, expiry};
 use tasks::PollOnWake;
 use telemetry::peer_metadata;
 use tokio::{

@@ -11,9 +11,8 @@ use std::{
     sync::Arc,
 };
 
+use codecs::{BufferedSocket, Io};
 use futures_util::future::select;
-use http1::BufferedSocket;
-use net::Io;
 use tasks::PollOnWake;
 use tokio::{sync::watch, time::timeout};
 use tokio_rustls::rustls::pki_types::UnixTime;

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use net::ReadAhead;
+use codecs::ReadAhead;
 use telemetry::peer_metadata;
 use tls::{ClientAuth, SessionCache};
 use tokio::net::TcpStream;

@@ -5,21 +5,21 @@
 //! - A connection without traffic for the idle timeout is closed.
 
 mod outage;
+mod relayed;
 mod report;
 pub(crate) mod request_line;
 
 use std::{future::poll_fn, net::SocketAddr, sync::Arc};
 
+use codecs::{BufferedSocket, ByteStream, Io};
 use futures_util::{FutureExt, future::OptionFuture};
-use http1::BufferedSocket;
-use net::{ByteStream, Io, RelayedStream};
 use parking_lot::Mutex;
 use tasks::PollOnWake;
 use telemetry::{ByteCounters, PeerLabelsId};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
 
-use self::{outage::OutageWatch, report::ConnectionReporter};
+use self::{outage::OutageWatch, relayed::RelayedStream, report::ConnectionReporter};
 use crate::{
     downstream::{Downstream, Instance},
     resolve::{HostFailure, reaches_own_listener},
@@ -252,7 +252,7 @@ pub(crate) async fn relay(
     let copied = {
         let (client, endpoint) = counters.wrap(&mut client, &mut endpoint);
         tokio::select! {
-            copied = net::copy_bidirectional(client, endpoint) => Some(copied),
+            copied = codecs::copy_bidirectional(client, endpoint) => Some(copied),
             Some(never) = watched => match never {},
             Some(()) = OptionFuture::from(idle.map(|limit| counters.idle(limit))) => None,
             Some(()) = OptionFuture::from(timeouts.max_connection_duration.map(tokio::time::sleep)) => None,

@@ -9,7 +9,7 @@
 use std::{convert::Infallible, io, time::Duration};
 
 use agent::sock_diag;
-use net::{ByteStream, Io};
+use codecs::{ByteStream, Io};
 use parking_lot::Mutex;
 use socket2::{SockFilter, Socket};
 use telemetry::ByteCounters;

@@ -14,8 +14,7 @@ use std::{
     time::Duration,
 };
 
-use http1::BufferedSocket;
-use net::{ByteStream, Io};
+use codecs::{BufferedSocket, ByteStream, Io};
 use tokio::{
     io::{AsyncRead, ReadBuf},
     time::timeout,

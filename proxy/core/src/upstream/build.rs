@@ -9,8 +9,10 @@ use std::{
 };
 
 use agent::{Limits, WorkloadNetwork};
-use http1::NextHop;
-use net::http2::WindowBudget;
+use codecs::{
+    http1::NextHop,
+    http2::{WindowBudget, Windows},
+};
 use telemetry::{PeerLabelsId, Telemetry};
 use tls::Credentials;
 use tokio::time::timeout;
@@ -301,7 +303,7 @@ impl ClusterBuilder {
                 .max_concurrent_streams
                 .unwrap_or(u32::MAX)
                 .min(self.limits.upstream_h2_streams_max),
-            h2_windows: self.limits.h2_windows(self.limits.upstream_h2_streams_max),
+            h2_windows: Windows::initial(self.limits.h2_window_bytes, self.limits.upstream_h2_streams_max),
             head_bytes_max: self.limits.h1_header_bytes_max,
         }
     }

@@ -8,8 +8,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use codecs::{Io, ReadAhead};
 use futures_util::FutureExt;
-use net::{Io, ReadAhead, Revocable, expiry};
+use net::{Revocable, expiry};
 use socket2::{SockRef, Socket, TcpKeepalive};
 use telemetry::peer_metadata;
 use tokio::{net::TcpStream, time::timeout};

@@ -8,8 +8,8 @@ use std::{
     },
 };
 
+use codecs::http2::ActiveStreams;
 use http::{HeaderName, Response, StatusCode, response};
-use net::http2::ActiveStreams;
 use parking_lot::Mutex;
 
 use super::{ChannelId, ClientAddresses, DownstreamId, PinnedConnections};

@@ -11,8 +11,8 @@ use std::{
 };
 
 use agent::{OriginalAddresses, WorkloadNetwork};
-use net::{
-    AcceptQueue,
+use codecs::{
+    http1::NextHop,
     http2::{WindowBudget, Windows},
 };
 use telemetry::{PeerLabelsId, Telemetry};
@@ -25,8 +25,8 @@ use types::RateLimiter;
 use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{
-    ClientAddresses, connect::CertificateExpiry, grpc_channel::ChannelQueues, outlier::OutlierState, pool::Pool,
-    tls_origination::TlsOriginationError,
+    ClientAddresses, accept_queue::AcceptQueue, connect::CertificateExpiry, grpc_channel::ChannelQueues,
+    outlier::OutlierState, pool::Pool, tls_origination::TlsOriginationError,
 };
 
 /// Opens connections to an endpoint. Endpoints of a cluster share it.
@@ -71,7 +71,7 @@ pub(crate) struct ConnectionSettings {
     pub(crate) transport: Transport,
     /// Whether the endpoint is a sidecar of the mesh, and not an application with mutual TLS of its own.
     pub(crate) is_proxy: bool,
-    pub(crate) next_hop: http1::NextHop,
+    pub(crate) next_hop: NextHop,
     pub(crate) protocol: Protocol,
     pub(crate) connect_timeout: Duration,
     pub(crate) keepalive: Option<Keepalive>,

@@ -15,13 +15,15 @@ use std::{
 };
 
 use bytes::Bytes;
+use codecs::{
+    BufferedSocket, Io,
+    http1::{
+        self, BodyLength, Decoded, Decoder, HeadLimits, Malformed, NextHop, OutgoingMessage, ResponseHead,
+        take_response, yield_before_write,
+    },
+};
 use http::{HeaderMap, HeaderName, Method, Request, StatusCode, request, response};
 use http_body::{Body, Frame};
-use http1::{
-    BodyLength, BufferedSocket, Decoded, Decoder, HeadLimits, Malformed, NextHop, OutgoingMessage, ResponseHead,
-    take_response, yield_before_write,
-};
-use net::Io;
 use tokio::io::AsyncWrite;
 
 use super::InterimResponses;

@@ -15,6 +15,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use codecs::{
+    Io,
+    http2::{
+        ActiveStreamGuard, ActiveStreams, Cork, FrameMeter, Incoming, Outgoing, PeerKind, PingRelay, SendBodyError,
+        TunnelStream, strip_connection_headers,
+    },
+};
 use futures_util::future::OptionFuture;
 use h2::client::{Builder, SendRequest};
 use http::{
@@ -24,13 +31,6 @@ use http::{
     uri::Scheme,
 };
 use http_body::Body;
-use net::{
-    Io,
-    http2::{
-        ActiveStreamGuard, ActiveStreams, Cork, FrameMeter, Incoming, Outgoing, PeerKind, PingRelay, SendBodyError,
-        TunnelStream, strip_connection_headers,
-    },
-};
 use xds::Transport;
 
 use super::{

@@ -8,6 +8,7 @@
 //! - An endpoint that an update leaves unchanged keeps its connections, counters and ejection.
 //! - A guard holds each unit that a circuit breaker counts. Dropping the guard releases the unit.
 
+mod accept_queue;
 mod balancer;
 mod breaker;
 mod build;

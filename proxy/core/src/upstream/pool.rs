@@ -19,8 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use http1::BufferedSocket;
-use net::{AcceptQueue, AcceptedGuard, http2::ActiveStreamGuard};
+use codecs::{BufferedSocket, http2::ActiveStreamGuard};
 use parking_lot::Mutex;
 use telemetry::PeerLabelsId;
 use tokio::{
@@ -32,6 +31,7 @@ use xds::TcpTimeouts;
 
 use super::{
     BreakerResource, ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, Permit, PinnedConnections,
+    accept_queue::{AcceptQueue, AcceptedGuard},
     connect::CertificateExpiry,
     endpoint::{Connector, InFlightGuard, PoolKey},
     http1_client::Client,

@@ -2,15 +2,15 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
+use codecs::{
+    ByteStream,
+    http1::{Malformed, NewConnection, NextHop},
+    http2::{ActiveStreamGuard, Incoming},
+};
 use http::{
     Method, Request, Response, StatusCode, Version,
     header::{CONTENT_LENGTH, TRANSFER_ENCODING},
     response,
-};
-use http1::{Malformed, NewConnection, NextHop};
-use net::{
-    AcceptQueue, ByteStream,
-    http2::{ActiveStreamGuard, Incoming},
 };
 use telemetry::PeerLabelsId;
 use xds::Protocol;
@@ -18,6 +18,7 @@ use xds::Protocol;
 use super::{
     ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, H2Upload, InterimResponses, Permit,
     PooledConnection,
+    accept_queue::AcceptQueue,
     http1_client::ExchangeFailure,
     outlier::RequestResult,
     pinned::has_connection_auth,

@@ -2,8 +2,8 @@
 
 use std::mem;
 
+use codecs::http1::OriginCloses;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header::UPGRADE};
-use http1::OriginCloses;
 use telemetry::peer_metadata;
 use xds::Transport;
 

@@ -22,7 +22,7 @@ const SPARE_STREAMS: usize = 3;
 /// A window that arrives within this many round trips is too small.
 const ROUND_TRIPS: u32 = 3;
 /// Source: RFC 9113, section 6.9.1.
-pub const WINDOW_BYTES_MAX: u32 = (1 << 31) - 1;
+const WINDOW_BYTES_MAX: u32 = (1 << 31) - 1;
 
 /// The bytes by which the windows of all connections may grow together. Clones share them.
 #[derive(Clone, Debug)]
@@ -42,6 +42,13 @@ pub struct Windows {
     pub stream: u32,
     /// The connection-level window.
     pub connection: u32,
+}
+
+impl Windows {
+    /// The initial windows of a connection on which `slow` streams can stall without blocking the others.
+    pub fn initial(stream: u32, slow: u32) -> Self {
+        Self { stream, connection: stream.saturating_mul(slow).min(WINDOW_BYTES_MAX) }
+    }
 }
 
 /// New receive windows of a connection, bytes.

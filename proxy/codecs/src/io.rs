@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use net::Revocable;
 use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -14,7 +15,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsStream, rustls::pki_types::CertificateDer};
 
-use crate::{ReadAhead, Revocable};
+use crate::ReadAhead;
 
 /// A whole connection, or one stream of HTTP/2.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use codecs::{ByteStream, Io};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -14,28 +15,26 @@ use tokio::{
 };
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
-use crate::{ByteStream, Io};
-
 /// A peer may send its last bytes and then reset the connection. The error of a write waits this long for them to be read. No
 /// longer, since their reader may be blocked in a write itself.
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A stream whose peer sees a graceful close (FIN) only if the other side had one. Whatever else closes it, also a crash of this
 /// process, is a reset.
-pub struct RelayedStream<'a, S> {
+pub(super) struct RelayedStream<'a, S> {
     /// The stream, which its task also locks to set socket options.
-    pub stream: &'a Mutex<S>,
+    pub(super) stream: &'a Mutex<S>,
     write_error: Option<(io::Error, Pin<Box<Sleep>>)>,
     has_eof: bool,
     /// Whether a read has failed, as after a reset by the peer.
-    pub has_read_error: bool,
+    pub(super) has_read_error: bool,
     backlogs: Option<&'a TaskTracker>,
     backlog: Option<TaskTrackerToken>,
 }
 
 impl<'a, S: ByteStream> RelayedStream<'a, S> {
     /// `backlogs` counts the stream from when it comes under backpressure until all is written.
-    pub fn new(stream: &'a Mutex<S>, backlogs: Option<&'a TaskTracker>) -> Self {
+    pub(super) fn new(stream: &'a Mutex<S>, backlogs: Option<&'a TaskTracker>) -> Self {
         stream.lock().reset_on_close(true);
         Self { stream, write_error: None, has_eof: false, has_read_error: false, backlogs, backlog: None }
     }

@@ -27,7 +27,7 @@ pub use self::{
     outgoing::{Outgoing, SendBodyError},
     ping_relay::{PeerKind, PingRelay},
     tunnel::TunnelStream,
-    window::{STREAM_BYTES_MAX, WINDOW_BYTES_MAX, WindowBudget, WindowChange, Windows},
+    window::{STREAM_BYTES_MAX, WindowBudget, WindowChange, Windows},
 };
 
 /// Removes the connection-specific (hop-by-hop) headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.

@@ -9,7 +9,6 @@
 //! - A connection is reused only if both messages of the last exchange were complete.
 
 mod batch;
-mod buffered_socket;
 mod deadline;
 mod decoder;
 mod framing;
@@ -18,7 +17,6 @@ mod outgoing;
 mod preserved_case;
 
 pub use batch::yield_before_write;
-pub use buffered_socket::BufferedSocket;
 pub use deadline::DeadlineTimer;
 pub use decoder::{Decoded, Decoder};
 pub use framing::{BodyLength, Malformed};

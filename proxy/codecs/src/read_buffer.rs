@@ -11,7 +11,7 @@ pub(crate) const BULK_BYTES: usize = 64 << 10;
 const OFFSET: usize = 1 << 10;
 
 /// Lends an empty buffer of this many bytes to `read`, which copies what it needs to keep.
-pub fn with_read_buffer<T>(bytes: usize, read: impl FnOnce(&mut ReadBuf<'_>) -> T) -> T {
+pub(crate) fn with_read_buffer<T>(bytes: usize, read: impl FnOnce(&mut ReadBuf<'_>) -> T) -> T {
     thread_local! {
         static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
     }

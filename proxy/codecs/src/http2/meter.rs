@@ -13,6 +13,7 @@ use std::{
 };
 
 use h2::{Ping, PingPong};
+use net::http2_frames::{ControlFrameLimit, DATA, FRAMES_PER_POLL_MAX, FrameHead, FrameScanner, PREFACE_BYTES};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -24,7 +25,6 @@ use super::{
     ping_relay::PingRelay,
     window::{WindowBudget, WindowChange, WindowSizer, Windows},
 };
-use crate::http2_frames::{ControlFrameLimit, DATA, FRAMES_PER_POLL_MAX, FrameHead, FrameScanner, PREFACE_BYTES};
 
 pub(super) const SETTINGS: u8 = 4;
 const ACK: u8 = 1;

@@ -24,7 +24,7 @@ const STARVATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the proxy infers about the accept queue of one port of the workload.
 #[derive(Default)]
-pub struct AcceptQueue {
+pub(crate) struct AcceptQueue {
     /// Open connections on which the workload has responded.
     accepted: AtomicUsize,
     /// The most of them at a time.
@@ -35,7 +35,7 @@ pub struct AcceptQueue {
 
 impl AcceptQueue {
     /// Runs while the first request of a connection has no response. `evict` closes an idle connection, and returns whether there was one.
-    pub async fn evict_while_backlogged(&self, evict: impl Fn() -> bool) {
+    pub(crate) async fn evict_while_backlogged(&self, evict: impl Fn() -> bool) {
         let begun = Instant::now();
         let mut interval = EVICTION_INTERVAL;
         loop {
@@ -51,7 +51,7 @@ impl AcceptQueue {
     }
 
     /// Counts a connection from its first response until the guard is dropped.
-    pub fn count_accepted(self: &Arc<Self>) -> AcceptedGuard {
+    pub(crate) fn count_accepted(self: &Arc<Self>) -> AcceptedGuard {
         self.capacity.fetch_max(self.accepted.fetch_add(1, Relaxed) + 1, Relaxed);
         // If other requests still wait, they renew it.
         self.is_eviction_due.store(false, Relaxed);
@@ -59,18 +59,18 @@ impl AcceptQueue {
     }
 
     /// Whether a connection that has become idle must close instead of returning to the pool.
-    pub fn take_eviction(&self) -> bool {
+    pub(crate) fn take_eviction(&self) -> bool {
         self.is_eviction_due.load(Relaxed) && self.is_eviction_due.swap(false, Relaxed)
     }
 
     /// Whether the workload may serve only one connection at a time.
-    pub fn may_be_single_threaded(&self) -> bool {
+    pub(crate) fn may_be_single_threaded(&self) -> bool {
         self.capacity.load(Relaxed) <= 1
     }
 }
 
 /// Guard of a connection that the workload has accepted.
-pub struct AcceptedGuard(Arc<AcceptQueue>);
+pub(crate) struct AcceptedGuard(Arc<AcceptQueue>);
 
 impl Drop for AcceptedGuard {
     fn drop(&mut self) {

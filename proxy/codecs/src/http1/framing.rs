@@ -19,13 +19,13 @@ pub enum Malformed {
     /// Neither origin form, absolute form nor `*`.
     #[error("the request target must be a path or a URL")]
     Target,
-    /// Beyond [`HeadLimits::target_bytes`](crate::HeadLimits).
+    /// Beyond [`HeadLimits::target_bytes`](crate::http1::HeadLimits).
     #[error("the request target is too long")]
     TargetTooLong,
-    /// Beyond [`HeadLimits::bytes`](crate::HeadLimits).
+    /// Beyond [`HeadLimits::bytes`](crate::http1::HeadLimits).
     #[error("the headers are too long")]
     HeadTooLong,
-    /// Beyond [`HeadLimits::headers`](crate::HeadLimits).
+    /// Beyond [`HeadLimits::headers`](crate::http1::HeadLimits).
     #[error("there are too many headers")]
     TooManyHeaders,
     /// An invalid or ambiguous length.

@@ -22,7 +22,7 @@ use super::{
     head::{ClientCloses, HTTP_10_OPTION, NewConnection, OriginCloses},
     preserved_case::{OriginalHead, PreservedCase},
 };
-use net::Io;
+use crate::Io;
 
 /// Most heads fit into this many bytes.
 const HEAD_CAPACITY: usize = 1 << 10;
@@ -341,7 +341,7 @@ pub fn date() -> HeaderValue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{HeadLimits, take_request, take_response};
+    use crate::http1::{HeadLimits, take_request, take_response};
 
     const LIMITS: HeadLimits = HeadLimits { bytes: 1_000, headers: 10, target_bytes: 100, requires_crlf: false };
 

@@ -10,12 +10,13 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
-use net::{ByteStream, Io, with_read_buffer};
 use tokio::{
     io::{AsyncRead, AsyncWriteExt, ReadBuf},
     task::{coop, unconstrained},
     time::{Instant, timeout_at},
 };
+
+use crate::{ByteStream, Io, read_buffer::with_read_buffer};
 
 /// The size of one read, which bounds the memory of a body whose recipient is slow.
 const READ_BYTES: usize = 32 << 10;

@@ -12,6 +12,7 @@
 
 use std::{mem, pin::Pin, task::Context, time::Duration};
 
+use net::http2_frames::{FRAME_HEADER_BYTES, FrameScanner, PREFACE_BYTES};
 use tokio::{
     io::ReadBuf,
     time::{Instant, Sleep, sleep},
@@ -21,7 +22,6 @@ use super::{
     active_streams::{ALIVE_FOR, ActiveStreams},
     meter::SETTINGS,
 };
-use crate::http2_frames::{FRAME_HEADER_BYTES, FrameScanner, PREFACE_BYTES};
 
 const HEADERS: u8 = 1;
 const PING: u8 = 6;
