@@ -10,11 +10,9 @@
 mod backoff;
 mod children;
 pub mod exit_with_parent;
-mod poll_on_wake;
 mod supervisor;
 pub mod systemd;
 
 pub use backoff::Backoff;
 pub use children::propagate_failure;
-pub use poll_on_wake::PollOnWake;
 pub use supervisor::{Supervisor, TaskFailure, TaskGroup};

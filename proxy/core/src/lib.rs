@@ -37,6 +37,7 @@ pub mod fuzzing;
 mod http;
 mod instance_check;
 mod listener;
+mod poll_on_wake;
 mod proxyless;
 mod rate_limits;
 mod reauthentication;

@@ -26,7 +26,6 @@ use codecs::{
 };
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame};
-use tasks::PollOnWake;
 use tokio::time::Instant;
 
 use super::{
@@ -39,7 +38,7 @@ use super::{
     response_body::ResponseBody,
     tunnel::Tunnel,
 };
-use crate::{body::SharedSocket, tcp::request_line::TcpClient, upstream::InterimResponses};
+use crate::{body::SharedSocket, poll_on_wake::PollOnWake, tcp::request_line::TcpClient, upstream::InterimResponses};
 
 /// How long an idle connection that drains waits for a last request.
 pub(crate) const DRAIN_GRACE: Duration = Duration::from_secs(1);

@@ -14,7 +14,6 @@ use arc_swap::ArcSwap;
 use codecs::Io;
 use futures_util::future::OptionFuture;
 use net::{Revocable, Slot, expiry};
-use tasks::PollOnWake;
 use telemetry::peer_metadata;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -37,6 +36,7 @@ use super::{
 use crate::{
     capture::{ApplicationState, redirected_from, respond_to_probe},
     downstream::Downstream,
+    poll_on_wake::PollOnWake,
     reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
     worker::ProxyShared,
 };

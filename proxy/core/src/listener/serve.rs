@@ -13,7 +13,6 @@ use std::{
 
 use codecs::{BufferedSocket, Io};
 use futures_util::future::select;
-use tasks::PollOnWake;
 use tokio::{sync::watch, time::timeout};
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::sync::CancellationToken;
@@ -33,6 +32,7 @@ use crate::{
     capture::{CapturedRoutes, RequestedName},
     downstream::{Destination, Downstream},
     http::{self, HttpConnection},
+    poll_on_wake::PollOnWake,
     tcp::{
         self, ConnectAttempt,
         request_line::{TcpClient, client_starts_http},

@@ -14,7 +14,6 @@ use std::{future::poll_fn, net::SocketAddr, sync::Arc};
 use codecs::{BufferedSocket, ByteStream, Io};
 use futures_util::{FutureExt, future::OptionFuture};
 use parking_lot::Mutex;
-use tasks::PollOnWake;
 use telemetry::{ByteCounters, PeerLabelsId};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
@@ -22,6 +21,7 @@ use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, 
 use self::{outage::OutageWatch, relayed::RelayedStream, report::ConnectionReporter};
 use crate::{
     downstream::{Downstream, Instance},
+    poll_on_wake::PollOnWake,
     resolve::{HostFailure, reaches_own_listener},
     upstream::{BreakerResource, ClientAddresses, Cluster, ConnectFailure, InFlightGuard, Permit},
     worker::ProxyShared,

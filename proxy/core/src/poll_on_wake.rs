@@ -16,7 +16,7 @@ use std::{
 ///
 /// `select!` polls all branches whenever one of them wakes the task. For a connection that waits for a drain, a revocation and
 /// its timeouts, that would be a dozen locks and timers on each read.
-pub struct PollOnWake<F> {
+pub(crate) struct PollOnWake<F> {
     future: F,
     waker: Option<Arc<FlaggingWaker>>,
 }
@@ -35,7 +35,7 @@ impl Wake for FlaggingWaker {
 
 impl<F> PollOnWake<F> {
     /// `future` must not share a source that stores only one waker, such as a socket, with other futures of the task.
-    pub fn new(future: F) -> Self {
+    pub(crate) fn new(future: F) -> Self {
         Self { future, waker: None }
     }
 }
