@@ -24,7 +24,7 @@
 //! and Workload API. The crate `envoy` runs an Envoy with the same agent in place of our data plane, and `proxyless` runs the
 //! agent alone.
 //!
-//! `capture` handles the redirected connections of an unmodified application, and `resolve` looks up DNS names.
+//! `capture` handles the redirected connections of an unmodified application, and the crate `dns` looks up names.
 
 mod admin;
 mod ads;
@@ -42,7 +42,6 @@ mod proxyless;
 mod rate_limits;
 mod reauthentication;
 mod reports;
-mod resolve;
 mod run;
 mod saved_usage;
 mod snapshot;

@@ -12,9 +12,9 @@ use agent::{
     parent_processes::{ParentProcesses, serve_child_socket},
 };
 use arc_swap::ArcSwap;
+use dns::{DnsClusters, Resolver};
 use futures_util::{FutureExt, future::OptionFuture};
 use limiter::{Limiter, UsageCounters};
-use resolver::Resolver;
 use tasks::TaskGroup;
 use telemetry::{LocalWorkload, SharedFlag, Telemetry};
 use tokio::{
@@ -34,10 +34,9 @@ use crate::{
     proxyless, rate_limits,
     reauthentication::InboundBindings,
     reports::Reporter,
-    resolve::{DnsClusters, DynamicForwardProxy},
     saved_usage,
     snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
-    upstream::ClusterBuilder,
+    upstream::{ClusterBuilder, DynamicForwardProxy},
     worker::{ProxyShared, Workers},
 };
 

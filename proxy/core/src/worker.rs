@@ -23,8 +23,8 @@ use crate::{
     authz_cache::AuthzCache,
     body::{MirrorBudget, RetryBufferBudget},
     reauthentication::InboundBindings,
-    resolve::{DynamicForwardProxy, HostFailure},
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},
+    upstream::{DynamicForwardProxy, HostFailure},
 };
 
 /// The state that all workers share.

@@ -17,9 +17,8 @@ use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 use super::ApplicationState;
 use crate::{
     downstream::Destination,
-    resolve::HostFailure,
     tcp::{self, ConnectAttempt},
-    upstream::{Cluster, Endpoint},
+    upstream::{Cluster, Endpoint, HostFailure},
     worker::ProxyShared,
 };
 

@@ -8,14 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use dns::DnsTransport;
 use tokio::time::timeout;
 use xds::{ConnectionInfo, PeerLabels, TcpConfig, Transport};
 
-use super::{
-    ApplicationState, CapturedRoutes,
-    destination::endpoints_for,
-    dns::{self, DnsTransport},
-};
+use super::{ApplicationState, CapturedRoutes, destination::endpoints_for, dns_proxy};
 use crate::{
     downstream::{Destination, Downstream, Instance},
     tcp::{self, ConnectAttempt, Failure},
@@ -243,7 +240,7 @@ impl Egress {
 
     /// The response to a DNS query that the application has sent to `server` by UDP. `None` if there is none in time.
     pub async fn resolve(&self, query: &[u8], server: SocketAddr) -> Option<Vec<u8>> {
-        dns::respond(self, query, Some(server), DnsTransport::Udp).await
+        dns_proxy::respond(self, query, Some(server), DnsTransport::Udp).await
     }
 }
 

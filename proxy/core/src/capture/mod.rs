@@ -13,14 +13,11 @@
 //! - A connection to an address outside the mesh is passed through as it is, unless the outbound traffic policy is `REGISTRY_ONLY`.
 
 mod destination;
-mod dns;
+mod dns_proxy;
 mod egress;
-mod names;
 mod pod;
 mod reachability;
 mod real_addresses;
-mod records;
-mod resolved_names;
 
 use std::{
     collections::HashMap,
@@ -35,15 +32,15 @@ use std::{
 
 use agent::{Application, Capture, Config, HotRestart, WorkloadNetwork};
 use arc_swap::ArcSwapOption;
+use dns::{EndedSearches, Resolver};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use rand::seq::IndexedRandom;
-use resolver::{EndedSearches, Resolver};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use xds::{EndpointConfig, HttpConfig, ListenerConfig};
 
-use self::{names::MeshNames, reachability::ReachableSidecars, real_addresses::Pins};
+use self::{dns_proxy::MeshNames, reachability::ReachableSidecars, real_addresses::Pins};
 use crate::{
     downstream::{Destination, Instance},
     snapshot::{HostPort, Snapshot},
@@ -55,7 +52,7 @@ pub use self::egress::{ConnectDecision, Egress, Unreachable};
 pub(crate) use self::reachability::respond_to_probe;
 pub(crate) use self::{
     destination::{CapturedRoutes, RequestedName, original_dst_cluster},
-    dns::serve_dns,
+    dns_proxy::serve_dns,
 };
 
 /// Addresses outside the mesh whose names are kept, and the names of each.

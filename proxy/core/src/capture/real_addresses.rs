@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use types::virtual_ip;
 use xds::{EndpointConfig, Workload};
 
-use super::{ApplicationState, InstancePort, names::MeshName};
+use super::{ApplicationState, InstancePort, dns_proxy::MeshName};
 use crate::{
     downstream::{Destination, Instance},
     snapshot::{HostPort, Snapshot},

@@ -11,17 +11,16 @@ use std::{
 };
 
 use agent::{Config, Limits};
+use dns::{DnsClusters, Resolver};
 use http::{HeaderMap, Method};
 use prost::{Message, Name};
 use proto::envoy::{config::route::v3::RouteConfiguration, service::discovery::v3::Resource};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, SanType};
-use resolver::Resolver;
 use telemetry::{LocalWorkload, Telemetry};
 use tls::{Credentials, TrustBundle};
 use xds::{Action, RequestView, RouteTable};
 
 use crate::{
-    resolve::DnsClusters,
     snapshot::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
     upstream::{ClusterBuilder, LoadBalancerContext},
 };

@@ -9,8 +9,7 @@ use xds::{LocalReply, ResponseFlags};
 use super::response_body::ResponseBody;
 use crate::{
     body::{BodyError, ClientBodyError},
-    resolve::HostFailure,
-    upstream::ConnectFailure,
+    upstream::{ConnectFailure, HostFailure},
 };
 
 /// Each response has its own copy of `grpc-message`, unlike of a body. By default, gRPC clients accept 8 KiB of metadata.

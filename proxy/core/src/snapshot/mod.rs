@@ -19,6 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use dns::DnsClusters;
 use proto::{envoy::config::endpoint::v3::ClusterLoadAssignment, google::protobuf::Any};
 use tokio::sync::Notify;
 use types::names::{ClusterName, ROOTS_SECRET};
@@ -28,10 +29,7 @@ use xds::{
 };
 
 use self::on_demand::{LoadedHosts, SubscribedHosts};
-use crate::{
-    resolve::DnsClusters,
-    upstream::{Cluster, ClusterBuilder},
-};
+use crate::upstream::{Cluster, ClusterBuilder};
 
 pub(crate) use self::{
     on_demand::{AwaitedHosts, host_of_authority, host_of_table},

@@ -22,8 +22,10 @@ use self::{outage::OutageWatch, relayed::RelayedStream, report::ConnectionReport
 use crate::{
     downstream::{Downstream, Instance},
     poll_on_wake::PollOnWake,
-    resolve::{HostFailure, reaches_own_listener},
-    upstream::{BreakerResource, ClientAddresses, Cluster, ConnectFailure, InFlightGuard, Permit},
+    upstream::{
+        BreakerResource, ClientAddresses, Cluster, ConnectFailure, HostFailure, InFlightGuard, Permit,
+        reaches_own_listener,
+    },
     worker::ProxyShared,
 };
 

@@ -16,14 +16,13 @@ use std::{
 };
 
 use agent::Config;
+use dns::{DnsResponse, Resolver, is_on_loopback};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
-use resolver::{DnsResponse, Resolver};
 use types::names::TLS_MODE_KEY;
 use xds::{ClusterConfig, EndpointConfig, Locality, LookupFamily, Service, Transport, Workload};
 
-use super::is_on_loopback;
-use crate::upstream::{Cluster, ClusterBuilder};
+use super::{Cluster, ClusterBuilder};
 
 /// The port of a host without one.
 const HTTP_PORT: u16 = 80;

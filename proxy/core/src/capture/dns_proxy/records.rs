@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dns::{name_of, port_and_host};
 use hickory_resolver::proto::{
     op::Query,
     rr::{
@@ -11,11 +12,11 @@ use hickory_resolver::proto::{
 };
 use rand::seq::SliceRandom;
 
-use super::{
-    ApplicationState,
-    names::{MeshName, MeshNames},
+use super::names::{MeshName, MeshNames};
+use crate::{
+    capture::ApplicationState,
+    snapshot::{ServiceIndex, Snapshot},
 };
-use crate::snapshot::{ServiceIndex, Snapshot};
 
 /// Instances are short-lived. Source: the default of the `kubernetes` plugin of `CoreDNS`.
 const TTL_SECONDS: u32 = 5;
@@ -27,16 +28,6 @@ pub(super) enum MeshRecords {
     /// The name exists, but the upstream DNS has its records of this type.
     NameOnly,
     Unknown,
-}
-
-/// The name of a query in lower case, without the trailing dot.
-pub(super) fn name_of(query: &Query) -> String {
-    query.name().to_ascii().trim_end_matches('.').to_ascii_lowercase()
-}
-
-/// Splits `_PORT._tcp.HOST`.
-pub(super) fn port_and_host(name: &str) -> Option<(&str, &str)> {
-    name.strip_prefix('_')?.split_once("._tcp.")
 }
 
 pub(super) fn find(state: &ApplicationState, snapshot: &Snapshot, query: &Query) -> MeshRecords {

@@ -1,6 +1,6 @@
 //! The mesh's DNS names, as a captured application resolves them.
 //!
-//! - A host has one virtual IP. A headless Service has the addresses of its instances: see [`real_addresses`](super::real_addresses).
+//! - A host has one virtual IP. A headless Service has the addresses of its instances: see [`real_addresses`](crate::capture::real_addresses).
 //! - `INSTANCE.SERVICE` is one instance of a Service, also a stopped one that has an `InstanceName`. The application's own name has its real address, on which it can listen.
 //! - `SERVICE.NAMESPACE` exists only if the routes have it: the control plane withholds it where it is ambiguous.
 //! - A name that matches a wildcard has a virtual IP only if the mesh has endpoints for it.
@@ -12,7 +12,7 @@ use std::{
 };
 
 use agent::Config;
-use resolver::AddressAllocator;
+use dns::AddressAllocator;
 use types::{
     ClusterDomain, Namespace,
     virtual_ip::{self, SEPARATOR, instance_key},
@@ -26,20 +26,20 @@ use crate::{
 
 /// What a DNS name means in the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct MeshName {
+pub(in crate::capture) struct MeshName {
     /// The FQDN of the host.
-    pub(super) host: String,
-    pub(super) instance: Option<String>,
+    pub(in crate::capture) host: String,
+    pub(in crate::capture) instance: Option<String>,
     /// Only the mesh has records of a Service. A host of a `ServiceEntry` may have more in the upstream DNS.
-    pub(super) is_service: bool,
+    pub(in crate::capture) is_service: bool,
 }
 
 impl MeshName {
-    pub(super) fn fqdn(&self) -> String {
+    pub(in crate::capture) fn fqdn(&self) -> String {
         self.instance.as_ref().map_or_else(|| self.host.clone(), |instance| format!("{instance}.{}", self.host))
     }
 
-    pub(super) fn destination(&self, port: u16) -> Destination {
+    pub(in crate::capture) fn destination(&self, port: u16) -> Destination {
         match &self.instance {
             Some(instance) => Destination::of_instance(Instance::Named(instance.as_str().into()), &self.host, port),
             None => Destination::of_host(&self.host, port),
@@ -52,17 +52,17 @@ impl MeshName {
 }
 
 /// The names and virtual IPs of one application.
-pub(super) struct MeshNames {
+pub(in crate::capture) struct MeshNames {
     /// The application's namespace, whose Services have names without a dot.
-    pub(super) namespace: Namespace,
-    pub(super) domain: ClusterDomain,
+    pub(in crate::capture) namespace: Namespace,
+    pub(in crate::capture) domain: ClusterDomain,
     own_name: String,
-    pub(super) own_address: Option<Ipv4Addr>,
-    pub(super) addresses: AddressAllocator,
+    pub(in crate::capture) own_address: Option<Ipv4Addr>,
+    pub(in crate::capture) addresses: AddressAllocator,
 }
 
 impl MeshNames {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(in crate::capture) fn new(config: &Config) -> Self {
         Self {
             namespace: config.namespace.clone(),
             domain: config.cluster_domain.clone(),
@@ -73,7 +73,7 @@ impl MeshNames {
     }
 
     /// What a name means, which may be short.
-    pub(super) fn find(&self, snapshot: &Snapshot, name: &str) -> Option<MeshName> {
+    pub(in crate::capture) fn find(&self, snapshot: &Snapshot, name: &str) -> Option<MeshName> {
         let services = snapshot.services();
         let instance = || {
             let (instance, service) = name.split_once('.')?;
@@ -123,7 +123,7 @@ impl MeshNames {
     }
 
     /// The targets of a name on these of its ports: the instances of a headless Service, or else the name itself.
-    pub(super) fn targets(name: &MeshName, ports: &[HostPort]) -> Vec<MeshName> {
+    pub(in crate::capture) fn targets(name: &MeshName, ports: &[HostPort]) -> Vec<MeshName> {
         if name.instance.is_some() || !ports.iter().any(|port| port.cluster.config.is_headless) {
             return vec![name.clone()];
         }
@@ -133,17 +133,17 @@ impl MeshNames {
     }
 
     /// The application's address, if the name is its own.
-    pub(super) fn own_address_for(&self, services: &ServiceIndex, name: &MeshName) -> Option<Ipv4Addr> {
+    pub(in crate::capture) fn own_address_for(&self, services: &ServiceIndex, name: &MeshName) -> Option<Ipv4Addr> {
         self.own_address.filter(|_| self.is_own_instance(services, name))
     }
 
     /// Allocates the virtual IP of a name.
-    pub(super) fn virtual_ip(&self, name: &MeshName) -> Ipv4Addr {
+    pub(in crate::capture) fn virtual_ip(&self, name: &MeshName) -> Ipv4Addr {
         self.addresses.of(&name.key())
     }
 
     /// The name with this virtual IP. The application may have it from a proxy before this one, or from another application.
-    pub(super) fn at(&self, snapshot: &Snapshot, address: Ipv4Addr) -> Option<MeshName> {
+    pub(in crate::capture) fn at(&self, snapshot: &Snapshot, address: Ipv4Addr) -> Option<MeshName> {
         let services = snapshot.services();
         // Any namespace can create a name with the same hash, and by on-demand xDS this proxy may have that host without the real one.
         let is_trusted = |host: &str| {
@@ -173,12 +173,12 @@ impl MeshNames {
     }
 
     /// Whether an address of an endpoint counts as its own. A workload may register any, which must not divert the connections of other namespaces.
-    pub(super) fn trusts_address(&self, endpoint: &EndpointConfig, ip: IpAddr) -> bool {
+    pub(in crate::capture) fn trusts_address(&self, endpoint: &EndpointConfig, ip: IpAddr) -> bool {
         let namespace = &endpoint.workload.namespace;
         if endpoint.is_verified_at(ip) { self.knows_namespace(namespace) } else { self.is_own_namespace(namespace) }
     }
 
-    pub(super) fn is_own_namespace(&self, namespace: &str) -> bool {
+    pub(in crate::capture) fn is_own_namespace(&self, namespace: &str) -> bool {
         namespace == self.namespace.as_str()
     }
 }

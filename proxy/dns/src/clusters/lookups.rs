@@ -7,13 +7,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use resolver::DnsResponse;
 use telemetry::DnsFailure;
 use tokio::time::sleep;
 use tokio_util::sync::DropGuard;
 use xds::{Dns, DnsType, EndpointConfig};
 
 use super::{LookupContext, is_on_loopback, lookup_interval::RefreshInterval};
+use crate::DnsResponse;
 
 /// The lookups of one cluster. Dropping the value stops them.
 pub(super) struct Lookups {

@@ -8,29 +8,26 @@
 //! - A failed lookup removes no address. NXDOMAIN or an empty response does.
 //! - Requests to clusters never wait for DNS. Only the first request for a host outside the mesh does.
 
-mod dynamic_forward_proxy;
 mod lookup_interval;
 mod lookups;
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
-use resolver::Resolver;
 use telemetry::Telemetry;
 use tokio::sync::Notify;
 use xds::{Dns, EndpointConfig};
 
 use self::lookups::Lookups;
-
-pub(crate) use self::dynamic_forward_proxy::{DynamicForwardProxy, HostFailure, reaches_own_listener};
+use crate::Resolver;
 
 /// Whether a connection to `ip` would reach a socket that is bound to loopback.
-fn is_on_loopback(ip: IpAddr) -> bool {
+pub fn is_on_loopback(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     ip.is_loopback() || ip.is_unspecified()
 }
 
 /// The DNS clusters and their lookups.
-pub(crate) struct DnsClusters {
+pub struct DnsClusters {
     shared: Arc<LookupContext>,
     clusters: BTreeMap<Arc<str>, Lookups>,
 }
@@ -47,12 +44,8 @@ struct LookupContext {
 }
 
 impl DnsClusters {
-    pub(crate) fn new(
-        resolver: Resolver,
-        telemetry: Arc<Telemetry>,
-        endpoints_max: usize,
-        allows_loopback: bool,
-    ) -> Self {
+    /// `endpoints_max`: of one cluster. `allows_loopback`: whether names other than `localhost` may resolve to loopback.
+    pub fn new(resolver: Resolver, telemetry: Arc<Telemetry>, endpoints_max: usize, allows_loopback: bool) -> Self {
         let changed = Arc::new(Notify::new());
         Self {
             shared: Arc::new(LookupContext { resolver, telemetry, endpoints_max, allows_loopback, changed }),
@@ -61,12 +54,12 @@ impl DnsClusters {
     }
 
     /// Notified when endpoints have changed.
-    pub(crate) fn changed(&self) -> Arc<Notify> {
+    pub fn changed(&self) -> Arc<Notify> {
         self.shared.changed.clone()
     }
 
     /// Starts the lookups of a cluster. If only its settings have changed, known addresses stay.
-    pub(crate) fn resolve(&mut self, cluster: &Arc<str>, dns: &Arc<Dns>) {
+    pub fn resolve(&mut self, cluster: &Arc<str>, dns: &Arc<Dns>) {
         let old = self.clusters.get(cluster);
         if old.is_some_and(|old| old.is_for(dns)) {
             return;
@@ -76,12 +69,12 @@ impl DnsClusters {
     }
 
     /// The endpoints of a cluster; `None` before the first lookup of each name has completed.
-    pub(crate) fn endpoints(&self, cluster: &str, dns: &Arc<Dns>) -> Option<Arc<Vec<EndpointConfig>>> {
+    pub fn endpoints(&self, cluster: &str, dns: &Arc<Dns>) -> Option<Arc<Vec<EndpointConfig>>> {
         self.clusters.get(cluster).filter(|lookups| lookups.is_for(dns))?.endpoints()
     }
 
     /// Stops the lookups of all other clusters.
-    pub(crate) fn retain(&mut self, keep: impl Fn(&Arc<str>) -> bool) {
+    pub fn retain(&mut self, keep: impl Fn(&Arc<str>) -> bool) {
         self.clusters.retain(|cluster, _| keep(cluster));
     }
 }

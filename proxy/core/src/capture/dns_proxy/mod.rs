@@ -1,10 +1,16 @@
 //! The DNS proxy of a captured application: the system's DNS, and the names of the mesh.
 //!
+//! This is the part of DNS that needs the snapshot. The crate [`dns`] has the rest: messages, transports, lookups and virtual IPs.
+//!
 //! - It has the addresses of the mesh's names, for all queries by UDP, and for those by TCP to the system's servers.
 //! - All other queries are forwarded unchanged to the server that the application queried, and so are their responses. The application's
 //!   own resolver fails over to the next server.
 //! - In a Kubernetes pod, the cluster's DNS responds first. The mesh only adds the names that it lacks.
 //! - A server other than the system's has to be allowed by the egress policy.
+
+mod names;
+mod records;
+mod resolved_names;
 
 use std::{
     io,
@@ -14,23 +20,25 @@ use std::{
     time::Duration,
 };
 
+use dns::{
+    DnsTransport, MESSAGE_BYTES_MAX, is_external_with_suffix, is_subdomain, is_success, local_response, name_of,
+    port_and_host, possible_hosts, query_tcp, query_udp, read_message, write_message,
+};
 use futures_util::future::{OptionFuture, join_all, select_ok, try_join_all};
 use hickory_resolver::proto::{
     op::{Message, Query, ResponseCode},
     rr::{Record, RecordType},
 };
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
     task::JoinSet,
     time::{sleep, timeout},
 };
 use types::names::NAME_SERVER;
 
-use super::{
-    Egress,
-    records::{self, MeshRecords, name_of, port_and_host},
-};
+pub(super) use self::names::{MeshName, MeshNames};
+use self::records::MeshRecords;
+use super::Egress;
 
 /// Concurrent queries and connections. More are dropped.
 const TASKS_MAX: usize = 256;
@@ -44,14 +52,6 @@ const CLUSTER_DOMAIN_TIMEOUT: Duration = Duration::from_millis(750);
 const SLOW_LOAD: Duration = Duration::from_millis(500);
 /// A connection without a query is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest DNS message.
-const MESSAGE_BYTES_MAX: usize = 65_535;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum DnsTransport {
-    Udp,
-    Tcp,
-}
 
 /// Serves the queries that arrive at the sockets for DNS.
 ///
@@ -92,9 +92,9 @@ async fn serve_datagram(egress: Egress, socket: Arc<UdpSocket>, query: Vec<u8>, 
 
 async fn serve_connection(egress: Egress, mut stream: TcpStream) {
     let server = egress.state.original_dst(&stream);
-    while let Ok(Ok(query)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
+    while let Ok(Ok(query)) = timeout(IDLE_TIMEOUT, read_message(&mut stream)).await {
         let Some(response) = respond(&egress, &query, server, DnsTransport::Tcp).await else { return };
-        if let Err(error) = write(&mut stream, &response).await {
+        if let Err(error) = write_message(&mut stream, &response).await {
             return tracing::debug!(%error, "DNS connection closed");
         }
     }
@@ -185,17 +185,6 @@ async fn load_hosts(Egress { shared, state }: &Egress, name: &str, kind: RecordT
     is_loaded
 }
 
-/// The hosts that a name may belong to. An instance's name has one label more than its host, and an SRV record's has two.
-fn possible_hosts(name: &str) -> Vec<&str> {
-    let host = port_and_host(name).map_or(name, |(_, host)| host);
-    let parent = host.split_once('.').map(|(_, parent)| parent).filter(|parent| parent.contains('.'));
-    [host].into_iter().chain(parent).collect()
-}
-
-fn is_success(response: &[u8]) -> bool {
-    response.get(3).map(|flags| ResponseCode::from_low(flags & 0xf)) == Some(ResponseCode::NoError)
-}
-
 /// The response of the cluster's DNS, unless that fails or is slow for a name that only the mesh has.
 async fn respond_in_pod(
     egress: &Egress,
@@ -237,28 +226,6 @@ async fn records_beyond_cluster(egress: &Egress, query: &Query) -> Option<Vec<Re
         MeshRecords::NameOnly => Some(Vec::new()),
         MeshRecords::Unknown => None,
     }
-}
-
-/// If the records do not fit into a datagram, the response is truncated (TC), and the application retries by TCP.
-fn local_response(
-    query: &Message,
-    code: ResponseCode,
-    records: Vec<Record>,
-    transport: DnsTransport,
-) -> Option<Vec<u8>> {
-    let mut response = query.clone().into_response();
-    response.metadata.authoritative = true;
-    response.metadata.recursion_available = true;
-    response.metadata.response_code = code;
-    response.additionals.clear();
-    response.answers = records;
-    let bytes = response.to_vec().ok()?;
-    if transport == DnsTransport::Tcp || bytes.len() <= query.max_payload().into() {
-        return Some(bytes);
-    }
-    response.answers.clear();
-    response.metadata.truncation = true;
-    response.to_vec().ok()
 }
 
 /// Sends a query to `server`. Without one, for an address of the application's network namespace, and for a server that resolv.conf no longer
@@ -305,48 +272,4 @@ async fn forward(
         }
     }
     Ok(response)
-}
-
-fn is_subdomain(name: &str, domain: &str) -> bool {
-    name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-}
-
-/// Whether a resolver has made this name from one outside the mesh, such as `www.example.com`, and the cluster domain. A single label
-/// does not count: it is tried by itself afterwards, and musl stops searching at SERVFAIL.
-fn is_external_with_suffix(name: &str, domain: &str) -> bool {
-    let searched = name.strip_suffix(domain).and_then(|rest| rest.strip_suffix('.'));
-    searched.and_then(|searched| searched.rsplit_once('.')).is_some_and(|(_, last)| last != "svc")
-}
-
-async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let socket = agent::outbound_sockets::udp_for(server)?;
-    socket.connect(server).await?;
-    socket.send(query).await?;
-    let mut response = vec![0; MESSAGE_BYTES_MAX];
-    loop {
-        let length = socket.recv(&mut response).await?;
-        // The first two bytes are the query's ID.
-        if length >= 2 && query.get(..2) == response.get(..2) {
-            response.truncate(length);
-            return Ok(response);
-        }
-    }
-}
-
-async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = agent::outbound_sockets::connect(server).await?;
-    write(&mut stream, query).await?;
-    read(&mut stream).await
-}
-
-/// Reads a length-prefixed message, as in DNS over TCP.
-async fn read(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut message = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes()[..], message].concat()).await
 }

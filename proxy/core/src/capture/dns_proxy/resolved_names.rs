@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Egress, InstancePort, real_addresses::Pins};
+use crate::capture::{Egress, InstancePort, real_addresses::Pins};
 
 const HOT_RESTART_NAME: &str = "resolved names";
 
