@@ -2,7 +2,7 @@
 
 use crate::{
     hot_restart::launcher,
-    run::{application, namespace_holder},
+    workload::{application, namespace_holder},
 };
 
 /// A helper process, parsed from [`HELPER_COMMAND`](crate::HELPER_COMMAND) and the arguments after it.

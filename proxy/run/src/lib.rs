@@ -21,8 +21,8 @@ pub mod huge_pages;
 pub mod open_files;
 pub mod pod;
 mod reserved_port;
-mod run;
 mod subprocess;
+mod workload;
 
 pub use helper_process::HelperProcess;
 pub use host_capture::{FailClosedRules, RedirectRules};
@@ -32,8 +32,8 @@ pub use hot_restart::{
     reload::{ReloadSummary, RunningProxy},
 };
 pub use reserved_port::{default_port, port_candidates, reserve_port};
-pub use run::{
+pub use subprocess::HELPER_COMMAND;
+pub use workload::{
     ApplicationSpec, ApplicationUser, InstanceId, NamespaceSockets, NetworkNamespace, NetworkSettings, RunningInstance,
     RunningInstances, SOCKET_ACTIVATION_WARNING, StopSignal, check_support, run, run_proxy_only,
 };
-pub use subprocess::HELPER_COMMAND;
