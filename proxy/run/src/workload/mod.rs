@@ -17,6 +17,7 @@ mod datagrams;
 mod echo;
 mod exec;
 mod handshakes;
+mod hidden_paths;
 mod host_loopback;
 mod interfaces;
 mod mounts;
@@ -50,6 +51,7 @@ use self::{
 pub use self::{
     application::SOCKET_ACTIVATION_WARNING,
     exec::{InstanceId, RunningInstance, RunningInstances},
+    hidden_paths::{HiddenPathError, SecretLocations},
     namespace_sockets::NamespaceSockets,
     network::{NetworkNamespace, NetworkSettings, check_support},
     sidecar::run_proxy_only,
