@@ -26,8 +26,8 @@ use proxy::{
 };
 use rand::RngExt;
 use run::{
-    ApplicationSpec, ApplicationUser, HotRestarter, InstanceId, NamespaceSockets, NetworkNamespace, NetworkSettings,
-    StopSignal, port_candidates, reserve_port,
+    ApplicationSpec, ApplicationUser, CaptureMode, HotRestarter, InstanceId, Isolation, IsolationRequest,
+    NamespaceSockets, NetworkNamespace, NetworkSettings, StopSignal, port_candidates, proxy_variables, reserve_port,
 };
 use std::{
     collections::BTreeMap,
@@ -169,17 +169,6 @@ pub(crate) struct Args {
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "PROGRAM", help_heading = None::<&str>)]
     command: Vec<OsString>,
-}
-
-/// How an application's connections reach its proxy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum CaptureMode {
-    /// By a network namespace, or by proxy variables where this system allows none; with --port, only if --server is on loopback
-    Auto,
-    /// By a network namespace
-    Namespace,
-    /// By the environment variables `http_proxy` and `https_proxy`, which the application has to honor
-    ProxyVariables,
 }
 
 fn default_health_check(sockets: Option<&NamespaceSockets>) -> HealthCheck {
@@ -459,14 +448,17 @@ impl Args {
         hot_restart: &HotRestart,
     ) -> Result<Option<NetworkNamespace>, Failure> {
         let needs_namespaces = !self.hide.is_empty() || self.wait_for_daemon;
-        // A server would bypass its policies. Only a first try on one host gets that without asking for it.
-        let may_fall_back =
-            self.capture == CaptureMode::Auto && !needs_namespaces && (self.ports.is_empty() || is_single_host);
-        if self.capture == CaptureMode::ProxyVariables {
-            if needs_namespaces {
-                let failure = Failure::bad_args("--hide and --wait-for-daemon need the application's own namespaces");
-                return Err(failure.hint("omit --capture proxy-variables"));
-            }
+        let request = IsolationRequest {
+            mode: self.capture,
+            needs_namespaces,
+            has_ports: !self.ports.is_empty(),
+            is_single_host,
+        };
+        let Some(isolation) = request.decide() else {
+            let failure = Failure::bad_args("--hide and --wait-for-daemon need the application's own namespaces");
+            return Err(failure.hint("omit --capture proxy-variables"));
+        };
+        if isolation == Isolation::Disabled {
             return Ok(None);
         }
         let hidden = self.hidden_paths()?;
@@ -483,7 +475,7 @@ impl Args {
         };
         match NetworkNamespace::open(&settings, hot_restart).await {
             Ok(network) => Ok(Some(network)),
-            Err(error) if may_fall_back => {
+            Err(error) if isolation == Isolation::Preferred => {
                 let reason = types::printable(&format!("{error:#}")).to_string();
                 writeln!(
                     io::stderr(),
@@ -558,63 +550,4 @@ fn served_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
 fn instance_name(text: &str) -> Result<String, &'static str> {
     let is_label = Namespace::parse(text).is_ok();
     is_label.then(|| text.to_owned()).ok_or("use at most 63 lower-case letters, digits and '-', such as db-0")
-}
-
-/// The standard environment variables for an HTTP proxy. `inherited` reads those that the application would have had.
-fn proxy_variables(
-    port: u16,
-    domain: &ClusterDomain,
-    inherited: impl Fn(&str) -> Option<String>,
-) -> Vec<(&'static str, String)> {
-    let first = |names: &[&str]| names.iter().find_map(|name| inherited(name).filter(|value| !value.is_empty()));
-    let proxy = format!("http://127.0.0.1:{port}");
-    let mut no_proxy = "localhost,127.0.0.1,::1".to_owned();
-    let mut proxies = vec!["http_proxy", "HTTP_PROXY"];
-    // The user's own proxy may be the only way to the internet. Its exceptions have to stay with it.
-    if first(&["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"]).is_none() {
-        proxies.extend(["https_proxy", "HTTPS_PROXY"]);
-    } else if let Some(exceptions) = first(&["no_proxy", "NO_PROXY"]) {
-        // They also apply to `http_proxy`, so none may cover the names of the mesh.
-        let covers_mesh = |exception: &str| {
-            let host = exception
-                .split_once(':')
-                .filter(|(_, port)| port.parse::<u16>().is_ok())
-                .map_or(exception, |(host, _)| host)
-                .to_ascii_lowercase();
-            let suffix = format!(".{}", host.trim_matches(['*', '.']));
-            let services = format!(".svc.{domain}");
-            suffix == "."
-                || services.ends_with(&suffix)
-                || [".svc", ".mesh", &services].iter().any(|end| suffix.ends_with(end))
-        };
-        let kept = exceptions.split([',', ' ', '\t', '\r', '\n']).filter(|exception| !covers_mesh(exception));
-        no_proxy.extend(kept.flat_map(|exception| [",", exception]));
-    }
-    let proxies = proxies.into_iter().map(|name| (name, proxy.clone()));
-    proxies.chain(["no_proxy", "NO_PROXY"].map(|name| (name, no_proxy.clone()))).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use super::*;
-
-    #[test]
-    fn a_users_https_proxy_stays_with_its_exceptions() {
-        let variables = |inherited: &[(&str, &str)]| {
-            let inherited: BTreeMap<_, _> = inherited.iter().copied().collect();
-            BTreeMap::from_iter(proxy_variables(1, &ClusterDomain::default(), |name| {
-                inherited.get(name).map(ToString::to_string)
-            }))
-        };
-        let alone = variables(&[("https_proxy", ""), ("no_proxy", ".local")]);
-        assert_eq!([&alone["HTTPS_PROXY"], &alone["no_proxy"]], ["http://127.0.0.1:1", "localhost,127.0.0.1,::1"]);
-        let with_own = variables(&[
-            ("HTTPS_PROXY", "http://squid:3128"),
-            ("NO_PROXY", "*,.svc, .corp,.LOCAL,cluster.local.:80,.shop.svc.cluster.local"),
-        ]);
-        assert_eq!(with_own.get("https_proxy"), None);
-        assert_eq!(with_own["no_proxy"], "localhost,127.0.0.1,::1,.corp");
-    }
 }

@@ -20,6 +20,7 @@ mod handshakes;
 mod hidden_paths;
 mod host_loopback;
 mod interfaces;
+mod isolation;
 mod mounts;
 pub(crate) mod namespace_holder;
 mod namespace_sockets;
@@ -28,6 +29,7 @@ mod network;
 mod notifications;
 mod packets;
 mod processes;
+mod proxy_variables;
 mod published;
 mod rules;
 mod sidecar;
@@ -52,8 +54,10 @@ pub use self::{
     application::SOCKET_ACTIVATION_WARNING,
     exec::{InstanceId, RunningInstance, RunningInstances},
     hidden_paths::{HiddenPathError, SecretLocations},
+    isolation::{CaptureMode, Isolation, IsolationRequest},
     namespace_sockets::NamespaceSockets,
     network::{NetworkNamespace, NetworkSettings, check_support},
+    proxy_variables::proxy_variables,
     sidecar::run_proxy_only,
     signals::StopSignal,
     user::ApplicationUser,
