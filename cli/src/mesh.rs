@@ -618,16 +618,12 @@ impl DeleteArgs {
 fn default_namespace(flag: Option<String>, sources: &[Source]) -> Result<String, Failure> {
     let Some(namespace) = flag else { return Ok("default".to_owned()) };
     let declared = config::declared_resources(sources.to_vec(), &namespace);
-    let other = declared.iter().find(|resource| is_namespaced(resource) && resource.namespace != namespace);
+    let other = declared.iter().find(|resource| config::is_namespaced(resource) && resource.namespace != namespace);
     let Some(Resource { kind, namespace: declared_namespace, name, .. }) = other else { return Ok(namespace) };
     let text = format!(
         "-n {namespace}: the files put {kind} {name} into the namespace {declared_namespace}; nothing was changed"
     );
     Err(Failure::bad_args(text).hint("leave out -n to use the namespaces of the files"))
-}
-
-fn is_namespaced(resource: &Resource) -> bool {
-    !["Namespace", "GatewayClass"].contains(&&*resource.kind)
 }
 
 impl GetArgs {
@@ -660,7 +656,7 @@ impl GetArgs {
         let scope = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
         let mut response = self.admin.reader().await?.mesh_get(request).await.map_err(failed)?;
         print_warnings(&response.unreadable)?;
-        response.resources.retain(|resource| labels::selects(&self.selector, resource));
+        response.resources.retain(|resource| config::has_labels(resource, &self.selector));
         if response.resources.is_empty() {
             if one {
                 let failure = Failure::error(format!("{name} not found{scope}"));

@@ -1,28 +1,19 @@
-//! `mesh apply --prune`: deletes the resources that are no longer in the files.
-//!
-//! - The deletions are documents of the same call, so the control plane validates and stores the whole change together.
-//! - Each has the listed `resourceVersion` as a precondition. If the resource changes meanwhile, nothing is applied.
+//! `mesh apply --prune`: deletes the resources that are no longer in the files. [`Pruner`] decides which.
 
-use std::{
-    collections::BTreeSet,
-    io::{self, Write},
-};
+use std::io::{self, Write};
 
 use client::{
     Client,
-    mesh::{GetRequest, Resource, Source},
+    mesh::{GetRequest, Source},
 };
-use resources::{Owner, ROOT_NAMESPACE};
-use serde_json::{Value, json};
+use config::Pruner;
+use resources::ROOT_NAMESPACE;
 
 use super::{
-    CREATED_BY, failed, is_namespaced,
+    failed,
     labels::{self, Label},
 };
 use crate::failure::Failure;
-
-/// Kinds that other commands create. They are pruned only by files that manage the kind themselves.
-const MADE_BY_COMMANDS: [&str; 3] = ["HostGrant", "EditorGrant", "ClusterPeer"];
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PruneArgs {
@@ -52,56 +43,21 @@ impl PruneArgs {
         if !self.all && self.selector.is_empty() {
             return Err(Failure::bad_args("--prune needs --selector, or --all to prune resources with any labels"));
         }
-        let declared = config::declared_resources(sources.to_vec(), namespace);
-        let kept: BTreeSet<_> = declared.iter().map(name).collect();
+        let pruner = Pruner::new(sources.to_vec(), namespace, &self.selector, self.all);
         let mut documents = Vec::new();
-        // Other cluster-scoped resources have other owners.
-        let namespaced = declared.iter().filter(|resource| is_namespaced(resource));
-        for namespace in namespaced.map(|resource| &resource.namespace).collect::<BTreeSet<_>>() {
-            let request = GetRequest { namespace: namespace.clone(), ..GetRequest::default() };
+        for namespace in pruner.namespaces() {
+            let request = GetRequest { namespace: namespace.to_owned(), ..GetRequest::default() };
             let stored = client.mesh_get(request).await.map_err(failed)?.resources;
-            let stale =
-                stored.iter().filter(|resource| resource.namespace == *namespace && !kept.contains(&name(resource)));
-            let stale = stale.filter(|resource| {
-                !MADE_BY_COMMANDS.contains(&&*resource.kind) || declared.iter().any(|other| other.kind == resource.kind)
-            });
-            for resource in stale {
-                if self.all && is_default_policy(resource) {
-                    writeln!(
-                        io::stderr(),
-                        "Warning: --all keeps PeerAuthentication {ROOT_NAMESPACE}/default, which sets mTLS for the whole mesh: add \
-                         it to the files, or run 'meshstore mesh delete peerauthentication default -n {ROOT_NAMESPACE}'"
-                    )?;
-                } else {
-                    documents.extend(self.deletion(resource));
-                }
+            let deletions = pruner.deletions(namespace, &stored);
+            if deletions.keeps_default_policy {
+                writeln!(
+                    io::stderr(),
+                    "Warning: --all keeps PeerAuthentication {ROOT_NAMESPACE}/default, which sets mTLS for the whole mesh: add \
+                     it to the files, or run 'meshstore mesh delete peerauthentication default -n {ROOT_NAMESPACE}'"
+                )?;
             }
+            documents.extend(deletions.documents);
         }
         Ok(Some(Source { name: "--prune".to_owned(), text: documents.join("\n---\n") }))
     }
-
-    /// The document that deletes a resource, if the flags select it.
-    fn deletion(&self, resource: &Resource) -> Option<String> {
-        let Resource { kind, namespace, name, json, mod_revision, .. } = resource;
-        let stored: Value = serde_json::from_str(json).ok()?;
-        let has_labels = labels::selects(&self.selector, resource);
-        // No file has what workloads register, what a controller syncs, or what a command has created.
-        let is_applied = stored["status"]["owner"] == Owner::User.to_string()
-            && stored["metadata"]["annotations"][CREATED_BY].is_null();
-        let is_selected = has_labels && is_applied;
-        let metadata = json!({"name": name, "namespace": namespace, "resourceVersion": mod_revision.to_string()});
-        let document =
-            json!({"$patch": "delete", "apiVersion": stored.get("apiVersion")?, "kind": kind, "metadata": metadata});
-        is_selected.then(|| document.to_string())
-    }
-}
-
-/// Whether it is the policy that a new mesh has. Files from another mesh lack it, and plaintext would be accepted
-/// without it.
-fn is_default_policy(resource: &Resource) -> bool {
-    resource.kind == "PeerAuthentication" && resource.namespace == ROOT_NAMESPACE && resource.name == "default"
-}
-
-fn name(resource: &Resource) -> [&str; 4] {
-    [&resource.group, &resource.kind, &resource.namespace, &resource.name]
 }

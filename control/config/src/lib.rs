@@ -9,7 +9,7 @@
 //! - The cost of each step is proportional to the change, not to the mesh.
 //!
 //! From the bottom up: `mesh` indexes the resources, `compile` turns them into xDS, `validate` checks a change, and
-//! `describe`, `analyze` and `lookup` serve the queries of the dashboard and the command line.
+//! `describe`, `analyze`, `lookup` and `prune` serve the queries of the dashboard and the command line.
 
 mod analyze;
 mod compile;
@@ -19,6 +19,8 @@ pub mod fuzzing;
 mod lookup;
 mod mesh;
 mod proxy;
+mod prune;
+mod selection;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod validate;
@@ -45,6 +47,8 @@ pub use mesh::{
     registration_entries_for, telemetry::TelemetrySettings,
 };
 pub use proxy::{NodeType, Pod, Proxy};
+pub use prune::{Deletions, Pruner};
+pub use selection::{has_labels, is_namespaced};
 pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};
 pub use wire::{diagnostic, resource_diff, resource_name, sources, warnings};
 
