@@ -8,13 +8,11 @@ mod auto_compaction;
 mod client_tls;
 mod config_file;
 mod feature_gates;
-mod first_start;
 mod initial_cluster;
 mod kubernetes_flags;
 mod member_flags;
 mod peers;
 mod ports;
-mod stateful_set;
 mod traces;
 mod unsupported_flags;
 
@@ -26,7 +24,9 @@ use std::{
 };
 
 use ::server::bootstrap::{MtlsMode, warn_of_unused_mtls_flag};
-use ::server::{self as running, ClientPortCertificate, ListenerKind, ServerLimits, Settings};
+use ::server::{
+    self as running, ClientPortCertificate, ListenerKind, ServerLimits, Settings, first_start, stateful_set,
+};
 use auth::AuthFlags;
 use feature_gates::FeatureGateFlags;
 use initial_cluster::InitialClusterFlags;
@@ -44,7 +44,7 @@ use tracing::warn;
 
 use super::{
     addresses::SavedAddresses, empty_values, failure::Failure, file_flags::FileFlags, limits::change_limits,
-    logging::Logging, signals,
+    logging::Logging, mesh::CREDENTIALS, signals,
 };
 
 /// Runs a server: a member of the etcd store, and the control plane of the mesh
@@ -152,7 +152,8 @@ impl Args {
         let mtls = args.mtls;
         let settings = args.resolve()?;
         let pod = settings.kubernetes.as_ref().and_then(|kubernetes| kubernetes.pod.clone());
-        let is_created = is_default && pod.is_none() && first_start::create_mesh(&settings, mtls).await?;
+        let is_created =
+            is_default && pod.is_none() && first_start::create_mesh(&settings, mtls, Path::new(CREDENTIALS)).await?;
         // The manifest of a pod has the flag at each start.
         if mtls.is_some() && !is_created && settings.kubernetes.is_none() {
             warn_of_unused_mtls_flag();

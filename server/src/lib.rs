@@ -18,9 +18,11 @@ mod client_port_certificate;
 mod control_plane_port;
 mod dashboard;
 mod dispatch;
+pub mod first_start;
 mod kubernetes_cluster;
 mod lagging_proxies;
 mod raft_thread;
+pub mod stateful_set;
 
 use std::{
     collections::BTreeSet,

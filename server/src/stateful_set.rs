@@ -11,14 +11,17 @@ use anyhow::{Context, anyhow, bail};
 use client::{Client, membership::JoinRequest};
 use kubernetes::{ApiClient, CONTROL_PLANE_PORT, published_trust_bundle, server_host, server_name};
 use member::{member_ca_keys, workload_ca_keys};
-use server::LocalPod;
-use server::bootstrap::{self, MtlsMode};
 use tasks::Backoff;
 use tls::{Credentials, ExpectedPeer, TrustBundle};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use types::SpiffeId;
+
+use crate::{
+    LocalPod,
+    bootstrap::{self, MtlsMode},
+};
 
 /// After this long the server exits, so that the pod's status shows the reason.
 const JOIN_TIMEOUT: Duration = Duration::from_mins(1);
@@ -49,7 +52,7 @@ impl Volume {
 }
 
 /// Returns once the data directory has a member of the mesh, or `stop` is cancelled.
-pub(super) async fn become_member(
+pub async fn become_member(
     member: &member::Config,
     pod: &LocalPod,
     mtls: Option<MtlsMode>,

@@ -3,26 +3,24 @@
 //! - Every other server stays as it is: one with data, one that clients reach at another address, or one of a cluster.
 //! - Without a mesh, the server is only a store. It logs the reason.
 
-use std::{
-    fs, io,
-    net::TcpListener,
-    path::{Path, PathBuf},
-};
+use std::{fs, io, net::TcpListener, path::Path};
 
 use member::InitialCluster;
-use server::Settings;
-use server::bootstrap::{self, MtlsMode};
 use tracing::info;
 
-use crate::{failure::Failure, mesh::CREDENTIALS};
+use crate::{
+    Settings,
+    bootstrap::{self, MtlsMode},
+};
 
 /// Creates a mesh in a new data directory, unless `skip_reason` finds a reason not to. Returns whether it did.
-pub(super) async fn create_mesh(settings: &Settings, mtls: Option<MtlsMode>) -> Result<bool, Failure> {
+///
+/// `credentials`: the directory for the administrator's credentials, relative to the working directory.
+pub async fn create_mesh(settings: &Settings, mtls: Option<MtlsMode>, credentials: &Path) -> anyhow::Result<bool> {
     if !is_new(&settings.member.data_dir) || !is_standalone(&settings.member) {
         return Ok(false);
     }
-    let credentials = PathBuf::from(CREDENTIALS);
-    if let Some(reason) = skip_reason(settings, &credentials) {
+    if let Some(reason) = skip_reason(settings, credentials) {
         info!("this server is a store without a mesh: {reason}. 'meshstore cluster bootstrap' creates a mesh");
         return Ok(false);
     }
@@ -30,12 +28,12 @@ pub(super) async fn create_mesh(settings: &Settings, mtls: Option<MtlsMode>) -> 
         member: settings.member.clone(),
         trust_domain: None,
         mtls,
-        credentials_dir: credentials,
+        credentials_dir: credentials.to_owned(),
         join: Vec::new(),
         new_members: Vec::new(),
     };
     let trust_domain = bootstrap::run(&mesh).await?.trust_domain;
-    info!(%trust_domain, "created a mesh, with the administrator's credentials in ./{CREDENTIALS}");
+    info!(%trust_domain, "created a mesh, with the administrator's credentials in ./{}", credentials.display());
     Ok(true)
 }
 
