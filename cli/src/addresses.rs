@@ -13,8 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     failure::{Failure, unreadable, unwritable},
-    mesh::default_mesh_address,
-    server_flag::CLIENT_PORT,
+    server_flag::{CLIENT_PORT, default_mesh_address},
 };
 
 /// The file in the data directory.

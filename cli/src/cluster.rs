@@ -5,6 +5,7 @@
 //! - Commands that add members, or create tokens or credentials, connect to the control plane port, with the administrator's certificate.
 
 mod add;
+pub(crate) mod bootstrap;
 pub(crate) mod credential;
 mod join;
 mod members;
@@ -15,7 +16,7 @@ pub(crate) use add::JoinCommand;
 use client::{Client, MemberInfo};
 use proto::upgrade::ProbeResponse;
 
-use super::{bootstrap, connection::ConnectionFlags, etcd::Context, failure::Failure, token};
+use super::{connection::ConnectionFlags, etcd::Context, failure::Failure, token};
 use std::{
     io::{self, Write},
     time::Instant,

@@ -23,9 +23,9 @@ pub(crate) use self::{
     discovery::reachable_addresses,
 };
 use super::{
+    credentials::{CREDENTIALS, read_credentials},
     document::Output,
     failure::Failure,
-    mesh::{CREDENTIALS, read_credentials},
     output::table::columns,
 };
 

@@ -30,14 +30,14 @@ pub(crate) use status::{document as status_document, proxy_name};
 
 use self::{kubeconfig::KubernetesMesh, labels::Label, outcome::ChangeResult, wait::WaitFlags};
 use super::{
-    cluster::credential,
     context::{self, ConfigFile, MeshContext},
+    credentials::{self, CREDENTIALS, control_plane_port_config, read_credentials},
     document::Output,
     failure::Failure,
-    server_flag::{self, ServerFlag, of_variable},
+    server_flag::{self, ServerFlag, default_mesh_address, of_variable},
 };
 use client::{
-    Client, ClientError, Code, Config,
+    Client, ClientError, Code,
     mesh::{
         ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, Diagnostic, GetRequest, GetResponse, Resource,
         ResourceName, Source,
@@ -49,16 +49,14 @@ use proxy::ServerAddress;
 use std::{
     io::{self, Write},
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
-use tls::{Credentials, ExpectedPeer};
+use tls::Credentials;
 use tokio::sync::OnceCell;
-use types::{Revision, SpiffeId, TrustDomain};
+use types::{Revision, TrustDomain};
 
-/// The directory that 'meshstore cluster bootstrap' writes by default.
-pub(super) const CREDENTIALS: &str = "credentials";
 /// Deprecated alias of `MESHSTORE_SERVER`.
 const DEPRECATED_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
 /// A port-forward first connects to the API server, and that to the kubelet.
@@ -101,11 +99,6 @@ pub(crate) struct AdminFlags {
     /// Added to the default request timeout.
     #[arg(skip)]
     extra_time: Duration,
-}
-
-/// The default address of the control plane port.
-pub(crate) fn default_mesh_address() -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], 15012))
 }
 
 impl AdminFlags {
@@ -283,9 +276,9 @@ impl AdminFlags {
         }
         let directory = self.directory()?;
         let credentials = read_credentials(&directory)?;
-        credential::check_expiry(&credentials, &directory)?;
+        credentials::check_expiry(&credentials, &directory)?;
         let client = self.client_with(&credentials)?;
-        let is_renewed = credential::renew_if_due(&client, &credentials, &directory).await;
+        let is_renewed = credentials::renew_if_due(&client, &credentials, &directory).await;
         if is_renewed { self.client_with(&read_credentials(&directory)?) } else { Ok(client) }
     }
 
@@ -295,7 +288,7 @@ impl AdminFlags {
         if let Some(mesh) = self.kubernetes() {
             Box::pin(mesh.issue()).await?;
         } else {
-            credential::renew(client, &directory).await?;
+            credentials::renew(client, &directory).await?;
         }
         self.client_with(&read_credentials(&directory)?)
     }
@@ -350,22 +343,6 @@ impl AdminFlags {
 
 fn no_credentials() -> Failure {
     Failure::bad_args("this command needs the administrator's certificate").hint(CREDENTIALS_HINT)
-}
-
-/// The configuration of a client that verifies the servers' SPIFFE ID, with the default endpoints.
-pub(crate) fn control_plane_port_config(credentials: &Credentials) -> Config {
-    let server = SpiffeId::server(credentials.trust_domain());
-    Config {
-        tls: Some(tls::client_config(credentials, ExpectedPeer::OneOf(vec![server]), tls::H2)),
-        ..Config::default()
-    }
-}
-
-/// Reads a user's certificate, key and roots.
-pub(crate) fn read_credentials(directory: &Path) -> Result<Credentials, Failure> {
-    let file = |name| directory.join(name);
-    let credentials = Credentials::from_files(&file("admin.crt"), &file("admin.key"), &file("ca.crt"));
-    credentials.map_err(|error| Failure::bad_args(format!("--credentials: {error}")))
 }
 
 /// Applies, prints and deletes mesh configuration, and shows proxies and traffic

@@ -43,8 +43,8 @@ use traces::TraceFlags;
 use tracing::warn;
 
 use super::{
-    addresses::SavedAddresses, empty_values, failure::Failure, file_flags::FileFlags, limits::change_limits,
-    logging::Logging, mesh::CREDENTIALS, signals,
+    addresses::SavedAddresses, credentials::CREDENTIALS, empty_values, failure::Failure, file_flags::FileFlags,
+    limits::change_limits, logging::Logging, signals,
 };
 
 /// Runs a server: a member of the etcd store, and the control plane of the mesh

@@ -2,14 +2,21 @@
 //!
 //! - A host without a port means the port that the command needs: the control plane port, or the client port of the store.
 
+use std::net::SocketAddr;
+
 use proxy::ServerAddress;
 
-use super::{failure::Failure, mesh::default_mesh_address};
+use super::failure::Failure;
 
 /// The flag's environment variable. A port in it is a control plane port, except 2379 or that of a URL.
 pub(crate) const VARIABLE: &str = "MESHSTORE_SERVER";
 /// etcd's default port for clients.
 pub(super) const CLIENT_PORT: u16 = 2379;
+
+/// The default address of the control plane port.
+pub(crate) fn default_mesh_address() -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 15012))
+}
 
 /// `--server` of a command that connects to a control plane port.
 #[derive(Clone, Debug, Default, clap::Args)]

@@ -21,8 +21,7 @@ use types::{Namespace, ServiceAccount};
 use super::{
     addresses::{Host, PEER_PORT},
     failure::{Failure, unwritable},
-    mesh::default_mesh_address,
-    server_flag::CLIENT_PORT,
+    server_flag::{CLIENT_PORT, default_mesh_address},
 };
 
 /// The unit's data directory.

@@ -14,8 +14,10 @@ use server::bootstrap::Settings;
 use super::{PassphraseFlag, file};
 use crate::{
     addresses::Host,
-    bootstrap::{FirstMember, first_member_config, next_members},
-    cluster::member_name,
+    cluster::{
+        bootstrap::{FirstMember, first_member_config, next_members},
+        member_name,
+    },
     etcd::snapshot::snapshot_failure,
     failure::{Failure, unwritable},
 };

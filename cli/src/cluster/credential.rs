@@ -1,33 +1,29 @@
-//! `cluster credential create`, and the renewal of the administrator's certificate.
+//! `cluster credential create`.
 //!
 //! - Private keys are generated here and never sent.
-//! - Any command with the administrator's certificate renews it after half of its lifetime. The key stays, so that a single
-//!   file changes.
 
 use std::{
     fs,
     io::{self, Write},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use ca::Time;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use client::{Client, ClientError, mesh::GetRequest};
-use rcgen::{CertificateParams, KeyPair};
+use rcgen::KeyPair;
 use tls::{Credentials, Svid};
 use types::UserRole;
 
 use crate::{
     context::{ContextExport, reachable_addresses},
+    credentials::{csr, split, unusable_key, write_credentials},
     duration,
     failure::{Failure, unwritable},
     mesh::{AdminFlags, apply_one, print_warnings},
 };
-
-/// From this long before the certificate expires, a failed renewal is reported.
-const EXPIRY_WARNING: Duration = Duration::from_hours(30 * 24);
 
 /// Creates the credentials of viewers, editors and administrators
 #[derive(Debug, clap::Subcommand)]
@@ -195,17 +191,6 @@ async fn export_addresses(admin: &AdminFlags, client: &Client) -> Result<(Vec<St
     Ok((if servers.is_empty() { named } else { servers }, endpoints))
 }
 
-/// Writes a user's certificate, key and roots into a directory. Returns their paths.
-pub(crate) fn write_credentials(directory: &Path, key: &KeyPair, chain: &[String]) -> Result<[PathBuf; 3], Failure> {
-    let [certificate, key_file, roots] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
-    let (chain_pem, root) = split(chain)?;
-    let written = |path: &PathBuf, result: io::Result<()>| result.map_err(|error| unwritable(path, &error));
-    written(&key_file, tls::write_private(&key_file, key.serialize_pem().as_bytes()))?;
-    written(&certificate, tls::write_private(&certificate, chain_pem.as_bytes()))?;
-    written(&roots, tls::write_public(&roots, root.as_bytes()))?;
-    Ok([certificate, key_file, roots])
-}
-
 /// The namespaces that have an `EditorGrant` for this name. Every credential of an editor with the name gets them.
 pub(crate) async fn granted_namespaces(client: &Client, editor: &str) -> Result<Vec<String>, ClientError> {
     let request = GetRequest { kind: "editorgrant".to_owned(), name: editor.to_owned(), ..GetRequest::default() };
@@ -217,75 +202,4 @@ fn recovery(data_dir: &Path) -> Result<Credentials, Failure> {
     let issued = ca::recovery_credential(&member::workload_ca_keys(data_dir), Time::now());
     let (roots, svid) = issued.map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))?;
     Credentials::new(roots, Some(svid)).map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))
-}
-
-/// Rejects an expired certificate, with which no server accepts a connection.
-pub(crate) fn check_expiry(credentials: &Credentials, directory: &Path) -> Result<(), Failure> {
-    let expires_at = credentials.svid().map(|svid| svid.validity().not_after);
-    let Some(expires_at) = expires_at.filter(|expires_at| *expires_at <= SystemTime::now()) else { return Ok(()) };
-    let file = directory.join("admin.crt");
-    let expires_at = types::rfc3339(expires_at);
-    let failure =
-        Failure::bad_args(format!("the administrator's certificate in {} expired at {expires_at}", file.display()));
-    Err(failure.hint(
-        "create another on the host of a running member: meshstore cluster credential create NAME --data-dir DIR",
-    ))
-}
-
-/// Renews the certificate in `directory` after half of its lifetime, and returns whether it did. A failure is reported only if the
-/// certificate expires soon.
-pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, directory: &Path) -> bool {
-    let Some(svid) = credentials.svid() else { return false };
-    let now = SystemTime::now();
-    let expires_at = svid.validity().not_after;
-    if now < svid.validity().half_life() || now >= expires_at {
-        return false;
-    }
-    match renew(client, directory).await {
-        Ok(()) => true,
-        Err(failure) => {
-            if expires_at.duration_since(now).is_ok_and(|left| left < EXPIRY_WARNING) {
-                let expires_at = types::rfc3339(expires_at);
-                // Standard error may be closed.
-                drop(writeln!(
-                    io::stderr(),
-                    "The administrator's certificate expires at {expires_at}. Renewing it failed: {}",
-                    failure.text
-                ));
-            }
-            false
-        }
-    }
-}
-
-/// Rotates the certificate in `directory`, and the roots. The key is kept.
-pub(crate) async fn renew(client: &Client, directory: &Path) -> Result<(), Failure> {
-    let [certificate, key_file, roots_file] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
-    let key = fs::read_to_string(&key_file)?;
-    let pair = KeyPair::from_pem(&key).map_err(unusable_key)?;
-    let chain = client.renew_credential(&csr(&pair)?).await?;
-    let (chain_pem, roots) = split(&chain)?;
-    Svid::from_pem(chain_pem.as_bytes(), key.as_bytes()).map_err(Failure::bad_args)?;
-    // The roots first: they include the earlier ones.
-    tls::write_public(&roots_file, roots.as_bytes()).map_err(|error| unwritable(&roots_file, &error))?;
-    tls::write_private(&certificate, chain_pem.as_bytes()).map_err(|error| unwritable(&certificate, &error))
-}
-
-/// A CSR without SANs, PEM.
-pub(crate) fn csr(key: &KeyPair) -> Result<String, Failure> {
-    let request = CertificateParams::default().serialize_request(key).and_then(|request| request.pem());
-    request.map_err(unusable_key)
-}
-
-/// Splits a chain into the PEM that is presented to peers, and the root.
-pub(crate) fn split(chain: &[String]) -> Result<(String, &str), Failure> {
-    match chain {
-        [presented @ .., root] if !presented.is_empty() => Ok((presented.concat(), root)),
-        _ => Err(Failure::error("the server sent no certificate")),
-    }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-pub(crate) fn unusable_key(error: rcgen::Error) -> Failure {
-    Failure::error(format!("cannot use the private key: {error}"))
 }

@@ -16,8 +16,8 @@ use tls::{Credentials, Svid, TrustBundle};
 
 use crate::{
     addresses::Host,
+    credentials::read_credentials,
     failure::{Failure, unreadable, unwritable},
-    mesh::read_credentials,
 };
 
 /// The contents of the file.

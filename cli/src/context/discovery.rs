@@ -8,8 +8,7 @@ use tokio::time::timeout;
 use super::{ConfigFile, MeshContext};
 use crate::{
     addresses::{Host, is_loopback},
-    cluster::credential::renew_if_due,
-    mesh::{control_plane_port_config, read_credentials},
+    credentials::{control_plane_port_config, read_credentials, renew_if_due},
 };
 
 /// How long a command waits for the list. A member that has restarted without a quorum does not serve its control plane port.

@@ -17,7 +17,7 @@ use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount};
 use zeroize::Zeroizing;
 
 use crate::{
-    cluster::credential::{csr, split, unusable_key},
+    credentials::{csr, split, unusable_key},
     duration, expiry,
     failure::{Failure, unwritable},
     identity::{show, text},

@@ -16,9 +16,8 @@ use std::{
 use kubernetes::{CONTROL_PLANE_PORT, ServerPod, ServerPodError};
 use rcgen::KeyPair;
 
-use super::read_credentials;
 use crate::{
-    cluster::credential::{csr, unusable_key, write_credentials},
+    credentials::{csr, read_credentials, unusable_key, write_credentials},
     failure::{Failure, unwritable},
 };
 

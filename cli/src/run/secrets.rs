@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use run::{HiddenPathError, SecretLocations};
 
 use super::Args;
-use crate::{context::ConfigFile, failure::Failure, mesh::CREDENTIALS, server_unit};
+use crate::{context::ConfigFile, credentials::CREDENTIALS, failure::Failure, server_unit};
 
 impl Args {
     /// The absolute paths to hide from the application.

@@ -9,7 +9,7 @@ use clap::builder::BoolishValueParser;
 use server::{KubernetesSettings, LocalPod};
 
 use super::variable;
-use crate::{failure::Failure, mesh::CREDENTIALS};
+use crate::{credentials::CREDENTIALS, failure::Failure};
 
 /// Flags that make a server the control plane of a Kubernetes cluster.
 #[derive(Debug, Default, clap::Args)]

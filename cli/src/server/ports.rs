@@ -15,7 +15,7 @@ use crate::{
     addresses::{SavedAddresses, is_loopback},
     duration,
     failure::Failure,
-    mesh::default_mesh_address,
+    server_flag::default_mesh_address,
 };
 
 /// The default client port.

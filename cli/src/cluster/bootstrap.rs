@@ -1,13 +1,14 @@
 //! `cluster bootstrap`: creates a cluster and its mesh.
 
-use super::{
+use super::{JoinCommand, member_name};
+use crate::{
     addresses::{Host, SavedAddresses},
-    cluster,
     context::{self, ConfigFile, ContextExport},
+    credentials::CREDENTIALS,
     failure::Failure,
     logging::Logging,
-    mesh::{CREDENTIALS, default_mesh_address},
     server::MemberFlags,
+    server_flag::default_mesh_address,
     server_unit, token,
 };
 use server::bootstrap::{self, BootstrapOutput, MtlsMode, Settings};
@@ -54,7 +55,7 @@ pub(crate) struct Args {
     join: Vec<(Namespace, ServiceAccount, usize)>,
     /// Make a join token for a member of this name, valid for a day; may be repeated [default: member-2 if the peer URL is
     /// https, and with --advertise also member-3]
-    #[arg(long = "member-token", alias = "invite", value_name = "NAME", value_parser = super::cluster::member_name)]
+    #[arg(long = "member-token", alias = "invite", value_name = "NAME", value_parser = member_name)]
     new_members: Vec<String>,
     /// Address of this member's control plane port, for new members [default: the host of the peer URL, port 15012]
     #[arg(long, value_name = "HOST:PORT")]
@@ -142,19 +143,19 @@ impl Args {
 }
 
 /// The first member of a cluster that other hosts reach: a new one, or one that is restored from a backup.
-pub(super) struct FirstMember {
-    pub(super) host: Host,
+pub(crate) struct FirstMember {
+    pub(crate) host: Host,
     /// `--start`.
-    pub(super) start: bool,
+    pub(crate) start: bool,
     /// Whether the credentials become a context, instead of files in [`Settings::credentials_dir`].
-    pub(super) has_context: bool,
+    pub(crate) has_context: bool,
     /// The name of that context.
-    pub(super) context: Option<String>,
+    pub(crate) context: Option<String>,
 }
 
 impl FirstMember {
     /// Checks what it can, before the data directory is written.
-    pub(super) async fn prepare(&self) -> Result<(), Failure> {
+    pub(crate) async fn prepare(&self) -> Result<(), Failure> {
         self.host.check()?;
         self.context.as_deref().map_or(Ok(()), context::check_name)?;
         if self.start {
@@ -167,7 +168,7 @@ impl FirstMember {
     }
 
     /// Bootstraps the data directory, saves addresses and credentials, starts the member, and prints the join commands.
-    pub(super) async fn create(self, mut settings: Settings) -> Result<(), Failure> {
+    pub(crate) async fn create(self, mut settings: Settings) -> Result<(), Failure> {
         let config = ConfigFile::find();
         let staging = self.has_context.then(|| tempfile::tempdir_in(config.credentials_root())).transpose()?;
         if let Some(staging) = &staging {
@@ -202,7 +203,7 @@ impl FirstMember {
 }
 
 /// Gives `member` the addresses of `host`, and its name: the given one, else the one that it has, else the host name.
-pub(super) fn first_member_config(
+pub(crate) fn first_member_config(
     member: member::Config,
     name: Option<String>,
     host: &Host,
@@ -211,7 +212,7 @@ pub(super) fn first_member_config(
     let data_dir = if start { server_unit::DATA_DIR.into() } else { member.data_dir };
     let name = name
         .or_else(|| Some(member::last_boot(&data_dir).ok()??.name))
-        .or_else(|| cluster::member_name(nix::unistd::gethostname().ok()?.to_str()?).ok())
+        .or_else(|| member_name(nix::unistd::gethostname().ok()?.to_str()?).ok())
         .ok_or_else(|| Failure::bad_args("the host name is not a valid member name").hint("give --name"))?;
     Ok(member::Config {
         name,
@@ -223,7 +224,7 @@ pub(super) fn first_member_config(
 }
 
 /// Names for the two members that make a cluster of three.
-pub(super) fn next_members(first: &str) -> Vec<String> {
+pub(crate) fn next_members(first: &str) -> Vec<String> {
     (2..=4).map(|number| format!("member-{number}")).filter(|name| name != first).take(2).collect()
 }
 
@@ -233,7 +234,7 @@ fn print_join_commands(done: &BootstrapOutput, endpoint: &str, start: bool) -> R
         writeln!(
             io::stdout(),
             "{}",
-            cluster::JoinCommand { endpoint, name, token: token.expose_secret(), ca_cert_hash, start }
+            JoinCommand { endpoint, name, token: token.expose_secret(), ca_cert_hash, start }
         )?;
     }
     Ok(())
