@@ -1,4 +1,4 @@
-//! Generates `docs/reference/commands.md` from the help texts. `UPDATE_DOCS=1 cargo test --bin meshstore` writes it.
+//! Generates `docs/reference/commands.md` from the help texts. `UPDATE_DOCS=1 cargo test -p meshstore-cli` writes it.
 
 use std::{fs, path::Path};
 
@@ -14,12 +14,12 @@ const SHARED: [(&str, &str); 3] = [
 /// Compares a generated page with the file, or with `UPDATE_DOCS` writes it.
 pub(super) fn assert_is_current(page: &str, generated: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference").join(page);
-    let generated = format!("<!-- Generated. To update: UPDATE_DOCS=1 cargo test --bin meshstore -->\n{generated}");
+    let generated = format!("<!-- Generated. To update: UPDATE_DOCS=1 cargo test -p meshstore-cli -->\n{generated}");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         fs::write(&path, &generated).expect("writable");
     }
     let written = fs::read_to_string(&path).unwrap_or_default();
-    assert!(written == generated, "{} is stale: run UPDATE_DOCS=1 cargo test --bin meshstore", path.display());
+    assert!(written == generated, "{} is stale: run UPDATE_DOCS=1 cargo test -p meshstore-cli", path.display());
 }
 
 fn section(command: &Command, path: &str) -> String {
