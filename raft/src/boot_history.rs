@@ -8,7 +8,6 @@
 //!   reaching a peer.
 //! - A member never loses committed entries. If a copy was made while the member ran, its log ends before an entry that
 //!   other members know the member has.
-//! - Release 0.1 does not send all of this. Missing values are not compared.
 
 use std::fmt;
 
@@ -20,8 +19,7 @@ pub(crate) const BOOT_IDS_MAX: usize = 16;
 /// A member's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Disk {
-    /// A random number, chosen when the disk was first used. 0 for disks that were first used before this field
-    /// existed.
+    /// A random number other than 0, chosen when the disk was first used.
     pub(crate) incarnation: u64,
     /// How many times the member was started on it.
     pub(crate) boot_count: u64,
@@ -31,17 +29,17 @@ pub(crate) struct Disk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BootHistory {
     pub(crate) disk: Disk,
-    /// The last boot IDs, the current one first. 0 for an unknown one.
+    /// The last boot IDs, the current one first. Never empty.
     pub(crate) boot_ids: Vec<u64>,
     /// Its last log ID at the last boot.
-    pub(crate) log_end: Option<LogId>,
+    pub(crate) log_end: LogId,
 }
 
 /// What peers have recorded of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LastSeen {
     pub(crate) disk: Disk,
-    /// Boot ID of the boot that `disk` counts. 0 if unknown.
+    /// Boot ID of the boot that `disk` counts.
     pub(crate) boot_id: u64,
     pub(crate) acknowledged: Option<AcknowledgedEntry>,
 }
@@ -92,15 +90,15 @@ impl fmt::Display for Mismatch {
 }
 
 impl BootHistory {
-    /// The current boot ID. 0 if unknown.
+    /// The current boot ID.
     pub(crate) fn boot_id(&self) -> u64 {
-        self.boot_id_of(self.disk.boot_count)
+        *self.boot_ids.first().expect("a boot history has the current boot")
     }
 
-    /// Boot ID of the current or an earlier boot. 0 if unknown.
-    fn boot_id_of(&self, boot_count: u64) -> u64 {
-        let ago = self.disk.boot_count.checked_sub(boot_count).and_then(|ago| usize::try_from(ago).ok());
-        ago.and_then(|ago| self.boot_ids.get(ago)).copied().unwrap_or(0)
+    /// Boot ID of the current or an earlier boot, if that is one of the last [`BOOT_IDS_MAX`].
+    fn boot_id_of(&self, boot_count: u64) -> Option<u64> {
+        let ago = self.disk.boot_count.checked_sub(boot_count)?;
+        self.boot_ids.get(usize::try_from(ago).ok()?).copied()
     }
 
     /// Compares this with what was recorded of the member.
@@ -113,22 +111,16 @@ impl BootHistory {
         if before > now {
             return Some(Mismatch::BootCount { now, before });
         }
-        let boot_id = self.boot_id_of(before);
-        if boot_id != 0 && known.boot_id != 0 && boot_id != known.boot_id {
+        if self.boot_id_of(before).is_some_and(|boot_id| boot_id != known.boot_id) {
             return Some(Mismatch::BootId { boot_count: before });
         }
-        match (self.log_end, known.acknowledged) {
-            (Some(log_end), Some(acknowledged)) if acknowledged.boot_count < now && acknowledged.log_id > log_end => {
-                Some(Mismatch::Log { log_end, acknowledged: acknowledged.log_id })
-            }
-            _ => None,
-        }
+        let lost = known.acknowledged.filter(|entry| entry.boot_count < now && entry.log_id > self.log_end)?;
+        Some(Mismatch::Log { log_end: self.log_end, acknowledged: lost.log_id })
     }
 
     /// Whether `known` is up to date.
     pub(crate) fn is_recorded_in(&self, known: &LastSeen) -> bool {
-        let boot_id = self.boot_id();
-        self.disk == known.disk && (boot_id == 0 || boot_id == known.boot_id)
+        self.disk == known.disk && self.boot_id() == known.boot_id
     }
 
     /// What other members should record.
@@ -157,7 +149,7 @@ mod tests {
         BootHistory {
             disk: Disk { incarnation: 7, boot_count },
             boot_ids: boot_ids.to_vec(),
-            log_end: Some(log_id(1, log_end)),
+            log_end: log_id(1, log_end),
         }
     }
 
@@ -184,14 +176,6 @@ mod tests {
             ("one boot ago, started again", now.clone(), seen(5, 99, None), boot_id(5)),
             ("a copy of a running member", now.clone(), seen(5, 55, Some((5, 101))), log(100, 101)),
             ("the same, known already", now.clone(), seen(6, 66, Some((5, 101))), log(100, 101)),
-            ("none was reported", now.clone(), seen(6, 0, None), None),
-            (
-                "none is reported",
-                BootHistory { boot_ids: vec![], log_end: None, ..now.clone() },
-                seen(6, 66, Some((5, 900))),
-                None,
-            ),
-            ("one is not known", history(6, &[66, 0], 100), seen(5, 55, None), None),
         ];
         for (what, history, known, expected) in cases {
             assert_eq!(history.mismatch(&known), expected, "{what}");

@@ -4,8 +4,7 @@
 //!       depend on the version of any library.
 //!
 //! - A record is a format version byte, its fields, and a CRC-32 of both. Integers are big-endian.
-//! - All older formats can be decoded. A newer format is distinguished from corruption by its valid checksum. Format 1 had no
-//!   member names and URLs, no removed members and no incarnation.
+//! - A newer format is distinguished from corruption by its valid checksum.
 //! - Any bytes decode to a value that round-trips, or to an error. Decoding never panics, and never
 //!   allocates more than the length of the bytes justifies.
 
@@ -24,8 +23,7 @@ use crate::{
     types::{COUNT_MAX, Entry, LogId, Membership, Proposal, ProposalId, StoredMembership, Vote, log_id},
 };
 
-/// The format that is written, since release 0.1. A new format must be readable by one release before the next release
-/// writes it.
+/// The format that is written. A new format must be readable by one release before the next release writes it.
 pub(crate) const FORMAT: u8 = 2;
 const CRC_BYTES: usize = size_of::<u32>();
 
@@ -71,11 +69,10 @@ pub(crate) struct Identity {
     pub(crate) disk: Disk,
 }
 
-/// A member's last boot IDs, the latest first. Stored separately from the identity, because release 0.1 cannot decode
-/// them.
+/// A member's last boot IDs, the latest first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BootIds {
-    /// The member's boot count when this was written. Release 0.1 increments it without updating this.
+    /// The member's boot count at the latest of these boots.
     pub(crate) boot_count: u64,
     pub(crate) boot_ids: Vec<u64>,
 }
@@ -182,7 +179,7 @@ pub(crate) fn decode_identity(bytes: Bytes) -> Result<Identity, DecodeError> {
         let cluster = fields.u64()?;
         let member = fields.u64()?;
         let boot_count = fields.bounded_count("boot count")?;
-        let incarnation = if fields.format > 1 { fields.u64()? } else { 0 };
+        let incarnation = fields.u64()?;
         Ok(Identity { cluster, member, disk: Disk { incarnation, boot_count } })
     })
 }
@@ -208,18 +205,6 @@ pub(crate) fn decode_boot_ids(bytes: Bytes) -> Result<BootIds, DecodeError> {
     })
 }
 
-pub(crate) fn encode_disk(disk: &Disk) -> Bytes {
-    with_checksum(32, |out| {
-        out.put_u64(disk.incarnation);
-        out.put_u64(disk.boot_count);
-    })
-}
-
-pub(crate) fn decode_disk(bytes: Bytes) -> Result<Disk, DecodeError> {
-    decode_record(bytes, |fields| Ok(Disk { incarnation: fields.u64()?, boot_count: fields.u64()? }))
-}
-
-/// What is known of a member. Repeats its disk, to detect that release 0.1 has stored a later boot since.
 pub(crate) fn encode_last_seen(known: &LastSeen) -> Bytes {
     with_checksum(64, |out| {
         out.put_u64(known.disk.incarnation);
@@ -258,7 +243,7 @@ pub(crate) fn decode_applied_state(bytes: Bytes) -> Result<AppliedState, DecodeE
         let applied = fields.optional_log_id()?;
         let changed_at = fields.optional_log_id()?;
         let membership = StoredMembership::new(changed_at, fields.membership()?);
-        let removed = if fields.format > 1 { fields.members()? } else { BTreeSet::new() };
+        let removed = fields.members()?;
         Ok(AppliedState { applied, member_set: MemberSet { membership, removed } })
     })
 }
@@ -286,10 +271,10 @@ fn decode_record<T>(
         return Err(DecodeError::Checksum);
     }
     let format = bytes.get_u8();
-    if !(1..=FORMAT).contains(&format) {
+    if format != FORMAT {
         return Err(DecodeError::Format(format));
     }
-    let mut fields = FieldReader { format, rest: bytes };
+    let mut fields = FieldReader { rest: bytes };
     let value = read(&mut fields)?;
     if fields.rest.is_empty() { Ok(value) } else { Err(DecodeError::TrailingBytes) }
 }
@@ -358,7 +343,6 @@ fn put_count(out: &mut BytesMut, count: usize) {
 
 /// Reads the remaining fields of a record.
 struct FieldReader {
-    format: u8,
     rest: Bytes,
 }
 
@@ -411,12 +395,8 @@ impl FieldReader {
 
     fn membership(&mut self) -> Result<Membership, DecodeError> {
         let configs = (0..self.count(size_of::<u32>())?).map(|_| self.members()).collect::<Result<Vec<_>, _>>()?;
-        let nodes = if self.format > 1 { self.nodes()? } else { self.ids()? };
+        let nodes = self.nodes()?;
         Membership::new(configs, nodes).map_err(|_| DecodeError::Value("voters"))
-    }
-
-    fn ids(&mut self) -> Result<BTreeMap<u64, Node>, DecodeError> {
-        Ok(self.members()?.into_iter().map(|member| (member, Node::default())).collect())
     }
 
     /// Members, ordered by id.

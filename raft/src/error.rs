@@ -69,10 +69,10 @@ pub enum RaftError {
         /// The cluster's version.
         version: Release,
     },
-    /// This release is more than one release ahead of the cluster.
+    /// The cluster is older than the release before this one, or than the first release.
     #[error(
-        "this is release {release}, and the cluster is at {version}: releases cannot be skipped; \
-         upgrade all members to {} first",
+        "this is release {release}, and the cluster is at {version}: releases cannot be skipped, \
+         and the oldest that this one upgrades from is {}",
         .release.previous()
     )]
     TooNew {

@@ -36,7 +36,6 @@ pub fn records(bytes: &[u8]) {
     assert_round_trips(&record, codec::decode_log_id, codec::encode_log_id);
     assert_round_trips(&record, codec::decode_identity, codec::encode_identity);
     assert_round_trips(&record, codec::decode_boot_ids, codec::encode_boot_ids);
-    assert_round_trips(&record, codec::decode_disk, codec::encode_disk);
     assert_round_trips(&record, codec::decode_last_seen, codec::encode_last_seen);
     assert_round_trips(&record, codec::decode_applied_state, codec::encode_applied_state);
 }
@@ -48,9 +47,7 @@ fn assert_round_trips<T: Debug + PartialEq>(
 ) {
     let Ok(value) = decode(record.clone()) else { return };
     let again = encode(&value);
-    if record[0] == codec::FORMAT {
-        assert_eq!(again, *record);
-    }
+    assert_eq!(again, *record);
     assert_eq!(decode(again), Ok(value));
 }
 
@@ -138,9 +135,8 @@ mod tests {
             (1, codec::encode_vote(&Vote::new_committed(2, 1))),
             (2, codec::encode_log_id(&log_id(2, 4))),
             (3, codec::encode_log_id(&log_id(1, 3))),
-            (4, codec::encode_disk(&disk)),
-            (6, codec::encode_last_seen(&LastSeen { disk, boot_id: 3, acknowledged: None })),
-            (7, codec::encode_boot_ids(&BootIds { boot_count: 1, boot_ids: vec![9] })),
+            (4, codec::encode_last_seen(&LastSeen { disk, boot_id: 3, acknowledged: None })),
+            (6, codec::encode_boot_ids(&BootIds { boot_count: 1, boot_ids: vec![9] })),
             (5, codec::encode_entry(&blank(4))),
             (5, codec::encode_entry(&blank(5))),
         ];

@@ -319,11 +319,8 @@ impl ClusterView<'_> {
     }
 
     fn check_update(&self, member: MemberId, node: &Node) -> Result<(), MembershipChangeError> {
-        let before = self.node(member).ok_or(MembershipChangeError::NotFound(member))?;
-        // An earlier release allowed duplicate names. Such members may still change their URLs.
-        if node.name != before.name {
-            self.check_name_is_free(member, &node.name)?;
-        }
+        self.node(member).ok_or(MembershipChangeError::NotFound(member))?;
+        self.check_name_is_free(member, &node.name)?;
         node.invalid_reason().map_or(Ok(()), |reason| Err(MembershipChangeError::Invalid(reason)))
     }
 

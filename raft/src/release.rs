@@ -72,29 +72,28 @@ mod tests {
 
     #[test]
     fn a_release_runs_at_its_own_version_and_the_one_before() {
-        let previous = Release::CURRENT.previous();
-        let this = Release::CURRENT;
-        let later = Release::from_number(this.number() + 1);
+        let [previous, this, later] = [3, 4, 5].map(|minor| Release::new(0, minor));
         let check = |own, version| Releases::new(own, watch::channel(None).1).check(version);
         assert!(check(this, this).is_ok() && check(this, previous).is_ok() && check(previous, previous).is_ok());
         let too_old = check(previous, this).unwrap_err();
         assert!(matches!(too_old, RaftError::TooOld { release, version } if (release, version) == (previous, this)));
         assert!(too_old.to_string().contains(&format!("start this member with release {this}")), "{too_old}");
         assert!(matches!(check(this, later), Err(RaftError::TooOld { .. })));
-        // The release before `later` is this one.
         let too_new = check(later, previous).unwrap_err();
         assert!(matches!(too_new, RaftError::TooNew { .. }));
-        assert!(too_new.to_string().ends_with(&format!("upgrade all members to {this} first")), "{too_new}");
+        assert!(too_new.to_string().ends_with(&format!("upgrades from is {this}")), "{too_new}");
+        assert!(matches!(check(Release::FIRST, Release::new(0, 2)), Err(RaftError::TooNew { .. })));
     }
 
     #[test]
     fn the_last_reported_release_counts() {
         let (applied, version) = watch::channel(None);
-        let releases = Releases::new(Release::CURRENT, version);
+        let second = Release::new(0, 4);
+        let releases = Releases::new(second, version);
         assert_eq!(releases.record(2, Release::FIRST), None);
         applied.send_replace(Some(Release::FIRST));
-        assert_eq!(releases.record(2, Release::CURRENT), Some(Release::FIRST));
-        assert_eq!(releases.of(MemberId(2)), Some(Release::CURRENT));
+        assert_eq!(releases.record(2, second), Some(Release::FIRST));
+        assert_eq!(releases.of(MemberId(2)), Some(second));
         assert_eq!(releases.of(MemberId(4)), None);
     }
 }

@@ -293,7 +293,7 @@ impl Peer for Service {
             log_index: metrics.last_log_index.unwrap_or(0),
             commit_index: metrics.local_committed.map_or(0, |committed| committed.index),
             applied_index: applied.borrow().map_or(0, |applied| applied.index),
-            release: wire::release_to_wire(known_peers.releases.own()),
+            release: known_peers.releases.own().number(),
             // Only the leader is sure to know the current version.
             cluster_version: known_peers
                 .releases
@@ -301,7 +301,7 @@ impl Peer for Service {
                 .filter(|_| leadership.borrow().is_ready_leader)
                 .map_or(0, Release::number),
             boot_ids: own.boot_ids.clone(),
-            log_end_at_start: own.log_end.as_ref().map(wire::log_id_to_wire),
+            log_end_at_start: Some(wire::log_id_to_wire(&own.log_end)),
         }))
     }
 

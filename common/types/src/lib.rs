@@ -44,5 +44,5 @@ pub use rate_limiter::RateLimiter;
 pub use re2::{
     RegexError, Substitution, SubstitutionError, full_match_regex, is_anchored_regex, regex_bytes, submatch_steps,
 };
-pub use release::{Release, UnknownRelease};
+pub use release::Release;
 pub use revision::{LeaseId, Revision};

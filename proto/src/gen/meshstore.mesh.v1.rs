@@ -3618,7 +3618,7 @@ pub struct ObservedMember {
     pub applied_index: u64,
     #[prost(uint64, tag = "8")]
     pub database_bytes: u64,
-    /// The version of its binary; empty before 0.3.
+    /// The version of its binary.
     #[prost(string, tag = "9")]
     pub version: ::prost::alloc::string::String,
 }

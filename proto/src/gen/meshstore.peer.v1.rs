@@ -14,20 +14,16 @@ pub struct Header {
     pub sender_boot_count: u64,
     #[prost(uint64, tag = "5")]
     pub recipient: u64,
-    /// The recipient's incarnation, as far as the sender knows; 0 if unknown.
-    #[prost(uint64, tag = "6")]
-    pub recipient_incarnation: u64,
-    /// The release of the sender: the major number in the upper 16 bits, the minor number in the lower. Release 0.1 sends 0.
+    /// The release of the sender: the major number in the upper 16 bits, the minor number in the lower.
     #[prost(uint32, tag = "7")]
     pub sender_release: u32,
-    /// The boot IDs of the sender's last boots, the current one first; 0 for a boot of release 0.1. Release 0.1 sends
-    /// none.
+    /// The boot IDs of the sender's last boots, the current one first.
     #[prost(fixed64, repeated, tag = "8")]
     pub sender_boot_ids: ::prost::alloc::vec::Vec<u64>,
-    /// The end of the sender's log when it started. Release 0.1 does not send it.
+    /// The end of the sender's log when it started.
     #[prost(message, optional, tag = "9")]
     pub sender_log_end_at_start: ::core::option::Option<LogId>,
-    /// What the sender has recorded about the recipient, if anything. Release 0.1 does not send it.
+    /// What the sender has recorded about the recipient, if anything.
     #[prost(message, optional, tag = "10")]
     pub recipient_known: ::core::option::Option<KnownMember>,
     /// The recipient has lost entries that it had acknowledged to the sender.
@@ -60,7 +56,7 @@ pub struct KnownMember {
     pub incarnation: u64,
     #[prost(uint64, tag = "3")]
     pub boot_count: u64,
-    /// The boot ID of that boot; 0 if unknown.
+    /// The boot ID of that boot.
     #[prost(fixed64, tag = "4")]
     pub boot_id: u64,
     /// The last committed entry that the member is known to have stored, and its boot count at that time.
@@ -150,14 +146,13 @@ pub struct AppendRequest {
     pub leader_commit: ::core::option::Option<LogId>,
     #[prost(bytes = "bytes", repeated, tag = "5")]
     pub entries: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Only in the first request of a stream: the responder leaves out responses that repeat the last one. Release 0.1 expects
-    /// all responses.
+    /// Only in the first request of a stream: the responder leaves out responses that repeat the last one.
     #[prost(bool, tag = "6")]
     pub skip_duplicates: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {
-    /// How often the responder has started. Release 0.1 sends 0.
+    /// How often the responder has started.
     #[prost(uint64, tag = "4")]
     pub boot_count: u64,
     #[prost(oneof = "append_response::Outcome", tags = "1, 2, 3")]
@@ -294,11 +289,11 @@ pub struct ForwardRequest {
     #[prost(bytes = "bytes", tag = "3")]
     pub proposal: ::prost::bytes::Bytes,
     /// The deadline of the proposal, in microseconds since the stream was opened. It is not appended later. 0 means no
-    /// deadline, as in release 0.1.
+    /// deadline.
     #[prost(uint64, tag = "4")]
     pub deadline_us: u64,
 }
-/// Sent only for refused proposals, since members see for themselves what is applied. Release 0.1 responds to all.
+/// Sent only for refused proposals, since members see for themselves what is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForwardResponse {
     /// The sequence number in the proposal's tag.
@@ -401,8 +396,6 @@ pub struct ChangeRejection {
 pub enum ForwardOutcome {
     /// The proposal may have been appended or not.
     Unknown = 0,
-    /// Committed and applied by the leader.
-    Applied = 1,
     /// The proposal is not appended and never will be.
     Refused = 2,
 }
@@ -414,7 +407,6 @@ impl ForwardOutcome {
     pub fn as_str_name(&self) -> &'static str {
         match self {
             Self::Unknown => "FORWARD_OUTCOME_UNKNOWN",
-            Self::Applied => "FORWARD_OUTCOME_APPLIED",
             Self::Refused => "FORWARD_OUTCOME_REFUSED",
         }
     }
@@ -422,7 +414,6 @@ impl ForwardOutcome {
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
             "FORWARD_OUTCOME_UNKNOWN" => Some(Self::Unknown),
-            "FORWARD_OUTCOME_APPLIED" => Some(Self::Applied),
             "FORWARD_OUTCOME_REFUSED" => Some(Self::Refused),
             _ => None,
         }
@@ -788,8 +779,7 @@ pub mod peer_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Returns the log index that a member must apply before it can serve a linearizable read. The leader first confirms with a
-        /// quorum that it is still the leader. Responses come in the order of the requests. Release 0.1 accepts one request in
-        /// a stream, and responds after the end of the stream.
+        /// quorum that it is still the leader. Responses come in the order of the requests.
         pub async fn read_index(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ReadIndexRequest>,
@@ -932,8 +922,7 @@ pub mod peer_server {
             + std::marker::Send
             + 'static;
         /// Returns the log index that a member must apply before it can serve a linearizable read. The leader first confirms with a
-        /// quorum that it is still the leader. Responses come in the order of the requests. Release 0.1 accepts one request in
-        /// a stream, and responds after the end of the stream.
+        /// quorum that it is still the leader. Responses come in the order of the requests.
         async fn read_index(
             &self,
             request: tonic::Request<tonic::Streaming<super::ReadIndexRequest>>,

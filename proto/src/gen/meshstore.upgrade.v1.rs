@@ -12,7 +12,7 @@ pub struct VersionsResponse {
     /// All members, ordered by ID.
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<MemberVersion>,
-    /// The advertised HOST:PORT of this member's control plane port; empty without a mesh, and before release 0.3.
+    /// The advertised HOST:PORT of this member's control plane port; empty without a mesh.
     #[prost(string, tag = "4")]
     pub mesh_address: ::prost::alloc::string::String,
 }

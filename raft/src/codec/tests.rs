@@ -79,7 +79,6 @@ proptest! {
             prop_assert_eq!(&decode_proposal(encode_proposal(proposal)).unwrap(), proposal);
         }
         prop_assert_eq!(decode_entry(encode_entry(&entry)), Ok(entry));
-        prop_assert_eq!(decode_disk(encode_disk(&disk)), Ok(disk));
         prop_assert_eq!(decode_last_seen(encode_last_seen(&known)), Ok(known));
         prop_assert_eq!(decode_boot_ids(encode_boot_ids(&boot_ids)), Ok(boot_ids));
         prop_assert_eq!(decode_applied_state(encode_applied_state(&record)), Ok(record));
@@ -122,9 +121,6 @@ proptest! {
         }
         if let Ok(boot_ids) = decode_boot_ids(bytes.clone()) {
             prop_assert_eq!(encode_boot_ids(&boot_ids), bytes.clone());
-        }
-        if let Ok(disk) = decode_disk(bytes.clone()) {
-            prop_assert_eq!(encode_disk(&disk), bytes.clone());
         }
         if let Ok(known) = decode_last_seen(bytes.clone()) {
             prop_assert_eq!(encode_last_seen(&known), bytes.clone());
@@ -180,24 +176,7 @@ fn checksummed_as(format: u8, fields: &[u8]) -> Bytes {
 #[test]
 fn an_unknown_format_is_named() {
     assert_eq!(decode_vote(checksummed_as(9, &[0, 0])), Err(DecodeError::Format(9)));
-    assert_eq!(decode_vote(checksummed_as(0, &[0, 0])), Err(DecodeError::Format(0)));
-}
-
-#[test]
-fn the_first_format_is_still_decoded() {
-    let mut fields = BytesMut::new();
-    put_optional_log_id(&mut fields, Some(&log_id(3, 9)));
-    put_optional_log_id(&mut fields, Some(&log_id(0, 0)));
-    put_count(&mut fields, 1);
-    put_members(&mut fields, &BTreeSet::from([7]));
-    put_members(&mut fields, &BTreeSet::from([7]));
-    let record = decode_applied_state(checksummed_as(1, &fields)).unwrap();
-    assert_eq!(record.applied, Some(log_id(3, 9)));
-    assert_eq!(record.member_set.membership.voter_ids().collect::<Vec<_>>(), [7]);
-    assert_eq!(record.member_set.membership.get_node(&7), Some(&Node::default()));
-
-    let identity = decode_identity(checksummed_as(1, &[[0, 0, 0, 0, 0, 0, 0, 5]; 3].concat())).unwrap();
-    assert_eq!(identity, Identity { cluster: 5, member: 5, disk: Disk { incarnation: 0, boot_count: 5 } });
+    assert_eq!(decode_vote(checksummed_as(1, &[0, 0])), Err(DecodeError::Format(1)));
 }
 
 #[test]

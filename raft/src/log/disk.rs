@@ -34,9 +34,7 @@ const FORCED: &str = "forced";
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
-/// Followed by a member's id, big-endian. Holds the member's disk, in the format of release 0.1.
-const KNOWN_DISKS: &[u8] = b"known/";
-/// Followed by a member's id, big-endian. Holds the `LastSeen` record, which release 0.1 lacks.
+/// Followed by a member's id, big-endian. Holds the member's [`LastSeen`] record.
 const KNOWN_BOOTS: &[u8] = b"life/";
 
 /// A member's log as it was found at startup.
@@ -95,7 +93,7 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
     let (disk, boot_ids) = count_boot(engine, config, vote.is_none() && last.is_none())?;
     // After a crash a snapshot may be installed while the log still ends before it.
     let log_end = last.max(applied.copied()).unwrap_or(log_id(0, 0));
-    let own = BootHistory { disk, boot_ids, log_end: Some(log_end) };
+    let own = BootHistory { disk, boot_ids, log_end };
     Ok(RecoveredLog { own, known, vote, committed, purged, last, membership, cache })
 }
 
@@ -110,13 +108,13 @@ fn count_boot(engine: &Engine, config: &Config, is_new: bool) -> Result<(Disk, V
             return Err(RaftError::WrongOwner { cluster, member, found_cluster, found_member });
         }
         Some(found) => found.disk,
-        None if is_new => Disk { incarnation: 0, boot_count: 0 },
+        None if is_new => Disk { incarnation: random_id(), boot_count: 0 },
         None => return Err(corrupt(IDENTITY, "it is missing, but the log is not empty")),
     };
-    let earlier = meta(engine, BOOT_IDS, codec::decode_boot_ids)?;
-    let incarnation = if before.incarnation == 0 { random_id() } else { before.incarnation };
-    let disk = Disk { incarnation, boot_count: before.boot_count + 1 };
-    let boot_ids = BootIds { boot_count: disk.boot_count, boot_ids: boot_ids(earlier, before.boot_count) };
+    let earlier = earlier_boot_ids(engine, before.boot_count)?;
+    let disk = Disk { boot_count: before.boot_count + 1, ..before };
+    let boot_ids = std::iter::once(random_id()).chain(earlier).take(BOOT_IDS_MAX).collect();
+    let boot_ids = BootIds { boot_count: disk.boot_count, boot_ids };
     let mut batch = Batch::new();
     let identity = Identity { cluster: cluster.0, member: member.0, disk };
     batch.put(META, IDENTITY.as_bytes(), codec::encode_identity(&identity));
@@ -125,13 +123,13 @@ fn count_boot(engine: &Engine, config: &Config, is_new: bool) -> Result<(Disk, V
     Ok((disk, boot_ids.boot_ids))
 }
 
-/// The new boot ID, followed by those of earlier boots. Boots that release 0.1 counted have boot ID 0.
-fn boot_ids(earlier: Option<BootIds>, boot_count: u64) -> Vec<u64> {
-    let earlier = earlier.unwrap_or(BootIds { boot_count, boot_ids: Vec::new() });
-    let unknown =
-        usize::try_from(boot_count.saturating_sub(earlier.boot_count)).unwrap_or(BOOT_IDS_MAX).min(BOOT_IDS_MAX);
-    let before = std::iter::repeat_n(0, unknown).chain(earlier.boot_ids);
-    std::iter::once(random_id()).chain(before).take(BOOT_IDS_MAX).collect()
+/// The last boot IDs of a member that has started `boot_count` times, the latest first.
+fn earlier_boot_ids(engine: &Engine, boot_count: u64) -> Result<Vec<u64>, RaftError> {
+    match meta(engine, BOOT_IDS, codec::decode_boot_ids)? {
+        Some(earlier) if earlier.boot_count == boot_count => Ok(earlier.boot_ids),
+        None if boot_count == 0 => Ok(Vec::new()),
+        Some(_) | None => Err(corrupt("boot history", "it lacks the last boot. Is the log older than release 0.3?")),
+    }
 }
 
 /// A random number other than 0. It comes from openraft's runtime, so that a simulation is deterministic.
@@ -142,19 +140,13 @@ fn random_id() -> u64 {
 fn known_peers(engine: &Engine) -> Result<BTreeMap<u64, LastSeen>, RaftError> {
     let mut known = BTreeMap::new();
     let mut cursor = engine.cursor(META)?;
-    cursor.seek(KNOWN_DISKS);
+    cursor.seek(KNOWN_BOOTS);
     while let Some((key, value)) = cursor.entry() {
-        let Some(member) = key.strip_prefix(KNOWN_DISKS) else { break };
+        let Some(member) = key.strip_prefix(KNOWN_BOOTS) else { break };
         let member = <[u8; 8]>::try_from(member).map(u64::from_be_bytes);
         let member = member.map_err(|_| corrupt("known member", "its key is not a member's id"))?;
         let named = |error: DecodeError| error.of(format!("known member {member:x}"));
-        let disk = codec::decode_disk(Bytes::copy_from_slice(value)).map_err(named)?;
-        let record = engine.get(META, &[KNOWN_BOOTS, &member.to_be_bytes()].concat())?;
-        let record = record.map(codec::decode_last_seen).transpose().map_err(named)?;
-        let boot_id = record.filter(|record| record.disk == disk).map_or(0, |record| record.boot_id);
-        let acknowledged =
-            record.filter(|record| record.disk.incarnation == disk.incarnation).and_then(|record| record.acknowledged);
-        known.insert(member, LastSeen { disk, boot_id, acknowledged });
+        known.insert(member, codec::decode_last_seen(Bytes::copy_from_slice(value)).map_err(named)?);
         cursor.next();
     }
     cursor.status()?;
@@ -262,10 +254,9 @@ pub(crate) fn put_record(batch: &mut Batch, kind: u8, record: Bytes) {
         1 => batch.put(META, VOTE.as_bytes(), record),
         2 => batch.put(META, COMMITTED.as_bytes(), record),
         3 => batch.put(META, PURGED.as_bytes(), record),
-        4 => batch.put(META, [KNOWN_DISKS, &index.to_be_bytes()].concat(), record),
-        6 => batch.put(META, [KNOWN_BOOTS, &index.to_be_bytes()].concat(), record),
-        7 => batch.put(META, BOOT_IDS.as_bytes(), record),
-        5 | 8..=250 => batch.put(ENTRIES, key(index), record),
+        4 => batch.put(META, [KNOWN_BOOTS, &index.to_be_bytes()].concat(), record),
+        6 => batch.put(META, BOOT_IDS.as_bytes(), record),
+        5 | 7..=250 => batch.put(ENTRIES, key(index), record),
         off => batch.put(ENTRIES, key(u64::from(off)), record),
     }
 }
@@ -283,7 +274,6 @@ pub(super) fn put_committed(batch: &mut Batch, committed: &LogId) {
 }
 
 pub(super) fn put_last_seen(batch: &mut Batch, member: u64, known: &LastSeen) {
-    batch.put(META, [KNOWN_DISKS, &member.to_be_bytes()].concat(), codec::encode_disk(&known.disk));
     batch.put(META, [KNOWN_BOOTS, &member.to_be_bytes()].concat(), codec::encode_last_seen(known));
 }
 

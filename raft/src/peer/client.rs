@@ -17,7 +17,6 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tonic::{Code, Response, Status, Streaming, transport::Channel};
-use types::Release;
 
 use super::{
     KnownPeers,
@@ -269,26 +268,23 @@ impl Peers {
         };
         let result = self.await_response(leader.0, deadline, call).await.map_err(|_| ReadError::NoLeader)?;
         let (index, reusable_stream) = result.ok_or(ReadError::NoQuorum)?;
-        *open = reusable_stream;
+        *open = Some(reusable_stream);
         Ok(index)
     }
 
-    /// Opens a stream with a first request. The stream is returned for the next request, if the leader's release
-    /// supports several.
+    /// Opens a stream with a first request. The stream is returned for the next request.
     async fn open_read_index(
         &self,
         leader: MemberId,
         request: pb::ReadIndexRequest,
-    ) -> Result<(u64, Option<ReadIndexStream>), Status> {
+    ) -> Result<(u64, ReadIndexStream), Status> {
         let client = self.client(leader.0, None, ConnectionClass::Log);
         let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
         let (next, queue) = mpsc::channel(1);
-        let is_reusable = self.known.releases.of(leader).is_some_and(|release| release > Release::FIRST);
-        let next = is_reusable.then_some(next);
         let opening = pb::ReadIndexRequest { header: Some(self.header(leader.0)), ..request };
         let mut responses = client.read_index(opened_by(opening, queue)).await?.into_inner();
         let index = next_index(&mut responses).await?;
-        Ok((index, next.map(|next| ReadIndexStream { leader, next, responses })))
+        Ok((index, ReadIndexStream { leader, next, responses }))
     }
 
     /// Forwards a membership change to the leader.
@@ -342,9 +338,9 @@ impl ProposalStream {
 }
 
 impl ReadIndexStream {
-    async fn request(mut self, request: pb::ReadIndexRequest) -> Result<(u64, Option<Self>), Status> {
+    async fn request(mut self, request: pb::ReadIndexRequest) -> Result<(u64, Self), Status> {
         self.next.send(request).await.map_err(|_| stream_ended())?;
-        Ok((next_index(&mut self.responses).await?, Some(self)))
+        Ok((next_index(&mut self.responses).await?, self))
     }
 }
 

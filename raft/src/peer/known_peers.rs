@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     ClusterId, MemberId, RaftError,
-    boot_history::{AcknowledgedEntry, BootHistory, LastSeen, Mismatch},
+    boot_history::{AcknowledgedEntry, BootHistory, LastSeen},
     fatal::Fatal,
     log::PeerStore,
     membership::MemberSet,
@@ -102,10 +102,9 @@ impl KnownPeers {
             sender_incarnation: self.own.disk.incarnation,
             sender_boot_count: self.own.disk.boot_count,
             recipient,
-            recipient_incarnation: known.map_or(0, |known| known.disk.incarnation),
-            sender_release: wire::release_to_wire(self.releases.own()),
+            sender_release: self.releases.own().number(),
             sender_boot_ids: self.own.boot_ids.clone(),
-            sender_log_end_at_start: self.own.log_end.as_ref().map(wire::log_id_to_wire),
+            sender_log_end_at_start: Some(wire::log_id_to_wire(&self.own.log_end)),
             recipient_known: known.map(|known| wire::last_seen_to_wire(recipient, &known)),
             recipient_lost: record.is_some_and(|record| record.has_lost),
         }
@@ -124,16 +123,17 @@ impl KnownPeers {
         }
         self.check_and_persist(sender, &wire::sender_from_wire(header).map_err(Rejection::Invalid)?).await?;
         let release = Release::from_number(header.sender_release);
-        match self.releases.record(sender, release) {
-            Some(version) if release < version => Err(Rejection::TooOld { member: MemberId(sender), release, version }),
-            _ => Ok(sender),
+        let version = self.releases.record(sender, release).unwrap_or(Release::FIRST);
+        if release < version {
+            return Err(Rejection::TooOld { member: MemberId(sender), release, version });
         }
+        Ok(sender)
     }
 
     /// If the caller shows a later boot than the one known: the boot ID of the known one.
     pub(crate) fn previous_boot_id(&self, header: &pb::Header) -> Option<u64> {
         let known = self.known.lock().get(&header.sender)?.known;
-        let is_later = known.boot_id != 0 && header.sender_boot_count > known.disk.boot_count;
+        let is_later = header.sender_boot_count > known.disk.boot_count;
         is_later.then_some(known.boot_id)
     }
 
@@ -155,12 +155,9 @@ impl KnownPeers {
                 "member {sender} tried to reach member {recipient}, but this is member {me}"
             )));
         }
-        let is_other = header.recipient_incarnation != 0 && header.recipient_incarnation != self.own.disk.incarnation;
-        let mismatch = match &header.recipient_known {
-            Some(known) => self.own.mismatch(&wire::last_seen_from_wire(known).map_err(Rejection::Invalid)?),
-            None => is_other.then_some(Mismatch::Disk),
-        };
-        if let Some(mismatch) = mismatch {
+        if let Some(known) = &header.recipient_known
+            && let Some(mismatch) = self.own.mismatch(&wire::last_seen_from_wire(known).map_err(Rejection::Invalid)?)
+        {
             self.stop_data_lost(&format!("member {sender} reports that this member {mismatch}"));
             return Err(Rejection::Stopped);
         }

@@ -147,7 +147,7 @@ impl MemberConnection {
         match &result {
             Ok(matched) => {
                 self.acknowledged.record(self.target, request_state.term, *matched);
-                if let Some(acknowledged) = (*matched).min(request_state.committed).filter(|_| boot_count != 0) {
+                if let Some(acknowledged) = (*matched).min(request_state.committed) {
                     known_peers
                         .record_acknowledged(self.target, AcknowledgedEntry { boot_count, log_id: acknowledged });
                 }

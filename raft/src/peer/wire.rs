@@ -8,7 +8,6 @@ use openraft::raft::{
 };
 use proto::peer as pb;
 use tokio::time::Instant;
-use types::Release;
 
 use crate::{
     MemberId, MembershipChangeError, Node,
@@ -28,11 +27,6 @@ pub(crate) enum InvalidMessage {
     OutOfRange(&'static str),
     #[error("its {0} is corrupt: {1}")]
     Corrupt(&'static str, DecodeError),
-}
-
-/// The first release is sent as 0.
-pub(crate) fn release_to_wire(release: Release) -> u32 {
-    if release == Release::FIRST { 0 } else { release.number() }
 }
 
 /// A deadline, in microseconds since a stream was opened.
@@ -103,8 +97,12 @@ pub(crate) fn boot_history_from_wire(
     boot_ids: &[u64],
     log_end: Option<pb::LogId>,
 ) -> Result<BootHistory, InvalidMessage> {
+    if boot_ids.is_empty() {
+        return Err(InvalidMessage::Missing("boot ID"));
+    }
     let boot_ids = boot_ids.iter().take(BOOT_IDS_MAX).copied().collect();
-    Ok(BootHistory { disk, boot_ids, log_end: log_end.map(log_id_from_wire).transpose()? })
+    let log_end = log_id_from_wire(log_end.ok_or(InvalidMessage::Missing("log end"))?)?;
+    Ok(BootHistory { disk, boot_ids, log_end })
 }
 
 pub(crate) fn vote_request_to_wire(header: pb::Header, request: &VoteRequest<Types>) -> pb::VoteRequest {

@@ -12,12 +12,8 @@ use super::{
 use crate::{Config, InitialClusterState, KEYSPACES, MemberId, Raft, RaftError, codec};
 
 const FIRST: Release = Release::FIRST;
-const CURRENT: Release = Release::CURRENT;
-
-/// The release after this one.
-fn later() -> Release {
-    Release::from_number(CURRENT.number() + 1)
-}
+const SECOND: Release = Release::new(0, 4);
+const THIRD: Release = Release::new(0, 5);
 
 /// Starts one member for each of `releases`.
 async fn cluster_of(releases: &[Release]) -> Cluster {
@@ -38,10 +34,9 @@ async fn fatal(raft: &Raft<TestStateMachine>) -> RaftError {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_know_which_release_each_other_runs() {
-    let previous = CURRENT.previous();
-    let cluster = cluster_of(&[previous, CURRENT, CURRENT]).await;
+    let cluster = cluster_of(&[FIRST, SECOND, SECOND]).await;
     for (member, others) in
-        [(1, [(2, CURRENT), (3, CURRENT)]), (2, [(1, previous), (3, CURRENT)]), (3, [(1, previous), (2, CURRENT)])]
+        [(1, [(2, SECOND), (3, SECOND)]), (2, [(1, FIRST), (3, SECOND)]), (3, [(1, FIRST), (2, SECOND)])]
     {
         let known = cluster.raft(member).progress().into_iter().map(|other| (other.member.0, other.release));
         assert!(known.eq(others.map(|(other, release)| (other, Some(release)))), "member {member}");
@@ -50,25 +45,23 @@ async fn members_know_which_release_each_other_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn follower_reads_work_whichever_release_the_leader_runs() {
-    for release in [FIRST, CURRENT] {
-        let cluster = cluster_of(&[release; 3]).await;
-        let follower = cluster.raft(cluster.follower().await);
-        for _ in 0..3 {
-            with_timeout("index", follower.read_barrier()).await.unwrap();
-        }
-        cluster.shutdown().await;
+async fn a_follower_reads_repeatedly_in_a_cluster_of_two_releases() {
+    let cluster = cluster_of(&[FIRST, SECOND, SECOND]).await;
+    let follower = cluster.raft(cluster.follower().await);
+    for _ in 0..3 {
+        with_timeout("index", follower.read_barrier()).await.unwrap();
     }
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_older_than_the_clusters_version_is_rejected() {
-    let mut cluster = cluster_of(&[CURRENT, CURRENT, CURRENT]).await;
+    let mut cluster = cluster_of(&[SECOND, SECOND, SECOND]).await;
     let follower = cluster.follower().await;
-    cluster.raft(follower).propose(version(CURRENT)).await.unwrap();
+    cluster.raft(follower).propose(version(SECOND)).await.unwrap();
     cluster
         .until("the version everywhere", || {
-            cluster.members.values().all(|member| member.raft.version() == Some(CURRENT)).then_some(())
+            cluster.members.values().all(|member| member.raft.version() == Some(SECOND)).then_some(())
         })
         .await;
 
@@ -77,14 +70,14 @@ async fn a_member_older_than_the_clusters_version_is_rejected() {
     // The member's own state has the version.
     let rejected = cluster.try_start(follower, InitialClusterState::Existing).await.unwrap_err();
     assert!(
-        matches!(rejected, RaftError::TooOld { release, version } if (release, version) == (FIRST, CURRENT)),
+        matches!(rejected, RaftError::TooOld { release, version } if (release, version) == (FIRST, SECOND)),
         "{rejected}"
     );
     // A new member gets the version from the others.
     cluster.raft(cluster.leader().await).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
     let error = fatal(&cluster.raft(4)).await;
-    assert!(matches!(error, RaftError::TooOld { release: FIRST, version: CURRENT }), "{error}");
+    assert!(matches!(error, RaftError::TooOld { release: FIRST, version: SECOND }), "{error}");
     cluster.shutdown().await;
 }
 
@@ -93,7 +86,7 @@ async fn a_member_too_new_for_the_clusters_version_stops() {
     let mut cluster = cluster_of(&[FIRST, FIRST, FIRST]).await;
     let follower = cluster.follower().await;
     cluster.stop(follower).await.unwrap();
-    cluster.config.release = later();
+    cluster.config.release = THIRD;
     // It gets the version after startup, or during it.
     let initial_state = cluster.new_cluster();
     let error = match cluster.try_start(follower, initial_state).await {
@@ -101,7 +94,7 @@ async fn a_member_too_new_for_the_clusters_version_stops() {
         Err(rejected) => rejected,
     };
     assert!(matches!(error, RaftError::TooNew { version: FIRST, .. }), "{error}");
-    assert!(error.to_string().contains(&format!("upgrade all members to {CURRENT} first")), "{error}");
+    assert!(error.to_string().contains(&format!("upgrades from is {SECOND}")), "{error}");
     cluster.shutdown().await;
 }
 
@@ -139,7 +132,7 @@ async fn a_record_in_a_newer_format_is_not_reported_as_corruption() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_entry_in_a_newer_format_stops_the_follower() {
     use proto::peer::{AppendRequest, Header, LogId, Vote, peer_client::PeerClient};
-    let cluster = cluster_of(&[CURRENT, CURRENT]).await;
+    let cluster = cluster_of(&[SECOND, SECOND]).await;
     let leader = cluster.leader().await;
     let follower = if leader == 1 { 2 } else { 1 };
     let status = cluster.raft(leader).status();
@@ -148,20 +141,17 @@ async fn an_entry_in_a_newer_format_stops_the_follower() {
         payload: openraft::EntryPayload::Blank,
     };
     let known = cluster.raft(leader).known();
-    let (incarnation, boot_count) = known
-        .iter()
-        .find(|(member, _)| *member == leader)
-        .map(|(_, known)| (known.disk.incarnation, known.disk.boot_count))
-        .unwrap();
+    let (_, own) = known.iter().find(|(member, _)| *member == leader).unwrap();
     let request = AppendRequest {
         header: Some(Header {
             cluster: cluster.config.cluster.0,
             sender: leader,
-            sender_incarnation: incarnation,
-            sender_boot_count: boot_count,
+            sender_incarnation: own.disk.incarnation,
+            sender_boot_count: own.disk.boot_count,
             recipient: follower,
-            recipient_incarnation: 0,
-            sender_release: CURRENT.number(),
+            sender_boot_ids: vec![own.boot_id],
+            sender_log_end_at_start: Some(LogId::default()),
+            sender_release: SECOND.number(),
             ..Header::default()
         }),
         vote: Some(Vote { term: status.term, member: leader, committed: true }),

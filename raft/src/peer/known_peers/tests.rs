@@ -1,5 +1,4 @@
-//! Checks between members, without a network. Each check is tested alone, since the other side may run a release that
-//! does not have it.
+//! Checks between members, without a network. Each check is tested alone, although both sides of a call compare.
 
 use engine::Engine;
 use tokio::task::JoinHandle;
@@ -126,15 +125,13 @@ async fn a_member_stops_when_a_peer_reports_that_its_disk_is_stale() {
     assert!(copied.reason().starts_with("member 1 reports that this member had another boot ID at boot 2"));
 }
 
-/// Release 0.1 sends only the disk that it expects the other side to be on.
 #[tokio::test]
 async fn a_called_member_on_another_disk_stops() {
     let one = TestMember::start(1, &disk());
     let two = TestMember::start(2, &disk());
     two.call(&one).await.unwrap();
     let emptied = TestMember::start(2, &disk());
-    let header = pb::Header { recipient_known: None, ..one.header(&emptied) };
-    assert_eq!(emptied.check_caller(header).await, Err(Rejection::Stopped));
+    assert_eq!(one.call(&emptied).await, Err(Rejection::Stopped));
     assert_eq!(emptied.reason(), "member 1 reports that this member was on another disk before");
 }
 
@@ -147,15 +144,22 @@ async fn a_caller_without_an_incarnation_is_rejected() {
     assert_eq!(one.known(2), None);
 }
 
-/// Release 0.1 sends no boot IDs. The same boot may be seen with its boot ID later.
 #[tokio::test]
-async fn a_boot_id_that_is_sent_later_is_remembered() {
+async fn a_caller_without_a_boot_id_is_rejected() {
     let one = TestMember::start(1, &disk());
     let two = TestMember::start(2, &disk());
-    one.check_caller(pb::Header { sender_boot_ids: Vec::new(), ..two.header(&one) }).await.unwrap();
-    assert_eq!(one.known(2).unwrap().boot_id, 0);
-    two.call(&one).await.unwrap();
-    assert_eq!(one.known(2), Some(two.known_peers.own().last_seen()));
+    let header = pb::Header { sender_boot_ids: Vec::new(), ..two.header(&one) };
+    assert_eq!(one.check_caller(header).await, Err(Rejection::Invalid(InvalidMessage::Missing("boot ID"))));
+    assert_eq!(one.known(2), None);
+}
+
+#[tokio::test]
+async fn a_caller_older_than_the_first_release_is_rejected_before_the_cluster_has_a_version() {
+    let one = TestMember::start(1, &disk());
+    let two = TestMember::start(2, &disk());
+    let header = pb::Header { sender_release: Release::FIRST.number() - 1, ..two.header(&one) };
+    let rejected = one.check_caller(header).await;
+    assert!(matches!(rejected, Err(Rejection::TooOld { version: Release::FIRST, .. })), "{rejected:?}");
 }
 
 #[tokio::test]

@@ -113,7 +113,7 @@ fn deadlines_are_relative_to_the_opening_of_the_stream() {
         assert_eq!(deadline_from_wire(seen, deadline_us), Some(seen + Duration::from_micros(us)));
     }
     assert_eq!(deadline_to_wire(seen, opened), 1, "the deadline had passed before");
-    assert_eq!(deadline_from_wire(seen, 0), None, "an earlier release sends none");
+    assert_eq!(deadline_from_wire(seen, 0), None, "the proposal has no deadline");
     assert!(deadline_from_wire(seen, u64::MAX).is_none_or(|deadline| deadline > seen));
 }
 
