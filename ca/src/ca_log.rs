@@ -39,10 +39,6 @@ use bytes::Bytes;
 use engine::{Batch, Engine, EngineError, Keyspace};
 use types::{SYSTEM_NAMESPACE, SpiffeId};
 
-pub(crate) use self::{
-    command::WITH_LABELS, lineage::in_lineage_of, member_token::NO_MEMBER, plugged_in::PARENTS_MAX,
-    prune::RECORD_GRACE, revocation::RevokedCertificate,
-};
 pub use self::{
     command::{
         AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaLogCommand, Caller, CreateMemberToken, CreateToken,
@@ -60,6 +56,10 @@ pub use self::{
     trusted_cas::{CaPhase, TrustedCa},
     unused_tokens::UnusedTokens,
     view::CaLogView,
+};
+pub(crate) use self::{
+    lineage::in_lineage_of, member_token::NO_MEMBER, plugged_in::PARENTS_MAX, prune::RECORD_GRACE,
+    revocation::RevokedCertificate,
 };
 use self::{
     record::{Head, Token, key},

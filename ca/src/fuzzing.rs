@@ -215,7 +215,7 @@ fn hash(number: u8) -> [u8; 32] {
     [number % 4; 32]
 }
 
-/// None, as before a cluster version is agreed, or up to two.
+/// None, or up to two.
 fn labels(number: u8) -> Option<Labels> {
     let label = |number: u8| (format!("{}", char::from(b'a' + number)), "x".repeat(number.into()));
     let end = number % 4;

@@ -45,7 +45,7 @@ use self::rate_limits::IssueRateLimits;
 use crate::{
     ca_log::{
         CaInit, CaLogCommand, CaLogError, CaLogResponse, CaLogView, Caller, CreateToken, Issue, IssuedRecord, Labels,
-        LeafIndex, Profile, Rejection, TrustedCa, WITH_LABELS, in_lineage_of, is_server,
+        LeafIndex, Profile, Rejection, TrustedCa, in_lineage_of, is_server,
     },
     csr::{self, CsrError},
     log::{Log, LogError},
@@ -265,9 +265,7 @@ impl Issuer {
         {
             return Err(IssueError::SpiffeIdMismatch { token: Box::new(spiffe_id), requested: Box::new(requested) });
         }
-        let caller =
-            if self.log.cluster_version() >= WITH_LABELS { Caller::RecordedToken(hash) } else { Caller::Token(hash) };
-        self.sign_csr(caller, spiffe_id, csr, ttl).await
+        self.sign_csr(Caller::RecordedToken(hash), spiffe_id, csr, ttl).await
     }
 
     /// Issues a new certificate to a workload or an administrator that proved its identity `id` by mTLS, with the
@@ -285,7 +283,7 @@ impl Issuer {
         }
         self.rate_limits.check_renewal(&self.quota_identity(&id, serial).await?, self.ttl_for(&id, ttl))?;
         let _permit = self.acquire_permit()?;
-        let caller = match serial.filter(|_| self.log.cluster_version() >= WITH_LABELS) {
+        let caller = match serial {
             Some(serial) => Caller::Certificate(id.clone(), serial),
             None => Caller::Svid(id.clone()),
         };
@@ -310,9 +308,7 @@ impl Issuer {
                 ))
             })?;
         let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), service_account);
-        let caller =
-            if self.log.cluster_version() >= WITH_LABELS { Caller::Administrator(by) } else { Caller::Internal };
-        self.sign_csr(caller, id, csr, ttl).await
+        self.sign_csr(Caller::Administrator(by), id, csr, ttl).await
     }
 
     /// Issues a certificate with a key that is generated here: for the administrator at bootstrap, or for this member.
@@ -345,9 +341,8 @@ impl Issuer {
         let token = JoinToken::random()?;
         let time = Time::now();
         let expires = time.saturating_add(ttl);
-        // A new cluster accepts only the basic commands until its members have agreed on a cluster version.
-        let labels = Some(labels).filter(|labels| !labels.is_empty() || self.log.cluster_version() >= WITH_LABELS);
-        let command = CreateToken { time, token_hash: token.hash(), spiffe_id: spiffe_id.clone(), expires, labels };
+        let command =
+            CreateToken { time, token_hash: token.hash(), spiffe_id: spiffe_id.clone(), expires, labels: Some(labels) };
         self.log.propose(CaLogCommand::CreateToken(command)).await??;
         info!(%spiffe_id, %expires, "join token created");
         Ok((token, spiffe_id, expires))
@@ -412,7 +407,7 @@ impl Issuer {
             || random_serial().map(|random| renewed.map_or(random, |renewed| in_lineage_of(&renewed, random)));
         let mut issue = Issue {
             time: Time::now(),
-            profile: if self.log.cluster_version() >= WITH_LABELS { Profile::SvidV2 } else { Profile::SvidV1 },
+            profile: Profile::SvidV2,
             issuer_key_id: self.issuer_key_id(by_oldest)?,
             caller: request.caller,
             spiffe_id: request.spiffe_id,

@@ -1,7 +1,5 @@
 //! The interface to the replicated log.
 
-use types::Release;
-
 use crate::ca_log::{CaLogCommand, Outcome};
 
 /// Appends commands to the replicated log. The server implements it.
@@ -18,9 +16,6 @@ pub trait Log: Send + Sync + 'static {
     /// # Errors
     /// [`LogError::Unavailable`] if the cluster has no leader.
     async fn read_barrier(&self) -> Result<(), LogError>;
-
-    /// The cluster version: the release whose commands all members can decode.
-    fn cluster_version(&self) -> Release;
 }
 
 /// Why the outcome of a proposal is not known.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use engine::{Batch, Durability, Engine, Read};
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use types::{Release, SpiffeId, TrustDomain};
+use types::{SpiffeId, TrustDomain};
 
 use crate::{
     CaLog, CaLogCommand, CaLogView, CaSigner, IssuedQuery, IssuedRecord, Issuer, KeyStore, Limits, Log, LogError,
@@ -64,10 +64,6 @@ impl Log for TestLog {
 
     async fn read_barrier(&self) -> Result<(), LogError> {
         Ok(())
-    }
-
-    fn cluster_version(&self) -> Release {
-        Release::CURRENT
     }
 }
 

@@ -238,8 +238,7 @@ impl ControlPlanePort {
             limits: limits.federation.clone(),
             stop: stop.clone(),
         });
-        let lagging_proxies =
-            federation.with_lagging_peers(lagging_proxies(observe.clone(), identity.issuer.ca_log().clone()));
+        let lagging_proxies = federation.with_lagging_peers(lagging_proxies(observe.clone()));
         let history = History::new(client.clone());
         // `control::authorize` decides which clients may call which method.
         let routes = with_control_plane(membership, &control, &history, &identity.issuer, pods, &lagging_proxies)

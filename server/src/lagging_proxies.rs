@@ -2,24 +2,15 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ca::{CaLogView, LaggingProxies, LaggingProxiesError};
+use ca::{LaggingProxies, LaggingProxiesError};
 use observe::ObserveService;
 use proto::mesh::ProxiesResponse;
-use types::Release;
 
 /// Queries all members for their proxies.
-pub(super) fn lagging_proxies(observe: ObserveService, ca_log: CaLogView) -> LaggingProxies {
+pub(super) fn lagging_proxies(observe: ObserveService) -> LaggingProxies {
     Arc::new(move |entries| {
         let observe = observe.clone();
-        let is_plugged_in =
-            ca_log.trusted_cas().is_ok_and(|all| all.last().is_some_and(|next| next.plugged_in.is_some()));
-        Box::pin(async move {
-            let all = observe.all_proxies().await;
-            if is_plugged_in {
-                check_releases(&all)?;
-            }
-            with_stale_trust_bundle(all, entries)
-        })
+        Box::pin(async move { with_stale_trust_bundle(observe.all_proxies().await, entries) })
     })
 }
 
@@ -29,16 +20,6 @@ pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
         let observe = observe.clone();
         Box::pin(async move { observe.all_proxies().await })
     })
-}
-
-/// A proxy of an earlier release acknowledges the trust anchor of a plugged-in CA, but treats its certificates as revoked.
-fn check_releases(all: &ProxiesResponse) -> Result<(), LaggingProxiesError> {
-    let earlier = format!("meshstore-proxy/{}.", Release::WITH_PLUGGED_IN_CA.previous());
-    let connected = all.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0);
-    match connected.filter_map(|proxy| proxy.state.as_ref()).find(|state| state.client_version.starts_with(&earlier)) {
-        Some(state) => Err(LaggingProxiesError::EarlierRelease(name(&state.spiffe_id, &state.id))),
-        None => Ok(()),
-    }
 }
 
 /// A proxy chooses its name, but not its identity.
@@ -71,21 +52,6 @@ mod tests {
     use proto::mesh::{ObservedMember, ObservedProxy, ProxyState};
 
     use super::*;
-
-    #[test]
-    fn a_plugged_in_ca_waits_for_proxies_of_the_previous_release() {
-        for (version, is_ready) in
-            [("meshstore-proxy/0.2.1", false), ("meshstore-proxy/0.3.0", true), ("envoy/1.40.0", true)]
-        {
-            let state = Some(ProxyState { client_version: version.to_owned(), ..Default::default() });
-            let proxies = vec![ObservedProxy { state, ..Default::default() }];
-            assert_eq!(
-                check_releases(&ProxiesResponse { proxies, ..Default::default() }).is_ok(),
-                is_ready,
-                "{version}"
-            );
-        }
-    }
 
     #[test]
     fn a_rotation_waits_for_proxyless_grpc_only_if_it_has_an_agent() {

@@ -16,10 +16,6 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
-/// The first release that decodes [`CreateToken::labels`], [`Caller::Certificate`], [`Caller::Administrator`],
-/// [`Caller::AttestedWorkload`], [`Caller::Pod`], [`Caller::RecordedToken`], [`DeleteToken`],
-/// [`PrepareCa`], [`AdvanceRotation`], [`Revoke`], [`Profile::SvidV2`] and [`CaLogCommand::RevokeTokens`].
-pub(crate) const WITH_LABELS: Release = Release::WITH_CLUSTER_VERSION;
 
 /// Labels of a workload.
 pub type Labels = BTreeMap<String, String>;
@@ -164,7 +160,7 @@ pub struct CreateToken {
     pub spiffe_id: SpiffeId,
     /// When the token expires.
     pub expires: Time,
-    /// Labels that a workload with this token must have. `None`: the member that created it cannot bind labels yet.
+    /// Labels that a workload with this token must have. Only 0.3.0 writes `None`, until a new cluster has a version.
     pub labels: Option<Labels>,
 }
 
@@ -205,7 +201,7 @@ pub struct Issue {
 /// The certificate profile. The encoder of an existing profile never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// An X509-SVID for servers and clients alike, first version.
+    /// An X509-SVID for servers and clients alike. Only 0.3.0 writes it, until a new cluster has a version.
     SvidV1,
     /// An X509-SVID with more tolerance for clock skew. The CA log records its lineage.
     SvidV2,
@@ -214,7 +210,7 @@ pub enum Profile {
 /// The authenticated caller. Apply checks that it may have the requested identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
-    /// The bearer of the join token with this hash.
+    /// The bearer of the join token with this hash. Only 0.3.0 writes it, until a new cluster has a version.
     Token([u8; 32]),
     /// The bearer of a join token whose ID the CA log records, so that all descendants of the token can be revoked.
     RecordedToken([u8; 32]),
@@ -222,7 +218,8 @@ pub enum Caller {
     Svid(SpiffeId),
     /// A renewing workload, with the serial number of its certificate. The new certificate allows the same labels.
     Certificate(SpiffeId, [u8; 16]),
-    /// The member itself, for its own certificate or the first administrator's. In older clusters, also an administrator.
+    /// The member itself, for its own certificate or the first administrator's. 0.3.0 also writes it for an
+    /// administrator, until a new cluster has a version.
     Internal,
     /// An administrator, authenticated by mTLS, who requests a certificate for a workload or for another administrator.
     Administrator(SpiffeId),
@@ -268,28 +265,14 @@ impl CaLogCommand {
     /// The first release with this command. All members must run it before the command is proposed.
     pub fn since(&self) -> Release {
         match self {
-            Self::PrepareCa(PrepareCa { plugged_in: Some(_), .. })
-            | Self::CreateCaCsr(_)
-            | Self::BundleFetched { .. } => Release::WITH_PLUGGED_IN_CA,
-            Self::CreateToken(CreateToken { labels: Some(_), .. })
-            | Self::Issue(
-                Issue { profile: Profile::SvidV2, .. }
-                | Issue {
-                    caller:
-                        Caller::Certificate(..)
-                        | Caller::Administrator(_)
-                        | Caller::AttestedWorkload(_)
-                        | Caller::Pod(_)
-                        | Caller::RecordedToken(_),
-                    ..
-                },
-            )
-            | Self::DeleteToken(_)
-            | Self::Revoke(_)
-            | Self::PrepareCa(_)
-            | Self::AdvanceRotation(_)
-            | Self::RevokeTokens => WITH_LABELS,
             Self::CaInit(_)
+            | Self::PrepareCa(_)
+            | Self::CreateCaCsr(_)
+            | Self::AdvanceRotation(_)
+            | Self::BundleFetched { .. }
+            | Self::Revoke(_)
+            | Self::DeleteToken(_)
+            | Self::RevokeTokens
             | Self::CreateToken(_)
             | Self::Issue(_)
             | Self::CreateMemberToken(_)
@@ -377,7 +360,7 @@ impl CaLogCommand {
                 nonce: input.array()?,
                 member: input.u64()?,
             }),
-            // 8 is reserved: an earlier build had another command there.
+            // 8 is reserved.
             9 => Self::RevokeTokens,
             kind @ (10 | 14) => Self::PrepareCa(PrepareCa::read(&mut input, kind == 14)?),
             11 => Self::AdvanceRotation(AdvanceRotation {

@@ -66,8 +66,7 @@ pub struct IssuedRecord {
     pub tbs: Bytes,
     /// The labels that a workload with this certificate must have.
     pub labels: Labels,
-    /// The join token that it was issued for, or that a certificate before it was. Also `None` if it was issued before
-    /// the members agreed on a cluster version.
+    /// The join token that it was issued for, or that a certificate before it was. `None` for [`Caller::Token`](super::Caller::Token).
     pub token: Option<TokenId>,
     /// What it descends from. `None` for the first profile.
     pub lineage: Option<Lineage>,
@@ -213,7 +212,7 @@ pub(super) mod key {
     pub(in crate::ca_log) const PARENT_KEY_EXPIRY: u8 = b'q';
     /// The serial numbers whose records a restore has retained.
     pub(in crate::ca_log) const RESTORED: u8 = b'R';
-    // b'a' is reserved: an earlier build has left rows there.
+    // b'a' is reserved.
 
     pub(in crate::ca_log) fn restored(serial: &[u8; 16]) -> Vec<u8> {
         join(RESTORED, &[serial])

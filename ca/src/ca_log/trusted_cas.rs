@@ -326,7 +326,7 @@ fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
         out.bytes(root).bytes(issuing).array(issuer_key_id).time(*issuer_not_after);
         out.byte(phase).time(*since).u64(leaf_index.get()).byte((*requested).into()).bytes(sealed_key)
     });
-    // After the list, so that a row without a plugged-in CA has the format of release 0.2.
+    // The plugged-in CAs follow the list, each with its index in it.
     for (index, one) in (0..).zip(trusted_cas) {
         if let Some(plugged_in) = &one.plugged_in {
             plugged_in.write(out.byte(index));

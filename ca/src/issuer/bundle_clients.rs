@@ -5,8 +5,6 @@
 
 use std::time::Duration;
 
-use types::Release;
-
 use super::{IssueError, Issuer};
 use crate::{
     bundle::REFRESH_HINT,
@@ -29,7 +27,7 @@ impl Issuer {
     pub(super) async fn record_bundle_fetch(&self) -> Result<(), IssueError> {
         let Some(time) = *self.bundle_fetched.lock() else { return Ok(()) };
         let is_recorded = self.ca_log.bundle_fetched()?.is_some_and(|recorded| time.since(recorded) < REFRESH_HINT);
-        if !is_recorded && self.log.cluster_version() >= Release::WITH_PLUGGED_IN_CA {
+        if !is_recorded {
             self.log.propose(CaLogCommand::BundleFetched { time }).await??;
         }
         Ok(())

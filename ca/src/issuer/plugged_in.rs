@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use types::Release;
-
 use super::{IssueError, Issuer};
 use crate::{
     ca_log::{CaLogCommand, Rejection},
@@ -14,7 +12,6 @@ use crate::{
 impl Issuer {
     /// The CSR for a plugged-in CA's certificate, PEM. It stays the same until that certificate is plugged in.
     pub(crate) async fn ca_csr(&self) -> Result<String, IssueError> {
-        self.require_plugged_in_release()?;
         let trust_domain = self.trust_domain()?;
         let ca = Arc::clone(&self.ca);
         let new = self.run_blocking(move || ca.generate_csr(&trust_domain, Time::now())).await??;
@@ -25,23 +22,11 @@ impl Issuer {
 
     /// Validates a CA, and prepares it as the next one. `reason`: for the CA log.
     pub(crate) async fn plug_in(&self, external: ExternalCa, reason: String) -> Result<(), IssueError> {
-        self.require_plugged_in_release()?;
         // Another member may have created the CSR.
         self.log.read_barrier().await?;
         let active = self.ca_init()?;
         let ca = Arc::clone(&self.ca);
         let new = self.run_blocking(move || ca.plugged_in_successor(&external, &active, Time::now(), reason)).await??;
         self.propose_ca(new).await
-    }
-
-    fn require_plugged_in_release(&self) -> Result<(), IssueError> {
-        let version = self.log.cluster_version();
-        let needed = Release::WITH_PLUGGED_IN_CA;
-        if version < needed {
-            return Err(IssueError::Invalid(format!(
-                "a plugged-in CA needs the cluster version {needed}, but it is {version}: upgrade all members first"
-            )));
-        }
-        Ok(())
     }
 }

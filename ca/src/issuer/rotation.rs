@@ -59,9 +59,6 @@ pub enum LaggingProxiesError {
     /// This member cannot query the peer clusters now, or some of them lack the root.
     #[error("{0}")]
     Peers(String),
-    /// The acknowledgement of this proxy means nothing, since its release cannot use a plugged-in CA.
-    #[error("the upgrade of proxies that cannot use a plugged-in CA, such as {0}")]
-    EarlierRelease(String),
 }
 
 /// A CA, and what its next step waits for.

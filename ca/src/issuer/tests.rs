@@ -1,7 +1,6 @@
 use std::{fs, process::Command};
 
 use parking_lot::Mutex;
-use types::Release;
 
 use super::*;
 use crate::{
@@ -146,10 +145,6 @@ impl Log for SerialCollisionLog {
 
     async fn read_barrier(&self) -> Result<(), LogError> {
         Ok(())
-    }
-
-    fn cluster_version(&self) -> Release {
-        Release::CURRENT
     }
 }
 
