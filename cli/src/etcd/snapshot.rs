@@ -38,7 +38,8 @@ impl Snapshot {
 /// The failure for an error of a snapshot in `file`, with a hint.
 pub(crate) fn snapshot_failure(file: &Path, error: SnapshotError) -> Failure {
     use SnapshotError::{
-        Busy, ChecksumMismatch, Entry, File, LaterRelease, Load, MountPoint, Newer, NoDigest, NotEmpty, UnvalidatedKeys,
+        Busy, ChecksumMismatch, Entry, File, Load, MountPoint, Newer, NoDigest, NotEmpty, UnsupportedRelease,
+        UnvalidatedKeys,
     };
     let hint = match &error {
         NoDigest => Some("if the file was copied from a data directory, use --skip-hash-check"),
@@ -55,7 +56,7 @@ pub(crate) fn snapshot_failure(file: &Path, error: SnapshotError) -> Failure {
             | ChecksumMismatch
             | Entry { .. }
             | Newer(_)
-            | LaterRelease { .. }
+            | UnsupportedRelease(_)
             | Load(_)
             | UnvalidatedKeys(_)
     );

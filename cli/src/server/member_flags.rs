@@ -2,8 +2,6 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use types::Release;
-
 use super::{auto_compaction::Mode, renamed_variable};
 use crate::{duration, failure::Failure};
 
@@ -56,9 +54,6 @@ pub(crate) struct MemberFlags {
     /// History to keep: hours, a time such as 5m, or with mode revision a number of revisions; 0 for all [default: all; in a mesh, 2 hours once half the quota is used]
     #[arg(long, value_name = "HISTORY", env = "ETCD_AUTO_COMPACTION_RETENTION")]
     pub(super) auto_compaction_retention: Option<String>,
-    /// Behave like the previous release towards other members, to test an upgrade [default: this release]
-    #[arg(long, value_name = "RELEASE", env = "ETCD_AS_RELEASE")]
-    as_release: Option<Release>,
     /// Interval of progress notifications on idle watches that request them, at least 100ms [default: 10m]
     #[arg(long, value_name = "TIME", alias = "experimental-watch-progress-notify-interval",
         env = renamed_variable("watch-progress-notify-interval"), value_parser = duration::parse)]
@@ -122,7 +117,6 @@ impl MemberFlags {
             election_timeout: self.election_timeout.unwrap_or(default.election_timeout),
             snapshot_count: self.snapshot_count.filter(|count| *count > 0).unwrap_or(default.snapshot_count),
             snapshot_catchup_entries: self.snapshot_catchup_entries.unwrap_or(default.snapshot_catchup_entries),
-            release: self.as_release.unwrap_or(default.release),
             store,
             watch_progress_interval: self.progress_interval().unwrap_or(default.watch_progress_interval),
             corrupt_check_interval: self.corrupt_check_time.filter(|interval| !interval.is_zero()),

@@ -37,7 +37,7 @@ pub enum EngineError {
     #[error("directory {} is in use by another process", .0.display())]
     InUse(PathBuf),
     /// The directory itself holds a database, where [`EngineDir`](crate::EngineDir) expects subdirectories.
-    #[error("directory {} has the layout of an earlier version, which this version cannot read", .0.display())]
+    #[error("directory {} holds a RocksDB database at its top level, which is not the layout that this release reads", .0.display())]
     Layout(PathBuf),
     /// The keyspace was not named when the engine was opened. This is a bug.
     #[error("keyspace {:?} was not opened", .0.name())]

@@ -220,7 +220,6 @@ impl Member {
             state.clone(),
             (store, ca_log),
             (Arc::clone(&lessor), tokens),
-            config.release,
             (clock, Arc::clone(&metrics)),
         );
         let state_path = || config.data_dir.join(STATE);

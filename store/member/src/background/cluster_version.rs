@@ -31,17 +31,20 @@ pub(crate) async fn run(core: Arc<Core>) {
 /// Raises the version if this member is the leader and all members run a later release.
 pub(crate) async fn raise_if_due(core: &Core) {
     if core.raft.leadership().borrow().is_ready_leader
-        && let Some(version) = due(core.version(), &core.member_releases())
+        && let Some(version) = due(core.raft.version(), &core.member_releases())
     {
         raise(core, version).await;
     }
 }
 
-/// The next version, if all members already run it.
-fn due(version: Release, members: &[MemberRelease]) -> Option<Release> {
+/// The next version, if all members already run it and no release is skipped. A new cluster has no `version` yet.
+fn due(version: Option<Release>, members: &[MemberRelease]) -> Option<Release> {
     let reported = |member: &MemberRelease| member.release.filter(|_| member.is_connected);
     let releases: Option<Vec<Release>> = members.iter().map(reported).collect();
-    releases?.into_iter().min().filter(|least| *least > version)
+    releases?
+        .into_iter()
+        .min()
+        .filter(|least| version.is_none_or(|version| (least.previous()..*least).contains(&version)))
 }
 
 async fn raise(core: &Core, version: Release) {
@@ -69,7 +72,7 @@ mod tests {
     use super::*;
 
     const FIRST: Release = Release::FIRST;
-    const CURRENT: Release = Release::CURRENT;
+    const SECOND: Release = Release::new(0, 4);
 
     fn member(name: &str, release: Option<Release>, is_connected: bool) -> MemberRelease {
         MemberRelease { id: MemberId(0xa), name: name.to_owned(), release, is_connected }
@@ -79,30 +82,32 @@ mod tests {
     fn the_version_rises_once_all_members_report_the_release() {
         let all = |releases: &[(Option<Release>, bool)]| {
             due(
-                FIRST,
+                Some(FIRST),
                 &releases.iter().map(|(release, is_connected)| member("", *release, *is_connected)).collect::<Vec<_>>(),
             )
         };
-        let [old, new] = [FIRST, CURRENT].map(|release| (Some(release), true));
-        assert_eq!(all(&[new]), Some(CURRENT));
-        assert_eq!(all(&[new, new, new]), Some(CURRENT));
+        let [old, new] = [FIRST, SECOND].map(|release| (Some(release), true));
+        assert_eq!(all(&[new]), Some(SECOND));
+        assert_eq!(all(&[new, new, new]), Some(SECOND));
         assert_eq!(all(&[new, old, new]), None);
         assert_eq!(all(&[new, (None, false), new]), None, "it has not reported");
-        assert_eq!(all(&[new, (Some(CURRENT), false), new]), None, "it may restart with another release");
+        assert_eq!(all(&[new, (Some(SECOND), false), new]), None, "it may restart with another release");
         assert_eq!(all(&[]), None);
-        assert_eq!(due(CURRENT, &[member("", Some(CURRENT), true)]), None, "it is there already");
-        assert_eq!(due(CURRENT, &[member("", Some(FIRST), true)]), None, "it never decreases");
+        assert_eq!(due(Some(SECOND), &[member("", Some(SECOND), true)]), None, "it is there already");
+        assert_eq!(due(Some(SECOND), &[member("", Some(FIRST), true)]), None, "it never decreases");
+        assert_eq!(due(None, &[member("", Some(FIRST), true)]), Some(FIRST), "a new cluster records its version");
+        assert_eq!(due(Some(FIRST), &[member("", Some(Release::new(0, 5)), true)]), None, "it skips no release");
     }
 
     proptest! {
         #[test]
         fn the_version_is_never_above_a_members_release_and_never_decreases(
-            version in 1..5_u32,
-            members in vec((proptest::option::of(1..5_u32), any::<bool>()), 0..7),
+            version in 3..7_u32,
+            members in vec((proptest::option::of(3..7_u32), any::<bool>()), 0..7),
         ) {
             let release = |number: u32| Release::from_number(number);
             let members: Vec<_> = members.into_iter().map(|(number, is_connected)| member("", number.map(release), is_connected)).collect();
-            if let Some(due) = due(release(version), &members) {
+            if let Some(due) = due(Some(release(version)), &members) {
                 prop_assert!(due > release(version));
                 prop_assert!(members.iter().all(|member| member.is_connected && member.release.is_some_and(|one| one >= due)));
             }

@@ -6,8 +6,6 @@ pub(crate) mod urls;
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use types::Release;
-
 use crate::config::{auth::AuthConfig, traces::TraceConfig};
 
 /// What a member does that starts with an empty data directory.
@@ -98,8 +96,6 @@ pub struct Config {
     pub snapshot_count: u64,
     /// Applied entries that the log keeps for slow followers to catch up. Default 5 000.
     pub snapshot_catchup_entries: u64,
-    /// The release that this member reports to the others. Default this one; an older one to test an upgrade.
-    pub release: Release,
     /// How users authenticate.
     pub auth: AuthConfig,
     /// Limits on clients' requests.
@@ -141,7 +137,6 @@ impl Default for Config {
             election_timeout: Duration::from_secs(1),
             snapshot_count: 10_000,
             snapshot_catchup_entries: 5_000,
-            release: Release::CURRENT,
             auth: AuthConfig::default(),
             store: store::Limits::default(),
             watch_progress_interval: Duration::from_mins(10),

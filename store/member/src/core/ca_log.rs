@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use ca::{CaLogCommand, CaLogView, Log, LogError, Outcome, Time, UnusedTokens};
 use raft::ProposeError;
-use types::Release;
 
 use crate::{
     core::{Core, cluster_version::ReplicateError},
@@ -29,10 +28,6 @@ impl Log for RaftProposer {
 
     async fn read_barrier(&self) -> Result<(), LogError> {
         self.0.wait_for_read_index().await.map_err(|status| LogError::Unavailable(status.message().to_owned()))
-    }
-
-    fn cluster_version(&self) -> Release {
-        self.0.version()
     }
 }
 

@@ -53,7 +53,7 @@ impl Core {
         let with_release = |member: raft::Member| {
             let is_this = member.id == self.member;
             let other = progress.iter().find(|other| other.member == member.id);
-            let release = if is_this { Some(self.config.release) } else { other.and_then(|other| other.release) };
+            let release = if is_this { Some(Release::CURRENT) } else { other.and_then(|other| other.release) };
             let is_connected = is_this || other.is_some_and(|other| other.round_trip.is_some());
             MemberRelease { id: member.id, name: member.node.name, release, is_connected }
         };
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     const FIRST: Release = Release::FIRST;
-    const CURRENT: Release = Release::CURRENT;
+    const SECOND: Release = Release::new(0, 4);
 
     fn member(name: &str, release: Option<Release>, is_connected: bool) -> MemberRelease {
         MemberRelease { id: MemberId(0xa), name: name.to_owned(), release, is_connected }
@@ -108,17 +108,17 @@ mod tests {
     #[test]
     fn the_error_names_the_members_to_upgrade() {
         let members = vec![
-            member("a", Some(CURRENT), true),
+            member("a", Some(SECOND), true),
             member("b", Some(FIRST), true),
             member("", Some(FIRST), false),
             member("d", None, false),
-            member("e", Some(CURRENT), false),
+            member("e", Some(SECOND), false),
         ];
-        let text = VersionTooLow { needed: CURRENT, version: FIRST, members }.to_string();
-        let expected = "all members must run release 0.3 for this, but the cluster is at 0.1: \
-            b runs 0.1, a runs 0.1, d is not connected, e is not connected";
+        let text = VersionTooLow { needed: SECOND, version: FIRST, members }.to_string();
+        let expected = "all members must run release 0.4 for this, but the cluster is at 0.3: \
+            b runs 0.3, a runs 0.3, d is not connected, e is not connected";
         assert_eq!(text, expected);
-        let text = VersionTooLow { needed: CURRENT, version: FIRST, members: vec![member("a", Some(CURRENT), true)] }
+        let text = VersionTooLow { needed: SECOND, version: FIRST, members: vec![member("a", Some(SECOND), true)] }
             .to_string();
         assert!(text.ends_with("all of them do now, try again"), "{text}");
     }

@@ -15,13 +15,11 @@ use tracing::warn;
 use types::{DurationHistogram, prometheus::Exposition};
 
 use crate::{
+    ETCD_API_VERSION,
     core::Core,
     peers::traffic::{PeerCounters, PeerTraffic},
     telemetry::process,
-    wire::{
-        convert,
-        versions::{binary_version, etcd_api, etcd_minor},
-    },
+    wire::{convert, versions::etcd_minor},
 };
 
 /// The content type of the exposition.
@@ -50,13 +48,13 @@ fn write_member(core: &Core, exposition: &mut Exposition) {
     exposition.gauge("etcd_server_id", "The member's ID, as a label.").with(&[("server_id", &id)], 1);
     exposition
         .gauge("etcd_server_version", "The version of etcd's API, as a label.")
-        .with(&[("server_version", etcd_api(core.config.release))], 1);
+        .with(&[("server_version", ETCD_API_VERSION)], 1);
     exposition
         .gauge("etcd_cluster_version", "The version of the cluster's API, as a label.")
         .with(&[("cluster_version", etcd_minor(core.version()))], 1);
     exposition
         .gauge("meshstore_build_info", "The version of meshstore, as a label.")
-        .with(&[("version", &binary_version(core.config.release))], 1);
+        .with(&[("version", env!("CARGO_PKG_VERSION"))], 1);
     exposition
         .gauge("meshstore_cluster_version", "The cluster's version, as a label: the oldest release of any member.")
         .with(&[("cluster_version", &core.version().to_string())], 1);

@@ -22,9 +22,10 @@ use tonic::body::Body;
 use types::prometheus::Exposition;
 
 use crate::{
+    ETCD_API_VERSION,
     core::Core,
     http::{allowed_origins::HttpAccess, gateway::Gateway},
-    wire::versions::{binary_version, etcd_api, etcd_minor},
+    wire::versions::etcd_minor,
 };
 
 /// The response to a request with a client certificate, if common names are user names: the gateway ignores
@@ -201,14 +202,13 @@ fn is_known(path: &str) -> bool {
 
 /// etcd's keys hold versions of etcd's API, our own keys the versions of this binary.
 fn version(core: &Core) -> String {
-    let release = core.config.release;
     let version = core.version();
     let etcd_cluster = format!("{}.0", etcd_minor(version));
     json!({
-        "etcdserver": etcd_api(release),
+        "etcdserver": ETCD_API_VERSION,
         "etcdcluster": etcd_cluster,
         "storage": etcd_cluster,
-        "meshstoreserver": binary_version(release),
+        "meshstoreserver": env!("CARGO_PKG_VERSION"),
         "meshstorecluster": version.to_string(),
     })
     .to_string()

@@ -128,22 +128,19 @@ fn load(
     let verified = |bytes| progress(RestoreProgress::Verified(bytes));
     let source = SnapshotFile::open(&restore.snapshot, !restore.skip_hash_check, verified)?;
     let state = open_state(dir.join(STATE)).map_err(member_error)?.engine();
-    check_release(&source, restore.config.release)?;
+    check_release(source.meta()?.release)?;
     let loaded = load_snapshot(&source, &state, restore.bump_revision, progress)?;
-    // Members of earlier releases would ignore these rows, and so apply renewals differently.
-    if restore.config.release >= Release::WITH_PLUGGED_IN_CA {
-        CaLog::retain_lineages(&state, Time::now()).map_err(|error| member_error(error.into()))?;
-    }
+    CaLog::retain_lineages(&state, Time::now()).map_err(|error| member_error(error.into()))?;
     if let Some(keys) = &restore.ca_keys {
         workload_ca_keys(dir).import(keys).map_err(|error| member_error(error.into()))?;
     }
     Ok(loaded)
 }
 
-/// The restored cluster gets a new version. But this release must be able to read the file.
-fn check_release(source: &SnapshotFile, release: Release) -> Result<(), SnapshotError> {
-    match source.meta()?.release {
-        Some(of) if of > release => Err(SnapshotError::LaterRelease { of, release }),
+/// The restored cluster gets a new version. But this release must be able to read a file that was `saved` at that version.
+pub(super) fn check_release(saved: Option<Release>) -> Result<(), SnapshotError> {
+    match saved {
+        Some(of) if !(Release::FIRST..=Release::CURRENT).contains(&of) => Err(SnapshotError::UnsupportedRelease(of)),
         Some(_) | None => Ok(()),
     }
 }

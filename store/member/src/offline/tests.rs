@@ -128,7 +128,7 @@ fn restore_of(dir: &Path) -> RestoreOptions {
 }
 
 #[tokio::test]
-async fn a_snapshot_needs_at_least_the_release_that_saved_it() {
+async fn a_snapshot_records_its_release_and_is_restored_only_if_that_is_supported() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("saved.db");
     let member = Member::start(config(&dir.path().join("old"))).await.expect("starts");
@@ -143,12 +143,12 @@ async fn a_snapshot_needs_at_least_the_release_that_saved_it() {
     };
     tokio::time::timeout(Duration::from_secs(30), at_this_release).await.expect("the version is agreed on");
     member.shutdown().await.expect("stops");
-    let mut requested = restore_of(dir.path());
-    requested.config.release = Release::FIRST;
-    let error = restore_snapshot(requested.clone(), |_| {}).await.expect_err("rejected");
-    assert!(matches!(error, SnapshotError::LaterRelease { of: Release::CURRENT, release: Release::FIRST }), "{error}");
-    requested.config.release = Release::CURRENT;
-    restore_snapshot(requested, |_| {}).await.expect("restored");
+    restore_snapshot(restore_of(dir.path()), |_| {}).await.expect("restored");
+    for number in [Release::FIRST.number() - 1, Release::CURRENT.number() + 1] {
+        let saved = Release::from_number(number);
+        let error = super::restore::check_release(Some(saved)).expect_err("rejected");
+        assert!(matches!(error, SnapshotError::UnsupportedRelease(of) if of == saved), "{error}");
+    }
 }
 
 #[tokio::test]

@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 use types::Revision;
 
 use crate::{
+    ETCD_API_VERSION,
     auth::caller::Caller,
     core::Core,
     snapshot::{self, stream::SnapshotSlots},
@@ -23,7 +24,7 @@ use crate::{
             no_downgrade_in_progress, not_changed, not_leader, unknown_enum, unknown_method,
             wrong_downgrade_version_format,
         },
-        versions::{etcd_api, etcd_minor},
+        versions::etcd_minor,
     },
 };
 
@@ -49,7 +50,7 @@ impl Maintenance for MaintenanceService {
         let alarms = core.view.alarms().into_iter().map(alarm_text);
         Ok(Response::new(pb::StatusResponse {
             header: Some(core.header(core.view.revision())),
-            version: etcd_api(core.config.release).to_owned(),
+            version: ETCD_API_VERSION.to_owned(),
             db_size: bytes(on_disk),
             leader: raft.leader.map_or(0, |leader| leader.0),
             raft_index: raft.commit_index,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use proto::upgrade::{self as pb, upgrade_server::Upgrade};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
+use types::Release;
 
 use crate::{
     core::{Core, cluster_version::MemberRelease, propose::replicate_error},
@@ -12,7 +13,7 @@ use crate::{
         ApplyResult,
         command::{ClusterCommand, Proposal},
     },
-    wire::{status::timed_out, versions::binary_version},
+    wire::status::timed_out,
 };
 
 /// The service `meshstore.upgrade.v1.Upgrade`.
@@ -28,7 +29,7 @@ impl Upgrade for UpgradeService {
             release: member.release.map_or_else(String::new, |release| release.to_string()),
         };
         Ok(Response::new(pb::VersionsResponse {
-            version: binary_version(self.0.config.release),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_version: self.0.version().to_string(),
             mesh_address: self.0.config.advertise_mesh_address.clone().unwrap_or_default(),
             members: self.0.member_releases().into_iter().map(wire_member).collect(),
@@ -38,7 +39,7 @@ impl Upgrade for UpgradeService {
     async fn probe(&self, _request: Request<pb::ProbeRequest>) -> Result<Response<pb::ProbeResponse>, Status> {
         // An operator uses the probe to verify that a rolling upgrade is complete.
         let newest = self.0.member_releases().iter().filter_map(|member| member.release).max();
-        let upgraded = self.0.require_version(newest.unwrap_or(self.0.config.release));
+        let upgraded = self.0.require_version(newest.unwrap_or(Release::CURRENT));
         upgraded.map_err(|error| replicate_error(&error.into()))?;
         let replicating = self.0.replicate(Proposal::cluster(ClusterCommand::Probe), None);
         let result = timeout(self.0.request_timeout(), replicating).await.map_err(|_elapsed| timed_out())?;

@@ -185,7 +185,7 @@ pub(crate) struct Meta {
     pub(crate) scheduled: Option<i64>,
     pub(crate) finished: Option<i64>,
     pub(crate) storage_version: String,
-    /// The cluster's version. Files of etcd and of our first release have none.
+    /// The cluster's version. Files of etcd have none, nor do those of a cluster that has not agreed on one yet.
     pub(crate) release: Option<Release>,
     /// The store's revision when meshstore saved the file.
     pub(crate) saved_at: Option<i64>,

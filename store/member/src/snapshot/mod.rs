@@ -54,16 +54,12 @@ pub enum SnapshotError {
     /// A newer version of this binary has written the file.
     #[error("the snapshot was saved by a newer version, which added bucket {0}")]
     Newer(String),
-    /// The file comes from a cluster at a later release.
+    /// The file comes from a cluster at a later release, or at one before the first.
     #[error(
-        "the snapshot was saved at release {of}, but this is release {release}: restore it with release {of} or a later one"
+        "the snapshot was saved at release {0}, which release {current} cannot read: restore it with release {0}",
+        current = Release::CURRENT
     )]
-    LaterRelease {
-        /// The release of that cluster.
-        of: Release,
-        /// This release.
-        release: Release,
-    },
+    UnsupportedRelease(Release),
     /// An etcd has written keys that only the mesh API may write.
     #[error(
         "the snapshot belongs to a mesh, and an etcd has written keys under /mesh/ since, which were not validated: {0}. \

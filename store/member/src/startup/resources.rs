@@ -82,7 +82,6 @@ pub(crate) fn raft_config(
     raft::Config {
         initial_state,
         force_new_cluster: config.force_new_cluster,
-        release: config.release,
         request_timeout: config.request_timeout(),
         heartbeat: config.heartbeat,
         election_timeout: config.election_timeout,

@@ -150,8 +150,8 @@ impl ClusterCommand {
     /// The first release with this command. A member that reads a version must run at least that release.
     pub(crate) fn since(self) -> Release {
         match self {
-            Self::Version(version) => version.max(Release::WITH_CLUSTER_VERSION),
-            Self::Probe => Release::WITH_CLUSTER_VERSION,
+            Self::Version(version) => version,
+            Self::Probe => Release::FIRST,
         }
     }
 
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     fn any_release() -> impl Strategy<Value = Release> {
-        (1..=u32::MAX).prop_map(Release::from_number)
+        (Release::FIRST.number()..=u32::MAX).prop_map(Release::from_number)
     }
 
     fn any_cluster_command() -> impl Strategy<Value = ClusterCommand> {
@@ -213,7 +213,6 @@ mod tests {
     proptest! {
         #[test]
         fn every_release_decodes_the_first_commands(command in any_store_command(), term: u64, release in any_release()) {
-            let release = release.max(Release::FIRST);
             let plain = Proposal::store(&command, &Principal::Anonymous);
             let in_term = Proposal::store_in_term(&command, &Principal::Anonymous, term);
             prop_assert_eq!(plain.encoded(), in_term.encoded());
@@ -255,11 +254,9 @@ mod tests {
     fn commands_of_the_first_release_are_still_decoded() {
         let written = Bytes::from_static(b"S\x01\x22");
         let cleanup = Command::Store(anonymous(store::Command::CleanUpLeases));
-        for release in [Release::FIRST, Release::CURRENT] {
-            assert_eq!(Command::decode(&written, release).expect("readable"), cleanup);
-        }
-        let version = ClusterCommand::Version(Release::WITH_CLUSTER_VERSION);
-        assert_eq!(Proposal::cluster(version).into_bytes(), Bytes::from_static(b"C\x01\0\0\0\x02"));
+        assert_eq!(Command::decode(&written, Release::CURRENT).expect("readable"), cleanup);
+        let version = ClusterCommand::Version(Release::FIRST);
+        assert_eq!(Proposal::cluster(version).into_bytes(), Bytes::from_static(b"C\x01\0\0\0\x03"));
         assert_eq!(Proposal::cluster(ClusterCommand::Probe).into_bytes(), Bytes::from_static(b"C\x02"));
     }
 

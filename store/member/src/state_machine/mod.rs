@@ -62,7 +62,7 @@ pub(crate) enum ApplyResult {
     StaleTerm,
 }
 
-/// The cluster's version in a state; `None` in a state of the first release.
+/// The cluster's version in a state; `None` until the members have agreed on one.
 pub(crate) fn version_of(state: &impl Read) -> Result<Option<Release>, EngineError> {
     let Some(number) = state.get(RAFT, VERSION)? else { return Ok(None) };
     let number =
@@ -88,8 +88,6 @@ pub(crate) struct StateMachine {
     token_changes: Vec<TokenChange>,
     /// Whether a trust domain exists.
     has_trust_domain: Arc<AtomicBool>,
-    /// The release that this member reports to the others.
-    release: Release,
     /// The cluster's version.
     version: Option<Release>,
     clock: Clock,
@@ -101,7 +99,6 @@ impl StateMachine {
         engine_dir: EngineDir,
         (store, ca_log): (Store, CaLog),
         (lessor, tokens): (Arc<Mutex<Lessor>>, Arc<SimpleTokens>),
-        release: Release,
         (clock, metrics): (Clock, Arc<Metrics>),
     ) -> Result<Self, EngineError> {
         let state = engine_dir.engine();
@@ -117,7 +114,6 @@ impl StateMachine {
             tokens,
             token_changes,
             has_trust_domain,
-            release,
             version,
             clock,
             metrics,
@@ -135,7 +131,7 @@ impl StateMachine {
         (index, term): (u64, u64),
         command: &Bytes,
     ) -> Result<ApplyResult, StateMachineError> {
-        match Command::decode(command, self.release).map_err(StateMachineError::new)? {
+        match Command::decode(command, Release::CURRENT).map_err(StateMachineError::new)? {
             Command::Store(entry) => self.run_store(batch, index, entry),
             Command::StoreInTerm(their_term, entry) if their_term == term => self.run_store(batch, index, entry),
             Command::StoreInTerm(..) => Ok(ApplyResult::StaleTerm),

@@ -43,13 +43,8 @@ impl Fixture {
             Arc::new(SimpleTokens::new(Duration::from_mins(5), clock)),
         );
         let shared = (Arc::clone(&lessor), Arc::clone(&tokens));
-        let machine = StateMachine::new(
-            engine_dir,
-            (store, ca_log),
-            shared,
-            Release::CURRENT,
-            (clock, Arc::new(Metrics::new(Arc::default()))),
-        );
+        let machine =
+            StateMachine::new(engine_dir, (store, ca_log), shared, (clock, Arc::new(Metrics::new(Arc::default()))));
         let machine = machine.expect("it opens");
         Self { dir, machine, view, ca_log: ca_log_view, lessor, tokens, index: 0 }
     }
@@ -204,7 +199,7 @@ fn the_version_survives_restarts_and_never_decreases() {
     assert_eq!(fixture.machine.version(), None);
     fixture.apply(vec![version(Release::CURRENT), Proposal::cluster(ClusterCommand::Probe).into_bytes()]);
     assert_eq!(fixture.machine.version(), Some(Release::CURRENT));
-    fixture.apply(vec![version(Release::FIRST)]);
+    fixture.apply(vec![version(Release::from_number(Release::CURRENT.number() - 1))]);
     let mut fixture = fixture.reopen();
     assert_eq!(fixture.machine.version(), Some(Release::CURRENT));
 
@@ -217,15 +212,15 @@ fn the_version_survives_restarts_and_never_decreases() {
 #[test]
 fn an_old_member_stops_before_a_command_that_it_cannot_decode() {
     let mut fixture = Fixture::new();
-    fixture.machine.release = Release::FIRST;
+    let later = Release::from_number(Release::CURRENT.number() + 1);
     fixture.put("a", "1");
     let put = Proposal::store(&put("a", "2"), &Principal::Anonymous).into_bytes();
-    let commands = vec![put, Proposal::cluster(ClusterCommand::Version(Release::CURRENT)).into_bytes()];
+    let commands = vec![put, Proposal::cluster(ClusterCommand::Version(later)).into_bytes()];
     let outcome = fixture.machine.apply(vec![CommittedEntry { index: 2, term: 1, commands }], applied_state(2));
     let error = outcome.map(drop).expect_err("it cannot be decoded");
     let reported = std::error::Error::source(&error).expect("why").to_string();
     assert!(
-        reported.contains("new in release 0.3") && reported.contains("release 0.1 does not understand"),
+        reported.contains(&format!("new in release {later}")) && reported.contains("does not understand"),
         "{reported}"
     );
     assert_eq!(

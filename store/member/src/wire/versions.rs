@@ -1,7 +1,7 @@
 //! The versions that clients see.
 //!
 //! - etcd's clients derive a server's features from its version. They see the version of etcd's API, never ours: they
-//!   would take our 0.2 for a very old etcd.
+//!   would take our 0.3 for a very old etcd.
 
 use types::Release;
 
@@ -11,7 +11,7 @@ use crate::ETCD_API_VERSION;
 const ETCD_API: [(Release, &str); 1] = [(Release::FIRST, ETCD_API_VERSION)];
 
 /// The version of etcd's API that a member of this release speaks.
-pub(crate) fn etcd_api(release: Release) -> &'static str {
+fn etcd_api(release: Release) -> &'static str {
     let supported = ETCD_API.iter().rev().find(|(since, _)| *since <= release);
     supported.map_or(ETCD_API_VERSION, |(_, version)| version)
 }
@@ -22,28 +22,14 @@ pub(crate) fn etcd_minor(release: Release) -> &'static str {
     version.rsplit_once('.').map_or(version, |(minor, _patch)| minor)
 }
 
-/// This binary's version, or `RELEASE.0` if the member is configured to act as another release.
-pub(crate) fn binary_version(release: Release) -> String {
-    if release == Release::CURRENT { env!("CARGO_PKG_VERSION").to_owned() } else { format!("{release}.0") }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const FIRST: Release = Release::FIRST;
-    const CURRENT: Release = Release::CURRENT;
-
     #[test]
     fn clients_get_the_version_of_etcds_api() {
-        assert_eq!(etcd_api(CURRENT), ETCD_API_VERSION);
-        assert_eq!((etcd_api(FIRST), etcd_minor(FIRST)), ("3.6.0", "3.6"));
+        assert_eq!(etcd_api(Release::CURRENT), ETCD_API_VERSION);
+        assert_eq!((etcd_api(Release::FIRST), etcd_minor(Release::FIRST)), ("3.6.0", "3.6"));
         assert!(ETCD_API.is_sorted_by_key(|(since, _)| *since));
-    }
-
-    #[test]
-    fn the_binary_version_follows_the_configured_release() {
-        assert_eq!(binary_version(CURRENT), env!("CARGO_PKG_VERSION"));
-        assert_eq!(binary_version(FIRST), "0.1.0");
     }
 }
