@@ -37,7 +37,6 @@ pub struct HotRestart {
 
 impl HotRestart {
     /// The name of the sockets to the replaced processes, the oldest first.
-    // Earlier releases use this value, too.
     pub const PARENTS: &str = "predecessors";
 
     /// For a proxy that can be replaced. `inherited`: the file descriptors of its parent process, if it has one.

@@ -295,9 +295,9 @@ impl Registration {
         if response.ttl_seconds == 0 {
             return Ok(StreamOutcome::Deregistered(response.revision));
         }
-        // A control plane of an earlier release has ignored the field, and changed nothing.
-        let is_ignored = response.revision == 0 && self.terminating.borrow().is_none();
-        if is_ignored || !self.may_be_terminating() {
+        // The entry was marked by a request whose response was lost, so the revision that callers must have is unknown.
+        let is_revision_unknown = response.revision == 0 && self.terminating.borrow().is_none();
+        if is_revision_unknown || !self.may_be_terminating() {
             return stream.deregister().await;
         }
         tracing::info!("workload is terminating");

@@ -2,7 +2,7 @@
 //!
 //! The instances of a service have one identity, so mTLS does not distinguish them. If two on one host restart in the other order, their
 //! sidecars swap ports, while callers still have the old endpoints. So the caller adds the name to its ALPN protocols, and another
-//! sidecar aborts the handshake. Envoy and earlier releases ignore it.
+//! sidecar aborts the handshake. Envoy ignores it.
 
 use std::io;
 

@@ -32,8 +32,6 @@ use crate::fd_passing::{into_async, pair, parent_socket, receive, receive_named,
 
 /// With this variable, standard input is a socket to the parent process. Its value is the parent's version.
 const VARIABLE: &str = "MESHSTORE_UPGRADE";
-/// The value of release 0.2, which neither sends nor accepts a version after [`READY`].
-const UNVERSIONED: &str = "1";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The message of a new process that is ready, followed by its version. Any other message says why it has failed.
 const READY: &str = "ready";
@@ -130,9 +128,7 @@ impl HotRestarter {
 
     async fn take_over(&mut self, egress: Option<&Egress>) {
         let Some(parent) = self.parent.take() else { return self.notify(NotifyState::Ready) };
-        let is_unversioned = env::var(VARIABLE).is_ok_and(|version| version == UNVERSIONED);
-        let message = if is_unversioned { READY.to_owned() } else { format!("{READY} {VERSION}") };
-        if let Err(error) = send(&parent, &message, &[]) {
+        if let Err(error) = send(&parent, &format!("{READY} {VERSION}"), &[]) {
             tracing::warn!(%error, "the old process has exited");
         }
         // The parent closes the socket when it has stopped accepting.
@@ -183,7 +179,6 @@ impl HotRestarter {
         }
         let (response, _) = receive(&child.socket).await?;
         match response.strip_prefix(READY) {
-            Some("") => Ok((child, "0.2".to_owned())),
             Some(version) => Ok((child, version.trim().to_owned())),
             None if response.is_empty() => bail!("it was killed"),
             None => bail!(response),

@@ -64,8 +64,7 @@ pub fn default_port(
     preferred: SocketAddr,
 ) -> anyhow::Result<SocketAddr> {
     if hot_restart.is_taking_over() {
-        // Release 0.2 saves nothing, and always has the default port.
-        return Ok(hot_restart.load(purpose)?.unwrap_or(preferred));
+        return hot_restart.load(purpose)?.with_context(|| format!("the running proxy has not saved its {purpose}"));
     }
     let file = purpose.replace(' ', "-");
     let last =

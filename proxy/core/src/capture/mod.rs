@@ -81,8 +81,7 @@ struct InstancePort {
     sidecar: SocketAddr,
     host: String,
     port: u16,
-    /// That of its workload. Empty if an earlier release has saved it.
-    #[serde(default)]
+    /// That of its workload.
     namespace: String,
     /// For an unverified address: whether an mTLS handshake has succeeded there. Otherwise the address leaves the mesh with its claim.
     #[serde(skip)]

@@ -37,7 +37,6 @@ pub(super) struct PinnedInstance {
     /// It has never had a sidecar on this port, so its address may pass through once its Service is deleted.
     is_plaintext: bool,
     /// Its last `app` label, which unlike its name no other service account can have. Empty if it is unknown.
-    #[serde(default)]
     app: String,
 }
 

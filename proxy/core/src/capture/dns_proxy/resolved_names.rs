@@ -20,13 +20,10 @@ struct ResolvedNames {
     /// Addresses outside the mesh with their names, the oldest first.
     external: Vec<(IpAddr, Vec<String>)>,
     /// The instances that were called by address.
-    #[serde(default)]
     instances: Vec<(SocketAddr, InstancePort)>,
     /// The real addresses that the names of instances have resolved to.
-    #[serde(default)]
     pins: Pins,
     /// The hosts and addresses that were used without a subscription.
-    #[serde(default)]
     used: Vec<Box<str>>,
 }
 
