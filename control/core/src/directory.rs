@@ -51,8 +51,8 @@ pub struct ServerEntry {
 struct StoredEntry {
     #[serde(flatten)]
     server: ServerEntry,
-    /// The number of its proxies. Members of release 0.2 do not write it.
-    proxies: Option<usize>,
+    /// The number of its proxies.
+    proxies: usize,
 }
 
 /// The number of proxies at another member, to within its [`load_resolution`].
@@ -208,11 +208,7 @@ impl DirectoryTask {
     fn other_loads(&self, entries: &Entries) -> Vec<MemberLoad> {
         let Some(local) = &self.local else { return Vec::new() };
         let others = entries.values().filter(|(entry, _)| entry.server.address != local.server.address);
-        others
-            .filter_map(|(entry, _)| {
-                Some(MemberLoad { address: entry.server.address.clone(), proxies: entry.proxies? })
-            })
-            .collect()
+        others.map(|(entry, _)| MemberLoad { address: entry.server.address.clone(), proxies: entry.proxies }).collect()
     }
 
     fn set(&self, change: impl FnOnce(&mut DirectoryState)) {
@@ -244,7 +240,7 @@ impl DirectoryTask {
         let stored = entries.get(&local.member).filter(|(entry, _)| entry.server == local.server);
         let proxies = self.loads.lock().local;
         let put = |lease| {
-            let entry = StoredEntry { server: local.server.clone(), proxies: Some(proxies) };
+            let entry = StoredEntry { server: local.server.clone(), proxies };
             let value = serde_json::to_vec(&entry).expect("names are written as JSON");
             Put { lease: Some(lease), ..Put::new(format!("{KEY_PREFIX}{}", local.member), value) }
         };
@@ -255,7 +251,7 @@ impl DirectoryTask {
                 self.client.lease_keep_alive_once(lease).await?;
                 self.renewed = Some(Instant::now());
             }
-            let is_outdated = entry.proxies.is_none_or(|stored| stored.abs_diff(proxies) >= load_resolution(stored));
+            let is_outdated = entry.proxies.abs_diff(proxies) >= load_resolution(entry.proxies);
             if is_outdated && entries.len() > 1 {
                 self.client.put(put(lease)).await?;
             }

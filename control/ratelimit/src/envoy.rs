@@ -221,7 +221,7 @@ fn head(attributes: &AttributeContext) -> Option<Parts> {
     head.method = http.method.parse().ok()?;
     // Without an authority of its own, which would take precedence over `host`.
     head.uri = http.path.parse::<http::uri::PathAndQuery>().ok()?.into();
-    // An Envoy with the configuration of an earlier release still joins the values of a header.
+    // An Envoy that does not know `encode_raw_headers` joins the values of a header.
     let joined = http.headers.iter().map(|(name, value)| (name, value.as_bytes()));
     let raw = http.header_map.iter().flat_map(|map| &map.headers).map(|one| (&one.key, one.raw_value.as_slice()));
     for (name, value) in joined.chain(raw) {

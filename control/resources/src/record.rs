@@ -75,8 +75,7 @@ pub enum Author {
     /// A peering handshake, by the name of the other cluster.
     #[serde(rename = "invitation")]
     Peering(String),
-    /// The controller of a `Rollout`, by its `NAMESPACE/NAME`. Before that kind, an SLO rolled back routes.
-    #[serde(alias = "rollback")]
+    /// The controller of a `Rollout`, by its `NAMESPACE/NAME`.
     Rollout(String),
     /// A proxy that registers its workload, by SPIFFE ID.
     Workload(String),

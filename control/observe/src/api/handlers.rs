@@ -98,8 +98,7 @@ pub(super) async fn mesh_series(
     let (request, steps) = steps(ObserveRequest { until, seconds, merged: true, ..ObserveRequest::default() });
     let sum = async {
         let edges = shared.all_reports(request).await?.edges;
-        // Members of earlier builds do not merge.
-        Ok(series(edges.iter().filter(|edge| !edge.inbound), steps))
+        Ok(series(edges.iter(), steps))
     };
     shared.response_cache.bodies.respond(api_query, sum).await
 }

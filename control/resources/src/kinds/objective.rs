@@ -22,8 +22,6 @@ message! {
         latency: Option<Latency>,
         /// The rolling window of the SLO, from `1h` to `90d`. Default: `30d`.
         window: Option<Window>,
-        /// Not supported anymore: use a `Rollout`. In an SLO that an earlier release has stored, it has no effect.
-        rollback: Option<Rollback>,
     }
 }
 
@@ -42,14 +40,6 @@ message! {
         threshold: Option<GoDuration>,
         /// Required. The percentage of good requests, above 0 and below 100, such as 99.
         target: f64,
-    }
-}
-
-message! {
-    /// The automatic rollback of earlier releases.
-    Rollback {
-        /// The `VirtualService` that was rolled back.
-        virtual_service: String,
     }
 }
 
@@ -100,10 +90,6 @@ impl ConfigKind for Objective {
             && !(WINDOW_MIN..=WINDOW_MAX).contains(&window)
         {
             check.error("spec.window", "the window must be between 1h and 90d", "");
-        }
-        if self.rollback.is_some() {
-            let hint = "remove it, and release new versions by a Rollout: 'meshstore mesh rollout start --help'";
-            check.error("spec.rollback", "an SLO does not roll back routes anymore", hint);
         }
     }
 }

@@ -141,10 +141,6 @@ mod objective_tests {
         for (spec, fields) in [
             ("service: reviews, availability: {target: 99.9}, window: 30d", vec![]),
             ("service: reviews, latency: {threshold: 250ms, target: 99}", vec![]),
-            (
-                "service: reviews, availability: {target: 99}, rollback: {virtualService: reviews}",
-                vec!["spec.rollback"],
-            ),
             ("service: books.example.com, availability: {target: 99}, window: 36h", vec![]),
             ("service: reviews", vec!["spec"]),
             ("service: reviews, availability: {target: 100}", vec!["spec.availability.target"]),
