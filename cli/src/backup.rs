@@ -16,7 +16,7 @@ use std::{
 };
 
 use chrono::{NaiveDateTime, Utc};
-use client::{Client, ClientError, Code, Password};
+use client::{Client, Password};
 use types::TrustDomain;
 use zeroize::Zeroizing;
 
@@ -98,13 +98,7 @@ impl BackupArgs {
 async fn save(client: &Client, trust_domain: &TrustDomain, path: &Path, passphrase: &Password) -> Result<(), Failure> {
     let unwritten = |error: io::Error| unwritable(path, &error);
     let partial = tempfile::NamedTempFile::with_prefix_in(".partial-backup-", parent(path)).map_err(unwritten)?;
-    let (keys, mut snapshot) = client.backup().await.map_err(|error| match error {
-        ClientError::Rejected { code: Code::Unimplemented, .. } => Failure::error(
-            "this member runs a release before 0.3",
-        )
-        .hint("name an upgraded one by --server, or save a snapshot and the keys as in docs/operations/backup.md"),
-        other => failed(other),
-    })?;
+    let (keys, mut snapshot) = client.backup().await.map_err(failed)?;
     let mut writer =
         file::encrypt(partial.as_file(), &Header::new(trust_domain, &keys), passphrase).map_err(unwritten)?;
     while let Some(bytes) = snapshot.next().await.map_err(failed)? {

@@ -102,9 +102,7 @@ impl Args {
         });
         let hints: Vec<_> = own.into_iter().chain(others).collect();
         if hints.is_empty() {
-            return Failure::error(message).hint(
-                "start it with 'meshstore run', or give --wait if it is starting; one of release 0.2 needs a restart",
-            );
+            return Failure::error(message).hint("start it with 'meshstore run', or give --wait if it is starting");
         }
         Failure::error(message).hint(hints.join("; "))
     }

@@ -35,7 +35,6 @@ const ADD_HINT: &str =
 /// Adds, lists, drains and removes the hosts on which 'meshstore run' works
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Host {
-    #[command(alias = "invite")]
     Add(AddArgs),
     Join(JoinArgs),
     Renew(RenewArgs),
@@ -129,22 +128,6 @@ struct HostToken {
 pub(super) struct JoinedHost {
     config: Config,
     credentials: Credentials,
-}
-
-/// The commands that were at the top level before there was `host`.
-#[derive(Debug, clap::Subcommand)]
-pub(crate) enum DeprecatedHost {
-    Invite(Box<AddArgs>),
-    Join(JoinArgs),
-}
-
-impl From<DeprecatedHost> for Host {
-    fn from(deprecated: DeprecatedHost) -> Self {
-        match deprecated {
-            DeprecatedHost::Invite(arguments) => Self::Add(*arguments),
-            DeprecatedHost::Join(arguments) => Self::Join(arguments),
-        }
-    }
 }
 
 impl Host {

@@ -88,9 +88,6 @@ enum Command {
     Uninstall(install::UninstallArgs),
     #[command(subcommand)]
     Host(host::Host),
-    /// Deprecated alias of 'host add' and 'host join'
-    #[command(flatten)]
-    DeprecatedHost(host::DeprecatedHost),
     #[command(subcommand)]
     Proxy(Box<proxy::Proxy>),
     #[command(subcommand)]
@@ -185,8 +182,6 @@ fn command() -> clap::Command {
     let command = Cli::command()
         .mut_args(|flag| flag.hide(true))
         .mut_subcommands(|command| etcd::hide_below_store(etcd::with_connection_flags(command)))
-        .mut_subcommand("invite", |command| command.hide(true))
-        .mut_subcommand("join", |command| command.hide(true))
         .override_help(help::OVERVIEW);
     help::without_markup(empty_values::ignore_empty_variables(bool_flags::with_values(command)))
 }
@@ -306,7 +301,6 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Install(arguments) => Box::pin(arguments.run()).await,
         Command::Uninstall(arguments) => Box::pin(arguments.run()).await,
         Command::Host(host) => host.run().await,
-        Command::DeprecatedHost(deprecated) => host::Host::from(deprecated).run().await,
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,
         Command::Context(command) => Box::pin(command.run()).await,
@@ -474,16 +468,8 @@ mod tests {
     }
 
     #[test]
-    fn deprecated_aliases_still_work() {
-        let hash = "5f".repeat(32);
-        for line in [
-            "invite vm --service-accounts web --server a:1 --mesh-endpoint b:2",
-            "join meshstore-host-x",
-            "lease grant 5",
-            "mesh objectives --mesh-endpoint a:1,b:2",
-            "cluster add b --join-endpoint a:1",
-            &format!("cluster join a:1 --name b --token t --authority {hash}"),
-        ] {
+    fn aliases_are_accepted() {
+        for line in ["lease grant 5", "mesh slo --mesh-endpoint a:1,b:2", "federation invite west"] {
             parse(["meshstore"].into_iter().chain(line.split(' '))).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
     }

@@ -6,40 +6,7 @@ use types::Limits;
 use super::failure::Failure;
 
 /// Deprecated aliases of limits, which still work.
-const RENAMED: &[(&str, &str)] = &[
-    ("answer-max", "member-query-timeout"),
-    ("authority-ttl", "ca-ttl"),
-    ("authorization-bytes-max", "ext-authz-response-bytes-max"),
-    ("backend-pause-max", "backend-backoff-max"),
-    ("captured-detect-timeout", "captured-protocol-detection-timeout"),
-    ("certificates-kept-max", "account-certificates-max"),
-    ("detect-timeout", "protocol-detection-timeout"),
-    ("discovery-bytes-max", "xds-request-bytes-max"),
-    ("drain", "drain-timeout"),
-    ("gone-listed", "disconnected-proxy-retention"),
-    ("head-bytes-max", "h1-header-bytes-max"),
-    ("head-timeout", "request-headers-timeout"),
-    ("health-failures", "health-failure-threshold"),
-    ("issuer-keys-bytes-max", "jwks-bytes-max"),
-    ("issuer-keys-refresh", "jwks-refresh-interval"),
-    ("issuer-local-addresses", "jwks-local-addresses"),
-    ("issuer-timeout", "jwks-fetch-timeout"),
-    ("leave-timeout", "deregister-timeout"),
-    ("linger", "lingering-close-timeout"),
-    ("peer-calls-max", "peer-requests-max"),
-    ("peer-trust-bytes-max", "peer-trust-bundle-bytes-max"),
-    ("questions-max", "dashboard-queries-max"),
-    ("replay-bytes-max", "retry-buffer-bytes-max"),
-    ("requested-hosts-max", "dns-cache-hosts-max"),
-    ("silence-max", "proxy-report-timeout"),
-    ("stranger-request-bytes-max", "unauthenticated-request-bytes-max"),
-    ("stranger-streams-max", "unauthenticated-streams-max"),
-    ("stranger-time-max", "unauthenticated-connection-age-max"),
-    ("strangers-max", "unauthenticated-connections-max"),
-    ("tls-timeout", "tls-handshake-timeout"),
-    ("unfinished-bytes-max", "pending-request-bytes-max"),
-    ("warming", "warming-timeout"),
-];
+const RENAMED: &[(&str, &str)] = &[("drain", "drain-timeout"), ("issuer-local-addresses", "jwks-local-addresses")];
 
 /// Makes changes, each NAME=VALUE. `sets`: all limits of the command.
 pub(crate) fn change_limits(changes: &[String], sets: &mut [&mut dyn Limits]) -> Result<(), Failure> {

@@ -187,7 +187,7 @@ impl AdminFlags {
         }
     }
 
-    /// The control plane ports in a join command: all of a context, else the first, which release 0.2 can parse too.
+    /// The control plane ports in a join command: all of a context, else the first.
     pub(crate) fn join_endpoints(&self) -> Result<String, Failure> {
         let count = if self.mesh_context()?.is_some() { usize::MAX } else { 1 };
         Ok(self.servers()?.iter().take(count).map(ToString::to_string).collect::<Vec<_>>().join(","))
@@ -381,7 +381,6 @@ pub(crate) enum Mesh {
     Tap(tap::TapArgs),
     Requests(requests::RequestsArgs),
     Trace(requests::TraceArgs),
-    #[command(alias = "objectives")]
     Slo(slo::SloArgs),
     Explain(explain::ExplainArgs),
     Plan(plan::PlanArgs),

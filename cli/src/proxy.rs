@@ -316,7 +316,7 @@ impl SidecarArgs {
         let hot_restart = config.hot_restart.clone();
         let upstream =
             run::host_upstream(config.address.into_iter().chain(host_address::find()), self.publish_loopback);
-        // A hot restart keeps the addresses, which in release 0.2 are IPv4.
+        // A hot restart keeps the addresses of the parent process.
         let local_ips = if hot_restart.is_taking_over() {
             Vec::new()
         } else {

@@ -43,7 +43,7 @@ impl Client {
     /// The addresses of all members, from a control plane port.
     ///
     /// # Errors
-    /// [`ClientError::Rejected`] before release 0.3.
+    /// See [`ClientError`].
     pub async fn member_addresses(&self) -> Result<Vec<MemberAddresses>, ClientError> {
         Ok(rpc!(self, Retry::Always, MembershipClient::list_addresses(proto::member::ListAddressesRequest {}))?.members)
     }

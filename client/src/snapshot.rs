@@ -38,7 +38,7 @@ impl Client {
     /// Downloads the CA's private keys and a snapshot from a control plane port. The snapshot's size is not reported.
     ///
     /// # Errors
-    /// [`ClientError::Denied`] unless the caller is an administrator; [`ClientError::Rejected`] before release 0.3.
+    /// [`ClientError::Denied`] unless the caller is an administrator.
     pub async fn backup(&self) -> Result<(IssuingCa, Snapshot), ClientError> {
         let mut messages = rpc!(self, Retry::Always, MembershipClient::backup(BackupRequest {}))?;
         let first = messages.message().await.map_err(|status| incomplete(&status))?;

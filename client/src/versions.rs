@@ -21,12 +21,12 @@ pub struct Versions {
     pub cluster_version: String,
     /// The releases of the other members by ID, `MAJOR.MINOR`, as far as they are known.
     pub members: BTreeMap<u64, String>,
-    /// The advertised `HOST:PORT` of the member's control plane port. `None` without a mesh, and before release 0.3.
+    /// The advertised `HOST:PORT` of the member's control plane port. `None` without a mesh.
     pub mesh_address: Option<String>,
 }
 
 impl Client {
-    /// The versions that the preferred endpoint reports. `None` for etcd and meshstore 0.1.
+    /// The versions that the preferred endpoint reports. `None` for etcd.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -46,7 +46,7 @@ impl Client {
     /// Commits a no-op entry. If this succeeds, the cluster can write.
     ///
     /// # Errors
-    /// [`ClientError::Rejected`] if a member runs a release that does not support this.
+    /// [`ClientError::Rejected`] while a rolling upgrade is not complete.
     pub async fn probe(&self) -> Result<pb::ProbeResponse, ClientError> {
         rpc!(self, Retry::Always, UpgradeClient::probe(pb::ProbeRequest {}))
     }

@@ -41,7 +41,7 @@ struct TokenFlags {
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
     /// Control plane port that the new member connects to [default: those of the context, or the first of --server]
-    #[arg(long, value_name = "HOST:PORT", alias = "join-endpoint")]
+    #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
     /// Print the command with --start, for a host with the package [default: if this host has it, and uses a context]
     #[arg(long)]

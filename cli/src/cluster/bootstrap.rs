@@ -55,7 +55,7 @@ pub(crate) struct Args {
     join: Vec<(Namespace, ServiceAccount, usize)>,
     /// Make a join token for a member of this name, valid for a day; may be repeated [default: member-2 if the peer URL is
     /// https, and with --advertise also member-3]
-    #[arg(long = "member-token", alias = "invite", value_name = "NAME", value_parser = member_name)]
+    #[arg(long = "member-token", value_name = "NAME", value_parser = member_name)]
     new_members: Vec<String>,
     /// Address of this member's control plane port, for new members [default: the host of the peer URL, port 15012]
     #[arg(long, value_name = "HOST:PORT")]

@@ -37,7 +37,7 @@ pub(crate) struct JoinArgs {
     #[arg(long, env = "MESHSTORE_JOIN_TOKEN", hide_env_values = true)]
     token: Secret,
     /// Hash of the cluster's CA certificate
-    #[arg(long, alias = "authority", value_name = "HASH", value_parser = ca_cert_hash)]
+    #[arg(long, value_name = "HASH", value_parser = ca_cert_hash)]
     ca_cert_hash: CaCertHash,
     /// Data directory; it must not exist yet, or be empty
     #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", default_value = "default.meshstore")]

@@ -194,7 +194,7 @@ mod tests {
     use super::{summary as summary_of, *};
 
     fn versions(version: &str, cluster_version: &str) -> Versions {
-        let members = BTreeMap::from([(4, "0.1".to_owned())]);
+        let members = BTreeMap::from([(4, "0.3".to_owned())]);
         Versions {
             version: version.to_owned(),
             cluster_version: cluster_version.to_owned(),
@@ -217,7 +217,7 @@ mod tests {
             errors: vec![],
             is_learner: false,
         };
-        let versions = versions("0.2.0", "0.2");
+        let versions = versions("0.4.0", "0.3");
         let response = applied.map(|applied| MemberStatus {
             status: status(applied),
             latency: Duration::from_micros(1_250),
@@ -248,10 +248,10 @@ mod tests {
         let cluster = ClusterStatus { id: 0xc, unconfirmed: false, members };
         assert_eq!(
             printed(&cluster, Output::Table),
-            "cluster c (version 0.2): 2 of 3 voters are healthy, no more may fail\n\
+            "cluster c (version 0.3): 2 of 3 voters are healthy, no more may fail\n\
              NAME   ROLE       HEALTH        LAG   VERSION   DB SIZE   ROUND TRIP\n\
-             a      leader     healthy       0     0.2.0     20 kB     1.2 ms\n\
-             b      follower   healthy       3     0.2.0     20 kB     1.2 ms\n\
+             a      leader     healthy       0     0.4.0     20 kB     1.2 ms\n\
+             b      follower   healthy       3     0.4.0     20 kB     1.2 ms\n\
              c      follower   unreachable   -     -         -         -\n"
         );
         assert!(printed(&cluster, Output::Wide).contains("https://b:2380"));
@@ -297,7 +297,7 @@ mod tests {
         cluster.members.push(report(3, "c", Some(50)));
         cluster.members.push(report(4, "d", Some(50)));
         cluster.members[3].response.as_mut().unwrap().versions = None;
-        assert_eq!(version(&cluster, &cluster.members[3]).as_deref(), Some("0.1"), "other members know it");
+        assert_eq!(version(&cluster, &cluster.members[3]).as_deref(), Some("0.3"), "other members know it");
         cluster.members[2].response.as_mut().unwrap().versions.as_mut().unwrap().cluster_version = "0.10".to_owned();
         assert_eq!(cluster.version(), Some("0.10"), "a member may report an older one");
     }

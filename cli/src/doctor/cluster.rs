@@ -37,7 +37,7 @@ pub(super) async fn check(admin: &AdminFlags, client: &Client) -> Vec<CheckResul
             let (quorum, incidents, certificates) =
                 tokio::join!(quorum(client), incidents(client), certificates(client));
             results.extend(quorum);
-            // The status omits a member that has been down for a minute. Release 0.2 cannot list it.
+            // The status omits a member that has been down for a minute.
             let total = client.member_addresses().await.map_or(0, |all| all.len());
             results.extend(members(&status.members, total));
             results.push(versions(&status));
@@ -113,9 +113,7 @@ fn members(members: &[ObservedMember], total: usize) -> Vec<CheckResult> {
 fn versions(status: &ProxiesResponse) -> CheckResult {
     let mut by_version = BTreeMap::<&str, Vec<String>>::new();
     for member in status.members.iter().filter(|member| member.problem.is_empty()) {
-        // Members report their version since 0.3.
-        let version = if member.version.is_empty() { "0.2.0" } else { &member.version };
-        by_version.entry(version).or_default().push(format!("member {}", member.name));
+        by_version.entry(&member.version).or_default().push(format!("member {}", member.name));
     }
     for state in status.proxies.iter().filter(|proxy| !proxy.stopping).filter_map(|proxy| proxy.state.as_ref()) {
         if let Some(version) = state.client_version.strip_prefix("meshstore-proxy/") {
@@ -248,11 +246,11 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_upgrade_names_the_old_member() {
-        let old = ObservedMember { version: String::new(), ..member("b", "b:1") };
+    fn an_unfinished_upgrade_names_the_members_of_each_version() {
+        let upgraded = ObservedMember { version: "0.4.0".to_owned(), ..member("b", "b:1") };
         let result =
-            versions(&ProxiesResponse { members: vec![member("a", "a:1"), old], ..ProxiesResponse::default() });
-        assert!(result.severity == Severity::Warning && result.message.contains("0.2.0 (member b)"), "{result:?}");
+            versions(&ProxiesResponse { members: vec![member("a", "a:1"), upgraded], ..ProxiesResponse::default() });
+        assert!(result.severity == Severity::Warning && result.message.contains("0.4.0 (member b)"), "{result:?}");
     }
 
     #[test]

@@ -23,10 +23,10 @@ impl PlaintextCalls {
         ObserveRequest { seconds: MINUTES * 60, inbound_plaintext: true, ..ObserveRequest::default() }
     }
 
+    /// `edges`: the response to [`Self::request`].
     pub(super) fn of(edges: Vec<Edge>) -> Self {
         let mut calls = BTreeMap::<String, Traffic>::new();
-        // A member of an earlier release sends all edges.
-        for edge in edges.into_iter().filter(|edge| edge.inbound && !edge.mutual_tls) {
+        for edge in edges {
             let traffic = edge.traffic.unwrap_or_default();
             if observe::requests(&traffic) > 0 || traffic.connections > 0 {
                 calls.entry(callee(&edge.destination.unwrap_or_default())).or_default().add(&traffic);
@@ -61,19 +61,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_plaintext_that_a_sidecar_has_accepted_is_listed() {
-        let edge = |inbound, mutual_tls, succeeded| Edge {
+    fn plaintext_calls_are_summed_by_callee() {
+        let edge = |succeeded| Edge {
             destination: Some(TrafficPeer { app: "web".into(), namespace: "shop".into(), ..TrafficPeer::default() }),
-            inbound,
-            mutual_tls,
+            inbound: true,
             traffic: Some(Traffic { succeeded, ..Traffic::default() }),
             ..Edge::default()
         };
         let mut out = Vec::new();
-        let harmless = vec![edge(true, true, 1), edge(false, false, 1), edge(true, false, 0)];
-        PlaintextCalls::of(harmless).print(&mut out).unwrap();
+        PlaintextCalls::of(vec![edge(0)]).print(&mut out).unwrap();
         assert!(out.is_empty());
-        let calls = PlaintextCalls::of(vec![edge(true, false, 2), edge(true, true, 9), edge(true, false, 3)]);
+        let calls = PlaintextCalls::of(vec![edge(2), edge(3)]);
         assert_eq!(calls.document(), json!([{"to": "web.shop", "requests": 5, "connections": 0}]));
     }
 }

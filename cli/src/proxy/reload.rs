@@ -77,8 +77,6 @@ fn failure((pid, outcome): &Outcome) -> Option<String> {
 }
 
 fn not_found(pid: u32) -> Failure {
-    Failure::error(format!("process {pid} is not a proxy that can be reloaded from this network namespace")).hint(
-        "a sidecar or gateway has a new PID after each reload. One of release 0.2 needs 'kill -USR2 PID' instead, and a \
-         'meshstore run' of release 0.2 needs a restart",
-    )
+    Failure::error(format!("process {pid} is not a proxy that can be reloaded from this network namespace"))
+        .hint("a sidecar or gateway has a new PID after each reload")
 }

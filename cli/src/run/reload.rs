@@ -33,8 +33,7 @@ impl ResolvedRunSettings {
 }
 
 impl Args {
-    /// The arguments of the new process. Release 0.2 would ignore an environment variable, and start the application a
-    /// second time. It rejects the flag.
+    /// The arguments of the new process, which must not start the application a second time.
     pub(super) fn proxy_only_arguments(&self) -> Vec<OsString> {
         let mut arguments: Vec<_> = env::args_os().skip(1).collect();
         if !self.proxy_only {

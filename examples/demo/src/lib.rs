@@ -58,7 +58,7 @@ pub struct Args {
     #[arg(long)]
     no_open: bool,
     /// Do not generate traffic to the page
-    #[arg(long, alias = "no-visitors")]
+    #[arg(long)]
     no_traffic: bool,
     /// New or empty directory for data, credentials and logs, which is kept [default: a temporary directory]
     #[arg(long, value_name = "DIR")]

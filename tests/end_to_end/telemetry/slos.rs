@@ -62,6 +62,6 @@ async fn the_history_is_deleted_with_its_slo() {
 }
 
 async fn slo(mesh: &Mesh) -> Option<Value> {
-    let all: Value = serde_json::from_str(&mesh.mesh(&["objectives", "-o", "json"]).await.ok()?).ok()?;
+    let all: Value = serde_json::from_str(&mesh.mesh(&["slo", "-o", "json"]).await.ok()?).ok()?;
     all.get(0).cloned()
 }
