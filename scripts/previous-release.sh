@@ -3,8 +3,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# The last commit of 0.2.
-readonly commit=08adc598f88f98e30fa230f9b2adc4d3f311b319
+# Release 0.3.0.
+readonly commit=1c616ce3f5b61d3e89a9d9289f7039c9d43cc415
 readonly directory=${MESHSTORE_CACHE:-$HOME/.cache/meshstore}/releases/$commit
 
 if [ ! -x "$directory/meshstore" ]; then

@@ -1,10 +1,9 @@
 //! Upgrades a mesh under load from the binary that `MESHSTORE_PREVIOUS_RELEASE` names, as `docs/operations/upgrade.md` says.
 
 use harness::{eventually, meshstore};
-use rustix::process::Signal;
 use types::Release;
 
-use super::host::{Host, User, exited};
+use super::host::{Host, User};
 
 const AS_SERVICE: &str = "setpriv --reuid nobody --regid nogroup --clear-groups";
 
@@ -119,30 +118,16 @@ async fn a_mesh_is_upgraded_from_the_previous_release_without_a_failed_request()
     mesh.admin("mesh apply --wait -f changed.yaml").await;
     mesh.served().await;
 
+    // The sidecar, the gateway, the service and its client `old-to-new`.
     mesh.old.upgrade(meshstore());
-    let run = mesh.old.process("next").id();
-    let refused = mesh.old.run(&format!("meshstore proxy reload {run}")).await.unwrap_err();
-    assert!(refused.contains("release 0.2 needs a restart"), "{refused}");
-    for proxy in ["sidecar", "gateway"] {
-        mesh.old.process(proxy).signal(Signal::USR2);
-        let pid = mesh.old.process(proxy).id();
-        exited(pid).await;
-        mesh.served().await;
-    }
     let reloaded = mesh.old.run("meshstore proxy reload --all -o json").await.unwrap();
-    assert_eq!(reloaded.matches("newVersion").count(), 2, "{reloaded}");
+    assert_eq!(reloaded.matches("newVersion").count(), 4, "{reloaded}");
     mesh.served().await;
 
-    // A sidecar and a gateway can be rolled back. `meshstore run` cannot, and must not start its application again.
+    // A reload also rolls a proxy back, whichever release has started it.
     for host in [&mesh.old, &mesh.new] {
-        host.run("ln meshstore current").await.unwrap();
         host.upgrade(&previous);
+        host.run("meshstore proxy reload --all").await.unwrap();
+        mesh.served().await;
     }
-    // Release 0.2 loses the DNS queries that it reads before it has its configuration.
-    mesh.old.terminate("sidecar-to-old").await;
-    mesh.old.run("./current proxy reload --all").await.unwrap();
-    mesh.old.start("sidecar-to-old", &format!("{AS_SERVICE} python3 load.py old:8080"));
-    let failed = mesh.new.run("./current proxy reload --all").await.unwrap_err();
-    assert_eq!(failed.matches("it has exited").count(), 3, "{failed}");
-    mesh.served().await;
 }

@@ -9,7 +9,6 @@ use client::{Client, Config};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::Command;
-use types::Release;
 
 use super::{Process, eventually, free_port, listening, meshstore};
 
@@ -35,7 +34,7 @@ pub struct Member {
     pub peer: SocketAddr,
     pub mesh: SocketAddr,
     flags: Vec<String>,
-    /// The member runs as the previous release.
+    /// The member runs the binary that `MESHSTORE_PREVIOUS_RELEASE` names, if that is set.
     pub is_previous_release: bool,
 }
 
@@ -67,16 +66,10 @@ impl Member {
         self
     }
 
-    /// The program to run, and the flag that makes it act as the previous release. A real previous release needs no
-    /// flag.
-    fn program(&self, current: &str) -> (String, Option<String>) {
-        if !self.is_previous_release {
-            return (current.to_owned(), None);
-        }
-        match std::env::var("MESHSTORE_PREVIOUS_RELEASE") {
-            Ok(program) => (program, None),
-            Err(_) => (current.to_owned(), Some(format!("--as-release={}", Release::CURRENT.previous()))),
-        }
+    /// The program to run.
+    fn program(&self, current: &str) -> String {
+        let previous = std::env::var("MESHSTORE_PREVIOUS_RELEASE").ok().filter(|_| self.is_previous_release);
+        previous.unwrap_or_else(|| current.to_owned())
     }
 
     /// Listens to other members at `address`. They still connect to [`peer`](Self::peer), where a relay forwards to
@@ -292,12 +285,12 @@ impl Cluster {
         member.starts += 1;
         let url = format!("http://{}", member.etcd);
         let mesh = member.mesh.to_string();
-        let (program, release_flag) = member.program(&self.program);
+        let program = member.program(&self.program);
         let common =
             [program.as_str(), "server", "--data-dir", member.data.to_str().unwrap(), "--listen-mesh-addr", &mesh];
         let clients = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
         let args = prefix.iter().copied().chain(common).chain(clients);
-        let args: Vec<_> = args.chain(member.flags.iter().chain(&release_flag).map(String::as_str)).collect();
+        let args: Vec<_> = args.chain(member.flags.iter().map(String::as_str)).collect();
         // Each run has its own log file.
         let number = if member.starts == 1 { String::new() } else { format!("-{}", member.starts) };
         let log = format!("{}-{}{number}", member.name, member.etcd.port());

@@ -47,8 +47,6 @@ pub(super) async fn follow(book: &mut Commands) {
     let testbed = Testbed::new();
     let exports = Exports::of(book);
     exports.on(&testbed);
-    // The cluster is upgraded later.
-    testbed.set("ETCD_AS_RELEASE", Release::CURRENT.previous().to_string());
     testbed.set("ETCD_CORRUPT_CHECK_TIME", "500ms");
     let mut hosts = Hosts { testbed: &testbed, servers: [const { None }; 4] };
     bootstrap_cluster(book, &mut hosts).await;
@@ -185,10 +183,9 @@ async fn detect_corruption(book: &mut Commands, hosts: &mut Hosts<'_>) {
     assert_eq!(get_value(testbed, 3, "kept").await.0, "as it was written");
 }
 
-/// A rolling upgrade, the leader last.
+/// The steps of a rolling upgrade, the leader last. `make test-upgrade` also changes the binary.
 async fn rolling_upgrade(book: &mut Commands, hosts: &mut Hosts<'_>) {
     let testbed = hosts.testbed;
-    testbed.unset("ETCD_AS_RELEASE");
     let first = book.next("meshstore server");
     let report = book.next(REPORT);
     let leader = leader(testbed).await;

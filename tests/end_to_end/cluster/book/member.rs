@@ -126,15 +126,13 @@ async fn migrate_to_etcd(book: &mut Commands, testbed: &Testbed, server: Process
     stop_etcd(etcd).await;
 }
 
-/// From the previous release.
+/// The steps of an upgrade. `make test-upgrade` also changes the binary.
 async fn upgrade(book: &mut Commands, testbed: &Testbed) {
     testbed.wipe(1);
-    testbed.set("ETCD_AS_RELEASE", Release::CURRENT.previous().to_string());
     let server = testbed.serve(1, "meshstore server --data-dir data").await;
     testbed.retry(1, "meshstore put greeting hello").await;
     testbed.run_ok(1, &book.next("meshstore store snapshot save")).await;
     stop(server).await;
-    testbed.unset("ETCD_AS_RELEASE");
 
     let server = testbed.serve(1, &book.next("meshstore server")).await;
     let probed = testbed.retry(1, &book.next("meshstore cluster probe")).await;
