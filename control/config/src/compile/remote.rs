@@ -84,8 +84,7 @@ pub(crate) fn imports<'a>(snapshot: &'a Snapshot, host: &'a Host) -> Vec<(Peer, 
 /// The peers that have the port of `destination`.
 fn serving<'a>(destination: &Destination<'a>) -> Vec<RemoteService<'a>> {
     let remote = |(peer, import): (Peer, &'a ServiceImport)| {
-        // A peer of an earlier release exports no instances.
-        let by_instance = !destination.caller.is_envoy && (!import.instances.is_empty() || !import.has_endpoints());
+        let by_instance = !destination.caller.is_envoy;
         let subset =
             import.subset(destination.port.number, if by_instance { "" } else { destination.subset_name() })?;
         Some(RemoteService { peer, import, subset, by_instance })
