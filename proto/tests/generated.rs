@@ -3,6 +3,9 @@
 
 use std::{collections::BTreeMap, error::Error, fs, path::Path, process::Command};
 
+use prost::Message;
+use prost_types::FileDescriptorSet;
+
 const FILES: [&str; 18] = [
     "etcd/auth.proto",
     "etcd/election.proto",
@@ -33,7 +36,8 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let checked_in = root.join("src/gen");
     let generated = tempfile::tempdir()?;
-    let sources = root.join("proto");
+    let descriptors = protoc(&FILES, &["--include_imports", "--include_source_info"])?;
+    let descriptors = FileDescriptorSet::decode(descriptors.as_slice())?;
     let offer = ".meshstore.peer.v1.InstallSnapshotRequest.step.offer";
     // Every client is given a channel with our own TLS and timeouts, so none needs a `connect`.
     let builder = tonic_prost_build::configure().build_transport(false);
@@ -41,14 +45,8 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let builder = builder.btree_map(".meshstore.federation.v1.ExportedInstance.labels");
     // Quantiles are read from the buckets in order.
     let builder = builder.btree_map(".meshstore.mesh.v1.Traffic");
-    builder
-        .bytes(".")
-        .boxed(offer)
-        .out_dir(generated.path())
-        .compile_protos(&FILES.map(|file| sources.join(file)), std::slice::from_ref(&sources))?;
-    let mut protoc = Command::new("protoc");
-    protoc.current_dir(&sources).args(ETCD_FILES).arg("--descriptor_set_out").arg(generated.path().join("etcd.binpb"));
-    assert!(protoc.status()?.success(), "protoc has failed");
+    builder.bytes(".").boxed(offer).out_dir(generated.path()).compile_fds(descriptors)?;
+    fs::write(generated.path().join("etcd.binpb"), protoc(&ETCD_FILES, &[])?)?;
 
     if std::env::var_os("UPDATE_PROTO").is_some() {
         fs::remove_dir_all(&checked_in)?;
@@ -61,6 +59,16 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let actual = read_all(&checked_in)?;
     assert!(expected == actual, "proto/src/gen is stale: run UPDATE_PROTO=1 cargo test -p meshstore-proto");
     Ok(())
+}
+
+/// The encoded `FileDescriptorSet` of files in `proto/`.
+fn protoc(files: &[&str], flags: &[&str]) -> Result<Vec<u8>, Box<dyn Error>> {
+    let descriptors = tempfile::NamedTempFile::new()?;
+    let mut protoc = Command::new("protoc");
+    protoc.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("proto"));
+    protoc.args(flags).arg("--descriptor_set_out").arg(descriptors.path()).args(files);
+    assert!(protoc.status()?.success(), "protoc has failed");
+    Ok(fs::read(descriptors)?)
 }
 
 fn read_all(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>, Box<dyn Error>> {
