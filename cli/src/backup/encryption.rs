@@ -1,7 +1,7 @@
-//! Password-based encryption of a stream: scrypt (RFC 7914), and AES-256-GCM in the STREAM construction
-//! (<https://eprint.iacr.org/2015/189>). `docs/operations/backup.md` specifies the format.
+//! Encrypts a stream with a passphrase, in the age format. Source: <https://c2sp.org/age>.
 //!
-//! - A random salt gives each file its own key, so the counter in the nonce never repeats under one key.
+//! - Only the recipient type `scrypt` is implemented. The crate `age` has all types, and would add 67 packages to the build.
+//! - A header holds a random file key, which is encrypted under the passphrase. The payload follows in authenticated chunks.
 //! - [`Decryptor`] returns only authenticated bytes, and reports the end only after the last chunk.
 //! - Each direction buffers one chunk, and zeroizes that buffer when it is dropped.
 
@@ -11,36 +11,25 @@ use std::{
 };
 
 use aws_lc_rs::{
-    aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
-    digest::{SHA256, SHA256_OUTPUT_LEN, digest},
-    hmac,
+    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
+    hkdf, hmac,
 };
+use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD as BASE64};
 use client::Password;
 use zeroize::Zeroizing;
 
-const MAGIC: &[u8] = b"meshstore backup";
-/// The start of a file in the age format, in which earlier builds saved backups.
-const AGE_MAGIC: &[u8] = b"age-encryption.org/";
-const VERSION: u8 = 1;
+const VERSION_LINE: &str = "age-encryption.org/v1";
+const SCRYPT_LABEL: &[u8] = b"age-encryption.org/v1/scrypt";
+/// The header of a file with a passphrase has four lines, and about 150 bytes.
+const HEADER_LINES: usize = 4;
+const HEADER_BYTES_MAX: u64 = 256;
 
-/// The logarithm of scrypt's cost N for a new file. It takes 256 MiB.
+/// The logarithm of scrypt's cost N for a new file, as in the `age` command. It takes 256 MiB.
 pub(super) const LOG_N: u8 = 18;
 /// The highest cost that is accepted. It takes 1 GiB.
 const LOG_N_MAX: u8 = 20;
-const SCRYPT_R: u32 = 8;
-const SCRYPT_P: u32 = 1;
-const SALT_BYTES: usize = 16;
-const KEY_BYTES: usize = 32;
 
-// The header's fields, which follow the magic in this order.
-const VERSION_OFFSET: usize = MAGIC.len();
-const LOG_N_OFFSET: usize = VERSION_OFFSET + 1;
-const SALT_OFFSET: usize = LOG_N_OFFSET + 1;
-const MAC_OFFSET: usize = SALT_OFFSET + SALT_BYTES;
-const CHECKSUM_OFFSET: usize = MAC_OFFSET + SHA256_OUTPUT_LEN;
-const HEADER_BYTES: usize = CHECKSUM_OFFSET + SHA256_OUTPUT_LEN;
-
-/// The plaintext of each chunk but the last, which is always shorter and may be empty.
+/// The plaintext of each chunk. The last one may be shorter.
 const CHUNK_BYTES: usize = 64 << 10;
 const TAG_BYTES: usize = 16;
 const SEALED_CHUNK_BYTES: usize = CHUNK_BYTES + TAG_BYTES;
@@ -48,12 +37,8 @@ const SEALED_CHUNK_BYTES: usize = CHUNK_BYTES + TAG_BYTES;
 /// Why the header of a file was rejected.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HeaderError {
-    #[error("it is not a backup")]
+    #[error("it is not encrypted with a passphrase in the age format")]
     ForeignFile,
-    #[error("it has the age format")]
-    AgeFile,
-    #[error("its format has the unknown version {0}")]
-    UnknownVersion(u8),
     #[error("its header is corrupt or incomplete")]
     Corrupt,
     #[error("its scrypt cost is 2^{0}, and at most 2^{LOG_N_MAX} is accepted")]
@@ -72,26 +57,33 @@ pub(super) struct Encryptor<W> {
 }
 
 impl<W: Write> Encryptor<W> {
-    /// Derives the keys at the cost 2^`log_n`, and writes the header.
+    /// Derives a key at the cost 2^`log_n`, and writes the header.
     pub(super) fn new(mut output: W, passphrase: &Password, log_n: u8) -> io::Result<Self> {
-        let mut salt = [0; SALT_BYTES];
-        aws_lc_rs::rand::fill(&mut salt).map_err(|_| io::Error::other("cannot generate a random salt"))?;
-        let (cipher, mac_key) = derive_keys(passphrase, &salt, log_n);
-        let mut header = [MAGIC, &[VERSION, log_n], &salt].concat();
-        header.extend_from_slice(hmac::sign(&mac_key, &header).as_ref());
-        header.extend_from_slice(digest(&SHA256, &header).as_ref());
-        output.write_all(&header)?;
-        Ok(Self { output, cipher, chunk: chunk_buffer() })
+        let file_key = Zeroizing::new(random()?);
+        let mut stanza = Stanza { salt: random()?, log_n, wrapped_key: [0; 32] };
+        let (wrapped, tag) = stanza.wrapped_key.split_at_mut(file_key.len());
+        wrapped.copy_from_slice(&*file_key);
+        let sealed = wrapping_key(passphrase, &stanza.salt, log_n).seal_in_place_separate_tag(
+            zero_nonce(),
+            Aad::empty(),
+            wrapped,
+        );
+        tag.copy_from_slice(sealed.map_err(|_| io::Error::other("cannot encrypt"))?.as_ref());
+        let header = stanza.authenticated_text();
+        writeln!(output, "{header} {}", BASE64.encode(hmac::sign(&header_key(&*file_key), header.as_bytes())))?;
+        let nonce = random()?;
+        output.write_all(&nonce)?;
+        Ok(Self { output, cipher: ChunkCipher::new(&*file_key, &nonce), chunk: chunk_buffer() })
     }
 
     /// Writes the last chunk, and returns the output.
     pub(super) fn finish(mut self) -> io::Result<W> {
-        self.write_chunk()?;
+        self.write_chunk(true)?;
         Ok(self.output)
     }
 
-    fn write_chunk(&mut self) -> io::Result<()> {
-        let written = self.cipher.seal(&mut self.chunk).and_then(|()| self.output.write_all(&self.chunk));
+    fn write_chunk(&mut self, is_last: bool) -> io::Result<()> {
+        let written = self.cipher.seal(&mut self.chunk, is_last).and_then(|()| self.output.write_all(&self.chunk));
         self.chunk.clear();
         written
     }
@@ -99,15 +91,16 @@ impl<W: Write> Encryptor<W> {
 
 impl<W: Write> Write for Encryptor<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // A full chunk waits for the next byte, because only that byte shows that the chunk is not the last one.
+        if self.chunk.len() == CHUNK_BYTES && !bytes.is_empty() {
+            self.write_chunk(false)?;
+        }
         let count = bytes.len().min(CHUNK_BYTES - self.chunk.len());
         self.chunk.extend_from_slice(&bytes[..count]);
-        if self.chunk.len() == CHUNK_BYTES {
-            self.write_chunk()?;
-        }
         Ok(count)
     }
 
-    /// A partial chunk stays buffered, since a short chunk ends the file.
+    /// The current chunk stays buffered, since only the last chunk may be short.
     fn flush(&mut self) -> io::Result<()> {
         self.output.flush()
     }
@@ -123,26 +116,38 @@ pub(super) struct Decryptor<R> {
     has_read_last: bool,
 }
 
-impl<R: Read> Decryptor<R> {
-    /// Reads the header, derives the keys, and verifies the passphrase.
+impl<R: BufRead> Decryptor<R> {
+    /// Reads the header, and decrypts the file key.
     pub(super) fn new(mut input: R, passphrase: &Password) -> Result<Self, HeaderError> {
-        let mut header = Vec::new();
-        input.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut header)?;
-        validate_header(&header)?;
-        let (cipher, mac_key) = derive_keys(passphrase, &header[SALT_OFFSET..MAC_OFFSET], header[LOG_N_OFFSET]);
-        hmac::verify(&mac_key, &header[..MAC_OFFSET], &header[MAC_OFFSET..CHECKSUM_OFFSET])
+        let (stanza, mac) = read_header(&mut input)?;
+        if stanza.log_n > LOG_N_MAX {
+            return Err(HeaderError::CostTooHigh(stanza.log_n));
+        }
+        let mut buffer = Zeroizing::new(stanza.wrapped_key);
+        let file_key = wrapping_key(passphrase, &stanza.salt, stanza.log_n)
+            .open_in_place(zero_nonce(), Aad::empty(), &mut *buffer)
             .map_err(|_| HeaderError::WrongPassphrase)?;
+        hmac::verify(&header_key(file_key), stanza.authenticated_text().as_bytes(), &mac)
+            .map_err(|_| HeaderError::Corrupt)?;
+        let mut nonce = [0; 16];
+        input.read_exact(&mut nonce).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => HeaderError::Corrupt,
+            _ => error.into(),
+        })?;
+        let cipher = ChunkCipher::new(file_key, &nonce);
         Ok(Self { input, cipher, chunk: chunk_buffer(), unread: 0..0, has_read_last: false })
     }
 }
 
-impl<R: Read> BufRead for Decryptor<R> {
+impl<R: BufRead> BufRead for Decryptor<R> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         if self.unread.is_empty() && !self.has_read_last {
+            self.unread = 0..0;
             self.chunk.clear();
             self.input.by_ref().take(SEALED_CHUNK_BYTES as u64).read_to_end(&mut self.chunk)?;
-            self.unread = 0..self.cipher.open(&mut self.chunk)?;
-            self.has_read_last = self.unread.len() < CHUNK_BYTES;
+            let is_last = self.input.fill_buf()?.is_empty();
+            self.unread = 0..self.cipher.open(&mut self.chunk, is_last)?;
+            self.has_read_last = is_last;
         }
         Ok(&self.chunk[self.unread.clone()])
     }
@@ -152,7 +157,7 @@ impl<R: Read> BufRead for Decryptor<R> {
     }
 }
 
-impl<R: Read> Read for Decryptor<R> {
+impl<R: BufRead> Read for Decryptor<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.fill_buf()?.read(buffer)?;
         self.consume(count);
@@ -160,37 +165,71 @@ impl<R: Read> Read for Decryptor<R> {
     }
 }
 
-/// Checks all that needs no key. The checksum distinguishes a corrupt header from a wrong passphrase.
-fn validate_header(header: &[u8]) -> Result<(), HeaderError> {
-    if header.starts_with(AGE_MAGIC) {
-        return Err(HeaderError::AgeFile);
-    }
-    if !header.starts_with(MAGIC) {
-        return Err(HeaderError::ForeignFile);
-    }
-    if let Some(&version) = header.get(VERSION_OFFSET).filter(|&&version| version != VERSION) {
-        return Err(HeaderError::UnknownVersion(version));
-    }
-    let (fields, checksum) = header.split_at_checked(CHECKSUM_OFFSET).ok_or(HeaderError::Corrupt)?;
-    if digest(&SHA256, fields).as_ref() != checksum {
-        return Err(HeaderError::Corrupt);
-    }
-    match header[LOG_N_OFFSET] {
-        0 => Err(HeaderError::Corrupt),
-        1..=LOG_N_MAX => Ok(()),
-        log_n => Err(HeaderError::CostTooHigh(log_n)),
+/// The part of the header that holds the file key.
+struct Stanza {
+    salt: [u8; 16],
+    log_n: u8,
+    /// The encrypted file key, and its tag.
+    wrapped_key: [u8; 32],
+}
+
+impl Stanza {
+    /// The header up to its MAC.
+    fn authenticated_text(&self) -> String {
+        let [salt, wrapped_key] = [&self.salt[..], &self.wrapped_key].map(|bytes| BASE64.encode(bytes));
+        format!("{VERSION_LINE}\n-> scrypt {salt} {}\n{wrapped_key}\n---", self.log_n)
     }
 }
 
-/// Returns the cipher of the chunks and the key of the header's MAC.
-fn derive_keys(passphrase: &Password, salt: &[u8], log_n: u8) -> (ChunkCipher, hmac::Key) {
-    let params = scrypt::Params::new(log_n, SCRYPT_R, SCRYPT_P).expect("the cost is at most LOG_N_MAX");
+/// Returns the stanza and the MAC.
+fn read_header(input: &mut impl BufRead) -> Result<(Stanza, [u8; 32]), HeaderError> {
+    let mut input = input.take(HEADER_BYTES_MAX);
+    let mut header = Vec::new();
+    for _ in 0..HEADER_LINES {
+        input.read_until(b'\n', &mut header)?;
+    }
+    let fields =
+        header.strip_prefix(format!("{VERSION_LINE}\n-> scrypt ").as_bytes()).ok_or(HeaderError::ForeignFile)?;
+    parse_fields(fields).ok_or(HeaderError::Corrupt)
+}
+
+fn parse_fields(fields: &[u8]) -> Option<(Stanza, [u8; 32])> {
+    let (salt, rest) = str::from_utf8(fields).ok()?.split_once(' ')?;
+    let (log_n, rest) = rest.split_once('\n')?;
+    let (wrapped_key, mac) = rest.strip_suffix('\n')?.split_once("\n--- ")?;
+    // The format allows neither a sign, nor a leading zero, nor the cost 0.
+    let log_n = log_n.parse().ok().filter(|_| !log_n.starts_with(['+', '0']))?;
+    Some((Stanza { salt: decode(salt)?, log_n, wrapped_key: decode(wrapped_key)? }, decode(mac)?))
+}
+
+fn decode<const BYTES: usize>(text: &str) -> Option<[u8; BYTES]> {
+    BASE64.decode(text).ok()?.try_into().ok()
+}
+
+fn random() -> io::Result<[u8; 16]> {
+    let mut bytes = [0; 16];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| io::Error::other("cannot generate random bytes"))?;
+    Ok(bytes)
+}
+
+/// The key that encrypts the file key.
+fn wrapping_key(passphrase: &Password, salt: &[u8], log_n: u8) -> LessSafeKey {
+    let params = scrypt::Params::new(log_n, 8, 1).expect("the cost is at most LOG_N_MAX");
     let passphrase = Zeroizing::new(passphrase.expose_secret());
-    let mut keys = Zeroizing::new([0; 2 * KEY_BYTES]);
-    scrypt::scrypt(passphrase.as_bytes(), salt, &params, keys.as_mut_slice()).expect("scrypt can derive 64 bytes");
-    let (chunk_key, mac_key) = keys.split_at(KEY_BYTES);
-    let chunk_key = UnboundKey::new(&AES_256_GCM, chunk_key).expect("AES-256 has a key of 32 bytes");
-    (ChunkCipher { key: LessSafeKey::new(chunk_key), index: 0 }, hmac::Key::new(hmac::HMAC_SHA256, mac_key))
+    let mut key = Zeroizing::new([0; 32]);
+    scrypt::scrypt(passphrase.as_bytes(), &[SCRYPT_LABEL, salt].concat(), &params, key.as_mut_slice())
+        .expect("scrypt can derive 32 bytes");
+    LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key.as_slice()).expect("ChaCha20 has a key of 32 bytes"))
+}
+
+/// The wrapping key has a random salt and encrypts one message, so its nonce may be fixed.
+fn zero_nonce() -> Nonce {
+    Nonce::assume_unique_for_key([0; NONCE_LEN])
+}
+
+fn header_key(file_key: &[u8]) -> hmac::Key {
+    let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(file_key);
+    extracted.expand(&[b"header"], hmac::HMAC_SHA256).expect("HKDF can derive 32 bytes").into()
 }
 
 /// The capacity includes the tag, because a reallocation would leave plaintext in freed memory.
@@ -206,16 +245,22 @@ struct ChunkCipher {
 }
 
 impl ChunkCipher {
+    fn new(file_key: &[u8], nonce: &[u8]) -> Self {
+        let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, nonce).extract(file_key);
+        let key = extracted.expand(&[b"payload"], &CHACHA20_POLY1305).expect("HKDF can derive 32 bytes");
+        Self { key: LessSafeKey::new(key.into()), index: 0 }
+    }
+
     /// Encrypts `chunk` in place, and appends the tag.
-    fn seal(&mut self, chunk: &mut Vec<u8>) -> io::Result<()> {
-        let nonce = self.nonce(chunk.len() < CHUNK_BYTES);
+    fn seal(&mut self, chunk: &mut Vec<u8>, is_last: bool) -> io::Result<()> {
+        let nonce = self.nonce(is_last);
         self.index += 1;
         self.key.seal_in_place_append_tag(nonce, Aad::empty(), chunk).map_err(|_| io::Error::other("cannot encrypt"))
     }
 
     /// Decrypts `chunk` in place, and returns the length of the plaintext.
-    fn open(&mut self, chunk: &mut [u8]) -> io::Result<usize> {
-        let nonce = self.nonce(chunk.len() < SEALED_CHUNK_BYTES);
+    fn open(&mut self, chunk: &mut [u8], is_last: bool) -> io::Result<usize> {
+        let nonce = self.nonce(is_last);
         let plaintext = self.key.open_in_place(nonce, Aad::empty(), chunk).map_err(|_| io::ErrorKind::InvalidData)?;
         self.index += 1;
         Ok(plaintext.len())

@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, BufRead, Read, Write},
+    io::{self, BufRead, BufReader, Read, Write},
     path::Path,
     time::SystemTime,
 };
@@ -66,7 +66,7 @@ pub(super) fn decrypt(
 ) -> Result<(Header, CaKeys), Failure> {
     let name = path.display();
     let file = File::open(path).map_err(|error| unreadable("backup", path, &error))?;
-    let mut plaintext = Decryptor::new(file, passphrase).map_err(|error| rejected(path, error))?;
+    let mut plaintext = Decryptor::new(BufReader::new(file), passphrase).map_err(|error| rejected(path, error))?;
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::InvalidData => corrupt(path),
         _ => Failure::error(format!("cannot extract the snapshot of {name}: {error}")),
@@ -83,16 +83,12 @@ pub(super) fn decrypt(
 
 fn rejected(path: &Path, error: HeaderError) -> Failure {
     let name = path.display();
-    let undecryptable = Failure::error(format!("cannot decrypt {name}: {error}"));
     match error {
         HeaderError::ForeignFile => Failure::error(format!("{name} is not a file of 'meshstore backup'"))
             .hint("for a snapshot, use 'meshstore store snapshot restore'"),
-        HeaderError::AgeFile => undecryptable.hint(
-            "if you encrypted a backup with age, run 'age --decrypt' first; \
-             if an earlier build of meshstore saved it, restore it with that build",
-        ),
-        HeaderError::UnknownVersion(_) => undecryptable.hint("restore it with the release that saved it"),
-        HeaderError::CostTooHigh(_) | HeaderError::WrongPassphrase => undecryptable,
+        HeaderError::CostTooHigh(_) | HeaderError::WrongPassphrase => {
+            Failure::error(format!("cannot decrypt {name}: {error}"))
+        }
         HeaderError::Corrupt => corrupt(path),
         HeaderError::Io(error) => unreadable("backup", path, &error),
     }

@@ -1,6 +1,8 @@
 use super::*;
 
 const LOW_LOG_N: u8 = 2;
+/// The header at that cost, and the nonce of the payload.
+const HEADER_BYTES: usize = 149 + 16;
 
 fn passphrase() -> Password {
     Password::new("correct horse".to_owned())
@@ -31,13 +33,11 @@ fn flipped(file: &[u8], offset: usize) -> Vec<u8> {
     file
 }
 
-/// Changes a byte of the header and corrects the checksum, as an attacker would.
-fn forged(offset: usize, change: impl Fn(u8) -> u8) -> Vec<u8> {
-    let mut file = encrypt(b"data");
-    file[offset] = change(file[offset]);
-    let checksum = digest(&SHA256, &file[..CHECKSUM_OFFSET]);
-    file[CHECKSUM_OFFSET..HEADER_BYTES].copy_from_slice(checksum.as_ref());
-    file
+/// A file whose header names another cost.
+fn with_cost(log_n: &str) -> Vec<u8> {
+    let file = encrypt(b"data");
+    let at = file.windows(3).position(|bytes| bytes == b" 2\n").unwrap();
+    [&file[..=at], log_n.as_bytes(), &file[at + 2..]].concat()
 }
 
 #[test]
@@ -45,18 +45,23 @@ fn plaintext_of_any_length_survives_a_round_trip() {
     for length in [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES, 3 * CHUNK_BYTES + 7] {
         let plaintext = plaintext(length);
         let file = encrypt(&plaintext);
-        assert_eq!(file.len(), HEADER_BYTES + length + (length / CHUNK_BYTES + 1) * TAG_BYTES, "length={length}");
+        assert_eq!(
+            file.len(),
+            HEADER_BYTES + length + length.div_ceil(CHUNK_BYTES).max(1) * TAG_BYTES,
+            "length={length}"
+        );
         assert!(decrypt(&file).unwrap() == plaintext, "length={length}");
     }
 }
 
-/// Python's `cryptography` made this file from the specification in the book.
+/// The reference implementation, filippo.io/age 1.2.1, made this file.
 #[test]
 fn a_file_of_another_implementation_is_decrypted() {
     let file = const_hex::decode(concat!(
-        "6d65736873746f7265206261636b75700102000102030405060708090a0b0c0d0e0fec75fb6dc104",
-        "6875ae30d5214aa28a55b328e8ba2df12e19fff111b66deee0bf04b503511e09eca8ba124fba72a5",
-        "281026e421a69a193f1ec4b2421427c749f8a8f87fac3fd5b95598f061ded3e118ea3ab1b42a",
+        "6167652d656e6372797074696f6e2e6f72672f76310a2d3e20736372797074206e6f48456c386e392b336b6a70724b672f6b",
+        "334c666720320a436a4a6e6763377849325677502b2b4e3566446e46476a7862457542645953666151532b4c547976726363",
+        "0a2d2d2d206e76706d364f42627830596439464a386c43312b30695954562f59686b744576685853667744346e6e524d0acb",
+        "a983256b0012ca06c417a521dfb6c038a0f3bd35e0f4fa8756c8c9517cb7ad1902a2fa",
     ));
     assert_eq!(decrypt(&file.unwrap()).unwrap(), b"data");
 }
@@ -78,13 +83,12 @@ fn each_bad_header_has_its_own_error() {
     let cases = [
         (Vec::new(), HeaderError::ForeignFile),
         (plaintext(1000), HeaderError::ForeignFile),
-        (b"age-encryption.org/v1\n-> scrypt".to_vec(), HeaderError::AgeFile),
-        (forged(VERSION_OFFSET, |_| 2), HeaderError::UnknownVersion(2)),
-        (forged(LOG_N_OFFSET, |_| 0), HeaderError::Corrupt),
-        (forged(LOG_N_OFFSET, |_| LOG_N_MAX + 1), HeaderError::CostTooHigh(LOG_N_MAX + 1)),
-        (forged(LOG_N_OFFSET, |log_n| log_n - 1), HeaderError::WrongPassphrase),
-        (forged(SALT_OFFSET, |byte| !byte), HeaderError::WrongPassphrase),
-        (forged(MAC_OFFSET, |byte| !byte), HeaderError::WrongPassphrase),
+        (b"age-encryption.org/v1\n-> X25519 abc\n".to_vec(), HeaderError::ForeignFile),
+        (with_cost("0"), HeaderError::Corrupt),
+        (with_cost("02"), HeaderError::Corrupt),
+        (with_cost("256"), HeaderError::Corrupt),
+        (with_cost("21"), HeaderError::CostTooHigh(21)),
+        (with_cost("3"), HeaderError::WrongPassphrase),
     ];
     for (file, expected) in cases {
         assert_eq!(decrypt(&file).unwrap_err().to_string(), expected.to_string());
@@ -92,11 +96,11 @@ fn each_bad_header_has_its_own_error() {
 }
 
 #[test]
-fn a_corrupt_header_is_not_reported_as_a_wrong_passphrase() {
+fn any_change_of_the_header_is_detected() {
     let file = encrypt(b"data");
-    for offset in LOG_N_OFFSET..HEADER_BYTES {
-        assert!(matches!(decrypt(&flipped(&file, offset)), Err(HeaderError::Corrupt)), "flipped at {offset}");
-        assert!(matches!(decrypt(&file[..offset]), Err(HeaderError::Corrupt)), "truncated at {offset}");
+    for offset in 0..HEADER_BYTES {
+        assert!(decrypt(&flipped(&file, offset)).is_err(), "flipped at {offset}");
+        assert!(decrypt(&file[..offset]).is_err(), "truncated at {offset}");
     }
 }
 
