@@ -19,40 +19,29 @@ PREFIX ?= /usr/local
 TOOLS := $(HOME)/.cache/meshstore/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo build install image dist test test-all test-slow test-long test-kubernetes test-production test-upgrade bench fuzz fmt lint deny doc docs ci
+.PHONY: help demo build install image dist test test-all test-slow test-long test-kubernetes test-production test-upgrade bench fuzz fmt lint deny doc docs ci
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo "  make demo DEMO_ARGS=--tour drives the tour and ends; other flags: make demo DEMO_ARGS=--help"
 
-# Installs what is missing, for building or for testing.
-SETUP := build
-test: SETUP := $(if $(TEST),test-all,test)
-test-slow test-long test-upgrade: SETUP := test-all
-bench: SETUP := bench
-lint doc: SETUP := lint
-deny: SETUP := deny
-fuzz: SETUP := fuzz
-docs: SETUP := docs
-dist: SETUP := dist
-test-production: SETUP := hosts
-
-setup:
-	@scripts/setup.sh $(SETUP)
+# Installs what is missing. scripts/setup.sh describes the levels.
+setup-%:
+	@scripts/setup.sh $*
 
 # The bundle of the dashboard, which control/dashboard/build.rs embeds in the binary.
 dashboard := control/dashboard/dist/index.html
-$(dashboard): $(shell find control/dashboard/app -type f) control/dashboard/bundle.mjs control/dashboard/package-lock.json | setup
+$(dashboard): $(shell find control/dashboard/app -type f) control/dashboard/bundle.mjs control/dashboard/package-lock.json | setup-build
 	node control/dashboard/bundle.mjs
 
 demo: build ## Installs what is missing, builds, runs Bookinfo at http://127.0.0.1:8080/productpage
 	@$(BINARY) demo $(DEMO_ARGS)
 
-build: setup $(dashboard) ## Installs what is missing and builds the binary
+build: setup-build $(dashboard) ## Installs what is missing and builds the binary
 	cargo build $(CARGO_FLAGS) --bin meshstore
 
 install: PROFILE := release
-install: setup $(dashboard) ## Builds the optimized binary and puts it into PREFIX/bin, by default /usr/local/bin
+install: setup-build $(dashboard) ## Builds the optimized binary and puts it into PREFIX/bin, by default /usr/local/bin
 	cargo build --release
 	@bin=$(PREFIX)/bin; mkdir -p $$bin 2>/dev/null && [ -w $$bin ] || as_root=sudo; \
 	$$as_root mkdir -p $$bin && $$as_root install $(BINARY) $$bin && echo "Installed $$bin/meshstore"
@@ -60,11 +49,11 @@ install: setup $(dashboard) ## Builds the optimized binary and puts it into PREF
 IMAGE_FILE ?= target/meshstore-image.tar
 
 image: PROFILE := release
-image: $(if $(IMAGE_BINARY),,setup $(dashboard)) ## Builds the container image into IMAGE_FILE; IMAGE=NAME:TAG names it, IMAGE_BINARY skips the build
+image: $(if $(IMAGE_BINARY),,setup-build $(dashboard)) ## Builds the container image into IMAGE_FILE; IMAGE=NAME:TAG names it, IMAGE_BINARY skips the build
 	$(if $(IMAGE_BINARY),,cargo build --release)
 	scripts/image.sh archive $(or $(IMAGE_BINARY),$(BINARY)) $(IMAGE_FILE) $(IMAGE)
 
-dist: setup $(dashboard) ## Builds a release into target/dist: tarball, .deb, image, SBOM and checksums
+dist: setup-dist $(dashboard) ## Builds a release into target/dist: tarball, .deb, image, SBOM and checksums
 	binary=$$(scripts/dist.sh binary) && scripts/dist.sh all $$binary target/dist
 
 # A command without credentials would use the developer's cluster.
@@ -75,9 +64,11 @@ test test-slow test-long test-upgrade test-kubernetes: export MESHSTORE_CONFIG :
 # or another process, so several run on each core.
 TEST_THREADS ?= $(shell echo $$((3 * $$(nproc))))
 may_skip = MESHSTORE_MAY_SKIP=$$(scripts/missing-abilities.sh)
-nextest = $(may_skip) $(TOOLS)/cargo-nextest nextest run $(CARGO_FLAGS) --test-threads $(TEST_THREADS)
+# A test that this machine cannot run writes its name and the reason to a file, which is printed after the summary.
+nextest = export MESHSTORE_SKIPPED_FILE=$$(mktemp); trap 'sort -u $$MESHSTORE_SKIPPED_FILE; rm $$MESHSTORE_SKIPPED_FILE' EXIT; \
+  $(may_skip) $(TOOLS)/cargo-nextest nextest run $(CARGO_FLAGS) --test-threads $(TEST_THREADS)
 
-test: setup $(dashboard) ## The fast tier: unit tests, and an end-to-end test of each feature; TEST=NAME selects from both tiers
+test: setup-$(if $(TEST),test-all,test) $(dashboard) ## The fast tier: unit tests, and an end-to-end test of each feature; TEST=NAME selects from both tiers
 ifdef TEST
 	$(nextest) --ignore-default-filter $(TEST)
 else
@@ -93,13 +84,13 @@ test-all: ## Both tiers, and the suites on Kubernetes except conformance and sca
 	@for suite in $(KUBERNETES_SUITES); do $(MAKE) test-kubernetes SUITE=$$suite || exit; done
 
 test-slow: export MESHSTORE_SIM_SEEDS ?= 50
-test-slow: setup $(dashboard) ## The slow tier alone; SHARD=2/4 runs the second of four parts
+test-slow: setup-test-all $(dashboard) ## The slow tier alone; SHARD=2/4 runs the second of four parts
 	$(nextest) --ignore-default-filter --filterset 'not default() or test(all_seeds_pass)' $(if $(SHARD),--partition hash:$(SHARD))
 
 test-long: export MESHSTORE_TEST_LONG := 1
 test-long: export MESHSTORE_SIM_SEEDS ?= 1000
 test-long: TEST_THREADS = $(shell nproc)
-test-long: setup $(dashboard) ## The tests in long mode: 1,000 simulated clusters, all injected bugs, long runs under faults
+test-long: setup-test-all $(dashboard) ## The tests in long mode: 1,000 simulated clusters, all injected bugs, long runs under faults
 	$(nextest) --profile long $(if $(SHARD),--partition hash:$(SHARD))
 
 # The limit of the suites that nextest does not run. They stay in the foreground, so that Ctrl-C reaches them.
@@ -108,18 +99,18 @@ time_limit := timeout --foreground --verbose --kill-after=10s 90m
 test-kubernetes: build ## Tests on a real cluster that it starts, or that of KUBECONFIG; SUITE=NAME, see tests/kubernetes/README.md
 	$(may_skip) $(time_limit) tests/kubernetes/run.sh $(BINARY) $(SUITE)
 
-test-production: build ## As root: installs the .deb on hosts with systemd, and follows the book's production page
+test-production: setup-hosts build ## As root: installs the .deb on hosts with systemd, and follows the book's production page
 	rm -rf target/test-production
 	DEB_COMPRESSION=none scripts/dist.sh deb $(BINARY) target/test-production
 	$(time_limit) tests/production/run.py target/test-production/*.deb
 
-test-upgrade: setup $(dashboard) ## Builds the previous release, and upgrades servers and proxies from it under load
-	previous=$$(scripts/previous-release.sh) && MESHSTORE_PREVIOUS_RELEASE=$$previous \
+test-upgrade: setup-test-all $(dashboard) ## Builds the previous release, and upgrades servers and proxies from it under load
+	previous=$$(scripts/previous-release.sh) || exit; export MESHSTORE_PREVIOUS_RELEASE=$$previous; \
 	  $(nextest) --ignore-default-filter --run-ignored all upgrades:: previous_release::
 
 bench: PROFILE := release
 bench: export ETCD := $(or $(ETCD),$(TOOLS)/etcd)
-bench: setup $(dashboard) ## Runs the benchmarks beside etcd and other proxies; one alone by BENCH=proxy, or BENCH=store BENCH_ARGS='--cluster put:64'
+bench: setup-bench $(dashboard) ## Runs the benchmarks beside etcd and other proxies; one alone by BENCH=proxy, or BENCH=store BENCH_ARGS='--cluster put:64'
 ifneq ($(BENCH),proxy)
 	cargo bench --workspace $(if $(BENCH),--bench $(BENCH)) $(if $(BENCH_ARGS),-- $(BENCH_ARGS))
 endif
@@ -131,28 +122,28 @@ endif
 FUZZ_SECONDS ?= 60
 FUZZ_TARGETS ?= $(patsubst tests/fuzz/fuzz_targets/%.rs,%,$(wildcard tests/fuzz/fuzz_targets/*.rs))
 
-fuzz: setup ## Runs each of FUZZ_TARGETS, all of them, for FUZZ_SECONDS, a minute (see tests/fuzz/README.md)
+fuzz: setup-fuzz ## Runs each of FUZZ_TARGETS, all of them, for FUZZ_SECONDS, a minute (see tests/fuzz/README.md)
 	@for target in $(FUZZ_TARGETS); do \
 	  echo "== $$target"; tests/fuzz/run $$target -max_total_time=$(FUZZ_SECONDS) -verbosity=0 -print_final_stats=1 || exit; done
 
 fmt: ## Formats all code
 	cargo fmt --all
 
-lint: setup $(dashboard) ## Formatters and linters for Rust, the dashboard and the workflow; warnings are errors
+lint: setup-lint $(dashboard) ## Formatters and linters for Rust, the dashboard and the workflow; warnings are errors
 	control/dashboard/node_modules/.bin/tsc --project control/dashboard
 	$(TOOLS)/actionlint
 	cd control/dashboard && node_modules/.bin/biome ci --error-on-warnings
 	cargo fmt --all --check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 
-deny: setup ## Licences, bans, sources and security advisories of all dependencies
+deny: setup-deny ## Licences, bans, sources and security advisories of all dependencies
 	$(TOOLS)/cargo-deny --workspace check bans licenses sources
 	scripts/advisories.sh $(TOOLS)/cargo-deny
 
-docs: setup ## Builds the book into target/book; open target/book/index.html
+docs: setup-docs ## Builds the book into target/book; open target/book/index.html
 	$(TOOLS)/mdbook build docs --dest-dir $(CURDIR)/target/book
 
-doc: setup $(dashboard) ## Builds the documentation of the crates and tests its examples; warnings are errors
+doc: setup-lint $(dashboard) ## Builds the documentation of the crates and tests its examples; warnings are errors
 	RUSTDOCFLAGS="-D warnings" cargo doc --no-deps $(CARGO_FLAGS)
 	cargo test --doc $(CARGO_FLAGS)
 

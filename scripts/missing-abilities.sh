@@ -2,6 +2,7 @@
 # Prints what some tests need and this machine does not allow, separated by commas.
 #
 # `make` passes the list to the tests in MESHSTORE_MAY_SKIP. In CI, a test that is skipped for any other reason fails.
+# Network namespaces are never listed, because most end-to-end tests need them. CI must run as root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -16,12 +17,10 @@ runs_container() (
 
 cannot unshare --mount mount -t tmpfs tmpfs /mnt && missing+=(mount)
 { cannot losetup --find || cannot test "$(id -u)" -eq 0; } && missing+=(loop)
-cannot unshare --net ip link set lo up && missing+=(namespaces)
 # A program that is not installed is no missing ability: the tests that need it must fail.
 has podman && cannot runs_container && missing+=(podman)
 has strace && cannot strace -f true && missing+=(strace)
 cannot tests/kubernetes/cluster.sh check && missing+=(kubernetes)
 
-[ ${#missing[@]} -eq 0 ] || echo "Tests that need these abilities are skipped on this machine: ${missing[*]}" >&2
 IFS=,
 echo "${missing[*]}"

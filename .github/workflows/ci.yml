@@ -12,6 +12,7 @@ concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
+# The tests run as root, because most end-to-end tests create network namespaces.
 jobs:
   fast-tier:
     runs-on: ubuntu-24.04
@@ -23,7 +24,7 @@ jobs:
       - uses: ./.github/actions/prepare
         with:
           cache: fast
-      - run: .ci/run
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/run
 
   slow-tier:
     strategy:
@@ -39,7 +40,7 @@ jobs:
       - uses: ./.github/actions/prepare
         with:
           cache: slow
-      - run: make test-slow SHARD=${{ matrix.shard }}/${{ strategy.job-total }}
+      - run: sudo --preserve-env env "PATH=$PATH" make test-slow SHARD=${{ matrix.shard }}/${{ strategy.job-total }}
 
   rustdoc:
     runs-on: ubuntu-24.04

@@ -8,6 +8,7 @@ on:
 permissions:
   contents: read
 
+# The tests run as root, because most end-to-end tests create network namespaces.
 jobs:
   long-runs:
     strategy:
@@ -23,7 +24,7 @@ jobs:
       - uses: ./.github/actions/prepare
         with:
           cache: slow
-      - run: make test-long SHARD=${{ matrix.shard }}/${{ strategy.job-total }}
+      - run: sudo --preserve-env env "PATH=$PATH" make test-long SHARD=${{ matrix.shard }}/${{ strategy.job-total }}
 
   upgrade:
     runs-on: ubuntu-24.04
@@ -37,7 +38,7 @@ jobs:
       - uses: ./.github/actions/prepare
         with:
           cache: slow
-      - run: make test-upgrade
+      - run: sudo --preserve-env env "PATH=$PATH" make test-upgrade
 
   fuzz:
     runs-on: ubuntu-24.04

@@ -1,5 +1,7 @@
 //! What a machine must support for some tests.
 
+use std::{fs::File, io::Write};
+
 /// Something that not every machine supports or allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Requirement(&'static str);
@@ -31,6 +33,8 @@ impl Requirement {
 
 /// Requirements that CI may lack, separated by commas.
 const MAY_SKIP: &str = "MESHSTORE_MAY_SKIP";
+/// A file that gets a line for each skipped test.
+const SKIPPED_FILE: &str = "MESHSTORE_SKIPPED_FILE";
 
 /// Reports why a test is skipped. In CI the test fails instead, unless `MESHSTORE_MAY_SKIP` names the requirement.
 pub fn skip(requirement: Requirement, why: &str) {
@@ -41,7 +45,13 @@ pub fn skip(requirement: Requirement, why: &str) {
         !is_ci || allows(&allowed, requirement),
         "this test needs {name}: {why}. Tests are not skipped in CI; set {MAY_SKIP}={name} to allow it"
     );
-    eprintln!("skipped, since it needs {name}: {why}");
+    let test = std::env::var("NEXTEST_TEST_NAME").unwrap_or_else(|_| "a test".to_owned());
+    let line = format!("SKIPPED {test}, since it needs {name}: {}\n", why.lines().next().unwrap_or_default());
+    eprint!("{line}");
+    // nextest counts the test as passed, and hides its output. So `make` prints this file after nextest's summary.
+    if let Some(file) = std::env::var_os(SKIPPED_FILE) {
+        File::options().create(true).append(true).open(file).unwrap().write_all(line.as_bytes()).unwrap();
+    }
 }
 
 fn allows(allowed: &str, Requirement(name): Requirement) -> bool {
