@@ -24,6 +24,8 @@ pub(super) fn config() -> Config {
 }
 
 /// The store on `engine`, with its writer on a thread.
+///
+/// A test must wait for [`LogClosed`] before it ends. Otherwise that thread closes RocksDB while the process exits, and crashes.
 fn open(engine: Engine, fatal: Fatal) -> (LogStore, LogClosed) {
     let recovered = recover(&engine, &config(), None).unwrap();
     let (store, writer, closed) = LogStore::new(engine, recovered, usize::MAX, fatal);
@@ -58,20 +60,21 @@ fn on_a_thread(body: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()
 }
 
 struct Builder;
+type Guard = (TempDir, LogClosed);
 
 /// Each store has a disk of its own.
-impl suite::StoreBuilder<Types, LogStore, ApplyHandle, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, ApplyHandle), StorageError<Types>> {
+impl suite::StoreBuilder<Types, LogStore, ApplyHandle, Guard> for Builder {
+    async fn build(&self) -> Result<(Guard, LogStore, ApplyHandle), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
         let fatal = Fatal::new();
         let engine = Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap();
-        let (store, _) = open(engine, fatal.clone());
+        let (store, closed) = open(engine, fatal.clone());
         let machine = TestStateMachine::new(Engine::in_memory(state_machine::KEYSPACES));
         let pending = Arc::new(PendingProposals::new(1, 1));
         let (apply_handle, applier, _) =
             apply::new_apply_thread(machine, AppliedState::default(), pending, &config(), fatal);
         on_a_thread(applier.run(WorkLoop::default()));
-        Ok((dir, store, apply_handle))
+        Ok(((dir, closed), store, apply_handle))
     }
 }
 
@@ -82,8 +85,9 @@ macro_rules! openraft_suite {
         #[tokio::test(flavor = "multi_thread")]
         async fn $name() {
             use suite::StoreBuilder as _;
-            let (_dir, store, apply_handle) = Builder.build().await.unwrap();
-            suite::Suite::<Types, LogStore, ApplyHandle, Builder, TempDir>::$name(store, apply_handle).await.unwrap();
+            let ((_dir, closed), store, apply_handle) = Builder.build().await.unwrap();
+            suite::Suite::<Types, LogStore, ApplyHandle, Builder, Guard>::$name(store, apply_handle).await.unwrap();
+            closed.wait().await;
         }
     )*};
 }
@@ -151,7 +155,7 @@ async fn the_whole_log_is_recovered_after_a_restart() {
     drop(store);
     closed.wait().await;
 
-    let (mut store, _) = start();
+    let (mut store, closed) = start();
     let expected: Vec<_> = (4..10).map(|index| (1, index)).chain((10..15).map(|index| (2, index))).collect();
     assert_eq!(read(&mut store, ..).await, expected);
     assert_eq!(read(&mut store, 8..=10).await, [(1, 8), (1, 9), (2, 10)]);
@@ -159,13 +163,16 @@ async fn the_whole_log_is_recovered_after_a_restart() {
     assert_eq!(store.get_log_reader().await.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
     let state = store.get_log_state().await.unwrap();
     assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(log_id(1, 3)), Some(log_id(2, 14))));
+    drop(store);
+    closed.wait().await;
 }
 
 /// openraft would send the entries after a gap as if there were none.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_that_starts_at_a_purged_entry_returns_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut store, _) = open(Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap(), Fatal::new());
+    let (mut store, closed) =
+        open(Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap(), Fatal::new());
     append(&mut store, (0..20).map(|index| entry(1, index))).await.unwrap();
     let purged = store.purged();
     assert!(!purged.is_after(None), "nothing is purged");
@@ -177,6 +184,8 @@ async fn a_read_that_starts_at_a_purged_entry_returns_nothing() {
     }
     assert!(purged.is_after(None) && purged.is_after(Some(log_id(1, 8))));
     assert!(!purged.is_after(Some(log_id(1, 9))));
+    drop((store, reader, purged));
+    closed.wait().await;
 }
 
 /// Records with valid checksums, but with numbers that no log can reach.
