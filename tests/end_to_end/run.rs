@@ -18,7 +18,6 @@ mod protocols;
 mod proxyless;
 mod reload;
 mod sidecar_scope;
-mod stream_limits;
 mod system;
 mod transparency;
 mod zero_downtime;

@@ -10,6 +10,7 @@
 //! - On a mesh listener, a flood of HTTP/2 control frames closes its connection.
 
 mod flood_protection;
+mod http2_frames;
 mod preface_timeout;
 mod request_body;
 

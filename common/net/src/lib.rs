@@ -15,7 +15,6 @@ mod connector;
 mod free_ports;
 mod grpc_messages;
 mod happy_eyeballs;
-pub mod http2_frames;
 mod http_client;
 mod http_server;
 mod incoming;

@@ -25,6 +25,7 @@ mod rate_limiter;
 mod re2;
 mod release;
 mod revision;
+pub mod sidecar_protocol;
 pub mod virtual_ip;
 
 pub use bug::Bug;

@@ -151,14 +151,6 @@ impl<'a> ClusterName<'a> {
 pub const API_SHARDS: u8 = 16;
 /// The headers that name the API client of a request and its product.
 pub const API_HEADERS: [&str; 2] = ["x-api-client", "x-api-product"];
-/// In a response from a sidecar: its workload did not get the request, because its port is closed.
-pub const WORKLOAD_CLOSED_HEADER: &str = "x-meshstore-workload-closed";
-/// In a 503 from a sidecar to another proxy: its workload has closed the connection without a response.
-pub const NO_RESPONSE_HEADER: &str = "x-meshstore-no-response";
-/// In a response from a sidecar to another proxy: its workload has sent `GOAWAY`.
-pub const GOAWAY_HEADER: &str = "x-meshstore-goaway";
-/// In a request from a sidecar to another: the gRPC channel of the call.
-pub const CHANNEL_HEADER: &str = "x-meshstore-channel";
 /// The names of the secrets with clients begin with this.
 pub const API_SHARD_PREFIX: &str = "api-clients:";
 /// The gRPC metadata by which an Envoy names the `RateLimit` of a connection that it checks.

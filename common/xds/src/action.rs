@@ -58,8 +58,6 @@ pub struct Forward {
     pub mirrors: Vec<Mirror>,
     /// The response's status if the cluster does not exist.
     pub cluster_not_found_status: StatusCode,
-    /// Whether the CONNECT request is forwarded upstream. Otherwise the proxy terminates it.
-    pub forwards_connect: bool,
 }
 
 /// A weighted cluster, with its header mutations.
@@ -256,8 +254,10 @@ pub(crate) fn forward(
     // The proxy always cancels a call at its `grpc-timeout` or at the route's timeout, whichever comes first.
     #[expect(deprecated, reason = "Istio sets it")]
     wire.max_grpc_timeout.take_if(|limit| Some(*limit) == wire.timeout);
-    let forwards_connect =
-        matches!(matched, PathMatch::Connect) && forwards_connect(mem::take(&mut wire.upgrade_configs))?;
+    if matches!(matched, PathMatch::Connect) && !terminates_connect(mem::take(&mut wire.upgrade_configs))? {
+        // A control plane of 0.3.0 sends such a route for inbound ports. Rejecting it would reject their whole listener.
+        return Ok(Action::DirectResponse(DirectResponse { status: StatusCode::FORBIDDEN, body: Bytes::new() }));
+    }
     let forward = Forward {
         clusters,
         timeout: route_timeout(wire.timeout.take())?,
@@ -267,18 +267,17 @@ pub(crate) fn forward(
         sets_forwarded_host: mem::take(&mut wire.append_x_forwarded_host),
         mirrors: take_all(&mut wire.request_mirror_policies, Mirror::compile)?,
         cluster_not_found_status,
-        forwards_connect,
     };
     reject_unread_fields(&wire)?;
     Ok(Action::Forward(Box::new(forward)))
 }
 
-/// Whether a route for CONNECT forwards it to another proxy. As in Envoy, a `connect_config` terminates it.
-fn forwards_connect(upgrades: Vec<UpgradeConfig>) -> Result<bool, XdsError> {
+/// Whether a route for CONNECT terminates it, which a `connect_config` says. The proxy never forwards a CONNECT request.
+fn terminates_connect(upgrades: Vec<UpgradeConfig>) -> Result<bool, XdsError> {
     let upgrade = upgrades.into_iter().find(|upgrade| upgrade.upgrade_type.eq_ignore_ascii_case("CONNECT"));
     match upgrade.filter(|upgrade| enabled(upgrade.enabled)).map(|upgrade| upgrade.connect_config) {
-        Some(None) => Ok(true),
-        Some(Some(config)) if config == ConnectConfig::default() => Ok(false),
+        Some(None) => Ok(false),
+        Some(Some(config)) if config == ConnectConfig::default() => Ok(true),
         _ => Err(XdsError::Unsupported(
             "a route for CONNECT without its upgrade, or with settings in connect_config".to_owned(),
         )),

@@ -546,7 +546,7 @@ impl HttpConfig {
     }
 
     /// Whether a filter of this route decides by the path.
-    pub fn filters_read_path(&self, route: &Route) -> bool {
+    fn filters_read_path(&self, route: &Route) -> bool {
         self.filters.of_route(Some(&route.filters)).any(HttpFilter::reads_path)
     }
 

@@ -112,8 +112,7 @@ pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed
         return Err(Malformed::Method);
     }
     let origin = parts.uri.scheme().is_none() && parts.uri.authority().is_none();
-    // Go's `net/rpc` sends CONNECT to a path.
-    let connects_to_host = parts.method == Method::CONNECT && !(origin && parts.uri.path().starts_with('/'));
+    let connects_to_host = parts.method == Method::CONNECT;
     if connects_to_host && (parts.uri.port().is_none() || parts.uri.scheme().is_some()) {
         return Err(Malformed::Connect);
     }

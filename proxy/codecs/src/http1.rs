@@ -21,8 +21,7 @@ pub use deadline::DeadlineTimer;
 pub use decoder::{Decoded, Decoder};
 pub use framing::{BodyLength, Malformed};
 pub use head::{
-    ClientCloses, HeadLimits, MalformedHead, NewConnection, OriginCloses, RequestHead, ResponseHead, client_version,
-    expects_continue, keeps_alive, request_line, take_request, take_response,
+    HeadLimits, MalformedHead, RequestHead, ResponseHead, expects_continue, request_line, take_request, take_response,
 };
-pub use outgoing::{AbsoluteForm, NextHop, OutgoingMessage, ResponseContext, date};
+pub use outgoing::{OutgoingMessage, ResponseContext, date};
 pub use preserved_case::OriginalHead;

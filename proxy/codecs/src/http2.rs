@@ -1,6 +1,6 @@
 //! HTTP/2 streams on top of `h2`, for the proxy's downstream and upstream connections.
 //!
-//! Owns: the bodies of streams, their flow control, and the count of each connection's frames.
+//! Owns: the bodies of streams, their flow control, and the proxy's own PINGs.
 //! In:   the streams of `h2`.
 //! Out:  bodies, and byte streams for tunnels.
 //!
@@ -8,26 +8,24 @@
 //!   another stream.
 //! - One task drives both directions of a request. Dropping it resets the stream.
 
-mod active_streams;
 mod cork;
+mod flow_control;
 mod incoming;
-mod meter;
 mod outgoing;
-mod ping_relay;
+mod ping;
 mod tunnel;
 mod window;
 
 use http::{HeaderMap, header::TE};
 
 pub use self::{
-    active_streams::{ActiveStreamGuard, ActiveStreams},
     cork::Cork,
+    flow_control::FlowControl,
     incoming::Incoming,
-    meter::FrameMeter,
     outgoing::{Outgoing, SendBodyError},
-    ping_relay::{PeerKind, PingRelay},
+    ping::Pinger,
     tunnel::TunnelStream,
-    window::{STREAM_BYTES_MAX, WindowBudget, WindowChange, Windows},
+    window::{WindowBudget, Windows},
 };
 
 /// Removes the connection-specific (hop-by-hop) headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.

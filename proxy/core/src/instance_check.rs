@@ -6,7 +6,7 @@
 
 use std::io;
 
-const PREFIX: &[u8] = b"meshstore-instance/";
+use types::sidecar_protocol::INSTANCE_ALPN_PREFIX as PREFIX;
 
 /// The ALPN protocol that names an instance. No server selects it.
 pub(crate) fn alpn(instance: &str) -> Vec<u8> {

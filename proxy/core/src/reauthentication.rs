@@ -38,7 +38,7 @@ use tokio_rustls::{
 use types::SpiffeId;
 
 /// The ALPN protocol of the second connection.
-pub(crate) const ALPN: &[u8] = b"meshstore-reauth/1";
+pub(crate) const ALPN: &[u8] = types::sidecar_protocol::REAUTHENTICATION_ALPN;
 /// The label of the TLS exporter. RFC 5705, section 4, leaves those with this prefix to private use.
 const EXPORTER_LABEL: &[u8] = b"EXPERIMENTAL meshstore reauthentication";
 /// The shortest interval between two attempts.

@@ -21,7 +21,7 @@ static METADATA_ID: HeaderName = HeaderName::from_static("x-envoy-peer-metadata-
 /// Longest header that is parsed, bytes.
 const BYTES_MAX: usize = 8 << 10;
 /// The ALPN protocol of a connection that begins with the metadata.
-pub const ALPN: &[u8] = b"meshstore-peer-metadata/1";
+pub const ALPN: &[u8] = types::sidecar_protocol::PEER_METADATA_ALPN;
 
 /// Writes the length in two bytes, and the metadata.
 pub async fn send(stream: &mut (impl AsyncWrite + Unpin), metadata: &HeaderValue) -> io::Result<()> {

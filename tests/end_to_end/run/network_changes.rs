@@ -1,47 +1,6 @@
-//! An application sees network outages and changes of its host's addresses as it does without the mesh.
+//! An application sees changes of its host's addresses as it does without the mesh.
 
-use super::{
-    host::{Host, User},
-    transparency::two_hosts,
-};
-
-/// The control plane stays reachable.
-const OUTAGE: &str = "nft 'table inet outage { chain input { type filter hook input priority 0; \
-                      tcp dport 7001-7003 drop; tcp sport 7001-7003 drop; }; }'";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn only_its_own_keepalive_closes_an_applications_connection_in_an_outage() {
-    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
-    first.start("outside", "python3 outage.py serve 7002");
-    first.serve("db", "--port 7001 -- python3 outage.py serve 7001").await;
-    // They decide how long the outage lasts.
-    let probes = harness::quick_or_long(2, 35);
-    let clients = [
-        ("direct", "", "10.0.0.1 7002"),
-        ("egress", "meshstore run --service shop --name egress --", "10.0.0.1 7002"),
-        ("mesh", "meshstore run --service shop --name mesh --", "db 7001"),
-    ];
-    for (name, run, server) in clients {
-        second.start(name, &format!("{run} python3 outage.py call {server} {probes}"));
-        second.printed(name, "all are idle").await;
-    }
-    for host in [&first, &second] {
-        host.run_as_root(OUTAGE).await.unwrap();
-    }
-    for name in ["outside", "db"] {
-        first.printed(name, "with keepalive: Connection timed out").await;
-    }
-    for (name, ..) in clients {
-        second.printed(name, "with keepalive: Connection timed out").await;
-    }
-    for host in [&first, &second] {
-        host.run_as_root("nft delete table inet outage").await.unwrap();
-    }
-    second.write("restored", "");
-    for (name, ..) in clients {
-        second.printed(name, "without keepalive: 2000 bytes").await;
-    }
-}
+use super::host::{Host, User};
 
 /// Keeps its addresses in a file, and serves on 10.0.0.99 once it has that.
 const ADDRESS_WATCHER: &str =

@@ -1,4 +1,4 @@
-//! The same client and server see the same with and without the mesh.
+//! What an unchanged application sees in the mesh: a pipe on a TCP port, and a proxy on an HTTP port.
 
 use harness::{Requirement, skip};
 
@@ -7,14 +7,12 @@ use super::host::{Host, User};
 /// The cases of `programs/transparency.py` that hold for any destination.
 const CASES: &str = "addresses server_resets client_resets client_closes half_close refused header_case early_hints \
                      half_closed_request upgrade latin1 options paths not_modified expect_continue early_response \
-                     half_closed_slow_requests absolute_form bare_lf single_threaded_server post_after_a_pause \
-                     half_close_during_response upgrade_required bound_source post_without_length invalid_hosts \
-                     server_closes padded_chunk_size no_response missing_body http_10 http_10_upgrade \
-                     connection_close";
+                     bare_lf upgrade_required bound_source post_without_length invalid_hosts padded_chunk_size \
+                     missing_body http_10_upgrade";
 
 /// Nothing serves the last port.
 const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, spec: {selector: {app: peer},
- ports: [{name: tcp, port: 7001}, {name: http, port: 7002}, {name: http-serial, port: 7006},
+ ports: [{name: tcp, port: 7001}, {name: http, port: 7002},
          {name: tcp-closed, port: 7004, targetPort: closed}]}}";
 
 /// A server on the first host, and a second host that has joined.
@@ -46,12 +44,7 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     first.terminate("alone").await;
 
     first.apply(SERVICES).await;
-    first
-        .serve(
-            "peer",
-            "--name one --port 7001 --port 7002 --port 7006 --udp-port 7003 -- python3 transparency.py serve",
-        )
-        .await;
+    first.serve("peer", "--name one --port 7001 --port 7002 --udp-port 7003 -- python3 transparency.py serve").await;
     let (direct, by_udp) = direct.split_at(direct.find("datagrams").unwrap());
     let echoed = by_udp.lines().next().unwrap();
     let datagrams = "python3 transparency.py call 10.0.0.1 datagrams";
@@ -67,12 +60,10 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     for host in ["peer", "one.peer", "10.0.0.1"] {
         assert_eq!(second.run(&in_mesh(call(host, ""))).await.unwrap(), direct, "to {host}");
     }
-    // A client would resend it if its connection were closed.
-    let post = second.run(&in_mesh("curl -si -X POST peer:7002/crash".to_owned())).await.unwrap();
-    assert!(post.starts_with("HTTP/1.1 503"), "{post}");
-    // An HTTP/2 connection has other streams, so it stays open.
-    let by_http2 = second.run(&in_mesh("curl -si --http2-prior-knowledge peer:7002/crash".to_owned())).await.unwrap();
-    assert!(by_http2.starts_with("HTTP/2 503") && !by_http2.contains("x-meshstore"), "{by_http2}");
+    for version in ["--http1.1", "--http2-prior-knowledge"] {
+        let crash = second.run(&in_mesh(format!("curl -si {version} peer:7002/crash"))).await.unwrap();
+        assert!(crash.contains(" 503 ") && !crash.contains("x-meshstore"), "{crash}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -229,67 +220,6 @@ async fn a_server_binds_its_hostname_if_that_is_the_name_of_its_service() {
     host.expect(&format!("unshare --uts sh -c 'hostname web && {run}'"), "10.0.0.1").await;
 }
 
-/// Keeps an HTTP/1.1 connection to an instance, and an HTTP/2 connection to its service, and waits for EOF and GOAWAY.
-const UNTIL_CLOSED: &str = r"import socket
-http1 = socket.create_connection(('one.web', 8080))
-http1.sendall(b'GET / HTTP/1.1\r\nhost: web\r\n\r\n')
-response = b''
-while not response.endswith(b'called by shop'):
-    response += http1.recv(9999)
-assert b'connection: close' not in response.lower()
-http2 = socket.create_connection(('web', 8080))
-http2.sendall(b'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n' + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]))
-frames = http2.makefile('rb')
-def frame_type():
-    head = frames.read(9)
-    frames.read(int.from_bytes(head[:3], 'big'))
-    return head[3]
-frame_type()
-print('connected', flush=True)
-while frame_type() != 7:
-    pass
-print('GOAWAY', http1.recv(1), socket.socket().connect_ex(('web', 8080)), flush=True)
-";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn idle_http_connections_close_with_their_server() {
-    let Some(mut host) = Host::new(User::Nobody) else { return };
-    host.start("server", "meshstore server");
-    host.serve("web", "--name one --port 8080 -- python3 web.py").await;
-    host.write("until_closed.py", UNTIL_CLOSED);
-    host.start("client", "meshstore run --service shop -- python3 until_closed.py");
-    harness::eventually("two connections", || async { host.log("client").contains("connected\n").then_some(()) }).await;
-    host.terminate("web").await;
-    // 111 is ECONNREFUSED.
-    let is_closed = || async { host.log("client").contains("GOAWAY b'' 111").then_some(()) };
-    harness::eventually("both close, and a new one is refused", is_closed).await;
-}
-
-/// Connects to a service, but begins HTTP/2 only when the service has lost its endpoint. Then it waits for GOAWAY.
-const LATE_PREFACE: &str = r"import socket, time
-http2 = socket.create_connection(('web', 8080))
-print('connected', flush=True)
-while not socket.socket().connect_ex(('web', 8080)):
-    time.sleep(0.1)
-http2.sendall(b'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n' + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]))
-frames = http2.makefile('rb')
-while (head := frames.read(9))[3] != 7:
-    frames.read(int.from_bytes(head[:3], 'big'))
-print('got GOAWAY', flush=True)
-";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_connection_closes_if_its_server_stops_before_the_first_byte() {
-    let Some(mut host) = Host::new(User::Nobody) else { return };
-    host.start("server", "meshstore server");
-    host.serve("web", "--port 8080 -- python3 web.py").await;
-    host.write("late_preface.py", LATE_PREFACE);
-    host.start("client", "meshstore run --service shop -- python3 late_preface.py");
-    harness::eventually("a connection", || async { host.log("client").contains("connected\n").then_some(()) }).await;
-    host.terminate("web").await;
-    harness::eventually("a GOAWAY", || async { host.log("client").contains("got GOAWAY").then_some(()) }).await;
-}
-
 /// As in passive FTP, sends each client another port, and greets it there. It also listens on a port outside its range.
 const PASSIVE: &str = "import itertools, socket, sys
 if sys.argv[1] == 'call':
@@ -338,9 +268,10 @@ async fn a_request_that_crashes_its_server_is_resent_at_most_once() {
     host.start("server", "meshstore server");
     host.write("crashing.py", CRASHING);
     host.serve("web", "--port 8080 -- python3 crashing.py").await;
-    let calls = "for i in $(seq 16); do curl -s web:8080 & done; wait; curl -s web:8080/crash; echo $?";
+    let calls =
+        "for i in $(seq 16); do curl -s web:8080 & done; wait; curl -so /dev/null -w %{http_code} web:8080/crash";
     let status = host.run(&format!("meshstore run --service shop -- sh -c '{calls}'")).await.unwrap();
-    assert_eq!(status, "52\n", "an empty reply");
+    assert_eq!(status, "503");
     assert!(matches!(host.log("web").matches("crashed").count(), 1 | 2), "{}", host.log("web"));
 }
 
@@ -427,12 +358,6 @@ async fn a_path_policy_enables_path_normalization() {
         format!("{curl} | grep -o 'GET [^ ]*\\|RBAC'")
     };
     host.expect(&call("/admin/../public"), "GET /admin/../public").await;
-    let tunnel = |case| format!("meshstore run --service shop -- python3 transparency.py call peer {case}");
-    host.expect(&(tunnel("tunnel") + " | grep -o 'CONNECT db:443.*Basic YQ==.*hello' | wc -l"), "1").await;
-    let go_rpc = "go_rpc: (b'200 Connected to Go RPC', (b'half', (b'', 'ConnectionResetError')))";
-    host.expect(&tunnel("go_rpc"), go_rpc).await;
-    host.expect(&tunnel("request_in_tunnel"), "request_in_tunnel: closed").await;
-    host.expect(&tunnel("connect_to_no_proxy"), "connect_to_no_proxy: b'502'").await;
     let stream = "python3 transparency.py call peer held_upgrade";
     host.start("stream", &format!("meshstore run --service shop --name stream -- {stream}"));
     harness::eventually("an open stream", || async { host.log("stream").contains("is open").then_some(()) }).await;
@@ -443,8 +368,17 @@ async fn a_path_policy_enables_path_normalization() {
     .await;
     host.expect(&call("/admin/../public"), "GET /public").await;
     host.expect(&call("/public/../admin"), "RBAC").await;
-    // The caller's sidecar sends CONNECT as TCP, which a DENY with HTTP conditions rejects.
-    host.expect(&(tunnel("tunnel") + " 2>&1 | grep -o '^ConnectionResetError'"), "ConnectionResetError").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connect_reaches_a_workload_only_on_a_tcp_port() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    for (protocol, statuses) in [("tcp", "b'200', b'200'"), ("auto", "b'403', b'400'")] {
+        host.serve(protocol, &format!("--protocol {protocol} --port 7002 -- python3 transparency.py serve")).await;
+        let call = format!("meshstore run --service shop -- python3 transparency.py call {protocol} tunnels");
+        host.expect(&call, &format!("tunnels: [{statuses}]")).await;
+    }
 }
 
 const ROUTE_TO_PAYROLL: &str = "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: alias},

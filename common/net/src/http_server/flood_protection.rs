@@ -11,7 +11,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::http2_frames::{ControlFrameLimit, FRAMES_PER_POLL_MAX, FrameScanner, PREFACE_BYTES};
+use super::http2_frames::{ControlFrameLimit, FRAMES_PER_POLL_MAX, FrameScanner, PREFACE_BYTES};
 
 /// The byte stream for hyper. Reading it fails when the client floods it.
 pub(super) struct FloodProtection<T> {

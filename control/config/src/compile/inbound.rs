@@ -2,16 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use proto::envoy::{
-    config::{
-        cluster::v3::Cluster,
-        listener::v3::{Filter, Listener, filter::ConfigType},
-    },
-    extensions::filters::network::http_connection_manager::v3::{
-        HttpConnectionManager,
-        http_connection_manager::{RouteSpecifier, UpgradeConfig},
-    },
-};
+use proto::envoy::config::{cluster::v3::Cluster, listener::v3::Listener};
 use resources::{
     Protocol,
     kinds::{
@@ -20,19 +11,17 @@ use resources::{
         sidecar::{IngressListener, Sidecar},
     },
 };
-use types::names::{ANY_PORT, CHANNEL_HEADER, GOAWAY_HEADER, NO_RESPONSE_HEADER, WORKLOAD_CLOSED_HEADER};
+use types::{names::ANY_PORT, sidecar_protocol::WORKLOAD_CLOSED_HEADER};
 
 use super::{
     Authorization, CompiledMesh, cluster,
     east_west::with_peer_filter_chains,
     listener::{self, ListenerClass, Routes},
     names::inbound_cluster,
-    outbound::forwarded_connect,
     pod::target_port,
     protocol_detection::{self, AcceptedTransports},
     routes::{default_route, inbound_retry_policy},
     tls,
-    wire::edit,
 };
 use crate::{
     mesh::{Host, Mesh, Port, ResolvedTargetPort, ServiceRegistry, mutual_tls::mode},
@@ -87,9 +76,6 @@ pub(super) fn listeners(compiled: &CompiledMesh, proxy: &Proxy, authorization: &
                 let mut http = listener::http(&stats, routes, class, authorization.http(&ports), snapshot);
                 if proxy.is_envoy {
                     listener::set_max_connection_duration(&mut http);
-                } else if protocol == Protocol::Unknown {
-                    // A declared port carries only HTTP, and Envoy cannot keep requests out of a tunnel.
-                    forward_connect(&mut http, &name);
                 }
                 vec![http]
             } else {
@@ -138,24 +124,10 @@ fn routes(cluster: &str, port: u16, proxy: &Proxy) -> proto::envoy::config::rout
     let mut table = listener::single_route(cluster.to_owned(), format!("inbound|http|{port}"), route);
     table.request_headers_to_remove.extend(SPOOFED_IDENTITY.map(str::to_owned));
     if proxy.is_envoy {
-        table.request_headers_to_remove.push(CHANNEL_HEADER.to_owned());
-        // Callers trust these to come from a sidecar, and not from its workload.
-        table
-            .response_headers_to_remove
-            .extend([WORKLOAD_CLOSED_HEADER, NO_RESPONSE_HEADER, GOAWAY_HEADER].map(str::to_owned));
+        // Callers trust this header to come from a sidecar, and not from its workload.
+        table.response_headers_to_remove.push(WORKLOAD_CLOSED_HEADER.to_owned());
     }
     table
-}
-
-/// Passes CONNECT requests to the workload, which may be an HTTP proxy.
-fn forward_connect(http: &mut Filter, cluster: &str) {
-    let Some(ConfigType::TypedConfig(config)) = &mut http.config_type else { return };
-    edit(config, |manager: &mut HttpConnectionManager| {
-        manager.upgrade_configs.push(UpgradeConfig { upgrade_type: "CONNECT".to_owned(), ..Default::default() });
-        if let Some(RouteSpecifier::RouteConfig(table)) = &mut manager.route_specifier {
-            table.virtual_hosts.iter_mut().for_each(|host| host.routes.push(forwarded_connect(cluster)));
-        }
-    });
 }
 
 /// The protocol of a port: as the proxy declares it, else as a Service declares it.

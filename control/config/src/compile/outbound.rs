@@ -11,7 +11,7 @@ mod listeners;
 mod routes;
 mod table;
 
-pub(super) use routes::{forwarded_connect, tunnel};
+pub(super) use routes::tunnel;
 
 pub(super) use table::{HostRoutes, OutboundTable};
 

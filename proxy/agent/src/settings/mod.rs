@@ -440,9 +440,6 @@ types::limits! {
         /// Bytes by which the HTTP/2 windows of all connections may grow, where they limit the throughput. One connection takes at
         /// most 32 MiB.
         pub h2_window_growth_bytes_max: usize = 256 << 20,
-        /// HTTP/2 control frames a second, beyond those that a client's requests and responses need. A client that sends
-        /// five times as many in a burst, or more over time, is disconnected.
-        pub h2_control_frames_max: u32 = 2_000,
         /// Buckets of one `Local` rate limit, and leases of all `Global` ones. Beyond that, the least used are evicted.
         pub buckets_max: usize = 50_000,
         /// Timeout for receiving a request's headers.

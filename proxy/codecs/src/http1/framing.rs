@@ -31,11 +31,6 @@ pub enum Malformed {
     /// An invalid or ambiguous length.
     #[error("Content-Length must be one number")]
     ContentLength,
-    /// A close-delimited request body, as Icecast's source clients send it. HTTP has none, so the proxy would drop it.
-    #[error(
-        "its body has neither Content-Length nor Transfer-Encoding: send one, or declare the server's port as TCP (--protocol tcp)"
-    )]
-    LengthRequired,
     /// A request smuggling vector.
     #[error("it has both Content-Length and Transfer-Encoding")]
     AmbiguousFraming,
@@ -56,7 +51,6 @@ impl Malformed {
         match self {
             Self::TargetTooLong => StatusCode::URI_TOO_LONG,
             Self::HeadTooLong | Self::TooManyHeaders => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-            Self::LengthRequired => StatusCode::LENGTH_REQUIRED,
             Self::Coding => StatusCode::NOT_IMPLEMENTED,
             Self::Syntax
             | Self::LineEnd

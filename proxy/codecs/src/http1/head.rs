@@ -161,18 +161,7 @@ fn parse_request(original: &Bytes, limits: HeadLimits) -> Result<RequestHead, Ma
         // What follows is for the other end of the tunnel.
         return Err(Malformed::Syntax);
     }
-    if length == BodyLength::Exact(0) && !parts.headers.contains_key(CONTENT_LENGTH) && announces_body(&parts) {
-        return Err(Malformed::LengthRequired);
-    }
     Ok(RequestHead { length, keep_alive: keeps_alive(parts.version, &parts.headers), parts })
-}
-
-/// Whether a body follows, whatever the framing says. `SOURCE` is Icecast's earlier form of `PUT`.
-fn announces_body(head: &request::Parts) -> bool {
-    match head.method.as_str() {
-        "POST" | "PUT" => expects_continue(head),
-        method => method == "SOURCE",
-    }
 }
 
 /// Whether a client waits for `100 Continue` before it sends a body. One of HTTP/1.0 never does (RFC 9110, section 10.1.1).
@@ -297,70 +286,10 @@ fn unfold(value: &[u8]) -> Result<HeaderValue, Malformed> {
 }
 
 /// Whether a message keeps its connection alive.
-pub fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
-    let has = |option| has_connection_option(headers, option);
-    !has("close") && (version == Version::HTTP_11 || has("keep-alive"))
-}
-
-fn has_connection_option(headers: &HeaderMap, wanted: &str) -> bool {
-    let mut options = headers.get_all(CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    options.any(|option| option.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes()))
-}
-
-/// The extension of a response whose origin server has sent `Connection: close`. Between sidecars it is a connection option of
-/// its own, so that their connection stays open. Other proxies drop that option (RFC 9110, section 7.6.1).
-#[derive(Clone, Copy, Debug)]
-pub struct OriginCloses;
-
-impl OriginCloses {
-    pub(crate) const OPTION: &str = "meshstore-origin-close";
-
-    /// Reads it from the headers of a response. A proxy's own `close` says nothing about the origin server.
-    pub fn of(headers: &HeaderMap, is_from_proxy: bool) -> Option<Self> {
-        has_connection_option(headers, if is_from_proxy { Self::OPTION } else { "close" }).then_some(Self)
-    }
-}
-
-/// The connection option of a request that its client has sent as HTTP/1.0. Sidecars use HTTP/1.1 with each other, and other
-/// proxies drop the option.
-pub(crate) const HTTP_10_OPTION: &str = "meshstore-http-1.0";
-
-/// The version in which a request's client has sent it. Servers depend on it: nginx compresses no response to HTTP/1.0, which is why
-/// another nginx in front of it can filter and cache them.
-pub fn client_version(head: &request::Parts) -> Version {
-    let is_relayed = head.version == Version::HTTP_11 && has_connection_option(&head.headers, HTTP_10_OPTION);
-    if is_relayed { Version::HTTP_10 } else { head.version }
-}
-
-/// The extension of a request after whose response the client closes its connection. A server may rely on that to end a body. Between
-/// sidecars it is a connection option of its own, as for [`OriginCloses`].
-#[derive(Clone, Copy, Debug)]
-pub struct ClientCloses;
-
-impl ClientCloses {
-    pub(crate) const OPTION: &str = "meshstore-client-close";
-
-    /// Reads it from a request as received.
-    pub fn of(head: &request::Parts) -> Option<Self> {
-        let closes = || !keeps_alive(head.version, &head.headers) || has_connection_option(&head.headers, Self::OPTION);
-        (head.version != Version::HTTP_2 && closes()).then_some(Self)
-    }
-}
-
-/// The extension of the first request on a client's connection, which a server's closing of idle connections cannot fail. Between
-/// sidecars it is a connection option of its own, as for [`OriginCloses`].
-#[derive(Clone, Copy, Debug)]
-pub struct NewConnection;
-
-impl NewConnection {
-    pub(crate) const OPTION: &str = "meshstore-new-connection";
-
-    /// Reads it from a request as received. `is_first`: on the connection that it has arrived on. An idempotent request has none,
-    /// since it can be sent again.
-    pub fn of(head: &request::Parts, is_first: bool) -> Option<Self> {
-        let is_new = || is_first || has_connection_option(&head.headers, Self::OPTION);
-        (!head.method.is_idempotent() && is_new()).then_some(Self)
-    }
+fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
+    let options = || headers.get_all(CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    let has = |wanted: &[u8]| options().any(|option| option.trim_ascii().eq_ignore_ascii_case(wanted));
+    !has(b"close") && (version == Version::HTTP_11 || has(b"keep-alive"))
 }
 
 /// What can be parsed of a malformed request, for the access log: its method and target.
@@ -413,8 +342,6 @@ mod tests {
             ("GET  / HTTP/1.1\r\n\r\n".to_owned(), Malformed::Syntax),
             ("GET / HTTP/2.0\r\n\r\n".to_owned(), Malformed::Syntax),
             ("G(T / HTTP/1.1\r\n\r\n".to_owned(), Malformed::Syntax),
-            ("PUT /a HTTP/1.1\r\nExpect: 100-continue\r\n\r\n".to_owned(), Malformed::LengthRequired),
-            ("SOURCE /a HTTP/1.0\r\n\r\n".to_owned(), Malformed::LengthRequired),
             (lines("a b: 1"), Malformed::Syntax),
             (lines("a : 1"), Malformed::Syntax),
             (lines("a: 1\r\n b"), Malformed::Syntax),

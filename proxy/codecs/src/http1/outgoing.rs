@@ -13,23 +13,17 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version,
     header::{CONNECTION, CONTENT_LENGTH, DATE, HOST, TRANSFER_ENCODING, UPGRADE},
     request, response,
-    uri::Scheme,
 };
 use tokio::io::AsyncWrite;
 
 use super::{
     framing::BodyLength,
-    head::{ClientCloses, HTTP_10_OPTION, NewConnection, OriginCloses},
     preserved_case::{OriginalHead, PreservedCase},
 };
 use crate::Io;
 
 /// Most heads fit into this many bytes.
 const HEAD_CAPACITY: usize = 1 << 10;
-
-/// Among the extensions of a request, it makes the target a URL with this scheme, as for an HTTP proxy (RFC 9112, section 3.2.2).
-#[derive(Clone, Debug)]
-pub struct AbsoluteForm(pub Scheme);
 
 /// One outgoing message: its head and the part of the body that is written now.
 #[derive(Default)]
@@ -51,55 +45,21 @@ pub struct OutgoingMessage {
     is_writing: bool,
 }
 
-/// The recipient of a request, which decides what it learns of the client's HTTP version and `Connection: close`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum NextHop {
-    /// The server that the client would talk to without the mesh. It gets both unchanged.
-    Origin,
-    /// A proxy of the mesh. It gets them as connection options, which an Envoy removes.
-    Proxy,
-    /// A server behind TLS origination. It gets neither.
-    TlsOrigin,
-}
-
 impl OutgoingMessage {
-    /// Begins a request. Returns its version, or `None` if the connection closes after its response.
-    pub fn request(&mut self, head: &request::Parts, length: BodyLength, next_hop: NextHop) -> Option<Version> {
-        let is_direct = next_hop == NextHop::Origin;
-        let closes = head.method != Method::CONNECT && head.extensions.get::<ClientCloses>().is_some();
-        let is_http_10 = head.version == Version::HTTP_10
-            && head.method != Method::CONNECT
-            && matches!(length, BodyLength::Exact(_));
-        let version = if is_http_10 && is_direct { Version::HTTP_10 } else { Version::HTTP_11 };
+    /// Begins a request. It is HTTP/1.1 with keep-alive, whatever its client has used, as in Envoy.
+    pub fn request(&mut self, head: &request::Parts, length: BodyLength) {
         self.begin(length);
         self.preserved_case.load(&head.extensions);
-        put(&mut self.head, &[head.method.as_str().as_bytes(), b" "]);
-        let host = head.headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default();
-        if head.method == Method::CONNECT && head.uri.authority().is_some() {
-            self.head.put_slice(host);
-        } else {
-            if let Some(AbsoluteForm(scheme)) = head.extensions.get() {
-                put(&mut self.head, &[scheme.as_str().as_bytes(), b"://", host]);
-            }
-            self.head.put_slice(head.uri.path_and_query().map_or("/", |target| target.path()).as_bytes());
-        }
+        let path = head.uri.path_and_query().map_or("/", |target| target.path());
+        put(&mut self.head, &[head.method.as_str().as_bytes(), b" ", path.as_bytes()]);
         if let Some(query) = head.uri.query() {
             put(&mut self.head, &[b"?", self.preserved_case.query(query)]);
         }
-        self.head.put_slice(if version == Version::HTTP_10 { b" HTTP/1.0\r\n" } else { b" HTTP/1.1\r\n" });
+        self.head.put_slice(b" HTTP/1.1\r\n");
         if let Some(host) = head.headers.get(HOST) {
             self.header(&HOST, host.as_bytes());
         }
         self.headers(&head.headers, &[&HOST]);
-        let options = match next_hop {
-            NextHop::Origin => [closes.then_some("close"), (is_http_10 && !closes).then_some("keep-alive")],
-            NextHop::Proxy => [closes.then_some(ClientCloses::OPTION), is_http_10.then_some(HTTP_10_OPTION)],
-            NextHop::TlsOrigin => [None, None],
-        };
-        let is_new = next_hop == NextHop::Proxy && head.extensions.get::<NewConnection>().is_some();
-        for option in options.into_iter().flatten().chain(is_new.then_some(NewConnection::OPTION)) {
-            self.header(&CONNECTION, option.as_bytes());
-        }
         let has_length = head.headers.contains_key(CONTENT_LENGTH);
         // Some servers require a length for these methods. A client of HTTP/1.1 has made that choice itself.
         let usual = matches!(head.method, Method::POST | Method::PUT | Method::PATCH)
@@ -108,7 +68,6 @@ impl OutgoingMessage {
             self.length(length);
         }
         self.end_head();
-        (!closes || !is_direct).then_some(version)
     }
 
     /// The whole of an interim response (1xx).
@@ -157,16 +116,9 @@ impl OutgoingMessage {
             self.header(&CONNECTION, b"close");
         } else if to.version == Version::HTTP_10 {
             self.header(&CONNECTION, b"keep-alive");
-        } else if head.extensions.get::<OriginCloses>().is_some() {
-            self.header(&CONNECTION, OriginCloses::OPTION.as_bytes());
         }
         self.end_head();
         keep_alive
-    }
-
-    /// Leaves out the first bytes of the head, which the peer has received in advance.
-    pub fn skip(&mut self, bytes: usize) {
-        self.head.advance(bytes.min(self.head.len()));
     }
 
     fn begin(&mut self, length: BodyLength) {
@@ -349,25 +301,8 @@ mod tests {
         let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
         change(&mut head.parts);
         let mut outgoing = OutgoingMessage::default();
-        outgoing.request(&head.parts, head.length, NextHop::Origin);
+        outgoing.request(&head.parts, head.length);
         outgoing.head
-    }
-
-    #[test]
-    fn only_a_proxy_gets_the_connection_options_of_the_mesh() {
-        for (next_hop, expected) in [
-            (NextHop::Origin, "1.0\r\nhost: a\r\nconnection: close"),
-            (NextHop::Proxy, "1.1\r\nhost: a\r\nconnection: meshstore-client-close\r\nconnection: meshstore-http-1.0"),
-            (NextHop::TlsOrigin, "1.1\r\nhost: a"),
-        ] {
-            let request = "GET / HTTP/1.0\r\nhost: a\r\n\r\n";
-            let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
-            head.parts.extensions.insert(ClientCloses);
-            let mut outgoing = OutgoingMessage::default();
-            outgoing.request(&head.parts, head.length, next_hop);
-            let written = String::from_utf8_lossy(&outgoing.head).to_ascii_lowercase();
-            assert_eq!(written, format!("get / http/{expected}\r\n\r\n"));
-        }
     }
 
     #[test]
@@ -377,8 +312,6 @@ mod tests {
             "GET /? HTTP/1.1\r\nhost: h\r\n\r\n",
             "POST / HTTP/1.1\r\nhost: h\r\n\r\n",
             "OPTIONS * HTTP/1.1\r\nHost: h\r\n\r\n",
-            "CONNECT h:443 HTTP/1.1\r\nHost: h:443\r\n\r\n",
-            "CONNECT /_goRPC_ HTTP/1.1\r\nHost: h\r\n\r\n",
         ] {
             assert_eq!(forwarded(request, |_| ()), request);
         }

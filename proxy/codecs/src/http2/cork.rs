@@ -4,6 +4,7 @@
 //! - No frame waits for a later one: the buffer is flushed before the connection's task yields.
 //! - The buffer is bounded, and exists only while it holds data.
 //! - Backpressure does not keep `h2` from reading. See [`UNWRITTEN_BYTES_MAX`].
+//! - One batch reads about [`BULK_BYTES`]. Then the readers of its streams and the worker's other tasks run.
 
 use std::{
     io::{self, IoSlice},
@@ -32,6 +33,8 @@ struct CorkState<S> {
     is_corked: bool,
     /// Whether `h2` waits for input in this batch. It then writes DATA, which can wait.
     is_read_pending: bool,
+    /// The bytes that were read since the last batch began.
+    read_bytes: usize,
     /// The error of a deferred flush, until the next flush returns it.
     error: Option<io::Error>,
 }
@@ -45,13 +48,28 @@ impl<S> Clone for Cork<S> {
 impl<S: AsyncWrite + Unpin> Cork<S> {
     /// Wraps a stream before the HTTP/2 handshake.
     pub fn new(io: S) -> Self {
-        let state = CorkState { io, unwritten: BytesMut::new(), is_corked: false, is_read_pending: false, error: None };
+        let state = CorkState {
+            io,
+            unwritten: BytesMut::new(),
+            is_corked: false,
+            is_read_pending: false,
+            read_bytes: 0,
+            error: None,
+        };
         Self(Arc::new(Mutex::new(state)))
+    }
+
+    /// The bytes that were read since the last batch began.
+    pub fn read_bytes(&self) -> usize {
+        self.0.lock().read_bytes
     }
 
     /// Calls `poll`, and then flushes what it has written. Under backpressure, the task is woken to call this again.
     pub fn batch<T>(&self, cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> T) -> T {
-        self.0.lock().is_corked = true;
+        let mut state = self.0.lock();
+        state.is_corked = true;
+        state.read_bytes = 0;
+        drop(state);
         let polled = poll(cx);
         let mut state = self.0.lock();
         state.is_corked = false;
@@ -77,7 +95,14 @@ impl<S: AsyncWrite + Unpin> CorkState<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for Cork<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
-        let read = Pin::new(&mut state.io).poll_read(cx, buffer);
+        let before = buffer.filled().len();
+        let read = if state.is_corked && state.read_bytes >= BULK_BYTES {
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        } else {
+            Pin::new(&mut state.io).poll_read(cx, buffer)
+        };
+        state.read_bytes += buffer.filled().len() - before;
         state.is_read_pending = read.is_pending();
         read
     }

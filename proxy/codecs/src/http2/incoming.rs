@@ -12,7 +12,7 @@ use http::{HeaderMap, header::CONTENT_LENGTH};
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
-use super::FrameMeter;
+use super::FlowControl;
 
 /// A body that arrives. The peer gets flow control window for the bytes that were read from it.
 pub struct Incoming {
@@ -34,14 +34,14 @@ pub(super) struct ReceiveBuffer {
 
 impl Incoming {
     /// The body after a HEADERS frame with these headers.
-    pub fn new(stream: RecvStream, headers: &HeaderMap, meter: &FrameMeter) -> Self {
+    pub fn new(stream: RecvStream, headers: &HeaderMap, flow_control: &FlowControl) -> Self {
         if stream.is_end_stream() {
             return Self { received: None, left: Some(0) };
         }
         let received =
             ReceiveBuffer { stream, coalesced: BytesMut::new(), reader: Waker::noop().clone(), read_bytes: 0 };
         let received = Arc::new(Mutex::new(received));
-        meter.add(&received);
+        flow_control.add(&received);
         let left = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         Self { received: Some(received), left }
     }

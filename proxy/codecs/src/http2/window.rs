@@ -13,7 +13,7 @@ use tokio::{
 };
 
 /// The largest window of a stream. It carries 100 MB/s over a round trip of 40 ms.
-pub const STREAM_BYTES_MAX: u32 = 4 << 20;
+const STREAM_BYTES_MAX: u32 = 4 << 20;
 const GROWTH_FACTOR: u32 = 4;
 /// The most that one connection takes from the budget. It covers eight streams with the largest window.
 const CONNECTION_GROWTH_BYTES_MAX: usize = 32 << 20;
@@ -51,15 +51,6 @@ impl Windows {
     }
 }
 
-/// New receive windows of a connection, bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WindowChange {
-    /// The stream-level window, if it has to be sent in a SETTINGS frame.
-    pub stream: Option<u32>,
-    /// The connection-level window.
-    pub connection: u32,
-}
-
 /// Sizes the windows of one connection.
 pub(super) struct WindowSizer {
     initial: Windows,
@@ -82,21 +73,26 @@ impl WindowSizer {
     }
 
     /// Follows the number of open `streams`, and decides on growth whenever a window of data has arrived.
-    /// `most_read`: the most bytes that were read from one of them.
-    pub(super) fn update(&mut self, round_trip: Duration, streams: usize, most_read: impl FnOnce() -> usize) {
+    /// `most_read`: the most bytes that were read from one of them. `round_trip`: `None` while it is not known.
+    pub(super) fn update(
+        &mut self,
+        streams: usize,
+        most_read: impl FnOnce() -> usize,
+        round_trip: impl FnOnce() -> Option<Duration>,
+    ) {
         self.cover(streams);
         let window = self.wanted.stream as usize;
         if self.sample_bytes < window {
             return;
         }
-        let is_limited = self.sample_start.elapsed() <= round_trip * ROUND_TRIPS;
+        let sample_time = self.sample_start.elapsed();
         self.sample_start = Instant::now();
         self.sample_bytes = 0;
         let grown = self.wanted.stream.saturating_mul(GROWTH_FACTOR).min(STREAM_BYTES_MAX);
         // Neither many short bodies nor a slow reader would gain from it.
-        if is_limited
-            && grown > self.wanted.stream
+        if grown > self.wanted.stream
             && most_read() >= window / 2
+            && round_trip().is_some_and(|round_trip| sample_time <= round_trip * ROUND_TRIPS)
             && self.reserve(streams + SPARE_STREAMS, grown)
         {
             self.wanted.stream = grown;
@@ -108,11 +104,6 @@ impl WindowSizer {
         let growth = (self.wanted.stream - self.initial.stream) as usize;
         let streams_max = CONNECTION_GROWTH_BYTES_MAX.checked_div(growth).unwrap_or(usize::MAX);
         self.reserve(streams.min(streams_max), self.wanted.stream) && streams <= streams_max
-    }
-
-    /// Whether this many streams can fill their windows. Unlike [`Self::cover`], it counts on the initial windows of streams that are not open.
-    pub(super) fn fits(&mut self, streams: usize) -> bool {
-        self.cover(streams) || streams.saturating_mul(self.wanted.stream as usize) <= self.wanted.connection as usize
     }
 
     /// The initial window of the connection covers the initial windows of all its streams. This adds their growth.
@@ -133,11 +124,10 @@ impl WindowSizer {
         true
     }
 
-    /// Passes a change to `apply`, until that returns true. `is_probe`: SETTINGS are sent although nothing has changed.
-    pub(super) fn apply(&mut self, is_probe: bool, apply: impl FnOnce(WindowChange) -> bool) {
+    /// Passes a change to `apply`, until that returns true: the connection's window, and the streams' window if it has changed.
+    pub(super) fn apply(&mut self, apply: impl FnOnce(u32, Option<u32>) -> bool) {
         let Windows { stream, connection } = self.wanted;
-        let stream = (is_probe || stream != self.applied.stream).then_some(stream);
-        if (is_probe || self.wanted != self.applied) && apply(WindowChange { stream, connection }) {
+        if self.wanted != self.applied && apply(connection, (stream != self.applied.stream).then_some(stream)) {
             self.applied = self.wanted;
         }
     }
@@ -155,7 +145,7 @@ mod tests {
         for _ in 0..10 {
             tokio::time::advance(time).await;
             sizer.received(sizer.wanted.stream as usize);
-            sizer.update(ROUND_TRIP, streams, || most_read);
+            sizer.update(streams, || most_read, || Some(ROUND_TRIP));
         }
         sizer.wanted.stream
     }
@@ -179,13 +169,6 @@ mod tests {
             assert_eq!(growth, allowed * (window - INITIAL.stream) as usize);
             assert!(sizer.cover(allowed));
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn unused_initial_windows_fit_further_grown_streams() {
-        let mut sizer = WindowSizer::new(Windows { connection: 64 << 20, ..INITIAL }, WindowBudget::new(1 << 30));
-        receive(&mut sizer, ROUND_TRIP, 1, 1 << 30).await;
-        assert!(!sizer.cover(23) && sizer.fits(23) && !sizer.fits(24));
     }
 
     #[tokio::test(start_paused = true)]

@@ -41,13 +41,11 @@ impl SharedSocketState {
         self.socket.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
-    /// Adds an interim response, unless the client has not read the earlier ones. Returns whether it was added.
-    pub(crate) fn add_interim(&mut self, response: &[u8]) -> bool {
-        let has_space = self.interim.len() < INTERIM_BYTES_MAX;
-        if has_space {
+    /// Adds an interim response, unless the client has not read the earlier ones.
+    pub(crate) fn add_interim(&mut self, response: &[u8]) {
+        if self.interim.len() < INTERIM_BYTES_MAX {
             self.interim.extend_from_slice(response);
         }
-        has_space
     }
 
     /// Writes the interim responses.

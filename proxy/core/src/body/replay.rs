@@ -13,7 +13,6 @@ use std::{
 
 use agent::Limits;
 use bytes::Bytes;
-use codecs::http2::STREAM_BYTES_MAX;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
@@ -35,12 +34,6 @@ impl RetryBufferBudget {
     pub(crate) fn new(limits: &Limits) -> Self {
         let shared_bytes = Arc::new(Semaphore::new(limits.retry_buffer_total_bytes_max.min(Semaphore::MAX_PERMITS)));
         Self { request_bytes_max: limits.retry_buffer_bytes_max, shared_bytes }
-    }
-
-    /// The budget of one request. If it `may_wait` in the queue of the next proxy, it sends a flow control window before a server has accepted it.
-    pub(crate) fn of_request(&self, may_wait: bool) -> Self {
-        let window = if may_wait { STREAM_BYTES_MAX as usize } else { 0 };
-        Self { request_bytes_max: self.request_bytes_max.saturating_add(window), ..self.clone() }
     }
 }
 

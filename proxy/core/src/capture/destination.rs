@@ -175,29 +175,6 @@ impl CapturedRoutes<'_> {
         (has_own_endpoints && !clusters.is_empty()).then_some(clusters)
     }
 
-    /// Waits until the [backends](Self::backends) of an HTTP connection lose the called instance, or their last endpoint. A
-    /// client fails over, or waits for the server, only when its connection closes.
-    pub(crate) async fn upstream_down(self, destination: &Destination) {
-        let can_refuse = self.state.has_network_namespace();
-        // The next connection of an HTTP/1.1 client would get the same 503.
-        if !can_refuse && self.state.has_sent_http(destination) {
-            return std::future::pending().await;
-        }
-        // Where `connect` succeeds without a server, closing a connection that never had one would make its client reconnect in a loop.
-        let mut was_up = can_refuse;
-        loop {
-            let replaced = self.shared.awaited_hosts.snapshot_replaced.notified();
-            if let Some(clusters) = self.backends(destination).await {
-                let is_up = clusters.iter().any(|cluster| endpoints_for(cluster, destination).next().is_some());
-                if was_up && !is_up {
-                    return;
-                }
-                was_up = is_up;
-            }
-            replaced.await;
-        }
-    }
-
     /// Whether the mesh has routes of its own for requests or connections to this host and port.
     pub(super) async fn is_known(self, authority: &str) -> bool {
         for method in [Method::GET, Method::CONNECT] {

@@ -23,9 +23,6 @@ use crate::{
 /// Usually the instance has stopped, and its client waits for the refusal to fail over.
 const PINNED_LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// An instance hangs if it takes this long to respond to the probe for a client's PING.
-const HANG_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The outcome of an outbound `connect` of the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectDecision {
@@ -265,13 +262,6 @@ async fn preconnect(routes: CapturedRoutes<'_>, destination: &Destination) -> Op
     let has_workloads = endpoints.iter().any(|one| one.connector.settings.is_proxy);
     if endpoints.is_empty() || !(may_be_http || has_workloads) {
         return Some(routes.connect_to(Ok(first), destination).await);
-    }
-    // A client that has detected this by its keepalive would reconnect, since the proxy itself sends the server's HTTP/2 preface.
-    if let (Some(_), [instance]) = (destination.instance_in(&first.config.name), &endpoints[..])
-        && instance.connector.settings.is_proxy
-        && instance.pools.iter().any(|pool| pool.is_hanging(HANG_TIMEOUT))
-    {
-        return Some(ConnectAttempt::failed(first, instance.address, ConnectFailure::Timeout));
     }
     let (address, failure) = routes.state.reachable.check(endpoints).await.err()?;
     Some(ConnectAttempt::failed(first, address, failure))

@@ -2,25 +2,16 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use codecs::{BufferedSocket, http2::ActiveStreams};
-use http::{HeaderValue, Version, request::Parts};
+use codecs::BufferedSocket;
+use http::{HeaderValue, request::Parts};
 use net::Activity;
 use telemetry::TagsId;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 use xds::{Codec, FilterRequest, HttpConfig, RequestView, Route, RouteTable};
 
-use super::{
-    headers::client_address,
-    http1_server,
-    http2_server::{self, ExceedsWindow},
-};
-use crate::{
-    body::BodyError,
-    downstream::Downstream,
-    upstream::{ChannelId, GoawayRelay, PinnedConnections, is_from_channel},
-    worker::ProxyShared,
-};
+use super::{headers::client_address, http1_server, http2_server};
+use crate::{body::BodyError, downstream::Downstream, upstream::PinnedConnections, worker::ProxyShared};
 
 /// A connection with the latest configuration of its listener.
 pub(super) type ConnectionVersions = watch::Receiver<Arc<HttpConnection>>;
@@ -37,28 +28,13 @@ pub(crate) struct HttpConnection {
     pub(crate) peer_ip: HeaderValue,
     /// Cancelled when the connection should close after its current requests.
     pub(crate) drain: CancellationToken,
-    /// Cancelled when the server of a captured connection is down. The connection then takes no new request, but has no
-    /// drain timeout.
-    pub(crate) upstream_down: CancellationToken,
-    /// Whether the client's next `connect` is refused while that server is down.
-    pub(crate) can_refuse: bool,
     pub(crate) activity: Arc<Activity>,
     pub(crate) pinned: Arc<PinnedConnections>,
-    /// Only HTTP/2 has them.
-    pub(crate) streams: ActiveStreams,
-    /// Identifies the connection if it is that of a gRPC channel.
-    pub(crate) channel: ChannelId,
-    /// Only if the connection leads to one server: a called instance, or the workload of this sidecar.
-    pub(crate) goaway: Option<Arc<GoawayRelay>>,
     /// The labels that the listener adds to metrics, if they are the same for all requests.
     pub(crate) tags: TagsId,
 }
 
 impl HttpConnection {
-    pub(crate) fn drains(&self) -> bool {
-        self.drain.is_cancelled() || self.upstream_down.is_cancelled()
-    }
-
     /// How long the connection may be without a request, or its client may read nothing of a response.
     pub(crate) fn idle_timeout(&self) -> Duration {
         self.config.idle_timeout.unwrap_or(self.shared.limits.downstream_idle_timeout)
@@ -71,18 +47,6 @@ impl HttpConnection {
             Some(destination) => table.route_to(&destination.authority, &request).cloned(),
             None => table.route(&request).cloned(),
         }
-    }
-
-    /// The gRPC channel in whose queue a request may wait. A gateway's clients have none: for them, the gateway is the server.
-    pub(super) fn take_channel(&self, head: &mut Parts) -> Option<ChannelId> {
-        let relayed = ChannelId::take(&mut head.headers).filter(|_| self.downstream.info.peer_identity.is_some());
-        if head.version != Version::HTTP_2
-            || self.config.is_edge_proxy
-            || head.extensions.get::<ExceedsWindow>().is_some()
-        {
-            return None;
-        }
-        relayed.or_else(|| is_from_channel(&head.headers).then_some(self.channel))
     }
 
     /// A request of this connection, as filters see it.

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use codecs::http1::{AbsoluteForm, ClientCloses, NewConnection, OriginalHead};
+use codecs::http1::OriginalHead;
 use http::{Request, Response, StatusCode, request::Parts};
 use telemetry::{ClientSpans, InFlightId, PeerLabelsId, UploadProgress};
 use xds::{EndpointId, ResponseFlags, RetryPolicy};
@@ -54,8 +54,6 @@ pub(crate) struct Exchange {
 pub(crate) struct AttemptStats {
     pub(crate) flags: ResponseFlags,
     pub(crate) attempts: u32,
-    /// Whether a server may have processed one of them.
-    pub(crate) may_be_processed: bool,
     /// The endpoint of the last attempt.
     pub(crate) endpoint: Option<EndpointId>,
     pub(crate) upstream: Option<SocketAddr>,
@@ -167,15 +165,6 @@ pub(super) fn head_of(request: &Request<RequestBody>) -> Parts {
     parts.headers = request.headers().clone();
     if let Some(original) = request.extensions().get::<OriginalHead>() {
         parts.extensions.insert(original.clone());
-    }
-    if let Some(closes) = request.extensions().get::<ClientCloses>() {
-        parts.extensions.insert(*closes);
-    }
-    if let Some(new) = request.extensions().get::<NewConnection>() {
-        parts.extensions.insert(*new);
-    }
-    if let Some(form) = request.extensions().get::<AbsoluteForm>() {
-        parts.extensions.insert(form.clone());
     }
     parts
 }

@@ -5,7 +5,6 @@ use std::{pin::pin, sync::Arc, time::Instant};
 use codecs::http1;
 use http::{
     Extensions, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts,
-    uri::Scheme,
 };
 use http_body::Body;
 use telemetry::peer_metadata;
@@ -29,7 +28,7 @@ use super::{
     layers::{self, Handler, within},
     limits::UsageGuard,
     mirror,
-    reply::{Failure, NO_RESPONSE, NoResponse, ServerDown, Unprocessed, direct_reply, plain},
+    reply::{Failure, direct_reply, plain},
     report::RequestReporter,
     response_body::ResponseBody,
     rewrite::{Rewrite, rewrite_response},
@@ -38,7 +37,7 @@ use crate::{
     body::{BodyStats, ClientBody, RequestBody, StreamingBody},
     capture,
     snapshot::Snapshot,
-    upstream::{ChannelId, Cluster, DownstreamContext, DownstreamId, GoawayRelay, InterimResponses},
+    upstream::{Cluster, DownstreamContext, DownstreamId, InterimResponses},
     websocket::mark_upgrade,
 };
 
@@ -55,11 +54,8 @@ struct NormalizedRequest {
     interim: Arc<InterimResponses>,
     /// At a gateway, the number of gateways that the request has passed, with this one.
     hops: Option<u8>,
-    /// Only if the endpoint should get the target in absolute form, as the client has sent it.
-    scheme: Option<Scheme>,
     /// The `cookie` metadata of a gRPC call, if it has several values. Routes and policies see them concatenated.
     cookies: Vec<HeaderValue>,
-    channel: Option<ChannelId>,
 }
 
 /// The cluster that was chosen for a request.
@@ -100,8 +96,6 @@ pub(super) async fn handle(
     let grpc_timeout = grpc.then(|| xds::grpc::timeout::parse(request.headers())).flatten();
     let gets_body = ![Method::HEAD, Method::CONNECT].contains(request.method());
     let coding = connection.config.filters.accepted_coding(request.headers()).filter(|_| gets_body);
-    // A client resends a request whose reused connection closes, and an HTTP/2 connection has other streams.
-    let may_close = request.method().is_idempotent() && request.version() != Version::HTTP_2;
     let outcome = match receive(&connection, request, interim, &mut report) {
         // The deadline is the client's choice, so it does not count for outlier detection.
         Ok(received) => {
@@ -111,47 +105,9 @@ pub(super) async fn handle(
         Err(failure) => Err(failure),
     };
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc, &mut report));
-    if let Some(destination) = &connection.downstream.destination
-        && response.extensions().get::<ServerDown>().is_some()
-    {
-        // A crashed instance stays an endpoint for a while. The client's next `connect` finds out whether another one is left.
-        connection.upstream_down.cancel();
-        if destination.is_instance() {
-            response.extensions_mut().insert(NoResponse);
-        }
-        // gRPC retries a refused stream at most once, on another connection. Other clients may repeat that for a minute.
-        if grpc {
-            response.extensions_mut().insert(Unprocessed);
-        }
-    }
-    if report.may_be_processed {
-        response.extensions_mut().remove::<Unprocessed>();
-    }
     filters::mutate_response(&connection, &mut response, &mut report);
-    relay_goaway(&connection, &mut response);
-    if response.status() == StatusCode::SERVICE_UNAVAILABLE && response.extensions().get::<NoResponse>().is_some() {
-        if may_close && connection.downstream.destination.is_some() {
-            // Without a body, the request is reported as complete, although nothing is sent.
-            return finish_response(response.map(|_| ResponseBody::full(bytes::Bytes::new())), report);
-        }
-        response.extensions_mut().remove::<NoResponse>();
-    }
     compression::compress(&connection, coding, &mut response);
     finish_response(response, report)
-}
-
-/// Tells the client if its server has sent `GOAWAY`.
-fn relay_goaway(connection: &HttpConnection, response: &mut Response<ResponseBody>) {
-    let Some(goaway) = &connection.goaway else { return };
-    // The headers of such a response are not sent.
-    if response.extensions().get::<Unprocessed>().is_some() || !goaway.take_due() {
-        return;
-    }
-    if connection.downstream.info.peer_identity.is_some() {
-        response.headers_mut().insert(GoawayRelay::HEADER, HeaderValue::from_static("1"));
-    } else {
-        connection.drain.cancel();
-    }
 }
 
 /// Sends a local reply to a request whose head could not be parsed. `line` is what was parsed of its method and
@@ -199,18 +155,6 @@ fn receive(
 ) -> Result<Box<NormalizedRequest>, Failure> {
     let (mut head, body) = request.into_parts();
     let rules = connection.config.request_rules(connection.shared.limits.uri_bytes_max);
-    // The workload may be an HTTP proxy. Over HTTP/2, every request has a scheme.
-    let is_for_workload = connection.config.direction == Direction::Inbound && !connection.config.is_edge_proxy;
-    let scheme = head.uri.scheme().filter(|_| is_for_workload && head.version != Version::HTTP_2).cloned();
-    if head.method == Method::CONNECT && head.uri.authority().is_none() {
-        // A path means something to the workload, but is no destination for a proxy.
-        if !is_for_workload {
-            return Err(Failure::Malformed(Malformed::Connect));
-        }
-        if let Ok(host) = HeaderValue::try_from(connection.downstream.info.local_address.to_string()) {
-            head.headers.entry(header::HOST).or_insert(host);
-        }
-    }
     let mut normalized = normalize(&mut head, rules);
     // HTTP/1.0 needs no `Host`, and old Docker clients send a path. The address that a captured application has connected to names
     // the service. Policies and the server then see the same valid host.
@@ -229,10 +173,6 @@ fn receive(
     report.sent_by(connection.downstream.labels_of(metadata, &connection.shared.telemetry));
     let is_sidecar = !connection.config.is_edge_proxy;
     let upgrade = upgrade(&head.headers).filter(|_| is_sidecar || head.version != Version::HTTP_10);
-    if let Some(closes) = http1::ClientCloses::of(&head).filter(|_| is_sidecar && upgrade.is_none()) {
-        head.extensions.insert(closes);
-    }
-    head.version = http1::client_version(&head);
     strip_hop_by_hop(&mut head.headers);
     if connection.config.upgrades.connect
         && !connection.config.is_inbound_or_gateway()
@@ -252,7 +192,6 @@ fn receive(
     if hops.is_some_and(|hops| hops > HOPS_MAX) {
         return Err(Failure::Loop);
     }
-    let channel = connection.take_channel(&mut head);
     set_forwarded(&mut head.headers, connection);
     let body_stats = (!body.is_end_stream()).then(|| Arc::new(BodyStats::default()));
     report.accepted(&mut head, body_stats.as_ref());
@@ -263,7 +202,7 @@ fn receive(
         ),
         None => RequestBody::Empty,
     };
-    Ok(Box::new(NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies, channel }))
+    Ok(Box::new(NormalizedRequest { head, body, body_stats, upgrade, interim, hops, cookies }))
 }
 
 /// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
@@ -274,10 +213,11 @@ async fn serve(
     grpc: bool,
     report: &mut RequestReporter,
 ) -> Response<ResponseBody> {
-    // On a captured connection, `CONNECT` is meant for the server. This proxy must not open the tunnel in its place.
+    // Only an application that uses its sidecar as an HTTP proxy gets a tunnel. On a captured connection, `CONNECT` is meant for the
+    // server. A tunnel to a workload would carry requests that no policy sees.
     let allows_connect = connection.config.upgrades.connect
         && connection.downstream.destination.is_none()
-        && !(connection.config.is_inbound_or_gateway() && received.head.version == Version::HTTP_2);
+        && !connection.config.is_inbound_or_gateway();
     if received.head.method == Method::CONNECT && !allows_connect {
         return reply(&Failure::UpgradeRejected, grpc, report);
     }
@@ -357,15 +297,7 @@ async fn serve(
         }
     }
     let is_local_reply = is_local_reply || outcome.is_err();
-    let is_reset_by_workload = matches!(outcome, Err(Failure::Reset)) && !connection.config.is_edge_proxy;
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc || web_call.is_some(), report));
-    // Only an inbound connection has a peer identity. The local reply to a gRPC call has another status.
-    if is_reset_by_workload
-        && connection.downstream.info.peer_identity.is_some()
-        && response.status() == StatusCode::SERVICE_UNAVAILABLE
-    {
-        response.headers_mut().insert(NO_RESPONSE, HeaderValue::from_static("1"));
-    }
     if let Some(last) = &last {
         rewrite_response(&mut response, last, cluster_entry, is_local_reply, report);
     }
@@ -458,23 +390,11 @@ async fn forward(
     report: &mut RequestReporter,
 ) -> Outcome {
     let Destination { forward, cluster_entry, cluster } = destination;
-    let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme, cookies, channel } = *received;
-    // Such a policy could not check the paths inside the tunnel.
-    if head.method == Method::CONNECT && forward.forwards_connect && connection.config.filters_read_path(route) {
-        return Err(Failure::UpgradeRejected);
-    }
+    let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, cookies } = *received;
     let mut request = Request::from_parts(head, body);
-    // As Envoy does at a gateway. Only HTTP/1.1 has upgrades, but nginx also relays them by HTTP/1.0.
-    if (connection.config.is_edge_proxy || upgrade.is_some()) && request.version() == Version::HTTP_10 {
-        *request.version_mut() = Version::HTTP_11;
-    }
     let envoy_headers = connection.config.filters.envoy_headers;
     let captured = connection.downstream.destination.as_ref();
     Rewrite { route, forward, cluster_entry, envoy_headers }.apply(&mut request, report)?;
-    // An application might not find the path that a policy has checked in a URL.
-    if let Some(scheme) = scheme.filter(|_| connection.config.forwards_original_path(route)) {
-        request.extensions_mut().insert(http1::AbsoluteForm(scheme));
-    }
     if let Some(hops) = hops {
         // After the route's header mutations, which must not reset it.
         request.headers_mut().insert(&HOPS, u16::from(hops).into());
@@ -504,17 +424,12 @@ async fn forward(
     let is_exclusive = (is_upload && connection.config.is_inbound_or_gateway())
         || (request.version() == Version::HTTP_2 && !connection.config.is_edge_proxy);
     let downstream_id = is_exclusive.then(|| DownstreamId::of(&connection.pinned));
-    let may_wait = channel.is_some() && connection.config.direction == Direction::Outbound;
     let mut exchange = Exchange {
         downstream: DownstreamContext {
             addresses: Some((&connection.downstream.info).into()),
             pinned,
             interim: Some(interim),
             downstream_id,
-            channel,
-            goaway: connection.goaway.clone().filter(|_| request.version() == Version::HTTP_2),
-            streams: (request.version() == Version::HTTP_2).then(|| connection.streams.clone()),
-            forwards_connect: forward.forwards_connect,
         },
         instance: captured
             .zip(cluster.as_ref().ok())
@@ -528,7 +443,7 @@ async fn forward(
         timeout: forward.timeout,
         retry: forward.retry.clone(),
         may_retry: hops.is_none_or(|hops| hops <= RETRYING_HOPS_MAX),
-        retry_buffer_budget: is_upload.then(|| connection.shared.retry_buffers.of_request(may_wait)),
+        retry_buffer_budget: is_upload.then(|| connection.shared.retry_buffers.clone()),
         count_attempts: route.attempt_count,
         permit: None,
         hash,
@@ -540,12 +455,12 @@ async fn forward(
     let is_sent = exchange.stats.attempts > 0;
     report.attempted(exchange.stats);
     let client_error = exchange.body_stats.as_ref().and_then(|body_stats| body_stats.client_error());
-    // Where `connect` succeeds without a server, closing the connection would make its client reconnect in a loop.
-    let mut response = outcome.map_err(|failure| match (failure, client_error) {
-        (_, Some(client_error)) => Failure::Body(client_error),
-        (Failure::NoInstance, None) if !connection.can_refuse => Failure::NoHealthyUpstream,
-        (failure, None) => failure,
-    })?;
+    if matches!(outcome, Err(Failure::NoInstance)) {
+        // All further requests of this connection would fail too. A gRPC client of a headless Service, such as etcd's, resolves
+        // its target again only when a connection closes.
+        connection.drain.cancel();
+    }
+    let mut response = outcome.map_err(|failure| client_error.map_or(failure, Failure::Body))?;
     if let Some(body_stats) = &exchange.body_stats {
         body_stats.responded();
     }

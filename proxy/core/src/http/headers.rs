@@ -7,6 +7,7 @@ use http::{
     HeaderMap, HeaderName, HeaderValue,
     header::{CONNECTION, COOKIE, UPGRADE},
 };
+use types::sidecar_protocol::HOPS_HEADER;
 use xds::{ConnectionInfo, Direction, HttpConfig, X_FORWARDED_PROTO};
 
 use super::connection::HttpConnection;
@@ -15,7 +16,7 @@ use crate::downstream::Downstream;
 pub(crate) static X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// The hop count: the number of gateways that a request has traversed.
-pub(crate) static HOPS: HeaderName = HeaderName::from_static("x-meshstore-hops");
+pub(crate) static HOPS: HeaderName = HeaderName::from_static(HOPS_HEADER);
 /// The maximum hop count. Without a limit, a route back to its gateway would exhaust that gateway's connections.
 pub(crate) const HOPS_MAX: u8 = 5;
 /// Only the first gateways retry a request: an ingress and an egress gateway. In a routing loop, retries after a timeout would multiply at each hop.
@@ -29,7 +30,7 @@ const MESH_SNI_PREFIX: &str = "outbound_.";
 /// Headers that a `connection` header cannot remove: the proxy's own, and those that frame the message.
 const PROTECTED: [&str; 7] = [
     "host",
-    "x-meshstore-hops",
+    HOPS_HEADER,
     "content-length",
     "x-forwarded-client-cert",
     "x-forwarded-for",
@@ -136,9 +137,6 @@ pub(crate) fn take_hops(headers: &mut HeaderMap, config: &HttpConfig) -> Option<
     config.is_edge_proxy.then(|| header.and_then(|hops| hops.to_str().ok()?.parse().ok()).unwrap_or_default())
 }
 
-/// Source: gunicorn's `secure_scheme_headers`.
-const OTHER_SCHEME_HEADERS: [&str; 2] = ["x-forwarded-ssl", "x-forwarded-protocol"];
-
 /// Sets the `x-forwarded-…` headers. A gateway appends the peer's address to `x-forwarded-for`.
 /// It trusts `x-forwarded-proto` only if a trusted proxy is in front of it.
 pub(crate) fn set_forwarded(headers: &mut HeaderMap, connection: &HttpConnection) {
@@ -154,10 +152,7 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, connection: &HttpConnection
     if config.headers.forwarded_port && (is_first_proxy || !headers.contains_key(&X_FORWARDED_PORT)) {
         headers.insert(&X_FORWARDED_PORT, downstream.info.local_address.port().into());
     }
-    // A front proxy may have named the scheme by another header. gunicorn rejects a request in which they disagree.
-    let has_other_scheme_header =
-        || !config.is_edge_proxy && headers.keys().any(|name| OTHER_SCHEME_HEADERS.contains(&name.as_str()));
-    if is_first_proxy || !(headers.contains_key(&X_FORWARDED_PROTO) || has_other_scheme_header()) {
+    if is_first_proxy || !headers.contains_key(&X_FORWARDED_PROTO) {
         let scheme = client_scheme(&downstream.info, config.is_edge_proxy || downstream.is_gateway);
         headers.insert(&X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
     }

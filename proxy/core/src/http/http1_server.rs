@@ -4,6 +4,7 @@
 //! - The task that forwards a request reads its body from the connection. Nothing reads ahead of it.
 //! - An endpoint that responds early gets the rest of the request afterwards. What it does not take is discarded.
 //! - A client that sends a malformed request gets a response, and time to read it, before the connection closes (lingering close).
+//! - A client's FIN cancels its request, as in Envoy. At a sidecar, a client may half-close after its last request.
 //! - A client cannot be signalled to disconnect between two requests. When its connection drains, it gets a grace period for one
 //!   more request, whose response has `Connection: close`.
 
@@ -20,42 +21,34 @@ use bytes::Bytes;
 use codecs::{
     BufferedSocket, ByteStream,
     http1::{
-        BodyLength, DeadlineTimer, HeadLimits, Malformed, MalformedHead, NewConnection, OriginCloses, OutgoingMessage,
-        RequestHead, ResponseContext, request_line, take_request, yield_before_write,
+        BodyLength, DeadlineTimer, HeadLimits, Malformed, MalformedHead, OutgoingMessage, RequestHead, ResponseContext,
+        request_line, take_request, yield_before_write,
     },
 };
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame};
-use tokio::time::Instant;
 
 use super::{
     access::RequestAuthorization,
     connection::{ConnectionVersions, HttpConnection},
-    fin_probe::{FinProbe, PROBE},
     handler::{handle, reject_malformed},
     headers::strip_hop_by_hop,
-    reply::NoResponse,
     response_body::ResponseBody,
     tunnel::Tunnel,
 };
-use crate::{body::SharedSocket, poll_on_wake::PollOnWake, tcp::request_line::TcpClient, upstream::InterimResponses};
+use crate::{body::SharedSocket, poll_on_wake::PollOnWake, upstream::InterimResponses};
 
 /// How long an idle connection that drains waits for a last request.
 pub(crate) const DRAIN_GRACE: Duration = Duration::from_secs(1);
-/// A FIN that follows a request within this time is most likely a half-close.
-const PROMPT_FIN_WINDOW: Duration = Duration::from_millis(250);
-/// How long such a request waits for its response before its client is probed. A simple client may expect the response in one read.
-const PROMPT_FIN_GRACE: Duration = Duration::from_secs(5);
 
 /// Serves requests until the connection closes.
 pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> io::Result<()> {
     let mut access = RequestAuthorization::of_connection(versions);
     let connection = access.begin();
     let drain = connection.drain.clone();
-    let upstream_down = connection.upstream_down.clone();
     let limits = &connection.shared.limits;
     let linger = limits.lingering_close_timeout;
-    let drained = pin!(upstream_down.run_until_cancelled(drain.cancelled()));
+    let drained = pin!(drain.cancelled());
     let mut drained = pin!(PollOnWake::new(drained));
     let mut server = Server {
         shared: SharedSocket::new(socket),
@@ -69,28 +62,17 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         searched: 0,
         outgoing: OutgoingMessage::default(),
         ended: false,
-        fin: ClientFin::Cancels,
+        may_half_close: false,
         interim: Arc::default(),
         timer: DeadlineTimer::after(connection.idle_timeout()),
         connection,
     };
-    let mut is_first = true;
     loop {
         let request = server.read_head(drained.as_mut()).await?;
         server.connection = access.begin();
-        let is_connect = matches!(&request, NextRequest::Request(head) if head.parts.method == Method::CONNECT);
         let next = match request {
-            // Without a proxy, the client would find the connection closed, and fail over.
-            NextRequest::Request(_) if upstream_down.is_cancelled() => AfterResponse::Close { sending: false },
-            NextRequest::Request(mut head) => {
-                let new = NewConnection::of(&head.parts, std::mem::take(&mut is_first));
-                // All clients of a gateway have its address, and would use up its ports.
-                if let Some(new) = new.filter(|_| !server.connection.config.is_edge_proxy) {
-                    head.parts.extensions.insert(new);
-                }
-                // Boxed, so that an idle connection does not hold the memory of a request.
-                Box::pin(server.respond_to(head, &mut access)).await?
-            }
+            // Boxed, so that an idle connection does not hold the memory of a request.
+            NextRequest::Request(head) => Box::pin(server.respond_to(head, &mut access)).await?,
             NextRequest::MalformedHead(malformed) => server.reject_head(&malformed, &mut access).await?,
             NextRequest::TimedOut => server.time_out(&mut access).await?,
             NextRequest::Closed => AfterResponse::Close { sending: false },
@@ -103,8 +85,6 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             }
             AfterResponse::Tunnel(tunnel) => {
                 let Some(client) = server.shared.0.lock().socket.take() else { return Ok(()) };
-                // A server that responds with 200 to any method would parse what follows as requests, which no policy has checked.
-                let client = TcpClient::new(client, is_connect && server.connection.config.is_inbound_or_gateway());
                 Box::pin(tunnel.relay(&server.connection.shared, &mut access, client)).await;
                 return Ok(());
             }
@@ -132,20 +112,6 @@ enum AfterResponse {
     Tunnel(Box<Tunnel>),
 }
 
-/// What the client's FIN means for its current request. A half-close and a close look the same.
-enum ClientFin {
-    /// At a gateway, as in nginx.
-    Cancels,
-    /// After its last request, a client may half-close and wait for the response (RFC 9112, section 9.6).
-    HalfCloses,
-    /// It has not arrived. Its meaning depends on the time since the request was read completely.
-    Undecided { request_read: Option<Instant> },
-    /// It has arrived before the response.
-    Arrived(Box<FinProbe>),
-    /// It has arrived during the response, when no probe is possible. The endpoint gets it, and decides as it would without a proxy.
-    ToForward,
-}
-
 struct Server {
     connection: Arc<HttpConnection>,
     shared: Arc<SharedSocket>,
@@ -155,7 +121,8 @@ struct Server {
     outgoing: OutgoingMessage,
     /// Whether the whole response was added to `outgoing`.
     ended: bool,
-    fin: ClientFin,
+    /// Whether the client still wants the current response after its FIN. A half-close and a close look the same.
+    may_half_close: bool,
     interim: Arc<InterimResponses>,
     timer: DeadlineTimer,
 }
@@ -204,9 +171,6 @@ impl Server {
                     Poll::Ready(_) => {}
                     Poll::Pending if !begun && !is_draining && drained.as_mut().poll(cx).is_ready() => {
                         is_draining = true;
-                        if self.connection.upstream_down.is_cancelled() {
-                            return Poll::Ready(Ok(NextRequest::Closed));
-                        }
                         self.timer.set(DRAIN_GRACE);
                     }
                     Poll::Pending => {
@@ -225,11 +189,9 @@ impl Server {
         let RequestHead { parts, length, keep_alive } = head;
         let to = ResponseContext { method: parts.method.clone(), version: parts.version };
         let body = self.shared.begin(length);
-        self.fin = match (self.connection.config.is_edge_proxy, keep_alive) {
-            (true, _) => ClientFin::Cancels,
-            (false, false) => ClientFin::HalfCloses,
-            (false, true) => ClientFin::Undecided { request_read: None },
-        };
+        // BusyBox's wget half-closes after a request with `Connection: close` (RFC 9112, section 9.6; envoyproxy/envoy#2066). At a
+        // gateway, a FIN always cancels the request, as in nginx.
+        self.may_half_close = !keep_alive && !self.connection.config.is_edge_proxy;
         self.timer.set(self.connection.idle_timeout());
         let response = {
             let request = Request::from_parts(parts, body);
@@ -237,7 +199,7 @@ impl Server {
             let response = poll_fn(|cx| {
                 let response = handled.as_mut().poll(cx);
                 // An HTTP/1.0 client would mistake an interim response for the final one.
-                let takes_interim = to.version == Version::HTTP_11 && !self.is_probed();
+                let takes_interim = to.version == Version::HTTP_11;
                 for mut head in self.interim.take().into_iter().filter(|_| takes_interim) {
                     strip_hop_by_hop(&mut head.headers);
                     self.shared.0.lock().add_interim(&OutgoingMessage::interim(&head));
@@ -247,55 +209,19 @@ impl Server {
                     Poll::Pending if matches!(self.shared.0.lock().poll_interim(cx), Poll::Ready(Err(_))) => {
                         Poll::Ready(None)
                     }
-                    Poll::Pending => self.poll_disconnected(cx, false).map(|()| None),
+                    Poll::Pending => self.poll_disconnected(cx).map(|()| None),
                 }
             });
             response.await
         };
         let Some(response) = response else { return Ok(AfterResponse::Close { sending: false }) };
-        if response.status() == StatusCode::SERVICE_UNAVAILABLE && response.extensions().get::<NoResponse>().is_some() {
-            return Ok(AfterResponse::Close { sending: false });
-        }
         self.respond(response, &to, keep_alive, access).await
     }
 
-    /// Whether the client has received the start of its final response.
-    fn is_probed(&self) -> bool {
-        matches!(&self.fin, ClientFin::Arrived(probe) if probe.is_sent())
-    }
-
-    /// Waits until the client no longer wants the response, or its FIN has to be forwarded.
-    fn poll_disconnected(&mut self, cx: &mut Context<'_>, has_responded: bool) -> Poll<()> {
-        if let ClientFin::Undecided { request_read: read @ None } = &mut self.fin {
-            *read = self.shared.is_request_read().then(Instant::now);
-        }
-        if ready!(self.shared.poll_disconnected(cx)).is_err() {
-            return Poll::Ready(());
-        }
-        if let ClientFin::Undecided { request_read } = self.fin {
-            let is_prompt = request_read.is_none_or(|read| read.elapsed() < PROMPT_FIN_WINDOW);
-            self.fin = match (has_responded, is_prompt) {
-                (true, true) => {
-                    // Until the next write, which a closed socket resets.
-                    self.timer.set(PROMPT_FIN_GRACE);
-                    ClientFin::ToForward
-                }
-                (true, false) => {
-                    self.fin = ClientFin::ToForward;
-                    return Poll::Ready(());
-                }
-                (false, true) => ClientFin::Arrived(Box::new(FinProbe::after(PROMPT_FIN_GRACE))),
-                (false, false) => ClientFin::Arrived(Box::new(FinProbe::after(Duration::ZERO))),
-            };
-        }
-        match &mut self.fin {
-            ClientFin::HalfCloses | ClientFin::ToForward => self.timer.poll(cx),
-            ClientFin::Arrived(probe) => match probe.poll_closed(&self.shared, cx) {
-                Poll::Pending => self.timer.poll(cx),
-                closed @ Poll::Ready(()) => closed,
-            },
-            ClientFin::Cancels | ClientFin::Undecided { .. } => Poll::Ready(()),
-        }
+    /// Waits until the client no longer wants the response.
+    fn poll_disconnected(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let is_fin = ready!(self.shared.poll_disconnected(cx)).is_ok();
+        if is_fin && self.may_half_close { self.timer.poll(cx) } else { Poll::Ready(()) }
     }
 
     /// Sends a local reply to a request whose head cannot be parsed.
@@ -333,12 +259,7 @@ impl Server {
         keep_alive: bool,
         access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
-        let (mut head, mut body) = response.into_parts();
-        let is_probed = self.is_probed();
-        if matches!(self.fin, ClientFin::Arrived(_)) {
-            // If the client has closed its socket, it resets the connection when the response arrives.
-            self.fin = ClientFin::HalfCloses;
-        }
+        let (head, mut body) = response.into_parts();
         // The endpoint may continue reading the request during and after its response.
         // But a client that gets no `100 Continue` may never send its body.
         let readable = if body.takes_request() && head.status != StatusCode::SWITCHING_PROTOCOLS {
@@ -346,13 +267,7 @@ impl Server {
         } else {
             self.shared.finish_request()
         };
-        // Another proxy gets the `OriginCloses` option, and a captured application gets the `close`. Other clients keep
-        // their connection, as with Envoy.
-        let client = &self.connection.downstream;
-        let closes = client.info.peer_identity.is_none()
-            && head.extensions.remove::<OriginCloses>().is_some()
-            && client.destination.is_some();
-        let keep_alive = keep_alive && readable && !closes && !self.connection.drains();
+        let keep_alive = keep_alive && readable && !self.connection.drain.is_cancelled();
         let length = body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Exact);
         self.timer.set(self.connection.idle_timeout());
         poll_fn(|cx| match self.shared.0.lock().poll_interim(cx) {
@@ -361,9 +276,6 @@ impl Server {
         })
         .await?;
         let keep_alive = self.outgoing.response(&head, to, length, keep_alive);
-        if is_probed {
-            self.outgoing.skip(PROBE.len());
-        }
         self.ended = !to.has_body(head.status);
         if self.ended {
             body.finish();
@@ -415,13 +327,7 @@ impl Server {
                         }
                     }
                     Poll::Pending if self.outgoing.is_flushed() => {
-                        ready!(self.poll_disconnected(cx, true));
-                        if !matches!(self.fin, ClientFin::ToForward) || !body.half_close(cx) {
-                            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-                        }
-                        self.fin = ClientFin::HalfCloses;
-                        self.timer.set(self.connection.idle_timeout());
-                        continue;
+                        return self.poll_disconnected(cx).map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
                     }
                     Poll::Pending => {}
                 }

@@ -1,7 +1,7 @@
 //! A client's HTTP/2 connection.
 //!
 //! - Each stream is a task of the connection. A change of policy resets only the streams that it denies, and sends no GOAWAY.
-//! - A client that floods the proxy with control frames is disconnected. Cancelled requests do not count as a flood.
+//! - `h2` closes the connection of a client that floods it with resets, stream errors, or empty or tiny DATA frames.
 
 use std::{
     future::poll_fn,
@@ -18,8 +18,7 @@ use codecs::{
     BufferedSocket,
     http1::date,
     http2::{
-        Cork, FrameMeter, Incoming, Outgoing, PeerKind, PingRelay, SendBodyError, TunnelStream, Windows,
-        strip_connection_headers,
+        Cork, FlowControl, Incoming, Outgoing, Pinger, SendBodyError, TunnelStream, Windows, strip_connection_headers,
     },
 };
 use futures_util::FutureExt;
@@ -46,7 +45,7 @@ use super::{
     connection::{ConnectionVersions, HttpConnection},
     handler::handle,
     headers::strip_hop_by_hop,
-    reply::{Failure, Unprocessed},
+    reply::Failure,
     response_body::ResponseBody,
     tunnel::{from_connect, to_connect_response},
 };
@@ -55,13 +54,13 @@ use crate::{
     upstream::InterimResponses,
 };
 
-/// How often an idle mesh client is pinged, and how long it has to respond. TCP keepalive detects other dead clients.
+/// How often a mesh client is pinged, and how long it has to respond. TCP keepalive detects other dead clients.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from_secs(30));
 /// Locally reset streams, whose state is kept for a second. Trailers that are in flight on an evicted one would close
 /// the connection.
 const RESET_STREAMS_MAX: usize = 10_000;
 /// Stream errors that a client may cause on one connection. Each queues an `RST_STREAM`, which takes memory until the client
-/// reads it. The `FrameMeter` does not bound them: a DATA frame on a closed stream causes one and takes no token.
+/// reads it.
 const STREAM_ERRORS_MAX: usize = 10_000;
 /// Interim responses to one request. Flow control does not bound them, so more are dropped.
 const INTERIM_MAX: u32 = 32;
@@ -70,11 +69,6 @@ const LINGER: Duration = Duration::from_secs(1);
 /// A body of at most one frame follows its head immediately.
 const SHORT_BODY_BYTES_MAX: u64 = 16_384;
 const SHORT_BODY_WAIT: Duration = Duration::from_millis(250);
-
-/// Stored in a request's extensions: the connection's flow control window does not cover its stream. If it waited in a queue, its unread
-/// body could stall the calls that it waits for.
-#[derive(Clone, Copy)]
-pub(super) struct ExceedsWindow;
 
 /// Serves requests until the connection closes.
 pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> Result<(), h2::Error> {
@@ -85,94 +79,64 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let streams_max = if is_own_workload { limits.outbound_h2_streams_max } else { limits.h2_streams_max };
     // A connection may carry the requests of many clients, which must not wait for each other's uploads.
     let windows = Windows::initial(limits.h2_window_bytes, streams_max);
-    let meter = FrameMeter::downstream(limits.h2_control_frames_max, windows, client.shared.window_budget.clone());
-    // At a gateway, a client that ignores probes could make servers close connections, and so get them ejected for all clients.
-    if !client.config.is_edge_proxy {
-        client.streams.set_downstream(&meter);
-    }
+    let pinger = Pinger::default();
+    let flow_control = FlowControl::new(windows, client.shared.window_budget.clone(), pinger.clone());
     let rewriter = client.downstream.destination.is_some().then(AuthorityRewriter::default);
-    let cork = Cork::new(meter.wrap(LingeringSocket { socket, rewriter, linger_timer: None }, ping_relay(&client)));
+    let cork = Cork::new(LingeringSocket { socket, rewriter, linger_timer: None });
     let handshake = builder(&client, streams_max, windows).handshake(cork.clone());
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
-    let mut is_dead =
-        pin!(meter.keep_alive(connection.ping_pong(), KEEP_ALIVE, || client.downstream.info.peer_identity.is_some()));
-    let mut drains = pin!(
-        client.upstream_down.run_until_cancelled(client.drain.run_until_cancelled(client.activity.idle(idle))).fuse()
-    );
+    let keepalive = client.downstream.info.peer_identity.is_some().then_some(KEEP_ALIVE);
+    let mut is_dead = pin!(pinger.run(connection.ping_pong(), keepalive, || true));
+    let mut drains = pin!(client.drain.run_until_cancelled(client.activity.idle(idle)).fuse());
     let mut ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
     let mut streams = JoinSet::new();
     let ended = loop {
-        let served =
-            poll_fn(|cx| cork.batch(cx, |cx| poll_streams(cx, &mut connection, &meter, &versions, &mut streams)));
+        let served = poll_fn(|cx| {
+            while streams.try_join_next().is_some() {}
+            flow_control.begin_poll(cork.read_bytes(), streams.len(), |connection_window, stream_window| {
+                connection.set_target_window_size(connection_window);
+                stream_window.is_none_or(|bytes| connection.set_initial_window_size(bytes).is_ok())
+            });
+            cork.batch(cx, |cx| poll_streams(cx, &mut connection, &flow_control, &versions, &mut streams))
+        });
         tokio::select! {
             biased;
-            // First, so that a client has the GOAWAY before it retries a refused stream.
             _ = &mut drains => connection.graceful_shutdown(),
             ended = served => break ended,
             () = &mut is_dead => return Ok(()),
             () = &mut ignores_goaway => return Ok(()),
         }
     };
-    if meter.is_flooded() {
-        streams.abort_all();
-        connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
-        // A client that does not read gets no GOAWAY.
-        let _closed = timeout(2 * LINGER, poll_fn(|cx| connection.poll_closed(cx))).await;
-    }
     drop((connection, cork));
     // A stream may still have bytes for its endpoint.
     while streams.join_next().await.is_some() {}
     ended
 }
 
-/// A gateway is the server for clients outside the mesh: one backend that hangs must not cost them the connection to all others.
-fn ping_relay(client: &HttpConnection) -> Option<PingRelay> {
-    let peer = match client.downstream.info.peer_identity {
-        Some(_) => PeerKind::Proxy,
-        None if client.config.is_edge_proxy => return None,
-        None => PeerKind::Application,
-    };
-    Some(PingRelay::downstream(peer, client.streams.clone()))
-}
-
-/// Runs the connection for one poll, and starts a task for each new stream. Ready when it has closed or is flooded.
+/// Runs the connection for one poll, and starts a task for each new stream. Ready when it has closed.
 fn poll_streams(
     cx: &mut Context<'_>,
     connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
-    meter: &FrameMeter,
+    flow_control: &FlowControl,
     versions: &ConnectionVersions,
     streams: &mut JoinSet<()>,
 ) -> Poll<Result<(), h2::Error>> {
-    while streams.try_join_next().is_some() {}
-    meter.begin_poll(streams.len(), |windows| {
-        connection.set_target_window_size(windows.connection);
-        windows.stream.is_none_or(|bytes| connection.set_initial_window_size(bytes).is_ok())
-    });
     // Further uploads could stall each other. A proxy opens another connection for them; some applications would not.
-    if !meter.cover_streams(streams.len() + 1) && versions.borrow().downstream.info.peer_identity.is_some() {
+    if !flow_control.cover_streams(streams.len() + 1) && versions.borrow().downstream.info.peer_identity.is_some() {
         connection.graceful_shutdown();
     }
     while let Poll::Ready(accepted) = connection.poll_accept(cx) {
         let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
-        if versions.borrow().upstream_down.is_cancelled() {
-            // It has raced with the GOAWAY. The client retries it on a new connection (RFC 9113, section 8.7).
-            respond.send_reset(Reason::REFUSED_STREAM);
-            continue;
-        }
         // A request that is cancelled already causes no work.
         if respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_pending() {
-            meter.stream_started();
-            let (mut head, stream) = request.into_parts();
-            if !meter.fits_streams(streams.len() + 1) {
-                head.extensions.insert(ExceedsWindow);
-            }
-            let incoming = Incoming::new(stream, &head.headers, meter);
+            let (head, stream) = request.into_parts();
+            let incoming = Incoming::new(stream, &head.headers, flow_control);
             let access = RequestAuthorization::of_stream(versions.clone());
             // Boxed, since spawning and completing a task copy its future several times.
             streams.spawn(Box::pin(serve_stream(access, head, incoming, respond)));
         }
     }
-    if meter.is_flooded() { Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into())) } else { Poll::Pending }
+    Poll::Pending
 }
 
 async fn serve_stream(
@@ -208,10 +172,6 @@ async fn serve_stream(
         response.await
     };
     let Some((mut head, mut body)) = response.map(Response::into_parts) else { return };
-    if head.extensions.get::<Unprocessed>().is_some() {
-        body.finish();
-        return respond.send_reset(Reason::REFUSED_STREAM);
-    }
     let tunnel = body.take_tunnel();
     if tunnel_input.is_some() {
         to_connect_response(&mut head, tunnel.is_some());
@@ -300,9 +260,13 @@ fn builder(connection: &HttpConnection, streams_max: u32, windows: Windows) -> B
         .max_send_buffer_size(windows.stream as usize)
         .max_concurrent_reset_streams(RESET_STREAMS_MAX)
         .max_local_error_reset_streams(Some(STREAM_ERRORS_MAX))
-        // Ordinary clients reach these two limits, which close the connection. The `FrameMeter` replaces them.
-        .max_pending_accept_reset_streams(usize::MAX)
-        .data_frame_budget(usize::MAX);
+        // A client may cancel all its calls at once. More resets than that in one read are a Rapid Reset attack.
+        .max_pending_accept_reset_streams(streams_max as usize);
+    if connection.downstream.info.peer_identity.is_some() {
+        // Another proxy carries many clients on this connection. `h2` never returns the budget of the small frames that were in
+        // flight on a reset stream, so one client could use it up and close the connection. `FlowControl` bounds their memory.
+        builder.data_frame_budget(usize::MAX);
+    }
     if connection.config.upgrades.websocket {
         builder.enable_connect_protocol();
     }

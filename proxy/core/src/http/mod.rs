@@ -16,7 +16,6 @@ mod connection;
 mod exchange;
 mod ext_authz;
 mod filters;
-mod fin_probe;
 mod grpc_web;
 mod handler;
 mod headers;

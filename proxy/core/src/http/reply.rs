@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use types::sidecar_protocol::{WORKLOAD_CLOSED_HEADER, WORKLOAD_CLOSED_VALUE};
 use xds::{LocalReply, ResponseFlags};
 
 use super::response_body::ResponseBody;
@@ -15,26 +16,15 @@ use crate::{
 /// Each response has its own copy of `grpc-message`, unlike of a body. By default, gRPC clients accept 8 KiB of metadata.
 const GRPC_MESSAGE_BYTES_MAX: usize = 4096;
 
-pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static(types::names::WORKLOAD_CLOSED_HEADER);
-pub(super) const NO_RESPONSE: HeaderName = HeaderName::from_static(types::names::NO_RESPONSE_HEADER);
+pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static(WORKLOAD_CLOSED_HEADER);
 /// In the response of an open circuit breaker, as in Envoy.
 const OVERLOADED: HeaderName = HeaderName::from_static("x-envoy-overloaded");
 /// The type of a local reply with a body.
 pub(super) static DEFAULT_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain");
 
-/// Among the extensions of a response: an HTTP/2 client gets `REFUSED_STREAM` in its place, unless an earlier attempt may have been processed. Most clients then retry the request,
-/// as it would without a proxy (RFC 9113, section 8.7), also if its body was too long for the proxy's retries.
+/// Among the extensions of a response: the endpoint's sidecar could not connect to its workload, so the request is safe to retry.
 #[derive(Clone, Copy)]
-pub(super) struct Unprocessed;
-
-/// Among the extensions of a 503 that had [`NO_RESPONSE`], or whose called instance is down. The connection of a captured HTTP/1.1 client is closed instead, since
-/// nginx and others fail over after that, but not after a 503.
-#[derive(Clone, Copy)]
-pub(super) struct NoResponse;
-
-/// Among the extensions of a response: the endpoint or its workload did not accept a connection.
-#[derive(Clone, Copy)]
-pub(super) struct ServerDown;
+pub(super) struct WorkloadClosed;
 
 /// Why a request gets no response from an endpoint.
 #[derive(Debug)]
@@ -171,16 +161,7 @@ impl Failure {
         };
         match self {
             Self::Connect(failure) if matches!(**failure, ConnectFailure::WorkloadClosed(_)) => {
-                response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static("1"));
-            }
-            Self::Connect(failure) if matches!(**failure, ConnectFailure::Timeout | ConnectFailure::Io(_)) => {
-                response.extensions_mut().insert(ServerDown);
-            }
-            Self::NoInstance => {
-                response.extensions_mut().insert(ServerDown);
-            }
-            Self::RefusedStream => {
-                response.extensions_mut().insert(Unprocessed);
+                response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static(WORKLOAD_CLOSED_VALUE));
             }
             Self::Overflow => {
                 response.headers_mut().insert(OVERLOADED, HeaderValue::from_static("true"));

@@ -43,8 +43,6 @@ pub(crate) struct RequestReporter {
     /// Bytes that a tunnel received from the client.
     bytes_tunnelled: u64,
     body_stats: Option<Arc<BodyStats>>,
-    /// Whether a server may have processed one of the attempts.
-    pub(crate) may_be_processed: bool,
     complete: bool,
     /// More data is expected: the rest of a declared length, or the first message of a gRPC call with a deadline. Other
     /// streams may be idle.
@@ -96,7 +94,6 @@ impl RequestReporter {
             messages_sent: GrpcMessages::default(),
             bytes_tunnelled: 0,
             body_stats: None,
-            may_be_processed: false,
             complete: false,
             is_body_due: request.headers().keys().any(|name| name.as_str() == "grpc-timeout"),
             stalled: None,
@@ -272,7 +269,6 @@ impl RequestReporter {
         self.flags.add(stats.flags);
         self.destination = stats.labels.unwrap_or(self.destination);
         self.client_spans = stats.spans;
-        self.may_be_processed = stats.may_be_processed;
         (self.summary.upstream, self.summary.attempts) = (stats.upstream, stats.attempts);
         for destination in stats.retried {
             self.telemetry().shard(self.connection.worker).retried(StreamKey { destination, ..self.stream_key() });

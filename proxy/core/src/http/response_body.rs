@@ -36,8 +36,6 @@ pub(crate) struct ResponseBody {
     compressor: Option<Box<BodyCompressor>>,
     /// They wait for the end of a compressed body.
     trailers: Option<Box<HeaderMap>>,
-    /// Whether the endpoint has got the client's FIN. If it then aborts the response, the client has cancelled it.
-    is_half_closed: bool,
 }
 
 enum Inner {
@@ -64,7 +62,6 @@ impl ResponseBody {
             encoder: None,
             compressor: None,
             trailers: None,
-            is_half_closed: false,
         }
     }
 
@@ -85,7 +82,6 @@ impl ResponseBody {
             encoder: None,
             compressor: None,
             trailers: None,
-            is_half_closed: false,
         };
         body.release_at_end();
         body
@@ -130,13 +126,6 @@ impl ResponseBody {
             }
             _ => H2Upload::progress(&mut self.upload, cx),
         }
-    }
-
-    /// Forwards the client's FIN. Returns false if that is not possible, as over HTTP/2.
-    pub(super) fn half_close(&mut self, cx: &mut Context<'_>) -> bool {
-        let connection = self.pooled.as_mut().and_then(PooledConnection::h1);
-        self.is_half_closed = connection.is_some_and(|connection| connection.half_close(cx));
-        self.is_half_closed
     }
 
     /// Whether the endpoint may still read the request.
@@ -301,9 +290,7 @@ impl Body for ResponseBody {
         let frame = match ready!(polled) {
             Some(Err(error)) => {
                 (this.inner, this.pooled) = (Inner::Empty, None);
-                if !this.is_half_closed
-                    && let Some(report) = &mut this.report
-                {
+                if let Some(report) = &mut this.report {
                     report.terminated();
                 }
                 return Poll::Ready(Some(Err(error)));

@@ -38,7 +38,7 @@ impl Tunnel {
     ) {
         let counters = telemetry::ByteCounters::default();
         let timeouts = self.pooled.as_ref().map(PooledConnection::timeouts).unwrap_or_default();
-        let relayed = access.guard(pin!(tcp::relay(shared, client, self.endpoint, timeouts, &counters, None))).await;
+        let relayed = access.guard(pin!(tcp::relay(shared, client, self.endpoint, timeouts, &counters))).await;
         if let Some(report) = &mut self.report {
             let (received, sent) = counters.bytes();
             report.tunnelled(received, sent);

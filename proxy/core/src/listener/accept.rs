@@ -243,7 +243,6 @@ impl AcceptLoop {
             is_charged: false,
             drain: drain.clone(),
             http_drain: http_drain.clone(),
-            upstream_down: CancellationToken::new(),
             versions: None,
             tcp_cluster: None,
             requested: None,

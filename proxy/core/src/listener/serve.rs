@@ -12,7 +12,6 @@ use std::{
 };
 
 use codecs::{BufferedSocket, Io};
-use futures_util::future::select;
 use tokio::{sync::watch, time::timeout};
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::sync::CancellationToken;
@@ -30,14 +29,13 @@ use super::{
 };
 use crate::{
     capture::{CapturedRoutes, RequestedName},
-    downstream::{Destination, Downstream},
+    downstream::Downstream,
     http::{self, HttpConnection},
     poll_on_wake::PollOnWake,
     tcp::{
         self, ConnectAttempt,
         request_line::{TcpClient, client_starts_http},
     },
-    upstream::ChannelId,
 };
 
 /// Keeps one connection under the current configuration of its listener.
@@ -60,8 +58,6 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) drain: CancellationToken,
     /// Follows `drain`. By itself it drains an HTTP connection, without a drain timeout.
     pub(super) http_drain: CancellationToken,
-    /// See [`HttpConnection::upstream_down`].
-    pub(super) upstream_down: CancellationToken,
     /// Passes new configuration to its requests, if it carries HTTP.
     pub(super) versions: Option<watch::Sender<Arc<HttpConnection>>>,
     /// The cluster that it is connected to, if it is outbound and carries TCP.
@@ -95,14 +91,7 @@ impl ActiveConnection<'_> {
                     let client = TcpClient::new(BufferedSocket::new(io), false);
                     return self.serve_tcp(&TcpConfig::from_http(config), client, *attempt).await;
                 }
-                let upstream_down = self.upstream_down.clone();
-                let watch_server = Box::pin(async move {
-                    routes.upstream_down(&destination).await;
-                    upstream_down.cancel();
-                    std::future::pending().await
-                });
-                let served = pin!(self.serve_http(BufferedSocket::new(io)));
-                return select(PollOnWake::new(watch_server), served).await.factor_first().0;
+                BufferedSocket::new(io)
             }
             (TerminalFilter::Http(_), ..) => BufferedSocket::new(io),
             (TerminalFilter::Tcp(config), ..) => {
@@ -180,11 +169,7 @@ impl ActiveConnection<'_> {
     fn http_connection(&self, config: &Arc<HttpConfig>, previous: Option<&HttpConnection>) -> Arc<HttpConnection> {
         let shared = self.listener.shared.clone();
         let client_cert = config.headers.client_cert.element(&self.downstream.info, &shared.own_id);
-        let has_one_server = (config.direction == Direction::Inbound && !config.is_edge_proxy)
-            || self.downstream.destination.as_ref().is_some_and(Destination::is_instance);
-        let goaway = || has_one_server.then(Arc::default);
         Arc::new(HttpConnection {
-            goaway: previous.map_or_else(goaway, |previous| previous.goaway.clone()),
             tags: config.metrics.as_ref().map(|metrics| shared.telemetry.tags(metrics, None)).unwrap_or_default(),
             shared,
             worker: self.listener.worker,
@@ -193,12 +178,8 @@ impl ActiveConnection<'_> {
             downstream: Downstream { client_cert, ..self.downstream.clone() },
             peer_ip: http::ip_header(self.downstream.info.peer_address.ip().to_canonical()),
             drain: self.http_drain.clone(),
-            upstream_down: self.upstream_down.clone(),
-            can_refuse: self.listener.application.as_ref().is_some_and(|state| state.has_network_namespace()),
             activity: self.slot.activity().clone(),
             pinned: previous.map(|previous| previous.pinned.clone()).unwrap_or_default(),
-            channel: previous.map_or_else(ChannelId::random, |previous| previous.channel),
-            streams: previous.map(|previous| previous.streams.clone()).unwrap_or_default(),
         })
     }
 

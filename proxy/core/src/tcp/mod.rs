@@ -4,7 +4,6 @@
 //! - A reset of one side resets the other. So does a policy or a revocation that terminates the connection.
 //! - A connection without traffic for the idle timeout is closed.
 
-mod outage;
 mod relayed;
 mod report;
 pub(crate) mod request_line;
@@ -13,15 +12,13 @@ use std::{future::poll_fn, net::SocketAddr, sync::Arc};
 
 use codecs::{BufferedSocket, ByteStream, Io};
 use futures_util::{FutureExt, future::OptionFuture};
-use parking_lot::Mutex;
 use telemetry::{ByteCounters, PeerLabelsId};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
 
-use self::{outage::OutageWatch, relayed::RelayedStream, report::ConnectionReporter};
+use self::{relayed::RelayedStream, report::ConnectionReporter};
 use crate::{
     downstream::{Downstream, Instance},
-    poll_on_wake::PollOnWake,
     upstream::{
         BreakerResource, ClientAddresses, Cluster, ConnectFailure, HostFailure, InFlightGuard, Permit,
         reaches_own_listener,
@@ -88,7 +85,7 @@ struct Upstream {
     socket: BufferedSocket,
     labels: PeerLabelsId,
     timeouts: TcpTimeouts,
-    in_flight: InFlightGuard,
+    _in_flight: InFlightGuard,
     _permit: Permit,
 }
 
@@ -126,7 +123,7 @@ impl Upstream {
                 labels: endpoint.labels(connected.peer.map(|peer| peer.to_string())),
                 socket: BufferedSocket::new(connected.io),
                 timeouts: cluster.config.tcp.timeouts,
-                in_flight,
+                _in_flight: in_flight,
                 _permit: permit,
             });
         }
@@ -206,10 +203,9 @@ pub(crate) async fn serve(
     let mut report = ConnectionReporter::begin(shared, worker, config, downstream, &name);
     report.attempted(&attempt);
     match attempt.outcome {
-        Ok(Upstream { socket, mut timeouts, in_flight, _permit, .. }) => {
+        Ok(Upstream { socket, mut timeouts, _in_flight, _permit, .. }) => {
             timeouts.idle = timeouts.idle.or(config.idle_timeout);
-            let outages = OutageWatch { shared, direction: config.direction, cluster: &name, endpoint: &in_flight.0 };
-            let is_reset = relay(shared, client, socket, timeouts, &report.counters, Some(outages)).await;
+            let is_reset = relay(shared, client, socket, timeouts, &report.counters).await;
             // Later resets are common: some servers close that way. And a client that has sent nothing is a probe.
             report.is_reset = is_reset && matches!(report.counters.bytes(), (1.., 0));
         }
@@ -241,13 +237,7 @@ pub(crate) async fn relay(
     endpoint: impl ByteStream,
     timeouts: TcpTimeouts,
     counters: &ByteCounters,
-    outages: Option<OutageWatch<'_>>,
 ) -> bool {
-    // Only this task locks them: to copy, and to set socket options.
-    let client = &Mutex::new(client);
-    let endpoint = &Mutex::new(endpoint);
-    let watched =
-        OptionFuture::from(outages.map(|watch| PollOnWake::new(Box::pin(watch.run(client, endpoint, counters)))));
     let mut client = RelayedStream::new(client, None);
     let mut endpoint = RelayedStream::new(endpoint, Some(&shared.pending_uploads));
     let idle = timeouts.idle.or(Some(shared.limits.tcp_idle_timeout).filter(|limit| !limit.is_zero()));
@@ -255,7 +245,6 @@ pub(crate) async fn relay(
         let (client, endpoint) = counters.wrap(&mut client, &mut endpoint);
         tokio::select! {
             copied = codecs::copy_bidirectional(client, endpoint) => Some(copied),
-            Some(never) = watched => match never {},
             Some(()) = OptionFuture::from(idle.map(|limit| counters.idle(limit))) => None,
             Some(()) = OptionFuture::from(timeouts.max_connection_duration.map(tokio::time::sleep)) => None,
         }
@@ -265,8 +254,8 @@ pub(crate) async fn relay(
         None => {
             // After a timeout, a peer with TLS still needs `close_notify`. One that does not read gets none.
             let _closed = (client.shutdown().now_or_never(), endpoint.shutdown().now_or_never());
-            client.stream.lock().reset_on_close(false);
-            endpoint.stream.lock().reset_on_close(false);
+            client.stream.reset_on_close(false);
+            endpoint.stream.reset_on_close(false);
         }
         Some(Err(error)) => tracing::debug!(%error, "connection closed"),
     }

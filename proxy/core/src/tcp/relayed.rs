@@ -8,7 +8,6 @@ use std::{
 };
 
 use codecs::{ByteStream, Io};
-use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Sleep, sleep},
@@ -22,8 +21,7 @@ const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 /// A stream whose peer sees a graceful close (FIN) only if the other side had one. Whatever else closes it, also a crash of this
 /// process, is a reset.
 pub(super) struct RelayedStream<'a, S> {
-    /// The stream, which its task also locks to set socket options.
-    pub(super) stream: &'a Mutex<S>,
+    pub(super) stream: S,
     write_error: Option<(io::Error, Pin<Box<Sleep>>)>,
     has_eof: bool,
     /// Whether a read has failed, as after a reset by the peer.
@@ -34,8 +32,8 @@ pub(super) struct RelayedStream<'a, S> {
 
 impl<'a, S: ByteStream> RelayedStream<'a, S> {
     /// `backlogs` counts the stream from when it comes under backpressure until all is written.
-    pub(super) fn new(stream: &'a Mutex<S>, backlogs: Option<&'a TaskTracker>) -> Self {
-        stream.lock().reset_on_close(true);
+    pub(super) fn new(stream: S, backlogs: Option<&'a TaskTracker>) -> Self {
+        stream.reset_on_close(true);
         Self { stream, write_error: None, has_eof: false, has_read_error: false, backlogs, backlog: None }
     }
 
@@ -47,7 +45,7 @@ impl<'a, S: ByteStream> RelayedStream<'a, S> {
         if let Some((error, timeout)) = &mut self.write_error {
             return timeout.as_mut().poll(cx).map(|()| Err(error.kind().into()));
         }
-        let written = write(Pin::new(&mut *self.stream.lock()), cx);
+        let written = write(Pin::new(&mut self.stream), cx);
         match written {
             Poll::Ready(Err(error)) if !self.has_eof => {
                 self.write_error = Some((error, Box::pin(sleep(LAST_BYTES_TIMEOUT))));
@@ -70,14 +68,14 @@ impl<'a, S: ByteStream> RelayedStream<'a, S> {
 impl<S: ByteStream> AsyncRead for RelayedStream<'_, S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        let read = ready!(Pin::new(&mut *self.stream.lock()).poll_read(cx, buffer));
+        let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer));
         match read {
             Ok(()) if buffer.filled().len() > before => return Poll::Ready(Ok(())),
             Ok(()) => {}
             // Outside the mesh, many TLS peers close without `close_notify`.
             Err(error)
                 if error.kind() == io::ErrorKind::UnexpectedEof
-                    && !self.stream.lock().connection().is_some_and(Io::has_mesh_peer) => {}
+                    && !self.stream.connection().is_some_and(Io::has_mesh_peer) => {}
             Err(error) => {
                 self.has_read_error = true;
                 return Poll::Ready(Err(error));
@@ -102,10 +100,10 @@ impl<S: ByteStream> AsyncWrite for RelayedStream<'_, S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // Its error means that the peer has closed, which reading shows as well.
-        if Pin::new(&mut *self.stream.lock()).poll_shutdown(cx).is_pending() {
+        if Pin::new(&mut self.stream).poll_shutdown(cx).is_pending() {
             return self.backlogged();
         }
-        self.stream.lock().reset_on_close(false);
+        self.stream.reset_on_close(false);
         self.backlog = None;
         Poll::Ready(Ok(()))
     }

@@ -4,7 +4,8 @@
 //! forged. So whatever a server might parse as a request line counts as one, and gets the proxy's strict parser.
 //!
 //! - A connection is HTTP if its first bytes say so, however late they come.
-//! - A connection that is forwarded as TCP already, or as the tunnel of a `CONNECT`, is closed before a request line reaches the workload.
+//! - A connection that is forwarded as TCP already is closed before a request line reaches the workload. Otherwise a caller
+//!   could wait until a gRPC server has sent its SETTINGS, and then send calls with forged headers.
 
 use std::{
     future::poll_fn,
@@ -119,6 +120,7 @@ fn first_line(start: &[u8]) -> FirstLine {
     let is_version = |word: &[u8]| starts_with(word, b"HTTP/");
     // Some servers accept a line without a version, and some a target with spaces. memcached has `get /key`.
     if words.next().is_some_and(is_version)
+        || words.clone().next_back().is_some_and(is_version)
         || (is_method && words.any(is_version))
         || (is_path && METHODS.contains(&method))
     {
@@ -169,6 +171,7 @@ mod tests {
             ("M-SEARCH x http/1.7 \n", Request),
             ("\r\n\n PURGE\t/\x0b\x1fHTTP/01.1\r\n", Request),
             ("get /a b c HTTP/1.1\r\n", Request),
+            ("PROPFIND /healthz?\u{e0}x HTTP/1.1\r\n", Request),
             ("GET /\r\n", Request),
             ("GET / RTSP/1.0\r\n", Request),
             (&long("", "\n"), Request),

@@ -9,10 +9,7 @@ use std::{
 };
 
 use agent::{Limits, WorkloadNetwork};
-use codecs::{
-    http1::NextHop,
-    http2::{WindowBudget, Windows},
-};
+use codecs::http2::{WindowBudget, Windows};
 use telemetry::{PeerLabelsId, Telemetry};
 use tls::Credentials;
 use tokio::time::timeout;
@@ -23,7 +20,7 @@ use super::{
     CircuitBreakers, ClientAddresses, ConnectFailure, Endpoint, LoadBalancer,
     balancer::{HealthChanges, LbEndpoint, LoadBalancerContext},
     connect::Connected,
-    endpoint::{ConnectionSettings, Connector, ReplacementLimiter},
+    endpoint::{ConnectionSettings, Connector},
     health_check::EndpointHealthChecker,
     outlier::{RequestResult, may_eject},
     tls_origination::{self, ClientCertificates},
@@ -170,7 +167,6 @@ impl Cluster {
     pub(crate) fn sweep(&self, now: Instant) {
         for endpoint in self.all_endpoints() {
             endpoint.pools.iter().for_each(|pool| pool.sweep(now, &endpoint.connector));
-            endpoint.channels.sweep();
         }
     }
 
@@ -282,11 +278,6 @@ impl ClusterBuilder {
         }
         ConnectionSettings {
             is_proxy: endpoint.is_proxy() && !endpoint.is_proxyless() && matches!(transport, Transport::Tls(_)),
-            next_hop: match transport {
-                Transport::Plain if !endpoint.is_proxy() => NextHop::Origin,
-                Transport::Origination(_) => NextHop::TlsOrigin,
-                _ => NextHop::Proxy,
-            },
             protocol: config.http.protocol,
             connect_timeout: config.connect_timeout,
             keepalive: config.keepalive,
@@ -328,12 +319,10 @@ impl ClusterBuilder {
         };
         let network = if is_inbound { self.app.clone() } else { WorkloadNetwork::default() };
         Connector {
-            replacements: Arc::new(ReplacementLimiter::new()),
             settings,
             tls,
             credentials: self.credentials.clone(),
             network,
-            accept_queue: is_inbound.then(Arc::default),
             window_budget: self.window_budget.clone(),
         }
     }

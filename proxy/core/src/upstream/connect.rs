@@ -33,16 +33,14 @@ use crate::{
 
 /// If connecting takes longer than this, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);
-/// Without settings of the cluster, an HTTP connection to a proxy closes 40 s after its host has failed. It outlasts an outage of 25 s.
+/// Without settings of the cluster, a connection to a proxy closes 40 s after its host has failed. It outlasts an outage of 25 s.
+/// The sidecar acknowledges the application's own probes, so only this detects the failure (istio/istio#36818).
 const MESH_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(6), idle: Some(Duration::from_secs(10)), interval: Some(Duration::from_secs(5)) };
-/// For HTTP connections to other servers. A server that has restarted is detected after 30 s.
+/// For connections to other servers. A server that has restarted is detected after 30 s.
 /// The connection closes 5 minutes after the server has failed, and outlasts a shorter outage.
 const SERVER_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(18), idle: Some(Duration::from_secs(30)), interval: Some(Duration::from_secs(15)) };
-/// For opaque TCP. It detects an outage early, for the application's own keepalive, but outlasts ten minutes. Linux allows no more probes.
-pub(crate) const RELAY_KEEPALIVE: Keepalive =
-    Keepalive { probes: Some(127), idle: Some(Duration::from_secs(10)), interval: Some(Duration::from_secs(5)) };
 /// Clients have not configured keepalive, so their connections outlast half an hour. Source: ztunnel's defaults.
 pub(crate) const SLOW_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(9), idle: Some(Duration::from_mins(3)), interval: Some(Duration::from_mins(3)) };
@@ -139,7 +137,7 @@ impl Endpoint {
         http: Option<HttpVersion>,
         client: Option<ClientAddresses>,
     ) -> Result<Connected, ConnectFailure> {
-        let tcp = self.connector.dial(self.address, http, client).await.map_err(|error| {
+        let tcp = self.connector.dial(self.address, client).await.map_err(|error| {
             if error.kind() == io::ErrorKind::ConnectionRefused && self.address.ip().is_loopback() {
                 self.telemetry.refused_locally.notify_one();
                 return ConnectFailure::WorkloadClosed(error);
@@ -226,20 +224,11 @@ impl Connector {
     }
 
     /// Opens a TCP connection, and sends the PROXY protocol's header if the cluster has that.
-    async fn dial(
-        &self,
-        address: SocketAddr,
-        http: Option<HttpVersion>,
-        client: Option<ClientAddresses>,
-    ) -> io::Result<TcpStream> {
+    async fn dial(&self, address: SocketAddr, client: Option<ClientAddresses>) -> io::Result<TcpStream> {
         let mut tcp = self.network.connect(address, self.original_addresses(client)).await?;
         tcp.set_nodelay(true)?;
         let settings = &self.settings;
-        let default = match (http, &settings.transport) {
-            (None, _) => RELAY_KEEPALIVE,
-            (Some(_), Transport::Tls(_)) => MESH_KEEPALIVE,
-            (Some(_), _) => SERVER_KEEPALIVE,
-        };
+        let default = if matches!(settings.transport, Transport::Tls(_)) { MESH_KEEPALIVE } else { SERVER_KEEPALIVE };
         keep_alive(&SockRef::from(&tcp), &settings.keepalive.unwrap_or(default))?;
         if let Some(version) = settings.proxy_protocol {
             proxy_protocol::write(&mut tcp, version, client).await?;
@@ -255,7 +244,7 @@ impl Connector {
         client: Option<ClientAddresses>,
     ) -> io::Result<TlsStream<TcpStream>> {
         let Ok(Some((connector, name))) = &self.tls else { return Err(io::ErrorKind::Unsupported.into()) };
-        let tcp = self.dial(address, http, client).await?;
+        let tcp = self.dial(address, client).await?;
         let offered = [self.istio_alpn(http), alpn(connector, http), vec![reauthentication::ALPN.to_vec()]].concat();
         connector.with_alpn(offered).connect(name.clone(), tcp).await
     }

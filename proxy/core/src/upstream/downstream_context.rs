@@ -1,18 +1,11 @@
 //! The downstream client of a request.
 
-use std::{
-    mem,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
-    },
-};
+use std::{mem, sync::Arc};
 
-use codecs::http2::ActiveStreams;
-use http::{HeaderName, Response, StatusCode, response};
+use http::{Response, StatusCode, response};
 use parking_lot::Mutex;
 
-use super::{ChannelId, ClientAddresses, DownstreamId, PinnedConnections};
+use super::{ClientAddresses, DownstreamId, PinnedConnections};
 
 /// Interim responses that wait for their client. More are dropped.
 const WAITING_MAX: usize = 16;
@@ -26,38 +19,6 @@ pub(crate) struct DownstreamContext {
     pub(crate) interim: Option<Arc<InterimResponses>>,
     /// Only if the request does not share an HTTP/2 connection with those of other clients.
     pub(crate) downstream_id: Option<DownstreamId>,
-    /// Only for a gRPC call that waits at its server's limit of streams.
-    pub(crate) channel: Option<ChannelId>,
-    /// The open streams of the client's connection, if it speaks HTTP/2.
-    pub(crate) streams: Option<ActiveStreams>,
-    /// Only if the client speaks HTTP/2 to one server.
-    pub(crate) goaway: Option<Arc<GoawayRelay>>,
-    /// Whether the endpoint gets a `CONNECT` request. Otherwise the connection to it is the tunnel.
-    pub(crate) forwards_connect: bool,
-}
-
-/// Tells a client that its server has sent `GOAWAY`. By that, gRPC's `MaxConnectionAge` makes a client resolve its target again, and find new instances.
-#[derive(Default)]
-pub(crate) struct GoawayRelay {
-    /// The `GOAWAY`s behind the upstream connection of the last request, and their count at that time.
-    last: Mutex<(Arc<AtomicU32>, u32)>,
-    is_due: AtomicBool,
-}
-
-impl GoawayRelay {
-    /// In a response to another proxy, in place of a `GOAWAY`. A proxy also sends those for reasons of its own, which no application should see.
-    pub(crate) const HEADER: HeaderName = HeaderName::from_static(types::names::GOAWAY_HEADER);
-
-    /// Records the upstream connection of a request.
-    pub(super) fn record(&self, goaways: &Arc<AtomicU32>) {
-        let (earlier, seen) = mem::replace(&mut *self.last.lock(), (goaways.clone(), goaways.load(Relaxed)));
-        self.is_due.fetch_or(earlier.load(Relaxed) != seen, Relaxed);
-    }
-
-    /// Whether the client has to be told now.
-    pub(crate) fn take_due(&self) -> bool {
-        self.is_due.swap(false, Relaxed)
-    }
 }
 
 /// The 1xx responses of an endpoint on their way to the client (RFC 9110, section 15.2). One task adds and takes them, so

@@ -11,22 +11,18 @@ use std::{
 };
 
 use agent::{OriginalAddresses, WorkloadNetwork};
-use codecs::{
-    http1::NextHop,
-    http2::{WindowBudget, Windows},
-};
+use codecs::http2::{WindowBudget, Windows};
 use telemetry::{PeerLabelsId, Telemetry};
 use tls::{Credentials, SessionCache};
 use tokio_rustls::{
     TlsConnector,
     rustls::{ClientConfig, pki_types::ServerName},
 };
-use types::RateLimiter;
 use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{
-    ClientAddresses, accept_queue::AcceptQueue, connect::CertificateExpiry, grpc_channel::ChannelQueues,
-    outlier::OutlierState, pool::Pool, tls_origination::TlsOriginationError,
+    ClientAddresses, connect::CertificateExpiry, outlier::OutlierState, pool::Pool,
+    tls_origination::TlsOriginationError,
 };
 
 /// Opens connections to an endpoint. Endpoints of a cluster share it.
@@ -39,30 +35,7 @@ pub(crate) struct Connector {
     pub(crate) credentials: Credentials,
     /// The network namespace of the endpoints. Only the workload's own ports may be in another one.
     pub(crate) network: WorkloadNetwork,
-    /// Only for the workload's own ports.
-    pub(super) accept_queue: Option<Arc<AcceptQueue>>,
     pub(crate) window_budget: WindowBudget,
-    pub(super) replacements: Arc<ReplacementLimiter>,
-}
-
-/// Limits how often idle connections are replaced by new ones. Each leaves a port in `TIME_WAIT` for a minute, and a pair of addresses has
-/// about 28,000.
-pub(super) struct ReplacementLimiter(parking_lot::Mutex<RateLimiter<(SocketAddr, Option<OriginalAddresses>)>>);
-
-impl ReplacementLimiter {
-    /// The burst, which is refilled in each period: 8,000 a minute.
-    const BURST: u64 = 2_000;
-    const PERIOD: Duration = Duration::from_secs(15);
-    const KEYS_MAX: usize = 1_024;
-
-    pub(super) fn new() -> Self {
-        Self(RateLimiter::new(Self::BURST, Self::PERIOD, Self::KEYS_MAX).into())
-    }
-
-    /// Counts one, unless it exceeds the limit.
-    pub(super) fn allows(&self, address: SocketAddr, key: PoolKey) -> bool {
-        self.0.lock().take(&(address, key.original), 1, Instant::now()).is_ok()
-    }
 }
 
 /// The settings that a [`Connector`] is built from.
@@ -71,7 +44,6 @@ pub(crate) struct ConnectionSettings {
     pub(crate) transport: Transport,
     /// Whether the endpoint is a sidecar of the mesh, and not an application with mutual TLS of its own.
     pub(crate) is_proxy: bool,
-    pub(crate) next_hop: NextHop,
     pub(crate) protocol: Protocol,
     pub(crate) connect_timeout: Duration,
     pub(crate) keepalive: Option<Keepalive>,
@@ -144,7 +116,6 @@ pub(crate) struct Endpoint {
     pub(crate) is_authenticated: Arc<AtomicBool>,
     /// One for each worker.
     pub(crate) pools: Arc<[Pool]>,
-    pub(super) channels: Arc<ChannelQueues>,
     pub(super) tls_sessions: SessionCache<ClientConfig>,
     pub(crate) telemetry: Arc<Telemetry>,
     last_labels: parking_lot::Mutex<Option<PeerLabelsId>>,
@@ -176,7 +147,6 @@ impl Endpoint {
             health: OutlierState::new(epoch),
             is_authenticated: Arc::default(),
             pools,
-            channels: Arc::default(),
             tls_sessions: SessionCache::default(),
             telemetry,
             last_labels: parking_lot::Mutex::default(),
@@ -197,7 +167,7 @@ impl Endpoint {
             self.telemetry.clone(),
             epoch,
         );
-        Self { pools: self.pools.clone(), channels: self.channels.clone(), ..new }
+        Self { pools: self.pools.clone(), ..new }
     }
 
     /// The endpoint, as telemetry labels it.

@@ -18,13 +18,12 @@ use bytes::Bytes;
 use codecs::{
     BufferedSocket, Io,
     http1::{
-        self, BodyLength, Decoded, Decoder, HeadLimits, Malformed, NextHop, OutgoingMessage, ResponseHead,
-        take_response, yield_before_write,
+        BodyLength, Decoded, Decoder, HeadLimits, Malformed, OutgoingMessage, ResponseHead, take_response,
+        yield_before_write,
     },
 };
 use http::{HeaderMap, HeaderName, Method, Request, StatusCode, request, response};
 use http_body::{Body, Frame};
-use tokio::io::AsyncWrite;
 
 use super::InterimResponses;
 use crate::body::{BodyError, RequestBody};
@@ -49,7 +48,6 @@ pub(crate) struct Client {
     closes_at: Option<Instant>,
     /// Whether it has carried a request before.
     reused: bool,
-    next_hop: NextHop,
 }
 
 /// Among the extensions of a 503: the request, if it can be sent again. The 503 may mean that no server has got it.
@@ -74,7 +72,7 @@ pub(crate) enum ExchangeFailure {
 }
 
 impl Client {
-    pub(crate) fn new(io: Io, head_bytes_max: usize, next_hop: NextHop) -> Self {
+    pub(crate) fn new(io: Io, head_bytes_max: usize) -> Self {
         let limits = HeadLimits { bytes: head_bytes_max, headers: usize::MAX, target_bytes: 0, requires_crlf: false };
         Self {
             socket: BufferedSocket::new(io),
@@ -87,7 +85,6 @@ impl Client {
             keep_alive: true,
             closes_at: None,
             reused: false,
-            next_hop,
         }
     }
 
@@ -126,7 +123,7 @@ impl Client {
     ) -> Result<response::Parts, ExchangeFailure> {
         let (head, body) = request.into_parts();
         let length = length_of(&body);
-        let version = self.outgoing.request(&head, length, self.next_hop);
+        self.outgoing.request(&head, length);
         yield_before_write().await;
         // The endpoint may just have closed, or sent stray bytes, which would be mistaken for this request's response.
         if self.reused && self.socket.is_readable() {
@@ -156,8 +153,7 @@ impl Client {
             Ok(mut response) => {
                 self.has_responded_early |= self.is_uploading();
                 self.decoder = response.length.into();
-                self.keep_alive = response.keep_alive
-                    && version.is_some_and(|version| http1::keeps_alive(version, &response.parts.headers));
+                self.keep_alive = response.keep_alive;
                 self.closes_at = keep_alive_timeout(&response.parts.headers)
                     .map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
                 if response.parts.status == StatusCode::SERVICE_UNAVAILABLE && has_whole_body {
@@ -276,12 +272,6 @@ impl Client {
         }
     }
 
-    /// Sends a FIN after the request. Returns false if that is not possible immediately.
-    pub(crate) fn half_close(&mut self, cx: &mut Context<'_>) -> bool {
-        self.keep_alive = false;
-        !self.is_uploading() && matches!(Pin::new(&mut self.socket.io).poll_shutdown(cx), Poll::Ready(Ok(())))
-    }
-
     /// Whether a part of the request is not sent yet.
     pub(crate) fn is_uploading(&self) -> bool {
         self.upload.is_some() || !self.outgoing.is_flushed()
@@ -346,7 +336,7 @@ mod tests {
     async fn used(headers: &str) -> (Client, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
-        let mut client = Client::new(Io::Plain(stream), 1024, NextHop::Origin);
+        let mut client = Client::new(Io::Plain(stream), 1024);
         let (mut endpoint, _) = listener.accept().await.expect("accepted");
         endpoint.write_all(format!("HTTP/1.1 204 No Content\r\n{headers}\r\n").as_bytes()).await.expect("written");
         assert!(client.exchange(Request::new(RequestBody::Empty), None).await.is_ok());

@@ -17,12 +17,8 @@ use std::{
 use bytes::Bytes;
 use codecs::{
     Io,
-    http2::{
-        ActiveStreamGuard, ActiveStreams, Cork, FrameMeter, Incoming, Outgoing, PeerKind, PingRelay, SendBodyError,
-        TunnelStream, strip_connection_headers,
-    },
+    http2::{Cork, FlowControl, Incoming, Outgoing, Pinger, SendBodyError, TunnelStream, strip_connection_headers},
 };
-use futures_util::future::OptionFuture;
 use h2::client::{Builder, SendRequest};
 use http::{
     Method, Request, StatusCode, Uri, Version,
@@ -31,10 +27,9 @@ use http::{
     uri::Scheme,
 };
 use http_body::Body;
-use xds::Transport;
 
 use super::{
-    DownstreamContext, GoawayRelay, InterimResponses, SendFailure, UpstreamBody,
+    InterimResponses, SendFailure, UpstreamBody,
     endpoint::{ConnectionSettings, Connector},
 };
 use crate::{
@@ -42,7 +37,7 @@ use crate::{
     websocket::ExtendedConnect,
 };
 
-/// An idle mesh proxy is pinged after this time. If it takes as long to respond, it gets no new requests.
+/// A mesh proxy with open streams is pinged at this interval. If it takes as long to respond, it gets no new requests.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// After this time without a response, its streams fail. They outlast a network outage of 25 s, with TCP's backoff.
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,16 +48,12 @@ const CANCELLED_MAX: u32 = 200;
 /// Opens streams. The connection closes when this and all its streams are dropped.
 pub(super) struct Client {
     sender: SendRequest<Bytes>,
-    pub(super) meter: FrameMeter,
+    flow_control: FlowControl,
+    pinger: Pinger,
     /// The requests that use the connection.
     pub(super) streams: Arc<AtomicU32>,
     /// Requests that are in flight, or whose response was not read completely.
     unfinished: AtomicU32,
-    /// Grows when the pool finds that a server has sent a graceful `GOAWAY`, and when a proxy relays one.
-    pub(super) goaways: Arc<AtomicU32>,
-    /// The streams whose clients the server's PINGs wait for.
-    active: ActiveStreams,
-    is_proxy: bool,
 }
 
 /// The part of a request's body that was not sent before the response began.
@@ -79,66 +70,45 @@ impl Client {
         connector: &Connector,
     ) -> Result<(Self, impl Future<Output = Result<(), h2::Error>> + Send + use<>), h2::Error> {
         let settings = &connector.settings;
-        let meter = FrameMeter::upstream(settings.h2_windows, connector.window_budget.clone());
-        let active = ActiveStreams::default();
-        // A gateway is not marked as a proxy, and would close the connection if its own PING waited.
-        let may_be_proxy = settings.is_proxy || matches!(settings.transport, Transport::Tls(_));
-        let peer = if may_be_proxy { PeerKind::Proxy } else { PeerKind::Application };
-        let cork = Cork::new(meter.wrap(io, Some(PingRelay::upstream(peer, active.clone()))));
+        let pinger = Pinger::default();
+        let flow_control = FlowControl::new(settings.h2_windows, connector.window_budget.clone(), pinger.clone());
+        let cork = Cork::new(io);
         let (sender, mut connection) = builder(settings).handshake(cork.clone()).await?;
-        poll_fn(|cx| {
-            meter.begin_poll(0, |_| false);
-            match Pin::new(&mut connection).poll(cx) {
-                Poll::Ready(closed) => Poll::Ready(closed.and(Err(h2::Reason::REFUSED_STREAM.into()))),
-                Poll::Pending if connection.max_concurrent_send_streams() > 0 => Poll::Ready(Ok(())),
-                Poll::Pending => Poll::Pending,
-            }
+        poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
+            Poll::Ready(closed) => Poll::Ready(closed.and(Err(h2::Reason::REFUSED_STREAM.into()))),
+            Poll::Pending if connection.max_concurrent_send_streams() > 0 => Poll::Ready(Ok(())),
+            Poll::Pending => Poll::Pending,
         })
         .await?;
         let client = Self {
             sender,
-            meter: meter.clone(),
+            flow_control: flow_control.clone(),
+            pinger: pinger.clone(),
             streams: Arc::default(),
             unfinished: AtomicU32::new(0),
-            goaways: Arc::default(),
-            active,
-            is_proxy: settings.is_proxy,
         };
         let streams = client.streams.clone();
         let pings_while_idle = settings.h2_keepalive.is_some();
         // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
         let times = settings.h2_keepalive.or(settings.is_proxy.then_some((PING_INTERVAL, PING_TIMEOUT)));
         let run = async move {
-            let should_ping = || pings_while_idle || streams.load(Relaxed) > 0 || meter.is_hanging(Duration::ZERO);
-            let ping_timeout =
-                OptionFuture::from(times.map(|times| meter.keep_alive(connection.ping_pong(), times, should_ping)));
+            let should_ping = || pings_while_idle || streams.load(Relaxed) > 0;
+            let ping_timeout = pinger.run(connection.ping_pong(), times, should_ping);
             let closed = poll_fn(|cx| {
-                meter.begin_poll(streams.load(Relaxed) as usize, |windows| {
-                    connection.set_target_window_size(windows.connection);
-                    windows.stream.is_none_or(|bytes| connection.set_initial_window_size(bytes).is_ok())
+                let streams = streams.load(Relaxed) as usize;
+                flow_control.begin_poll(cork.read_bytes(), streams, |connection_window, stream_window| {
+                    connection.set_target_window_size(connection_window);
+                    stream_window.is_none_or(|bytes| connection.set_initial_window_size(bytes).is_ok())
                 });
                 cork.batch(cx, |cx| Pin::new(&mut connection).poll(cx))
             });
             tokio::select! {
                 biased;
                 closed = closed => closed,
-                Some(()) = ping_timeout => Err(h2::Reason::CONNECT_ERROR.into()),
+                () = ping_timeout => Err(h2::Reason::CONNECT_ERROR.into()),
             }
         };
         Ok((client, run))
-    }
-
-    /// Links a request's client to this connection, so that PING and `GOAWAY` are relayed between them.
-    pub(super) fn link(&self, downstream: &DownstreamContext) -> ActiveStreamGuard {
-        if let Some(goaway) = &downstream.goaway {
-            goaway.record(&self.goaways);
-        }
-        self.active.add(&self.meter, downstream.streams.as_ref())
-    }
-
-    /// Whether the client of its last stream has disconnected, and no other client's PING waits for its server.
-    pub(super) fn is_orphan(&self) -> bool {
-        self.active.has_lost_client() && !self.meter.is_hanging(Duration::ZERO)
     }
 
     /// Records that a response has been read completely.
@@ -149,32 +119,24 @@ impl Client {
     /// Whether the connection accepts another request.
     pub(super) fn is_reusable(&self) -> bool {
         let cancelled = self.unfinished.load(Relaxed).saturating_sub(self.streams.load(Relaxed));
-        cancelled < CANCELLED_MAX && !self.meter.is_unresponsive(PING_INTERVAL) && self.open_sender().is_some()
-    }
-
-    /// The endpoint's `SETTINGS_MAX_CONCURRENT_STREAMS`.
-    pub(super) fn streams_max(&self) -> usize {
-        self.sender.current_max_send_streams()
+        cancelled < CANCELLED_MAX && !self.pinger.is_unresponsive(PING_INTERVAL) && self.open_sender().is_some()
     }
 
     /// Whether another stream is within `streams_max`, the endpoint's limit, and the connection's window.
     pub(super) fn has_capacity(&self, streams_max: u32) -> bool {
         let streams = self.streams.load(Relaxed);
-        streams < streams_max && (streams as usize) < self.streams_max() && self.has_window()
+        streams < streams_max && (streams as usize) < self.sender.current_max_send_streams() && self.has_window()
     }
 
     /// Whether the connection's receive window covers another stream. It may not, once the windows of streams have grown.
     pub(super) fn has_window(&self) -> bool {
-        self.meter.cover_streams(self.streams.load(Relaxed) as usize + 1)
+        self.flow_control.cover_streams(self.streams.load(Relaxed) as usize + 1)
     }
 
     /// A sender without a waiting stream of its own is ready, unless the connection is closing.
     fn open_sender(&self) -> Option<SendRequest<Bytes>> {
         let mut sender = self.sender.clone();
         let ready = sender.poll_ready(&mut Context::from_waker(Waker::noop()));
-        if !self.is_proxy && matches!(&ready, Poll::Ready(Err(error)) if is_graceful_goaway(error)) {
-            self.goaways.fetch_add(1, Relaxed);
-        }
         matches!(ready, Poll::Ready(Ok(()))).then_some(sender)
     }
 
@@ -205,10 +167,7 @@ impl Client {
             Pin::new(&mut response).poll(cx).map_err(failure)
         });
         let (mut head, stream) = response.await?.into_parts();
-        if head.headers.remove(GoawayRelay::HEADER).is_some() {
-            self.goaways.fetch_add(1, Relaxed);
-        }
-        let incoming = Incoming::new(stream, &head.headers, &self.meter);
+        let incoming = Incoming::new(stream, &head.headers, &self.flow_control);
         let Some((upgrade, stream)) = tunnel.filter(|_| head.status == StatusCode::OK) else {
             return Ok((head, UpstreamBody::H2(incoming, upload)));
         };
@@ -245,7 +204,8 @@ fn builder(settings: &ConnectionSettings) -> Builder {
         .initial_connection_window_size(settings.h2_windows.connection)
         .max_send_buffer_size(settings.h2_windows.stream as usize)
         .max_header_list_size(64 << 10)
-        // Frames that were in flight when a client cancelled would count for both limits.
+        // Both limits close the connection, and both count the frames that were in flight when a client cancelled. So one client
+        // could end the streams of all others. `FlowControl` bounds the memory of small frames.
         .max_local_error_reset_streams(None)
         .data_frame_budget(usize::MAX);
     builder

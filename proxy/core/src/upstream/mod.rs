@@ -8,7 +8,6 @@
 //! - An endpoint that an update leaves unchanged keeps its connections, counters and ejection.
 //! - A guard holds each unit that a circuit breaker counts. Dropping the guard releases the unit.
 
-mod accept_queue;
 mod balancer;
 mod breaker;
 mod build;
@@ -16,7 +15,6 @@ mod connect;
 mod downstream_context;
 mod dynamic_forward_proxy;
 mod endpoint;
-mod grpc_channel;
 mod health_check;
 mod http1_client;
 mod http2_client;
@@ -31,11 +29,10 @@ mod tunnel;
 pub(crate) use balancer::{LoadBalancer, LoadBalancerContext};
 pub(crate) use breaker::{BreakerResource, CircuitBreakers, Permit};
 pub(crate) use build::{Cluster, ClusterBuilder};
-pub(crate) use connect::{ConnectFailure, RELAY_KEEPALIVE, SLOW_KEEPALIVE, keep_alive};
-pub(crate) use downstream_context::{DownstreamContext, GoawayRelay, InterimResponses};
+pub(crate) use connect::{ConnectFailure, SLOW_KEEPALIVE, keep_alive};
+pub(crate) use downstream_context::{DownstreamContext, InterimResponses};
 pub(crate) use dynamic_forward_proxy::{DynamicForwardProxy, HostFailure, reaches_own_listener};
 pub(crate) use endpoint::{Endpoint, InFlightGuard};
-pub(crate) use grpc_channel::{ChannelId, is_from_channel};
 pub(crate) use http1_client::SentRequest;
 pub(crate) use http2_client::H2Upload;
 pub(crate) use outlier::REFUSED_BACKOFF;

@@ -5,8 +5,8 @@
 //! - A connection returns to the pool only after its request was sent and its response was read completely.
 //! - A connection gets no more requests well before a certificate of its handshake expires. Those in flight continue.
 //! - Requests that wait for an HTTP/2 connection share one attempt to open it, and its failure.
-//! - An HTTP/2 connection carries the exclusive streams of one downstream connection at a time. Servers balance connections over their
-//!   processes, and close the connection of a dead client. Also, an unread upload uses up the flow-control window of the whole connection.
+//! - An HTTP/2 connection carries the exclusive streams of one downstream connection at a time. Otherwise one client's unread
+//!   upload could use up the server's flow control window for the whole connection, and stall the other clients.
 
 use std::{
     collections::HashMap,
@@ -19,27 +19,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use codecs::{BufferedSocket, http2::ActiveStreamGuard};
+use codecs::BufferedSocket;
 use parking_lot::Mutex;
 use telemetry::PeerLabelsId;
 use tokio::{
-    sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard, OwnedSemaphorePermit},
+    sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard},
     time::timeout,
 };
-use tokio_util::task::AbortOnDropHandle;
 use xds::TcpTimeouts;
 
 use super::{
     BreakerResource, ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, Permit, PinnedConnections,
-    accept_queue::{AcceptQueue, AcceptedGuard},
     connect::CertificateExpiry,
     endpoint::{Connector, InFlightGuard, PoolKey},
     http1_client::Client,
     http2_client,
 };
-
-/// A connection to the workload that has been idle this long may be about to close: keep-alive timeouts begin at one second.
-const STALE_AFTER: Duration = Duration::from_millis(500);
 
 /// Idle and shared connections.
 #[derive(Default)]
@@ -94,8 +89,6 @@ pub(crate) struct Http1Connection {
     opened: Instant,
     since: Instant,
     open: OpenConnectionGuard,
-    /// Counts a connection to the workload as accepted, from its first response on.
-    pub(super) accepted: Option<AcceptedGuard>,
 }
 
 /// An HTTP/2 connection, shared by its streams.
@@ -120,11 +113,6 @@ impl Http1Connection {
     pub(super) fn is_usable(&mut self, connector: &Connector) -> bool {
         !connector.should_drain(self.served, self.opened, self.certificates.as_ref()) && self.client.is_reusable()
     }
-
-    /// Whether the workload might close it while a request is in flight, and a new connection can replace it.
-    pub(super) fn is_stale(&self) -> bool {
-        self.accepted.is_some() && self.owner.is_none() && self.since.elapsed() >= STALE_AFTER
-    }
 }
 
 impl Http2Connection {
@@ -141,7 +129,7 @@ impl Http2Connection {
             self.exclusive_streams.fetch_add(1, Relaxed);
             self.downstream_id.store(number, Relaxed);
         }
-        Stream { connection: self.clone(), is_exclusive: downstream_id.is_some(), channel_permit: None }
+        Stream { connection: self.clone(), is_exclusive: downstream_id.is_some() }
     }
 
     fn downstream_id(&self) -> Option<DownstreamId> {
@@ -164,8 +152,6 @@ pub(crate) enum Checkout {
 pub(crate) struct Stream {
     pub(crate) connection: Arc<Http2Connection>,
     is_exclusive: bool,
-    /// Counts it for its gRPC channel.
-    pub(super) channel_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Drop for Stream {
@@ -200,19 +186,10 @@ impl Pool {
         let mut state = self.state.lock();
         let idle = connector.settings.idle_timeout;
         let expired = |connection: &Http1Connection| now.saturating_duration_since(connection.since) >= idle;
-        // Health checks and TCP connections wait in the same accept queue, and evict nothing.
-        let may_be_single_threaded = connector.accept_queue.as_deref().is_some_and(AcceptQueue::may_be_single_threaded);
-        state.idle.retain_mut(|connection| {
-            let may_starve_others = may_be_single_threaded && connection.is_stale();
-            !expired(connection) && !may_starve_others && connection.is_usable(connector)
-        });
+        state.idle.retain_mut(|connection| !expired(connection) && connection.is_usable(connector));
         state.connect_locks.retain(|_, lock| lock.strong_count() > 0);
         let mut unused = 0;
         state.h2.retain(|connection| {
-            // A stopping server such as Node's waits until its connections close. Those of its sidecar's clients do when it drains.
-            let is_orphan = connector.accept_queue.is_some() && connection.client.is_orphan();
-            let idle = if is_orphan { Duration::ZERO } else { idle };
-            // In this order, since `is_usable` is what notices a GOAWAY.
             let is_wanted = connection.is_usable(connector) && !connection.is_idle(now, idle);
             let is_unused = is_wanted && connection.client.streams.load(Relaxed) == 0;
             unused += usize::from(is_unused);
@@ -220,11 +197,6 @@ impl Pool {
         });
         // Nothing else wakes them when a connection starts draining, or when another pool frees a permit.
         self.freed.notify_waiters();
-    }
-
-    /// Whether the workload has left the probe for a client's PING without a response for `limit`.
-    pub(crate) fn is_hanging(&self, limit: Duration) -> bool {
-        self.state.lock().h2.iter().any(|connection| connection.client.meter.is_hanging(limit))
     }
 
     /// An open connection that can take another request.
@@ -379,29 +351,6 @@ impl Endpoint {
         }
     }
 
-    /// Opens a new connection in place of one that has been idle, with its permit. Beyond a rate limit, it returns the same one.
-    pub(super) async fn replace(
-        self: &Arc<Self>,
-        idle: Box<Http1Connection>,
-        client: Option<ClientAddresses>,
-    ) -> Result<Checkout, CheckoutFailure> {
-        if !self.connector.replacements.allows(self.address, idle.key) {
-            return Ok(Checkout::H1(idle));
-        }
-        // A single-threaded server accepts the new one only after the old one has closed.
-        let open = { idle }.open;
-        let opened = Box::pin(self.clone().open(HttpVersion::H1, open, client, None)).await;
-        opened.map_err(|failure| CheckoutFailure::Connect(failure.into()))
-    }
-
-    /// Closes idle connections of all workers for a request that may wait in the workload's accept queue, until the handle is dropped.
-    pub(super) fn watch_accept_queue(&self) -> Option<AbortOnDropHandle<()>> {
-        let queue = self.connector.accept_queue.clone()?;
-        let pools = self.pools.clone();
-        let evict = move || pools.iter().any(|pool| pool.state.lock().idle.pop().is_some());
-        Some(AbortOnDropHandle::new(tokio::spawn(async move { queue.evict_while_backlogged(evict).await })))
-    }
-
     /// Opens a connection that is never reused.
     pub(crate) async fn tunnel(
         self: &Arc<Self>,
@@ -421,7 +370,6 @@ impl Endpoint {
             worker,
             in_flight,
             _request: request,
-            _active: None,
             tunnel: Some(Box::new((open, cluster.config.tcp.timeouts))),
         };
         Ok((BufferedSocket::new(connected.io), pooled, labels))
@@ -464,7 +412,7 @@ impl Endpoint {
             self.pools[worker].freed.notify_one();
             return Ok(Checkout::H2(stream));
         }
-        let client = Client::new(connected.io, settings.head_bytes_max, settings.next_hop);
+        let client = Client::new(connected.io, settings.head_bytes_max);
         Ok(Checkout::H1(Box::new(Http1Connection {
             client,
             labels,
@@ -476,7 +424,6 @@ impl Endpoint {
             opened: Instant::now(),
             since: Instant::now(),
             open,
-            accepted: None,
         })))
     }
 }
@@ -542,20 +489,13 @@ pub(crate) struct PooledConnection {
     worker: usize,
     in_flight: InFlightGuard,
     _request: Permit,
-    _active: Option<ActiveStreamGuard>,
     /// Counts a connection that has become a tunnel.
     tunnel: Option<Box<(OpenConnectionGuard, TcpTimeouts)>>,
 }
 
 impl PooledConnection {
-    pub(crate) fn new(
-        held: Checkout,
-        worker: usize,
-        in_flight: InFlightGuard,
-        request: Permit,
-        active: Option<ActiveStreamGuard>,
-    ) -> Self {
-        Self { held: Some(held), worker, in_flight, _request: request, _active: active, tunnel: None }
+    pub(crate) fn new(held: Checkout, worker: usize, in_flight: InFlightGuard, request: Permit) -> Self {
+        Self { held: Some(held), worker, in_flight, _request: request, tunnel: None }
     }
 
     /// The timeouts of a tunnel. The cluster's TCP settings apply to CONNECT, not to an upgraded request.
@@ -609,7 +549,6 @@ impl PooledConnection {
             match connection.owner.as_ref().map(Weak::upgrade) {
                 Some(Some(owner)) => owner.put(endpoint.clone(), connection),
                 Some(None) => {}
-                None if connector.accept_queue.as_deref().is_some_and(AcceptQueue::take_eviction) => {}
                 None => {
                     let mut state = pool.state.lock();
                     if state.idle.len() < connector.settings.idle_max && connection.client.is_shareable() {

@@ -1,24 +1,15 @@
 //! Sends a request to one endpoint.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Instant};
+use std::{io, net::SocketAddr, sync::Arc};
 
-use codecs::{
-    ByteStream,
-    http1::{Malformed, NewConnection, NextHop},
-    http2::{ActiveStreamGuard, Incoming},
-};
-use http::{
-    Method, Request, Response, StatusCode, Version,
-    header::{CONTENT_LENGTH, TRANSFER_ENCODING},
-    response,
-};
+use codecs::{ByteStream, http1::Malformed, http2::Incoming};
+use http::{Method, Request, Response, StatusCode, Version, response};
 use telemetry::PeerLabelsId;
 use xds::Protocol;
 
 use super::{
     ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, H2Upload, InterimResponses, Permit,
     PooledConnection,
-    accept_queue::AcceptQueue,
     http1_client::ExchangeFailure,
     outlier::RequestResult,
     pinned::has_connection_auth,
@@ -61,38 +52,21 @@ pub(crate) async fn send(
 ) -> Result<UpstreamResponse, SendFailure> {
     let client = downstream.addresses;
     let pinned = downstream.pinned.as_ref();
-    let is_connect = request.method() == Method::CONNECT;
-    if is_connect && !downstream.forwards_connect {
+    if request.method() == Method::CONNECT {
         return Box::pin(connect(cluster, endpoint, worker, request, permit, client)).await;
     }
     let in_flight = endpoint.track_in_flight();
     let version = match endpoint.connector.settings.protocol {
-        _ if is_connect => HttpVersion::H1,
         Protocol::Http2 => HttpVersion::H2,
         Protocol::Negotiated => HttpVersion::Negotiated,
         Protocol::Downstream if request.version() == Version::HTTP_2 => HttpVersion::H2,
         Protocol::Downstream | Protocol::Http1 => HttpVersion::H1,
     };
-    // A server may close a pooled connection at any time, as when it replaces a worker, and this request could not be sent again.
-    let needs_new = endpoint.connector.settings.next_hop == NextHop::Origin
-        && request.extensions().get::<NewConnection>().is_some();
-    // A proxy's limit of streams says nothing about its server.
-    let queued_channel = downstream.channel.filter(|_| endpoint.connector.settings.next_hop != NextHop::Proxy);
     let (mut is_resend, mut was_written) = (false, false);
     loop {
-        let checkout = match (pinned.and_then(|pinned| pinned.take(endpoint)), queued_channel) {
-            (Some(connection), _) => Ok(Checkout::H1(connection)),
-            (None, Some(channel)) => {
-                let arrived = Instant::now();
-                let from_pool = || endpoint.checkout(worker, version, cluster, downstream);
-                let checkout = endpoint.channels.checkout(channel, from_pool).await;
-                xds::grpc::timeout::subtract(request.headers_mut(), arrived.elapsed());
-                checkout
-            }
-            (None, None) => match endpoint.checkout(worker, version, cluster, downstream).await {
-                Ok(Checkout::H1(idle)) if needs_new && idle.client.was_used() => endpoint.replace(idle, client).await,
-                checkout => checkout,
-            },
+        let checkout = match pinned.and_then(|pinned| pinned.take(endpoint)) {
+            Some(connection) => Ok(Checkout::H1(connection)),
+            None => endpoint.checkout(worker, version, cluster, downstream).await,
         };
         let mut held = match checkout {
             Ok(held) => held,
@@ -106,10 +80,6 @@ pub(crate) async fn send(
                 return Err(SendFailure::Connect(request, failure));
             }
         };
-        // Such a request could not be sent again, and a new connection to the workload is cheap.
-        if matches!(&held, Checkout::H1(connection) if !request.method().is_idempotent() && connection.is_stale()) {
-            continue;
-        }
         // The request itself may have crashed the server. On the next pooled connection, it could crash the next worker.
         if is_resend && matches!(held, Checkout::H1(_)) && held.is_reused() {
             continue;
@@ -122,28 +92,12 @@ pub(crate) async fn send(
         let reused = held.is_reused();
         let labels = held.labels();
         let address = held.address();
-        let _accept_queue_watch = if reused { None } else { endpoint.watch_accept_queue() };
-        let active = match &held {
-            Checkout::H1(_) => None,
-            Checkout::H2(stream) => Some(stream.connection.client.link(downstream)),
-        };
         match held.exchange(request, downstream.interim.as_deref()).await {
             Ok((parts, body)) => {
-                if !reused && let Checkout::H1(connection) = &mut held {
-                    connection.accepted = endpoint.connector.accept_queue.as_ref().map(AcceptQueue::count_accepted);
-                }
                 cluster.record_response(endpoint, &parts);
-                let is_tunnel = is_connect && parts.status.is_success();
-                // A tunnel has no framing (RFC 9110, section 9.3.6). With it, the server is no proxy, and continues to parse requests.
-                if is_tunnel && [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| parts.headers.contains_key(name))
-                {
-                    return Err(SendFailure::Malformed(Malformed::ContentLength));
-                }
-                let active = active.map(ActiveStreamGuard::responded);
-                let mut pooled = PooledConnection::new(held, worker, in_flight, permit, active);
-                let switched = (is_tunnel || parts.status == StatusCode::SWITCHING_PROTOCOLS)
-                    .then(|| pooled.take_socket())
-                    .flatten();
+                let mut pooled = PooledConnection::new(held, worker, in_flight, permit);
+                let switched =
+                    (parts.status == StatusCode::SWITCHING_PROTOCOLS).then(|| pooled.take_socket()).flatten();
                 let body = switched.map_or(body, |socket| UpstreamBody::Tunnel(Box::new(socket)));
                 return Ok(UpstreamResponse { response: Response::from_parts(parts, body), pooled, labels, address });
             }

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    app::{App, get, local},
+    app::{App, full, get, local},
     mesh::eventually,
     resources::{assignment, bool_true, cluster, forward, millis, number, on_prefix, route_to, table},
     routing::Fixture,
@@ -91,6 +91,21 @@ async fn a_slow_or_broken_upload_ejects_no_endpoint() {
         client.write_all(request.as_bytes()).await.unwrap();
         client.read_exact(&mut line).await.unwrap();
         assert_eq!((&line, &*chosen(&fixture).await), (status, "near"), "{request}");
+    }
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_without_a_sidecar_cannot_report_its_workload_as_closed() {
+    let echoing = App::start(|_, _| {
+        let response = http::Response::builder().header("x-app", "near").header("x-meshstore-workload-closed", "1");
+        Box::pin(async move { response.body(full("near")).unwrap() })
+    })
+    .await;
+    let far = App::echo("far").await;
+    let fixture = Fixture::of_cluster(&cluster("c"), &failover(&echoing, &far)).await;
+    for _ in 0..10 {
+        assert_eq!(chosen(&fixture).await, "near");
     }
     fixture.proxy.stop().await;
 }

@@ -16,7 +16,7 @@ const FORGED: &str = "host: a\r\nconnection: close\r\nx-forwarded-client-cert: f
 async fn no_request_passes_as_tcp() {
     let workload = ProtectedWorkload::start(Mesh::start()).await;
     // The parts of a request line, between which the caller pauses for longer than any detection waits.
-    let cases: [(&[&str], _); 12] = [
+    let cases: [(&[&str], _); 13] = [
         (&["GET http://a/ HTTP/1.1\r\n"], Some(200)),
         (&["\r\nGET / HTTP/1.1\r\n"], Some(200)),
         (&["", "GET / HTTP/1.1\r\n"], Some(200)),
@@ -28,6 +28,7 @@ async fn no_request_passes_as_tcp() {
         (&["GET / http/1.1\n"], Some(400)),
         (&["GET /\r\n"], Some(400)),
         (&["CONNECT a:80 HTTP/1.1\r\n"], Some(403)),
+        (&["CONNECT /healthz HTTP/1.1\r\n"], Some(400)),
         (&["purge", " / HTTP/1.1\r\n"], None),
     ];
     let check = async |caller, parts: &[&str], expected: Option<u16>| {

@@ -261,7 +261,7 @@ async fn each_request_gets_a_complete_response() {
     assert_eq!(statuses(&responses), [400], "the host is missing");
 
     let responses = round_trip(fixture.port, "CONNECT /rpc HTTP/1.0\r\nhost: a\r\n\r\n").await;
-    assert_eq!(statuses(&responses), [400], "only a workload gets CONNECT to a path");
+    assert_eq!(statuses(&responses), [400], "the target of CONNECT is a host");
 
     // Persistent connections, and an HTTP/1.0 client.
     endpoint.seen.lock().unwrap().clear();

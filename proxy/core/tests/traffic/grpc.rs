@@ -11,7 +11,6 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{Request, Response};
-use proto::envoy::config::route::v3::{RetryPolicy, RouteAction};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -22,9 +21,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     app::{App, local},
-    mesh::eventually,
     protected::{H2Client, TEST_TIMEOUT, streaming_app},
-    resources::{assignment, forward, h2_cluster, number, on_prefix, route_to},
+    resources::{assignment, h2_cluster, route_to},
     routing::Fixture,
 };
 
@@ -185,45 +183,4 @@ async fn unread_streams_on_a_grown_window_stall_no_other() {
         read(&mut body, 10 << 20).await;
     }
     read(&mut client.begin("GET", "/").0.await.unwrap().into_body(), 1 << 20).await;
-}
-
-/// Refuses all streams but the first one to `/once`, which gets a 503.
-async fn refusing_server() -> (std::net::SocketAddr, AbortOnDropHandle<()>) {
-    let listener = TcpListener::bind(local(0)).await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let serve = async |socket| {
-        let mut connection = h2::server::handshake(socket).await?;
-        let mut has_responded = false;
-        while let Some((request, mut respond)) = connection.accept().await.transpose()? {
-            if request.uri().path() == "/once" && !std::mem::replace(&mut has_responded, true) {
-                respond.send_response(Response::builder().status(503).body(()).unwrap(), true)?;
-            } else {
-                respond.send_reset(h2::Reason::REFUSED_STREAM);
-            }
-        }
-        Ok::<_, h2::Error>(())
-    };
-    let task = tokio::spawn(async move {
-        let mut connections = JoinSet::new();
-        loop {
-            connections.spawn(serve(listener.accept().await.unwrap().0));
-        }
-    });
-    (address, AbortOnDropHandle::new(task))
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_refused_stream_is_propagated_only_if_no_attempt_was_processed() {
-    let (address, _server) = refusing_server().await;
-    let policy = RetryPolicy { retry_on: "5xx".to_owned(), num_retries: number(2), ..RetryPolicy::default() };
-    let route = on_prefix("/", RouteAction { retry_policy: Some(policy), ..forward("h2") });
-    let fixture = Fixture::start(vec![route]).await;
-    fixture.mesh.state.put("h2", &h2_cluster("h2"));
-    fixture.mesh.state.put("h2", &assignment("h2", &[address]));
-    let client = client_of(&fixture).await;
-    eventually("the stream is refused", async || {
-        client.begin("GET", "/").0.await.is_err_and(|error| error.reason() == Some(h2::Reason::REFUSED_STREAM))
-    })
-    .await;
-    assert_eq!(client.status("GET", "/once").await, 503);
 }

@@ -2,16 +2,22 @@
 //!
 //! `h2` often sends `PROTOCOL_ERROR` in place of a more specific code, which section 5.4 allows.
 
+use proto::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
 
-use crate::{app::local, protected::TEST_TIMEOUT, resources::route_to, routing::Fixture};
+use crate::{
+    app::{free_port, get, local},
+    mesh::eventually,
+    protected::TEST_TIMEOUT,
+    resources::{bool_true, http_listener, manager, route_to},
+    routing::Fixture,
+};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
-const PRIORITY: u8 = 2;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
@@ -101,21 +107,20 @@ async fn a_protocol_violation_is_a_stream_error_or_a_connection_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flood_of_control_frames_closes_the_connection() {
+async fn a_flood_of_resets_or_empty_frames_closes_the_connection() {
     type Flood = fn(u32) -> Vec<u8>;
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    let floods: [(&str, Flood); 8] = [
-        ("settings", |_| frame(SETTINGS, 0, 0, &[])),
-        ("pings", |_| frame(PING, 0, 0, &[0; 8])),
-        ("priorities", |id| frame(PRIORITY, 0, id, &[0; 5])),
-        ("window updates", |_| frame(WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1])),
-        ("unknown frames", |_| frame(99, 0, 0, &[])),
+    let port = free_port();
+    let edge = HttpConnectionManager { use_remote_address: bool_true(), ..manager("routes") };
+    fixture.mesh.state.put("edge", &http_listener("edge", port, &edge));
+    eventually("the gateway serves", async || get(local(port), "/", &[]).await.is_ok()).await;
+    let floods: [(&str, Flood); 3] = [
         ("empty data", |id| if id == 1 { frame(HEADERS, 4, 1, GET) } else { frame(DATA, 0, 1, &[]) }),
         ("rapid reset", |id| [frame(HEADERS, 5, id, GET), frame(RST_STREAM, 0, id, &[0, 0, 0, 8])].concat()),
         ("provoked resets", |id| frame(HEADERS, 5, id, &[0x82, 0x86, 0x41, 1, b'a'])),
     ];
     for (what, flood) in floods {
-        let (reader, mut writer) = TcpStream::connect(local(fixture.port)).await.unwrap().into_split();
+        let (reader, mut writer) = TcpStream::connect(local(port)).await.unwrap().into_split();
         let flooding = tokio::spawn(async move {
             let mut bytes = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(SETTINGS, 0, 0, &[])[..]].concat();
             let mut ids = (1..u32::MAX).step_by(2);

@@ -15,7 +15,6 @@ mod framing;
 mod grpc;
 mod http2;
 mod identity;
-mod keepalive;
 mod mesh;
 mod mutual_tls;
 mod name_server;

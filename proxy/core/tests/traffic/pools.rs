@@ -24,7 +24,7 @@ use proto::envoy::{
     },
 };
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::AsyncReadExt,
     net::{TcpListener, TcpStream},
     sync::Semaphore,
     time::{Duration, sleep, timeout},
@@ -33,7 +33,6 @@ use tokio::{
 use crate::{
     app::{App, free_port, full, get, local},
     mesh::eventually,
-    protected::receive,
     resources::{
         any, assignment, cluster, forward, h2_cluster, http_cluster, mesh_assignment, mesh_cluster, millis, number,
         on_prefix, table, tcp_listener,
@@ -68,24 +67,6 @@ async fn requests_wait_for_a_free_stream() {
 async fn draining_http2_connections_count_against_max_connections() {
     let common = CommonOptions { max_requests_per_connection: number(1), ..Default::default() };
     assert_one_request_for_each_worker(Http2ProtocolOptions::default(), Some(common)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_post_on_a_new_connection_replaces_an_idle_one_within_max_connections() {
-    let app = App::echo("c").await;
-    let thresholds = vec![Thresholds { max_connections: number(1), ..Default::default() }];
-    let limited =
-        Cluster { circuit_breakers: Some(CircuitBreakers { thresholds, ..Default::default() }), ..cluster("c") };
-    let fixture = Fixture::of_cluster(&limited, &assignment("c", &[app.address])).await;
-    let post = async || {
-        let mut socket = TcpStream::connect(local(fixture.port)).await.unwrap();
-        socket.write_all(b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n").await.unwrap();
-        receive(&mut socket, "\r\n").await.unwrap()
-    };
-    let before = app.accepted.load(SeqCst);
-    assert_eq!(join_all((0..16).map(|_| post())).await, ["HTTP/1.1 200 OK\r\n"; 16]);
-    assert_eq!(app.accepted.load(SeqCst) - before, 16);
-    fixture.proxy.stop().await;
 }
 
 /// With these options and `max_connections: 1`, each worker sends one request at a time.

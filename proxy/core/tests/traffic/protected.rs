@@ -234,7 +234,6 @@ pub(crate) async fn status(socket: &mut Socket, path: &str) -> Option<u16> {
 /// An HTTP/2 connection.
 pub(crate) struct H2Client {
     pub(crate) sender: SendRequest<Bytes>,
-    pub(crate) pings: h2::PingPong,
     pub(crate) task: AbortOnDropHandle<()>,
 }
 
@@ -252,8 +251,7 @@ impl H2Client {
             .data_frame_budget(usize::MAX)
             .max_local_error_reset_streams(None);
         let (sender, mut connection) = builder.handshake(socket).await.unwrap();
-        let pings = connection.ping_pong().unwrap();
-        Self { sender, pings, task: AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) })) }
+        Self { sender, task: AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) })) }
     }
 
     /// Sends the head of a request.

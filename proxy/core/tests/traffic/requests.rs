@@ -93,18 +93,6 @@ async fn a_body_too_long_to_buffer_is_sent_once() {
     fixture.proxy.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_call_of_a_grpc_channel_is_retried_after_a_whole_window() {
-    let action = RouteAction { retry_policy: Some(retry("5xx", 1)), ..forward("a") };
-    let fixture = Fixture::with(vec![on_prefix("/", action)], flaky(1).await, flaky(0).await).await;
-    let mut client = client_of(&fixture).await;
-    let call = Request::post("http://a/").header("content-type", "application/grpc").header("user-agent", "grpc-go/1");
-    let (response, mut body) = client.sender.send_request(call.body(()).unwrap(), false).unwrap();
-    body.send_data(vec![b'x'; 4 << 20].into(), true).unwrap();
-    let response = response.await.unwrap();
-    assert_eq!((response.status().as_u16(), fixture.a.hits()), (200, 2));
-}
-
 /// Responds after `wait`.
 async fn slow(wait: Duration) -> App {
     App::start(move |_, _| {

@@ -1,12 +1,12 @@
 """A server and a client that print what each side has seen of a series of exchanges.
 
-    transparency.py serve               on the ports 7001 (TCP), 7002 (HTTP) and 7006 (HTTP, single-threaded), and by UDP on 7003
+    transparency.py serve               on the ports 7001 (TCP) and 7002 (HTTP), and by UDP on 7003
     transparency.py call HOST CASE...   prints one line for each case
 """
 
-import contextlib, http.client, os, queue, re, socket, struct, sys, threading, time
+import http.client, os, queue, re, socket, struct, sys, threading, time
 
-TCP, HTTP, UDP, CLOSED, UNDECLARED, SERIAL = 7001, 7002, 7003, 7004, 7005, 7006
+TCP, HTTP, UDP, CLOSED, UNDECLARED = 7001, 7002, 7003, 7004, 7005
 # More than the socket buffers hold.
 EARLY_BYTES = 16 << 20
 # What proxies add to a message of HTTP.
@@ -62,28 +62,13 @@ def serve_tcp(connection):
 
 
 def serve_http(connection):
-    used = time.monotonic()
     while connection.recv(1, socket.MSG_PEEK):
-        is_closing = b"connection: close" in connection.recv(4096, socket.MSG_PEEK).lower()
         request = head(connection)
-        # As if its keep-alive timeout had expired just now.
-        if b"/expiring" in request[0] and time.monotonic() - used > 2:
-            return
-        used = time.monotonic()
         if b"/upgrade" in request[0]:
             connection.sendall(b"HTTP/1.1 101 Go Ahead\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n")
             return serve_tcp(connection)
-        if request[0].startswith(b"CONNECT /_goRPC_ "):
-            connection.sendall(b"HTTP/1.0 200 Connected to Go RPC\n\n")
-            return serve_tcp(connection)
         if request[0].startswith(b"CONNECT"):
-            framing = b"Content-Length: 0\r\n" if b"no-proxy" in request[0] else b""
-            connection.sendall(b"HTTP/1.1 200 Established\r\n%s\r\n" % framing)
-            return connection.sendall(repr((request, read_until(connection, b"\n"))).encode())
-        if b"/if-closing" in request[0]:
-            return connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n%d" % is_closing)
-        if b"/slow" in request[0]:
-            time.sleep(6)
+            return connection.sendall(b"HTTP/1.1 200 Established\r\n\r\n")
         if b"/hints" in request[0]:
             connection.sendall(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n")
         if b"/early" in request[0]:
@@ -93,18 +78,12 @@ def serve_http(connection):
                 left -= len(chunk)
             seen_by_server.put(left)
             continue
-        if b"/until-fin" in request[0]:
-            connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\none\n")
-            read_to_eof(connection)
-            return connection.sendall(b"two\n")
         if b"/websocket-only" in request[0]:
             return connection.sendall(b"HTTP/1.1 426 No\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 0\r\n\r\n")
         if b"/crash" in request[0]:
             return
         if b"/head-only" in request[0]:
             return connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n")
-        if b"/last" in request[0]:
-            return connection.sendall(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 3\r\n\r\nbye")
         if b"/padded" in request[0]:
             return connection.sendall(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2  \r\nhi\r\n0 \r\n\r\n")
         if b"/unchanged" in request[0]:
@@ -129,13 +108,6 @@ def serve():
         while True:
             threading.Thread(target=one, args=(handle, listener.accept()[0]), daemon=True).start()
 
-    def accept_serially():
-        listener = socket.create_server(("", SERIAL))
-        while True:
-            with contextlib.suppress(OSError):
-                one(serve_http, listener.accept()[0])
-
-    threading.Thread(target=accept_serially, daemon=True).start()
     datagrams = socket.socket(type=socket.SOCK_DGRAM)
     datagrams.bind(("", UDP))
     for arguments in (TCP, serve_tcp), (HTTP, serve_http):
@@ -227,13 +199,6 @@ class Cases:
         connection.sendall(b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n")
         return accepted, response(connection), read_to_eof(send(host, TCP, b"report\n"))
 
-    def server_closes(host):
-        data, end = read_to_eof(request(host, b"/last"))
-        return re.findall(rb"connection: .*", data.lower()), end
-
-    def no_response(host):
-        return read_to_eof(request(host, b"/crash"))
-
     def missing_body(host):
         return {head(request(host, b"/head-only"))[0] for _ in range(50)}
 
@@ -257,9 +222,6 @@ class Cases:
     def post_without_length(host):
         return response(send(host, HTTP, b"POST / HTTP/1.1\r\nHost: a\r\n\r\n"))
 
-    def http_10(host):
-        return [response(send(host, HTTP, b"GET /%d HTTP/1.0\r\nHost: a\r\n\r\n" % number)) for number in range(3)]
-
     def invalid_hosts(host):
         headers = b"", b"Host: \r\n", b"Host: /var/run/docker.sock\r\n"
         return [response(send(host, HTTP, b"GET / HTTP/1.1\r\n%s\r\n" % header))[0][0] for header in headers]
@@ -275,67 +237,20 @@ class Cases:
         return head(connection), response(connection)
 
     def half_closed_request(host):
-        def with_header(header):
-            connection = request(host, b"/", header)
-            connection.shutdown(socket.SHUT_WR)
-            return response(connection)
-
-        return with_header(b"Connection: close\r\n"), with_header(b"")
-
-    def half_closed_slow_requests(host):
-        prompt, late = request(host, b"/slow"), request(host, b"/slow")
-        prompt.shutdown(socket.SHUT_WR)
-        time.sleep(1)
-        late.shutdown(socket.SHUT_WR)
-        return response(prompt), response(late)
-
-    def half_close_during_response(host):
-        connection = request(host, b"/until-fin")
-        begun = response(connection)
-        time.sleep(0.5)
+        connection = request(host, b"/", b"Connection: close\r\n")
         connection.shutdown(socket.SHUT_WR)
-        return begun, read_to_eof(connection)
+        return response(connection)
 
     def upgrade_required(host):
         return head(request(host, b"/websocket-only"))
 
-    def single_threaded_server(host):
-        def finish(connection):
-            with connection:
-                return response(connection)
-
-        return [finish(one) for one in [send(host, SERIAL, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n") for _ in range(3)]]
-
-    def post_after_a_pause(host):
-        for connection in [request(host, b"/") for _ in range(8)]:
-            response(connection)
-        time.sleep(2)
-        return response(send(host, HTTP, b"POST /expiring HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n"))
-
-    def absolute_form(host):
-        return response(request(host, b"http://www.example/a?b"))
-
-    def tunnel(host, first_line=b"\x16hello\n"):
-        connection = send(host, HTTP, b"CONNECT db:443 HTTP/1.1\r\nHost: db:443\r\nProxy-Authorization: Basic YQ==\r\n\r\n")
-        if b"200" not in head(connection)[0]:
-            return "rejected"
-        connection.sendall(first_line)
-        return read_to_eof(connection)[0] or "closed"
-
-    def go_rpc(host):
-        connection = send(host, HTTP, b"CONNECT /_goRPC_ HTTP/1.0\n\n")
-        status = head(connection)[0].split(b" ", 1)[1]
-        connection.sendall(b"abort\n")
-        return status, abort(connection)
+    def tunnels(host):
+        """The statuses of a CONNECT to a forward proxy, and of one to Go's net/rpc."""
+        starts = b"CONNECT db:443 HTTP/1.1\r\nHost: db:443\r\n\r\n", b"CONNECT /_goRPC_ HTTP/1.0\n\n"
+        return [head(send(host, HTTP, start))[0].split()[1] for start in starts]
 
     def bare_lf(host):
         return response(send(host, HTTP, b"GET / HTTP/1.1\nHost: a\n\n"))
-
-    def connect_to_no_proxy(host):
-        return head(send(host, HTTP, b"CONNECT no-proxy:80 HTTP/1.1\r\nHost: no-proxy:80\r\n\r\n"))[0].split()[1]
-
-    def request_in_tunnel(host):
-        return Cases.tunnel(host, b"GET /admin HTTP/1.1\r\n")
 
     def tftp(host):
         with socket.socket(type=socket.SOCK_DGRAM) as udp:
@@ -356,14 +271,6 @@ class Cases:
         switched = head(connection)
         connection.sendall(b"abort\n")
         return switched, abort(connection)
-
-    def connection_close(host):
-        def is_seen(header):
-            connection = request(host, b"/if-closing", header)
-            head(connection)
-            return connection.recv(1)
-
-        return is_seen(b"Connection: close\r\n"), is_seen(b"")
 
     def held_upgrade(host):
         connection = request(host, b"/%61dmin/../upgrade", b"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n")

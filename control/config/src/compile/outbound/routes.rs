@@ -69,15 +69,7 @@ pub(crate) fn tunnel(clusters: WeightedClusters) -> Route {
             ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, ..Default::default() })
         }
     };
-    connect_route(specifier, Some(ConnectConfig::default()))
-}
-
-/// The route that passes CONNECT requests to a cluster.
-pub(crate) fn forwarded_connect(cluster: &str) -> Route {
-    connect_route(ClusterSpecifier::Cluster(cluster.to_owned()), None)
-}
-
-fn connect_route(specifier: ClusterSpecifier, connect_config: Option<ConnectConfig>) -> Route {
+    let connect_config = Some(ConnectConfig::default());
     let upgrade = UpgradeConfig { upgrade_type: "CONNECT".to_owned(), connect_config, ..Default::default() };
     let action = RouteAction {
         cluster_specifier: Some(specifier),

@@ -1,10 +1,8 @@
 //! The innermost layer: chooses an endpoint and sends the request.
 
-use std::mem;
-
-use codecs::http1::OriginCloses;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header::UPGRADE};
 use telemetry::peer_metadata;
+use types::sidecar_protocol::WORKLOAD_CLOSED_VALUE;
 use xds::Transport;
 
 use super::Handler;
@@ -12,7 +10,7 @@ use crate::{
     http::{
         exchange::{Exchange, Outcome},
         headers::strip_hop_by_hop,
-        reply::{Failure, NO_RESPONSE, NoResponse, ServerDown, WORKLOAD_CLOSED},
+        reply::{Failure, WORKLOAD_CLOSED, WorkloadClosed},
         response_body::ResponseBody,
     },
     upstream::{
@@ -59,14 +57,9 @@ impl Handler for Balance {
         {
             peer_metadata::set(request.headers_mut(), own.clone());
         }
-        if let Some(channel) = exchange.downstream.channel {
-            channel.relay(request.headers_mut(), &endpoint);
-        }
         if let Some(spans) = &mut exchange.stats.spans {
             spans.begin(request.headers_mut(), endpoint.address);
         }
-        // It stays set if this attempt is abandoned.
-        let was_processed = mem::replace(&mut exchange.stats.may_be_processed, true);
         match send(&cluster, &endpoint, exchange.worker, request, permit, &exchange.downstream).await {
             Ok(mut sent) => {
                 exchange.stats.labels = Some(sent.labels);
@@ -76,29 +69,17 @@ impl Handler for Balance {
                     spans.end(Ok(sent.response.status().as_u16()));
                 }
                 let request = sent.response.extensions_mut().remove::<SentRequest>();
-                if sent.response.headers_mut().remove(WORKLOAD_CLOSED).is_some() {
+                // The header is always removed, so that a workload's own copy never reaches the next proxy. Only a sidecar that
+                // mutual TLS has authenticated is believed: any other server might echo what a client has sent.
+                let closed = sent.response.headers_mut().remove(WORKLOAD_CLOSED);
+                if endpoint.connector.settings.is_proxy && closed.is_some_and(|value| value == WORKLOAD_CLOSED_VALUE) {
                     endpoint.health.mark_unreachable(REFUSED_BACKOFF);
-                    if endpoint.connector.settings.is_proxy {
-                        sent.response.extensions_mut().insert(ServerDown);
-                        exchange.request = request.map(Into::into);
-                        exchange.stats.may_be_processed = was_processed;
-                    }
-                }
-                if sent.response.status() == StatusCode::SERVICE_UNAVAILABLE
-                    && sent.response.headers_mut().remove(NO_RESPONSE).is_some()
-                    && endpoint.connector.settings.is_proxy
-                {
-                    sent.response.extensions_mut().insert(NoResponse);
-                }
-                if let Some(closes) = OriginCloses::of(sent.response.headers(), endpoint.connector.settings.is_proxy) {
-                    sent.response.extensions_mut().insert(closes);
+                    sent.response.extensions_mut().insert(WorkloadClosed);
+                    exchange.request = request.map(Into::into);
                 }
                 respond(exchange, sent)
             }
             Err(failure) => {
-                if !matches!(failure, SendFailure::Malformed(_) | SendFailure::Reset(_)) {
-                    exchange.stats.may_be_processed = was_processed;
-                }
                 let failure = keep_unsent(exchange, failure);
                 if let Some(spans) = &mut exchange.stats.spans {
                     spans.end(Err(failure.reason()));

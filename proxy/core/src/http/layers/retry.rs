@@ -9,7 +9,7 @@ use super::Handler;
 use crate::{
     http::{
         exchange::{Exchange, Outcome, head_of},
-        reply::{Failure, ServerDown},
+        reply::{Failure, WorkloadClosed},
     },
     upstream::Permit,
 };
@@ -67,8 +67,7 @@ fn should_retry(policy: &RetryPolicy, outcome: &Outcome) -> bool {
     match outcome {
         // Retries at each hop of a routing loop would multiply.
         Ok(response) if response.status() == StatusCode::LOOP_DETECTED => false,
-        // The endpoint's sidecar could not connect to its workload.
-        Ok(response) if on_connect_failure && response.extensions().get::<ServerDown>().is_some() => true,
+        Ok(response) if on_connect_failure && response.extensions().get::<WorkloadClosed>().is_some() => true,
         Ok(response) => policy.retries_response(response.status(), response.headers()),
         Err(Failure::Connect(_)) => on_connect_failure,
         Err(Failure::Unsent) => any_error || on.reset || on.reset_before_request,

@@ -1,0 +1,17 @@
+//! The signals that proxies of the mesh send each other, beyond TLS and HTTP. `docs/reference/sidecar-protocol.md` specifies them.
+//!
+//! This is version 1. A signal never changes its meaning: a later version adds a signal with a new name or value, which a proxy of
+//! version 1 ignores.
+
+/// The ALPN protocol of a TCP connection that begins with the caller's peer metadata.
+pub const PEER_METADATA_ALPN: &[u8] = b"meshstore-peer-metadata/1";
+/// The ALPN protocol of a connection that renews the authentication of another connection.
+pub const REAUTHENTICATION_ALPN: &[u8] = b"meshstore-reauth/1";
+/// The start of an ALPN protocol that names the called instance. No server selects this protocol.
+pub const INSTANCE_ALPN_PREFIX: &[u8] = b"meshstore-instance/";
+/// In a response from a sidecar: its workload did not get the request, because the workload's port is closed.
+pub const WORKLOAD_CLOSED_HEADER: &str = "x-meshstore-workload-closed";
+/// The value of [`WORKLOAD_CLOSED_HEADER`] in this version.
+pub const WORKLOAD_CLOSED_VALUE: &str = "1";
+/// In a request from a gateway: the number of gateways that the request has passed.
+pub const HOPS_HEADER: &str = "x-meshstore-hops";
