@@ -51,14 +51,6 @@ pub const CREATE_SERVICE_LABEL: &str = "meshstore.io/create-service";
 /// The control plane gives this label to a workload that registers another address than it connects from. It is also the key of the
 /// endpoint's metadata.
 pub const UNVERIFIED_ADDRESS_LABEL: &str = "meshstore.io/unverified-address";
-/// The metadata of an endpoint with the other addresses of its host, separated by commas.
-pub const SECONDARY_ADDRESSES_KEY: &str = "secondary_addresses";
-/// The most secondary addresses of one workload.
-pub const SECONDARY_ADDRESSES_MAX: usize = 16;
-/// The metadata of an endpoint with the only addresses on which its application listens, separated by commas.
-pub const BOUND_ADDRESSES_KEY: &str = "bound_addresses";
-/// The most such addresses on all ports of one workload.
-pub const BOUND_ADDRESSES_MAX: usize = 64;
 /// The key that each change of the mesh by a user writes, without a value. Under the NOSPACE alarm, the store still accepts these changes from the control
 /// plane, since a policy may have to stop the workload that has filled it.
 pub const LAST_CHANGE_KEY: &str = "/mesh/last-change";

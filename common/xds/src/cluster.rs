@@ -11,7 +11,7 @@ use std::{
     borrow::Cow,
     collections::BTreeMap,
     mem,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -34,8 +34,8 @@ use proto::{
     google::protobuf::{UInt32Value, Value, value::Kind},
 };
 use types::names::{
-    ANY_PORT, BOUND_ADDRESSES_KEY, CLUSTER_DNS_KEY, ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE,
-    INSTANCE_ADDRESSES_KEY, INSTANCE_NAMES_KEY, PEER_KEY, SECONDARY_ADDRESSES_KEY, SNI_KEY, TLS_MODE_KEY,
+    ANY_PORT, CLUSTER_DNS_KEY, ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, INSTANCE_ADDRESSES_KEY,
+    INSTANCE_NAMES_KEY, PEER_KEY, SNI_KEY, TLS_MODE_KEY,
 };
 
 use self::{
@@ -158,10 +158,6 @@ pub struct EndpointConfig<A = SocketAddr> {
     pub app_port: Option<u16>,
     /// Whether the address is self-reported by the workload, and unverified.
     pub is_address_unverified: bool,
-    /// The other addresses of its host, where its proxy listens on the same port. They are unverified.
-    pub secondary_ips: Vec<IpAddr>,
-    /// The only IPv4 addresses on which its application listens. Empty for all.
-    pub bound_ips: Vec<IpAddr>,
     /// Whether its workload is stopping: the health status is `DRAINING`.
     pub is_terminating: bool,
     /// The SNI that selects it behind an east-west gateway, whose address it shares with other instances.
@@ -451,8 +447,6 @@ fn endpoint_config<A>(
         workload: Workload::parse(metadata_strings(metadata, "istio").remove("workload").as_deref()),
         app_port: discovery.get("app_port").and_then(|port| port.parse().ok()),
         is_address_unverified: discovery.contains_key(types::names::UNVERIFIED_ADDRESS_LABEL),
-        secondary_ips: list(&discovery, SECONDARY_ADDRESSES_KEY).filter_map(|ip| ip.parse().ok()).collect(),
-        bound_ips: list(&discovery, BOUND_ADDRESSES_KEY).filter_map(|ip| ip.parse().ok()).collect(),
         is_terminating: health == HealthStatus::Draining,
         sni: discovery.remove(SNI_KEY),
     })
@@ -477,21 +471,6 @@ impl EndpointConfig {
     /// Whether it is an east-west gateway of another cluster.
     pub fn is_remote_gateway(&self) -> bool {
         self.transport_labels.contains_key(PEER_KEY)
-    }
-
-    /// The addresses of its proxy besides [`Self::address`].
-    pub fn secondary_addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        self.secondary_ips.iter().map(|ip| SocketAddr::new(*ip, self.address.port()))
-    }
-
-    /// Whether the control plane has verified that the workload has `ip`, which is one of its addresses.
-    pub fn is_verified_at(&self, ip: IpAddr) -> bool {
-        !self.is_address_unverified && !self.secondary_ips.contains(&ip)
-    }
-
-    /// Whether its application listens on `ip`, which is one of its addresses.
-    pub fn listens_on(&self, ip: IpAddr) -> bool {
-        self.bound_ips.is_empty() || ip.is_ipv6() || self.bound_ips.contains(&ip)
     }
 
     /// The port on which the workload itself listens.
@@ -521,8 +500,6 @@ impl<A> EndpointConfig<A> {
             workload: self.workload.clone(),
             app_port: self.app_port,
             is_address_unverified: self.is_address_unverified,
-            secondary_ips: self.secondary_ips.clone(),
-            bound_ips: self.bound_ips.clone(),
             is_terminating: self.is_terminating,
             sni: self.sni.clone(),
         }

@@ -55,7 +55,6 @@ use crate::{
     registry::Registry,
     stream_limiter::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, rate_limited, stopping},
 };
-use address::address_labels;
 use owner::INSTANCE;
 use registration::Registration;
 use watch_stream::Watchers;
@@ -317,12 +316,11 @@ pub(crate) fn resource(workload: Workload) -> Result<Resource, Status> {
     // `a` of the service account `b.c`.
     let name = format!("{}.{}", workload.name.replace('.', "-"), workload.service_account);
     let tls_mode = if is_gateway(&workload) { GATEWAY_TLS_MODE } else { "istio" };
-    let addresses = address_labels(&workload)?;
     let id = Id { kind: Kind::WorkloadEntry, namespace: workload.namespace, name };
     let mut labels: BTreeMap<_, _> = workload.labels.into_iter().collect();
     labels.insert(TLS_MODE_LABEL.to_owned(), tls_mode.to_owned());
     let terminating = workload.is_terminating.then(|| TERMINATING_LABEL.to_owned());
-    labels.extend(addresses.into_iter().chain(terminating).map(|label| (label, "true".to_owned())));
+    labels.extend(terminating.map(|label| (label, "true".to_owned())));
     let annotations = Some((INSTANCE.to_owned(), workload.instance)).filter(|(_, instance)| !instance.is_empty());
     let spec = WorkloadEntry {
         address: workload.address,

@@ -431,15 +431,9 @@ pub struct Workload {
     /// Whether the workload has the same name after a restart. It then gets an InstanceName in each of its Services.
     #[prost(bool, tag = "8")]
     pub has_stable_name: bool,
-    /// The other IPv4 addresses of its host, at most 16. The control plane cannot verify them, so only the workload's namespace trusts them.
-    #[prost(string, repeated, tag = "9")]
-    pub secondary_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Whether the workload is stopping. It then gets no calls of its Services, but their other instances can still call it.
     #[prost(bool, tag = "10")]
     pub is_terminating: bool,
-    /// The IPv4 sockets, as IP:PORT, of the application's ports that have no wildcard listener; at most 64. A call to another address is not for it.
-    #[prost(string, repeated, tag = "11")]
-    pub bound_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterResponse {

@@ -145,7 +145,6 @@ impl Agent {
             healthy,
             probes: self.probes.clone(),
             problems,
-            addresses: watch::Sender::default(),
             terminating,
             closed: self.closed.clone(),
         };

@@ -12,7 +12,6 @@ mod authority_rewriter;
 mod counters;
 mod error;
 mod health;
-mod host_addresses;
 mod hot_restart;
 mod identity;
 pub mod listening_sockets;
@@ -38,7 +37,6 @@ pub use agent::Agent;
 pub use authority_rewriter::AuthorityRewriter;
 pub use counters::IssuanceCounters;
 pub use error::{ProxyError, cannot};
-pub use host_addresses::AddressEvents;
 pub use hot_restart::{HotRestart, NamedFds};
 pub use identity::{
     CRL_FILE, IDENTITY_FILE, Identity, IdentityError, ROOTS_FILE, TrustStore, host_credentials, keep_host_renewed,

@@ -1,7 +1,7 @@
 //! Registers the workload, so that other proxies discover it.
 //!
 //! Owns: the stream that keeps the registration.
-//! In:   the connection to the control plane, the open listeners, the workload's health, and the host's addresses.
+//! In:   the connection to the control plane, the open listeners, and the workload's health.
 //! Out:  the workload's entry in the mesh.
 //!
 //! - The workload is registered while it is ready: its inbound listeners are open, it is healthy, and its group's probe passes.
@@ -13,7 +13,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     pin::pin,
     time::{Duration, Instant},
 };
@@ -32,7 +32,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, Streaming};
 
 use crate::{
-    host_addresses,
     problems::{PORTS_UNPROTECTED, ProblemSource, Problems},
     readiness::Readiness,
     servers::{ServerConnection, ServerConnections, Servers},
@@ -65,8 +64,6 @@ pub(crate) struct Registration {
     /// See [`watch_probes`].
     pub(crate) probes: watch::Receiver<Option<Probe>>,
     pub(crate) problems: Problems,
-    /// See [`host_addresses::reachable`]. Empty if the workload does not listen on them.
-    pub(crate) addresses: watch::Sender<Vec<Ipv4Addr>>,
     /// Gets the revision since when the workload is terminating.
     pub(crate) terminating: watch::Sender<Option<i64>>,
     /// Cancelled when the workload accepts no more connections, so that it is not terminating either.
@@ -92,12 +89,7 @@ impl Registration {
         let app = WorkloadNetwork::new(&self.config);
         let readiness = Readiness { app, problems: self.problems.clone(), ready };
         let role = self.config.role;
-        let has_all_addresses = self.config.listens_on_all_addresses();
-        if has_all_addresses {
-            self.addresses.send_replace(host_addresses::reachable().unwrap_or_default());
-        }
         let result = tokio::select! {
-            never = host_addresses::follow(&self.addresses), if has_all_addresses => match never {},
             never = Box::pin(readiness.run(self.probes.clone())) => match never {},
             never = self.report_started_while_disconnected() => match never {},
             result = self.register(&is_ready, stop.clone()) => result,
@@ -236,14 +228,11 @@ impl Registration {
         was_registered: &mut bool,
         stop: &CancellationToken,
     ) -> Result<StreamOutcome, Status> {
-        let mut addresses = self.addresses.subscribe();
-        let mut entry = Workload {
+        let entry = Workload {
             instance: self.instance.clone(),
             is_terminating: self.terminating.borrow().is_some(),
             ..workload(&self.config, connection.address)
         };
-        let update = |entry: &mut Workload| host_addresses::update(entry, &self.addresses.borrow(), &self.config);
-        update(&mut entry);
         let mut stream = RegisterStream::open(connection, entry.clone()).await?;
         let response = stream.next().await?;
         let ttl = Duration::from_secs(u64::try_from(response.ttl_seconds).unwrap_or(0).max(1));
@@ -258,11 +247,7 @@ impl Registration {
             tokio::select! {
                 never = &mut open_gate => match never {},
                 response = stream.next() => drop(response?),
-                // Each time, since the application may bind a new address later.
-                _due = timeout(interval, addresses.changed()) => {
-                    let is_changed = update(&mut entry);
-                    stream.send(if is_changed { Request::Workload(entry.clone()) } else { Request::KeepAlive(KeepAlive {}) }).await?;
-                }
+                () = sleep(interval) => stream.send(Request::KeepAlive(KeepAlive {})).await?,
                 () = connection.lost.cancelled() => return Ok(StreamOutcome::FailedOver),
                 () = self.until_ready(ready, false) => return stream.deregister().await,
                 () = stop.cancelled() => break,

@@ -3,7 +3,7 @@
 //! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, an application sees the original source address
 //!   of its caller.
 //! - There, a caller outside the mesh reaches only a listener for its original destination, or a wildcard one.
-//!   One in the mesh reaches that first, and otherwise the workload on any of its addresses.
+//!   A caller in the mesh reaches the workload on any of its addresses.
 //! - With an [`InboundUpstream`], a port that the application has bound to loopback is refused, unless it is published.
 
 use std::{
@@ -21,7 +21,6 @@ use tokio::{
     task::spawn_blocking,
     time::sleep,
 };
-use tokio_util::sync::CancellationToken;
 use types::names::INBOUND_SOURCE;
 
 use crate::{
@@ -46,8 +45,6 @@ pub struct OriginalAddresses {
     source: Ipv4Addr,
     /// `None` if any address of the workload will do.
     destination: Option<IpAddr>,
-    /// A secondary address that a caller in the mesh has connected to. The others are tried after it, since NAT may have led a call by name there.
-    preferred: Option<IpAddr>,
 }
 
 /// The network path to an endpoint. By default it is not the workload, and the connection is an ordinary one.
@@ -60,9 +57,6 @@ struct Workload {
     sockets: Option<mpsc::Sender<SocketRequest>>,
     upstream: Option<InboundUpstream>,
     listeners: ListenerCache,
-    /// The workload is registered only while these are open, until it is `stopping`.
-    checked_ports: Vec<u16>,
-    stopping: CancellationToken,
     /// All ports that callers may reach.
     app_ports: Vec<u16>,
 }
@@ -75,29 +69,8 @@ impl WorkloadNetwork {
             sockets,
             upstream: config.inbound_upstream.clone(),
             listeners: ListenerCache::new(),
-            checked_ports: config.checked_ports(),
-            stopping: config
-                .application
-                .as_ref()
-                .map(|application| application.should_exit.clone())
-                .unwrap_or_default(),
             app_ports: config.inbound.iter().map(|port| port.app_port).collect(),
         })))
-    }
-
-    /// Whether [`Self::connect`] would be refused, although the workload is healthy. The workload sees no connection. `false`
-    /// if that is not known, as without a network namespace of its own.
-    pub async fn is_closed(&self, address: SocketAddr) -> bool {
-        let port = address.port();
-        let may_be_closed = |one: &&Arc<Workload>| !one.checked_ports.contains(&port) || one.stopping.is_cancelled();
-        let Some(workload) = self.0.as_ref().filter(may_be_closed) else { return false };
-        let Some(InboundUpstream { proc_net: Some(proc_net), publishes_loopback, .. }) = workload.upstream_for(port)
-        else {
-            return false;
-        };
-        let is_reached =
-            |socket: &SocketAddr| socket.port() == port && (*publishes_loopback || !socket.ip().is_loopback());
-        address.ip().is_loopback() && workload.listeners.any(proc_net, is_reached).await.is_ok_and(|found| !found)
     }
 
     /// Whether the workload listens on none of its ports. `false` if that is not known.
@@ -134,8 +107,7 @@ impl WorkloadNetwork {
             IpAddr::V6(_) => upstream.source,
         };
         let local = Some(local.to_canonical()).filter(|local| !local.is_loopback());
-        let preferred = local.filter(|local| is_in_mesh && local.is_ipv4() && *local != upstream.destination);
-        Some(OriginalAddresses { source, destination: local.filter(|_| !is_in_mesh), preferred })
+        Some(OriginalAddresses { source, destination: local.filter(|_| !is_in_mesh) })
     }
 
     /// Connects for a caller, with what [`Self::original_addresses`] has returned. A loopback `address` means the workload.
@@ -187,17 +159,12 @@ impl Workload {
         let connect_to =
             async |destinations: &[IpAddr]| self.connect_to_any(upstream, source, destinations, port).await;
         let original_dst = original.and_then(|original| original.destination);
-        let mut public: Vec<IpAddr> = match original_dst {
+        let public: Vec<IpAddr> = match original_dst {
             Some(original_dst) => self.addresses_for(upstream, original_dst).await?,
             None => {
                 [upstream.destination.into()].into_iter().chain(upstream.ipv6.map(|v6| v6.destination.into())).collect()
             }
         };
-        if let Some(preferred) = original.and_then(|original| original.preferred)
-            && self.is_assigned(preferred).await?
-        {
-            public.insert(0, preferred);
-        }
         let may_try_more = original_dst.is_none() || upstream.publishes_loopback;
         match connect_to(&public).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && may_try_more => {}

@@ -57,13 +57,6 @@ pub(crate) enum Instance {
     Named(Arc<str>),
     /// By the address of its sidecar.
     At(SocketAddr),
-    /// By the real address that its name has resolved to, with the port of the Service.
-    Resolved {
-        name: Arc<str>,
-        address: SocketAddr,
-    },
-    /// By an address of its host on which it does not listen. The call is refused.
-    NotListening,
 }
 
 impl Destination {
@@ -98,11 +91,6 @@ impl Destination {
     /// The instance that the application has called, unless a route has chosen another cluster.
     pub(crate) fn instance_in(&self, cluster: &str) -> Option<&Instance> {
         self.instance.as_ref().filter(|(own, _)| **own == *cluster).map(|(_, instance)| instance)
-    }
-
-    /// The instance that the application has called.
-    pub(crate) fn instance(&self) -> Option<&Instance> {
-        self.instance.as_ref().map(|(_, instance)| instance)
     }
 
     /// Whether the application has called one instance, rather than a service.

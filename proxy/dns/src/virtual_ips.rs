@@ -53,12 +53,6 @@ impl AddressAllocator {
         address
     }
 
-    /// Whether a host has an address.
-    pub fn contains(&self, host: &str) -> bool {
-        let table = self.table.lock();
-        table.hosts.contains_key(&table.probe(host))
-    }
-
     /// The host with this address. If the table does not have it, the only one of `known` that would get it.
     pub fn host(&self, address: Ipv4Addr, known: impl Iterator<Item = String>) -> Option<Arc<str>> {
         if !virtual_ip::contains(address) {

@@ -38,35 +38,6 @@ async fn a_connection_to_a_stopped_instance_closes_after_its_next_response() {
     second.printed("client", "then: ConnectionRefusedError").await;
 }
 
-/// Connects, and again once it has the file `dead`.
-const CONNECTING_CLIENT: &str = "import os, socket, time
-def connect():
-    try:
-        socket.create_connection(('one.web', 8080), 2).close()
-        return 'connected'
-    except OSError as error:
-        return type(error).__name__
-while connect() != 'connected':
-    time.sleep(0.05)
-print('has connected', flush=True)
-while not os.path.exists('dead'):
-    time.sleep(0.05)
-time.sleep(0.05)
-print('then:', connect())
-";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn connect_times_out_right_after_a_host_has_died() {
-    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
-    first.serve("web", "--name one --port 8080 -- python3 -m http.server 8080").await;
-    second.write("client.py", CONNECTING_CLIENT);
-    second.start("client", "meshstore run --service shop -- python3 client.py");
-    second.printed("client", "has connected").await;
-    first.run_as_root("ip rule add to 10.0.0.2 blackhole").await.unwrap();
-    second.write("dead", "");
-    second.printed("client", "then: TimeoutError").await;
-}
-
 /// With a name, a server of gRPC and HTTP/1.1 that closes both ports once it has the file `stop`, and keeps running.
 /// Otherwise two clients of the service, one for each protocol.
 const SELF_STOPPING: &str = "import grpc, http.client, http.server, os, sys, threading, time

@@ -88,113 +88,6 @@ async fn a_service_without_endpoints_refuses_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connect_fails_if_no_endpoint_is_reachable() {
-    let Some([mut first, second]) = two_hosts(User::Root).await else { return };
-    first.apply(SERVICES).await;
-    first.serve("peer", "--name one --port 7001 --port 7002 -- python3 transparency.py serve").await;
-    for name in ["two", "three", "four"] {
-        let flags = format!("--service peer --name {name} --port 7001 --port 7002");
-        first.start(name, &format!("meshstore run {flags} -- python3 transparency.py serve"));
-        first.registered(name).await;
-    }
-    let call = |host: &str| format!("python3 transparency.py call {host} connect_errors");
-    let in_mesh = |host: &str| format!("meshstore run --service shop -- {}", call(host));
-    second.expect(&in_mesh("one.peer"), "connect_errors: ['Success', 'Success']").await;
-    // The workloads stay registered.
-    second.run("ip rule add to 10.0.0.1 ipproto tcp dport 7001-7002 unreachable").await.unwrap();
-    second.expect(&in_mesh("peer"), "connect_errors: ['Success', 'Success']").await;
-    second.run("ip rule add to 10.0.0.1 ipproto tcp dport 15100-15399 unreachable").await.unwrap();
-    let direct = second.run(&call("10.0.0.1")).await.unwrap();
-    assert!(!direct.contains("Success"), "{direct}");
-    for host in ["peer", "one.peer", "10.0.0.1"] {
-        assert_eq!(second.run(&in_mesh(host)).await.unwrap(), direct, "to {host}");
-    }
-}
-
-/// As nginx does, resolves an instance once and sends it HTTP. Then it connects until that fails.
-const UNTIL_REFUSED: &str = "import os, socket, time, urllib.request
-address = socket.gethostbyname('one.web'), 8080
-urllib.request.urlopen('http://%s:%d/' % address).read()
-print('served', flush=True)
-while not (error := socket.socket().connect_ex(address)):
-    time.sleep(0.1)
-print(os.strerror(error))
-";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_instance_refuses_connections_also_after_http() {
-    let Some(mut host) = Host::new(User::Nobody) else { return };
-    host.start("server", "meshstore server");
-    host.serve("web", "--name one --port 8080 -- python3 web.py").await;
-    host.start("two", "meshstore run --service web --name two --port 8080 -- python3 web.py");
-    host.registered("two").await;
-    host.write("until_refused.py", UNTIL_REFUSED);
-    host.start("client", "meshstore run --service shop -- python3 until_refused.py");
-    harness::eventually("a response", || async { host.log("client").contains("served").then_some(()) }).await;
-    host.terminate("web").await;
-    let is_refused = || async { host.log("client").contains("Connection refused").then_some(()) };
-    harness::eventually("a refused connection", is_refused).await;
-}
-
-/// Calls an instance by its address, and again after the file `replaced` appears.
-const CALL_AGAIN: &str = r"import os, socket, time
-def call():
-    with socket.create_connection(('10.0.0.1', 8080)) as connection:
-        connection.sendall(b'GET / HTTP/1.0\r\nAuthorization: secret\r\n\r\n')
-        return connection.recv(12).decode()
-print(call(), flush=True)
-for step in 'replaced', 'deleted':
-    while not os.path.exists(step):
-        time.sleep(0.05)
-    while True:
-        try:
-            print(step, call(), flush=True)
-            break
-        except ConnectionRefusedError:
-            print(step, 'refused', flush=True)
-            if step == 'replaced':
-                break
-            time.sleep(0.1)
-";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_address_of_a_deregistered_instance_gets_no_plaintext_while_its_service_exists() {
-    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
-    first.serve("web", "--port 8080 -- python3 web.py").await;
-    second.write("call_again.py", CALL_AGAIN);
-    second.start("client", "meshstore run --service shop -- python3 call_again.py");
-    second.printed("client", " 200").await;
-    first.terminate("web").await;
-    second.reload(second.pid("client")).await;
-    first.start("squatter", "python3 -u -m http.server 8080");
-    first.printed("squatter", "Serving").await;
-    second.write("replaced", "");
-    second.printed("client", "replaced ").await;
-    assert!(second.log("client").contains("replaced refused"), "{}", first.log("squatter"));
-
-    first.run("meshstore mesh delete service web").await.unwrap();
-    second.write("deleted", "");
-    second.printed("client", "deleted HTTP/1.0 200").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_name_of_a_stopped_instance_resolves_for_an_application_that_has_used_it() {
-    let Some(mut host) = Host::new(User::Nobody) else { return };
-    host.start("server", "meshstore server");
-    // As a pod's, this name has no InstanceName.
-    host.serve("web", "--port 8080 -- python3 web.py").await;
-    let name = host.run("meshstore mesh get workloadentries -o name | sed 's,.*/,,'").await.unwrap();
-    let resolve = format!("getent hosts {}", name.trim());
-    let script = format!("{resolve}; until [ -e stopped ]; do sleep 0.1; done; {resolve} >/dev/null; echo status $?");
-    host.start("client", &format!("meshstore run --service shop -- sh -c '{script}'"));
-    host.printed("client", name.trim()).await;
-    host.terminate("web").await;
-    host.write("stopped", "");
-    host.printed("client", "status").await;
-    assert!(host.log("client").contains("status 0"), "{}", host.log("client"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_port_is_closed_until_the_application_opens_it() {
     let Some([mut first, second]) = two_hosts(User::Nobody).await else { return };
     let slow = "sh -c 'echo started; until [ -e go ]; do sleep 0.1; done; exec python3 web.py'";
@@ -273,55 +166,6 @@ async fn a_request_that_crashes_its_server_is_resent_at_most_once() {
     let status = host.run(&format!("meshstore run --service shop -- sh -c '{calls}'")).await.unwrap();
     assert_eq!(status, "503");
     assert!(matches!(host.log("web").matches("crashed").count(), 1 | 2), "{}", host.log("web"));
-}
-
-/// A server that greets each client, and a client whose second connection has a timeout.
-const GREETING: &str = "import socket, sys
-if sys.argv[1] == 'call':
-    sys.exit(print([socket.create_connection(('smtp', 2525), timeout).recv(9) for timeout in (None, 4)]))
-listener = socket.create_server(('', 2525))
-while True:
-    listener.accept()[0].sendall(b'220')
-";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_server_first_protocol_waits_for_detection_only_once() {
-    let Some(mut host) = Host::new(User::Nobody) else { return };
-    host.start("server", "meshstore server");
-    host.write("greeting.py", GREETING);
-    host.serve("smtp", "--port 2525 -- python3 greeting.py serve").await;
-    let run = "meshstore run --service shop --limit captured-protocol-detection-timeout=5s --";
-    host.expect(&format!("{run} python3 greeting.py call"), "[b'220', b'220']").await;
-}
-
-/// As a client of `ZooKeeper`'s quorum port: is refused until the server has opened that port, and not once afterwards.
-const QUORUM_PORT: &str = "import os, socket, sys
-if sys.argv[1] == 'serve':
-    control = socket.create_server(('', 3888))
-    private = socket.create_server(('127.0.0.1', 2889))
-    print('listening', flush=True)
-    with control.accept()[0] as client, socket.create_server(('', 2888)) as quorum:
-        client.sendall(b'leader')
-        quorum.accept()[0].sendall(b'synced')
-    control.accept()
-def connect(host, port):
-    return os.strerror(socket.socket().connect_ex((host, port)))
-print({connect(host, port) for host in ('zk', 'zk-0.zk', '10.0.0.1') for port in (2888, 2889)})
-print(socket.create_connection(('zk-0.zk', 3888)).recv(9), socket.create_connection(('zk-0.zk', 2888)).recv(9))
-";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_closed_port_of_a_ready_instance_refuses_connections() {
-    for protocol in ["auto", "tcp"] {
-        let Some(mut host) = Host::new(User::Nobody) else { return };
-        host.start("server", "meshstore server");
-        host.write("quorum.py", QUORUM_PORT);
-        let flags = format!("--name zk-0 --protocol {protocol} --port 3888 --port 2888 --port 2889 --health none");
-        host.serve("zk", &format!("{flags} -- python3 quorum.py serve")).await;
-        host.printed("zk", "listening").await;
-        let seen = host.run("meshstore run --service shop -- python3 quorum.py call").await.unwrap();
-        assert_eq!(seen, "{'Connection refused'}\nb'leader' b'synced'\n", "with --protocol {protocol}");
-    }
 }
 
 /// Uses one port for TCP and UDP.
@@ -450,7 +294,7 @@ async fn nginx_fails_over_from_a_service_with_routes_to_its_backup() {
     host.serve("spare", "--port 8082 -- python3 -m http.server 8082").await;
     host.serve("web", "--port 8080 -- python3 web.py").await;
     host.apply(TWO_ROUTES).await;
-    host.write("nginx.conf", &NGINX.replace("keepalive 4", "server spare:8082 backup; keepalive 4"));
+    host.write("nginx.conf", &NGINX.replace("keepalive 4;", "server spare:8082 backup;"));
     host.serve("front", "--port 8000 --metrics 127.0.0.1:9100 -- /usr/sbin/nginx -e stderr -p . -c nginx.conf").await;
     let call = |host| format!("meshstore run --service shop -- curl --silent http://{host}/");
     host.expect(&call("front:8000"), "python, called by front").await;

@@ -3,7 +3,7 @@
 //! - Every `LocalityLbEndpoints` has a locality and a weight. gRPC ignores those without them.
 //! - Endpoints are ordered by priority, locality and address, so that equal sets of workloads give equal bytes.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::collections::BTreeMap;
 
 use proto::envoy::config::{
     core::v3::{Address, HealthStatus, Locality as WireLocality},
@@ -21,7 +21,7 @@ use resources::{
 };
 use types::{
     TrustDomain,
-    names::{BOUND_ADDRESSES_KEY, DISCOVERY_METADATA, SECONDARY_ADDRESSES_KEY, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
+    names::{DISCOVERY_METADATA, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
 };
 
 use super::{
@@ -186,8 +186,6 @@ fn workload_endpoint(
     let discovery = [
         ("app_port", app_port.map(|port| port.to_string())),
         (UNVERIFIED_ADDRESS_LABEL, workload.labels.get(UNVERIFIED_ADDRESS_LABEL).cloned()),
-        (SECONDARY_ADDRESSES_KEY, joined(workload.secondary_addresses())),
-        (BOUND_ADDRESSES_KEY, joined(workload.bound_addresses(app_port.unwrap_or(number)))),
     ];
     if discovery.iter().any(|(_, value)| value.is_some()) {
         let present = discovery.into_iter().filter_map(|(key, value)| Some((key, string_value(&value?))));
@@ -202,11 +200,6 @@ fn workload_endpoint(
     }
     let address = socket(&*workload.address, number);
     LbEndpoint { metadata: (!entries.is_empty()).then(|| metadata(entries)), ..plain(address, workload.weight) }
-}
-
-/// The addresses, separated by commas. `None` if there are none.
-fn joined(addresses: impl Iterator<Item = Ipv4Addr>) -> Option<String> {
-    addresses.map(|ip| ip.to_string()).reduce(|all, next| format!("{all},{next}"))
 }
 
 /// An endpoint without metadata.

@@ -62,6 +62,9 @@ pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> 
     for (stored, entry) in at_address.into_iter().flatten() {
         candidates.extend(registry.serving(&stored.id().namespace, &entry.labels).iter().map(|host| host.name.clone()));
     }
+    // The sidecar refuses connections to a stopped instance, which would otherwise pass through as plaintext.
+    let naming = loads_addresses(proxy).then(|| workload_addresses.services_naming(name, &proxy.namespace));
+    candidates.extend(naming.into_iter().flatten().map(|service| snapshot.domain.fqdn(service, &proxy.namespace)));
     let exists = |host: &String| {
         registry.first(host).is_some() || !virtual_services.for_host(host, MESH, &proxy.namespace).is_empty()
     };

@@ -58,7 +58,7 @@ pub(crate) enum Read {
     Domains,
     /// Which wildcards are hosts.
     Wildcards,
-    /// Which workloads with a sidecar have an address.
+    /// Which workloads with a sidecar, and which `InstanceName`s, have an address.
     WorkloadsAt(String),
     /// Which address ranges have pods with a sidecar.
     PodRanges,

@@ -1,12 +1,16 @@
 //! Indexes the workloads with a sidecar by their addresses.
 //!
 //! A workload may claim any unverified address. So those count only in its own namespace, whose sidecars alone get their ranges.
+//! The same holds for the address of an `InstanceName`.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use resources::{
     Id, Kind, StoredResource,
-    kinds::workload_entry::{TLS_MODE_LABEL, WorkloadEntry},
+    kinds::{
+        instance_name::InstanceName,
+        workload_entry::{TLS_MODE_LABEL, WorkloadEntry},
+    },
 };
 
 use super::{ChangedResource, Changes, OrderedMap, Read, Snapshot, record_read};
@@ -18,6 +22,8 @@ type Workload<'a> = (&'a StoredResource, &'a WorkloadEntry);
 pub(crate) struct WorkloadAddresses {
     /// Address, namespace and name of each `WorkloadEntry`.
     entries: OrderedMap<(String, String, String), usize>,
+    /// Address, namespace and Service of each `InstanceName`.
+    instance_names: OrderedMap<(String, String, String), usize>,
     pod_ranges: OrderedMap<String, usize>,
     host_ranges: OrderedMap<String, usize>,
     /// Namespace and range.
@@ -31,8 +37,11 @@ impl WorkloadAddresses {
         let new = changed.iter().flat_map(|change| &change.after).map(|stored| (stored, 1));
         let old = changed.iter().flat_map(|change| &change.before).map(|stored| (stored, -1));
         for (stored, delta) in new.chain(old) {
+            if let Some(address) = stored.spec().and_then(InstanceName::ip) {
+                self.count_instance_name(stored.id(), address, delta, history);
+            }
             let Some(entry) = stored.spec::<WorkloadEntry>() else { continue };
-            for address in addresses_of(entry) {
+            if let Some(address) = address_of(entry) {
                 self.count(stored.id(), entry, address, delta, history);
             }
         }
@@ -43,20 +52,38 @@ impl WorkloadAddresses {
         if self.entries.count((text.clone(), id.namespace.clone(), id.name.clone()), delta) {
             history.change(Read::WorkloadsAt(text.clone()));
         }
-        let [first, second, third, _] = address.octets();
-        // Hosts share their network with servers outside the mesh, whose first call also needs the control plane. So their ranges are narrow.
-        let narrow = format!("{first}.{second}.{third}.*");
+        let [first, second, ..] = address.octets();
         let (is_changed, read) = if !entry.is_verified_at(&text) {
-            let key = (id.namespace.clone(), narrow);
+            let key = (id.namespace.clone(), host_range(address));
             (self.unverified_ranges.count(key, delta), Read::UnverifiedRanges(id.namespace.clone()))
         } else if entry.is_pod() {
             (self.pod_ranges.count(format!("{first}.{second}.*"), delta), Read::PodRanges)
         } else {
-            (self.host_ranges.count(narrow, delta), Read::HostRanges)
+            (self.host_ranges.count(host_range(address), delta), Read::HostRanges)
         };
         if is_changed {
             history.change(read);
         }
+    }
+
+    fn count_instance_name(&mut self, id: &Id, address: Ipv4Addr, delta: isize, history: &mut Changes) {
+        let Some((_, service)) = InstanceName::instance_and_service(id).filter(|_| !address.is_loopback()) else {
+            return;
+        };
+        if self.instance_names.count((address.to_string(), service.namespace, service.name), delta) {
+            history.change(Read::WorkloadsAt(address.to_string()));
+        }
+        if self.unverified_ranges.count((id.namespace.clone(), host_range(address)), delta) {
+            history.change(Read::UnverifiedRanges(id.namespace.clone()));
+        }
+    }
+
+    /// The Services of `namespace` in which an `InstanceName` has this address.
+    pub(crate) fn services_naming(&self, address: &str, namespace: &str) -> Vec<&String> {
+        record_read(|| Read::WorkloadsAt(address.to_owned()));
+        let from_first = self.instance_names.from(&(address.to_owned(), namespace.to_owned(), String::new()));
+        let keys = from_first.map(|(key, _)| key).take_while(|key| key.0 == address && key.1 == namespace);
+        keys.map(|(.., service)| service).collect()
     }
 
     /// The ranges of the Kubernetes pods, such as `10.244.*`.
@@ -97,9 +124,15 @@ impl WorkloadAddresses {
     }
 }
 
-/// The IPv4 addresses of a workload, if it has a sidecar.
-fn addresses_of(entry: &WorkloadEntry) -> impl Iterator<Item = Ipv4Addr> {
+/// Hosts share their network with servers outside the mesh, whose first call also needs the control plane. So their ranges are narrow.
+fn host_range(address: Ipv4Addr) -> String {
+    let [first, second, third, _] = address.octets();
+    format!("{first}.{second}.{third}.*")
+}
+
+/// The IPv4 address of a workload, if it has a sidecar.
+fn address_of(entry: &WorkloadEntry) -> Option<Ipv4Addr> {
     let has_sidecar = entry.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == "istio");
     let own = entry.address.parse().ok().filter(|address: &Ipv4Addr| entry.is_pod() || !address.is_loopback());
-    own.into_iter().chain(entry.secondary_addresses()).filter(move |_| has_sidecar)
+    own.filter(|_| has_sidecar)
 }

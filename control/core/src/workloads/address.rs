@@ -7,42 +7,10 @@
 //!   workload's certificate.
 //! - Callers of a gateway might not require a certificate. So a gateway can register only the address that it connects from.
 
-use std::{
-    net::{AddrParseError, IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
-    str::FromStr,
-};
+use std::net::{IpAddr, SocketAddr};
 
 use net::special_address_kind;
-use proto::mesh::Workload;
-use resources::kinds::workload_entry::{BOUND_ADDRESS_PREFIX, SECONDARY_ADDRESS_PREFIX, WorkloadEntry};
 use tonic::Status;
-use types::names::{BOUND_ADDRESSES_MAX, SECONDARY_ADDRESSES_MAX};
-
-/// The labels for the secondary and the bound addresses that a proxy reports.
-pub(super) fn address_labels(workload: &Workload) -> Result<Vec<String>, Status> {
-    let secondary: Vec<Ipv4Addr> =
-        parse_all("secondary_addresses", &workload.secondary_addresses, SECONDARY_ADDRESSES_MAX)?;
-    let bound: Vec<SocketAddrV4> = parse_all("bound_addresses", &workload.bound_addresses, BOUND_ADDRESSES_MAX)?;
-    let bound = bound.iter().map(|socket| format!("{BOUND_ADDRESS_PREFIX}{}-{}", socket.port(), socket.ip()));
-    Ok(secondary.iter().map(|ip| format!("{SECONDARY_ADDRESS_PREFIX}{ip}")).chain(bound).collect())
-}
-
-fn parse_all<T: FromStr<Err = AddrParseError>>(field: &str, texts: &[String], max: usize) -> Result<Vec<T>, Status> {
-    if texts.len() > max {
-        return Err(Status::invalid_argument(format!("{field}: a workload has at most {max}")));
-    }
-    let parse =
-        |text: &String| text.parse().map_err(|error| Status::invalid_argument(format!("{field}: {text:?}: {error}")));
-    texts.iter().map(parse).collect()
-}
-
-/// Checks the secondary addresses of an entry, which a proxy can also give as labels.
-pub(super) fn check_secondary_labels(entry: &WorkloadEntry) -> Result<(), Status> {
-    match entry.secondary_addresses().find_map(|ip| Some((ip, special_address_kind(ip.into())?))) {
-        Some((ip, kind)) => Err(Status::invalid_argument(format!("secondary_addresses: {ip} is {kind}"))),
-        None => Ok(()),
-    }
-}
 
 /// Checks the `address` that the proxy at `peer` registers.
 pub(super) fn check_address(address: &str, peer: Option<SocketAddr>) -> Result<(), Status> {

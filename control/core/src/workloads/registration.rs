@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use client::{Client, ClientError, Code, Get};
 use config::{CompiledMesh, complete_entry, grant_of};
 use proto::mesh::{RegisterRequest, RegisterResponse, Workload, register_request};
-use resources::{Author, Record, Resource, Spec, kinds::workload_entry::WorkloadEntry};
+use resources::{Author, Record, Resource, kinds::workload_entry::WorkloadEntry};
 use tls::PeerInfo;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Request, Status, Streaming};
@@ -14,7 +14,7 @@ use types::{LeaseId, Revision, SpiffeId};
 
 use super::{
     HOST, SERIAL, WorkloadsState,
-    address::{self, check_address, check_own_address, check_secondary_labels},
+    address::{self, check_address, check_own_address},
     instance_names, is_gateway, own_service,
     owner::check_owner,
     resource,
@@ -54,10 +54,8 @@ pub(super) struct Registration {
     /// When the next message is read.
     next_message: Instant,
     registered: Option<RegisteredWorkload>,
-    /// The last workload that the proxy has sent, without its secondary and bound addresses.
-    last_workload: Option<Workload>,
-    /// New addresses that could not be stored. The next keep-alive tries again.
-    pending_update: Option<Workload>,
+    /// Whether the workload keeps its `InstanceName`s up to date.
+    has_name: bool,
     /// The revision of an entry that the current request has written.
     written_at: Option<Revision>,
 }
@@ -77,8 +75,7 @@ impl Registration {
             requests: request.into_inner(),
             next_message: Instant::now(),
             registered: None,
-            last_workload: None,
-            pending_update: None,
+            has_name: false,
             written_at: None,
         }
     }
@@ -95,13 +92,7 @@ impl Registration {
         };
         let Some(request) = next? else { return Ok(None) };
         self.next_message = Instant::now() + MESSAGE_INTERVAL_MIN;
-        let request = match (request.request, self.pending_update.take()) {
-            (Some(register_request::Request::KeepAlive(_)), Some(update)) => {
-                Some(register_request::Request::Workload(update))
-            }
-            (request, _) => request,
-        };
-        let ttl = match (request, &self.registered) {
+        let ttl = match (request.request, &self.registered) {
             (Some(register_request::Request::Workload(workload)), _) => match self.update(workload).await? {
                 Some(ttl) => ttl,
                 None => return self.deregister().await.map(Some),
@@ -120,27 +111,19 @@ impl Registration {
 
     /// Registers the workload, or changes its entry. `None` if it has to be deregistered instead.
     async fn update(&mut self, workload: Workload) -> Result<Option<Duration>, Status> {
-        let without_addresses =
-            Workload { secondary_addresses: Vec::new(), bound_addresses: Vec::new(), ..workload.clone() };
-        let is_address_update = self.last_workload.as_ref() == Some(&without_addresses);
-        self.last_workload = Some(without_addresses);
-        match self.register(workload.clone()).await {
+        let is_terminating = workload.is_terminating;
+        // The successor of a terminating workload may have the name already.
+        self.has_name = workload.has_stable_name && !is_terminating;
+        match self.register(workload).await {
             // Its callers must stop sending requests, also if its service account has used up its write quota.
-            Err(_) if workload.is_terminating && self.registered.is_some() => Ok(None),
-            // A failover of a floating IP must not remove its instances while the store is full.
-            Err(error) if is_address_update && error.code() == Code::ResourceExhausted => {
-                self.pending_update = Some(workload);
-                self.renew().await.map(Some)
-            }
+            Err(_) if is_terminating && self.registered.is_some() => Ok(None),
             registered => registered.map(Some),
         }
     }
 
     /// Runs with each message, since a Service may be applied after its workloads have registered.
     async fn keep_name(&self) {
-        // The successor of a terminating workload may have the name already.
-        let has_name = self.last_workload.as_ref().is_some_and(|last| last.has_stable_name && !last.is_terminating);
-        if let Some(registered) = self.registered.as_ref().filter(|_| has_name)
+        if let Some(registered) = self.registered.as_ref().filter(|_| self.has_name)
             && let Err(error) = instance_names::create_or_update(&self.shared, &self.stream, &registered.resource).await
             && self.may_log()
         {
@@ -178,9 +161,6 @@ impl Registration {
             workload.labels.insert(types::names::UNVERIFIED_ADDRESS_LABEL.to_owned(), "true".to_owned());
         }
         let mut resource = resource(workload)?;
-        if let Spec::WorkloadEntry(entry) = &resource.spec {
-            check_secondary_labels(entry)?;
-        }
         if let Some(certificate) = &self.certificate {
             resource.annotations.insert(SERIAL.to_owned(), format!("{:032x}", u128::from_be_bytes(certificate.serial)));
             resource.annotations.extend(certificate.host_name().map(|host| (HOST.to_owned(), host.to_owned())));

@@ -155,19 +155,6 @@ async fn a_new_workload_takes_the_name_of_a_terminating_one() {
 }
 
 #[tokio::test]
-async fn secondary_addresses_are_limited_and_validated() {
-    let stop = CancellationToken::new();
-    let server = serve(&Store::new(), REVIEWS, &stop).await;
-    for (address, count, is_valid) in
-        [("10.0.0.9", 16, true), ("10.0.0.9", 17, false), ("fd00::9", 1, false), ("169.254.169.254", 1, false)]
-    {
-        let claim = Workload { secondary_addresses: vec![address.to_owned(); count], ..workload() };
-        let code = outcome(&server, register(claim)).await.err().map(|status| status.code());
-        assert_eq!(code, (!is_valid).then_some(Code::InvalidArgument), "{count} of {address}");
-    }
-}
-
-#[tokio::test]
 async fn a_restarted_server_continues_a_registration() {
     let store = Store::new();
     let stop = CancellationToken::new();
@@ -355,24 +342,4 @@ async fn a_name_is_stored_once_all_members_can_decode_it() {
     timeout(TIMEOUT, stored).await.expect("in time");
     let (json, lease) = store.get(NAME).expect("stored");
     assert!(lease == 0 && !json.contains("rejected"), "{json} {lease}");
-}
-
-#[tokio::test]
-async fn a_workload_stays_registered_if_its_new_addresses_exceed_the_quota() {
-    let store = Store::new();
-    let stop = CancellationToken::new();
-    let limits = Limits { account_registration_bytes_max: 8000, workload_bytes_max: 4000, ..Limits::default() };
-    let server = serve_with(&store, REVIEWS, &stop, limits).await;
-    let mut peer = Peer::open(&server, register(workload())).await.expect("opened");
-    peer.response().await.expect("registered");
-    for host in 1..100 {
-        let address = format!("10.0.{host}.9");
-        let moved = Workload { secondary_addresses: vec![address.clone()], ..workload() };
-        peer.requests.send(register(moved)).await.expect("open");
-        assert_eq!(peer.response().await.expect("renewed"), Some(10));
-        if !store.get(KEY).expect("still stored").0.contains(&address) {
-            return;
-        }
-    }
-    panic!("the quota was never exceeded");
 }

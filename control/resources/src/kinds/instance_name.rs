@@ -14,7 +14,8 @@ message! {
     /// The resource has that name. A workload creates and updates it when it registers, if it has a `--name`; it is then deleted with its
     /// Service. Apply one for an instance that has never run: that stays as it is until you delete it.
     InstanceName {
-        /// The IPv4 address that the name has under `meshstore run` while the instance is not registered. Default: a virtual IP.
+        /// The IPv4 address that the name has under `meshstore run` while the instance is not registered. Sidecars of its
+        /// namespace refuse connections to it meanwhile. Default: a virtual IP.
         address: String,
         /// The ports of the Service that the instance has at that address. Default: all.
         ports: Vec<u32>,
@@ -44,7 +45,8 @@ impl ConfigKind for InstanceName {
 }
 
 impl InstanceName {
-    fn ip(&self) -> Option<Ipv4Addr> {
+    /// Its address, if that is valid.
+    pub fn ip(&self) -> Option<Ipv4Addr> {
         let is_unicast = |ip: &Ipv4Addr| !ip.is_unspecified() && !ip.is_multicast() && !ip.is_broadcast();
         self.address.parse().ok().filter(is_unicast)
     }

@@ -1,13 +1,10 @@
 //! Istio's `WorkloadEntry`. Source: `networking/v1alpha3/workload_entry.proto` in istio/api.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, Ipv4Addr},
-};
+use std::{collections::BTreeMap, net::IpAddr};
 
 use types::{
     is_dns_name,
-    names::{BOUND_ADDRESSES_MAX, CREATE_SERVICE_LABEL, SECONDARY_ADDRESSES_MAX, UNVERIFIED_ADDRESS_LABEL},
+    names::{CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL},
     pod,
 };
 
@@ -55,12 +52,8 @@ pub const GATEWAY_TLS_MODE: &str = "disabled";
 pub const GROUP_LABEL: &str = "meshstore.io/workload-group";
 /// See [`app_ports`].
 const APP_PORT_PREFIX: &str = "app-port.meshstore.io/";
-/// With an address after it, the label of one of [`WorkloadEntry::secondary_addresses`].
-pub const SECONDARY_ADDRESS_PREFIX: &str = "secondary-address.meshstore.io/";
-/// With `PORT-IP` after it, the label of one of [`WorkloadEntry::bound_addresses`].
-pub const BOUND_ADDRESS_PREFIX: &str = "bound-address.meshstore.io/";
-/// The labels in which a proxy describes its application's sockets.
-const SOCKET_PREFIXES: [&str; 3] = [APP_PORT_PREFIX, SECONDARY_ADDRESS_PREFIX, BOUND_ADDRESS_PREFIX];
+/// The labels in which a proxy describes its application's sockets. Only entries of release 0.3.0 have the last two, which have no effect.
+const SOCKET_PREFIXES: [&str; 3] = [APP_PORT_PREFIX, "secondary-address.meshstore.io/", "bound-address.meshstore.io/"];
 /// See [`WorkloadEntry::is_terminating`].
 pub const TERMINATING_LABEL: &str = "meshstore.io/terminating";
 
@@ -71,7 +64,7 @@ pub fn is_self_assignable_label(key: &str) -> bool {
         .contains(&key)
         || [PROXYLESS_LABEL, TERMINATING_LABEL].contains(&key)
         || LOCALITY_LABELS.contains(&key)
-        || SOCKET_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+        || key.starts_with(APP_PORT_PREFIX)
 }
 
 /// Whether a label is only how a proxy passes its own settings to the control plane, or the syncer those of a pod.
@@ -127,21 +120,6 @@ impl WorkloadEntry {
     /// Whether a registered workload is stopping, and still listens. Only the other instances of its Services can call it then.
     pub fn is_terminating(&self) -> bool {
         self.labels.contains_key(TERMINATING_LABEL)
-    }
-
-    /// The other addresses of its host, as the workload reports them.
-    pub fn secondary_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
-        let claimed = self.labels.keys().filter_map(|key| key.strip_prefix(SECONDARY_ADDRESS_PREFIX)?.parse().ok());
-        // A sidecar takes an endpoint on loopback for one of its own host.
-        claimed
-            .filter(|ip: &Ipv4Addr| !ip.is_loopback() && ip.to_string() != self.address)
-            .take(SECONDARY_ADDRESSES_MAX)
-    }
-
-    /// The only addresses on which the application listens on `port`. There are none if it has a wildcard listener.
-    pub fn bound_addresses(&self, port: u16) -> impl Iterator<Item = Ipv4Addr> {
-        let prefix = format!("{BOUND_ADDRESS_PREFIX}{port}-");
-        self.labels.keys().filter_map(move |key| key.strip_prefix(&prefix)?.parse().ok()).take(BOUND_ADDRESSES_MAX)
     }
 
     /// Whether `ip` is its address, and the control plane has verified that or an administrator has declared it.

@@ -376,11 +376,6 @@ impl Config {
         self.role == Role::Gateway || !self.inbound.is_empty()
     }
 
-    /// Whether a sidecar accepts its inbound connections on each address of its host.
-    pub(crate) fn listens_on_all_addresses(&self) -> bool {
-        !self.inbound.is_empty() && self.inbound.iter().all(|port| port.bind.ip().is_unspecified())
-    }
-
     /// The SPIFFE ID of this workload in `trust_domain`.
     pub fn spiffe_id(&self, trust_domain: &TrustDomain) -> SpiffeId {
         SpiffeId::new(trust_domain.clone(), self.namespace.clone(), self.service_account.clone())

@@ -61,7 +61,7 @@ impl CapturedRoutes<'_> {
     /// # Errors
     /// Outside a pod: the address may be an instance's, and the control plane does not respond.
     pub(crate) async fn loaded(self, destination: &Destination) -> Result<Destination, HostFailure> {
-        self.state.record_used(destination.host());
+        self.state.used.record(destination.host());
         let Some(address) = destination.address else { return Ok(destination.clone()) };
         let routes = self.shared.load_host(&destination.authority).await;
         if !self.state.is_in_pod {

@@ -9,19 +9,16 @@ use std::{
 };
 
 use dns::DnsTransport;
-use tokio::time::timeout;
 use xds::{ConnectionInfo, PeerLabels, TcpConfig, Transport};
 
 use super::{ApplicationState, CapturedRoutes, destination::endpoints_for, dns_proxy};
 use crate::{
-    downstream::{Destination, Downstream, Instance},
+    downstream::{Destination, Downstream},
     tcp::{self, ConnectAttempt, Failure},
     upstream::ConnectFailure,
     worker::ProxyShared,
 };
 
-/// Usually the instance has stopped, and its client waits for the refusal to fail over.
-const PINNED_LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The outcome of an outbound `connect` of the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,16 +56,6 @@ impl Unreachable {
     }
 }
 
-/// What decides about the datagrams to an address.
-enum DatagramPath {
-    /// An instance is registered there, so they pass: gossip uses the same port for TCP and UDP.
-    Instance,
-    /// The address is pinned to an instance that is not there.
-    Stopped,
-    /// The route that a TCP connection to this destination would have.
-    Routed(Destination),
-}
-
 /// The proxy's decisions about the traffic that leaves an application's network namespace. Clones share them.
 #[derive(Clone)]
 pub struct Egress {
@@ -87,7 +74,6 @@ impl Egress {
         let Some(listener) = state.listener.load_full() else { return ConnectDecision::Accept };
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
-        self.load_pinned_address(server).await;
         let Ok(destination) = routes.loaded(&state.destination(shared, server)).await else {
             return ConnectDecision::Refuse;
         };
@@ -111,8 +97,7 @@ impl Egress {
             },
             Some(_) => ConnectDecision::Refuse,
         };
-        state.explain_refusal(&shared.snapshot.load(), server);
-        let is_request = state.has_sent_http(&destination);
+        let is_request = state.http_services.get(&destination.authority).is_some() && !destination.is_instance();
         let downstream = Downstream {
             info,
             client_cert: None,
@@ -139,7 +124,7 @@ impl Egress {
         if instance != server {
             self.load_address(instance).await?;
         }
-        self.route_datagrams(client, instance, instance != server, preferred).await
+        self.route_datagrams(client, instance, preferred).await
     }
 
     /// Whether an open flow may keep the `target` that [`Self::datagram_target`] has given it. It may while on-demand xDS has evicted its
@@ -150,50 +135,29 @@ impl Egress {
             // Otherwise its instance has gone, and another one has been chosen.
             return instance == server || instance == target;
         }
-        self.route_datagrams(client, instance, instance != server, Some(target)).await == Some(target)
+        self.route_datagrams(client, instance, Some(target)).await == Some(target)
     }
 
     fn needs_loading(&self, address: SocketAddr) -> bool {
         self.shared.snapshot.load().needs_loading(&address.to_string())
-            && matches!(self.datagram_path(address), DatagramPath::Routed(to) if to.address.is_some())
+            && self.datagram_destination(address).is_some_and(|to| to.address.is_some())
     }
 
-    fn datagram_path(&self, address: SocketAddr) -> DatagramPath {
+    /// The destination whose route decides about the datagrams to an address. `None` if they pass, because an instance is registered
+    /// there: gossip uses the same port for TCP and UDP.
+    fn datagram_destination(&self, address: SocketAddr) -> Option<Destination> {
         let Self { shared, state } = self;
-        let snapshot = shared.snapshot.load();
-        let called = state.destination(shared, address);
-        let port = snapshot.services().port(called.host(), called.port);
-        let endpoint = match (called.instance(), port) {
-            (Some(instance @ Instance::Resolved { .. }), Some(port)) => match port.cluster.endpoint_of(instance) {
-                None => return DatagramPath::Stopped,
-                endpoint => endpoint,
-            },
-            (Some(Instance::Named(_)) | None, _) if called.address.is_none() => return DatagramPath::Routed(called),
-            _ => state.instance_at(&snapshot, address).map(|(_, endpoint)| endpoint),
-        };
-        // Any server may be at an unverified address, and no mTLS would tell.
-        if endpoint.is_some_and(|endpoint| endpoint.is_verified_at(address.ip())) {
-            DatagramPath::Instance
-        } else {
-            DatagramPath::Routed(Destination::of_address(address))
-        }
-    }
-
-    /// The workload of a pinned address may still be there, in a Service that on-demand xDS has not loaded.
-    async fn load_pinned_address(&self, address: SocketAddr) {
-        let Self { shared, state } = self;
-        if state.pin_without_endpoint(&shared.snapshot.load(), address).is_some()
-            && shared.telemetry.proxy_stats.xds_connected.get()
-        {
-            let _still_pinned = timeout(PINNED_LOAD_TIMEOUT, shared.load_host(&address.to_string())).await;
+        match state.endpoint_at(&shared.snapshot.load(), address) {
+            // Any server may be at an unverified address, and no mTLS would tell.
+            Some((_, endpoint)) => endpoint.is_address_unverified.then(|| Destination::of_address(address)),
+            None => Some(state.destination(shared, address)),
         }
     }
 
     /// Requests an address by on-demand xDS, if it needs that. `None` if it fails.
     async fn load_address(&self, address: SocketAddr) -> Option<()> {
         let Self { shared, state } = self;
-        self.load_pinned_address(address).await;
-        state.record_used(state.destination(shared, address).host());
+        state.used.record(state.destination(shared, address).host());
         if self.needs_loading(address) {
             // Datagrams that wait hold memory that all flows share.
             shared.telemetry.proxy_stats.xds_connected.get().then_some(())?;
@@ -206,24 +170,14 @@ impl Egress {
         &self,
         client: SocketAddr,
         server: SocketAddr,
-        is_by_virtual_ip: bool,
         current: Option<SocketAddr>,
     ) -> Option<SocketAddr> {
         let Self { shared, state } = self;
         let listener = state.listener.load_full()?;
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
-        let destination = match self.datagram_path(server) {
-            DatagramPath::Instance => return Some(server),
-            DatagramPath::Stopped => {
-                // The virtual IP has chosen the workload that is there now.
-                let is_verified = state
-                    .instance_at(&shared.snapshot.load(), server)
-                    .is_some_and(|(_, one)| one.is_verified_at(server.ip()));
-                return (is_by_virtual_ip && is_verified).then_some(server);
-            }
-            DatagramPath::Routed(destination) => routes.named(&destination, None).await,
-        };
+        let Some(destination) = self.datagram_destination(server) else { return Some(server) };
+        let destination = routes.named(&destination, None).await;
         let cluster = routes.cluster(&destination).await.ok()?;
         let current = cluster.balancer.endpoints().find(|endpoint| Some(endpoint.address) == current);
         let endpoint = match (current, destination.instance_in(&cluster.config.name)) {
@@ -241,8 +195,8 @@ impl Egress {
     }
 }
 
-/// The attempt that decides a `connect`. `None` if the proxy accepts it without a connection to the server:
-/// each HTTP request has its own route, and for workloads it is enough that a sidecar is reachable.
+/// The attempt that decides a `connect`. `None` if the proxy accepts it without a connection to the server. An HTTP request has its own
+/// route, and an mTLS connection has to be opened by the worker that serves it. For both, it is enough that there is an endpoint.
 async fn preconnect(routes: CapturedRoutes<'_>, destination: &Destination) -> Option<ConnectAttempt> {
     let may_be_http = !routes.is_opaque(destination).await && !routes.is_closed_port(destination).await;
     if may_be_http {
@@ -258,11 +212,8 @@ async fn preconnect(routes: CapturedRoutes<'_>, destination: &Destination) -> Op
         }
     };
     let first = clusters.first()?.clone();
-    let endpoints: Vec<_> = clusters.iter().flat_map(|cluster| endpoints_for(cluster, destination)).collect();
-    let has_workloads = endpoints.iter().any(|one| one.connector.settings.is_proxy);
-    if endpoints.is_empty() || !(may_be_http || has_workloads) {
-        return Some(routes.connect_to(Ok(first), destination).await);
+    if clusters.iter().flat_map(|cluster| endpoints_for(cluster, destination)).any(|one| may_be_http || one.connector.settings.is_proxy) {
+        return None;
     }
-    let (address, failure) = routes.state.reachable.check(endpoints).await.err()?;
-    Some(ConnectAttempt::failed(first, address, failure))
+    Some(routes.connect_to(Ok(first), destination).await)
 }

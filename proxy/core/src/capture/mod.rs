@@ -9,6 +9,7 @@
 //! - The address that the application has connected to chooses the service. `Host` and SNI only choose among the names that DNS
 //!   gives that address.
 //! - A mesh hostname gets a virtual IP in 240.0.0.0/4. An instance has its real address [where it can](real_addresses). All other names keep theirs.
+//! - Which instance a real address belongs to follows from the snapshot, not from the application's earlier connections.
 //! - In a Kubernetes pod, the names and addresses of the cluster come first: see [`pod`].
 //! - A connection to an address outside the mesh is passed through as it is, unless the outbound traffic policy is `REGISTRY_ONLY`.
 
@@ -16,17 +17,13 @@ mod destination;
 mod dns_proxy;
 mod egress;
 mod pod;
-mod reachability;
 mod real_addresses;
 
 use std::{
     collections::HashMap,
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener as StdListener},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    net::{IpAddr, SocketAddr, TcpListener as StdListener},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -40,16 +37,10 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use xds::{EndpointConfig, HttpConfig, ListenerConfig};
 
-use self::{dns_proxy::MeshNames, reachability::ReachableSidecars, real_addresses::Pins};
-use crate::{
-    downstream::{Destination, Instance},
-    snapshot::{HostPort, Snapshot},
-    tcp::ConnectAttempt,
-    worker::ProxyShared,
-};
+use self::dns_proxy::MeshNames;
+use crate::{downstream::Destination, snapshot::UsedHosts, tcp::ConnectAttempt, worker::ProxyShared};
 
 pub use self::egress::{ConnectDecision, Egress, Unreachable};
-pub(crate) use self::reachability::respond_to_probe;
 pub(crate) use self::{
     destination::{CapturedRoutes, RequestedName, original_dst_cluster},
     dns_proxy::serve_dns,
@@ -58,12 +49,7 @@ pub(crate) use self::{
 /// Addresses outside the mesh whose names are kept, and the names of each.
 const RESOLVED_ADDRESSES_MAX: usize = 4_096;
 const RESOLVED_NAMES_MAX: usize = 8;
-/// Addresses of instances that stay in the mesh after they deregister.
-const CALLED_INSTANCES_MAX: usize = 4_096;
-/// Hosts, and as many addresses, that are subscribed to once they need on-demand xDS.
-const USED_HOSTS_MAX: usize = 256;
-/// Destinations whose detected protocol is kept.
-const DETECTED_DESTINATIONS_MAX: usize = 1_024;
+const HTTP_SERVICES_MAX: usize = 1_024;
 /// A connection that was opened for a SYN is closed if the application's connection does not arrive in this time.
 const PRECONNECTED_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -73,29 +59,6 @@ pub(crate) fn redirected_from(stream: &TcpStream) -> Option<SocketAddr> {
     let socket = SockRef::from(stream);
     let original = if local.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
     original.ok()?.as_socket().filter(|original| *original != local)
-}
-
-/// An instance behind a port of a host.
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
-struct InstancePort {
-    sidecar: SocketAddr,
-    host: String,
-    port: u16,
-    /// That of its workload.
-    namespace: String,
-    /// For an unverified address: whether an mTLS handshake has succeeded there. Otherwise the address leaves the mesh with its claim.
-    #[serde(skip)]
-    is_confirmed: Option<Arc<AtomicBool>>,
-}
-
-impl InstancePort {
-    fn stays_in_mesh(&self) -> bool {
-        self.is_confirmed.as_ref().is_none_or(|is_confirmed| is_confirmed.load(Relaxed))
-    }
-
-    fn destination(&self) -> Destination {
-        Destination::of_instance(Instance::At(self.sidecar), &self.host, self.port)
-    }
 }
 
 /// What the proxy knows of an application's outbound connections.
@@ -117,22 +80,10 @@ pub(crate) struct ApplicationState {
     /// The names that the system's DNS servers have resolved to an address, the latest first. Applications keep addresses beyond their
     /// TTL, so an entry does not expire.
     resolved: Cache<IpAddr, Vec<Arc<str>>>,
-    /// The instances that the application has called by address. One that deregisters must not become a passthrough destination, which
-    /// would get plaintext. An entry does not expire, or an attacker would only have to block the registration for long enough.
-    called_instances: Cache<SocketAddr, InstancePort>,
-    /// The addresses among them whose refusal was logged.
-    logged_refusals: Cache<SocketAddr, ()>,
-    pins: Mutex<Pins>,
-    /// The hosts that the application has used without a subscription. If the mesh grows, they need one before the control
-    /// plane fails, and a pooled connection makes no new call that would load them.
-    used_hosts: Cache<Box<str>, ()>,
-    /// The same for IPv4 addresses. Most are outside the mesh, and must not evict the hosts.
-    used_addresses: Cache<Box<str>, ()>,
-    /// The authorities of the services that the application has sent HTTP/1.1 to.
-    http_destinations: Cache<Arc<str>, ()>,
-    /// The authorities of the destinations whose last connection had a server-first protocol, such as SMTP.
-    pub(crate) server_first_destinations: Cache<Arc<str>, ()>,
-    reachable: ReachableSidecars,
+    used: UsedHosts,
+    /// The authorities that the application has sent HTTP to. A refused connection to one counts as a failed request. Otherwise the
+    /// SLO of a service without instances would stay green. No routing decision reads it.
+    pub(crate) http_services: Cache<Arc<str>, ()>,
     /// The HTTP configuration of the listener for the application's connections.
     listener: ArcSwapOption<HttpConfig>,
     /// By the address of the application's socket, and its destination.
@@ -159,14 +110,8 @@ impl ApplicationState {
             own_ports: own_ports.collect(),
             host_address,
             resolved: Cache::new(RESOLVED_ADDRESSES_MAX),
-            called_instances: Cache::new(CALLED_INSTANCES_MAX),
-            logged_refusals: Cache::new(USED_HOSTS_MAX),
-            pins: Mutex::default(),
-            used_hosts: Cache::new(USED_HOSTS_MAX),
-            used_addresses: Cache::new(USED_HOSTS_MAX),
-            http_destinations: Cache::new(DETECTED_DESTINATIONS_MAX),
-            server_first_destinations: Cache::new(DETECTED_DESTINATIONS_MAX),
-            reachable: ReachableSidecars::new(),
+            used: UsedHosts::new(),
+            http_services: Cache::new(HTTP_SERVICES_MAX),
             listener: ArcSwapOption::empty(),
             preconnected: Mutex::default(),
         }))
@@ -209,90 +154,9 @@ impl ApplicationState {
         let in_mesh = if self.is_in_pod {
             self.headless_instance(snapshot.services(), address)
         } else {
-            v4.and_then(|v4| self.pinned_destination(&snapshot, v4))
-                .or_else(|| self.called_instance(&snapshot, address))
-                .or_else(|| self.destination_after_service_change(&snapshot, v4?))
+            self.instance_at(&snapshot, address)
         };
         in_mesh.unwrap_or_else(|| Destination::of_address(address))
-    }
-
-    /// The instance that is registered at an address, or else the one that the application has called there before.
-    /// `None` also if on-demand xDS has to load the address first.
-    fn called_instance(&self, snapshot: &Snapshot, address: SocketAddr) -> Option<Destination> {
-        let last = self.called_instances.get(&address);
-        let last = last.filter(|last| last.stays_in_mesh() && snapshot.may_have_port(&last.host, last.port));
-        let Some((port, endpoint)) = self.instance_at(snapshot, address) else {
-            return last.map(|last| last.destination());
-        };
-        if !endpoint.listens_on(address.ip()) {
-            // The server that does may belong to a Service that is not loaded.
-            if snapshot.needs_loading(&address.to_string()) {
-                return last.map(|last| last.destination());
-            }
-            // Its sidecar has the port on all addresses. A passthrough would reach it in plaintext.
-            return Some(Destination::of_instance(Instance::NotListening, &port.host, port.number));
-        }
-        // Any workload can claim the ports of its host. So the calls stay in their namespace while their instance restarts, and a foreign
-        // namespace gets them only once all workloads at that address are loaded.
-        let namespace = &endpoint.workload.namespace;
-        let is_own = self.names.is_own_namespace(namespace);
-        let takes_over = is_own && endpoint.address.port() == address.port();
-        match &last {
-            Some(last) if !last.namespace.is_empty() && last.namespace != *namespace && !takes_over => {
-                return Some(last.destination());
-            }
-            None if !is_own && snapshot.needs_loading(&address.to_string()) => return None,
-            _ => {}
-        }
-        let sidecar = endpoint.secondary_addresses().find(|one| one.ip() == address.ip()).unwrap_or(endpoint.address);
-        let is_unconfirmed = last.is_none() && !endpoint.is_verified_at(address.ip());
-        let is_authenticated = || port.cluster.instance(&Instance::At(sidecar)).map(|one| one.is_authenticated.clone());
-        let instance = InstancePort {
-            sidecar,
-            host: port.host.to_string(),
-            port: port.number,
-            namespace: namespace.clone(),
-            is_confirmed: is_unconfirmed.then(|| is_authenticated().unwrap_or_default()),
-        };
-        let destination = instance.destination();
-        self.called_instances.insert(address, instance);
-        Some(destination)
-    }
-
-    /// The sidecar that serves an address. The criteria, in order: its application listens there, the address is verified, it is the
-    /// primary one, it is not terminating, the sidecar itself has that port, and it is of the application's namespace.
-    fn instance_at<'a>(
-        &self,
-        snapshot: &'a Snapshot,
-        address: SocketAddr,
-    ) -> Option<(&'a HostPort, &'a EndpointConfig)> {
-        // In a mesh of one host, the sidecars listen on loopback.
-        let on_loopback =
-            (Some(address.ip()) == self.host_address).then(|| (Ipv4Addr::LOCALHOST, address.port()).into());
-        let addresses = [address].into_iter().chain(on_loopback);
-        let instances = addresses.flat_map(|address| snapshot.services().instances_at(address));
-        let ip = address.ip();
-        // Each host may have this address for itself, as all machines of Vagrant have 10.0.2.15.
-        let is_of_other_host = |one: &EndpointConfig| {
-            one.secondary_ips.contains(&ip) && net::is_local_address(ip) && !net::is_local_address(one.address.ip())
-        };
-        let has_port = |one: &EndpointConfig| one.address.port() == address.port();
-        let trusted = instances.filter(|(_, one)| self.names.trusts_address(one, ip) && !is_of_other_host(one));
-        // With `SO_REUSEPORT`, a server outside the mesh may have the sidecar's port on a floating IP.
-        let has_socket =
-            |one: &EndpointConfig| one.listens_on(ip) || (has_port(one) && !one.secondary_ips.contains(&ip));
-        trusted.filter(|(_, one)| has_socket(one)).min_by_key(|(port, one)| {
-            let is_foreign = !self.names.is_own_namespace(&one.workload.namespace);
-            let is_leaving = !port.cluster.is_callable(one);
-            [
-                !one.listens_on(ip),
-                !one.is_verified_at(ip),
-                one.secondary_ips.contains(&ip),
-                is_leaving,
-                !has_port(one),
-                is_foreign,
-            ]
-        })
     }
 
     /// The real address of an instance behind the virtual IP of a Service, or of one instance. A Service port becomes
@@ -328,23 +192,6 @@ impl ApplicationState {
         kept.or_else(|| addresses.choose(&mut rand::rng())).copied()
     }
 
-    pub(crate) fn record_http(&self, destination: &Destination) {
-        if !destination.is_instance() {
-            self.http_destinations.insert(destination.authority.clone(), ());
-        }
-    }
-
-    fn has_sent_http(&self, destination: &Destination) -> bool {
-        !destination.is_instance() && self.http_destinations.get(&destination.authority).is_some()
-    }
-
-    fn record_used(&self, host: &str) {
-        let used = if host.parse::<Ipv4Addr>().is_ok() { &self.used_addresses } else { &self.used_hosts };
-        if !host.contains(':') && used.get(host).is_none() {
-            used.insert(host.into(), ());
-        }
-    }
-
     fn record_resolved(&self, name: &str, address: IpAddr) {
         let earlier = self.resolved.get(&address).unwrap_or_default().into_iter().filter(|other| **other != *name);
         self.resolved.insert(address, [name.into()].into_iter().chain(earlier).take(RESOLVED_NAMES_MAX).collect());
@@ -361,17 +208,8 @@ impl ApplicationState {
     pub(crate) fn sweep(&self, shared: &ProxyShared, now: Instant) {
         self.preconnected.lock().retain(|_, (opened, _)| now.duration_since(*opened) < PRECONNECTED_TIMEOUT);
         let snapshot = shared.snapshot.load();
-        for host in snapshot.services().own_hosts().filter(|host| snapshot.needs_loading(host)) {
-            shared.awaited_hosts.add(host, shared.limits.loaded_hosts_max);
-        }
-        for used in [&self.used_hosts, &self.used_addresses] {
-            used.retain(|host, ()| {
-                let is_missing = snapshot.needs_loading(host);
-                if is_missing {
-                    shared.awaited_hosts.add(host, shared.limits.loaded_hosts_max);
-                }
-                !is_missing && !snapshot.is_loaded(host)
-            });
-        }
+        let request = |host: &str| shared.awaited_hosts.add(host, shared.limits.loaded_hosts_max);
+        snapshot.services().own_hosts().filter(|host| snapshot.needs_loading(host)).for_each(request);
+        self.used.request_missing(&snapshot, request);
     }
 }

@@ -34,7 +34,7 @@ use super::{
     serve::ActiveConnection,
 };
 use crate::{
-    capture::{ApplicationState, redirected_from, respond_to_probe},
+    capture::{ApplicationState, redirected_from},
     downstream::Downstream,
     poll_on_wake::PollOnWake,
     reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
@@ -179,10 +179,8 @@ impl AcceptLoop {
             address = client.unwrap_or(address);
         }
         let mut inspected = match self.inspect(&stream, config).await {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && has_mtls(config) => {
-                // Boxed, so that the future of every connection does not grow by it.
-                return Ok(Box::pin(respond_to_probe(&self.shared, config, stream)).await?);
-            }
+            // Load balancers and the sidecars of release 0.3.0 check a port by an empty connection.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && has_mtls(config) => return Ok(()),
             inspected => inspected?,
         };
         let chain = config.chain(&inspected);

@@ -61,10 +61,7 @@ pub(super) async fn detect(
         None => assumed.clone(),
     };
     if is_http && !routes.is_opaque(&destination).await {
-        // gRPC's failover and `wait_for_ready` depend on refused connections.
-        if http_version.as_deref() != Some("h2c") {
-            routes.state.record_http(&destination);
-        }
+        routes.state.http_services.insert(destination.authority.clone(), ());
         return Ok((destination, DetectedProtocol::Http));
     }
     let attempt = match preconnected.filter(|_| destination == assumed) {
@@ -82,31 +79,23 @@ async fn client_speaks_first(
     stream: &TcpStream,
     preconnected: &mut Option<ConnectAttempt>,
 ) -> Option<TransportProtocol> {
-    let server_first = &routes.state.server_first_destinations;
-    let is_server_first = server_first.get(&destination.authority).is_some();
     let server_decides = async {
         let attempt = if let Some(attempt) = preconnected {
             attempt
         } else {
-            // The delay spares a server of HTTP an empty connection. Otherwise it would only add to each connection's latency.
-            if !is_server_first {
-                sleep(routes.shared.limits.captured_protocol_detection_timeout).await;
-            }
+            // The delay spares an HTTP server an empty connection.
+            sleep(routes.shared.limits.captured_protocol_detection_timeout).await;
             preconnected.insert(routes.connect(destination).await)
         };
-        let has_spoken = attempt.server_speaks_first().await;
-        if has_spoken && !attempt.has_http2_preface() {
-            server_first.insert(destination.authority.clone(), ());
-        }
         // A service may refuse raw TCP connections and still accept requests, so its client gets more time.
-        if !has_spoken && !is_server_first && destination.address.is_none() {
+        if !attempt.server_speaks_first().await && destination.address.is_none() {
             sleep(routes.request_grace()).await;
         }
     };
     tokio::select! {
         biased;
         // A client that has half-closed without sending anything may still want to read.
-        first = transport_protocol(stream) => first.ok().inspect(|_| drop(server_first.remove(&destination.authority))),
+        first = transport_protocol(stream) => first.ok(),
         () = server_decides => None,
     }
 }

@@ -32,7 +32,7 @@ use self::on_demand::{LoadedHosts, SubscribedHosts};
 use crate::upstream::{Cluster, ClusterBuilder};
 
 pub(crate) use self::{
-    on_demand::{AwaitedHosts, host_of_authority, host_of_table},
+    on_demand::{AwaitedHosts, UsedHosts, host_of_authority, host_of_table},
     resource_type::{RESOURCE_TYPES, ResourceType},
     service_index::{HostPort, ServiceIndex},
 };

@@ -19,6 +19,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quick_cache::sync::Cache;
 use tokio::sync::Notify;
 use types::names::{HTTP_PROXY_ROUTES, OTHER_PORTS_HOST};
 use xds::{RouteTable, Routes, without_port};
@@ -29,6 +30,8 @@ use super::Snapshot;
 const UNKNOWN_NAMES_MAX: usize = 32;
 /// The same for addresses, so that mistyped names do not evict that of an external database.
 const UNKNOWN_ADDRESSES_MAX: usize = 96;
+/// Hosts, and as many addresses, that are subscribed to once they need on-demand xDS.
+const USED_HOSTS_MAX: usize = 256;
 
 /// The host whose routes a table has, if the table belongs to on-demand xDS.
 pub(crate) fn host_of_table(table: &str) -> Option<&str> {
@@ -77,11 +80,6 @@ impl Snapshot {
         let host = host_of_authority(authority);
         loaded.table(host).is_none() && loaded.base.on_demand.as_ref().is_some_and(|domains| domains.contains(host))
     }
-
-    /// Whether the mesh has this port of a host, or may have it once that is loaded.
-    pub(crate) fn may_have_port(&self, host: &str, port: u16) -> bool {
-        self.services().port(host, port).is_some() || self.needs_loading(host)
-    }
 }
 
 /// The hosts that calls wait for, on their way from the workers to the xDS client.
@@ -105,6 +103,44 @@ impl AwaitedHosts {
 
     pub(crate) fn take(&self) -> HashSet<Arc<str>> {
         std::mem::take(&mut self.hosts.lock())
+    }
+}
+
+/// The hosts that a captured application has used without a subscription. If the mesh grows, they need one before the control
+/// plane fails, and a pooled connection makes no new call that would load them.
+pub(crate) struct UsedHosts {
+    names: Cache<Box<str>, ()>,
+    /// Most IPv4 addresses are outside the mesh, and must not evict the names.
+    addresses: Cache<Box<str>, ()>,
+}
+
+impl UsedHosts {
+    pub(crate) fn new() -> Self {
+        Self { names: Cache::new(USED_HOSTS_MAX), addresses: Cache::new(USED_HOSTS_MAX) }
+    }
+
+    pub(crate) fn record(&self, host: &str) {
+        let used = if host.parse::<Ipv4Addr>().is_ok() { &self.addresses } else { &self.names };
+        if !host.contains(':') && used.get(host).is_none() {
+            used.insert(host.into(), ());
+        }
+    }
+
+    pub(crate) fn all(&self) -> Vec<Box<str>> {
+        self.names.iter().chain(self.addresses.iter()).map(|(host, ())| host).collect()
+    }
+
+    /// Requests, once, each host that now needs on-demand xDS.
+    pub(crate) fn request_missing(&self, snapshot: &Snapshot, request: impl Fn(&str)) {
+        for used in [&self.names, &self.addresses] {
+            used.retain(|host, ()| {
+                let is_missing = snapshot.needs_loading(host);
+                if is_missing {
+                    request(host);
+                }
+                !is_missing && !snapshot.is_loaded(host)
+            });
+        }
     }
 }
 

@@ -26,6 +26,8 @@ pub(crate) struct ServiceIndex {
     hosts: BTreeMap<Arc<str>, Vec<HostPort>>,
     /// The sidecars by their own port, and then by that of their workload. Each with its position among the endpoints.
     instances: HashMap<SocketAddr, Vec<(HostPort, usize)>>,
+    /// The instances whose `InstanceName` has an address, by that address.
+    instance_names: HashMap<SocketAddr, Vec<(HostPort, String)>>,
     own_hosts: Vec<String>,
 }
 
@@ -53,13 +55,18 @@ impl ServiceIndex {
                 let endpoints = port.cluster.endpoints.iter().enumerate();
                 for (at, endpoint) in endpoints.filter(|(_, one)| one.is_proxy() && !one.workload.name.is_empty()) {
                     let Some(number) = port_of(endpoint) else { continue };
-                    for ip in [&endpoint.address.ip()].into_iter().chain(&endpoint.secondary_ips) {
-                        instances.entry(SocketAddr::new(*ip, number)).or_default().push((port.clone(), at));
-                    }
+                    let address = SocketAddr::new(endpoint.address.ip(), number);
+                    instances.entry(address).or_default().push((port.clone(), at));
                 }
             }
         }
-        Self { hosts, instances, own_hosts }
+        let mut instance_names = HashMap::<SocketAddr, Vec<_>>::new();
+        for port in hosts.values().flatten() {
+            for (name, ip) in &port.cluster.config.instance_addresses {
+                instance_names.entry((*ip, port.number).into()).or_default().push((port.clone(), name.clone()));
+            }
+        }
+        Self { hosts, instances, instance_names, own_hosts }
     }
 
     /// The names of all hosts.
@@ -95,5 +102,10 @@ impl ServiceIndex {
     /// The sidecars that serve an address, each with a port of a host that it is an endpoint of.
     pub(crate) fn instances_at(&self, address: SocketAddr) -> impl Iterator<Item = (&HostPort, &EndpointConfig)> {
         self.instances.get(&address).into_iter().flatten().map(|(port, at)| (port, &port.cluster.endpoints[*at]))
+    }
+
+    /// The instances whose `InstanceName` has this address, each with that port of its Service.
+    pub(crate) fn instance_names_at(&self, address: SocketAddr) -> impl Iterator<Item = (&HostPort, &str)> {
+        self.instance_names.get(&address).into_iter().flatten().map(|(port, name)| (port, name.as_str()))
     }
 }

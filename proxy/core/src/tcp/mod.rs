@@ -146,11 +146,6 @@ impl ConnectAttempt {
         Self { cluster: found, endpoint: tried.pop().map(|id| id.address), outcome }
     }
 
-    /// An attempt that has failed at an endpoint of the cluster.
-    pub(crate) fn failed(cluster: Arc<Cluster>, endpoint: SocketAddr, failure: ConnectFailure) -> Self {
-        Self { cluster: Some(cluster), endpoint: Some(endpoint), outcome: Err(failure.into()) }
-    }
-
     /// The name of its cluster, if it has succeeded.
     pub(crate) fn connected_cluster(&self) -> Option<Arc<str>> {
         self.cluster.as_ref().filter(|_| self.outcome.is_ok()).map(|cluster| cluster.config.name.clone())
@@ -171,11 +166,6 @@ impl ConnectAttempt {
             Io::Tls(_) => Ok(upstream),
         };
         Self { outcome: self.outcome.and_then(adopt), ..self }
-    }
-
-    /// Whether the server has begun with a SETTINGS frame, as one of HTTP/2 may before its client's preface.
-    pub(crate) fn has_http2_preface(&self) -> bool {
-        self.outcome.as_ref().is_ok_and(|upstream| matches!(upstream.socket.input[..], [0, _, _, 4, ..]))
     }
 
     /// Waits until the server has sent something. Returns false if it never will. Cancel-safe.

@@ -1,11 +1,11 @@
 //! Builds clusters from their configuration. Unchanged endpoints keep their state.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     fmt,
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use agent::{Limits, WorkloadNetwork};
@@ -28,17 +28,14 @@ use super::{
 };
 use crate::downstream::Instance;
 
-/// The idle timeout of connections to a secondary address. They must have closed when a floating IP moves from a dead host, some three seconds later.
-const FLOATING_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
-
 /// One active xDS cluster.
 pub(crate) struct Cluster {
     pub(crate) config: Arc<ClusterConfig>,
     /// Also terminating ones, which `balancer` lacks.
     pub(crate) endpoints: Arc<Vec<EndpointConfig>>,
     pub(crate) balancer: LoadBalancer,
-    /// The endpoints that only the calls to an instance reach: terminating ones, and secondary addresses.
-    direct_endpoints: HashMap<SocketAddr, Arc<Endpoint>>,
+    /// The terminating endpoints, which only the calls to an instance reach.
+    terminating: HashMap<SocketAddr, Arc<Endpoint>>,
     pub(crate) breakers: Arc<CircuitBreakers>,
     /// The service, as telemetry labels it until an endpoint is chosen.
     pub(crate) labels: PeerLabelsId,
@@ -84,52 +81,30 @@ impl Cluster {
 
     /// The endpoint of an instance, whatever its health: the request is addressed to that instance.
     pub(crate) fn instance(&self, instance: &Instance) -> Option<&Arc<Endpoint>> {
-        let registered = self.endpoint_of(instance)?.address;
-        let address = if let Instance::At(called) = instance { *called } else { registered };
-        self.balancer
-            .endpoints()
-            .find(|endpoint| endpoint.id() == address.into())
-            .or(self.direct_endpoints.get(&address))
+        let address = self.endpoint_of(instance)?.address;
+        self.balancer.endpoints().find(|endpoint| endpoint.id() == address.into()).or(self.terminating.get(&address))
     }
 
-    /// Whether this proxy may call an endpoint at its primary address. Only its peers may call a terminating one.
+    /// Whether this proxy may call an endpoint. Only its peers may call a terminating one.
     pub(crate) fn is_callable(&self, endpoint: &EndpointConfig) -> bool {
-        !endpoint.is_terminating || self.direct_endpoints.contains_key(&endpoint.address)
+        !endpoint.is_terminating || self.terminating.contains_key(&endpoint.address)
     }
 
     /// The endpoints that this proxy may have connections to.
     pub(crate) fn all_endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
-        self.balancer.endpoints().chain(self.direct_endpoints.values())
+        self.balancer.endpoints().chain(self.terminating.values())
     }
 
     /// Whether a call needs the endpoint to confirm its name. One without an `InstanceName` has another after each restart.
     pub(crate) fn checks_name(&self, instance: Option<&Instance>, endpoint: &Endpoint) -> bool {
-        matches!(instance, Some(Instance::Named(_) | Instance::Resolved { .. }))
-            && self.config.instance_names.contains(&endpoint.workload.name)
+        instance.is_some() && self.config.instance_names.contains(&endpoint.workload.name)
     }
 
     /// What EDS says about an instance.
     pub(crate) fn endpoint_of(&self, instance: &Instance) -> Option<&EndpointConfig> {
         match instance {
             Instance::Named(name) => self.local_endpoints().find(|one| one.instance_name() == **name),
-            Instance::NotListening => None,
-            Instance::At(address) => {
-                let has_secondary = |one: &&EndpointConfig| one.secondary_addresses().any(|other| other == *address);
-                self.local_endpoints()
-                    .find(|one| one.address == *address)
-                    .or_else(|| self.local_endpoints().find(has_secondary))
-            }
-            Instance::Resolved { name, address } => {
-                let has_address =
-                    |one: &&EndpointConfig| (one.address.ip(), one.workload_port()) == (address.ip(), address.port());
-                let candidates = || self.local_endpoints().filter(has_address).filter(|one| self.is_callable(one));
-                // A successor gets the calls, as without the mesh. One whose sidecar is on another port may only share the host.
-                let may_return = || self.config.instance_names.iter().any(|stored| **stored == **name);
-                candidates()
-                    .find(|one| one.instance_name() == **name)
-                    .or_else(|| candidates().find(|one| one.address == *address))
-                    .or_else(|| candidates().next().filter(|_| !may_return()))
-            }
+            Instance::At(address) => self.local_endpoints().find(|one| one.address == *address),
         }
     }
 
@@ -258,7 +233,7 @@ impl ClusterBuilder {
         let labels = PeerLabels { service: config.service.clone(), ..PeerLabels::default() };
         Arc::new(Cluster {
             balancer: LoadBalancer::new(config.balancing, lb_endpoints, changes),
-            direct_endpoints: builder.direct_endpoints(endpoints, is_own()),
+            terminating: if is_own() { builder.terminating_endpoints(endpoints) } else { HashMap::new() },
             breakers: old.map(|old| old.breakers.clone()).unwrap_or_default(),
             labels: self.telemetry.peer_labels(labels),
             config: config.clone(),
@@ -365,35 +340,13 @@ impl<'a> EndpointBuilder<'a> {
         endpoints.iter().filter(|wire| !wire.is_terminating).map(lb_endpoint).collect()
     }
 
-    /// A call to a secondary address goes to that address. So the network decides which host has a floating IP, also without the control plane.
-    fn direct_endpoints(
-        &mut self,
-        endpoints: &[EndpointConfig],
-        with_terminating: bool,
-    ) -> HashMap<SocketAddr, Arc<Endpoint>> {
-        let primary = || endpoints.iter().map(|wire| wire.address);
-        let mut taken = None::<HashSet<_>>;
-        let mut direct = HashMap::new();
-        for wire in endpoints {
-            // The callers of a floating IP have no other address to fail over to.
-            if wire.is_terminating && with_terminating {
-                direct.insert(wire.address, self.endpoint(wire));
-            }
-            for address in wire.secondary_addresses() {
-                if taken.get_or_insert_with(|| primary().collect()).insert(address) {
-                    direct.insert(address, self.endpoint(&wire.at(address)));
-                }
-            }
-        }
-        direct
+    fn terminating_endpoints(&mut self, endpoints: &[EndpointConfig]) -> HashMap<SocketAddr, Arc<Endpoint>> {
+        endpoints.iter().filter(|wire| wire.is_terminating).map(|wire| (wire.address, self.endpoint(wire))).collect()
     }
 
     fn endpoint(&mut self, wire: &EndpointConfig) -> Arc<Endpoint> {
         let Self { clusters, config, .. } = *self;
-        let mut settings = clusters.connection_settings(config, wire);
-        if wire.secondary_ips.contains(&wire.address.ip()) {
-            settings.idle_timeout = settings.idle_timeout.min(FLOATING_IDLE_TIMEOUT);
-        }
+        let settings = clusters.connection_settings(config, wire);
         let is_same = |endpoint: &&Arc<Endpoint>| {
             endpoint.connector.settings == settings
                 && endpoint.workload == wire.workload

@@ -4,7 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     pin::pin,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -121,7 +121,6 @@ impl Endpoint {
         match connected {
             Ok(Ok(connected)) => {
                 self.health.mark_reachable();
-                self.is_authenticated.fetch_or(connected.peer.is_some(), Relaxed);
                 Ok(connected)
             }
             Ok(Err(failure)) => {

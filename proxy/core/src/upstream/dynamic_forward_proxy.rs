@@ -206,8 +206,6 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
         workload: Workload::default(),
         app_port: None,
         is_address_unverified: false,
-        secondary_ips: Vec::new(),
-        bound_ips: Vec::new(),
         is_terminating: false,
         sni: None,
     }

@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicU32, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -112,8 +112,6 @@ pub(crate) struct Endpoint {
     /// Requests and connections from this proxy that it serves now.
     pub(crate) active: AtomicU32,
     pub(crate) health: OutlierState,
-    /// Whether an mTLS handshake with it has ever succeeded.
-    pub(crate) is_authenticated: Arc<AtomicBool>,
     /// One for each worker.
     pub(crate) pools: Arc<[Pool]>,
     pub(super) tls_sessions: SessionCache<ClientConfig>,
@@ -145,7 +143,6 @@ impl Endpoint {
             workload,
             active: AtomicU32::new(0),
             health: OutlierState::new(epoch),
-            is_authenticated: Arc::default(),
             pools,
             tls_sessions: SessionCache::default(),
             telemetry,

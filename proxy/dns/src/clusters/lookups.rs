@@ -196,8 +196,6 @@ mod tests {
             workload: Workload::default(),
             app_port: None,
             is_address_unverified: false,
-            secondary_ips: Vec::new(),
-            bound_ips: Vec::new(),
             is_terminating: false,
             sni: None,
         }

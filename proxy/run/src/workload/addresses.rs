@@ -10,10 +10,16 @@ use std::{
 
 use nix::{
     ifaddrs::getifaddrs,
+    libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR, RTMGRP_LINK},
     net::if_::{InterfaceFlags, if_nametoindex},
     sys::socket::{SockaddrIn6, SockaddrStorage},
 };
+use rustix::{
+    io::Errno,
+    net::{AddressFamily, SocketFlags, SocketType, bind, netlink::SocketAddrNetlink, socket_with},
+};
 use serde::{Deserialize, Serialize};
+use tokio::net::UdpSocket;
 
 /// The address of an application whose host has none.
 const FALLBACK: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 1);
@@ -191,6 +197,31 @@ pub(super) fn hosts_file(hosts: &str, hostname: &str, service: &str, own: Ipv4Ad
     let (at, address) = alias.filter(|(_, address)| address.is_loopback() && *address != Ipv4Addr::LOCALHOST)?;
     lines[at] = lines[at].replacen(&address.to_string(), &own.to_string(), 1);
     Some(lines.concat())
+}
+
+/// The kernel's notifications about the links and addresses of this network namespace.
+#[derive(Debug)]
+pub(super) struct AddressEvents(UdpSocket);
+
+impl AddressEvents {
+    /// Subscribes. Read the addresses afterwards, so that no change is missed.
+    pub(super) fn subscribe() -> io::Result<Self> {
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+        let events = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?;
+        let groups = RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR;
+        bind(&events, &SocketAddrNetlink::new(0, groups.cast_unsigned()))?;
+        // Tokio has no type for netlink, whose datagrams are read in the same way.
+        UdpSocket::from_std(events.into()).map(Self)
+    }
+
+    /// Waits until something has changed. The caller reads all addresses again, so neither the content of events matters, nor their loss.
+    pub(super) async fn changed(&self) -> io::Result<()> {
+        match self.0.recv(&mut [0]).await {
+            Err(error) if Errno::from_io_error(&error) != Some(Errno::NOBUFS) => return Err(error),
+            _ => while self.0.try_recv(&mut [0]).is_ok() {},
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

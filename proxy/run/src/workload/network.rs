@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use proxy::{AddressEvents, HotRestart};
+use proxy::HotRestart;
 use rustix::{
     net::{Shutdown, shutdown},
     process::{Pid, Signal},
@@ -17,7 +17,7 @@ use tokio::{io::Interest, net::UnixDatagram, process::Child, time::timeout};
 use types::{ClusterDomain, Namespace};
 
 use super::{
-    addresses::HostAddresses,
+    addresses::{AddressEvents, HostAddresses},
     namespace_holder::{ADDRESSES, READY, READY_WITH_IPV6, SIGNALLED, inherited_sysctls},
     namespace_sockets::{API_SOCKET, HOLDER_SOCKET, LAYOUT, NamespaceLayout, spawn},
     processes,

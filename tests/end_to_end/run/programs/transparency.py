@@ -183,9 +183,6 @@ class Cases:
 
         return error(CLOSED), error(UNDECLARED)
 
-    def connect_errors(host):
-        return [os.strerror(socket.socket().connect_ex((host, port))) for port in (TCP, HTTP)]
-
     def header_case(host):
         return response(request(host, b'/?q={"a":"<b>"}', b"SOAPAction: order\r\nProxy-Authorization: Basic YQ==\r\n"))
 

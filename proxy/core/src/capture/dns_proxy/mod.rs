@@ -138,7 +138,7 @@ pub(super) async fn respond(
     let without_server = match records {
         MeshRecords::Complete(records) => {
             for host in possible_hosts(&name) {
-                state.record_used(host);
+                state.used.record(host);
             }
             if records.is_empty() && matches!(kind, RecordType::A | RecordType::AAAA | RecordType::SRV) {
                 state.searches.end(&name, kind, ResponseCode::NoError);
@@ -267,7 +267,7 @@ async fn forward(
         for address in addresses {
             egress.state.record_resolved(&name, address);
             if !egress.state.is_in_pod {
-                egress.state.record_used(&address.to_string());
+                egress.state.used.record(&address.to_string());
             }
         }
     }

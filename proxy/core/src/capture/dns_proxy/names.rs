@@ -5,11 +5,7 @@
 //! - `SERVICE.NAMESPACE` exists only if the routes have it: the control plane withholds it where it is ambiguous.
 //! - A name that matches a wildcard has a virtual IP only if the mesh has endpoints for it.
 
-use std::{
-    borrow::Cow,
-    collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr},
-};
+use std::{borrow::Cow, collections::BTreeSet, net::Ipv4Addr};
 
 use agent::Config;
 use dns::AddressAllocator;
@@ -54,7 +50,7 @@ impl MeshName {
 /// The names and virtual IPs of one application.
 pub(in crate::capture) struct MeshNames {
     /// The application's namespace, whose Services have names without a dot.
-    pub(in crate::capture) namespace: Namespace,
+    namespace: Namespace,
     pub(in crate::capture) domain: ClusterDomain,
     own_name: String,
     pub(in crate::capture) own_address: Option<Ipv4Addr>,
@@ -81,10 +77,7 @@ impl MeshNames {
                 instance: Some(instance.to_owned()),
                 ..self.host(snapshot, service, instance == self.own_name)?
             };
-            // nginx rejects a new configuration if one of its upstreams no longer resolves. A pod has no `InstanceName`.
-            let was_resolved = || self.addresses.contains(&name.key());
-            let exists =
-                || resolvable_instances(services.ports(&name.host)).any(|one| one == instance) || was_resolved();
+            let exists = || resolvable_instances(services.ports(&name.host)).any(|one| one == instance);
             (name.is_service && (self.is_own_instance(services, &name) || exists())).then_some(name)
         };
         // The resolver has added a search domain of the host to an FQDN. It has to continue its search with that
@@ -172,10 +165,15 @@ impl MeshNames {
         self.is_own_namespace(namespace) || self.addresses.any(|key| self.domain.namespace_of(key) == Some(namespace))
     }
 
-    /// Whether an address of an endpoint counts as its own. A workload may register any, which must not divert the connections of other namespaces.
-    pub(in crate::capture) fn trusts_address(&self, endpoint: &EndpointConfig, ip: IpAddr) -> bool {
+    /// Whether the address of an endpoint counts as its own. A workload may register any, which must not divert the connections of other namespaces.
+    pub(in crate::capture) fn trusts_address(&self, endpoint: &EndpointConfig) -> bool {
         let namespace = &endpoint.workload.namespace;
-        if endpoint.is_verified_at(ip) { self.knows_namespace(namespace) } else { self.is_own_namespace(namespace) }
+        if endpoint.is_address_unverified { self.is_own_namespace(namespace) } else { self.knows_namespace(namespace) }
+    }
+
+    /// Whether a host is a Service of the application's namespace.
+    pub(in crate::capture) fn is_own_host(&self, host: &str) -> bool {
+        self.domain.namespace_of(host).is_some_and(|namespace| self.is_own_namespace(namespace))
     }
 
     pub(in crate::capture) fn is_own_namespace(&self, namespace: &str) -> bool {

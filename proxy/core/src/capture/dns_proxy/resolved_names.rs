@@ -1,15 +1,12 @@
 //! Passes the names that an application has resolved to the new process of a hot restart. The application keeps
 //! their addresses, and the configuration alone does not say which name matching a wildcard, or which external host, an
-//! address belongs to. Nor does it have the instances that have deregistered.
+//! address belongs to.
 
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-};
+use std::{collections::BTreeMap, io, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::capture::{Egress, InstancePort, real_addresses::Pins};
+use crate::capture::Egress;
 
 const HOT_RESTART_NAME: &str = "resolved names";
 
@@ -19,12 +16,13 @@ struct ResolvedNames {
     mesh: Vec<String>,
     /// Addresses outside the mesh with their names, the oldest first.
     external: Vec<(IpAddr, Vec<String>)>,
-    /// The instances that were called by address.
-    instances: Vec<(SocketAddr, InstancePort)>,
-    /// The real addresses that the names of instances have resolved to.
-    pins: Pins,
     /// The hosts and addresses that were used without a subscription.
     used: Vec<Box<str>>,
+    /// Always empty, as is `pins`. Release 0.3.0 requires both, and a reload may roll back to it.
+    #[serde(skip_deserializing)]
+    instances: Vec<()>,
+    #[serde(skip_deserializing)]
+    pins: BTreeMap<String, String>,
 }
 
 impl Egress {
@@ -36,15 +34,11 @@ impl Egress {
         let external = self.state.resolved.iter();
         let external =
             external.map(|(address, names)| (address, names.iter().rev().map(ToString::to_string).collect()));
-        let instances = self.state.called_instances.iter().filter(|(_, called)| called.stays_in_mesh()).collect();
-        let used =
-            self.state.used_hosts.iter().chain(self.state.used_addresses.iter()).map(|(host, ())| host).collect();
         let names = ResolvedNames {
             mesh: self.state.names.addresses.hosts(),
             external: external.collect(),
-            instances,
-            pins: self.state.pins.lock().clone(),
-            used,
+            used: self.state.used.all(),
+            ..ResolvedNames::default()
         };
         self.state.hot_restart.save(HOT_RESTART_NAME, &names)
     }
@@ -54,14 +48,10 @@ impl Egress {
     /// # Errors
     /// They cannot be read.
     pub fn load_names(&self) -> io::Result<()> {
-        let ResolvedNames { mesh, external, instances, pins, used } =
+        let ResolvedNames { mesh, external, used, .. } =
             self.state.hot_restart.load(HOT_RESTART_NAME)?.unwrap_or_default();
-        self.state.pins.lock().extend(pins);
-        for (address, instance) in instances {
-            self.state.called_instances.insert(address, instance);
-        }
         for host in used {
-            self.state.record_used(&host);
+            self.state.used.record(&host);
         }
         for host in mesh {
             self.state.names.addresses.of(&host);

@@ -38,8 +38,6 @@ fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Clus
         workload: Workload::default(),
         app_port: None,
         is_address_unverified: false,
-        secondary_ips: Vec::new(),
-        bound_ips: Vec::new(),
         is_terminating: false,
         sni: None,
     });
