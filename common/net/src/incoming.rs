@@ -28,16 +28,14 @@ use tokio::{
     time::{Sleep, sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::{
+    accept::{ACCEPT_RETRY, pause_after},
     balance::{AcceptThread, CountedConnection},
     connection_table::{ClientKey, ConnectionTable, Evicted, Slot},
     stream::{Connection, Stream},
 };
-
-/// The backoff after `accept` has failed for lack of resources.
-const ACCEPT_RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
 
 /// The transport security of a listener.
 #[derive(Clone)]
@@ -147,12 +145,7 @@ impl Incoming {
                     let counted = self.thread.as_ref().map(AcceptThread::count);
                     return Poll::Ready(Accepted { socket, addr, counted });
                 }
-                Err(error) if is_connection_error(&error) => debug!(%error, "connection lost before it was accepted"),
-                Err(error) => {
-                    let pause = self.backoff.next_delay();
-                    warn!(%error, pause_ms = pause.as_millis(), "cannot accept connections, pausing");
-                    self.pause = Some(Box::pin(sleep(pause)));
-                }
+                Err(error) => self.pause = pause_after(&error, &mut self.backoff).map(|pause| Box::pin(sleep(pause))),
             }
         }
     }
@@ -191,12 +184,6 @@ impl AsyncStream for Incoming {
             }
         }
     }
-}
-
-/// Whether an error concerns one connection only, and not the listener or the machine.
-fn is_connection_error(error: &io::Error) -> bool {
-    use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
-    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
 struct Accepted {

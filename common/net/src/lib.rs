@@ -7,6 +7,7 @@
 //! - No client can take all connections of a listener, or all memory for unfinished requests.
 //! - A connection is closed when its peer's certificate is revoked.
 
+mod accept;
 mod activity;
 mod address;
 mod balance;
@@ -22,6 +23,7 @@ mod listen_error;
 mod revocable;
 mod stream;
 
+pub use accept::accept_with_backoff;
 pub use activity::{ActiveRequestGuard, Activity};
 pub use address::{AddressFilter, is_local_address, source_address, special_address_kind};
 pub use connection_table::{ClientKey, ConnectionTable, Evicted, Slot};

@@ -32,7 +32,7 @@ use proto::{
 use rustix::process::Pid;
 use tasks::{Backoff, TaskGroup};
 use tls::{Credentials, RevocationWatch};
-use tokio::{net::UnixListener, sync::mpsc, task::JoinSet, time::sleep};
+use tokio::{net::UnixListener, sync::mpsc, task::JoinSet};
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
 use tonic::{
     Code, Request, Response, Status,
@@ -49,8 +49,6 @@ const QUEUE_MAX: usize = 1_024;
 /// Envoy does not report when a connection closes. Most are short, so they are not tracked for long.
 const LIVENESS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
 const RESET_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
-/// Backoff after an accept that failed, for example for lack of file descriptors.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// Serves the checks until `tasks` stop, on [`SOCKET_FILE`] in the state directory `dir`.
 pub(super) fn start(config: &Config, dir: &Path, credentials: Credentials, tasks: &TaskGroup) -> io::Result<()> {
@@ -69,11 +67,9 @@ pub(super) fn start(config: &Config, dir: &Path, credentials: Credentials, tasks
 }
 
 async fn serve(listener: UnixListener, checks: ConnectionChecks) {
-    let accept = async |listener: UnixListener| loop {
-        match listener.accept().await {
-            Ok((stream, _)) => return Some((io::Result::Ok(stream), listener)),
-            Err(_) => sleep(ACCEPT_RETRY).await,
-        }
+    let accept = async |listener: UnixListener| {
+        let (stream, _) = net::accept_with_backoff(|| listener.accept()).await;
+        Some((io::Result::Ok(stream), listener))
     };
     let server = Server::builder().add_service(AuthorizationServer::new(checks));
     if let Err(error) = server.serve_with_incoming(stream::unfold(listener, accept).boxed()).await {

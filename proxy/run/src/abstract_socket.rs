@@ -11,17 +11,9 @@ use std::{
         linux::net::SocketAddrExt,
         unix::net::{SocketAddr, UnixListener as StdListener},
     },
-    time::Duration,
 };
 
 use anyhow::Context;
-use tokio::{
-    net::{UnixListener, UnixStream},
-    time::sleep,
-};
-
-/// Backoff after an accept that failed, for example for lack of file descriptors.
-const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// Binds a non-blocking socket whose name starts with `prefix`.
 pub(crate) fn bind(prefix: &str) -> io::Result<StdListener> {
@@ -29,16 +21,6 @@ pub(crate) fn bind(prefix: &str) -> io::Result<StdListener> {
     let socket = StdListener::bind_addr(&address)?;
     socket.set_nonblocking(true)?;
     Ok(socket)
-}
-
-/// The next connection. Cancel-safe.
-pub(crate) async fn accept(listener: &UnixListener) -> UnixStream {
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => return stream,
-            Err(_) => sleep(ACCEPT_BACK_OFF).await,
-        }
-    }
 }
 
 /// The addresses in this network namespace whose names start with `prefix`, each with the NUL byte that makes it abstract.

@@ -169,3 +169,28 @@ async fn workloads_on_an_ipv6_only_host_serve() {
         first.expect(&call, "python, called by shop").await;
     }
 }
+
+/// Sends a DNS query by TCP while its sidecar is out of file descriptors, and prints the ID of the response.
+const QUERY_AT_THE_LIMIT: &str = r"import os, resource, socket, time
+limit = resource.prlimit(os.getppid(), resource.RLIMIT_NOFILE)
+resource.prlimit(os.getppid(), resource.RLIMIT_NOFILE, (0, limit[1]))
+server = next(line.split()[1] for line in open('/etc/resolv.conf') if line.startswith('nameserver'))
+dns = socket.create_connection((server, 53))
+while not os.path.exists('paused'):
+    time.sleep(0.05)
+resource.prlimit(os.getppid(), resource.RLIMIT_NOFILE, limit)
+query = b'id\1\0\0\1\0\0\0\0\0\0\4none\7cluster\5local\0\0\1\0\1'
+dns.sendall(len(query).to_bytes(2, 'big') + query)
+print('response', dns.makefile('rb').read(4)[2:].decode())
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_dns_proxy_pauses_while_it_cannot_accept() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.write("query.py", QUERY_AT_THE_LIMIT);
+    host.start("server", "meshstore server");
+    host.start("client", "meshstore run --service shop -- python3 query.py");
+    host.printed("client", "cannot accept connections, pausing").await;
+    host.write("paused", "");
+    host.printed("client", "response id").await;
+}

@@ -15,7 +15,6 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    time::Duration,
 };
 
 use futures_util::{Stream, stream};
@@ -23,16 +22,12 @@ use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, ReadBuf},
     net::{UnixListener, UnixStream},
-    time::sleep,
 };
 use tonic::transport::server::Connected;
 
 use super::caller::Caller;
 use crate::authority_rewriter::AuthorityRewriter;
 use crate::hot_restart::HotRestart;
-
-/// Backoff after an accept that failed, for example for lack of file descriptors.
-const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The socket. Its file is removed with it, unless the other process of a hot restart serves on it.
 pub(crate) struct Socket {
@@ -76,16 +71,9 @@ impl Socket {
     pub(crate) fn connections(self, per_user: usize) -> impl Stream<Item = io::Result<Connection>> {
         stream::unfold(self, move |socket| async move {
             loop {
-                match socket.listener.accept().await {
-                    Ok((stream, _)) => {
-                        if let Some(connection) = Connection::open(stream, &socket.open, per_user) {
-                            return Some((Ok(connection), socket));
-                        }
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot accept a Workload API connection");
-                        sleep(ACCEPT_BACK_OFF).await;
-                    }
+                let (stream, _) = net::accept_with_backoff(|| socket.listener.accept()).await;
+                if let Some(connection) = Connection::open(stream, &socket.open, per_user) {
+                    return Some((Ok(connection), socket));
                 }
             }
         })

@@ -42,8 +42,6 @@ const CONNECTIONS_MAX: usize = 64;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Timeout for a request's head to arrive, also for the next one on a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Backoff after an accept that failed, for example for lack of file descriptors.
-const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The state that the admin server shows.
 pub(crate) struct AdminState {
@@ -87,15 +85,7 @@ where
 {
     let open = net::ConnectionTable::new(name, CONNECTIONS_MAX);
     let tasks = TaskTracker::new();
-    while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-        let (stream, peer) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, port = name, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_BACK_OFF).await;
-                continue;
-            }
-        };
+    while let Some((stream, peer)) = stop.run_until_cancelled(net::accept_with_backoff(|| listener.accept())).await {
         let Ok(local_address) = stream.local_addr() else { continue };
         let Some((slot, evicted)) = open.admit(peer.ip()) else { continue };
         let reply = reply.clone();

@@ -41,9 +41,6 @@ use crate::{
     worker::ProxyShared,
 };
 
-/// Backoff after an accept that failed, for example for lack of file descriptors.
-const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
-
 /// The accept loop of one worker and listener.
 pub(crate) struct AcceptLoop {
     pub(crate) shared: Arc<ProxyShared>,
@@ -118,8 +115,8 @@ impl AcceptLoop {
     /// The connections drain when `drain` is cancelled.
     async fn accept_all(self: &Arc<Self>, listener: &TcpListener, drain: &CancellationToken) {
         let mut has_warned = false;
-        while let Some(accepted) = self.stop_accepting.run_until_cancelled(accept(listener)).await {
-            let Some((stream, address)) = accepted else { continue };
+        let accept = || net::accept_with_backoff(|| listener.accept());
+        while let Some((stream, address)) = self.stop_accepting.run_until_cancelled(accept()).await {
             // Before anything else, since the client may close its socket soon.
             if let Err(error) = self.check_user(&stream, address) {
                 if std::mem::replace(&mut has_warned, true) {
@@ -434,15 +431,4 @@ fn verifies_edge_clients(chain: &FilterChain) -> bool {
 /// Whether a workload's port accepts mutual TLS.
 fn has_mtls(config: &ListenerConfig) -> bool {
     config.direction == Direction::Inbound && config.tls_contexts().any(|context| context.peers().is_some())
-}
-
-async fn accept(listener: &TcpListener) -> Option<(TcpStream, SocketAddr)> {
-    match listener.accept().await {
-        Ok(accepted) => Some(accepted),
-        Err(error) => {
-            tracing::warn!(%error, "accept failed");
-            sleep(ACCEPT_BACK_OFF).await;
-            None
-        }
-    }
 }

@@ -57,7 +57,7 @@ impl ReloadListener {
     /// The next authorized request.
     pub(super) async fn accept(&self) -> ReloadRequest {
         loop {
-            let mut stream = abstract_socket::accept(&self.0).await;
+            let (mut stream, _) = net::accept_with_backoff(|| self.0.accept()).await;
             // Before the request is read, so that another user cannot make the proxy wait.
             if !stream.peer_cred().is_ok_and(|client| may_reload(client.uid(), geteuid().as_raw())) {
                 ReloadRequest(stream).respond(&Err(anyhow!("only root and the proxy's own user may reload it"))).await;

@@ -68,7 +68,7 @@ pub(super) fn serve(name: InstanceId, context: ApplicationContext, tasks: &TaskG
     let description = serde_json::to_vec(&RunningInstance { name, pid: std::process::id(), context })?;
     spawn(tasks, "exec", async move {
         loop {
-            let mut stream = abstract_socket::accept(&listener).await;
+            let (mut stream, _) = net::accept_with_backoff(|| listener.accept()).await;
             if stream.peer_cred().is_ok_and(|client| client.uid() == geteuid().as_raw()) {
                 // It fits into the socket's buffer. The client may have exited.
                 let _exited = stream.write_all(&description).await;

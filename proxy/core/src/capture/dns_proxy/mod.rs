@@ -66,12 +66,13 @@ pub(crate) async fn serve_dns(egress: Egress) -> io::Result<()> {
     loop {
         tokio::select! {
             Some(received) = OptionFuture::from(udp.as_ref().map(|udp| udp.recv_from(&mut query))) => {
+                // A receive needs no file descriptor, and clears the error that it returns. So it needs no backoff.
                 if let (Ok((length, client)), Some(udp), true) = (received, &udp, tasks.len() < TASKS_MAX) {
                     tasks.spawn(serve_datagram(egress.clone(), udp.clone(), query[..length].to_vec(), client));
                 }
             }
-            accepted = tcp.accept() => {
-                if let (Ok((stream, _)), true) = (accepted, tasks.len() < TASKS_MAX) {
+            (stream, _) = net::accept_with_backoff(|| tcp.accept()) => {
+                if tasks.len() < TASKS_MAX {
                     tasks.spawn(serve_connection(egress.clone(), stream));
                 }
             }
