@@ -172,7 +172,7 @@ pub(crate) struct Args {
 }
 
 fn default_health_check(sockets: Option<&NamespaceSockets>) -> HealthCheck {
-    sockets.map_or(HealthCheck::Tcp { port: None }, NamespaceSockets::listening_health_check)
+    sockets.map_or(HealthCheck::Tcp { port: None }, |_| HealthCheck::Listening)
 }
 
 fn service_name(name: &str) -> Result<String, &'static str> {
@@ -218,7 +218,7 @@ impl Args {
                 "Warning: the sidecar replaces your http_proxy, and reaches external hosts without it."
             )?;
         }
-        let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports)?;
+        let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports).await?;
         let has_namespace = network.is_some();
         let temporary = if has_namespace || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
         let http_outbound = if has_namespace {

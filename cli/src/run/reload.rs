@@ -60,7 +60,7 @@ impl Args {
                 Config { token_source: Some(tokens), ..config }
             }
         };
-        let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports)?;
+        let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports).await?;
         let config = self.config(resolved, sockets.as_ref(), Config { hot_restart, ..join_config })?;
         Ok(Box::pin(host::with_certificate_renewal(host, run::run_proxy_only(config, sockets, restarter))).await?)
     }

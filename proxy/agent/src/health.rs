@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use xds::{CheckMethod, HttpCheck};
 
 use crate::{
-    listening_sockets, probe,
+    probe,
     problems::{ProblemSource, Problems},
     settings::{Config, HealthCheck, Limits},
     workload_network::{LoopbackOnly, WorkloadNetwork},
@@ -111,7 +111,7 @@ impl HealthChecker {
         loop {
             let outcome = timeout(self.limits.health_timeout, self.attempt()).await;
             let outcome = outcome.unwrap_or(Err(Failure::Timeout(self.limits.health_timeout)));
-            self.report_listening(outcome.is_ok()).await;
+            self.report_listening(outcome.is_ok());
             match outcome {
                 Ok(()) => {
                     (failures, reported, startup_deadline) = (0, None, None);
@@ -151,9 +151,9 @@ impl HealthChecker {
     }
 
     /// Cancels [`Self::listening`] once the application is healthy or has opened a port.
-    async fn report_listening(&self, is_healthy: bool) {
+    fn report_listening(&self, is_healthy: bool) {
         let Some(listening) = self.listening.as_ref().filter(|listening| !listening.is_cancelled()) else { return };
-        if is_healthy || !self.app.are_all_ports_closed().await {
+        if is_healthy || !self.app.are_all_ports_closed() {
             listening.cancel();
         }
     }
@@ -161,7 +161,7 @@ impl HealthChecker {
     async fn attempt(&self) -> Result<(), Failure> {
         self.run_check().await?;
         let was_healthy = *self.healthy.borrow();
-        if was_healthy || matches!(self.check, HealthCheck::Tcp { port: None } | HealthCheck::Listening { .. }) {
+        if was_healthy || matches!(self.check, HealthCheck::Tcp { port: None } | HealthCheck::Listening) {
             Ok(())
         } else {
             self.check_published().await
@@ -173,10 +173,9 @@ impl HealthChecker {
             HealthCheck::None => Ok(()),
             HealthCheck::Tcp { port: Some(port) } => connect(&self.app, *port).await.map(drop),
             HealthCheck::Tcp { port: None } => self.connect_to_all().await,
-            HealthCheck::Listening { proc_net } => match listening_sockets::read(proc_net) {
-                Ok(sockets) => self.app_ports.iter().try_for_each(|port| self.check_listening(*port, &sockets)),
-                // A sandbox may hide the tables.
-                Err(_) => self.connect_to_all().await,
+            HealthCheck::Listening => match self.app.listeners() {
+                Some(sockets) => self.app_ports.iter().try_for_each(|port| self.check_listening(*port, &sockets)),
+                None => self.connect_to_all().await,
             },
             HealthCheck::Http { port, path } => {
                 let path = path.parse().unwrap_or_else(|_| PathAndQuery::from_static("/"));

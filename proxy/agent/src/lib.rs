@@ -14,7 +14,6 @@ mod error;
 mod health;
 mod hot_restart;
 mod identity;
-pub mod listening_sockets;
 mod local_users;
 mod node;
 pub mod outbound_sockets;

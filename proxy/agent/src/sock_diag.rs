@@ -1,10 +1,15 @@
-//! Finds a TCP socket of this host by its 4-tuple, with `sock_diag(7)`.
+//! Asks the kernel for TCP sockets with `sock_diag(7)`: one connection by its 4-tuple, or all listeners of a network namespace.
+//!
+//! The kernel responds within the system call, so nothing here waits.
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    os::fd::OwnedFd,
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink::SOCK_DIAG, recv, send, socket_with,
 };
@@ -12,13 +17,19 @@ use rustix::net::{
 /// Constants of `linux/sock_diag.h`, `linux/netlink.h` and `linux/tcp_states.h`.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
+const NLM_F_DUMP: u16 = 0x300;
 const TCP_LISTEN: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
 /// The size of `nlmsghdr` and `inet_diag_req_v2`.
 const REQUEST_BYTES: u32 = 72;
-/// The offsets of `idiag_state`, `idiag_retrans`, `idiag_uid` and `idiag_inode` in a response.
+/// The kernel fills a datagram up to this size, unless the reader has offered a larger buffer. Source: `NLMSG_GOODSIZE`.
+const DATAGRAM_BYTES_MAX: usize = 8_192;
+/// Offsets in a response: in `nlmsghdr`, and in the `inet_diag_msg` or the error number that follows it.
+const TYPE_OFFSET: usize = 4;
+const ERROR_OFFSET: usize = 16;
 const STATE_OFFSET: usize = 17;
-const RETRANS_OFFSET: usize = 19;
+const PORT_OFFSET: usize = 20;
+const ADDRESS_OFFSET: usize = 24;
 const UID_OFFSET: usize = 80;
 const INODE_OFFSET: usize = 84;
 /// The loopback interface has this index in every network namespace.
@@ -31,50 +42,115 @@ pub struct LocalSocket {
     pub uid: u32,
     /// As `/proc/PID/fd` shows it. 0 once its process has closed it.
     pub inode: u32,
-    /// Consecutive probes or retransmissions that the peer has not acknowledged.
-    pub retransmits: u8,
 }
 
-/// The socket that is connected from `local` to `peer`. `None` if it is closed. The kernel responds immediately.
+/// Opens a netlink socket. It reports on the caller's network namespace, also after it is passed to another process.
 ///
 /// # Errors
-/// The kernel does not find it, or has no `tcp_diag`.
-pub fn find(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<LocalSocket>> {
+/// The process is out of file descriptors, or the kernel has no `sock_diag`.
+pub fn open() -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let kernel = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(SOCK_DIAG))?;
-    send(&kernel, &request(local, peer), SendFlags::empty())?;
-    let mut response = [0; INODE_OFFSET + 4];
-    recv(&kernel, &mut response, RecvFlags::empty())?;
-    let number = |at: usize| u32::from_ne_bytes([response[at], response[at + 1], response[at + 2], response[at + 3]]);
-    if response[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes() {
-        // `nlmsgerr` begins with the negated error number. A socket that was reset is not found, as on a kernel without tcp_diag.
-        return Err(io::Error::from_raw_os_error(number(16).cast_signed().saturating_neg()));
-    }
-    // A closed socket has no inode, and the kernel may report UID 0 for it. Without the socket, it finds a listener on its port.
-    let is_known = response[STATE_OFFSET] != TCP_LISTEN && (number(INODE_OFFSET) != 0 || number(UID_OFFSET) != 0);
-    Ok(is_known.then(|| LocalSocket {
-        uid: number(UID_OFFSET),
-        inode: number(INODE_OFFSET),
-        retransmits: response[RETRANS_OFFSET],
-    }))
+    Ok(socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(SOCK_DIAG))?)
 }
 
-fn request(local: SocketAddr, peer: SocketAddr) -> Vec<u8> {
+/// The socket that is connected from `local` to `peer`. `None` if it is closed.
+///
+/// # Errors
+/// The kernel does not find it, or has no `tcp_diag`. A socket that was reset is not found.
+pub fn find(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<LocalSocket>> {
+    let kernel = open()?;
+    send(&kernel, &request(NLM_F_REQUEST, u32::MAX, local, peer), SendFlags::empty())?;
+    let mut response = [0; INODE_OFFSET + 4];
+    recv(&kernel, &mut response, RecvFlags::empty())?;
+    if !describes_socket(&response)? {
+        return Ok(None);
+    }
+    let uid = u32::from_ne_bytes(field(&response, UID_OFFSET)?);
+    let inode = u32::from_ne_bytes(field(&response, INODE_OFFSET)?);
+    // A closed socket has no inode, and the kernel may report UID 0 for it. Without the socket, it finds a listener on its port.
+    let is_known = response[STATE_OFFSET] != TCP_LISTEN && (inode != 0 || uid != 0);
+    Ok(is_known.then_some(LocalSocket { uid, inode }))
+}
+
+/// The listening TCP sockets of one network namespace. Clones share the netlink socket.
+#[derive(Clone, Debug)]
+pub struct ListeningSockets(Arc<Mutex<OwnedFd>>);
+
+impl ListeningSockets {
+    /// `kernel`: a socket from [`open`]. No other process may use it, since each would read the other's responses.
+    pub fn new(kernel: OwnedFd) -> Self {
+        Self(Arc::new(Mutex::new(kernel)))
+    }
+
+    /// Their local addresses.
+    ///
+    /// # Errors
+    /// The kernel has no `tcp_diag`.
+    pub fn read(&self) -> io::Result<Vec<SocketAddr>> {
+        let kernel = self.0.lock();
+        // A dump that has failed may have left responses behind.
+        while recv(&*kernel, &mut [0; 1], RecvFlags::empty()).is_ok() {}
+        let mut listeners = dump_listeners(&kernel, Ipv4Addr::UNSPECIFIED.into())?;
+        listeners.extend(dump_listeners(&kernel, Ipv6Addr::UNSPECIFIED.into())?);
+        Ok(listeners)
+    }
+}
+
+/// The listeners of the address family of `wildcard`.
+fn dump_listeners(kernel: &OwnedFd, wildcard: IpAddr) -> io::Result<Vec<SocketAddr>> {
+    let any = SocketAddr::new(wildcard, 0);
+    send(kernel, &request(NLM_F_REQUEST | NLM_F_DUMP, 1 << TCP_LISTEN, any, any), SendFlags::empty())?;
+    let mut listeners = Vec::new();
+    let mut datagram = [0; DATAGRAM_BYTES_MAX];
+    loop {
+        let (length, _) = recv(kernel, &mut datagram, RecvFlags::empty())?;
+        let mut messages = &datagram[..length];
+        while !messages.is_empty() {
+            if !describes_socket(messages)? {
+                return Ok(listeners);
+            }
+            let ip = match wildcard {
+                IpAddr::V4(_) => IpAddr::from(field::<4>(messages, ADDRESS_OFFSET)?),
+                IpAddr::V6(_) => IpAddr::from(field::<16>(messages, ADDRESS_OFFSET)?),
+            };
+            listeners.push(SocketAddr::new(ip.to_canonical(), u16::from_be_bytes(field(messages, PORT_OFFSET)?)));
+            let message_bytes = u32::from_ne_bytes(field(messages, 0)?).next_multiple_of(4);
+            messages = messages.get(message_bytes as usize..).unwrap_or_default();
+        }
+    }
+}
+
+/// Whether a message describes a socket. The others, `NLMSG_DONE` and `NLMSG_ERROR`, begin with a negated error number or 0.
+fn describes_socket(message: &[u8]) -> io::Result<bool> {
+    if u16::from_ne_bytes(field(message, TYPE_OFFSET)?) == SOCK_DIAG_BY_FAMILY {
+        return Ok(true);
+    }
+    match i32::from_ne_bytes(field(message, ERROR_OFFSET)?) {
+        0 => Ok(false),
+        error => Err(io::Error::from_raw_os_error(error.saturating_neg())),
+    }
+}
+
+fn field<const BYTES: usize>(message: &[u8], offset: usize) -> io::Result<[u8; BYTES]> {
+    message.get(offset..).and_then(<[u8]>::first_chunk).copied().ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+/// `states` has one bit for each TCP state.
+fn request(flags: u16, states: u32, local: SocketAddr, peer: SocketAddr) -> Vec<u8> {
     let family = if local.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let padded = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96).to_be_bytes(),
         IpAddr::V6(ip) => ip.octets(),
     };
     let sequence_and_port_id = [0; 8];
-    let all_states = [0xff; 4];
     let no_cookie = [0xff; 8];
     [
         &REQUEST_BYTES.to_ne_bytes()[..],
         &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
-        &NLM_F_REQUEST.to_ne_bytes(),
+        &flags.to_ne_bytes(),
         &sequence_and_port_id,
         &[family.as_raw().to_le_bytes()[0], IPPROTO_TCP, 0, 0],
-        &all_states,
+        &states.to_ne_bytes(),
         &local.port().to_be_bytes(),
         &peer.port().to_be_bytes(),
         &padded(local.ip()),
@@ -83,4 +159,24 @@ fn request(local: SocketAddr, peer: SocketAddr) -> Vec<u8> {
         &no_cookie,
     ]
     .concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn a_dump_has_each_listener_and_no_connection() {
+        let sockets = ListeningSockets::new(open().expect("a socket"));
+        // They fill several datagrams. A host may have no IPv6.
+        let addresses = ["127.0.0.1:0", "0.0.0.0:0", "[::1]:0"].repeat(100);
+        let listeners: Vec<_> = addresses.into_iter().flat_map(TcpListener::bind).collect();
+        let client = TcpStream::connect(listeners[0].local_addr().expect("bound")).expect("connected");
+        // A dump of several datagrams may skip a socket while other tests close theirs.
+        let found: Vec<_> = (0..3).flat_map(|_| sockets.read().expect("dumped")).collect();
+        assert!(listeners.iter().all(|listener| found.contains(&listener.local_addr().expect("bound"))));
+        assert!(!found.contains(&client.local_addr().expect("bound")));
+    }
 }

@@ -18,15 +18,14 @@ use socket2::SockRef;
 use tokio::{
     net::{TcpSocket, TcpStream},
     sync::{mpsc, oneshot},
-    task::spawn_blocking,
     time::sleep,
 };
 use types::names::INBOUND_SOURCE;
 
 use crate::{
-    listening_sockets::{self, ListenerCache},
     outbound_sockets,
     settings::{Application, Config, InboundUpstream, SocketRequest},
+    sock_diag::ListeningSockets,
 };
 
 /// How often the ports of a stopping application are checked.
@@ -56,7 +55,6 @@ struct Workload {
     /// Only if the workload has a network namespace of its own.
     sockets: Option<mpsc::Sender<SocketRequest>>,
     upstream: Option<InboundUpstream>,
-    listeners: ListenerCache,
     /// All ports that callers may reach.
     app_ports: Vec<u16>,
 }
@@ -68,33 +66,31 @@ impl WorkloadNetwork {
         Self(Some(Arc::new(Workload {
             sockets,
             upstream: config.inbound_upstream.clone(),
-            listeners: ListenerCache::new(),
             app_ports: config.inbound.iter().map(|port| port.app_port).collect(),
         })))
     }
 
+    /// The addresses on which the workload listens. `None` without a network namespace of its own, or without `sock_diag` there.
+    pub(crate) fn listeners(&self) -> Option<Vec<SocketAddr>> {
+        self.0.as_ref()?.upstream.as_ref()?.listeners.as_ref()?.read().ok()
+    }
+
     /// Whether the workload listens on none of its ports. `false` if that is not known.
-    pub(crate) async fn are_all_ports_closed(&self) -> bool {
+    pub(crate) fn are_all_ports_closed(&self) -> bool {
         let Some(workload) = &self.0 else { return false };
-        let Some(InboundUpstream { proc_net: Some(proc_net), .. }) = &workload.upstream else { return false };
-        let is_app_port = |socket: &SocketAddr| workload.app_ports.contains(&socket.port());
-        // The cache would delay this read, and with it a call of the application.
-        let proc_net = proc_net.clone();
-        let sockets = spawn_blocking(move || listening_sockets::read(&proc_net)).await;
-        matches!(sockets, Ok(Ok(sockets)) if !sockets.iter().any(is_app_port))
+        self.listeners().is_some_and(|all| !all.iter().any(|socket| workload.app_ports.contains(&socket.port())))
     }
 
     /// Waits until the workload listens on none of its ports.
     pub async fn ports_closed(&self) {
-        // Twice, since a read may skip a socket while others close.
-        while !(self.are_all_ports_closed().await && self.are_all_ports_closed().await) {
+        while !self.are_all_ports_closed() {
             sleep(CLOSE_INTERVAL).await;
         }
     }
 
     /// Waits until a call of the application into the mesh may pass its [`StartGate`](crate::StartGate).
     pub async fn pass_start_gate(&self, application: &Application) {
-        let listens = async { !self.are_all_ports_closed().await };
+        let listens = async { !self.are_all_ports_closed() };
         application.start_gate.pass(application.listening.is_cancelled(), listens).await;
     }
 
@@ -170,8 +166,8 @@ impl Workload {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && may_try_more => {}
             connected => return connected,
         }
-        if let Some(proc_net) = upstream.proc_net.as_ref().filter(|_| original_dst.is_none()) {
-            match connect_to(&self.listeners.specific_addresses(proc_net, port).await).await {
+        if let Some(listeners) = upstream.listeners.as_ref().filter(|_| original_dst.is_none()) {
+            match connect_to(&specific_addresses(listeners, port)).await {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
                 connected => return connected,
             }
@@ -249,6 +245,14 @@ impl Workload {
     }
 }
 
+/// The addresses with a listener on this port, other than the wildcard, loopback and IPv6 link-local ones.
+fn specific_addresses(listeners: &ListeningSockets, port: u16) -> Vec<IpAddr> {
+    let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    let sockets = listeners.read().unwrap_or_default();
+    let addresses = sockets.iter().filter(|socket| socket.port() == port).map(SocketAddr::ip);
+    addresses.filter(|ip| !ip.is_unspecified() && !ip.is_loopback() && !is_link_local(ip)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpListener;
@@ -260,7 +264,7 @@ mod tests {
         let upstream = |publishes_loopback| InboundUpstream {
             source: Ipv4Addr::new(127, 0, 0, 8),
             destination: Ipv4Addr::new(127, 0, 0, 9),
-            proc_net: None,
+            listeners: None,
             ipv6: None,
             mark: None,
             publishes_loopback,

@@ -18,7 +18,7 @@ pub fn host_upstream(candidates: impl IntoIterator<Item = IpAddr>, publishes_loo
     InboundUpstream {
         source: address,
         destination: address,
-        proc_net: None,
+        listeners: None,
         ipv6: None,
         mark: None,
         publishes_loopback,

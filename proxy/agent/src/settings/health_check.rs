@@ -1,6 +1,6 @@
 //! The health check of the workload, in its command-line syntax.
 
-use std::{path::PathBuf, str::FromStr};
+use std::str::FromStr;
 
 use http::Uri;
 
@@ -10,10 +10,7 @@ pub enum HealthCheck {
     /// The workload always counts as healthy.
     None,
     /// The workload has a listening socket on the ports of all inbound listeners. It gets no connection.
-    Listening {
-        /// `/proc/PID/net` of a process in the workload's own network namespace.
-        proc_net: PathBuf,
-    },
+    Listening,
     /// The workload accepts TCP connections: on `port`, or on the ports of all inbound listeners.
     Tcp {
         /// The port to connect to.

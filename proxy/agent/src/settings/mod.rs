@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use types::{ClusterDomain, Namespace, ServiceAccount, SpiffeId, TrustDomain};
 
-use crate::hot_restart::HotRestart;
+use crate::{hot_restart::HotRestart, sock_diag::ListeningSockets};
 
 pub use self::{
     health_check::{HealthCheck, InvalidHealthCheck},
@@ -171,14 +171,14 @@ pub struct Capture {
 }
 
 /// How the proxy reaches a transparently proxied application, so that remote clients do not appear as localhost.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct InboundUpstream {
     /// The address that the application sees as its caller's. In a network namespace of its own, only if the caller has no IPv4 address.
     pub source: Ipv4Addr,
     /// An address of the application's network namespace, other than 127.0.0.1.
     pub destination: Ipv4Addr,
-    /// `/proc/PID/net` of its own network namespace, which shows if it listens on another address, such as a virtual IP.
-    pub proc_net: Option<PathBuf>,
+    /// The listeners of its own network namespace. They show if it listens on another address, such as a virtual IP.
+    pub listeners: Option<ListeningSockets>,
     /// For an application that listens on IPv6 only.
     pub ipv6: Option<InboundUpstreamV6>,
     /// The packet mark by which capture rules recognize these connections.
@@ -353,7 +353,7 @@ impl Config {
     pub fn checked_ports(&self) -> Vec<u16> {
         match &self.health {
             HealthCheck::None => Vec::new(),
-            HealthCheck::Tcp { port: None } | HealthCheck::Listening { .. } => self.static_ports().collect(),
+            HealthCheck::Tcp { port: None } | HealthCheck::Listening => self.static_ports().collect(),
             HealthCheck::Tcp { port } | HealthCheck::Http { port, .. } | HealthCheck::Grpc { port, .. } => {
                 port.or_else(|| self.static_ports().next()).into_iter().collect()
             }

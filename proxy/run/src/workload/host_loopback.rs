@@ -6,16 +6,15 @@ use std::{
     collections::{HashMap, HashSet},
     io,
     net::{Ipv4Addr, SocketAddr},
-    path::Path,
     time::{Duration, Instant},
 };
 
-use proxy::listening_sockets;
+use proxy::sock_diag::{self, ListeningSockets};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
 /// Refused connections that wait for their check. More are not explained.
 const QUEUE_MAX: usize = 32;
-/// An application may poll a closed port, and reading the host's sockets can take milliseconds.
+/// An application may poll a closed port, and the host may have thousands of listeners.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Takes the SYNs that the kernel has refused on the application's loopback, and has only copied to the proxy.
@@ -64,7 +63,8 @@ fn warn_if_open_on_host(port: u16) -> bool {
     let serves_loopback = |socket: &SocketAddr| {
         socket.port() == port && (socket.ip() == Ipv4Addr::LOCALHOST || socket.ip().is_unspecified())
     };
-    let is_open = listening_sockets::read(Path::new("/proc/self/net")).is_ok_and(|all| all.iter().any(serves_loopback));
+    let listeners = sock_diag::open().and_then(|kernel| ListeningSockets::new(kernel).read());
+    let is_open = listeners.is_ok_and(|all| all.iter().any(serves_loopback));
     if is_open {
         tracing::warn!(
             "the application's connection to 127.0.0.1:{port} was refused, since that server is on the host's loopback: \

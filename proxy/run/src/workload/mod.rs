@@ -36,10 +36,10 @@ mod sidecar;
 mod signals;
 mod user;
 
-use std::{ffi::OsString, net::SocketAddr, path::Path, process::ExitStatus, sync::Arc, time::Duration};
+use std::{ffi::OsString, net::SocketAddr, process::ExitStatus, sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow};
-use proxy::{Application, Config, listening_sockets};
+use proxy::{Application, Config, sock_diag::ListeningSockets};
 use tasks::systemd::{self, NotifyState};
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -148,9 +148,9 @@ pub async fn run(
                 _ if spec.waits_for_daemon => DaemonPolicy::Await,
                 Some(sockets) if has_ports => {
                     let registered = application.registered.clone();
-                    let proc_net = sockets.proc_net();
+                    let listeners = sockets.listeners.clone();
                     DaemonPolicy::AwaitUnless(Box::new(move || {
-                        is_server && registered.is_cancelled() && are_closed(&checked_ports, &proc_net)
+                        is_server && registered.is_cancelled() && are_closed(&checked_ports, listeners.as_ref())
                     }))
                 }
                 _ => DaemonPolicy::Ignore,
@@ -182,9 +182,9 @@ pub async fn run(
 }
 
 /// Whether there are `ports`, and none of them has a listening socket.
-fn are_closed(ports: &[u16], proc_net: &Path) -> bool {
+fn are_closed(ports: &[u16], listeners: Option<&ListeningSockets>) -> bool {
     let has_none = |sockets: Vec<SocketAddr>| sockets.iter().all(|socket| !ports.contains(&socket.port()));
-    !ports.is_empty() && listening_sockets::read(proc_net).is_ok_and(has_none)
+    !ports.is_empty() && listeners.is_some_and(|listeners| listeners.read().is_ok_and(has_none))
 }
 
 fn not_ready(limit: Duration) -> anyhow::Error {

@@ -17,7 +17,7 @@ use std::{
 
 use anyhow::Context;
 use nix::libc::IPPROTO_RAW;
-use proxy::NamedFds;
+use proxy::{NamedFds, sock_diag};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags, fsconfig_create, fsmount, fsopen, mount,
     unmount,
@@ -57,9 +57,11 @@ const KERNEL_MODULES: &str = "capture needs the kernel modules nft_tproxy, nft_s
 /// The first message of a holder that has succeeded, without and with IPv6 in its namespace.
 pub(super) const READY: &str = "ready";
 pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
-/// The request for sockets of IPv6. Any other request is one for IPv4. A request carries the socket for its response, since several
-/// processes send requests after a hot restart.
+/// The requests for TCP sockets of each address family, and for one `sock_diag` socket. An unknown request is one for IPv4.
+/// A request carries the socket for its response, since several processes send requests after a hot restart.
+pub(super) const IPV4_SOCKETS: &str = "sockets";
 pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
+pub(super) const SOCK_DIAG_SOCKET: &str = "sock_diag socket";
 /// The start of a message with new [`HostAddresses`], as JSON. It has no response.
 pub(super) const ADDRESSES: &str = "addresses ";
 /// The start of a message from the holder, with the number of a signal that systemd has sent to the whole unit.
@@ -169,8 +171,12 @@ async fn hold(args: &Args) -> anyhow::Result<()> {
             addresses = current;
             continue;
         }
-        let domain = if request == IPV6_SOCKETS { Domain::IPV6 } else { Domain::IPV4 };
-        let sockets = (0..SOCKETS).map(|_| transparent_socket(domain)).collect::<io::Result<Vec<_>>>()?;
+        let sockets = match request.as_str() {
+            // The kernel may have no `sock_diag`. The response then has no socket.
+            SOCK_DIAG_SOCKET => sock_diag::open().into_iter().collect(),
+            IPV6_SOCKETS => transparent_sockets(Domain::IPV6)?,
+            _ => transparent_sockets(Domain::IPV4)?,
+        };
         if let Some(reply_to) = reply_to.first() {
             // A replaced proxy may have exited.
             let _exited = send(reply_to, "sockets", &sockets.iter().map(AsFd::as_fd).collect::<Vec<_>>());
@@ -179,12 +185,15 @@ async fn hold(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A TCP socket that can bind any address (`IP_TRANSPARENT`).
-fn transparent_socket(domain: Domain) -> io::Result<Socket> {
-    let socket = Socket::new(domain, Type::STREAM.nonblocking(), None)?;
-    // The option holds for both families.
-    socket.set_ip_transparent_v4(true)?;
-    Ok(socket)
+/// TCP sockets that can bind any address (`IP_TRANSPARENT`).
+fn transparent_sockets(domain: Domain) -> io::Result<Vec<OwnedFd>> {
+    let open = |_| {
+        let socket = Socket::new(domain, Type::STREAM.nonblocking(), None)?;
+        // The option holds for both families.
+        socket.set_ip_transparent_v4(true)?;
+        Ok(socket.into())
+    };
+    (0..SOCKETS).map(open).collect()
 }
 
 /// Sets up the namespace. Returns the first message, the file descriptors that follow it, and the application's DNS servers.

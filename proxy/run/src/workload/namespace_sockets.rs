@@ -12,7 +12,10 @@ use std::{
 };
 
 use anyhow::Context;
-use proxy::{Capture, Egress, HealthCheck, HotRestart, InboundUpstream, InboundUpstreamV6, SocketRequest};
+use proxy::{
+    Capture, Egress, HotRestart, InboundUpstream, InboundUpstreamV6, SocketRequest, sock_diag::ListeningSockets,
+};
+use rustix::net::{AddressFamily, sockopt::socket_domain};
 use serde::{Deserialize, Serialize};
 use tasks::TaskGroup;
 use tokio::sync::mpsc;
@@ -21,7 +24,7 @@ use super::{
     addresses::{CALLER, CALLER_V6, OWN_V6},
     datagrams, handshakes,
     host_loopback::LoopbackRefusals,
-    namespace_holder::{IPV6_SOCKETS, fd},
+    namespace_holder::{IPV4_SOCKETS, IPV6_SOCKETS, SOCK_DIAG_SOCKET, fd},
     packets::PacketWriter,
     published::PublishedPort,
     rules::INBOUND_MARK,
@@ -39,6 +42,7 @@ const REQUESTS_MAX: usize = 64;
 /// What was decided when the namespace was created. Later releases have to read it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct NamespaceLayout {
+    /// Only release 0.3.0 reads it, after a rollback.
     pub(super) holder_pid: u32,
     /// At least one.
     pub(super) addresses: Vec<Ipv4Addr>,
@@ -54,6 +58,8 @@ pub struct NamespaceSockets {
     state_directory: OwnedFd,
     api_directory: OwnedFd,
     udp_ports: Arc<[Arc<PublishedPort>]>,
+    /// `None` if the namespace holder has passed no `sock_diag` socket.
+    pub(super) listeners: Option<ListeningSockets>,
 }
 
 impl NamespaceSockets {
@@ -64,13 +70,17 @@ impl NamespaceSockets {
     ///
     /// # Errors
     /// A UDP port is in use, or needs privileges.
-    pub fn open(hot_restart: &HotRestart, udp_ports: &[u16]) -> anyhow::Result<Option<Self>> {
+    pub async fn open(hot_restart: &HotRestart, udp_ports: &[u16]) -> anyhow::Result<Option<Self>> {
         let Some(layout) = hot_restart.load::<NamespaceLayout>(LAYOUT)? else { return Ok(None) };
         let publish = |&port| {
             let published = PublishedPort::open(hot_restart, layout.addresses[0], port).map(Arc::new);
             published.with_context(|| format!("--udp-port {port}: cannot open it on this host"))
         };
+        let sock_diag = request_sockets(&hot_restart.require(HOLDER_SOCKET)?, SOCK_DIAG_SOCKET).await?.pop();
+        // A holder of release 0.3.0 does not know the request, and responds with TCP sockets.
+        let sock_diag = sock_diag.filter(|socket| socket_domain(socket) == Ok(AddressFamily::NETLINK));
         Ok(Some(Self {
+            listeners: sock_diag.map(ListeningSockets::new),
             hot_restart: hot_restart.clone(),
             state_directory: hot_restart.require(fd::STATE_DIRECTORY)?,
             api_directory: hot_restart.require(fd::API_DIRECTORY)?,
@@ -89,7 +99,7 @@ impl NamespaceSockets {
         InboundUpstream {
             source: CALLER,
             destination: addresses[0],
-            proc_net: Some(self.proc_net()),
+            listeners: self.listeners.clone(),
             ipv6: has_ipv6.then_some(InboundUpstreamV6 { source: CALLER_V6, destination: OWN_V6 }),
             mark: Some(INBOUND_MARK),
             publishes_loopback,
@@ -100,15 +110,6 @@ impl NamespaceSockets {
     /// The path of the socket of the Workload API, for the proxy.
     pub fn workload_api(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}/{API_SOCKET}", self.api_directory.as_raw_fd()))
-    }
-
-    /// The health check that looks for the application's listening sockets.
-    pub fn listening_health_check(&self) -> HealthCheck {
-        HealthCheck::Listening { proc_net: self.proc_net() }
-    }
-
-    pub(super) fn proc_net(&self) -> PathBuf {
-        format!("/proc/{}/net", self.layout.holder_pid).into()
     }
 
     /// A tmpfs directory that only the processes of the proxy can reach. It is removed when the last one exits.
@@ -171,7 +172,7 @@ async fn forward_sockets(holder: OwnedFd, mut requests: mpsc::Receiver<SocketReq
     while let Some(request) = requests.recv().await {
         let sockets = &mut by_family[usize::from(request.is_ipv6)];
         if sockets.is_empty() {
-            match request_sockets(&holder, request.is_ipv6).await {
+            match request_sockets(&holder, if request.is_ipv6 { IPV6_SOCKETS } else { IPV4_SOCKETS }).await {
                 Ok(more) => *sockets = more,
                 Err(error) => tracing::debug!(%error, "cannot get sockets of the application's network namespace"),
             }
@@ -183,9 +184,9 @@ async fn forward_sockets(holder: OwnedFd, mut requests: mpsc::Receiver<SocketReq
     }
 }
 
-async fn request_sockets(holder: &OwnedFd, is_ipv6: bool) -> io::Result<Vec<OwnedFd>> {
+async fn request_sockets(holder: &OwnedFd, request: &str) -> io::Result<Vec<OwnedFd>> {
     let (response, reply_to) = pair()?;
-    send(holder, if is_ipv6 { IPV6_SOCKETS } else { "sockets" }, &[reply_to.as_fd()])?;
+    send(holder, request, &[reply_to.as_fd()])?;
     // So the response is EOF if the holder exits.
     drop(reply_to);
     Ok(receive(&into_async(response)?).await?.1)
