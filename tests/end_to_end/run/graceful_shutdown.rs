@@ -208,12 +208,38 @@ async fn the_children_of_an_application_may_finish() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     let run = "meshstore run --service shop -- sh -c";
-    host.expect(&format!("{run} '(sleep 1; echo child) & exit 3'; echo $?"), "child\n3").await;
+    host.expect(&format!("{run} 'sleep 1000 & exit 3'; echo $?"), "3").await;
+    host.expect(&format!("{run} 'setsid --fork sleep 1000'; echo $?"), "0").await;
     host.start("job", &format!("{run} '(sleep 5; echo child; sleep 1000) &'"));
     eventually("the child", || async { host.log("job").contains("child\n").then_some(()) }).await;
     assert_eq!(host.log("job").matches("waiting for its child processes").count(), 1);
     host.terminate("job").await;
     host.assert_no_leftover_processes().await;
+}
+
+/// Leaves an orphan, and waits until that is reaped: a zombie still has its directory in `/proc`.
+const REAPED: &str = "orphan=$(sh -c 'sleep 0.1 & echo $!'); while test -e /proc/$orphan; do sleep 0.1; done; exit 3";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn orphans_are_reaped_while_the_application_runs() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.write("reaped.sh", REAPED);
+    host.start("server", "meshstore server");
+    host.expect("meshstore run --service shop -- sh reaped.sh; echo $?", "3").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_new_proxy_of_a_reload_is_no_daemon_of_the_application() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    let daemon = "setsid --fork sh -c 'echo started; until test -e stop; do sleep 0.1; done'";
+    host.start("job", &format!("meshstore run --service shop --wait-for-daemon -- {daemon}"));
+    host.printed("job", "started").await;
+    let replaced = host.reload(host.pid("job")).await;
+    host.reload(host.pid("job")).await;
+    eventually("the replaced proxy is reaped", || async { std::fs::metadata(format!("/proc/{replaced}")).err() }).await;
+    host.write("stop", "");
+    assert!(host.process("job").wait().success());
 }
 
 /// Accepts a single connection, as `nc -l` does. It responds three seconds after SIGTERM.
@@ -241,11 +267,11 @@ async fn an_application_gets_no_probe_and_its_connections_outlast_the_drain_time
     assert_eq!(host.log("client"), "b'goodbye'\n");
 }
 
-/// As gunicorn does on SIGUSR2, forks a successor and exits. That takes longer to stop than leftover processes may. Its
+/// As gunicorn does on SIGUSR2, forks a successor and exits. The successor takes a while to stop. Its
 /// background job ignores SIGQUIT.
 const SUCCESSOR: &str = "import os, signal, socket, sys, time
 def stop(*_):
-    time.sleep(6)
+    time.sleep(2)
     sys.exit('stopped gracefully')
 signal.signal(signal.SIGQUIT, stop)
 listener = socket.create_server(('', 8000))
@@ -289,13 +315,16 @@ async fn a_helper_daemon_does_not_count_as_a_server_that_has_exited() {
     assert!(host.process("broker").wait().success());
 }
 
-/// As nginx during an upgrade of its binary, a daemon with a successor that is its child. It also starts a background job on SIGTERM.
+/// As nginx during an upgrade of its binary, a daemon with a successor that is its child.
 const TWO_MASTERS: &str = "import os, signal, socket, sys
 if os.fork():
     sys.exit()
 os.setsid()
+def stop(*_):
+    print('stopped', flush=True)
+    os._exit(0)
+signal.signal(signal.SIGQUIT, stop)
 if os.fork():
-    signal.signal(signal.SIGTERM, lambda *_: os._exit(os.system('(sleep 1; echo saved) &')))
     listener = socket.create_server(('', 8000))
 signal.pause()
 ";
@@ -305,10 +334,10 @@ async fn the_child_of_a_daemon_is_stopped_after_it() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("masters.py", TWO_MASTERS);
     host.start("server", "meshstore server");
-    host.serve("web", "--port 8000 -- python3 masters.py").await;
+    host.serve("web", "--port 8000 --stop-signal QUIT -- python3 masters.py").await;
     host.process("web").terminate();
     host.assert_no_leftover_processes().await;
-    assert!(host.log("web").contains("saved"), "{}", host.log("web"));
+    assert_eq!(host.log("web").matches("stopped\n").count(), 2, "{}", host.log("web"));
 }
 
 /// After SIGTERM it serves until it has the file `close`, and exits when it has `exit`.

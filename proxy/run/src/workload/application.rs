@@ -18,7 +18,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
-use super::{ApplicationSpec, ApplicationUser, NetworkNamespace, namespaces, processes::EXEC_VARIABLE};
+use super::{ApplicationSpec, ApplicationUser, NetworkNamespace, namespaces};
 use crate::{huge_pages, open_files, subprocess};
 
 /// For an application or a command that inherits `LISTEN_FDS`.
@@ -121,7 +121,7 @@ pub(super) fn start(
     if context.holder.is_some() && File::open("/dev/tty").is_err() {
         helper.process_group(0);
     }
-    helper.args(["--supervised", "--"]).args(spec.command).env_remove(EXEC_VARIABLE);
+    helper.args(["--supervised", "--"]).args(spec.command);
     if std::env::var_os("LISTEN_FDS").is_some() {
         tracing::warn!("{SOCKET_ACTIVATION_WARNING}");
     }

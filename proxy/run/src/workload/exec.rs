@@ -18,12 +18,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{
-    ApplicationUser,
-    application::ApplicationContext,
-    namespace_sockets::spawn,
-    processes::{EXEC_VARIABLE, netns_of},
-};
+use super::{ApplicationUser, application::ApplicationContext, namespace_sockets::spawn, processes::netns_of};
 use crate::abstract_socket;
 
 const NAME_PREFIX: &str = "meshstore-exec-";
@@ -126,7 +121,7 @@ impl RunningInstance {
         }
         let user = user.or(self.context.user.as_deref()).map(ApplicationUser::find).transpose()?;
         let mut helper = self.context.helper(user.as_ref());
-        helper.arg("--").args(command).env(EXEC_VARIABLE, &self.name.name);
+        helper.arg("--").args(command);
         Err(helper.as_std_mut().exec()).context("cannot start the command")
     }
 }

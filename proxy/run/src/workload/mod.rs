@@ -27,6 +27,7 @@ mod namespace_sockets;
 mod namespaces;
 mod network;
 mod notifications;
+mod orphans;
 mod packets;
 mod processes;
 mod proxy_variables;
@@ -107,6 +108,7 @@ pub async fn run(
     if let Some(network) = &network {
         network.follow_host_addresses(&tasks);
     }
+    let orphans = network.as_ref().and_then(NetworkNamespace::adopt_orphans);
     let stop = CancellationToken::new();
     let mut signals = Signals::install()?;
     let started = CancellationToken::new();
@@ -142,8 +144,6 @@ pub async fn run(
             }
             // A client may leave a helper behind, such as a build daemon, that no process waits for.
             let has_ports = is_server || sockets.as_deref().is_some_and(NamespaceSockets::has_udp_ports);
-            let netns = network.as_ref().map(NetworkNamespace::netns_id);
-            let holder = network.as_ref().and_then(NetworkNamespace::holder_pid);
             let daemons = match &sockets {
                 _ if spec.waits_for_daemon => DaemonPolicy::Await,
                 Some(sockets) if has_ports => {
@@ -155,7 +155,7 @@ pub async fn run(
                 }
                 _ => DaemonPolicy::Ignore,
             };
-            let process = ApplicationProcess::new(child, netns, holder, daemons, spec.stop_signal);
+            let process = ApplicationProcess::new(child, orphans, daemons, spec.stop_signal);
             supervise(process, &mut signals, &mut proxy, network.as_mut(), (&application, &stop)).await.map(Some)
         }
         Ok(None) => Ok(None),

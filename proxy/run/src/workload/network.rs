@@ -20,6 +20,7 @@ use super::{
     addresses::{AddressEvents, HostAddresses},
     namespace_holder::{ADDRESSES, READY, READY_WITH_IPV6, SIGNALLED, inherited_sysctls},
     namespace_sockets::{API_SOCKET, HOLDER_SOCKET, LAYOUT, NamespaceLayout, spawn},
+    orphans::Orphans,
     processes,
 };
 use crate::{
@@ -171,6 +172,14 @@ impl NetworkNamespace {
     pub(super) fn signals_from_systemd(&self) -> impl Iterator<Item = Signal> {
         let messages = std::iter::from_fn(|| try_receive(&self.socket).ok().filter(|(text, _)| !text.is_empty()));
         messages.filter_map(|(text, _)| Signal::from_named_raw(text.strip_prefix(SIGNALLED)?.parse().ok()?))
+    }
+
+    /// Makes this process the parent of the application's orphans. `None` if the kernel cannot list them.
+    pub(super) fn adopt_orphans(&self) -> Option<Orphans> {
+        let warn = |error: &io::Error| {
+            tracing::warn!(%error, "cannot follow daemons, which needs CONFIG_PROC_CHILDREN: run the application in the foreground");
+        };
+        Orphans::adopt(self.netns_id(), self.holder_pid()).inspect_err(warn).ok()
     }
 
     /// The ID of the namespace (`net:[INODE]`), by which its processes are found.
