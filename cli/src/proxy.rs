@@ -196,8 +196,8 @@ pub(crate) struct ProxyArgs {
     /// DNS server for endpoints with host names [default: those of resolv.conf]
     #[arg(long, value_name = "IP:PORT")]
     dns_resolver: Option<SocketAddr>,
-    /// Directory for the certificate and the last known good configuration; every proxy needs its own [default:
-    /// meshstore-proxy/NAME]
+    /// Directory for the certificate and the last known good configuration; every proxy needs its own. If another user can write to the
+    /// working directory, root's default is below /var/lib [default: meshstore-proxy/NAME]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
     /// Admin address, with /ready, /metrics and /certs; if the default is in use, the first free port from 15100 [default: 127.0.0.1:15000]
@@ -408,15 +408,15 @@ impl ProxyArgs {
 
     /// Overrides these settings with the flags.
     fn resolve(self, default: Config) -> Result<Config, Failure> {
-        let mut limits = default.limits;
+        let mut limits = default.limits.clone();
         change_limits(&self.limits, &mut [&mut limits])?;
         limits.body_timeout = self.body_timeout.unwrap_or(limits.body_timeout);
-        let service_account = self.service_account.unwrap_or(default.service_account);
+        let service_account = self.service_account.unwrap_or_else(|| default.service_account.clone());
         // The default has the hostname, which autoscaling does not reuse.
         let has_stable_name = self.name.is_some();
         let name = self.name.unwrap_or_else(|| default_name(&service_account, &host_name()));
         let servers = self.server.addresses()?;
-        let state_dir = self.state_dir.unwrap_or_else(|| default.state_dir.join(&name));
+        let state_dir = self.state_dir.unwrap_or_else(|| proxy::StateDir::default_path(&default, &name));
         let admin = match (self.admin, default.admin) {
             (None, Some(default_address)) if !self.pod => {
                 Some(run::default_port(&default.hot_restart, &state_dir, "admin port", default_address)?)

@@ -32,9 +32,11 @@ use run::{
 use std::{
     collections::BTreeMap,
     ffi::OsString,
+    fs::Permissions,
     io::{self, Write},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     ops::RangeInclusive,
+    os::unix::fs::PermissionsExt,
     os::unix::process::ExitStatusExt,
     path::PathBuf,
     process::ExitStatus,
@@ -175,6 +177,11 @@ fn default_health_check(sockets: Option<&NamespaceSockets>) -> HealthCheck {
     sockets.map_or(HealthCheck::Tcp { port: None }, |_| HealthCheck::Listening)
 }
 
+/// A temporary directory that no other user can write to, whatever the umask is.
+fn private_temporary_dir(prefix: &str) -> io::Result<tempfile::TempDir> {
+    tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o700)).tempdir()
+}
+
 fn service_name(name: &str) -> Result<String, &'static str> {
     let is_valid = resources::kinds::is_dns_label(name);
     is_valid.then(|| name.to_owned()).ok_or("use at most 63 of a-z, 0-9 and '-'; give a namespace with --namespace")
@@ -220,7 +227,11 @@ impl Args {
         }
         let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports).await?;
         let has_namespace = network.is_some();
-        let temporary = if has_namespace || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
+        let temporary = if has_namespace || self.state_dir.is_some() {
+            None
+        } else {
+            Some(private_temporary_dir("meshstore-state-")?)
+        };
         let http_outbound = if has_namespace {
             NamespaceSockets::PORT
         } else {

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use proxy::{Config, GRPC_BOOTSTRAP_FILE, HealthCheck, InboundPort};
 use run::{ApplicationSpec, ApplicationUser, HotRestarter};
 
-use super::{Args, exit_as, reload::ResolvedRunSettings, service::Port};
+use super::{Args, exit_as, private_temporary_dir, reload::ResolvedRunSettings, service::Port};
 use crate::{
     failure::Failure,
     host::{self, JoinedHost},
@@ -38,7 +38,7 @@ impl Args {
         // For the health check only: callers reach the application directly.
         self.publish_loopback = true;
         let (join_config, ports) = self.join_config(host.as_ref()).await?;
-        let temporary = tempfile::Builder::new().prefix("meshstore-grpc-").tempdir()?;
+        let temporary = private_temporary_dir("meshstore-grpc-")?;
         let inbound = |Port { number, name, protocol }| InboundPort {
             name,
             protocol,

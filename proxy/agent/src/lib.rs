@@ -29,6 +29,7 @@ mod settings;
 pub mod sock_diag;
 mod start_gate;
 mod state_dir;
+pub mod trusted_directory;
 mod workload_api;
 mod workload_network;
 

@@ -1,21 +1,28 @@
 //! The state directory, which holds the proxy's identity and its last configuration.
 //!
 //! - One proxy at a time uses a directory.
-//! - The directory has mode 0700 and every file 0600.
+//! - No other user can replace the directory: see [`trusted_directory`]. It has mode 0700, and every file 0600.
 //! - Files are replaced atomically: a reader sees the old or the new content, also after a crash.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions, TryLockError},
+    fs::{self, File, OpenOptions, TryLockError},
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{OpenOptionsExt, PermissionsExt},
+    },
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use tokio_util::sync::CancellationToken;
 
-use crate::hot_restart::HotRestart;
+use crate::{hot_restart::HotRestart, settings::Config, trusted_directory};
 
+/// The parent of root's default state directories, if another user controls the working directory.
+const ROOT_DEFAULT: &str = "/var/lib/meshstore-proxy";
+const FLAG: &str = "--state-dir";
+const MODE: u32 = 0o700;
 const LOCK_FILE: &str = "lock";
 const INSTANCE_FILE: &str = "instance";
 
@@ -33,10 +40,34 @@ impl StateDir {
     /// Creates the directory if necessary, sets its mode, and locks it. A proxy shares the lock with its child process.
     ///
     /// # Errors
-    /// [`io::ErrorKind::ResourceBusy`] if another proxy uses it; otherwise the OS error.
+    /// [`io::ErrorKind::ResourceBusy`] if another proxy uses it, [`io::ErrorKind::PermissionDenied`] if another user controls it;
+    /// otherwise the OS error.
     pub fn open(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-        fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
+        trusted_directory::create_or_inherit(hot_restart, path, MODE, FLAG)?;
+        Self::lock(path, hot_restart)
+    }
+
+    /// As [`Self::open`], for the directory of a proxy, which may be in a pod's volume.
+    pub fn of_proxy(config: &Config) -> io::Result<Self> {
+        trusted_directory::create_for_proxy(config, &config.state_dir, MODE, FLAG)?;
+        Self::lock(&config.state_dir, &config.hot_restart)
+    }
+
+    /// The directory of the proxy `name`, if no flag names one. `default` has the usual parent, below the working directory.
+    pub fn default_path(default: &Config, name: &str) -> PathBuf {
+        // A hot restart keeps the directory of its parent process, which has passed the lock file.
+        let inherited = default.hot_restart.require::<File>(LOCK_FILE);
+        if let Ok(lock) = inherited.and_then(|lock| fs::read_link(format!("/proc/self/fd/{}", lock.as_raw_fd()))) {
+            return lock.parent().unwrap_or(&lock).to_owned();
+        }
+        let is_sudo = rustix::process::geteuid().is_root() && trusted_directory::check(Path::new(".")).is_err();
+        if is_sudo { Path::new(ROOT_DEFAULT) } else { &default.state_dir }.join(name)
+    }
+
+    fn lock(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
+        if !hot_restart.is_taking_over() {
+            fs::set_permissions(path, fs::Permissions::from_mode(MODE))?;
+        }
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true).mode(0o600);
         let lock = hot_restart.open(LOCK_FILE, || options.open(path.join(LOCK_FILE)))?;

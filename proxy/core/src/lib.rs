@@ -55,7 +55,7 @@ pub use agent::{
     IdentityError, InboundPort, InboundUpstream, InboundUpstreamV6, InvalidHealthCheck, InvalidServerAddress,
     JoinToken, Limits, NamedFds, OutboundUser, PORTS_UNPROTECTED, PodProbe, ProxyError, Role, ServerAddress,
     ServersUnreachable, SocketRequest, StateDir, TcpOutbound, TokenSource, host_credentials, is_own_user,
-    keep_host_renewed, outbound_sockets, renew_host, saved_servers, sock_diag,
+    keep_host_renewed, outbound_sockets, renew_host, saved_servers, sock_diag, trusted_directory,
 };
 pub use capture::{ConnectDecision, Egress, Unreachable};
 pub use listener::listen;

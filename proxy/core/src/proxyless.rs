@@ -11,7 +11,7 @@ use crate::admin::StatusPort;
 
 /// Runs until `stop`, and until the application has exited. `grpc_dir` gets the files that gRPC reads.
 pub(crate) async fn run(config: Config, grpc_dir: &Path, stop: CancellationToken) -> Result<(), ProxyError> {
-    let dir = StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
+    let dir = StateDir::of_proxy(&config).map_err(cannot("open the state directory"))?;
     let identity = Identity::load(&config, dir.clone())?;
     let credentials = identity.credentials();
     let trust_store = identity.trust_store();

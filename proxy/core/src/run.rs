@@ -74,8 +74,7 @@ pub async fn run_captured(
         return Box::pin(proxyless::run(config, &dir, stop)).await;
     }
     // Each process saves its usage in a file of its own, also after it is replaced.
-    let usage_dir =
-        StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
+    let usage_dir = StateDir::of_proxy(&config).map_err(cannot("open the state directory"))?;
     let dir = usage_dir.until_replaced(&config.hot_restart);
     let identity = Identity::load(&config, dir.clone())?;
     // These tasks stop last, since deregistration and the last connections need them.

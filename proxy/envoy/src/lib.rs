@@ -40,7 +40,7 @@ const WRITE_RETRY: Duration = Duration::from_secs(5);
 /// # Errors
 /// The proxy gets no identity or registration, its state directory cannot be written, or Envoy fails to start or exits.
 pub async fn run(config: Config, binary: &Path, stop: CancellationToken) -> Result<(), ProxyError> {
-    let dir = StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
+    let dir = StateDir::of_proxy(&config).map_err(cannot("open the state directory"))?;
     let identity = Identity::load(&config, dir.clone())?;
     let credentials = identity.credentials();
     let trust_store = identity.trust_store();

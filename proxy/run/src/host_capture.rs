@@ -23,7 +23,7 @@ use tokio::{io::Interest, net::unix::pipe};
 pub use self::fail_closed::FailClosedRules;
 use crate::{
     host_network::uid_of,
-    reserved_port::{default_port, reserve_name},
+    reserved_port::{default_port, reserve_privileged_name},
     subprocess::{SYSTEM_PATH, nft},
 };
 
@@ -145,7 +145,7 @@ fn capture_exclusively(config: &Config, what: &str) -> anyhow::Result<()> {
     if config.hot_restart.is_taking_over() {
         return Ok(());
     }
-    reserve_name(&config.hot_restart, format!("meshstore-capture {what}"))
+    reserve_privileged_name(&config.hot_restart, &format!("meshstore-capture {what}"))
         .with_context(|| format!("another sidecar of this host captures {what}: stop it first"))
 }
 

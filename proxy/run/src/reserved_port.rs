@@ -14,10 +14,15 @@ use std::{
 };
 
 use anyhow::Context;
-use proxy::{HotRestart, StateDir};
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use proxy::{HotRestart, StateDir, trusted_directory};
+use rustix::process::geteuid;
+use socket2::{Domain, SockAddr, Socket, Type};
 
 /// The ports that replace one that is in use. Unlike ephemeral ports, a firewall can name them. Istio uses none of them.
 const FALLBACK_PORTS: RangeInclusive<u16> = 15_100..=15_399;
+/// Source: the default of `net.ipv4.ip_unprivileged_port_start`.
+const UNPRIVILEGED_PORT_START: u16 = 1_024;
 /// Attempts to find an ephemeral port that no other proxy has just found.
 const EPHEMERAL_ATTEMPTS: usize = 16;
 
@@ -33,7 +38,10 @@ pub fn port_candidates(preferred: Option<u16>) -> impl Iterator<Item = u16> {
 pub fn reserve_port(hot_restart: &HotRestart, bind: IpAddr, candidates: impl Iterator<Item = u16>) -> io::Result<u16> {
     let take = |port| {
         let number = TcpListener::bind((bind, port))?.local_addr()?.port();
-        reserve_name(hot_restart, format!("meshstore-run-port-{number}")).map(|()| number)
+        let name = format!("meshstore-run-port-{number}");
+        // A user who could bind the port gains nothing by taking its name.
+        let reserve = if number < UNPRIVILEGED_PORT_START { reserve_privileged_name } else { reserve_name };
+        reserve(hot_restart, &name).map(|()| number)
     };
     let mut last = io::ErrorKind::AddrInUse.into();
     for port in candidates {
@@ -46,10 +54,27 @@ pub fn reserve_port(hot_restart: &HotRestart, bind: IpAddr, candidates: impl Ite
 }
 
 /// Takes a name that only one proxy of this host can have.
-pub(crate) fn reserve_name(hot_restart: &HotRestart, name: String) -> io::Result<()> {
-    let reservation = UnixListener::bind_addr(&UnixAddr::from_abstract_name(&name)?)?;
-    hot_restart.keep([(name, vec![reservation.into()])].into());
+fn reserve_name(hot_restart: &HotRestart, name: &str) -> io::Result<()> {
+    let reservation = UnixListener::bind_addr(&UnixAddr::from_abstract_name(name)?)?;
+    hot_restart.keep([(name.to_owned(), vec![reservation.into()])].into());
     Ok(())
+}
+
+/// As [`reserve_name`], for something that needs privileges. Any user can bind any name, so only root and this user can be in the way.
+pub(crate) fn reserve_privileged_name(hot_restart: &HotRestart, name: &str) -> io::Result<()> {
+    let is_trusted = |owner| owner == 0 || owner == geteuid().as_raw();
+    match reserve_name(hot_restart, name) {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse && !owner_of(name).is_ok_and(is_trusted) => Ok(()),
+        reserved => reserved,
+    }
+}
+
+/// The UID of the process that listens on an abstract socket.
+fn owner_of(name: &str) -> io::Result<u32> {
+    // A blocking socket would wait for a listener whose accept queue is full.
+    let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
+    socket.connect(&SockAddr::unix(format!("\0{name}"))?)?;
+    Ok(getsockopt(&socket, PeerCredentials)?.uid())
 }
 
 /// The address for a port that no flag names: `preferred` if it is free, or else another port. A hot restart keeps the choice, by the name
@@ -67,8 +92,8 @@ pub fn default_port(
         return hot_restart.load(purpose)?.with_context(|| format!("the running proxy has not saved its {purpose}"));
     }
     let file = purpose.replace(' ', "-");
-    let last =
-        fs::read_to_string(state_dir.join(&file)).ok().and_then(|text| text.parse().ok()).unwrap_or(preferred.port());
+    let saved = trusted_directory::check(state_dir).and_then(|()| fs::read_to_string(state_dir.join(&file)));
+    let last = saved.ok().and_then(|text| text.parse().ok()).unwrap_or(preferred.port());
     let port =
         reserve_port(hot_restart, preferred.ip(), [last].into_iter().chain(port_candidates(Some(preferred.port()))));
     let address = SocketAddr::new(preferred.ip(), port.with_context(|| format!("cannot find a free {purpose}"))?);

@@ -4,6 +4,7 @@ mod databases;
 mod fail_closed;
 mod isolation;
 mod loopback;
+mod other_users;
 mod strict;
 
 use harness::eventually;

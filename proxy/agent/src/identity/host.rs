@@ -11,7 +11,7 @@ use tls::{Credentials, TrustBundle};
 use tokio::time::{sleep, timeout};
 
 use super::{Attestation, FIRST_KEY_FILE, Identity, IdentityError, new_key, request};
-use crate::{servers::Servers, settings::Config, state_dir::StateDir};
+use crate::{servers::Servers, settings::Config, state_dir::StateDir, trusted_directory};
 
 /// A certificate of this age is renewed.
 const RENEWAL_AGE: Duration = Duration::from_hours(24);
@@ -103,6 +103,8 @@ fn is_due(identity: &Identity) -> bool {
 }
 
 async fn lock(config: &Config) -> io::Result<StateDir> {
+    // `StateDir` checks this too, but its error names another flag.
+    trusted_directory::create(&config.state_dir, 0o700, "--host-dir")?;
     for _ in 0..LOCK_ATTEMPTS {
         match StateDir::open(&config.state_dir, &config.hot_restart) {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => sleep(LOCK_RETRY_INTERVAL).await,

@@ -17,7 +17,7 @@ use tls::Credentials;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
 use super::GRPC_BOOTSTRAP_FILE;
-use crate::settings::Config;
+use crate::{settings::Config, trusted_directory};
 
 /// The symbolic link to one of the [`GENERATIONS`].
 const CURRENT: &str = "certs";
@@ -72,6 +72,7 @@ impl GrpcFiles {
         };
         // A pod's volume belongs to root.
         if !config.is_in_pod() {
+            trusted_directory::create(dir, 0o755, "--proxyless")?;
             create_dir(dir, if files.owner.is_some() { 0o711 } else { 0o700 })?;
         }
         files.write(&dir.join(GRPC_BOOTSTRAP_FILE), &format!("{bootstrap:#}\n"))?;

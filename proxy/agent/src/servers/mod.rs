@@ -32,7 +32,7 @@ use tonic::{
 };
 use types::SpiffeId;
 
-use crate::{settings::ServerAddress, state_dir::StateDir};
+use crate::{settings::ServerAddress, state_dir::StateDir, trusted_directory};
 
 pub use connection::{ServerConnection, ServerConnections, keep_connected};
 
@@ -99,7 +99,8 @@ pub(crate) struct Connection {
 
 /// The control plane addresses that an earlier run with this state directory has discovered. Empty if their file cannot be read.
 pub fn saved_servers(state_dir: &Path) -> Vec<ServerAddress> {
-    parse_saved(&std::fs::read(state_dir.join(FILE)).unwrap_or_default())
+    let saved = trusted_directory::check(state_dir).and_then(|()| std::fs::read(state_dir.join(FILE)));
+    parse_saved(&saved.unwrap_or_default())
 }
 
 /// The next workload of the host has no state yet, and the members in the host's join token may all have been replaced.

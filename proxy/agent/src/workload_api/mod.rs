@@ -16,7 +16,7 @@ mod sds;
 mod service;
 mod socket;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use proto::{
     envoy::service::secret::v3::secret_discovery_service_server::SecretDiscoveryServiceServer,
@@ -39,6 +39,7 @@ use crate::{
     servers::{ServerConnections, Servers},
     settings::Config,
     state_dir::StateDir,
+    trusted_directory,
 };
 
 /// Concurrent requests on one connection.
@@ -68,7 +69,9 @@ impl WorkloadApiTasks {
         tasks: &TaskGroup,
     ) -> Result<Option<Self>, ProxyError> {
         let Some(path) = &config.workload_api else { return Ok(None) };
-        let socket = Socket::bind(path, &config.hot_restart)
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let socket = trusted_directory::create_for_proxy(config, directory, 0o755, "--workload-api")
+            .and_then(|()| Socket::bind(path, &config.hot_restart))
             .map_err(|source| ProxyError::WorkloadApi { path: path.clone(), source })?;
         let entries = RegistrationEntries::load(dir.clone()).map_err(cannot("read the state directory"))?;
         tracing::info!(socket = %path.display(), "the Workload API is listening");

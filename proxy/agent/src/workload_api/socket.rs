@@ -5,10 +5,10 @@
 
 use std::{
     collections::HashMap,
-    fs::{self, DirBuilder, Permissions},
+    fs::{self, Permissions},
     io,
     os::unix::{
-        fs::{DirBuilderExt, FileTypeExt, PermissionsExt},
+        fs::{FileTypeExt, PermissionsExt},
         net::{UnixListener as BlockingListener, UnixStream as BlockingStream},
     },
     path::{Path, PathBuf},
@@ -41,17 +41,14 @@ pub(crate) struct Socket {
 type OpenByUser = Arc<Mutex<HashMap<u32, usize>>>;
 
 impl Socket {
-    /// Takes over the socket of a parent process, or creates it.
+    /// Takes over the socket of a parent process, or creates it. No other user may be able to write to its directory.
     pub(crate) fn bind(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
         let listener = UnixListener::from_std(hot_restart.open("workload-api", || Self::create(path))?)?;
         Ok(Self { listener, path: path.to_owned(), hot_restart: hot_restart.clone(), open: OpenByUser::default() })
     }
 
-    /// Creates the socket, and its directory if necessary. Replaces the file that a killed proxy left.
+    /// Creates the socket. Replaces the file that a killed proxy left.
     fn create(path: &Path) -> io::Result<BlockingListener> {
-        if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
-            DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
-        }
         if let Ok(found) = fs::symlink_metadata(path) {
             if !found.file_type().is_socket() {
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists and is not a socket"));

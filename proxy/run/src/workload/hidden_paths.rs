@@ -4,13 +4,19 @@
 
 use std::{
     env, fs,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
-/// The state directories of proxies: the default, and those of the units in `deploy/`.
-const STATE_DIRS: [&str; 4] =
-    ["meshstore-proxy", "/var/lib/meshstore-sidecar", "/var/lib/meshstore-gateway", "/var/lib/meshstore-run"];
+use proxy::trusted_directory;
+
+/// The state directories of proxies: the defaults, and those of the units in `deploy/`.
+const STATE_DIRS: [&str; 5] = [
+    "meshstore-proxy",
+    "/var/lib/meshstore-proxy",
+    "/var/lib/meshstore-sidecar",
+    "/var/lib/meshstore-gateway",
+    "/var/lib/meshstore-run",
+];
 /// The files of `meshstore-backup.service`, which together give the CA's keys.
 const BACKUP_PATHS: [&str; 2] = ["/var/backups/meshstore", "/etc/meshstore/backup-passphrase"];
 /// The data directory of the documentation.
@@ -57,7 +63,7 @@ impl SecretLocations<'_> {
         }
         if let Some(directory) = self.state_dir {
             // Only what exists can be hidden. If this fails, the proxy reports the error.
-            let _created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+            let _created = trusted_directory::create(directory, 0o700, "--state-dir");
         }
         let credentials = self.credentials.filter(|directory| has_admin_key(directory));
         let credentials_parent = credentials.as_ref().map(|directory| directory.join(".."));
