@@ -49,6 +49,13 @@ def cpu_seconds(pid: int) -> float:
     return time.clock_gettime(clock.value)
 
 
+def with_helpers(pid: int) -> list[int]:
+    """Returns a process, and its children that run the same binary."""
+    lists = Path(f"/proc/{pid}/task").glob("*/children")
+    children = [int(child) for path in lists for child in path.read_text().split()]
+    return [pid, *(child for child in children if Path(f"/proc/{child}/exe").samefile(f"/proc/{pid}/exe"))]
+
+
 def memory_kib(pid: int, field: str) -> int:
     """Returns a field of smaps_rollup, which is exact, unlike the counters in /proc/PID/status."""
     return int(extract(rf"^{field}: +(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text()))
@@ -113,6 +120,13 @@ class Sandbox:
         if result.returncode:
             raise BenchmarkError(f"`{' '.join(command)}` failed:\n{result.stdout}{result.stderr}")
         return result.stdout
+
+    def stop(self, pid: int) -> None:
+        """Stops a server gracefully, so that it removes its own files before the sandbox does."""
+        log = next(log for log, process in self.processes.items() if process.pid == pid)
+        self.processes[log].terminate()
+        self.processes[log].wait(timeout=60)
+        del self.processes[log]
 
     def check_alive(self) -> None:
         """Fails with the end of the log if a server has exited."""

@@ -1,10 +1,11 @@
 """Starts meshstore, Envoy, nginx or HAProxy in front of an upstream server, with one worker for each proxy."""
 
+import sys
 from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 
-from processes import Sandbox, free_port
+from processes import Sandbox, extract, free_port
 
 
 class Topology(Enum):
@@ -49,6 +50,17 @@ class Meshstore:
         web = self.start_proxy(sandbox, server, "sidecar", "web", inbound, "--health=none")
         client = self.start_proxy(sandbox, server, "sidecar", "client", outbound)
         return Deployment(sandbox, [web, client], port)
+
+    def run_application(self, sandbox: Sandbox) -> int:
+        """Starts a server under `meshstore run`, and returns the PID of that once the workload is registered."""
+        server = f"--server={self.start_control_plane(sandbox)}"
+        port = free_port()
+        sandbox.eventually(lambda: sandbox.run(self.binary, "mesh", "get", "services", server))
+        flags = [server, "--service=web", f"--port={port}", "--capture=namespace"]
+        pid = sandbox.start(self.binary, "run", *flags, "--", sys.executable, "-m", "http.server", port)
+        entries = [self.binary, "mesh", "get", "workloadentries", server]
+        sandbox.eventually(lambda: extract(r"(web-)", sandbox.run(*entries)))
+        return pid
 
     def start_control_plane(self, sandbox: Sandbox) -> str:
         """Returns the address of a new server's control plane port."""

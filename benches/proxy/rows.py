@@ -108,6 +108,18 @@ def idle_process(subject: str, field: str) -> Row:
     return Row(subject, "MiB", measure)
 
 
+def idle_run(plan: Plan) -> Values:
+    """Returns the CPU time of `meshstore run` with one port and no traffic. The application does not count."""
+    values = {}
+    for name, build in plan.builds.items():
+        with Sandbox() as sandbox:
+            pid = build.run_application(sandbox)
+            values[name] = workloads.idle_cpu(pid)
+            sandbox.check_alive()
+            sandbox.stop(pid)
+    return values
+
+
 def instructions(subject: str, topology: Topology, *flags: str) -> Row:
     """User-space instructions of our builds. The flags are h2load's."""
 
@@ -135,6 +147,7 @@ ROWS = {
     "idle-h1": idle_connection("Idle HTTP/1.1 connection, gateway", Topology.GATEWAY, HTTP, workloads.http_get),
     "idle-private": idle_process("Idle sidecar, private memory", "Anonymous"),
     "idle-resident": idle_process("Idle sidecar, resident memory", "Rss"),
+    "idle-cpu": Row("Idle sidecar of meshstore run", "CPU µs per second", idle_run),
     "binary": Row("Stripped binary", "MB", binary_size),
     "instructions-gateway-h1": instructions("Gateway, HTTP/1.1", Topology.GATEWAY, "--h1"),
     "instructions-gateway-h2": instructions("Gateway, HTTP/2", Topology.GATEWAY),

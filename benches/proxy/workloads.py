@@ -10,13 +10,14 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from processes import BenchmarkError, Sandbox, cpu_seconds, extract, find_program, memory_kib
+from processes import BenchmarkError, Sandbox, cpu_seconds, extract, find_program, memory_kib, with_helpers
 from proxies import Deployment, start_nginx
 
 BODY = "x" * 1024
 IDLE_CONNECTIONS = 2000
 # Time for a proxy to release its buffers, before its memory is read.
 SETTLE_SECONDS = 2
+IDLE_SECONDS = 30
 COUNTED_REQUESTS = 1000
 # Valgrind counts each byte of `rep movsb` and `rep stosb` as an instruction, so glibc must copy with vector loops.
 NO_REP = "GLIBC_TUNABLES=glibc.cpu.x86_rep_movsb_threshold=0x10000000:glibc.cpu.x86_rep_stosb_threshold=0x10000000"
@@ -126,6 +127,15 @@ def settled_memory_kib(deployment: Deployment, field: str) -> float:
     """Returns the mean memory of the proxies once they are idle."""
     time.sleep(SETTLE_SECONDS)
     return sum(memory_kib(pid, field) for pid in deployment.pids) / len(deployment.pids)
+
+
+def idle_cpu(pid: int) -> float:
+    """Returns the CPU time of an idle process and its helper processes, in µs per second."""
+    time.sleep(SETTLE_SECONDS)
+    pids = with_helpers(pid)
+    before = sum(map(cpu_seconds, pids))
+    time.sleep(IDLE_SECONDS)
+    return (sum(map(cpu_seconds, pids)) - before) / IDLE_SECONDS * 1e6
 
 
 def connection_memory(request: Callable[[socket.socket], None], deployment: Deployment) -> float:
