@@ -9,7 +9,10 @@ use std::{
 
 use parking_lot::Mutex;
 use proto::ratelimit::{ReportUsageRequest, Usage};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 use tonic::Status;
 use types::rate::ApiCall;
 
@@ -30,6 +33,8 @@ type RowKey = (u64, ApiCall, u16);
 pub struct UsageCounters {
     reporter: u64,
     rows: Mutex<Rows>,
+    /// Notified when a row becomes unreported.
+    changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -49,7 +54,7 @@ struct Total {
 
 impl Default for UsageCounters {
     fn default() -> Self {
-        Self { reporter: rand::random(), rows: Mutex::default() }
+        Self { reporter: rand::random(), rows: Mutex::default(), changed: Notify::new() }
     }
 }
 
@@ -68,6 +73,7 @@ impl UsageCounters {
             _ => {
                 totals.entry(key.clone()).or_default().requests += 1;
                 unreported.push_back(key);
+                self.changed.notify_one();
             }
         }
     }
@@ -79,6 +85,9 @@ impl UsageCounters {
     {
         let mut has_failed = false;
         loop {
+            if self.rows.lock().unreported.is_empty() {
+                self.changed.notified().await;
+            }
             sleep(INTERVAL).await;
             let calls = self.rows.lock().unreported.len().div_ceil(ROWS_PER_CALL_MAX).min(CALLS_MAX);
             let reported = async {

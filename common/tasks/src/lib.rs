@@ -12,7 +12,9 @@ mod children;
 pub mod exit_with_parent;
 mod supervisor;
 pub mod systemd;
+mod tick;
 
 pub use backoff::Backoff;
 pub use children::propagate_failure;
 pub use supervisor::{Supervisor, TaskFailure, TaskGroup};
+pub use tick::next_tick;

@@ -15,10 +15,11 @@ use http::{
     HeaderMap,
     uri::{Authority, PathAndQuery, Scheme},
 };
+use tasks::next_tick;
 use tokio::{
     net::TcpStream,
     sync::{Notify, watch},
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use xds::{CheckMethod, HttpCheck};
@@ -30,7 +31,7 @@ use crate::{
     workload_network::{LoopbackOnly, WorkloadNetwork},
 };
 
-/// Minimum interval between two checks.
+/// The shortest period of the checks. A refused request causes no check earlier than this after the last one.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// An application that `meshstore run` starts is checked at the shortest interval for this time, until it is healthy.
 const STARTUP_PERIOD: Duration = Duration::from_secs(30);
@@ -142,10 +143,10 @@ impl HealthChecker {
                     }
                 }
             }
-            sleep(INTERVAL_MIN).await;
+            let earliest = Instant::now() + INTERVAL_MIN;
             tokio::select! {
-                () = refused.notified() => {}
-                () = sleep(self.limits.health_interval.saturating_sub(INTERVAL_MIN)) => {}
+                () = refused.notified() => sleep_until(earliest).await,
+                () = next_tick(self.limits.health_interval.max(INTERVAL_MIN)) => {}
             }
         }
     }

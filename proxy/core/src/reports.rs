@@ -118,7 +118,7 @@ fn reports(
             if state.waiting.is_empty() {
                 if !std::mem::take(&mut state.is_first) {
                     tokio::select! {
-                        () = tokio::time::sleep(INTERVAL) => {}
+                        () = tasks::next_tick(INTERVAL) => {}
                         () = stop.cancelled(), if !state.reported_stop => {}
                     }
                 }

@@ -369,7 +369,7 @@ fn own_workload(config: &Config) -> Workload {
 /// Closes upstream connections that have been idle for too long.
 async fn sweep(shared: Arc<ProxyShared>, captured: Option<Arc<ApplicationState>>) {
     loop {
-        tokio::time::sleep(SWEEP_INTERVAL).await;
+        tasks::next_tick(SWEEP_INTERVAL).await;
         let now = Instant::now();
         for cluster in shared.snapshot.load().clusters.values() {
             cluster.sweep(now);
