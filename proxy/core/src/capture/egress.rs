@@ -19,7 +19,6 @@ use crate::{
     worker::ProxyShared,
 };
 
-
 /// The outcome of an outbound `connect` of the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectDecision {
@@ -212,7 +211,11 @@ async fn preconnect(routes: CapturedRoutes<'_>, destination: &Destination) -> Op
         }
     };
     let first = clusters.first()?.clone();
-    if clusters.iter().flat_map(|cluster| endpoints_for(cluster, destination)).any(|one| may_be_http || one.connector.settings.is_proxy) {
+    if clusters
+        .iter()
+        .flat_map(|cluster| endpoints_for(cluster, destination))
+        .any(|one| may_be_http || one.connector.settings.is_proxy)
+    {
         return None;
     }
     Some(routes.connect_to(Ok(first), destination).await)

@@ -3,7 +3,7 @@
 //! - The application is the process that was started and, after that has succeeded, the [`Orphans`] that it leaves. A daemon counts
 //!   only if the [`DaemonPolicy`] says so.
 //! - Signals go to these processes.
-//! - After the stop signal, orphans have [`ORPHAN_STOP_TIMEOUT`] to exit. Whatever remains is terminated with the namespace.
+//! - Only the supervisor limits how long they take to stop, since a database may need minutes to save its data.
 
 use std::{
     collections::HashSet,
@@ -30,8 +30,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long killed processes may take to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_millis(20);
-/// How long orphans may take to exit after the stop signal. Source: the default `terminationGracePeriodSeconds` of Kubernetes.
-const ORPHAN_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The orphans are checked once more this long after an exit. No event reports that one has left the session, or has opened a port.
 const SETTLE_DELAY: Duration = Duration::from_secs(3);
 
@@ -91,10 +89,9 @@ pub(super) struct ApplicationProcess {
     pub(super) stop_signal: StopSignal,
     /// When the orphans have settled after the last exit.
     settled_at: Option<Instant>,
-    /// The end of the wait for orphans. `None` until the application is stopped.
-    stop_deadline: Option<Instant>,
-    /// The processes that have the stop signal. Many abort their graceful shutdown if they get it again.
-    signalled: HashSet<Pid>,
+    /// The processes that have the stop signal. Many abort their graceful shutdown if they get it again. `None` until the
+    /// application is stopped.
+    signalled: Option<HashSet<Pid>>,
     /// The signals that all processes of the application have already.
     pub(super) sent_by_systemd: Vec<Signal>,
     has_warned: bool,
@@ -108,8 +105,7 @@ impl ApplicationProcess {
             daemons,
             stop_signal,
             settled_at: None,
-            stop_deadline: None,
-            signalled: HashSet::new(),
+            signalled: None,
             sent_by_systemd: Vec::new(),
             has_warned: false,
         }
@@ -123,7 +119,7 @@ impl ApplicationProcess {
                 status = self.child.wait() => {
                     status?;
                     self.settled_at = Some(Instant::now() + SETTLE_DELAY);
-                    if self.stop_deadline.is_some() {
+                    if self.signalled.is_some() {
                         // The process has shut down on the stop signal, so what it leaves is no longer the application.
                         self.orphans = None;
                     }
@@ -140,7 +136,7 @@ impl ApplicationProcess {
 
     async fn wait_for_orphans(&mut self) {
         while !self.processes().is_empty() {
-            if self.stop_deadline.is_some() {
+            if self.signalled.is_some() {
                 // The process that has exited may have left a successor, such as the new master of nginx.
                 self.terminate();
             }
@@ -148,11 +144,7 @@ impl ApplicationProcess {
                 () = changed(self.orphans.as_mut()) => {
                     self.settled_at.get_or_insert_with(|| Instant::now() + SETTLE_DELAY);
                 }
-                () = reached(self.settled_at), if self.stop_deadline.is_none() => self.settle(),
-                () = reached(self.stop_deadline) => {
-                    tracing::warn!(timeout = ?ORPHAN_STOP_TIMEOUT, "the application has not exited after its stop signal");
-                    return;
-                }
+                () = reached(self.settled_at), if self.signalled.is_none() => self.settle(),
             }
         }
         if self.reap().into_iter().any(is_daemon) {
@@ -184,13 +176,14 @@ impl ApplicationProcess {
 
     /// Sends each process of the application the stop signal, once. A process that does not handle it gets SIGTERM.
     pub(super) fn terminate(&mut self) {
-        self.stop_deadline.get_or_insert_with(|| Instant::now() + ORPHAN_STOP_TIMEOUT);
         let stop_signal = self.stop_signal.into();
-        for process in self.processes() {
+        let processes = self.processes();
+        let signalled = self.signalled.get_or_insert_default();
+        for process in processes {
             // A blocked signal is read by `sigwait` or `signalfd`.
             let is_handled = ["SigCgt:", "SigBlk:"].iter().any(|mask| has_signal(process, mask, stop_signal));
             let signal = if is_handled { stop_signal } else { Signal::TERM };
-            if self.signalled.insert(process) && !self.sent_by_systemd.contains(&signal) {
+            if signalled.insert(process) && !self.sent_by_systemd.contains(&signal) {
                 let _exited = kill_process(process, signal);
             }
         }
