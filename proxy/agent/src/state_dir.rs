@@ -61,7 +61,8 @@ impl StateDir {
             return lock.parent().unwrap_or(&lock).to_owned();
         }
         let is_sudo = rustix::process::geteuid().is_root() && trusted_directory::check(Path::new(".")).is_err();
-        if is_sudo { Path::new(ROOT_DEFAULT) } else { &default.state_dir }.join(name)
+        let parent = if is_sudo { Path::new(ROOT_DEFAULT) } else { default.state_dir.as_path() };
+        parent.join(name)
     }
 
     fn lock(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {

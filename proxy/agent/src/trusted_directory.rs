@@ -10,7 +10,7 @@ use std::{
     fs::{self, DirBuilder, Metadata},
     io,
     os::unix::fs::{DirBuilderExt, MetadataExt},
-    path::{self, Path},
+    path::{self, Path, PathBuf},
 };
 
 use nix::unistd::{Group, User, geteuid};
@@ -63,7 +63,8 @@ pub(crate) fn create_or_inherit(hot_restart: &HotRestart, directory: &Path, mode
 
 /// Checks each component of a path. With a `mode`, it creates the missing ones.
 fn walk(path: &Path, mode: Option<u32>) -> io::Result<()> {
-    let path = path::absolute(path)?;
+    // With a trailing slash, the kernel would follow a link that is the last component.
+    let path: PathBuf = path::absolute(path)?.components().collect();
     // In a user namespace, the files of root appear with another UID.
     let trusted_users = [0, fs::metadata("/")?.uid(), geteuid().as_raw()];
     for component in path.ancestors().collect::<Vec<_>>().into_iter().rev() {
@@ -141,7 +142,9 @@ mod tests {
         for trusted in ["own", "own/new/state", "sticky/state", "to-own", "to-own/state", "own/../own"] {
             create(&at(trusted), 0o700, "--state-dir").expect(trusted);
         }
-        for refused in ["open", "open/own", "open/new", "sticky", "to-open", "to-open/new", "loop", "dangling"] {
+        for refused in
+            ["open", "open/own", "open/new", "sticky", "to-open", "to-open/", "to-open/new", "loop", "dangling"]
+        {
             let error = create(&at(refused), 0o700, "--state-dir").expect_err(refused);
             assert!(error.to_string().contains("give --state-dir"), "{error}");
         }

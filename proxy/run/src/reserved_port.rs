@@ -62,7 +62,7 @@ fn reserve_name(hot_restart: &HotRestart, name: &str) -> io::Result<()> {
 
 /// As [`reserve_name`], for something that needs privileges. Any user can bind any name, so only root and this user can be in the way.
 pub(crate) fn reserve_privileged_name(hot_restart: &HotRestart, name: &str) -> io::Result<()> {
-    let is_trusted = |owner| owner == 0 || owner == geteuid().as_raw();
+    let is_trusted = |owner: u32| owner == 0 || owner == geteuid().as_raw();
     match reserve_name(hot_restart, name) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse && !owner_of(name).is_ok_and(is_trusted) => Ok(()),
         reserved => reserved,

@@ -48,7 +48,7 @@ const NEW_CLIENT: &str = "run --service shop";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_address_of_a_stopped_instance_gets_no_plaintext() {
-    let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
+    let Some([mut first, second]) = two_hosts(User::Nobody).await else { return };
     serve(&mut first, "web", "one", "").await;
     first.expect("meshstore mesh get instancenames -o name | wc -l", "1").await;
     first.terminate("one").await;

@@ -4,7 +4,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::OptionFuture;
 use h2::{Ping, PingPong};
 use parking_lot::Mutex;
 use tokio::{
@@ -42,7 +41,7 @@ impl Pinger {
         loop {
             tokio::select! {
                 () = needs_round_trip.notified() => {}
-                Some(()) = OptionFuture::from(interval.map(sleep)) => if !is_wanted() { continue },
+                () = sleep(interval.unwrap_or(Duration::MAX)) => if !is_wanted() { continue },
             }
             let sent = Instant::now();
             *sent_at.lock() = limit.map(|_| sent);

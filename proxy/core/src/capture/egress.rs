@@ -1,12 +1,7 @@
 //! Applies the egress policy to the packets of an application in its own network namespace: TCP SYNs,
 //! datagrams and DNS queries.
 
-use std::{
-    io,
-    net::SocketAddr,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
 use dns::DnsTransport;
 use xds::{ConnectionInfo, PeerLabels, TcpConfig, Transport};

@@ -28,7 +28,6 @@ const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded
 /// too.
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct RequestReporter {
     connection: Arc<HttpConnection>,
     started: Instant,

@@ -250,7 +250,7 @@ impl H2Client {
             .initial_connection_window_size(1 << 30)
             .data_frame_budget(usize::MAX)
             .max_local_error_reset_streams(None);
-        let (sender, mut connection) = builder.handshake(socket).await.unwrap();
+        let (sender, connection) = builder.handshake(socket).await.unwrap();
         Self { sender, task: AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) })) }
     }
 

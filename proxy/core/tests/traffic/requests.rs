@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Method, Request, Response};
+use http::{Method, Response};
 use http_body_util::BodyExt;
 use proto::envoy::{
     config::{
@@ -26,7 +26,6 @@ use proto::envoy::{
 
 use crate::{
     app::{App, free_port, full, get, local, send},
-    grpc::client_of,
     mesh::eventually,
     resources::{
         any, assignment, bool_true, cluster, forward, http_listener, manager, millis, number, on_prefix, route_to,
