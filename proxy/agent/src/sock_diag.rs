@@ -2,6 +2,8 @@
 //!
 //! The kernel responds within the system call, so nothing here waits.
 
+mod proc_net;
+
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -74,20 +76,30 @@ pub fn find(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<LocalSocke
 
 /// The listening TCP sockets of one network namespace. Clones share the netlink socket.
 #[derive(Clone, Debug)]
-pub struct ListeningSockets(Arc<Mutex<OwnedFd>>);
+pub struct ListeningSockets {
+    kernel: Option<Arc<Mutex<OwnedFd>>>,
+    /// A process in the namespace.
+    pid: u32,
+}
 
 impl ListeningSockets {
-    /// `kernel`: a socket from [`open`]. No other process may use it, since each would read the other's responses.
-    pub fn new(kernel: OwnedFd) -> Self {
-        Self(Arc::new(Mutex::new(kernel)))
+    /// For the namespace of the process `pid`. `kernel`: a socket that [`open`] has made there. No other process may use that socket,
+    /// since each would read the other's responses.
+    pub fn new(kernel: Option<OwnedFd>, pid: u32) -> Self {
+        Self { kernel: kernel.map(|kernel| Arc::new(Mutex::new(kernel))), pid }
     }
 
-    /// Their local addresses.
+    /// Their local addresses. Without `sock_diag`, they come from `/proc`, which takes milliseconds. That is so after a hot restart from
+    /// release 0.3.0, whose namespace holder passes no socket, and on a kernel without `tcp_diag`.
     ///
     /// # Errors
-    /// The kernel has no `tcp_diag`.
+    /// The process has exited, or a sandbox hides both sources.
     pub fn read(&self) -> io::Result<Vec<SocketAddr>> {
-        let kernel = self.0.lock();
+        self.dump().or_else(|_| proc_net::listeners(self.pid))
+    }
+
+    fn dump(&self) -> io::Result<Vec<SocketAddr>> {
+        let kernel = self.kernel.as_ref().ok_or(io::ErrorKind::Unsupported)?.lock();
         // A dump that has failed may have left responses behind.
         while recv(&*kernel, &mut [0; 1], RecvFlags::empty()).is_ok() {}
         let mut listeners = dump_listeners(&kernel, Ipv4Addr::UNSPECIFIED.into())?;
@@ -168,15 +180,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dump_has_each_listener_and_no_connection() {
-        let sockets = ListeningSockets::new(open().expect("a socket"));
+    fn both_sources_have_each_listener_and_no_connection() {
         // They fill several datagrams. A host may have no IPv6.
         let addresses = ["127.0.0.1:0", "0.0.0.0:0", "[::1]:0"].repeat(100);
         let listeners: Vec<_> = addresses.into_iter().flat_map(TcpListener::bind).collect();
         let client = TcpStream::connect(listeners[0].local_addr().expect("bound")).expect("connected");
-        // A dump of several datagrams may skip a socket while other tests close theirs.
-        let found: Vec<_> = (0..3).flat_map(|_| sockets.read().expect("dumped")).collect();
-        assert!(listeners.iter().all(|listener| found.contains(&listener.local_addr().expect("bound"))));
-        assert!(!found.contains(&client.local_addr().expect("bound")));
+        // No process has the PID 0, so the first has no other source than its socket.
+        for sockets in [ListeningSockets::new(open().ok(), 0), ListeningSockets::new(None, std::process::id())] {
+            // A long read may skip a socket while other tests close theirs.
+            let found: Vec<_> = (0..3).flat_map(|_| sockets.read().expect("read")).collect();
+            assert!(listeners.iter().all(|listener| found.contains(&listener.local_addr().expect("bound"))));
+            assert!(!found.contains(&client.local_addr().expect("bound")));
+        }
     }
 }

@@ -70,7 +70,7 @@ impl WorkloadNetwork {
         })))
     }
 
-    /// The addresses on which the workload listens. `None` without a network namespace of its own, or without `sock_diag` there.
+    /// The addresses on which the workload listens. `None` without a network namespace of its own, or if a sandbox hides them.
     pub(crate) fn listeners(&self) -> Option<Vec<SocketAddr>> {
         self.0.as_ref()?.upstream.as_ref()?.listeners.as_ref()?.read().ok()
     }

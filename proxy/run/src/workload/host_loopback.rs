@@ -63,7 +63,7 @@ fn warn_if_open_on_host(port: u16) -> bool {
     let serves_loopback = |socket: &SocketAddr| {
         socket.port() == port && (socket.ip() == Ipv4Addr::LOCALHOST || socket.ip().is_unspecified())
     };
-    let listeners = sock_diag::open().and_then(|kernel| ListeningSockets::new(kernel).read());
+    let listeners = ListeningSockets::new(sock_diag::open().ok(), std::process::id()).read();
     let is_open = listeners.is_ok_and(|all| all.iter().any(serves_loopback));
     if is_open {
         tracing::warn!(

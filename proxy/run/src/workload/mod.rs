@@ -150,7 +150,7 @@ pub async fn run(
                     let registered = application.registered.clone();
                     let listeners = sockets.listeners.clone();
                     DaemonPolicy::AwaitUnless(Box::new(move || {
-                        is_server && registered.is_cancelled() && are_closed(&checked_ports, listeners.as_ref())
+                        is_server && registered.is_cancelled() && are_closed(&checked_ports, &listeners)
                     }))
                 }
                 _ => DaemonPolicy::Ignore,
@@ -182,9 +182,9 @@ pub async fn run(
 }
 
 /// Whether there are `ports`, and none of them has a listening socket.
-fn are_closed(ports: &[u16], listeners: Option<&ListeningSockets>) -> bool {
+fn are_closed(ports: &[u16], listeners: &ListeningSockets) -> bool {
     let has_none = |sockets: Vec<SocketAddr>| sockets.iter().all(|socket| !ports.contains(&socket.port()));
-    !ports.is_empty() && listeners.is_some_and(|listeners| listeners.read().is_ok_and(has_none))
+    !ports.is_empty() && listeners.read().is_ok_and(has_none)
 }
 
 fn not_ready(limit: Duration) -> anyhow::Error {

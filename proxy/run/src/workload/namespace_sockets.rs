@@ -42,7 +42,6 @@ const REQUESTS_MAX: usize = 64;
 /// What was decided when the namespace was created. Later releases have to read it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct NamespaceLayout {
-    /// Only release 0.3.0 reads it, after a rollback.
     pub(super) holder_pid: u32,
     /// At least one.
     pub(super) addresses: Vec<Ipv4Addr>,
@@ -58,8 +57,7 @@ pub struct NamespaceSockets {
     state_directory: OwnedFd,
     api_directory: OwnedFd,
     udp_ports: Arc<[Arc<PublishedPort>]>,
-    /// `None` if the namespace holder has passed no `sock_diag` socket.
-    pub(super) listeners: Option<ListeningSockets>,
+    pub(super) listeners: ListeningSockets,
 }
 
 impl NamespaceSockets {
@@ -80,7 +78,7 @@ impl NamespaceSockets {
         // A holder of release 0.3.0 does not know the request, and responds with TCP sockets.
         let sock_diag = sock_diag.filter(|socket| socket_domain(socket) == Ok(AddressFamily::NETLINK));
         Ok(Some(Self {
-            listeners: sock_diag.map(ListeningSockets::new),
+            listeners: ListeningSockets::new(sock_diag, layout.holder_pid),
             hot_restart: hot_restart.clone(),
             state_directory: hot_restart.require(fd::STATE_DIRECTORY)?,
             api_directory: hot_restart.require(fd::API_DIRECTORY)?,
@@ -99,7 +97,7 @@ impl NamespaceSockets {
         InboundUpstream {
             source: CALLER,
             destination: addresses[0],
-            listeners: self.listeners.clone(),
+            listeners: Some(self.listeners.clone()),
             ipv6: has_ipv6.then_some(InboundUpstreamV6 { source: CALLER_V6, destination: OWN_V6 }),
             mark: Some(INBOUND_MARK),
             publishes_loopback,
