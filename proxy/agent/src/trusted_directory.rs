@@ -20,6 +20,7 @@ use crate::{hot_restart::HotRestart, settings::Config};
 const WRITABLE_BY_GROUP: u32 = 0o020;
 const WRITABLE_BY_OTHERS: u32 = 0o002;
 const STICKY: u32 = 0o1000;
+const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 
 /// Checks a directory, and creates what is missing of its path with `mode`. `flag`: the flag by which the user chooses another one.
 ///
@@ -103,10 +104,17 @@ fn walk_link(link: &Path) -> io::Result<()> {
 
 fn check_mode(directory: &Path, metadata: &Metadata) -> io::Result<()> {
     let mode = metadata.mode() & 0o7777;
-    if mode & WRITABLE_BY_OTHERS != 0 || (mode & WRITABLE_BY_GROUP != 0 && !has_private_group(metadata)) {
+    if mode & WRITABLE_BY_OTHERS != 0
+        || (mode & WRITABLE_BY_GROUP != 0 && (has_acl(directory) || !has_private_group(metadata)))
+    {
         return Err(denied(directory, &format!("is writable by other users (mode {mode:o})")));
     }
     Ok(())
+}
+
+/// Whether a POSIX ACL names further users or groups. The group's bits of the mode then show the most that any of them may do.
+fn has_acl(directory: &Path) -> bool {
+    rustix::fs::getxattr(directory, ACL_ATTRIBUTE, &mut [0; 0][..]).is_ok()
 }
 
 /// Whether the group is the owner's user private group. Ubuntu and Fedora let that group write by default. Debian's sshd allows it too.
@@ -149,6 +157,21 @@ mod tests {
             assert!(error.to_string().contains("give --state-dir"), "{error}");
         }
         assert!(["open/new", "open/own/new", "none"].iter().all(|name| !at(name).exists()));
+    }
+
+    #[test]
+    fn a_directory_whose_acl_lets_another_user_write_is_refused() {
+        let root = tempfile::tempdir().expect("a directory");
+        // Version 2, and the tag, permissions and ID of each entry: the owner, the user 65533, the group, the mask, and others.
+        let entries =
+            [(1_u16, 7_u16, u32::MAX), (2, 7, 65_533), (4, 0, u32::MAX), (0x10, 7, u32::MAX), (0x20, 0, u32::MAX)];
+        let mut acl = 2_u32.to_le_bytes().to_vec();
+        for (tag, permissions, id) in entries {
+            acl.extend([&tag.to_le_bytes()[..], &permissions.to_le_bytes(), &id.to_le_bytes()].concat());
+        }
+        // A file system without ACLs has no such directory.
+        let has_acl = rustix::fs::setxattr(root.path(), ACL_ATTRIBUTE, &acl, rustix::fs::XattrFlags::empty()).is_ok();
+        assert!(!has_acl || create(&root.path().join("state"), 0o700, "--state-dir").is_err());
     }
 
     #[test]
