@@ -29,11 +29,12 @@ impl Mesh {
         eventually(command, || async { self.servers[0].run(&format!("meshstore {command}")).await.ok() }).await
     }
 
-    /// Starts a server, and waits until a write through it succeeds.
+    /// Starts a server, and waits until it serves proxies and the cluster accepts a write.
     async fn start_server(&mut self, at: usize) {
         let flags = "--data-dir data --initial-cluster-state existing --listen-mesh-addr 0.0.0.0:15012";
         self.servers[at].start("server", &format!("meshstore server {flags}"));
-        self.servers[at].expect("meshstore put key value", "OK").await;
+        self.servers[at].printed("server", "control plane port is open").await;
+        self.admin("put key value").await;
     }
 
     async fn start_cluster(&mut self) {

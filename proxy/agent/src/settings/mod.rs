@@ -466,7 +466,7 @@ types::limits! {
         pub upstream_idle_max: usize = 1_024,
         /// Streams on one HTTP/2 connection to an endpoint before another connection is opened.
         pub upstream_h2_streams_max: u32 = 100,
-        /// Bytes of a request body that are buffered for a retry, plus 4 MiB for a gRPC channel's call. A request with a longer body is not retried.
+        /// Bytes of a request body that are buffered for a retry. A request with a longer body is not retried.
         pub retry_buffer_bytes_max: usize = 1 << 20,
         /// Bytes buffered for the retries of all requests, beyond 64 KiB for each. A request that needs more is not retried.
         pub retry_buffer_total_bytes_max: usize = 64 << 20,

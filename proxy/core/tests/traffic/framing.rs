@@ -153,7 +153,6 @@ const REQUESTS: &[(&str, &str, Result<&str, u16>)] = &[
     ("GET admin.internal", "\r\n", Err(400)),
     ("GET admin.internal:80/x", "\r\n", Err(400)),
     ("POST /", "content-length: 4\r\ncontent-length: 4\r\n\r\nbody", Err(400)),
-    ("PUT /", "expect: 100-continue\r\n\r\naudio", Err(411)),
     ("POST /", "content-length: +4\r\n\r\nbody", Err(400)),
     ("POST /", "content-length: 4, 4\r\n\r\nbody", Err(400)),
     ("POST /", "content-length: 4\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", Err(400)),

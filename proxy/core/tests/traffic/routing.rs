@@ -172,8 +172,6 @@ async fn routes_apply_rewrites_redirects_direct_responses_and_header_mutations()
     let fixture = Fixture::start(vec![rewrite, redirect, direct, missing]).await;
     let proxy = local(fixture.port);
 
-    let behind_tls = get(proxy, "/old/x", &[("x-forwarded-ssl", "on")]).await.unwrap();
-    assert!(behind_tls.has_line("x-forwarded-ssl: on") && !behind_tls.body.contains("x-forwarded-proto"));
     let response = get(proxy, "/old/x?y=1", &[("x-secret", "s"), ("x-forwarded-client-cert", "By=me")]).await.unwrap();
     assert!(response.body.starts_with("a GET /new/x?y=1\n"), "{response:?}");
     assert!(

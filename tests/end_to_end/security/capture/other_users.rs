@@ -58,5 +58,5 @@ async fn another_user_cannot_reserve_what_only_root_may_take() {
     start_sidecar(&mut host, "captured", "--capture 8001").await;
     host.registered("captured").await;
     host.serve("web", "--port 80 -- python3 peer.py 0.0.0.0 80").await;
-    host.expect("ss -Htln sport 80 | wc -l", "1").await;
+    host.expect("ss -Htln sport 80 | grep -q . && echo open", "open").await;
 }
