@@ -1,7 +1,7 @@
 //! The names on which the control plane and the data plane must agree. They are Istio's, because its tools and dashboards
 //! expect them.
 
-use std::net::Ipv4Addr;
+use std::{borrow::Cow, net::Ipv4Addr};
 
 /// The address from which a sidecar connects to its workload on loopback. Applications that trust 127.0.0.1 do not trust it.
 pub const INBOUND_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
@@ -169,6 +169,15 @@ pub const API_STEP_TAKE_KEY: &str = "take-key";
 pub const API_STEP_IDENTIFY: &str = "identify";
 /// The step that charges the product's limit and quota, and counts the request.
 pub const API_STEP_CHARGE: &str = "charge";
+
+/// A header name in lower case, with `-` for each character that is no letter or digit. Names with the same folded name are one
+/// header to many applications: CGI and WSGI read `x_user` as `x-user`, and PHP also reads `x.user` so.
+pub fn fold_header_name(name: &str) -> Cow<'_, str> {
+    if name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')) {
+        return Cow::Borrowed(name);
+    }
+    name.chars().map(|one| if one.is_ascii_alphanumeric() { one.to_ascii_lowercase() } else { '-' }).collect()
+}
 
 /// Whether an attribute is `request.headers[NAME]` for one of the [`API_HEADERS`].
 pub fn is_api_header(attribute: &str) -> bool {

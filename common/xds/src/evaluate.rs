@@ -45,6 +45,8 @@ pub fn evaluate_request(
     connection: &ConnectionInfo,
     recorded: RecordedAttributes,
 ) -> FilterChainResult {
+    // The caller models what a gateway in front has set, so those headers stay.
+    config.sanitizer.sanitize(head, true);
     let find = |head: &Parts| table.route_to(authority, &RequestView::new(head, connection)).cloned();
     let mut result = FilterChainResult { route: find(head), ..FilterChainResult::default() };
     head.extensions.insert(MatchedRules::default());

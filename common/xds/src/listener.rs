@@ -45,6 +45,7 @@ use super::{
     network_filters::{self, NetworkFilter},
     proxy_headers::{GatewayHeaders, ProxyHeaders},
     route::{Route, RouteTable},
+    sanitizer::Sanitizer,
     tls_context::{self, DownstreamTls},
     wire::{
         ErrorContext, XdsError, enabled, flag, metadata_strings, number, optional_duration, reject_unread_fields,
@@ -137,6 +138,8 @@ pub enum TerminalFilter {
 pub struct HttpConfig {
     /// Where its route table comes from.
     pub routes: Routes,
+    /// Removes the headers that a client must not send. Request bodies share it for their trailers.
+    pub sanitizer: Arc<Sanitizer>,
     /// The filters that each request passes.
     pub filters: HttpFilters,
     /// The HTTP versions that clients may speak.
@@ -452,8 +455,8 @@ fn terminal_filter(
     let name = filter.name.clone();
     let config = typed_config(filter)?;
     if config.type_url == HttpConnectionManager::type_url() {
-        let http = HttpConfig::compile(unpack(&config)?, direction)?;
-        Ok(TerminalFilter::Http(Arc::new(HttpConfig { gateway_headers, metrics, ..http })))
+        let http = HttpConfig::compile(unpack(&config)?, direction, gateway_headers)?;
+        Ok(TerminalFilter::Http(Arc::new(HttpConfig { metrics, ..http })))
     } else if config.type_url == TcpProxy::type_url() {
         Ok(TerminalFilter::Tcp(Arc::new(TcpConfig { metrics, ..TcpConfig::compile(unpack(&config)?, direction)? })))
     } else {
@@ -474,11 +477,19 @@ pub struct Upgrades {
 }
 
 impl HttpConfig {
-    pub(crate) fn compile(mut wire: HttpConnectionManager, direction: Direction) -> Result<Self, XdsError> {
+    fn compile(
+        mut wire: HttpConnectionManager,
+        direction: Direction,
+        gateway_headers: GatewayHeaders,
+    ) -> Result<Self, XdsError> {
         let common = wire.common_http_protocol_options.take().unwrap_or_default();
+        let routes = routes(wire.route_specifier.take())?;
+        let filters = HttpFilters::compile(mem::take(&mut wire.http_filters))?;
+        let is_edge_proxy = flag(wire.use_remote_address.take());
         let config = Self {
-            routes: routes(wire.route_specifier.take())?,
-            filters: HttpFilters::compile(mem::take(&mut wire.http_filters))?,
+            routes,
+            sanitizer: Arc::new(Sanitizer::new(&filters, is_edge_proxy, gateway_headers)),
+            filters,
             codec: match CodecType::try_from(mem::take(&mut wire.codec_type)) {
                 Ok(CodecType::Auto) => Codec::Auto,
                 Ok(CodecType::Http1) => Codec::Http1,
@@ -487,8 +498,8 @@ impl HttpConfig {
             },
             upgrades: upgrades(&mut wire)?,
             headers: ProxyHeaders::compile(&mut wire)?,
-            gateway_headers: GatewayHeaders::default(),
-            is_edge_proxy: flag(wire.use_remote_address.take()),
+            gateway_headers,
+            is_edge_proxy,
             xff_num_trusted_hops: mem::take(&mut wire.xff_num_trusted_hops),
             paths: PathRules {
                 // Without a setting, Envoy would route dot segments unchanged. Endpoints resolve them.

@@ -133,7 +133,17 @@ impl StringMatcher {
     }
 
     pub(crate) fn matches(&self, text: &[u8]) -> bool {
-        let same = |a: &[u8], b: &[u8]| if self.ignore_case { a.eq_ignore_ascii_case(b) } else { a == b };
+        self.matches_by(text, |a, b| if self.ignore_case { a.eq_ignore_ascii_case(b) } else { a == b })
+    }
+
+    /// Whether it matches a header name, or a name that differs only in case and punctuation.
+    pub(crate) fn matches_header_or_alias(&self, name: &HeaderName) -> bool {
+        let fold = |byte: &u8| byte.is_ascii_alphanumeric().then(|| byte.to_ascii_lowercase());
+        self.matches_by(name.as_ref(), |a, b| a.iter().map(fold).eq(b.iter().map(fold)))
+    }
+
+    /// `same` compares a part of `text` with the pattern. A regular expression does not use it.
+    fn matches_by(&self, text: &[u8], same: impl Fn(&[u8], &[u8]) -> bool) -> bool {
         match &self.pattern {
             Pattern::Exact(exact) => same(text, exact.as_bytes()),
             Pattern::Prefix(prefix) => text.get(..prefix.len()).is_some_and(|start| same(start, prefix.as_bytes())),
@@ -203,6 +213,11 @@ impl HeaderMatch {
             name => Source::Header(name.parse().map_err(|error| XdsError::invalid("name", error))?),
         };
         Ok(Self { of, test, invert: matcher.invert_match, missing_is_empty: matcher.treat_missing_header_as_empty })
+    }
+
+    /// The header that it tests. `None` for a pseudo-header.
+    pub(crate) fn header(&self) -> Option<&HeaderName> {
+        if let Source::Header(name) = &self.of { Some(name) } else { None }
     }
 
     pub(crate) fn reads_path(&self) -> bool {

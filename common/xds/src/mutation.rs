@@ -12,6 +12,7 @@ use super::{
     StreamInfo,
     format::{EXPANDED_BYTES_MAX, Format},
     matcher::StringMatcher,
+    sanitizer::remove_if,
     wire::{XdsError, header_option},
 };
 
@@ -152,7 +153,7 @@ impl Mutations {
             headers.remove(name);
         }
         for names in &self.remove_on_match {
-            remove_if(headers, |name| name != "host" && names.matches(name.as_bytes()));
+            remove_if(headers, |name| name != "host" && names.matches(name.as_ref()));
         }
         let stream_info = if *budget > 0 && self.has_operators() { stream_info(headers) } else { None };
         for (name, value, action) in &self.add {
@@ -187,33 +188,6 @@ impl Mutations {
                 }
             }
         }
-    }
-}
-
-/// Removes headers, also where they are spelled with any mix of `_` and `-`: CGI and WSGI applications read both as the same name.
-/// `names` are in lower case, and have only `-`.
-pub(crate) fn remove_all_spellings(headers: &mut HeaderMap, names: &[impl AsRef<str>]) {
-    remove_if(headers, |name| names.iter().any(|own| own.as_ref().bytes().eq(dashed(name))));
-}
-
-/// Removes the headers that differ from one of `names` only in `_` for `-`, and are not among them.
-pub(crate) fn remove_other_spellings<'a>(
-    headers: &mut HeaderMap,
-    names: &(impl Iterator<Item = &'a HeaderName> + Clone),
-) {
-    remove_if(headers, |name| {
-        names.clone().any(|own| dashed(own.as_str()).eq(dashed(name))) && names.clone().all(|own| own != name)
-    });
-}
-
-fn dashed(name: &str) -> impl Iterator<Item = u8> {
-    name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte })
-}
-
-fn remove_if(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {
-    let removed: Vec<_> = headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect();
-    for name in removed {
-        headers.remove(name);
     }
 }
 

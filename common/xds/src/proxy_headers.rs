@@ -11,7 +11,6 @@ use types::names::API_HEADERS;
 
 use super::{
     ClientCertificate, ConnectionInfo,
-    mutation::remove_all_spellings,
     wire::{XdsError, enabled, flag, optional_header_value, reject_unread_fields},
 };
 
@@ -44,7 +43,7 @@ pub struct GatewayHeaders {
     /// The earlier elements of `x-forwarded-client-cert`.
     pub client_cert: bool,
     /// The headers that name an API client and its product.
-    api: bool,
+    pub(crate) api: bool,
 }
 
 impl GatewayHeaders {
@@ -52,13 +51,6 @@ impl GatewayHeaders {
     pub(super) fn parse(names: &str) -> Self {
         let has = |wanted: &str| names.split(',').any(|name| name == wanted);
         Self { client_cert: has(X_FORWARDED_CLIENT_CERT.as_str()), api: API_HEADERS.into_iter().any(has) }
-    }
-
-    /// Removes the headers of API products, unless a gateway has sent them.
-    pub fn sanitize(self, headers: &mut HeaderMap, is_from_gateway: bool) {
-        if self.api && !is_from_gateway {
-            remove_all_spellings(headers, &API_HEADERS);
-        }
     }
 }
 

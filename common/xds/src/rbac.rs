@@ -26,7 +26,7 @@ use proto::envoy::{
 use types::names::EXT_AUTHZ_PREFIX;
 
 use super::{
-    ConnectionInfo, RecordedAttributes,
+    ConnectionInfo, RecordedAttributes, Sanitizer,
     claims::ClaimMatch,
     matcher::{HeaderMatch, RequestView, StringMatcher},
     path_matcher::PathMatcher,
@@ -148,9 +148,12 @@ impl Rules {
         }
     }
 
+    fn conditions(&self) -> impl Iterator<Item = &Condition> {
+        self.policies.values().flat_map(|one| one.permissions.iter().chain(&one.principals))
+    }
+
     pub(crate) fn reads_path(&self) -> bool {
-        let mut conditions = self.policies.values().flat_map(|one| one.permissions.iter().chain(&one.principals));
-        conditions.any(Condition::reads_path)
+        self.conditions().any(Condition::reads_path)
     }
 
     /// Whether the match of a policy depends on an attribute that was not recorded, or on an ambiguous path.
@@ -203,10 +206,21 @@ pub(crate) struct Authorization {
 }
 
 impl Authorization {
+    /// The rules that decide about a request, or about the call to an external authorization service.
+    fn effective_rules(&self) -> impl Iterator<Item = &Rules> {
+        let custom = self.shadow_rules.iter().filter(|shadow| !shadow.is_dry_run).map(|shadow| &shadow.rules);
+        self.enforced.iter().chain(custom)
+    }
+
+    /// Tells the sanitizer which headers its effective rules read.
+    pub(crate) fn reserve_aliases(&self, sanitizer: &mut Sanitizer) {
+        let deciding = self.effective_rules().filter(|rules| rules.action != rbac::Action::Log);
+        deciding.flat_map(Rules::conditions).for_each(|condition| condition.reserve_aliases(sanitizer));
+    }
+
     /// Whether its decision, or the one to call an external authorization service, depends on an unrecorded attribute.
     pub(crate) fn depends_on_unrecorded(&self, input: RbacInput<'_>, recorded: RecordedAttributes) -> bool {
-        let custom = self.shadow_rules.iter().filter(|shadow| !shadow.is_dry_run).map(|shadow| &shadow.rules);
-        self.enforced.iter().chain(custom).any(|rules| rules.is_indeterminate(input, recorded))
+        self.effective_rules().any(|rules| rules.is_indeterminate(input, recorded))
     }
 
     /// Parses the fields that the HTTP filter and the network filter share.
@@ -356,6 +370,15 @@ impl Condition {
             | Self::DestinationPort(_)
             | Self::ServerName(_)
             | Self::Identity(_) => RecordedAttributes::Connection,
+        }
+    }
+
+    fn reserve_aliases(&self, sanitizer: &mut Sanitizer) {
+        match self {
+            Self::All(inner) | Self::Any(inner) => inner.iter().for_each(|one| one.reserve_aliases(sanitizer)),
+            Self::Not(inner) => inner.reserve_aliases(sanitizer),
+            Self::Header(matcher) => matcher.header().into_iter().for_each(|name| sanitizer.reserve_aliases(name)),
+            _ => {}
         }
     }
 

@@ -39,7 +39,6 @@ use crate::{
     DryRun, LocalReply, SecretContent,
     api_clients::{Client, Credential},
     matcher::Claims,
-    mutation::remove_all_spellings,
     query,
     rate_limits::{bare_host, rate},
     wire::{ErrorContext, XdsError},
@@ -190,11 +189,8 @@ impl ApiProducts {
         names.filter_map(|name| self.0.by_host.get(name)).map(Vec::as_slice).collect()
     }
 
-    /// Replaces the API key of a request by its [`Credential`], and removes the headers that only the gateway may set. In a dry run,
-    /// the key stays for the application.
+    /// Replaces the API key of a request by its [`Credential`]. In a dry run, the key stays for the application.
     pub fn take_key(&self, head: &mut Parts) {
-        // On all hosts, since another host may route to the same application.
-        remove_all_spellings(&mut head.headers, &API_HEADERS);
         let products = self.of_host(head);
         let mut keys = PresentedKeys(Vec::new());
         for product in &products {

@@ -23,6 +23,7 @@ use proto::{
 use crate::{
     ConnectionInfo, FilterRequest,
     matcher::StringMatcher,
+    sanitizer::WithheldHeaders,
     wire::{XdsError, reject_unread_fields},
 };
 
@@ -127,7 +128,11 @@ fn http_request(
     let pseudo_headers =
         [(":authority", view.authority), (":method", view.method.as_str()), (":path", &target), (":scheme", &scheme)];
     let mut headers: HashMap<_, _> = pseudo_headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    for (name, value) in view.headers.iter().filter(|(name, _)| *name != HOST && *name != PARTIAL_BODY) {
+    let withheld = request.head.extensions.get().into_iter().flat_map(|WithheldHeaders(withheld)| withheld);
+    // A filter may have set a withheld header since. Its value replaces the client's value.
+    let withheld = withheld.filter(|(name, _)| !view.headers.contains_key(*name));
+    for (name, value) in view.headers.iter().chain(withheld).filter(|(name, _)| *name != HOST && *name != PARTIAL_BODY)
+    {
         let value = text(value.as_bytes());
         headers.entry(name.to_string()).and_modify(|all| *all = format!("{all},{value}")).or_insert(value);
     }

@@ -3,12 +3,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header::HOST, request::Parts};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
-use crate::{
-    AmbiguousPath,
-    mutation::{Mutations, remove_other_spellings},
-    query::with_parameters,
-    wire::XdsError,
-};
+use crate::{AmbiguousPath, mutation::Mutations, query::with_parameters, sanitizer::remove_aliases, wire::XdsError};
 
 /// A valid decision of the authorization service.
 #[derive(Debug)]
@@ -86,8 +81,7 @@ impl CheckMutations {
                 None => head.extensions.remove(),
             };
         }
-        // CGI and WSGI applications would read a client's `x_user` as a part of the service's `x-user`.
-        remove_other_spellings(&mut head.headers, &self.set.added_names().chain(&self.remove));
+        remove_aliases(&mut head.headers, &self.set.added_names().chain(&self.remove));
         self.set.apply(&mut head.headers);
         if let Some(host) = self.set.host() {
             head.headers.insert(HOST, host.clone());

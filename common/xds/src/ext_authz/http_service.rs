@@ -38,7 +38,7 @@ pub(super) struct HttpService {
     path_prefix: String,
     added: Mutations,
     /// Headers of the check response that replace those of the request.
-    to_upstream: Vec<StringMatcher>,
+    pub(super) to_upstream: Vec<StringMatcher>,
     /// Headers of the check response that are appended to the request.
     added_upstream: Vec<StringMatcher>,
     /// Headers of a denial that are sent to the client. Empty means all.

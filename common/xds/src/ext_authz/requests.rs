@@ -19,7 +19,7 @@ use super::{
     http_service::{self, HttpService},
 };
 use crate::{
-    DryRun, FilterRequest, LocalReply, ResponseFlags,
+    DryRun, FilterRequest, LocalReply, ResponseFlags, Sanitizer,
     mutation::Mutations,
     wire::{ErrorContext, XdsError, reject_unread_fields},
 };
@@ -32,7 +32,7 @@ pub struct Authorizer {
     /// `None` if the service gets no body.
     pub body: Option<BufferConfig>,
     service: Service,
-    allowed_headers: AllowedHeaders,
+    pub(super) allowed_headers: AllowedHeaders,
     /// The status for the client if the check fails. `None` fails open.
     status_on_error: Option<StatusCode>,
     /// Whether the route cache is cleared if the service changes the request.
@@ -104,6 +104,13 @@ impl Authorizer {
         wire.validate_mutations = false;
         reject_unread_fields(&wire)?;
         Ok(authorizer)
+    }
+
+    /// Reserves the headers that an HTTP service may set. A dry run changes no request, so it reserves none.
+    pub(crate) fn reserve_headers(&self, sanitizer: &mut Sanitizer) {
+        if let (Service::Http(service), false) = (&self.service, self.is_dry_run) {
+            service.to_upstream.iter().for_each(|names| sanitizer.reserve_for_provider(names));
+        }
     }
 
     /// The check request for a request. `local_id` is the proxy's SPIFFE ID.

@@ -25,7 +25,7 @@ use proto::{
 };
 
 use super::*;
-use crate::{ConnectionInfo, FilterRequest, grpc};
+use crate::{ConnectionInfo, FilterRequest, Sanitizer, grpc};
 
 const LOCAL_ID: &str = "spiffe://cluster.local/ns/default/sa/web";
 
@@ -224,7 +224,7 @@ fn a_client_cannot_forge_the_headers_of_a_service_by_underscores() {
     };
     let response =
         CheckResponse { http_response: Some(HttpResponse::OkResponse(response)), ..CheckResponse::default() };
-    let names = ["x_user", "x_secret", "x_tag"];
+    let names = ["x_user", "x.secret", "x_tag"];
     let (_, head) = with_request(|request| {
         for name in names {
             request.head.headers.insert(name, http::HeaderValue::from_static("forged"));
@@ -285,6 +285,25 @@ fn only_a_valid_allow_lets_a_request_pass() {
     assert_eq!(denial(&open, Ok(denied(0))).map(|(status, ..)| status), Some(403));
     assert_eq!(denial(&open, Ok(invalid())).map(|(status, ..)| status), Some(500));
     assert_eq!(denial(&dry_run, Ok(denied(0))), None);
+}
+
+#[test]
+fn a_clients_value_of_a_header_that_the_service_may_set_reaches_only_the_service() {
+    let response = AuthorizationResponse { allowed_upstream_headers: Some(list(&["x-user"])), ..Default::default() };
+    let mut authorizer = by_http("", response);
+    authorizer.allowed_headers = attributes::AllowedHeaders::default();
+    for (is_dry_run, expected) in [(false, vec![]), (true, vec!["mallory"])] {
+        authorizer.is_dry_run = is_dry_run;
+        let mut sanitizer = Sanitizer::default();
+        authorizer.reserve_headers(&mut sanitizer);
+        let (check_request, head) = with_request(|request| {
+            sanitizer.sanitize(request.head, false);
+            authorizer.decide(request, None, Ok(AuthzResponse::default())).expect("a guest is allowed");
+            authorizer.check_request(request, LOCAL_ID, None).expect("a check request")
+        });
+        assert_eq!(values(check_request.headers(), "x-user"), ["mallory"]);
+        assert_eq!(values(&head.headers, "x-user"), expected, "dry run: {is_dry_run}");
+    }
 }
 
 #[test]

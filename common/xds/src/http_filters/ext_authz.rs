@@ -7,6 +7,7 @@ use proto::{authz::CachingExtAuthz, envoy::extensions::filters::http::ext_authz:
 
 use super::{Decision, ExtAuthzCheck, FilterRequest, HttpFilter};
 use crate::{
+    Sanitizer,
     ext_authz::{Authorizer, CachePolicy},
     rbac::{DynamicMetadata, MetadataMatcher},
     wire::{ErrorContext, XdsError, unpack},
@@ -41,6 +42,10 @@ fn filter(mut wire: ExtAuthz, cache: Option<CachePolicy>) -> Result<Arc<dyn Http
 }
 
 impl HttpFilter for ExternalAuthorization {
+    fn reserve_headers(&self, sanitizer: &mut Sanitizer) {
+        self.authorizer.reserve_headers(sanitizer);
+    }
+
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         let rule = match &self.enabled_by {
             None => None,

@@ -30,8 +30,8 @@ use super::{Decision, FilterRequest, HttpFilter, LocalReply, cors::is_preflight}
 use crate::{
     claims::{CLAIMS, find},
     matcher::Claims,
-    mutation::remove_all_spellings,
     query::with_parameters,
+    sanitizer::Sanitizer,
     wire::{ErrorContext, XdsError, inline, reject_unread_fields, unpack},
 };
 
@@ -49,8 +49,6 @@ struct JwtAuthn {
     providers: Vec<Provider>,
     /// The locations of JWTs, each with the providers that expect one there. Headers come first.
     locations: BTreeMap<JwtLocation, Vec<usize>>,
-    /// The headers that only this filter sets, with `-` for `_`.
-    claim_header_names: Vec<String>,
     allows_missing: bool,
     bypasses_preflight: bool,
 }
@@ -156,10 +154,7 @@ impl JwtAuthn {
         for location in locations(&mut wire) {
             self.locations.entry(location).or_default().push(index);
         }
-        let provider = Provider::compile(wire)?;
-        let headers = provider.payload_header.iter().chain(provider.claim_headers.iter().map(|(name, _)| name));
-        self.claim_header_names.extend(headers.map(|name| name.as_str().replace('_', "-")));
-        self.providers.push(provider);
+        self.providers.push(Provider::compile(wire)?);
         Ok(())
     }
 
@@ -204,8 +199,14 @@ impl JwtAuthn {
 }
 
 impl HttpFilter for JwtAuthn {
+    fn reserve_headers(&self, sanitizer: &mut Sanitizer) {
+        for provider in &self.providers {
+            let names = provider.payload_header.iter().chain(provider.claim_headers.iter().map(|(name, _)| name));
+            names.for_each(|name| sanitizer.reserve(name.as_str()));
+        }
+    }
+
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
-        remove_all_spellings(&mut request.head.headers, &self.claim_header_names);
         if self.bypasses_preflight && is_preflight(request.head) {
             return Decision::Continue;
         }

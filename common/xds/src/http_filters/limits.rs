@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use http::request::Parts;
 use proto::google::protobuf::Any;
+use types::names::API_HEADERS;
 
 use super::{Decision, FilterRequest, HttpFilter};
 use crate::{
-    ApiProducts, RateLimits,
+    ApiProducts, RateLimits, Sanitizer,
     wire::{XdsError, unpack},
 };
 
@@ -30,6 +31,11 @@ impl HttpFilter for RateLimits {
 }
 
 impl HttpFilter for ApiProducts {
+    fn reserve_headers(&self, sanitizer: &mut Sanitizer) {
+        // They are reserved on all hosts, since a host without a product may route to the same application.
+        API_HEADERS.into_iter().for_each(|name| sanitizer.reserve(name));
+    }
+
     fn take_credentials(&self, head: &mut Parts) {
         self.take_key(head);
     }

@@ -41,7 +41,7 @@ use proto::{
 };
 
 use super::{
-    AuthzError, AuthzResponse, FilterRequest, LocalReply, RecordedAttributes,
+    AuthzError, AuthzResponse, FilterRequest, LocalReply, RecordedAttributes, Sanitizer,
     ext_authz::Authorizer,
     matcher::Fraction,
     wire::{ErrorContext, XdsError, reject_unread_fields, unpack},
@@ -77,6 +77,9 @@ const FILTERS: &[(&str, Compile)] = &[
 
 /// One filter with its configuration.
 pub trait HttpFilter: Debug + Send + Sync {
+    /// Declares the request headers that it sets or decides by, so that no client can forge them.
+    fn reserve_headers(&self, _sanitizer: &mut Sanitizer) {}
+
     /// Removes credentials from a gateway's request, so that they are not logged. This comes first, before normalization.
     fn take_credentials(&self, _head: &mut http::request::Parts) {}
 

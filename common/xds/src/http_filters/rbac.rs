@@ -7,7 +7,7 @@ use proto::{envoy::extensions::filters::http::rbac::v3::Rbac, google::protobuf::
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
-    DryRun, RecordedAttributes,
+    DryRun, RecordedAttributes, Sanitizer,
     rbac::{Authorization, DynamicMetadata, RbacDenial, RbacInput, Rules},
     wire::{XdsError, reject_unread_fields, unpack},
 };
@@ -31,6 +31,10 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
 }
 
 impl HttpFilter for Authorization {
+    fn reserve_headers(&self, sanitizer: &mut Sanitizer) {
+        self.reserve_aliases(sanitizer);
+    }
+
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         let input = RbacInput { connection: request.connection, request: Some((request.view(), request.client())) };
         let enforced = self.enforced.as_ref().map(|rules| rules.check(input));

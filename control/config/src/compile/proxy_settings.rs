@@ -53,6 +53,7 @@ use proto::{
     },
 };
 use resources::kinds::proxy_settings::{CompressionAlgorithm, HeaderOperations};
+use types::names::fold_header_name;
 
 use super::{
     http_filters::{GRPC_WEB, filter},
@@ -173,7 +174,7 @@ fn operations(all: &[&HeaderOperations], operator: &str) -> Vec<Operation> {
         actions.extend(header_operations.remove.iter().map(|name| remove(name, "", &written)));
         for (name, value) in &header_operations.set {
             // An empty value is not set, so the header would keep what the client has sent. So would its other spellings.
-            let has_spellings = operator == REQUEST_OPERATOR && name.contains(['-', '_']);
+            let has_spellings = operator == REQUEST_OPERATOR && name.contains(is_separator);
             let is_read = headers_read(value, operator).any(|read| read.eq_ignore_ascii_case(name));
             if (value.is_empty() || value.contains('%') || has_spellings) && !is_read {
                 actions.push(remove(name, value, &written));
@@ -197,18 +198,22 @@ fn headers_read<'a>(value: &'a str, operator: &str) -> impl Iterator<Item = &'a 
     arguments.flat_map(|list| list.split('?'))
 }
 
-/// Whether two header names differ, but only in `_` for `-`.
+/// Whether two header names differ, but many applications read them as the same name.
 fn is_other_spelling(name: &str, other: &str) -> bool {
-    !name.eq_ignore_ascii_case(other) && name.replace('_', "-").eq_ignore_ascii_case(&other.replace('_', "-"))
+    !name.eq_ignore_ascii_case(other) && fold_header_name(name) == fold_header_name(other)
 }
 
-/// Removes a header, also where it is spelled with any mix of `_` and `-`: CGI and WSGI applications read both as the same name.
+fn is_separator(character: char) -> bool {
+    !character.is_ascii_alphanumeric()
+}
+
+/// Removes a header in each spelling that has the same [folded name](fold_header_name).
 pub(super) fn remove_all_spellings(name: &str) -> Action {
-    if !name.contains(['-', '_']) || name.len() > MATCHED_NAME_BYTES_MAX {
+    if !name.contains(is_separator) || name.len() > MATCHED_NAME_BYTES_MAX {
         return Action::Remove(name.to_owned());
     }
-    let words: Vec<_> = name.to_ascii_lowercase().split(['-', '_']).map(regex::escape).collect();
-    Action::RemoveOnMatch(RemoveOnMatch { key_matcher: Some(safe_regex_matcher(&words.join("(?:-|_)"))) })
+    let pattern = fold_header_name(name).replace('-', "[[:punct:]]");
+    Action::RemoveOnMatch(RemoveOnMatch { key_matcher: Some(safe_regex_matcher(&pattern)) })
 }
 
 /// One filter for each algorithm.
@@ -343,11 +348,11 @@ mod tests {
     #[test]
     fn other_spellings_are_removed_unless_an_operation_needs_them() {
         for (operations, expected) in [
-            ("remove: [X-a.b_c, d]", r"x(?:-|_)a\.b(?:-|_)c d"),
-            ("set: {x-a: v}", "x(?:-|_)a +"),
+            ("remove: [X-a.b_c, d]", "x?a?b?c d"),
+            ("set: {x-a: v}", "x?a +"),
             ("set: {x-a: '%REQ(x-a)%'}", "+"),
-            ("set: {x-a: v, x_a: v}", "x(?:-|_)a + x_a +"),
-            ("copy: [{from: x-a, to: x-b}], remove: [x-a]", "x(?:-|_)b + x(?:-|_)a"),
+            ("set: {x-a: v, x_a: v}", "x?a + x_a +"),
+            ("copy: [{from: x-a, to: x-b}], remove: [x-a]", "x?b + x?a"),
             ("copy: [{from: x_a, to: x-a}], remove: [x_a]", "x-a + x_a"),
         ] {
             let (_, manager) = compiled(&format!("headers: {{request: {{{operations}}}}}"));
@@ -358,7 +363,7 @@ mod tests {
                 Action::Append(_) => "+".to_owned(),
                 Action::Remove(name) => name,
                 Action::RemoveOnMatch(removal) => match removal.key_matcher.unwrap().match_pattern.unwrap() {
-                    string_matcher::MatchPattern::SafeRegex(matcher) => matcher.regex,
+                    string_matcher::MatchPattern::SafeRegex(matcher) => matcher.regex.replace("[[:punct:]]", "?"),
                     other => panic!("{other:?}"),
                 },
             };

@@ -6,7 +6,10 @@ use std::{
     net::IpAddr,
 };
 
-use types::{Namespace, Substitution, SubstitutionError, is_dns_name, is_dns_subdomain, names::API_HEADERS};
+use types::{
+    Namespace, Substitution, SubstitutionError, is_dns_name, is_dns_subdomain,
+    names::{API_HEADERS, fold_header_name},
+};
 
 use super::{
     Kind, authorization_policy,
@@ -250,8 +253,7 @@ impl ResourceCheck {
 
     /// Rejects a request header that a resource sets, if applications trust it to name the API client.
     pub(crate) fn not_api_header(&mut self, field: impl Display, name: &str) {
-        // Many applications treat `_` in a header name as `-`.
-        if API_HEADERS.contains(&name.to_ascii_lowercase().replace('_', "-").as_str()) {
+        if API_HEADERS.contains(&&*fold_header_name(name)) {
             self.error(field, format!("only an ApiProduct sets the header {name:?}"), "use another header");
         }
     }

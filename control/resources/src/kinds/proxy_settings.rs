@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use types::names::API_HEADERS;
+use types::names::{API_HEADERS, fold_header_name};
 
 use super::{
     ConfigKind, KindNames,
@@ -199,7 +199,7 @@ impl HeaderOperations {
         }
         let writable = |field: &str, name: &str, check: &mut ResourceCheck| {
             // Many applications treat `_` in a header name as `-`.
-            if name.starts_with(':') || is_reserved(&name.to_ascii_lowercase().replace('_', "-")) {
+            if name.starts_with(':') || is_reserved(&fold_header_name(name)) {
                 let message = format!("the header {name:?} is reserved for the proxy");
                 check.error(field, message, "use another header; a route can rewrite the host and the path");
             } else {

@@ -226,7 +226,7 @@ fn parse_response(head: &Bytes, method: &Method, limits: HeadLimits) -> Result<R
     Ok(ResponseHead { parts, length, keep_alive })
 }
 
-/// Parses trailers. Those that would change a message's framing, routing or authentication are dropped.
+/// Parses trailers. Those that would change a message's framing or content type, or set a cookie, are dropped.
 pub(crate) fn parse_trailers(block: &Bytes) -> Result<HeaderMap, Malformed> {
     let mut slots = [httparse::EMPTY_HEADER; 64];
     let Status::Complete((_, read)) = httparse::parse_headers(block, &mut slots).map_err(parse_error)? else {
@@ -234,7 +234,6 @@ pub(crate) fn parse_trailers(block: &Bytes) -> Result<HeaderMap, Malformed> {
     };
     let mut trailers = headers(block, read)?;
     for name in [
-        "host",
         "connection",
         "content-length",
         "transfer-encoding",
@@ -243,13 +242,7 @@ pub(crate) fn parse_trailers(block: &Bytes) -> Result<HeaderMap, Malformed> {
         "trailer",
         "content-type",
         "content-encoding",
-        "authorization",
-        "cookie",
         "set-cookie",
-        "x-forwarded-for",
-        "x-forwarded-proto",
-        "x-forwarded-client-cert",
-        "x-request-id",
     ] {
         trailers.remove(name);
     }

@@ -29,6 +29,7 @@ use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
 use telemetry::UploadProgress;
 use tokio::time::{Instant, Sleep, sleep_until};
+use xds::Sanitizer;
 
 use self::{
     base64_decoder::Base64Decoder,
@@ -199,6 +200,8 @@ impl Body for ClientBody {
 /// A request's body, which fails after an idle timeout.
 pub(crate) struct StreamingBody {
     body: ClientBody,
+    /// For its trailers.
+    sanitizer: Arc<Sanitizer>,
     /// What was read before the body is sent, and whether nothing follows.
     read_ahead: VecDeque<Frame<Bytes>>,
     ended: bool,
@@ -217,11 +220,18 @@ pub(crate) struct StreamingBody {
 
 impl StreamingBody {
     /// `idle_timeout` does not apply to gRPC, whose streams may be idle for any time.
-    pub(crate) fn new(body: ClientBody, body_stats: Arc<BodyStats>, idle_timeout: Duration, grpc: bool) -> Self {
+    pub(crate) fn new(
+        body: ClientBody,
+        body_stats: Arc<BodyStats>,
+        sanitizer: Arc<Sanitizer>,
+        idle_timeout: Duration,
+        grpc: bool,
+    ) -> Self {
         let idle_timeout = (!grpc).then_some(idle_timeout);
         let messages = grpc.then(GrpcMessages::default);
         Self {
             body,
+            sanitizer,
             read_ahead: VecDeque::new(),
             ended: false,
             body_stats,
@@ -304,7 +314,7 @@ impl StreamingBody {
 
     /// The next frame that the client sends.
     fn poll_client(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let polled = match Pin::new(&mut self.body).poll_frame(cx) {
+        let mut polled = match Pin::new(&mut self.body).poll_frame(cx) {
             Poll::Ready(polled) => polled,
             Poll::Pending => {
                 ready!(self.poll_stalled(cx));
@@ -312,6 +322,9 @@ impl StreamingBody {
             }
         };
         self.idle_timer = None;
+        if let Some(trailers) = polled.as_mut().and_then(|frame| frame.as_mut().ok()?.trailers_mut()) {
+            self.sanitizer.sanitize_trailers(trailers);
+        }
         self.body_stats.record(polled.as_ref());
         if let (Some(messages), Some(Ok(frame))) = (&mut self.messages, &polled)
             && let Some(data) = frame.data_ref()

@@ -164,7 +164,7 @@ mod tests {
     fn large_bodies_share_the_budget_until_their_last_attempt() {
         let budget = RetryBufferBudget::new(&Limits { retry_buffer_total_bytes_max: 100, ..Limits::default() });
         let buffer = |bytes| Buffered::new(budget.clone()).with(&Frame::data(vec![0; bytes].into()));
-        let body = StreamingBody::new(ClientBody::Empty, Arc::default(), Duration::MAX, true);
+        let body = StreamingBody::new(ClientBody::Empty, Arc::default(), Arc::default(), Duration::MAX, true);
         let (first, _streaming) = RetryBuffer::new(body, budget.clone());
         first.0.lock().buffered = buffer(GUARANTEED_BYTES + 100);
         assert!(buffer(GUARANTEED_BYTES).is_some());

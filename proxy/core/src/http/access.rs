@@ -168,6 +168,8 @@ impl AuthorizedRequest {
         // After a denial, the expiry must not interrupt the local reply, too.
         self.key_expiry = None;
         let mut head = self.head.clone();
+        // The new filters may reserve other headers.
+        connection.config.sanitizer.sanitize(&mut head, connection.downstream.is_gateway);
         head.extensions.insert(RequestAge(self.started.elapsed()));
         let mut request = connection.filter_request(&mut head);
         let filters = connection.config.filters.of_route(self.route.as_ref().map(|route| &route.filters));

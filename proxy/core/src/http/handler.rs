@@ -22,7 +22,7 @@ use super::{
     filters, grpc_web,
     headers::{
         HOPS, HOPS_MAX, RETRYING_HOPS_MAX, client_address, concatenate_cookies, restore_cookies, set_forwarded,
-        strip_hop_by_hop, strip_internal, take_hops, upgrade,
+        strip_hop_by_hop, take_hops, upgrade,
     },
     http2_server,
     layers::{self, Handler, within},
@@ -146,7 +146,7 @@ fn reply(failure: &Failure, grpc: bool, report: &mut RequestReporter) -> Respons
     failure.reply(grpc)
 }
 
-/// Normalizes a request and sets the `x-forwarded-…` headers.
+/// Normalizes and sanitizes a request, and sets the `x-forwarded-…` headers.
 fn receive(
     connection: &HttpConnection,
     request: Request<ClientBody>,
@@ -181,8 +181,7 @@ fn receive(
         // The client uses this proxy as its HTTP proxy, so the credentials are not for the endpoint.
         head.headers.remove(header::PROXY_AUTHORIZATION);
     }
-    strip_internal(&mut head.headers, connection.config.is_edge_proxy);
-    connection.config.gateway_headers.sanitize(&mut head.headers, connection.downstream.is_gateway);
+    connection.config.sanitizer.sanitize(&mut head, connection.downstream.is_gateway);
     let mut cookies = if head.version == Version::HTTP_2 { concatenate_cookies(&mut head.headers) } else { Vec::new() };
     if !cookies.is_empty() && !is_grpc(&head.headers) {
         cookies.clear();
@@ -197,9 +196,11 @@ fn receive(
     report.accepted(&mut head, body_stats.as_ref());
     let idle_timeout = connection.shared.limits.body_timeout;
     let body = match &body_stats {
-        Some(body_stats) => RequestBody::Streaming(
-            StreamingBody::new(body, body_stats.clone(), idle_timeout, is_grpc(&head.headers)).into(),
-        ),
+        Some(body_stats) => {
+            let sanitizer = connection.config.sanitizer.clone();
+            let body = StreamingBody::new(body, body_stats.clone(), sanitizer, idle_timeout, is_grpc(&head.headers));
+            RequestBody::Streaming(body.into())
+        }
         None => RequestBody::Empty,
     };
     Ok(Box::new(NormalizedRequest { head, body, body_stats, upgrade, interim, hops, cookies }))

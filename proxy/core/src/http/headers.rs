@@ -1,6 +1,6 @@
 //! Hop-by-hop headers, and the headers that the proxy sets.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use codecs::http2::strip_connection_headers;
 use http::{
@@ -37,30 +37,6 @@ const PROTECTED: [&str; 7] = [
     "x-forwarded-proto",
     "x-request-id",
 ];
-
-/// What follows `x-envoy-` in the headers by which a client could change how Envoy treats its request. Envoy trusts
-/// them only from addresses that its configuration trusts, and ours names none. Applications may trust them as well.
-const INTERNAL: [&str; 16] = [
-    "expected-rq-timeout-ms",
-    "force-trace",
-    "hedge-on-per-try-timeout",
-    "internal",
-    "ip-tags",
-    "max-retries",
-    "original-url",
-    "retriable-header-names",
-    "retriable-status-codes",
-    "retry-grpc-on",
-    "retry-on",
-    "upstream-alt-stat-name",
-    "upstream-rq-per-try-timeout-ms",
-    "upstream-rq-timeout-alt-response",
-    "upstream-rq-timeout-ms",
-    "upstream-stream-duration-ms",
-];
-/// The internal headers that proxies of the mesh may send to each other, but not clients outside it.
-const INTERNAL_AT_EDGE: [&str; 5] =
-    ["decorator-operation", "downstream-service-cluster", "downstream-service-node", "original-host", "original-path"];
 
 /// The protocols of a valid upgrade request. An offer of HTTP/2 or TLS is ignored, and its client continues with HTTP/1.1: such a
 /// tunnel would carry requests that no policy sees.
@@ -119,18 +95,6 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     strip_connection_headers(headers);
 }
 
-/// Sanitizes Envoy's internal headers. `is_edge_proxy`: the request comes from outside the mesh.
-pub(crate) fn strip_internal(headers: &mut HeaderMap, is_edge_proxy: bool) {
-    let is_internal = |name: &&HeaderName| {
-        let name = name.as_str().strip_prefix("x-envoy-");
-        name.is_some_and(|name| INTERNAL.contains(&name) || (is_edge_proxy && INTERNAL_AT_EDGE.contains(&name)))
-    };
-    let found: Vec<_> = headers.keys().filter(is_internal).cloned().collect();
-    for name in found {
-        headers.remove(name);
-    }
-}
-
 /// The value of [`HOPS`] at a gateway. A sidecar removes the header before its workload gets the request.
 pub(crate) fn take_hops(headers: &mut HeaderMap, config: &HttpConfig) -> Option<u8> {
     let header = config.is_inbound_or_gateway().then(|| headers.remove(&HOPS))?;
@@ -144,7 +108,7 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, connection: &HttpConnection
     if config.is_edge_proxy {
         let forwarded = forwarded_for(headers);
         let client = trusted_client(&forwarded, config.xff_num_trusted_hops);
-        let all = (!forwarded.is_empty()).then(|| [forwarded.as_bytes(), b",", peer_ip.as_bytes()].concat());
+        let all = (!forwarded.is_empty()).then(|| [&forwarded[..], b",", peer_ip.as_bytes()].concat());
         headers.insert(&X_FORWARDED_FOR, all.and_then(|all| all.try_into().ok()).unwrap_or_else(|| peer_ip.clone()));
         headers.insert(&X_ENVOY_EXTERNAL_ADDRESS, client.map_or_else(|| peer_ip.clone(), ip_header));
     }
@@ -176,17 +140,28 @@ fn client_scheme(connection: &ConnectionInfo, has_gateway: bool) -> &'static str
     if connection.tls && (has_gateway || !has_mesh_sni) { "https" } else { "http" }
 }
 
-/// All values of `x-forwarded-for`, separated by commas.
-fn forwarded_for(headers: &HeaderMap) -> String {
-    let values = headers.get_all(&X_FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
-    values.filter(|value| !value.trim().is_empty()).collect::<Vec<_>>().join(",")
+/// All values of `x-forwarded-for`, separated by commas. They stay bytes: a trusted proxy may have appended its entry to a value
+/// in which the client has put any byte.
+fn forwarded_for(headers: &HeaderMap) -> Vec<u8> {
+    let values = headers.get_all(&X_FORWARDED_FOR).iter().map(HeaderValue::as_bytes);
+    values.filter(|value| !value.trim_ascii().is_empty()).collect::<Vec<_>>().join(&b',')
 }
 
-/// The client's address, as the first of `trusted` hops saw it: the entry at that position from
-/// the end. `None` without such a hop or entry.
-fn trusted_client(forwarded: &str, trusted: u32) -> Option<IpAddr> {
-    let index = usize::try_from(trusted).ok()?.checked_sub(1)?;
-    forwarded.rsplit(',').nth(index)?.trim().parse().ok()
+/// The client's address, as the first of `trusted` hops saw it: the entry at that position from the end. `None` without such a hop
+/// or entry, so that the peer is the client.
+///
+/// An entry that is no address gives `0.0.0.0`. The peer's address would be wrong here, because policies often trust the load
+/// balancer's network.
+fn trusted_client(forwarded: &[u8], trusted: u32) -> Option<IpAddr> {
+    let index = usize::try_from(trusted).ok()?.checked_sub(1).filter(|_| !forwarded.is_empty())?;
+    let entry = forwarded.rsplit(|byte| *byte == b',').nth(index)?;
+    Some(entry_address(entry).unwrap_or(Ipv4Addr::UNSPECIFIED.into()))
+}
+
+/// Parses an entry of `x-forwarded-for`. Azure's Application Gateway writes it with the client's port (traefik/traefik#11508).
+fn entry_address(entry: &[u8]) -> Option<IpAddr> {
+    let entry = str::from_utf8(entry.trim_ascii()).ok()?;
+    entry.parse().or_else(|_| entry.parse().map(|with_port: SocketAddr| with_port.ip())).ok()
 }
 
 /// The client's address after [`set_forwarded`]. `None` if no trusted proxy has forwarded the request.
@@ -236,30 +211,26 @@ mod tests {
     }
 
     #[test]
-    fn internal_headers_of_clients_are_sanitized() {
-        for (is_edge_proxy, expected) in [(false, vec!["x-envoy-original-path", "x-other"]), (true, vec!["x-other"])] {
-            let names = ["x-envoy-retry-on", "x-envoy-upstream-rq-timeout-ms", "x-envoy-original-path", "x-other"];
-            let mut headers: HeaderMap =
-                names.map(|name| (HeaderName::from_static(name), HeaderValue::from_static("1"))).into_iter().collect();
-            strip_internal(&mut headers, is_edge_proxy);
-            let mut left: Vec<_> = headers.keys().map(HeaderName::as_str).collect();
-            left.sort_unstable();
-            assert_eq!(left, expected, "edge proxy: {is_edge_proxy}");
-        }
-    }
-
-    #[test]
     fn the_client_is_the_peer_of_the_first_trusted_proxy() {
-        for (forwarded, trusted, expected) in [
+        for (lines, trusted, expected) in [
             ("", 0, None),
+            ("", 1, None),
             ("203.0.113.7", 0, None),
             ("203.0.113.7", 1, Some("203.0.113.7")),
             ("6.6.6.6, 203.0.113.7,10.0.0.2", 2, Some("203.0.113.7")),
             ("203.0.113.7", 2, None),
-            ("unknown", 1, None),
+            ("203.0.113.7:50001", 1, Some("203.0.113.7")),
+            ("[2001:db8::1]:50001", 1, Some("2001:db8::1")),
+            ("é, 203.0.113.7", 1, Some("203.0.113.7")),
+            ("10.0.0.1\né, 203.0.113.7", 1, Some("203.0.113.7")),
+            ("10.0.0.1, unknown", 1, Some("0.0.0.0")),
+            ("10.0.0.1,", 1, Some("0.0.0.0")),
         ] {
-            let client = trusted_client(forwarded, trusted).map(|client| client.to_string());
-            assert_eq!(client.as_deref(), expected, "{forwarded} {trusted}");
+            let line =
+                |line: &str| (X_FORWARDED_FOR.clone(), HeaderValue::from_bytes(line.as_bytes()).expect("a value"));
+            let headers = lines.split('\n').map(line).collect();
+            let client = trusted_client(&forwarded_for(&headers), trusted).map(|client| client.to_string());
+            assert_eq!(client.as_deref(), expected, "{lines:?} {trusted}");
         }
     }
 

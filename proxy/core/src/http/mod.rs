@@ -4,7 +4,7 @@
 //! In:   connections from `listener`, requests that `codecs::http1` and `h2` read from them, the configuration snapshot.
 //! Out:  requests to `upstream`, responses to clients, one report for each request to `telemetry`.
 //!
-//! - A request is normalized once. Routes, filters and endpoints see the same normalized form.
+//! - A request is normalized and sanitized once. Routes, filters and endpoints see the same form.
 //! - Every request passes the listener's filters before the proxy acts on its route.
 //! - A request begins under the current configuration, and continues only while the current policies and routes allow it.
 //! - Every request is reported once, whatever its outcome.

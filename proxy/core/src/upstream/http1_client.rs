@@ -222,20 +222,16 @@ impl Client {
     }
 
     fn add(&mut self, frame: Option<Frame<Bytes>>) -> Result<(), BodyError> {
-        let trailers: Option<HeaderMap> = match frame.map(Frame::into_data) {
-            Some(Ok(data)) => {
-                self.last_chunk = data.clone();
-                self.outgoing.data(data)?;
-                // Without a pause between them, the end is written with the last chunk.
-                if self.upload.as_ref().is_some_and(|body| !body.is_end_stream()) {
-                    return Ok(());
-                }
-                None
+        if let Some(Ok(data)) = frame.map(Frame::into_data) {
+            self.last_chunk = data.clone();
+            self.outgoing.data(data)?;
+            // Without a pause between them, the end is written with the last chunk.
+            if self.upload.as_ref().is_some_and(|body| !body.is_end_stream()) {
+                return Ok(());
             }
-            Some(Err(frame)) => frame.into_trailers().ok(),
-            None => None,
-        };
-        self.outgoing.end(trailers.as_ref())?;
+        }
+        // Trailers are dropped, as in Envoy. uvicorn merges them into the headers, although no policy has seen them.
+        self.outgoing.end(None)?;
         self.upload = None;
         Ok(())
     }

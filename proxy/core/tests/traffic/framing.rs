@@ -147,7 +147,7 @@ const REQUESTS: &[(&str, &str, Result<&str, u16>)] = &[
     (
         "PUT /",
         "transfer-encoding: Chunked\r\n\r\n004\r\nbody\r\n0\r\nx-sum: 7\r\nhost: evil\r\n\r\n",
-        Ok("PUT / HTTP/1.1|host: a|transfer-encoding: chunked|4\r\nbody\r\n0\r\nx-sum: 7\r\n\r\n"),
+        Ok("PUT / HTTP/1.1|host: a|transfer-encoding: chunked|4\r\nbody\r\n0\r\n\r\n"),
     ),
     ("GET http://b/x", "\r\n", Ok("GET /x HTTP/1.1|host: b|")),
     ("GET admin.internal", "\r\n", Err(400)),

@@ -47,6 +47,37 @@ async fn grpc() -> App {
     .await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_http2_endpoint_gets_sanitized_headers_and_trailers() {
+    let app = App::start(|request, _| {
+        Box::pin(async move {
+            let role = request.headers().get("x-role").cloned();
+            let trailers = request.into_body().collect().await.unwrap().trailers().cloned();
+            Response::new(crate::app::full(format!("{role:?} {trailers:?}")))
+        })
+    });
+    let fixture = Fixture::with(vec![route_to("h2")], app.await, App::echo("b").await).await;
+    fixture.mesh.state.put("h2", &h2_cluster("h2"));
+    fixture.mesh.state.put("h2", &assignment("h2", &[fixture.a.address]));
+    let stream = TcpStream::connect(local(fixture.port)).await.unwrap();
+    let (sender, connection) = h2::client::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    eventually("the endpoint responds", async || {
+        let request = Request::post("http://h2/").header("x-role", " admin ").body(()).unwrap();
+        let (response, mut body) = sender.clone().ready().await.unwrap().send_request(request, false).unwrap();
+        let trailer = |name: &str| (name.parse().unwrap(), HeaderValue::from_static("7"));
+        body.send_trailers(["x-sum", "x.forwarded.for", "authorization"].map(trailer).into_iter().collect()).unwrap();
+        let response = response.await.unwrap();
+        if response.status() != 200 {
+            return false;
+        }
+        assert_eq!(response.into_body().data().await.unwrap().unwrap(), r#"Some("admin") Some({"x-sum": "7"})"#);
+        true
+    })
+    .await;
+    fixture.proxy.stop().await;
+}
+
 /// A body behind a lock, because test responses must be `Sync`.
 struct SyncBody(std::sync::Mutex<http_body_util::combinators::UnsyncBoxBody<Bytes, std::convert::Infallible>>);
 

@@ -54,6 +54,9 @@ fn token(key: &str, claims: &Value) -> String {
 /// The request after the filter, or why it is rejected.
 fn pass(filter: &dyn HttpFilter, request: http::request::Builder) -> Result<Parts, (u16, bytes::Bytes)> {
     let (mut head, ()) = request.body(()).expect("a request").into_parts();
+    let mut sanitizer = Sanitizer::default();
+    filter.reserve_headers(&mut sanitizer);
+    sanitizer.sanitize(&mut head, false);
     let address = ([127, 0, 0, 1], 1).into();
     let connection = ConnectionInfo::plaintext(address, address);
     let mut request = FilterRequest { head: &mut head, connection: &connection, client: None };
@@ -168,7 +171,7 @@ fn the_workload_gets_claims_and_not_the_jwt() {
     let Claims(found) = head.extensions.get().expect("claims");
     assert_eq!((&found["sub"], &found["scope"]), (&json!("alice"), &json!(["read", "write"])));
 
-    let forged = pass(&*filter, http::Request::get("/").header("x-user", "root").header("x_user", "root"));
+    let forged = pass(&*filter, http::Request::get("/").header("x-user", "root").header("x.user", "root"));
     assert_eq!(forged.expect("no token is needed").headers, HeaderMap::new());
 }
 

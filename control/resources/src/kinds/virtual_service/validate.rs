@@ -521,7 +521,7 @@ mod tests {
         let jwt =
             "{jwtRules: [{issuer: a, jwksUri: 'https://a.test', outputClaimToHeaders: [{header: NAME, claim: a}]}]}";
         for (kind, spec) in [("VirtualService", route), ("HTTPRoute", filter), ("RequestAuthentication", jwt)] {
-            for (name, expected) in [("x-client", 0), ("x-api-client", 1), ("X_Api_Product", 1)] {
+            for (name, expected) in [("x-client", 0), ("x-api-client", 1), ("X_Api.Product", 1)] {
                 assert_eq!(error_fields(kind, &spec.replace("NAME", name)).len(), expected, "{kind} {name}");
             }
         }

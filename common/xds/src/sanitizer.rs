@@ -1,0 +1,303 @@
+//! Removes from a request what an application could mistake for a statement of the proxy.
+//!
+//! A header that the proxy or a filter may set is *reserved*. Many servers read several spellings of a header name as the same
+//! name, such as `x_user` and `x.user` for `x-user`. The other spellings of a name are its *aliases*.
+//!
+//! - A request passes the sanitizer once, before its route is matched. Its trailers pass the same rules when they arrive.
+//! - A reserved header is removed whether or not its filter then sets it.
+//! - An alias of a reserved header never reaches an application. Neither does an alias of a header that a policy reads.
+//!
+//! A filter declares its headers in `HttpFilter::reserve_headers`.
+
+use http::{HeaderMap, HeaderName, HeaderValue, Version, request::Parts};
+use types::{
+    names::{API_HEADERS, fold_header_name},
+    sidecar_protocol::HOPS_HEADER,
+};
+
+use crate::{GatewayHeaders, http_filters::HttpFilters, matcher::StringMatcher};
+
+/// The headers that a client may send, and that have rules of their own in the proxy. For example, a gateway appends to
+/// `x-forwarded-for`. The list also has the client's credentials and the headers that describe the body.
+const HANDLED: [&str; 19] = [
+    "authorization",
+    "content-encoding",
+    "content-length",
+    "content-type",
+    "cookie",
+    "host",
+    "proxy-authorization",
+    "transfer-encoding",
+    "x-envoy-attempt-count",
+    "x-envoy-external-address",
+    "x-envoy-peer-metadata",
+    "x-envoy-peer-metadata-id",
+    "x-forwarded-client-cert",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-port",
+    "x-forwarded-proto",
+    "x-request-id",
+    HOPS_HEADER,
+];
+
+/// What follows `x-envoy-` in the headers by which a client could change how Envoy treats its request. Envoy trusts
+/// them only from addresses that its configuration trusts, and ours names none. Applications may trust them as well.
+const INTERNAL: [&str; 16] = [
+    "expected-rq-timeout-ms",
+    "force-trace",
+    "hedge-on-per-try-timeout",
+    "internal",
+    "ip-tags",
+    "max-retries",
+    "original-url",
+    "retriable-header-names",
+    "retriable-status-codes",
+    "retry-grpc-on",
+    "retry-on",
+    "upstream-alt-stat-name",
+    "upstream-rq-per-try-timeout-ms",
+    "upstream-rq-timeout-alt-response",
+    "upstream-rq-timeout-ms",
+    "upstream-stream-duration-ms",
+];
+/// The internal headers that proxies of the mesh may send to each other, but not clients outside it.
+const INTERNAL_AT_EDGE: [&str; 5] =
+    ["decorator-operation", "downstream-service-cluster", "downstream-service-node", "original-host", "original-path"];
+
+/// The reserved headers of one listener.
+#[derive(Debug, Default)]
+pub struct Sanitizer {
+    is_edge_proxy: bool,
+    /// Whether only the mesh's gateways may send the headers of API products.
+    has_api_products: bool,
+    /// The folded names of the headers that only a filter sets.
+    of_filters: Vec<String>,
+    /// They match the headers that an external authorization service may set.
+    of_provider: Vec<StringMatcher>,
+    /// The headers that authorization policies read, each with its folded name.
+    of_policies: Vec<(HeaderName, String)>,
+}
+
+/// What the sanitizer does with one header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Treatment {
+    /// The proxy has no interest in it.
+    Forward,
+    /// It stays in the head, where the proxy reads it. It is removed from the trailers.
+    KeepInHead,
+    /// It moves to the request's [`WithheldHeaders`].
+    Withhold,
+    Remove,
+}
+
+/// Stored in a request's extensions: what the client has sent in the headers that an external authorization service may set.
+/// That service still gets them, since it may exchange a client's token for another one in the same header.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WithheldHeaders(pub(crate) HeaderMap);
+
+impl Sanitizer {
+    pub(crate) fn new(filters: &HttpFilters, is_edge_proxy: bool, gateway_headers: GatewayHeaders) -> Self {
+        let mut sanitizer = Self { is_edge_proxy, has_api_products: gateway_headers.api, ..Self::default() };
+        filters.of_route(None).for_each(|filter| filter.reserve_headers(&mut sanitizer));
+        sanitizer
+    }
+
+    /// Reserves a header that only a filter sets.
+    pub(crate) fn reserve(&mut self, name: &str) {
+        self.of_filters.push(fold_header_name(name).into_owned());
+    }
+
+    /// Reserves the headers that an external authorization service may set. The pattern `*` reserves none, since it would
+    /// leave a request without headers.
+    pub(crate) fn reserve_for_provider(&mut self, names: &StringMatcher) {
+        if !names.matches(b"") {
+            self.of_provider.push(names.clone());
+        }
+    }
+
+    /// Notes that a policy reads a header. The application must not find another value under an alias.
+    pub(crate) fn reserve_aliases(&mut self, name: &HeaderName) {
+        if self.of_policies.iter().all(|(known, _)| known != name) {
+            self.of_policies.push((name.clone(), fold_header_name(name.as_str()).into_owned()));
+        }
+    }
+
+    /// Sanitizes the head of a request. A second call changes nothing. `is_from_gateway`: the client is a gateway of the mesh.
+    pub fn sanitize(&self, head: &mut Parts, is_from_gateway: bool) {
+        if head.version == Version::HTTP_2 {
+            head.headers.values_mut().for_each(trim);
+        }
+        let unwanted = head.headers.keys().filter_map(|name| match self.treatment(name, is_from_gateway) {
+            Treatment::Forward | Treatment::KeepInHead => None,
+            treatment => Some((name.clone(), treatment)),
+        });
+        for (name, treatment) in unwanted.collect::<Vec<_>>() {
+            if treatment == Treatment::Withhold {
+                let withheld = &mut head.extensions.get_or_insert_default::<WithheldHeaders>().0;
+                withheld.extend(head.headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())));
+            }
+            head.headers.remove(name);
+        }
+    }
+
+    /// Sanitizes the trailers of a request. No filter sees them, and some servers merge them into the headers.
+    pub fn sanitize_trailers(&self, trailers: &mut HeaderMap) {
+        remove_if(trailers, |name| self.treatment(name, false) != Treatment::Forward);
+    }
+
+    fn treatment(&self, name: &HeaderName, is_from_gateway: bool) -> Treatment {
+        let folded = &*fold_header_name(name.as_str());
+        let is_internal = |names: &[&str]| folded.strip_prefix("x-envoy-").is_some_and(|rest| names.contains(&rest));
+        let is_of_api_product = self.has_api_products && API_HEADERS.contains(&folded);
+        if is_internal(&INTERNAL)
+            || (self.is_edge_proxy && is_internal(&INTERNAL_AT_EDGE))
+            || (is_of_api_product && !is_from_gateway)
+            || self.of_filters.iter().any(|reserved| reserved == folded)
+        {
+            return Treatment::Remove;
+        }
+        if HANDLED.contains(&folded) || is_internal(&INTERNAL_AT_EDGE) || is_of_api_product {
+            return if name == folded { Treatment::KeepInHead } else { Treatment::Remove };
+        }
+        if self.of_provider.iter().any(|names| names.matches_header_or_alias(name)) {
+            return Treatment::Withhold;
+        }
+        if self.of_policies.iter().any(|(read, _)| read == name) {
+            return Treatment::KeepInHead;
+        }
+        if self.of_policies.iter().any(|(_, read)| read == folded) { Treatment::Remove } else { Treatment::Forward }
+    }
+}
+
+/// Removes the whitespace around a value. HTTP/2 transmits it, but a server of HTTP/1.1 ignores it. So a policy would
+/// otherwise compare a value that the application never sees.
+fn trim(value: &mut HeaderValue) {
+    let trimmed = value.as_bytes().trim_ascii();
+    if trimmed.len() < value.len()
+        && let Ok(trimmed) = HeaderValue::from_bytes(trimmed)
+    {
+        *value = trimmed;
+    }
+}
+
+/// Removes the aliases of `names`, except for those that are among `names` themselves. A gRPC authorization service needs
+/// this, because only its response says which headers it sets.
+pub(crate) fn remove_aliases<'a>(headers: &mut HeaderMap, names: &(impl Iterator<Item = &'a HeaderName> + Clone)) {
+    remove_if(headers, |name| {
+        let folded = fold_header_name(name.as_str());
+        names.clone().any(|own| fold_header_name(own.as_str()) == folded) && names.clone().all(|own| own != name)
+    });
+}
+
+pub(crate) fn remove_if(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
+    let removed: Vec<_> = headers.keys().filter(|name| is_removed(name)).cloned().collect();
+    for name in removed {
+        headers.remove(name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proto::envoy::r#type::matcher::v3::{StringMatcher as WireMatcher, string_matcher::MatchPattern};
+
+    use super::*;
+
+    /// A request with these headers, which are separated by spaces.
+    fn request(names: &str) -> Parts {
+        let request = names.split(' ').fold(http::Request::builder(), |request, name| request.header(name, "sent"));
+        request.body(()).expect("valid names").into_parts().0
+    }
+
+    fn names(headers: &HeaderMap) -> String {
+        let mut names: Vec<_> = headers.keys().map(HeaderName::as_str).collect();
+        names.sort_unstable();
+        names.join(" ")
+    }
+
+    fn remaining(sanitizer: &Sanitizer, sent: &str, is_from_gateway: bool) -> String {
+        let mut head = request(sent);
+        sanitizer.sanitize(&mut head, is_from_gateway);
+        names(&head.headers)
+    }
+
+    fn with_provider(prefix: &str) -> Sanitizer {
+        let wire = WireMatcher { match_pattern: Some(MatchPattern::Prefix(prefix.to_owned())), ignore_case: true };
+        let mut sanitizer = Sanitizer::default();
+        sanitizer.reserve_for_provider(&StringMatcher::compile(wire).expect("valid"));
+        sanitizer
+    }
+
+    #[test]
+    fn a_gateway_trusts_fewer_of_envoys_headers_than_a_sidecar() {
+        let sent = "x-envoy-retry-on x_envoy_internal x-envoy-original-path x-envoy-original_path x-other";
+        assert_eq!(remaining(&Sanitizer::default(), sent, false), "x-envoy-original-path x-other");
+        assert_eq!(remaining(&Sanitizer { is_edge_proxy: true, ..Sanitizer::default() }, sent, false), "x-other");
+    }
+
+    #[test]
+    fn the_headers_that_the_proxy_handles_lose_only_their_aliases() {
+        let sent = "x-forwarded-for x_forwarded_for x.forwarded.client.cert transfer_encoding x_other";
+        assert_eq!(remaining(&Sanitizer::default(), sent, false), "x-forwarded-for x_other");
+    }
+
+    #[test]
+    fn only_a_gateway_names_the_api_client() {
+        let sanitizer = Sanitizer { has_api_products: true, ..Sanitizer::default() };
+        let sent = "x-api-client x.api.client";
+        assert_eq!(remaining(&sanitizer, sent, false), "");
+        assert_eq!(remaining(&sanitizer, sent, true), "x-api-client");
+        assert_eq!(remaining(&Sanitizer::default(), sent, false), "x-api-client x.api.client");
+    }
+
+    #[test]
+    fn a_header_that_a_policy_reads_has_no_alias() {
+        let mut sanitizer = Sanitizer::default();
+        sanitizer.reserve_aliases(&HeaderName::from_static("x_role"));
+        assert_eq!(remaining(&sanitizer, "x_role x-role x.role x-roles", false), "x-roles x_role");
+    }
+
+    #[test]
+    fn the_headers_of_a_provider_are_withheld() {
+        let mut head = request("accept x-auth-user x_auth.mail x-other");
+        with_provider("X_Auth-").sanitize(&mut head, false);
+        assert_eq!(names(&head.headers), "accept x-other");
+        let WithheldHeaders(withheld) = head.extensions.get().expect("some are withheld");
+        assert_eq!(names(withheld), "x-auth-user x_auth.mail");
+    }
+
+    #[test]
+    fn a_wide_pattern_leaves_a_request_usable() {
+        assert_eq!(remaining(&with_provider("x-"), "x-forwarded-for x-user", false), "x-forwarded-for");
+        assert_eq!(remaining(&with_provider("auth"), "authorization", false), "authorization");
+        assert_eq!(remaining(&with_provider(""), "accept x-user", false), "accept x-user");
+    }
+
+    #[test]
+    fn trailers_lose_all_that_the_proxy_sets_or_reads() {
+        let mut sanitizer = Sanitizer { has_api_products: true, ..with_provider("x-auth-") };
+        sanitizer.reserve("x-user");
+        sanitizer.reserve_aliases(&HeaderName::from_static("x-role"));
+        let mut trailers = request("x-user x-auth-mail x-api-client x-role x-forwarded-for cookie x-checksum").headers;
+        sanitizer.sanitize_trailers(&mut trailers);
+        assert_eq!(names(&trailers), "x-checksum");
+    }
+
+    #[test]
+    fn a_value_of_http2_loses_the_whitespace_around_it() {
+        let request = http::Request::builder().version(Version::HTTP_2).header("x-role", " \tad min\t ");
+        let (mut head, ()) = request.body(()).expect("a request").into_parts();
+        Sanitizer::default().sanitize(&mut head, false);
+        assert_eq!(head.headers["x-role"], "ad min");
+    }
+
+    proptest! {
+        #[test]
+        fn no_spelling_of_a_reserved_header_remains(sent in "[xX][-!#$%&'*+.^_`|~][uU]ser[-!#$%&'*+.^_`|~]id") {
+            let mut sanitizer = Sanitizer::default();
+            sanitizer.reserve("x-user_id");
+            prop_assert_eq!(remaining(&sanitizer, &sent, true), "");
+        }
+    }
+}
