@@ -95,6 +95,8 @@ pub fn take_request(
         match (*searched, &input[..]) {
             (0, [b'\r', b'\n', ..]) => input.advance(2),
             (0, [b'\n', ..]) if !limits.requires_crlf => input.advance(1),
+            // This may be half of an empty line, so the search for the head's end must not begin yet.
+            (0, [b'\r']) => return Ok(None),
             _ => break,
         }
     }
@@ -319,6 +321,15 @@ mod tests {
         let head = take_request(&mut input, &mut searched, LIMITS).expect("well formed").expect("complete");
         assert_eq!((head.parts.method, head.parts.uri), (Method::POST, Uri::from_static("/a?b")));
         assert_eq!((head.length, head.keep_alive, &input[..]), (BodyLength::Exact(3), true, &b"abc"[..]));
+    }
+
+    #[test]
+    fn empty_lines_before_a_request_may_be_split() {
+        let mut input = BytesMut::from("\r");
+        let mut searched = 0;
+        assert!(take_request(&mut input, &mut searched, LIMITS).expect("well formed").is_none());
+        input.extend_from_slice(b"\n\r\nGET / HTTP/1.1\r\n\r\n");
+        assert!(take_request(&mut input, &mut searched, LIMITS).expect("well formed").is_some());
     }
 
     #[test]
