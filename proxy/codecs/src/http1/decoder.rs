@@ -117,13 +117,11 @@ impl Decoder {
                         *self = Self::Exact(0);
                         return Ok(Decoded::End);
                     }
-                    let Some(length) = head_length(input, searched, true)? else {
-                        return if input.len() > TRAILERS_MAX {
-                            Err(Malformed::HeadTooLong)
-                        } else {
-                            Ok(Decoded::Incomplete)
-                        };
-                    };
+                    let length = head_length(input, searched, true)?;
+                    if length.unwrap_or(input.len()) > TRAILERS_MAX {
+                        return Err(Malformed::HeadTooLong);
+                    }
+                    let Some(length) = length else { return Ok(Decoded::Incomplete) };
                     let trailers = parse_trailers(&input.split_to(length).freeze())?;
                     *self = Self::Exact(0);
                     return Ok(Decoded::Trailers(trailers));
@@ -202,6 +200,14 @@ mod tests {
             let (body, trailers, rest) = decode(bytes, size).expect("well formed").expect("complete");
             assert_eq!((&body[..], &rest[..]), (&b"hello, the world"[..], &b"GET"[..]));
             assert_eq!(trailers["x-sum"], "7");
+        }
+    }
+
+    #[test]
+    fn long_trailers_are_rejected_in_reads_of_any_size() {
+        let bytes = format!("0\r\nx: {}\r\n\r\n", "a".repeat(2 * TRAILERS_MAX));
+        for size in [100, bytes.len()] {
+            assert_eq!(decode(bytes.as_bytes(), size).err(), Some(Malformed::HeadTooLong), "{size}");
         }
     }
 
