@@ -141,7 +141,11 @@ impl FieldState {
             },
             Self::Length(text) => {
                 let is_huffman = *byte & 0x80 != 0;
-                let text = if is_huffman && text == StringKind::Authority { StringKind::Value } else { text };
+                let text = match text {
+                    StringKind::Name(_) if is_huffman => StringKind::Name(None),
+                    StringKind::Authority if is_huffman => StringKind::Value,
+                    _ => text,
+                };
                 Self::integer(*byte, 0x7f, Integer::Length(text))
             }
             Self::Integer { value, shift, of } => {
@@ -251,6 +255,12 @@ mod tests {
         for other in [":authorit", ":authority2", ":path"] {
             assert_eq!(rewritten(&fields(other, "/a/b"), 4), fields(other, "/a/b"));
         }
+    }
+
+    #[test]
+    fn a_huffman_encoded_name_is_not_compared_as_text() {
+        let bytes = [PREFACE, &frame(1, 4, b"\x40\x8a:authority\x01/")].concat();
+        assert_eq!(rewritten(&bytes, 3), bytes);
     }
 
     #[test]
