@@ -20,7 +20,6 @@ use super::{
     framing::BodyLength,
     preserved_case::{OriginalHead, PreservedCase},
 };
-use crate::Io;
 
 /// Most heads fit into this many bytes.
 const HEAD_CAPACITY: usize = 1 << 10;
@@ -224,7 +223,7 @@ impl OutgoingMessage {
     }
 
     /// Writes everything that was added.
-    pub fn poll_write(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn poll_write(&mut self, io: &mut (impl AsyncWrite + Unpin), cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.is_writing = true;
         while !self.is_empty() {
             let parts = [IoSlice::new(&self.head), IoSlice::new(&self.data), IoSlice::new(self.tail)];
