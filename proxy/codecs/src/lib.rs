@@ -8,6 +8,8 @@
 
 mod buffered_socket;
 mod copy;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 pub mod http1;
 pub mod http2;
 mod io;
