@@ -11,6 +11,8 @@ mod agent;
 mod authority_rewriter;
 mod counters;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod health;
 mod hot_restart;
 mod identity;
