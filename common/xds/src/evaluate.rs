@@ -2,16 +2,17 @@
 //! and `meshstore mesh plan`.
 //!
 //! - External authorization services are not called, no token is taken from a rate limit, and no fault is injected.
+//! - The request's own headers stand for those that an authorization service, an API product or a gateway in front would set.
 
 use std::sync::Arc;
 
 use http::request::Parts;
-use types::rate::Charge;
+use types::{names::API_HEADERS, rate::Charge};
 
 use crate::{
     AuditedRules, ConnectionDecision, ConnectionInfo, Decision, DryRun, ExtAuthzCheck, FilterChain, FilterRequest,
     FilterState, HttpConfig, LocalReply, RecordedAttributes, RequestView, ResponseFlags, Route, RouteTable,
-    http_filters::MatchedRules,
+    http_filters::MatchedRules, sanitizer::WithheldHeaders,
 };
 
 /// What a proxy decides about a request or a connection.
@@ -45,7 +46,7 @@ pub fn evaluate_request(
     connection: &ConnectionInfo,
     recorded: RecordedAttributes,
 ) -> FilterChainResult {
-    // The caller models what a gateway in front has set, so those headers stay.
+    let api_headers = API_HEADERS.map(|name| (name, head.headers.get(name).cloned()));
     config.sanitizer.sanitize(head, true);
     let find = |head: &Parts| table.route_to(authority, &RequestView::new(head, connection)).cloned();
     let mut result = FilterChainResult { route: find(head), ..FilterChainResult::default() };
@@ -69,8 +70,14 @@ pub fn evaluate_request(
             }
             Decision::ExtAuthz(ExtAuthzCheck { authorizer, rule }) if !authorizer.is_dry_run => {
                 result.ext_authz.push(rule.unwrap_or_else(|| authorizer.cluster.name.clone()).to_string());
+                head.headers.extend(head.extensions.remove::<WithheldHeaders>().unwrap_or_default().0);
             }
-            Decision::ApiProducts(_) => result.has_api_product = true,
+            Decision::ApiProducts(_) => {
+                result.has_api_product = true;
+                for (name, value) in api_headers.iter().filter_map(|(name, value)| Some((*name, value.clone()?))) {
+                    head.headers.insert(name, value);
+                }
+            }
             Decision::RateLimits(limits) => {
                 result.charges.extend(limits.of_request(&request, route.as_ref().map_or("", |route| &route.name)));
             }

@@ -486,9 +486,11 @@ impl HttpConfig {
         let routes = routes(wire.route_specifier.take())?;
         let filters = HttpFilters::compile(mem::take(&mut wire.http_filters))?;
         let is_edge_proxy = flag(wire.use_remote_address.take());
+        let mut sanitizer = Sanitizer::new(is_edge_proxy, gateway_headers);
+        filters.of_route(None).for_each(|filter| filter.reserve_headers(&mut sanitizer));
         let config = Self {
             routes,
-            sanitizer: Arc::new(Sanitizer::new(&filters, is_edge_proxy, gateway_headers)),
+            sanitizer: Arc::new(sanitizer),
             filters,
             codec: match CodecType::try_from(mem::take(&mut wire.codec_type)) {
                 Ok(CodecType::Auto) => Codec::Auto,

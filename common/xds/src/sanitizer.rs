@@ -15,7 +15,7 @@ use types::{
     sidecar_protocol::HOPS_HEADER,
 };
 
-use crate::{GatewayHeaders, http_filters::HttpFilters, matcher::StringMatcher};
+use crate::{GatewayHeaders, matcher::StringMatcher};
 
 /// The headers that a client may send, and that have rules of their own in the proxy. For example, a gateway appends to
 /// `x-forwarded-for`. The list also has the client's credentials and the headers that describe the body.
@@ -71,6 +71,7 @@ pub struct Sanitizer {
     is_edge_proxy: bool,
     /// Whether only the mesh's gateways may send the headers of API products.
     has_api_products: bool,
+    drops_trailers: bool,
     /// The folded names of the headers that only a filter sets.
     of_filters: Vec<String>,
     /// They match the headers that an external authorization service may set.
@@ -97,10 +98,9 @@ enum Treatment {
 pub(crate) struct WithheldHeaders(pub(crate) HeaderMap);
 
 impl Sanitizer {
-    pub(crate) fn new(filters: &HttpFilters, is_edge_proxy: bool, gateway_headers: GatewayHeaders) -> Self {
-        let mut sanitizer = Self { is_edge_proxy, has_api_products: gateway_headers.api, ..Self::default() };
-        filters.of_route(None).for_each(|filter| filter.reserve_headers(&mut sanitizer));
-        sanitizer
+    /// A sanitizer with the proxy's own headers. The listener's filters then reserve theirs.
+    pub(crate) fn new(is_edge_proxy: bool, gateway_headers: GatewayHeaders) -> Self {
+        Self { is_edge_proxy, has_api_products: gateway_headers.api, ..Self::default() }
     }
 
     /// Reserves a header that only a filter sets.
@@ -108,12 +108,14 @@ impl Sanitizer {
         self.of_filters.push(fold_header_name(name).into_owned());
     }
 
-    /// Reserves the headers that an external authorization service may set. The pattern `*` reserves none, since it would
-    /// leave a request without headers.
+    /// Reserves the headers that an external authorization service may set.
     pub(crate) fn reserve_for_provider(&mut self, names: &StringMatcher) {
-        if !names.matches(b"") {
-            self.of_provider.push(names.clone());
-        }
+        self.of_provider.push(names.clone());
+    }
+
+    /// For a filter that removes its headers itself when it runs. It never sees the trailers, so requests lose all of them.
+    pub(crate) fn reserve_all_trailers(&mut self) {
+        self.drops_trailers = true;
     }
 
     /// Notes that a policy reads a header. The application must not find another value under an alias.
@@ -143,7 +145,7 @@ impl Sanitizer {
 
     /// Sanitizes the trailers of a request. No filter sees them, and some servers merge them into the headers.
     pub fn sanitize_trailers(&self, trailers: &mut HeaderMap) {
-        remove_if(trailers, |name| self.treatment(name, false) != Treatment::Forward);
+        remove_if(trailers, |name| self.drops_trailers || self.treatment(name, false) != Treatment::Forward);
     }
 
     fn treatment(&self, name: &HeaderName, is_from_gateway: bool) -> Treatment {
@@ -271,7 +273,6 @@ mod tests {
     fn a_wide_pattern_leaves_a_request_usable() {
         assert_eq!(remaining(&with_provider("x-"), "x-forwarded-for x-user", false), "x-forwarded-for");
         assert_eq!(remaining(&with_provider("auth"), "authorization", false), "authorization");
-        assert_eq!(remaining(&with_provider(""), "accept x-user", false), "accept x-user");
     }
 
     #[test]
@@ -282,6 +283,9 @@ mod tests {
         let mut trailers = request("x-user x-auth-mail x-api-client x-role x-forwarded-for cookie x-checksum").headers;
         sanitizer.sanitize_trailers(&mut trailers);
         assert_eq!(names(&trailers), "x-checksum");
+        sanitizer.reserve_all_trailers();
+        sanitizer.sanitize_trailers(&mut trailers);
+        assert_eq!(names(&trailers), "");
     }
 
     #[test]

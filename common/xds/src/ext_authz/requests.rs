@@ -106,10 +106,14 @@ impl Authorizer {
         Ok(authorizer)
     }
 
-    /// Reserves the headers that an HTTP service may set. A dry run changes no request, so it reserves none.
+    /// Reserves the headers that the service may set. A dry run changes no request, so it reserves none.
     pub(crate) fn reserve_headers(&self, sanitizer: &mut Sanitizer) {
-        if let (Service::Http(service), false) = (&self.service, self.is_dry_run) {
-            service.to_upstream.iter().for_each(|names| sanitizer.reserve_for_provider(names));
+        match &self.service {
+            _ if self.is_dry_run => {}
+            Service::Http(service) => {
+                service.to_upstream.iter().for_each(|names| sanitizer.reserve_for_provider(names))
+            }
+            Service::Grpc(_) => sanitizer.reserve_all_trailers(),
         }
     }
 

@@ -15,6 +15,7 @@ use proto::{
 
 use super::{Decision, FilterRequest, HttpFilter};
 use crate::{
+    Sanitizer,
     matcher::StringMatcher,
     mutation::Mutations,
     wire::{XdsError, reject_unread_fields, take_all, unpack},
@@ -57,6 +58,12 @@ fn operation(wire: Operation) -> Result<Mutations, XdsError> {
 }
 
 impl HttpFilter for HeaderMutation {
+    fn reserve_headers(&self, sanitizer: &mut Sanitizer) {
+        if !self.request.is_empty() {
+            sanitizer.reserve_all_trailers();
+        }
+    }
+
     fn request(&self, _request: &mut FilterRequest<'_>) -> Decision {
         Decision::Continue
     }

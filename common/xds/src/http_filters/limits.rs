@@ -33,7 +33,9 @@ impl HttpFilter for RateLimits {
 impl HttpFilter for ApiProducts {
     fn reserve_headers(&self, sanitizer: &mut Sanitizer) {
         // They are reserved on all hosts, since a host without a product may route to the same application.
-        API_HEADERS.into_iter().for_each(|name| sanitizer.reserve(name));
+        for name in API_HEADERS {
+            sanitizer.reserve(name);
+        }
     }
 
     fn take_credentials(&self, head: &mut Parts) {

@@ -89,6 +89,8 @@ const PARTIAL_CONTENT: u32 = 206;
 const REQUEST_OPERATOR: &str = "REQ";
 /// A longer header name is removed only as it is spelled. A proxy could reject its regular expression as too large.
 const MATCHED_NAME_BYTES_MAX: usize = 256;
+/// Matches the punctuation that a header name may have. It does not match the `:` of a pseudo-header.
+const SEPARATOR_PATTERN: &str = "[!-.^-`|~]";
 
 /// Applies the settings to the HTTP connection managers of a gateway's listeners, or of a sidecar's inbound ones.
 pub(super) fn apply(listeners: &mut [Listener], settings: &AppliedSettings<'_>, proxy: &Proxy) {
@@ -212,7 +214,7 @@ pub(super) fn remove_all_spellings(name: &str) -> Action {
     if !name.contains(is_separator) || name.len() > MATCHED_NAME_BYTES_MAX {
         return Action::Remove(name.to_owned());
     }
-    let pattern = fold_header_name(name).replace('-', "[[:punct:]]");
+    let pattern = fold_header_name(name).replace('-', SEPARATOR_PATTERN);
     Action::RemoveOnMatch(RemoveOnMatch { key_matcher: Some(safe_regex_matcher(&pattern)) })
 }
 
@@ -363,7 +365,7 @@ mod tests {
                 Action::Append(_) => "+".to_owned(),
                 Action::Remove(name) => name,
                 Action::RemoveOnMatch(removal) => match removal.key_matcher.unwrap().match_pattern.unwrap() {
-                    string_matcher::MatchPattern::SafeRegex(matcher) => matcher.regex.replace("[[:punct:]]", "?"),
+                    string_matcher::MatchPattern::SafeRegex(matcher) => matcher.regex.replace(SEPARATOR_PATTERN, "?"),
                     other => panic!("{other:?}"),
                 },
             };

@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn the_mtls_of_a_sidecar_is_not_the_scheme_of_its_client() {
-        let address = std::net::SocketAddr::from(([10, 0, 0, 1], 80));
+        let address = SocketAddr::from(([10, 0, 0, 1], 80));
         for (sni, has_gateway, expected) in
             [("outbound_.80_._.web", false, "http"), ("outbound_.80_._.web", true, "https"), ("web", false, "https")]
         {

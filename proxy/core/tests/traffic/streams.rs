@@ -53,7 +53,7 @@ async fn an_http2_endpoint_gets_sanitized_headers_and_trailers() {
         Box::pin(async move {
             let role = request.headers().get("x-role").cloned();
             let trailers = request.into_body().collect().await.unwrap().trailers().cloned();
-            Response::new(crate::app::full(format!("{role:?} {trailers:?}")))
+            Response::new(full(format!("{role:?} {trailers:?}")))
         })
     });
     let fixture = Fixture::with(vec![route_to("h2")], app.await, App::echo("b").await).await;
