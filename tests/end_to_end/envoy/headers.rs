@@ -117,8 +117,12 @@ async fn clients_cannot_spoof_internal_headers() {
             .await;
     }
     for (at, position) in ["gateway", "inbound", "outbound"].into_iter().enumerate() {
-        let [mut ours, envoy] = [received(ours.2[at]).await, received(envoy.2[at]).await];
+        let [mut ours, mut envoy] = [received(ours.2[at]).await, received(envoy.2[at]).await];
         assert_eq!(ours.remove("x-meshstore-hops").is_some(), position == "gateway");
+        if position != "inbound" {
+            // Our proxy removes the aliases of its headers everywhere. An Envoy does so only in front of a workload.
+            envoy.retain(|name, _| !name.starts_with("x_"));
+        }
         assert_eq!(ours, envoy, "{position}: ours, then Envoy's");
         let kept: Vec<_> = ours.iter().filter(|(_, value)| *value == "client").map(|(name, _)| &**name).collect();
         assert!(kept.contains(&"traceparent") && !kept.contains(&"x-envoy-retry-on"), "{position}: {kept:?}");
