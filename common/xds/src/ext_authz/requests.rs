@@ -111,7 +111,7 @@ impl Authorizer {
         match &self.service {
             _ if self.is_dry_run => {}
             Service::Http(service) => {
-                service.to_upstream.iter().for_each(|names| sanitizer.reserve_for_provider(names))
+                service.to_upstream.iter().for_each(|names| sanitizer.reserve_for_provider(names));
             }
             Service::Grpc(_) => sanitizer.reserve_all_trailers(),
         }
