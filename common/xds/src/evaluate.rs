@@ -47,6 +47,7 @@ pub fn evaluate_request(
     recorded: RecordedAttributes,
 ) -> FilterChainResult {
     let api_headers = API_HEADERS.map(|name| (name, head.headers.get(name).cloned()));
+    // The caller counts as a gateway, so that the headers of API products stay at a sidecar.
     config.sanitizer.sanitize(head, true);
     let find = |head: &Parts| table.route_to(authority, &RequestView::new(head, connection)).cloned();
     let mut result = FilterChainResult { route: find(head), ..FilterChainResult::default() };

@@ -4,7 +4,8 @@
 //! name, such as `x_user` and `x.user` for `x-user`. The other spellings of a name are its *aliases*.
 //!
 //! - A request passes the sanitizer once, before its route is matched. Its trailers pass the same rules when they arrive.
-//! - A reserved header is removed whether or not its filter then sets it.
+//! - A header that a filter may set is removed, whether or not the filter then sets it.
+//! - A header such as `x-forwarded-for` stays in the head, because the proxy has a rule of its own for the client's value.
 //! - An alias of a reserved header never reaches an application. Neither does an alias of a header that a policy reads.
 //!
 //! A filter declares its headers in `HttpFilter::reserve_headers`.
@@ -71,6 +72,7 @@ pub struct Sanitizer {
     is_edge_proxy: bool,
     /// Whether only the mesh's gateways may send the headers of API products.
     has_api_products: bool,
+    /// Whether requests lose all their trailers, because a filter cannot declare its headers.
     drops_trailers: bool,
     /// The folded names of the headers that only a filter sets.
     of_filters: Vec<String>,

@@ -129,7 +129,7 @@ fn http_request(
         [(":authority", view.authority), (":method", view.method.as_str()), (":path", &target), (":scheme", &scheme)];
     let mut headers: HashMap<_, _> = pseudo_headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let withheld = request.head.extensions.get().into_iter().flat_map(|WithheldHeaders(withheld)| withheld);
-    // A filter may have set a withheld header since. Its value replaces the client's value.
+    // If an earlier filter has set a withheld header, the service gets the filter's value in place of the client's value.
     let withheld = withheld.filter(|(name, _)| !view.headers.contains_key(*name));
     for (name, value) in view.headers.iter().chain(withheld).filter(|(name, _)| *name != HOST && *name != PARTIAL_BODY)
     {
