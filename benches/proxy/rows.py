@@ -152,4 +152,5 @@ ROWS = {
     "instructions-gateway-h1": instructions("Gateway, HTTP/1.1", Topology.GATEWAY, "--h1"),
     "instructions-gateway-h2": instructions("Gateway, HTTP/2", Topology.GATEWAY),
     "instructions-pair-h1": instructions("Two sidecars, HTTP/1.1", Topology.HTTP_PAIR, "--h1"),
+    "instructions-pair-h2": instructions("Two sidecars, HTTP/2", Topology.HTTP_PAIR),
 }

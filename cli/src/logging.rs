@@ -31,6 +31,7 @@ use types::RateLimiter;
 
 /// Filters noisy messages of libraries. `--log-level` overrides it.
 const LIBRARIES: &str = "openraft=warn,openraft::core::heartbeat=error,rustls=error";
+/// A release build accepts `trace`, and logs the same as at `debug`.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// Bytes that one call site may log in an hour, at the levels up to `info`.
 const CALLSITE_BYTES_MAX: u64 = 8 << 20;
@@ -41,7 +42,7 @@ const CALLSITES_MAX: usize = 10_000;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Logging")]
 pub(crate) struct Logging {
-    /// Lowest level to log: error, warn, info, debug or trace; or a filter such as info,raft=debug [env: `MESHSTORE_LOG_LEVEL`]
+    /// Lowest level to log: error, warn, info or debug; or a filter such as info,raft=debug [env: `MESHSTORE_LOG_LEVEL`]
     #[arg(long = "log-level", id = "log_level", value_name = "LEVEL", env = level_variable(), default_value = "info")]
     level: String,
     /// Format of log lines

@@ -155,15 +155,24 @@ impl Forward {
         }
     }
 
-    /// A random cluster, by weight.
-    pub fn pick_cluster(&self) -> &ClusterEntry {
+    /// A random cluster, by weight, and its index.
+    pub fn pick_cluster(&self) -> (usize, &ClusterEntry) {
         match &self.clusters {
-            Clusters::One(entry) => entry,
+            Clusters::One(entry) => (0, entry),
             Clusters::Weighted { clusters, total } => {
                 let random_value = rand::random_range(0..*total);
                 let at = clusters.partition_point(|(sum, _)| *sum <= random_value);
-                &clusters[at].1
+                (at, &clusters[at].1)
             }
+        }
+    }
+
+    /// The cluster with an index that [`Self::pick_cluster`] has returned.
+    #[inline]
+    pub fn cluster_entry(&self, index: usize) -> Option<&ClusterEntry> {
+        match &self.clusters {
+            Clusters::One(entry) => Some(entry),
+            Clusters::Weighted { clusters, .. } => clusters.get(index).map(|(_, entry)| entry),
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use http::request::Parts;
+use message::RequestHead;
 use types::{names::API_HEADERS, rate::Charge};
 
 use crate::{
@@ -42,14 +42,14 @@ pub struct FilterChainResult {
 pub fn evaluate_request(
     config: &HttpConfig,
     (table, authority): (&RouteTable, &str),
-    head: &mut Parts,
+    head: &mut RequestHead,
     connection: &ConnectionInfo,
     recorded: RecordedAttributes,
 ) -> FilterChainResult {
-    let api_headers = API_HEADERS.map(|name| (name, head.headers.get(name).cloned()));
+    let api_headers = API_HEADERS.map(|name| (name, head.headers.get(name).map(<[u8]>::to_vec)));
     // The caller counts as a gateway, so that the headers of API products stay at a sidecar.
     config.sanitizer.sanitize(head, true);
-    let find = |head: &Parts| table.route_to(authority, &RequestView::new(head, connection)).cloned();
+    let find = |head: &RequestHead| table.route_to(authority, &RequestView::new(head, connection)).cloned();
     let mut result = FilterChainResult { route: find(head), ..FilterChainResult::default() };
     head.extensions.insert(MatchedRules::default());
     for position in 0.. {

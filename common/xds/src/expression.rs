@@ -16,7 +16,7 @@ use cel::{
     common::ast::{EntryExpr, Expr, IdedEntryExpr},
     objects::Key,
 };
-use http::HeaderMap;
+use message::Headers;
 
 use super::{Direction, HttpInfo, StreamInfo, wire::XdsError};
 
@@ -171,7 +171,7 @@ impl AttributeBuilder {
 
 fn request(record: &StreamInfo) -> Attributes {
     let Some(http) = &record.http else { return Attributes::new() };
-    let header = |name| http.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let header = |name| http.headers.get_str(name).unwrap_or_default();
     let attributes = AttributeBuilder::default()
         .text("path", &http.path)
         .text("url_path", http.url_path())
@@ -236,12 +236,11 @@ fn xds(record: &StreamInfo) -> Attributes {
     attributes.and("listener_direction", Some(direction)).0
 }
 
-fn headers(headers: &HeaderMap) -> Value {
-    let text = |name: &http::HeaderName| {
-        let values = headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
-        values.collect::<Vec<_>>().join(",")
-    };
-    let pairs = headers.keys().map(|name| (Key::from(name.as_str()), Value::from(text(name))));
+fn headers(headers: &Headers) -> Value {
+    let pairs = headers
+        .joined()
+        .into_iter()
+        .map(|(name, value)| (Key::from(name), Value::from(&*String::from_utf8_lossy(&value))));
     Value::from(pairs.collect::<Attributes>())
 }
 
@@ -268,7 +267,7 @@ mod tests {
             tls: true,
             server_name: None,
         };
-        let headers = [("x-user".parse().expect("a name"), "jason".parse().expect("a value"))].into_iter().collect();
+        let headers = [("x-user", "jason")].into_iter().collect();
         let http = HttpInfo { path: "/v1/a?b=c".to_owned(), status: 503, headers, ..HttpInfo::default() };
         let begun = StreamInfo::begin(Direction::Inbound, connection, Some(http));
         StreamInfo { duration: Duration::from_millis(1_500), flags: ResponseFlags::NO_HEALTHY_UPSTREAM, ..begun }

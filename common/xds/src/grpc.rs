@@ -3,15 +3,17 @@
 pub mod timeout;
 
 use bytes::Bytes;
+use message::{Headers, known::CONTENT_TYPE};
 use prost::Message;
 
 /// The prefix of each message: its compressed flag and its length.
 const PREFIX_BYTES: usize = 5;
 
 /// Whether a message's content type is gRPC's.
-pub fn is_grpc(headers: &http::HeaderMap) -> bool {
-    let kind = headers.get(http::header::CONTENT_TYPE).map(http::HeaderValue::as_bytes);
-    kind.and_then(|kind| kind.strip_prefix(b"application/grpc"))
+pub fn is_grpc(headers: &Headers) -> bool {
+    headers
+        .get(CONTENT_TYPE)
+        .and_then(|kind| kind.strip_prefix(b"application/grpc"))
         .is_some_and(|rest| matches!(rest, [] | [b'+' | b';', ..]))
 }
 

@@ -1,6 +1,6 @@
 //! Finds the virtual host of an authority.
 
-use std::collections::HashMap;
+use foldhash::HashMap;
 
 use super::wire::XdsError;
 
@@ -62,7 +62,7 @@ impl HostIndex {
     fn find_prefix(&self, authority: &str) -> Option<usize> {
         let fits = |prefix: &str| authority.len() > prefix.len() && authority.starts_with(prefix);
         let prefix = self.prefixes.iter().find(|(prefix, _)| fits(prefix));
-        let host = authority.rsplit_once(':').filter(|(_, port)| !port.is_empty()).map(|(host, _)| host);
+        let host = Some(without_port(authority)).filter(|host| host.len() + 1 < authority.len());
         let any_port = host.and_then(|host| Some((host.len() + 1, *self.any_port.get(host)?)));
         match (prefix, any_port) {
             (Some((prefix, at)), Some((length, _))) if prefix.len() > length => Some(*at),
@@ -75,10 +75,9 @@ impl HostIndex {
 
 /// The part of an authority before its port.
 pub fn without_port(authority: &str) -> &str {
-    match authority.rsplit_once(':') {
-        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) && !host.ends_with(':') => host,
-        _ => authority,
-    }
+    let digits = authority.bytes().rev().take_while(u8::is_ascii_digit).count();
+    let host = authority[..authority.len() - digits].strip_suffix(':');
+    host.filter(|host| !host.ends_with(':')).unwrap_or(authority)
 }
 
 #[cfg(test)]

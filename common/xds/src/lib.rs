@@ -89,7 +89,7 @@ pub use listener::{
     Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, TcpConfig, TerminalFilter,
     TransportProtocol,
 };
-pub use matcher::{RequestView, X_FORWARDED_PROTO};
+pub use matcher::RequestView;
 pub use metrics::{Labels, Metric, MetricOverrides};
 pub use network_filters::{ConnectionDecision, FilterState};
 pub use normalize::{

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use http::request::Parts;
+use message::RequestHead;
 use prost::Name;
 use proto::{
     envoy::{
@@ -544,7 +544,7 @@ impl HttpConfig {
     /// # Errors
     /// The route forwards the request, and the endpoint could serve a path that the routes of this gateway do not expose, or that an
     /// application in front of this sidecar has not seen.
-    pub fn check_path(&self, route: &Route, head: &Parts) -> Result<(), Malformed> {
+    pub fn check_path(&self, route: &Route, head: &RequestHead) -> Result<(), Malformed> {
         let Action::Forward(forward) = &route.action else { return Ok(()) };
         if self.is_edge_proxy && self.paths.normalize && route.depends_on_path {
             let path = head.uri.path();

@@ -6,7 +6,11 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, header::HOST, request::Parts};
+use http::{HeaderName, Method};
+use message::{
+    Headers, RequestHead,
+    known::{HOST, X_FORWARDED_PROTO},
+};
 use proto::envoy::{
     config::{
         core::v3::RuntimeFractionalPercent,
@@ -27,9 +31,6 @@ use super::{
     AmbiguousPath, ConnectionInfo, RecordedAttributes,
     wire::{XdsError, reject_unread_fields},
 };
-
-/// The header with the scheme that the client used.
-pub static X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
 /// The most steps of finding one request's route, and of rewriting its path: a few milliseconds. A step reads about one byte.
 /// Without a bound, the routes of one namespace could stall a gateway that others share.
@@ -53,7 +54,7 @@ pub struct RequestView<'a> {
     /// Without the `?`.
     pub query: Option<&'a str>,
     /// All headers.
-    pub headers: &'a HeaderMap,
+    pub headers: &'a Headers,
     /// The JWT claims, once a filter has verified them.
     pub claims: Option<&'a Claims>,
 }
@@ -61,19 +62,19 @@ pub struct RequestView<'a> {
 impl<'a> RequestView<'a> {
     /// A request on this connection. As in Envoy, the scheme comes from `x-forwarded-proto`, which the proxy has
     /// overwritten unless the peer is a trusted proxy.
-    pub fn new(head: &'a Parts, connection: &ConnectionInfo) -> Self {
-        let forwarded = head.headers.get(&X_FORWARDED_PROTO).map(HeaderValue::as_bytes);
+    pub fn new(head: &'a RequestHead, connection: &ConnectionInfo) -> Self {
+        let path = head.uri.path();
         Self {
             method: &head.method,
-            scheme: match forwarded {
+            scheme: match head.headers.get(X_FORWARDED_PROTO) {
                 Some(b"https") => "https",
                 Some(b"http") => "http",
                 _ if connection.tls => "https",
                 _ => "http",
             },
-            authority: head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default(),
+            authority: head.headers.get_str(HOST).unwrap_or_default(),
             // `OPTIONS *` is about the whole server (RFC 9110, section 9.3.7).
-            path: if head.uri.path() == "*" { "/" } else { head.uri.path() },
+            path: if path == "*" { "/" } else { path },
             ambiguous_path: head.extensions.get(),
             query: head.uri.query(),
             headers: &head.headers,
@@ -137,9 +138,9 @@ impl StringMatcher {
     }
 
     /// Whether it matches a header name, or a name that differs only in case and punctuation.
-    pub(crate) fn matches_header_or_alias(&self, name: &HeaderName) -> bool {
+    pub(crate) fn matches_header_or_alias(&self, name: &str) -> bool {
         let fold = |byte: &u8| byte.is_ascii_alphanumeric().then(|| byte.to_ascii_lowercase());
-        self.matches_by(name.as_ref(), |a, b| a.iter().map(fold).eq(b.iter().map(fold)))
+        self.matches_by(name.as_bytes(), |a, b| a.iter().map(fold).eq(b.iter().map(fold)))
     }
 
     /// `same` compares a part of `text` with the pattern. A regular expression does not use it.
@@ -241,7 +242,7 @@ impl HeaderMatch {
             Source::Scheme => self.test(std::iter::once(request.scheme.as_bytes())),
             Source::Authority => self.test(std::iter::once(request.authority.as_bytes())),
             Source::Path => self.test_path(request),
-            Source::Header(name) => self.test(request.headers.get_all(name).iter().map(HeaderValue::as_bytes)),
+            Source::Header(name) => self.test(request.headers.get_all(name)),
         }
     }
 
@@ -254,14 +255,17 @@ impl HeaderMatch {
             Source::Scheme => of_value(request.scheme.len()),
             Source::Authority => of_value(request.authority.len()),
             Source::Path => request.path.len() + request.query.map_or(0, str::len),
-            Source::Header(name) => request.headers.get_all(name).iter().map(|value| of_value(value.len())).sum(),
+            Source::Header(name) => {
+                let values = request.headers.get_all(name).map(|value| of_value(value.len()));
+                request.headers.lookup_cost() + values.sum::<usize>()
+            }
         }
     }
 
     /// Whether a response with these headers matches.
-    pub(crate) fn matches_response(&self, headers: &HeaderMap) -> bool {
+    pub(crate) fn matches_response(&self, headers: &Headers) -> bool {
         match &self.of {
-            Source::Header(name) => self.test(headers.get_all(name).iter().map(HeaderValue::as_bytes)),
+            Source::Header(name) => self.test(headers.get_all(name)),
             Source::Method | Source::Scheme | Source::Authority | Source::Path => false,
         }
     }
@@ -433,7 +437,7 @@ impl PathMatch {
 mod tests {
     use super::*;
 
-    fn request<'a>(method: &'a Method, headers: &'a HeaderMap, query: Option<&'a str>) -> RequestView<'a> {
+    fn request<'a>(method: &'a Method, headers: &'a Headers, query: Option<&'a str>) -> RequestView<'a> {
         RequestView {
             method,
             scheme: "http",
@@ -454,9 +458,9 @@ mod tests {
     #[expect(deprecated, reason = "control planes still send the deprecated fields")]
     fn headers_match_as_envoy_matches_them() {
         use HeaderMatchSpecifier as M;
-        let mut headers = HeaderMap::new();
+        let mut headers = Headers::default();
         for (name, value) in [("end-user", "jason"), ("n", "7"), ("twice", "a"), ("twice", "b"), ("empty", "")] {
-            headers.append(name, value.parse().expect("a value"));
+            headers.append(name, value);
         }
         let cases = [
             ("end-user", Some(M::ExactMatch("jason".into())), false, true),

@@ -5,14 +5,14 @@
 //! - An empty value changes nothing, unless the configuration says to keep it.
 //! - If the command operators copy too much, their remaining headers are removed, so that none keeps what the client has sent.
 
-use http::{HeaderMap, HeaderName, HeaderValue, header::HOST};
+use http::{HeaderName, HeaderValue, header::HOST};
+use message::{Headers, known};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
 use super::{
     StreamInfo,
     format::{EXPANDED_BYTES_MAX, Format},
     matcher::StringMatcher,
-    sanitizer::remove_if,
     wire::{XdsError, header_option},
 };
 
@@ -127,33 +127,35 @@ impl Mutations {
     }
 
     /// Applies mutations that have no command operators.
-    pub fn apply(&self, headers: &mut HeaderMap) {
+    pub fn apply(&self, headers: &mut Headers) {
         self.apply_with(headers, |_| None);
     }
 
     /// Applies the mutations. Only command operators call `stream_info`, with the headers that they are to see.
-    pub fn apply_with<'a>(
-        &self,
-        headers: &mut HeaderMap,
-        stream_info: impl FnOnce(&HeaderMap) -> Option<&'a StreamInfo>,
-    ) {
-        let mut budget = EXPANDED_BYTES_MAX;
-        self.apply_within(headers, &mut budget, stream_info);
+    pub fn apply_with<'a>(&self, headers: &mut Headers, stream_info: impl FnOnce(&Headers) -> Option<&'a StreamInfo>) {
+        if !self.is_empty() {
+            let mut budget = EXPANDED_BYTES_MAX;
+            self.apply_within(headers, &mut budget, stream_info);
+        }
     }
 
     /// As [`Self::apply_with`], for one of several mutations of a message. `budget`: the bytes that their command
     /// operators may still copy.
     pub fn apply_within<'a>(
         &self,
-        headers: &mut HeaderMap,
+        headers: &mut Headers,
         budget: &mut usize,
-        stream_info: impl FnOnce(&HeaderMap) -> Option<&'a StreamInfo>,
+        stream_info: impl FnOnce(&Headers) -> Option<&'a StreamInfo>,
     ) {
-        for name in &self.remove {
-            headers.remove(name);
+        if !self.remove.is_empty() {
+            headers.retain(|header| {
+                !self.remove.iter().any(|name| header.name.eq_ignore_ascii_case(name.as_str().as_bytes()))
+            });
         }
         for names in &self.remove_on_match {
-            remove_if(headers, |name| name != "host" && names.matches(name.as_ref()));
+            headers.retain(|header| {
+                header.known == Some(known::HOST) || !names.matches(header.lowercase_name().as_bytes())
+            });
         }
         let stream_info = if *budget > 0 && self.has_operators() { stream_info(headers) } else { None };
         for (name, value, action) in &self.add {
@@ -174,13 +176,12 @@ impl Mutations {
                 }
             };
             let Some(value) = value else { continue };
-            let present = headers.contains_key(name);
             match action {
                 HeaderAppendAction::AppendIfExistsOrAdd => {
                     headers.append(name, value);
                 }
-                HeaderAppendAction::AddIfAbsent if present => {}
-                HeaderAppendAction::OverwriteIfExists if !present => {}
+                HeaderAppendAction::AddIfAbsent if headers.contains(name) => {}
+                HeaderAppendAction::OverwriteIfExists if !headers.contains(name) => {}
                 HeaderAppendAction::AddIfAbsent
                 | HeaderAppendAction::OverwriteIfExists
                 | HeaderAppendAction::OverwriteIfExistsOrAdd => {
@@ -224,15 +225,15 @@ mod tests {
         ] {
             let mutations = Mutations::compile(vec![option("x", "new", action)], vec!["gone".into()]).expect("valid");
             for (initial, expected) in [(Some("old"), present), (None, absent)] {
-                let mut headers = HeaderMap::new();
-                headers.insert("gone", HeaderValue::from_static("1"));
+                let mut headers = Headers::default();
+                headers.insert("gone", "1");
                 if let Some(value) = initial {
-                    headers.insert("x", value.parse().expect("a value"));
+                    headers.insert("x", value);
                 }
                 mutations.apply(&mut headers);
-                let values: Vec<_> = headers.get_all("x").iter().map(|value| value.to_str().expect("text")).collect();
+                let values: Vec<_> = headers.get_all("x").map(|value| str::from_utf8(value).expect("text")).collect();
                 assert_eq!(values, expected, "{action:?} {initial:?}");
-                assert!(!headers.contains_key("gone"));
+                assert!(!headers.contains("gone"));
             }
         }
     }

@@ -7,7 +7,8 @@
 
 use std::borrow::Cow;
 
-use http::{HeaderValue, Method, Uri, header::HOST, request::Parts, uri::PathAndQuery};
+use http::{Method, Uri, uri::PathAndQuery};
+use message::{RequestHead, known::HOST};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use crate::ambiguous_path::{AmbiguousPath, resolves_unambiguously};
@@ -107,46 +108,43 @@ pub struct RequestRules {
 
 /// Normalizes a request. Afterwards the URI has only a path and a query, unless it is the host of a CONNECT, and one `host`
 /// header holds the authority in lower case.
-pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed> {
-    if rules.upper_case_methods && parts.method.as_str().bytes().any(|byte| byte.is_ascii_lowercase()) {
+pub fn normalize(head: &mut RequestHead, rules: RequestRules) -> Result<(), Malformed> {
+    if rules.upper_case_methods && head.method.as_str().bytes().any(|byte| byte.is_ascii_lowercase()) {
         return Err(Malformed::Method);
     }
-    let origin = parts.uri.scheme().is_none() && parts.uri.authority().is_none();
-    let connects_to_host = parts.method == Method::CONNECT;
-    if connects_to_host && (parts.uri.port().is_none() || parts.uri.scheme().is_some()) {
+    let origin = head.uri.scheme().is_none() && head.uri.authority().is_none();
+    let connects_to_host = head.method == Method::CONNECT;
+    if connects_to_host && (head.uri.port().is_none() || head.uri.scheme().is_some()) {
         return Err(Malformed::Connect);
     }
-    let host = authority(parts)?;
-    if let Some(host) = host {
-        parts.headers.insert(HOST, host);
-    }
-    let path = match parts.uri.path() {
+    normalize_authority(head)?;
+    let path = match head.uri.path() {
         _ if connects_to_host => return Ok(()),
-        "*" if parts.method == Method::OPTIONS => return Ok(()),
+        "*" if head.method == Method::OPTIONS => return Ok(()),
         "" => Cow::Borrowed("/"),
         path => normalize_path(path, rules)?,
     };
-    let target = parts.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    let target = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
     if target > rules.uri_bytes_max {
         return Err(Malformed::TooLong);
     }
     if let Some(ambiguous) = AmbiguousPath::of(&path).filter(|_| rules.paths.normalize) {
-        parts.extensions.insert(ambiguous);
+        head.extensions.insert(ambiguous);
     }
-    if origin && matches!(path, Cow::Borrowed(same) if same.len() == parts.uri.path().len()) {
+    if origin && matches!(path, Cow::Borrowed(same) if same.len() == head.uri.path().len()) {
         return Ok(());
     }
-    if let (Cow::Borrowed(_), Some(target)) = (&path, parts.uri.path_and_query()) {
+    if let (Cow::Borrowed(_), Some(target)) = (&path, head.uri.path_and_query()) {
         // As for nearly every request over HTTP/2, only the scheme and the authority have to be removed. Without them, an
         // empty path no longer reads as `/`.
         let relative = Uri::from(target.clone());
         if target.as_str().starts_with('/') && relative.path().starts_with('/') {
-            parts.uri = relative;
+            head.uri = relative;
             return Ok(());
         }
     }
-    let is_changed = matches!(&path, Cow::Owned(path) if path != parts.uri.path());
-    let target = match parts.uri.query() {
+    let is_changed = matches!(&path, Cow::Owned(path) if path != head.uri.path());
+    let target = match head.uri.query() {
         Some(query) => format!("{path}?{query}"),
         None => path.into_owned(),
     };
@@ -155,40 +153,34 @@ pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed
         return Err(Malformed::TooLong);
     }
     let target = PathAndQuery::try_from(target).map_err(|_| Malformed::Target)?;
-    let original = std::mem::replace(&mut parts.uri, Uri::from(target));
+    let original = std::mem::replace(&mut head.uri, Uri::from(target));
     if is_changed {
-        parts.extensions.insert(OriginalPath(original));
+        head.extensions.insert(OriginalPath(original));
     }
     Ok(())
 }
 
-/// The normalized authority, if the `host` header has to be changed to it.
-fn authority(parts: &Parts) -> Result<Option<HeaderValue>, Malformed> {
-    let mut hosts = parts.headers.get_all(HOST).iter();
-    let header = hosts.next();
-    let second = hosts.next();
-    if second.is_some() {
+/// Sets the `host` header to the normalized authority.
+fn normalize_authority(head: &mut RequestHead) -> Result<(), Malformed> {
+    let header = head.headers.get(HOST);
+    if head.headers.get_all(HOST).nth(1).is_some() {
         return Err(Malformed::Host);
     }
-    let text = match (parts.uri.authority(), header) {
+    if let Some(target) = head.uri.authority() {
         // A request in absolute form: the target replaces the header (RFC 9112, section 3.2.2). Over HTTP/2 both must
         // be equal.
-        (Some(target), header) => {
-            let differ =
-                header.is_some_and(|header| !header.as_bytes().eq_ignore_ascii_case(target.as_str().as_bytes()));
-            if parts.version == http::Version::HTTP_2 && differ {
-                return Err(Malformed::Host);
-            }
-            target.as_str()
+        let differ = header.is_some_and(|header| !header.eq_ignore_ascii_case(target.as_str().as_bytes()));
+        if head.version == http::Version::HTTP_2 && differ {
+            return Err(Malformed::Host);
         }
-        (None, Some(header)) => header.to_str().map_err(|_| Malformed::HostSyntax)?,
-        (None, None) => return Err(Malformed::NoHost),
-    };
-    let normal = normalize_host(text)?;
-    if header.is_some_and(|header| header.as_bytes() == normal.as_bytes()) {
-        return Ok(None);
+        head.headers.insert(HOST, &*normalize_host(target.as_str())?);
+        return Ok(());
     }
-    HeaderValue::from_str(&normal).map(Some).map_err(|_| Malformed::HostSyntax)
+    let text = str::from_utf8(header.ok_or(Malformed::NoHost)?).map_err(|_| Malformed::HostSyntax)?;
+    if let Cow::Owned(normal) = normalize_host(text)? {
+        head.headers.insert(HOST, normal);
+    }
+    Ok(())
 }
 
 /// Converts `host`, `host:port`, `[v6]` or `[v6]:port` to lower case and removes one trailing dot from the host.
@@ -198,10 +190,10 @@ fn normalize_host(text: &str) -> Result<Cow<'_, str>, Malformed> {
             let end = rest.find(']').ok_or(Malformed::HostSyntax)? + 2;
             (&text[..end], &text[end..])
         }
-        None => text.split_at(text.find(':').unwrap_or(text.len())),
+        None => text.split_at(text.bytes().position(|byte| byte == b':').unwrap_or(text.len())),
     };
     let port_ok = port.is_empty() || port.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok());
-    let named = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=%".contains(&byte);
+    let named = |byte: u8| is_unreserved(byte) || is_sub_delimiter(byte) || byte == b'%';
     let host_ok = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         Some(v6) => v6.parse::<std::net::Ipv6Addr>().is_ok(),
         None => !host.is_empty() && host.bytes().all(named),
@@ -234,7 +226,8 @@ fn normalize_path(path: &str, rules: RequestRules) -> Result<Cow<'_, str>, Malfo
 
 /// Whether a path is certainly normalized already.
 fn is_already_normalized(path: &[u8], rules: PathRules) -> bool {
-    let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._~/!$&'()*+,;=:@[]".contains(byte);
+    let plain =
+        |&byte: &u8| is_unreserved(byte) || is_sub_delimiter(byte) || matches!(byte, b'/' | b':' | b'@' | b'[' | b']');
     let dots = rules.normalize && (path.starts_with(b"//") || path.windows(2).any(|pair| pair == b"/."));
     path.iter().all(plain) && !dots && !(rules.merge_slashes && path.windows(2).any(|pair| pair == b"//"))
 }
@@ -285,7 +278,12 @@ pub fn escape_path(path: &str) -> Cow<'_, str> {
 }
 
 fn is_unreserved(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
+}
+
+/// Source: RFC 3986, section 2.2.
+fn is_sub_delimiter(byte: u8) -> bool {
+    matches!(byte, b'!' | b'$' | b'&' | b'\'' | b'(' | b')' | b'*' | b'+' | b',' | b';' | b'=')
 }
 
 fn push_escape(text: &mut String, byte: u8) {
@@ -347,9 +345,9 @@ mod tests {
     const RULES: RequestRules = RequestRules { uri_bytes_max: 8_192, paths: PATHS, upper_case_methods: true };
 
     fn run(request: http::request::Builder) -> Result<(String, String), Malformed> {
-        let (mut parts, ()) = request.body(()).expect("a request").into_parts();
+        let mut parts = RequestHead::from(request.body(()).expect("a request").into_parts().0);
         normalize(&mut parts, RULES)?;
-        Ok((parts.headers[HOST].to_str().expect("text").to_owned(), parts.uri.to_string()))
+        Ok((parts.headers.get_str(HOST).expect("text").to_owned(), parts.uri.to_string()))
     }
 
     /// What Envoy 1.40 does, but for the last two.
@@ -392,12 +390,12 @@ mod tests {
             ("/a/%2e%2e;/b", "/b"),
             ("/%%34%31", "/%%341"),
         ] {
-            let found = run(Request::get(target).header(HOST, "h")).map(|(_, target)| target);
+            let found = run(Request::get(target).header("host", "h")).map(|(_, target)| target);
             assert_eq!(found.as_deref(), Ok(expected), "{target}");
         }
-        assert_eq!(run(Request::get("/a%00").header(HOST, "h")), Err(Malformed::Control));
+        assert_eq!(run(Request::get("/a%00").header("host", "h")), Err(Malformed::Control));
         let longer = format!("/{}", "ä".repeat(2_000));
-        assert_eq!(run(Request::get(longer).header(HOST, "h")), Err(Malformed::TooLong));
+        assert_eq!(run(Request::get(longer).header("host", "h")), Err(Malformed::TooLong));
     }
 
     #[test]
@@ -455,35 +453,35 @@ mod tests {
             ("a/b", Err(Malformed::HostSyntax)),
             ("u@h", Err(Malformed::HostSyntax)),
         ] {
-            let found = run(Request::get("/").header(HOST, host)).map(|(host, _)| host);
+            let found = run(Request::get("/").header("host", host)).map(|(host, _)| host);
             assert_eq!(found.as_deref(), expected.as_ref().map(|host| *host), "{host}");
         }
         assert_eq!(run(Request::get("/")), Err(Malformed::NoHost));
-        assert_eq!(run(Request::get("/").header(HOST, "a").header(HOST, "a")), Err(Malformed::Host));
-        let absolute = run(Request::get("http://Details:9080/x?y").header(HOST, "proxy"));
+        assert_eq!(run(Request::get("/").header("host", "a").header("host", "a")), Err(Malformed::Host));
+        let absolute = run(Request::get("http://Details:9080/x?y").header("host", "proxy"));
         assert_eq!(absolute, Ok(("details:9080".to_owned(), "/x?y".to_owned())));
         for (target, expected) in [("http://a", "/"), ("http://a#", "/"), ("http://a?x", "/?x")] {
-            let (mut parts, ()) = Request::get(target).body(()).expect("a request").into_parts();
+            let mut parts = RequestHead::from(Request::get(target).body(()).expect("a request").into_parts().0);
             assert_eq!(normalize(&mut parts, RULES), Ok(()));
             assert_eq!((parts.uri.path(), parts.uri.to_string().as_str()), ("/", expected), "{target}");
         }
-        let h2 = Request::get("http://a/").version(http::Version::HTTP_2).header(HOST, "b");
+        let h2 = Request::get("http://a/").version(http::Version::HTTP_2).header("host", "b");
         assert_eq!(run(h2), Err(Malformed::Host));
-        assert_eq!(run(Request::connect("A:443").header(HOST, "a")), Ok(("a:443".to_owned(), "A:443".to_owned())));
-        assert_eq!(run(Request::connect("a").header(HOST, "a")), Err(Malformed::Connect));
+        assert_eq!(run(Request::connect("A:443").header("host", "a")), Ok(("a:443".to_owned(), "A:443".to_owned())));
+        assert_eq!(run(Request::connect("a").header("host", "a")), Err(Malformed::Connect));
     }
 
     proptest! {
         #[test]
         fn normalization_is_idempotent(path in "/([a-zA-Z0-9/.;%_~-]|%25|%3[0-9]|%2e|%[0-9a-fA-F]{2}){0,40}", host in "[A-Za-z0-9.-]{1,20}(:[0-9]{1,5})?") {
-            let Ok(request) = Request::get(&path).header(HOST, host).body(()) else { return Ok(()) };
-            let (mut parts, ()) = request.into_parts();
+            let Ok(request) = Request::get(&path).header("host", host).body(()) else { return Ok(()) };
+            let mut parts = RequestHead::from(request.into_parts().0);
             if normalize(&mut parts, RULES).is_ok() {
                 let uri = parts.uri.clone();
-                let headers = parts.headers.clone();
+                let headers = parts.headers.joined();
                 prop_assert_eq!(normalize(&mut parts, RULES), Ok(()));
                 prop_assert_eq!(parts.uri.clone(), uri);
-                prop_assert_eq!(parts.headers, headers);
+                prop_assert_eq!(parts.headers.joined(), headers);
                 let dotted = parts.uri.path().split('/').any(|segment| segment == "." || segment == "..");
                 prop_assert!(!dotted && !parts.uri.path().starts_with("//"));
             }

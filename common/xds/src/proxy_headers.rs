@@ -2,7 +2,8 @@
 
 use std::mem;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::HeaderValue;
+use message::{Headers, known::X_FORWARDED_CLIENT_CERT};
 use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
     HttpConnectionManager,
     http_connection_manager::{ForwardClientCertDetails, ServerHeaderTransformation, SetCurrentClientCertDetails},
@@ -13,8 +14,6 @@ use super::{
     ClientCertificate, ConnectionInfo,
     wire::{XdsError, enabled, flag, optional_header_value, reject_unread_fields},
 };
-
-static X_FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
 
 /// The headers that the proxy adds.
 #[derive(Debug)]
@@ -50,7 +49,7 @@ impl GatewayHeaders {
     /// `names` are separated by commas.
     pub(super) fn parse(names: &str) -> Self {
         let has = |wanted: &str| names.split(',').any(|name| name == wanted);
-        Self { client_cert: has(X_FORWARDED_CLIENT_CERT.as_str()), api: API_HEADERS.into_iter().any(has) }
+        Self { client_cert: has(X_FORWARDED_CLIENT_CERT.name()), api: API_HEADERS.into_iter().any(has) }
     }
 }
 
@@ -109,21 +108,14 @@ impl ClientCertHeader {
     }
 
     /// Changes the header of a request. `element`: that of its connection. A mesh gateway's elements are kept.
-    pub fn apply(&self, headers: &mut HeaderMap, element: Option<&HeaderValue>, is_from_gateway: bool) {
+    pub fn apply(&self, headers: &mut Headers, element: Option<&HeaderValue>, is_from_gateway: bool) {
         use ForwardClientCertDetails::{AlwaysForwardOnly, AppendForward, ForwardOnly, Sanitize, SanitizeSet};
-        let value = match (self.mode, element) {
-            (AlwaysForwardOnly, _) | (ForwardOnly, Some(_)) => return,
-            (Sanitize, _) | (_, None) => None,
-            (SanitizeSet, Some(element)) if !is_from_gateway => Some(element.clone()),
-            (SanitizeSet | AppendForward, Some(element)) => {
-                let all = headers.get_all(&X_FORWARDED_CLIENT_CERT).iter().chain([element]);
-                HeaderValue::try_from(all.map(HeaderValue::as_bytes).collect::<Vec<_>>().join(&b',')).ok()
-            }
-        };
-        match value {
-            Some(value) => headers.insert(&X_FORWARDED_CLIENT_CERT, value),
-            None => headers.remove(&X_FORWARDED_CLIENT_CERT),
-        };
+        match (self.mode, element) {
+            (AlwaysForwardOnly, _) | (ForwardOnly, Some(_)) => {}
+            (Sanitize, _) | (_, None) => headers.remove(X_FORWARDED_CLIENT_CERT),
+            (SanitizeSet, Some(element)) if !is_from_gateway => headers.insert(X_FORWARDED_CLIENT_CERT, element),
+            (SanitizeSet | AppendForward, Some(element)) => headers.append_to_list(X_FORWARDED_CLIENT_CERT, element),
+        }
     }
 }
 
@@ -148,10 +140,10 @@ mod tests {
         ] {
             let header = ClientCertHeader { mode, details: SetCurrentClientCertDetails::default() };
             for (element, expected) in [(Some(HeaderValue::from_static("own")), with_certificate), (None, without)] {
-                let mut headers = HeaderMap::new();
-                headers.insert(&X_FORWARDED_CLIENT_CERT, HeaderValue::from_static("sent"));
+                let mut headers = Headers::default();
+                headers.insert(X_FORWARDED_CLIENT_CERT, HeaderValue::from_static("sent"));
                 header.apply(&mut headers, element.as_ref(), false);
-                let found = headers.get(&X_FORWARDED_CLIENT_CERT).map(|value| value.to_str().unwrap());
+                let found = headers.get_str(X_FORWARDED_CLIENT_CERT);
                 assert_eq!(found, expected, "{mode:?} {element:?}");
             }
         }

@@ -84,7 +84,7 @@ impl LimitAttribute {
                 return network_of(request.map_or(connection.peer_address.ip(), |(_, client)| client));
             }
             Self::Header(name) => {
-                return view.and_then(|view| view.headers.get(name)).map_or(&[][..], |value| value.as_bytes()).into();
+                return view.and_then(|view| view.headers.get(name)).unwrap_or_default().into();
             }
             Self::Claim(path) => match view.and_then(|view| claims::find(&view.claims?.0, path)) {
                 Some(Value::String(text)) => Some(text.as_str()),

@@ -3,14 +3,15 @@
 use std::{net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode, request::Parts};
+use http::{HeaderMap, StatusCode};
+use message::RequestHead;
 
 use crate::{ConnectionInfo, Direction, HttpInfo, RequestView, ResponseFlags, StreamInfo};
 
 /// A request as filters see it.
 pub struct FilterRequest<'a> {
     /// The normalized head. Its extensions carry what a filter verified, such as JWT claims, to later filters.
-    pub head: &'a mut Parts,
+    pub head: &'a mut RequestHead,
     /// Its downstream connection.
     pub connection: &'a ConnectionInfo,
     /// The client's address, if a trusted proxy has forwarded it.

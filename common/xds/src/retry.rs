@@ -2,7 +2,8 @@
 
 use std::{mem, num::NonZeroU32, time::Duration};
 
-use http::{HeaderMap, HeaderName, StatusCode, Version};
+use http::{StatusCode, Version};
+use message::{Headers, known::GRPC_STATUS};
 use proto::envoy::{
     config::route::v3::{
         RetryPolicy as WireRetry,
@@ -24,7 +25,6 @@ const BASE_INTERVAL: Duration = Duration::from_millis(25);
 const MAX_INTERVAL_FACTOR: u32 = 10;
 /// Marks a rate-limited response, which is retried only with `envoy-ratelimited`.
 const RATE_LIMITED: &str = "x-envoy-ratelimited";
-static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const PREVIOUS_HOSTS: &str = "envoy.retry_host_predicates.previous_hosts";
 
 /// A route's retry policy.
@@ -116,9 +116,9 @@ impl RetryPolicy {
     }
 
     /// Whether to retry after a response with this status and these headers.
-    pub fn retries_response(&self, status: StatusCode, headers: &HeaderMap) -> bool {
+    pub fn retries_response(&self, status: StatusCode, headers: &Headers) -> bool {
         let on = self.on;
-        let grpc: Option<u32> = headers.get(&GRPC_STATUS).and_then(|status| status.to_str().ok()?.parse().ok());
+        let grpc: Option<u32> = headers.get_number(GRPC_STATUS);
         let is_retriable = (on.any_5xx && status.is_server_error())
             || (on.gateway_error && matches!(status.as_u16(), 502..=504))
             || (on.retriable_4xx && status == StatusCode::CONFLICT)
@@ -126,11 +126,7 @@ impl RetryPolicy {
             || (on.retriable_headers && self.headers.iter().any(|header| header.matches_response(headers)))
             || grpc.is_some_and(|grpc| grpc < 32 && on.grpc & (1 << grpc) != 0);
         // The usual response needs no second lookup.
-        if is_retriable != on.rate_limited && headers.contains_key(RATE_LIMITED) {
-            on.rate_limited
-        } else {
-            is_retriable
-        }
+        if is_retriable != on.rate_limited && headers.contains(RATE_LIMITED) { on.rate_limited } else { is_retriable }
     }
 }
 

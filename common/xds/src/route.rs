@@ -502,7 +502,7 @@ mod tests {
         RouteConfiguration { virtual_hosts: domains.iter().map(host).collect(), ..RouteConfiguration::default() }
     }
 
-    fn view<'a>(method: &'a http::Method, authority: &'a str, headers: &'a http::HeaderMap) -> RequestView<'a> {
+    fn view<'a>(method: &'a http::Method, authority: &'a str, headers: &'a message::Headers) -> RequestView<'a> {
         RequestView {
             method,
             scheme: "http",
@@ -534,7 +534,7 @@ mod tests {
         let wire = RouteConfiguration { ignore_port_in_host_matching: true, ..table(&domains) };
         let ignoring = RouteTable::compile(wire, None).expect("valid");
         let method = http::Method::GET;
-        let headers = http::HeaderMap::new();
+        let headers = message::Headers::default();
         for (authority, with_port, without_port) in [
             ("api.example.com", Some("api.example.com"), Some("api.example.com")),
             ("api.example.com:80", Some("api.example.com:80"), Some("api.example.com")),
@@ -576,7 +576,7 @@ mod tests {
             let table = RouteTable::compile(wire, None).expect("valid");
             for (length, is_rejected) in [(8_000, false), (50_000, true)] {
                 let long = format!("/{}", "a".repeat(length));
-                let headers = [("x".parse().expect("a name"), long.parse().expect("a value"))].into_iter().collect();
+                let headers = [("x", &long)].into_iter().collect();
                 let request =
                     RequestView { path: &long, query: Some(&long), ..view(&http::Method::GET, "a", &headers) };
                 assert_eq!(Arc::ptr_eq(table.route(&request).expect("a route"), &TOO_EXPENSIVE), is_rejected);
@@ -622,7 +622,7 @@ mod tests {
         }
         let second = RouteTable::compile(wire, Some(&first)).expect("valid");
         let method = http::Method::GET;
-        let headers = http::HeaderMap::new();
+        let headers = message::Headers::default();
         let route = |authority| {
             let request = view(&method, authority, &headers);
             second.route(&request).expect("a route")

@@ -10,38 +10,40 @@
 //!
 //! A filter declares its headers in `HttpFilter::reserve_headers`.
 
-use http::{HeaderMap, HeaderName, HeaderValue, Version, request::Parts};
-use types::{
-    names::{API_HEADERS, fold_header_name},
-    sidecar_protocol::HOPS_HEADER,
+use http::{HeaderMap, HeaderName};
+use message::{
+    Header, Headers, RequestHead,
+    known::{self, KnownHeader, KnownHeaders},
 };
+use types::names::{API_HEADERS, fold_header_name};
 
 use crate::{GatewayHeaders, matcher::StringMatcher};
 
 /// The headers that a client may send, and that have rules of their own in the proxy. For example, a gateway appends to
 /// `x-forwarded-for`. The list also has the client's credentials and the headers that describe the body.
-const HANDLED: [&str; 19] = [
-    "authorization",
-    "content-encoding",
-    "content-length",
-    "content-type",
-    "cookie",
-    "host",
-    "proxy-authorization",
-    "transfer-encoding",
-    "x-envoy-attempt-count",
-    "x-envoy-external-address",
-    "x-envoy-peer-metadata",
-    "x-envoy-peer-metadata-id",
-    "x-forwarded-client-cert",
-    "x-forwarded-for",
-    "x-forwarded-host",
-    "x-forwarded-port",
-    "x-forwarded-proto",
-    "x-request-id",
-    HOPS_HEADER,
+const HANDLED: [KnownHeader; 19] = [
+    known::AUTHORIZATION,
+    known::CONTENT_ENCODING,
+    known::CONTENT_LENGTH,
+    known::CONTENT_TYPE,
+    known::COOKIE,
+    known::HOST,
+    known::PROXY_AUTHORIZATION,
+    known::TRANSFER_ENCODING,
+    known::X_ENVOY_ATTEMPT_COUNT,
+    known::X_ENVOY_EXTERNAL_ADDRESS,
+    known::X_ENVOY_PEER_METADATA,
+    known::X_ENVOY_PEER_METADATA_ID,
+    known::X_FORWARDED_CLIENT_CERT,
+    known::X_FORWARDED_FOR,
+    known::X_FORWARDED_HOST,
+    known::X_FORWARDED_PORT,
+    known::X_FORWARDED_PROTO,
+    known::X_REQUEST_ID,
+    known::HOPS,
 ];
 
+const ENVOY_PREFIX: &str = "x-envoy-";
 /// What follows `x-envoy-` in the headers by which a client could change how Envoy treats its request. Envoy trusts
 /// them only from addresses that its configuration trusts, and ours names none. Applications may trust them as well.
 const INTERNAL: [&str; 16] = [
@@ -97,7 +99,7 @@ enum Treatment {
 /// Stored in a request's extensions: what the client has sent in the headers that an external authorization service may set.
 /// That service still gets them, since it may exchange a client's token for another one in the same header.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct WithheldHeaders(pub(crate) HeaderMap);
+pub(crate) struct WithheldHeaders(pub(crate) Vec<(HeaderName, Vec<u8>)>);
 
 impl Sanitizer {
     /// A sanitizer with the proxy's own headers. The listener's filters then reserve theirs.
@@ -128,77 +130,75 @@ impl Sanitizer {
     }
 
     /// Sanitizes the head of a request. A second call changes nothing. `is_from_gateway`: the client is a gateway of the mesh.
-    pub fn sanitize(&self, head: &mut Parts, is_from_gateway: bool) {
-        if head.version == Version::HTTP_2 {
-            head.headers.values_mut().for_each(trim);
-        }
-        let unwanted = head.headers.keys().filter_map(|name| match self.treatment(name, is_from_gateway) {
-            Treatment::Forward | Treatment::KeepInHead => None,
-            treatment => Some((name.clone(), treatment)),
-        });
-        for (name, treatment) in unwanted.collect::<Vec<_>>() {
-            if treatment == Treatment::Withhold {
-                let withheld = &mut head.extensions.get_or_insert_default::<WithheldHeaders>().0;
-                withheld.extend(head.headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())));
+    pub fn sanitize(&self, head: &mut RequestHead, is_from_gateway: bool) {
+        head.headers.retain(|header| match self.treatment(header, is_from_gateway) {
+            Treatment::Forward | Treatment::KeepInHead => true,
+            Treatment::Remove => false,
+            Treatment::Withhold => {
+                let WithheldHeaders(withheld) = head.extensions.get_or_insert_default();
+                withheld.extend(HeaderName::from_bytes(header.name).map(|name| (name, header.value.to_vec())));
+                false
             }
-            head.headers.remove(name);
-        }
+        });
     }
 
     /// Sanitizes the trailers of a request. No filter sees them, and some servers merge them into the headers.
     pub fn sanitize_trailers(&self, trailers: &mut HeaderMap) {
-        remove_if(trailers, |name| self.drops_trailers || self.treatment(name, false) != Treatment::Forward);
+        let mut kept = Headers::from(&*trailers);
+        kept.retain(|trailer| !self.drops_trailers && self.treatment(trailer, false) == Treatment::Forward);
+        *trailers = kept.to_map(KnownHeaders::default()).unwrap_or_default();
     }
 
-    fn treatment(&self, name: &HeaderName, is_from_gateway: bool) -> Treatment {
-        let folded = &*fold_header_name(name.as_str());
-        let is_internal = |names: &[&str]| folded.strip_prefix("x-envoy-").is_some_and(|rest| names.contains(&rest));
-        let is_of_api_product = self.has_api_products && API_HEADERS.contains(&folded);
-        if is_internal(&INTERNAL)
+    fn treatment(&self, header: Header<'_>, is_from_gateway: bool) -> Treatment {
+        let name = header.name;
+        if self.of_filters.iter().any(|reserved| folds_to(name, reserved)) {
+            return Treatment::Remove;
+        }
+        if const { KnownHeaders::of(&HANDLED) }.contains(header.known) {
+            return Treatment::KeepInHead;
+        }
+        let after_envoy = name.split_at_checked(ENVOY_PREFIX.len()).filter(|(start, _)| folds_to(start, ENVOY_PREFIX));
+        let is_internal =
+            |names: &[&str]| after_envoy.is_some_and(|(_, rest)| names.iter().any(|one| folds_to(rest, one)));
+        let is_of_api_product = self.has_api_products && API_HEADERS.iter().any(|reserved| folds_to(name, reserved));
+        let is_alias = name.iter().any(|byte| !byte.is_ascii_alphanumeric() && *byte != b'-');
+        if (is_alias && HANDLED.iter().any(|handled| folds_to(name, handled.name())))
+            || is_internal(&INTERNAL)
             || (self.is_edge_proxy && is_internal(&INTERNAL_AT_EDGE))
             || (is_of_api_product && !is_from_gateway)
-            || self.of_filters.iter().any(|reserved| reserved == folded)
         {
             return Treatment::Remove;
         }
-        if HANDLED.contains(&folded) || is_internal(&INTERNAL_AT_EDGE) || is_of_api_product {
-            return if name == folded { Treatment::KeepInHead } else { Treatment::Remove };
+        if is_internal(&INTERNAL_AT_EDGE) || is_of_api_product {
+            return if is_alias { Treatment::Remove } else { Treatment::KeepInHead };
         }
-        if self.of_provider.iter().any(|names| names.matches_header_or_alias(name)) {
+        if self.of_provider.iter().any(|names| names.matches_header_or_alias(&header.lowercase_name())) {
             return Treatment::Withhold;
         }
-        if self.of_policies.iter().any(|(read, _)| read == name) {
+        if self.of_policies.iter().any(|(read, _)| name.eq_ignore_ascii_case(read.as_ref())) {
             return Treatment::KeepInHead;
         }
-        if self.of_policies.iter().any(|(_, read)| read == folded) { Treatment::Remove } else { Treatment::Forward }
+        if self.of_policies.iter().any(|(_, read)| folds_to(name, read)) {
+            Treatment::Remove
+        } else {
+            Treatment::Forward
+        }
     }
 }
 
-/// Removes the whitespace around a value. HTTP/2 transmits it, but a server of HTTP/1.1 ignores it. So a policy would
-/// otherwise compare a value that the application never sees.
-fn trim(value: &mut HeaderValue) {
-    let trimmed = value.as_bytes().trim_ascii();
-    if trimmed.len() < value.len()
-        && let Ok(trimmed) = HeaderValue::from_bytes(trimmed)
-    {
-        *value = trimmed;
-    }
+/// Whether [`fold_header_name`] gives `folded` for this name. It allocates nothing, and most names differ in their lengths.
+fn folds_to(name: &[u8], folded: &str) -> bool {
+    let fold = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'-' };
+    name.len() == folded.len() && name.iter().map(fold).eq(folded.bytes())
 }
 
 /// Removes the aliases of `names`, except for those that are among `names` themselves. A gRPC authorization service needs
 /// this, because only its response says which headers it sets.
-pub(crate) fn remove_aliases<'a>(headers: &mut HeaderMap, names: &(impl Iterator<Item = &'a HeaderName> + Clone)) {
-    remove_if(headers, |name| {
-        let folded = fold_header_name(name.as_str());
-        names.clone().any(|own| fold_header_name(own.as_str()) == folded) && names.clone().all(|own| own != name)
+pub(crate) fn remove_aliases<'a>(headers: &mut Headers, names: &(impl Iterator<Item = &'a HeaderName> + Clone)) {
+    headers.retain(|Header { name, .. }| {
+        names.clone().any(|own| name.eq_ignore_ascii_case(own.as_ref()))
+            || !names.clone().any(|own| folds_to(name, &fold_header_name(own.as_str())))
     });
-}
-
-pub(crate) fn remove_if(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
-    let removed: Vec<_> = headers.keys().filter(|name| is_removed(name)).cloned().collect();
-    for name in removed {
-        headers.remove(name);
-    }
 }
 
 #[cfg(test)]
@@ -209,13 +209,13 @@ mod tests {
     use super::*;
 
     /// A request with these headers, which are separated by spaces.
-    fn request(names: &str) -> Parts {
-        let request = names.split(' ').fold(http::Request::builder(), |request, name| request.header(name, "sent"));
-        request.body(()).expect("valid names").into_parts().0
+    fn request(names: &str) -> RequestHead {
+        let lines = names.split(' ').map(|name| (name.as_bytes(), &b"sent"[..]));
+        RequestHead { headers: Headers::from_lines(lines), ..RequestHead::default() }
     }
 
-    fn names(headers: &HeaderMap) -> String {
-        let mut names: Vec<_> = headers.keys().map(HeaderName::as_str).collect();
+    fn names(headers: &Headers) -> String {
+        let mut names: Vec<_> = headers.iter().map(|header| header.lowercase_name()).collect();
         names.sort_unstable();
         names.join(" ")
     }
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn only_a_gateway_names_the_api_client() {
         let sanitizer = Sanitizer { has_api_products: true, ..Sanitizer::default() };
-        let sent = "x-api-client x.api.client";
+        let sent = "X-Api-Client x.api.client";
         assert_eq!(remaining(&sanitizer, sent, false), "");
         assert_eq!(remaining(&sanitizer, sent, true), "x-api-client");
         assert_eq!(remaining(&Sanitizer::default(), sent, false), "x-api-client x.api.client");
@@ -268,7 +268,7 @@ mod tests {
         with_provider("X_Auth-").sanitize(&mut head, false);
         assert_eq!(names(&head.headers), "accept x-other");
         let WithheldHeaders(withheld) = head.extensions.get().expect("some are withheld");
-        assert_eq!(names(withheld), "x-auth-user x_auth.mail");
+        assert_eq!(names(&withheld.iter().cloned().collect()), "x-auth-user x_auth.mail");
     }
 
     #[test]
@@ -282,20 +282,13 @@ mod tests {
         let mut sanitizer = Sanitizer { has_api_products: true, ..with_provider("x-auth-") };
         sanitizer.reserve("x-user");
         sanitizer.reserve_aliases(&HeaderName::from_static("x-role"));
-        let mut trailers = request("x-user x-auth-mail x-api-client x-role x-forwarded-for cookie x-checksum").headers;
+        let sent = request("x-user x-auth-mail x-api-client x-role x-forwarded-for cookie x-checksum");
+        let mut trailers = sent.headers.to_map(KnownHeaders::default()).expect("a few");
         sanitizer.sanitize_trailers(&mut trailers);
-        assert_eq!(names(&trailers), "x-checksum");
+        assert_eq!(names(&Headers::from(&trailers)), "x-checksum");
         sanitizer.reserve_all_trailers();
         sanitizer.sanitize_trailers(&mut trailers);
-        assert_eq!(names(&trailers), "");
-    }
-
-    #[test]
-    fn a_value_of_http2_loses_the_whitespace_around_it() {
-        let request = http::Request::builder().version(Version::HTTP_2).header("x-role", " \tad min\t ");
-        let (mut head, ()) = request.body(()).expect("a request").into_parts();
-        Sanitizer::default().sanitize(&mut head, false);
-        assert_eq!(head.headers["x-role"], "ad min");
+        assert!(trailers.is_empty());
     }
 
     proptest! {

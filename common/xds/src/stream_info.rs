@@ -6,7 +6,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use http::{HeaderMap, Version};
+use http::Version;
+use message::Headers;
 
 use super::{ConnectionInfo, Direction, PeerLabels, ResponseFlags};
 
@@ -59,7 +60,7 @@ pub struct HttpInfo {
     /// The client's address, if another proxy has forwarded it.
     pub client: Option<IpAddr>,
     /// The request's headers.
-    pub headers: HeaderMap,
+    pub headers: Headers,
     /// 0 without a response.
     pub status: u16,
     /// Whether it is a gRPC call.
@@ -67,9 +68,9 @@ pub struct HttpInfo {
     /// From the response's headers or trailers.
     pub grpc_status: Option<u32>,
     /// Empty without a response.
-    pub response_headers: HeaderMap,
+    pub response_headers: Headers,
     /// Empty without trailers.
-    pub response_trailers: HeaderMap,
+    pub response_trailers: Headers,
     /// Until the response headers were sent.
     pub response_time: Option<Duration>,
     /// The time that the last attempt took, up to the response headers.

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use config::{CalledInstance, CompiledMesh, NodeType, Proxy, ServiceHost, TLS_MODE_LABEL};
-use http::{HeaderName, HeaderValue, header::HOST, request::Parts};
+use http::{HeaderName, HeaderValue, header::HOST};
+use message::RequestHead;
 use proto::mesh::{
     ExplainRequest, ExplainStep, ObservedProxy, ProxyCalls, ProxyProperties, ReportedCall,
     explain_step::{Outcome, Stage},
@@ -84,7 +85,7 @@ struct Target<'a> {
     host: Option<ServiceHost<'a>>,
     /// Only if one instance of that host is called.
     instance: Option<CalledInstance<'a>>,
-    request: Option<Parts>,
+    request: Option<RequestHead>,
     /// Neither the user nor the port says whether it is HTTP.
     is_protocol_assumed: bool,
 }
@@ -153,7 +154,7 @@ fn authority(name: &str, port: Option<u16>) -> String {
 fn request(
     ExplainRequest { method, path, headers, .. }: &ExplainRequest,
     authority: &str,
-) -> Result<Parts, ExplainError> {
+) -> Result<RequestHead, ExplainError> {
     let (method, path) = if method.is_empty() { ("GET", "/") } else { (&**method, &**path) };
     let head = walk::request(method, authority, path);
     let mut head = head.ok_or_else(|| malformed(&format!("{method} {authority}{path}"), "a valid request"))?;
@@ -166,7 +167,7 @@ fn request(
         if name == HOST {
             head.headers.remove(HOST);
         }
-        head.headers.try_append(name.clone(), value).map_err(|_| invalid())?;
+        head.headers.append(name, value);
     }
     Ok(head)
 }
@@ -306,7 +307,7 @@ impl Walk<'_> {
         }
     }
 
-    fn call_workloads(&mut self, host: ServiceHost<'_>, port: u16, request: Option<&Parts>) {
+    fn call_workloads(&mut self, host: ServiceHost<'_>, port: u16, request: Option<&RequestHead>) {
         let text = format!("a caller without a proxy connects to a workload of {} by its address", host.name());
         self.step(Stage::Name, Outcome::Ok, text, host.id().to_string());
         let mut seen = BTreeSet::new();
@@ -329,7 +330,7 @@ impl Walk<'_> {
     /// Connects to the listener of a gateway that serves the host; with `any_host`, to the first one otherwise. False without one.
     fn enter_gateway(&mut self, xds: &ProxyXds, target: &Target<'_>, any_host: bool) -> bool {
         let request = target.request.as_ref();
-        let header = request.and_then(|head| head.headers.get(HOST)?.to_str().ok());
+        let header = request.and_then(|head| head.headers.get_str(HOST));
         let authority = header.unwrap_or(&target.name);
         without_port(authority).clone_into(&mut self.host);
         let plaintext = Client::plaintext(self.address);

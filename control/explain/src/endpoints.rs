@@ -6,7 +6,7 @@ use std::{
 };
 
 use config::{NodeType, Proxy, ServiceHost};
-use http::request::Parts;
+use message::RequestHead;
 use proto::mesh::{
     ProxyProperties,
     explain_step::{Outcome, Stage},
@@ -42,7 +42,7 @@ impl Walk<'_> {
         &mut self,
         xds: &ProxyXds,
         (name, percent): (&str, Option<u64>),
-        request: Option<&Parts>,
+        request: Option<&RequestHead>,
         route: &str,
     ) {
         let compiled = self.proxies.compiled;
@@ -114,7 +114,7 @@ impl Walk<'_> {
         xds: &ProxyXds,
         to: &Destination<'_>,
         endpoints: &[EndpointConfig],
-        request: Option<&Parts>,
+        request: Option<&RequestHead>,
     ) {
         let unhealthy = self.proxies.state(&xds.proxy).map(|state| &state.unhealthy[..]).unwrap_or_default();
         let problem = |endpoint: &EndpointConfig| {
@@ -242,7 +242,7 @@ impl Walk<'_> {
     }
 
     /// Continues with a workload that the cluster would have, so that a service that is down hides no denial.
-    fn hypothetical_workload(&mut self, xds: &ProxyXds, to: &Destination<'_>, request: Option<&Parts>) {
+    fn hypothetical_workload(&mut self, xds: &ProxyXds, to: &Destination<'_>, request: Option<&RequestHead>) {
         let Some(selector) = to.host.selector() else { return };
         let mut entry = WorkloadEntry { labels: selector.clone(), ..WorkloadEntry::default() };
         entry.labels.extend(self.subset(to).map(|(_, labels)| labels.clone()).unwrap_or_default());
@@ -258,7 +258,13 @@ impl Walk<'_> {
     }
 
     /// Connects to a sidecar as auto mTLS does: in plaintext if the port does not terminate TLS.
-    pub(crate) fn with_auto_mtls(&mut self, callee: &ProxyXds, port: u16, mut client: Client, request: Option<&Parts>) {
+    pub(crate) fn with_auto_mtls(
+        &mut self,
+        callee: &ProxyXds,
+        port: u16,
+        mut client: Client,
+        request: Option<&RequestHead>,
+    ) {
         let listener = callee.listener(port, Direction::Inbound);
         let chain = listener.and_then(|(_, listener)| client.chain(listener.for_port(port), request.is_some()));
         if chain.is_none_or(|chain| chain.tls.is_none()) {
@@ -268,7 +274,13 @@ impl Walk<'_> {
     }
 
     /// One proxy connects to another.
-    fn hop(&mut self, xds: &ProxyXds, transport: &Transport, (callee, port): (&Proxy, u16), request: Option<&Parts>) {
+    fn hop(
+        &mut self,
+        xds: &ProxyXds,
+        transport: &Transport,
+        (callee, port): (&Proxy, u16),
+        request: Option<&RequestHead>,
+    ) {
         let trust_domain = self.proxies.compiled.trust_domain();
         let callee = self.proxies.xds(callee);
         let mut client = Client::plaintext(self.address);

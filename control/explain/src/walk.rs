@@ -7,7 +7,8 @@ use std::{
 };
 
 use config::{EncodedResource, NodeType};
-use http::{HeaderValue, Method, Request, header::HOST, request::Parts};
+use http::{Method, Request, header::HOST};
+use message::RequestHead;
 use proto::{
     envoy::config::route::v3::VirtualHost,
     google::protobuf::Any,
@@ -132,7 +133,7 @@ impl<'a> Walk<'a> {
     }
 
     /// A workload calls `authority` through its sidecar. A connection has no `request`, and gets the route of CONNECT.
-    pub(crate) fn through_sidecar(&mut self, xds: &ProxyXds, authority: &str, request: Option<&Parts>) {
+    pub(crate) fn through_sidecar(&mut self, xds: &ProxyXds, authority: &str, request: Option<&RequestHead>) {
         without_port(authority).clone_into(&mut self.host);
         let table = match self.proxies.table(xds, HTTP_PROXY_ROUTES) {
             Ok(table) => table,
@@ -231,7 +232,7 @@ impl<'a> Walk<'a> {
         xds: &ProxyXds,
         table: &RdsTable,
         authority: &str,
-        head: &Parts,
+        head: &RequestHead,
         connection: &ConnectionInfo,
     ) -> bool {
         let observed = self.observed_cluster.take();
@@ -254,7 +255,7 @@ impl<'a> Walk<'a> {
         xds: &ProxyXds,
         port: (u16, Direction),
         client: &Client,
-        request: Option<&Parts>,
+        request: Option<&RequestHead>,
     ) {
         let name = display_name(&xds.proxy);
         self.hops += 1;
@@ -356,7 +357,7 @@ impl<'a> Walk<'a> {
         xds: &ProxyXds,
         (resource, chain): (&EncodedResource, &FilterChain),
         connection: &ConnectionInfo,
-        request: Option<&Parts>,
+        request: Option<&RequestHead>,
         is_sidecar_outbound: bool,
     ) {
         let result = xds::evaluate_connection(chain, connection, self.recorded);
@@ -389,7 +390,7 @@ impl<'a> Walk<'a> {
         xds: &ProxyXds,
         (resource, config): (&EncodedResource, &HttpConfig),
         connection: &ConnectionInfo,
-        mut head: Parts,
+        mut head: RequestHead,
     ) {
         if let Err(error) = xds::normalize(&mut head, config.request_rules(URI_BYTES_MAX)) {
             return self.malformed(xds, error);
@@ -431,7 +432,13 @@ impl<'a> Walk<'a> {
     }
 
     /// The step for a route. `head`: the request that it has matched. A connection has none, but may carry a `tunnelled` one.
-    fn route(&mut self, xds: &ProxyXds, route: Option<&Route>, head: Option<Parts>, tunnelled: Option<&Parts>) {
+    fn route(
+        &mut self,
+        xds: &ProxyXds,
+        route: Option<&Route>,
+        head: Option<RequestHead>,
+        tunnelled: Option<&RequestHead>,
+    ) {
         let compiled = self.proxies.compiled;
         let name = display_name(&xds.proxy);
         let of_host = || {
@@ -486,7 +493,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Follows each cluster of a route. `resource`: the source of the route.
-    pub(crate) fn split(&mut self, xds: &ProxyXds, clusters: &[(&str, u64, Option<Parts>)], resource: &str) {
+    pub(crate) fn split(&mut self, xds: &ProxyXds, clusters: &[(&str, u64, Option<RequestHead>)], resource: &str) {
         self.explanation.is_routed = true;
         self.observed_cluster = None;
         if is_inbound(clusters) {
@@ -501,7 +508,7 @@ impl<'a> Walk<'a> {
 }
 
 /// Whether the call has arrived: it goes to the proxy's own workload.
-fn is_inbound(clusters: &[(&str, u64, Option<Parts>)]) -> bool {
+fn is_inbound(clusters: &[(&str, u64, Option<RequestHead>)]) -> bool {
     clusters.iter().all(|(name, ..)| matches!(ClusterName::parse(name), Some(ClusterName::Inbound(_))))
 }
 
@@ -509,16 +516,16 @@ fn is_inbound(clusters: &[(&str, u64, Option<Parts>)]) -> bool {
 fn forward_to<'r>(
     route: &Route,
     forward: &'r Forward,
-    head: Option<&Parts>,
-    tunnelled: Option<&Parts>,
-) -> Vec<(&'r str, u64, Option<Parts>)> {
+    head: Option<&RequestHead>,
+    tunnelled: Option<&RequestHead>,
+) -> Vec<(&'r str, u64, Option<RequestHead>)> {
     let one = |(entry, weight): (&'r xds::ClusterEntry, u64)| {
         let rewritten = head.cloned().map(|mut head| {
             entry.request.apply(&mut head.headers);
             route.request.apply(&mut head.headers);
             let hosts = [entry.host.as_ref(), forward.host.as_ref(), entry.request.host(), route.request.host()];
             if let Some(host) = hosts.into_iter().flatten().next() {
-                head.headers.insert(HOST, host.clone());
+                head.headers.insert(HOST, host);
             }
             let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
             let path = forward.path.as_ref().and_then(|rewrite| rewrite.apply(head.uri.path()).ok());
@@ -533,18 +540,16 @@ fn forward_to<'r>(
 }
 
 /// `None` if a part is malformed.
-pub(crate) fn request(method: &str, authority: &str, target: &str) -> Option<Parts> {
-    Some(Request::builder().method(method).uri(target).header(HOST, authority).body(()).ok()?.into_parts().0)
+pub(crate) fn request(method: &str, authority: &str, target: &str) -> Option<RequestHead> {
+    Some(Request::builder().method(method).uri(target).header(HOST, authority).body(()).ok()?.into_parts().0.into())
 }
 
-fn connect(authority: &str) -> Parts {
-    let (mut head, ()) = Request::new(()).into_parts();
-    head.method = Method::CONNECT;
-    head.headers.extend(HeaderValue::try_from(authority).map(|host| (HOST, host)));
-    head
+fn connect(authority: &str) -> RequestHead {
+    let headers = [(HOST, authority)].into_iter().collect();
+    RequestHead { method: Method::CONNECT, headers, ..RequestHead::default() }
 }
 
-fn request_text(head: &Parts) -> String {
-    let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+fn request_text(head: &RequestHead) -> String {
+    let host = head.headers.get_str(HOST).unwrap_or_default();
     format!("{} {host}{}", head.method, head.uri.path())
 }

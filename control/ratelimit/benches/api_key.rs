@@ -103,7 +103,7 @@ async fn measure(products: &ApiProducts, secrets: &Secrets, limiter: &Limiter, a
         for _ in 0..BATCHES {
             let request = |client| {
                 let request = Request::get("/v1/things-5/7").header("host", "api.example.com");
-                Ok(request.header("x-api-key", key(client)).body(())?.into_parts().0)
+                Ok(request.header("x-api-key", key(client)).body(())?.into_parts().0.into())
             };
             let mut heads = clients.by_ref().take(BATCH).map(request).collect::<Result<Vec<_>>>()?;
             let began = Instant::now();

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use config::{ApiConfig, CompiledMesh};
 use control::caller;
-use http::{HeaderMap, HeaderName, request::Parts};
+use http::HeaderName;
 use limiter::{Denial, RateLimitDecision};
+use message::{Headers, RequestHead};
 use proto::{
     envoy::{
         config::core::v3::{HeaderValue, HeaderValueOption, address::Address, header_value_option::HeaderAppendAction},
@@ -203,7 +204,7 @@ impl MemberState {
             }
             Err(local_reply) => {
                 let status = local_reply.status.as_u16();
-                let headers = added(&HeaderMap::new(), &local_reply.headers);
+                let headers = added(&Headers::default(), &Headers::from(&local_reply.headers));
                 (status, denial(status, &String::from_utf8_lossy(&local_reply.body), headers, &head))
             }
         };
@@ -215,21 +216,16 @@ impl MemberState {
 }
 
 /// The request of a check.
-fn head(attributes: &AttributeContext) -> Option<Parts> {
+fn head(attributes: &AttributeContext) -> Option<RequestHead> {
     let http = attributes.request.as_ref()?.http.as_ref()?;
-    let (mut head, ()) = http::Request::new(()).into_parts();
-    head.method = http.method.parse().ok()?;
     // Without an authority of its own, which would take precedence over `host`.
-    head.uri = http.path.parse::<http::uri::PathAndQuery>().ok()?.into();
+    let uri = http.path.parse::<http::uri::PathAndQuery>().ok()?.into();
+    let mut head = RequestHead { method: http.method.parse().ok()?, uri, ..RequestHead::default() };
     // An Envoy that does not know `encode_raw_headers` joins the values of a header.
     let joined = http.headers.iter().map(|(name, value)| (name, value.as_bytes()));
     let raw = http.header_map.iter().flat_map(|map| &map.headers).map(|one| (&one.key, one.raw_value.as_slice()));
-    for (name, value) in joined.chain(raw) {
-        if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), http::HeaderValue::from_bytes(value)) {
-            head.headers.try_append(name, value).ok()?;
-        }
-    }
-    head.headers.try_insert(http::header::HOST, http.host.parse().ok()?).ok()?;
+    head.headers.extend(joined.chain(raw).filter_map(|(name, value)| Some((name.parse::<HeaderName>().ok()?, value))));
+    head.headers.insert(message::known::HOST, &http.host);
     if let Some(Kind::StructValue(claims)) = dynamic_metadata(attributes, JWT_METADATA) {
         let text = |(name, value): (&String, &Value)| match value.kind.as_ref()? {
             Kind::StringValue(text) => Some((name.clone(), text.clone())),
@@ -274,11 +270,10 @@ fn overwrite(header: HeaderValue) -> HeaderValueOption {
 }
 
 /// The headers of `after` that `before` lacks or has with another value.
-fn added(before: &HeaderMap, after: &HeaderMap) -> Vec<HeaderValueOption> {
-    let changed = after.iter().filter(|(name, _)| before.get_all(*name) != after.get_all(*name));
-    changed
-        .map(|(name, value)| overwrite(header(name.as_str(), String::from_utf8_lossy(value.as_bytes()).into())))
-        .collect()
+fn added(before: &Headers, after: &Headers) -> Vec<HeaderValueOption> {
+    let before = before.joined();
+    let changed = after.joined().into_iter().filter(|(name, value)| before.get(name) != Some(value));
+    changed.map(|(name, value)| overwrite(header(&name, String::from_utf8_lossy(&value).into()))).collect()
 }
 
 fn new_check_response(code: Code, http_response: Option<HttpResponse>) -> CheckResponse {
@@ -286,7 +281,7 @@ fn new_check_response(code: Code, http_response: Option<HttpResponse>) -> CheckR
     CheckResponse { status, http_response, ..CheckResponse::default() }
 }
 
-fn denial(status: u16, body: &str, mut headers: Vec<HeaderValueOption>, head: &Parts) -> CheckResponse {
+fn denial(status: u16, body: &str, mut headers: Vec<HeaderValueOption>, head: &RequestHead) -> CheckResponse {
     // Envoy would give a gRPC client UNAVAILABLE for this status, and the client would retry.
     if status == 429 && xds::is_grpc(&head.headers) {
         headers.push(overwrite(header("grpc-status", (Code::ResourceExhausted as i32).to_string())));
@@ -298,20 +293,21 @@ fn denial(status: u16, body: &str, mut headers: Vec<HeaderValueOption>, head: &P
 
 /// The response with the mutations that turn `original` into `head`.
 fn ok_response(
-    original: &Parts,
-    head: &Parts,
+    original: &RequestHead,
+    head: &RequestHead,
     response_headers_to_add: Vec<HeaderValueOption>,
     call: Option<&ApiCall>,
 ) -> CheckResponse {
-    let parameters = |head: &Parts| -> Vec<String> {
+    let parameters = |head: &RequestHead| -> Vec<String> {
         let pairs = head.uri.query().unwrap_or_default().split('&');
         pairs.filter_map(|pair| pair.split('=').next()).filter(|name| !name.is_empty()).map(str::to_owned).collect()
     };
     let kept: std::collections::HashSet<_> = parameters(head).into_iter().collect();
-    let removed = original.headers.keys().filter(|name| !head.headers.contains_key(*name));
+    let kept_headers = head.headers.joined();
+    let removed = original.headers.joined().into_keys().filter(|name| !kept_headers.contains_key(name));
     let changes = OkHttpResponse {
         headers: added(&original.headers, &head.headers),
-        headers_to_remove: removed.map(ToString::to_string).collect(),
+        headers_to_remove: removed.collect(),
         query_parameters_to_remove: parameters(original).into_iter().filter(|name| !kept.contains(name)).collect(),
         response_headers_to_add,
         ..OkHttpResponse::default()

@@ -66,10 +66,15 @@ impl BufferedSocket {
     ///
     /// It makes no system call, so it misses what has arrived since the runtime has last polled for I/O events.
     pub fn is_idle(&mut self) -> bool {
+        self.poll_idle(&mut Context::from_waker(Waker::noop()))
+    }
+
+    /// As [`Self::is_idle`]. If it is idle, the task is woken when that changes.
+    pub fn poll_idle(&mut self, cx: &mut Context<'_>) -> bool {
         let was_empty = self.input.is_empty();
         // Otherwise a task that has used up its cooperative budget would find every socket pending.
         let read = unconstrained(poll_fn(|cx| self.poll_fill(cx)));
-        was_empty && pin!(read).poll(&mut Context::from_waker(Waker::noop())).is_pending()
+        was_empty && pin!(read).poll(cx).is_pending()
     }
 
     /// Checks with a system call whether bytes, a FIN or a reset have arrived.

@@ -14,14 +14,11 @@ mod decoder;
 mod framing;
 mod head;
 mod outgoing;
-mod preserved_case;
+mod target;
 
-pub use batch::yield_before_write;
+pub use batch::{OpenRequest, yield_before_write};
 pub use deadline::DeadlineTimer;
 pub use decoder::{Decoded, Decoder};
 pub use framing::{BodyLength, Malformed};
-pub use head::{
-    HeadLimits, MalformedHead, RequestHead, ResponseHead, expects_continue, request_line, take_request, take_response,
-};
+pub use head::{HeadLimits, MalformedHead, Parsed, expects_continue, request_line, take_request, take_response};
 pub use outgoing::{OutgoingMessage, ResponseContext, date};
-pub use preserved_case::OriginalHead;

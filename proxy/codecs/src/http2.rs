@@ -16,7 +16,10 @@ mod ping;
 mod tunnel;
 mod window;
 
-use http::{HeaderMap, header::TE};
+use message::{
+    Headers,
+    known::{CONNECTION, KEEP_ALIVE, KnownHeaders, PROXY_CONNECTION, TE, TRANSFER_ENCODING, UPGRADE},
+};
 
 pub use self::{
     cork::Cork,
@@ -28,14 +31,14 @@ pub use self::{
     window::{WindowBudget, Windows},
 };
 
-/// Removes the connection-specific (hop-by-hop) headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.
-pub fn strip_connection_headers(headers: &mut HeaderMap) {
-    const NAMES: [&str; 5] = ["connection", "transfer-encoding", "upgrade", "keep-alive", "proxy-connection"];
-    // One scan is cheaper than hashing each name, and nearly always finds none.
-    while let Some(name) = headers.keys().find(|name| NAMES.contains(&name.as_str())).cloned() {
-        headers.remove(name);
-    }
-    if headers.get(TE).is_some_and(|te| te != "trailers") {
+/// The connection-specific (hop-by-hop) headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.
+pub const CONNECTION_HEADERS: KnownHeaders =
+    KnownHeaders::of(&[CONNECTION, KEEP_ALIVE, PROXY_CONNECTION, TRANSFER_ENCODING, UPGRADE]);
+
+/// Removes the [`CONNECTION_HEADERS`], and a `te` header unless it asks for trailers.
+pub fn strip_connection_headers(headers: &mut Headers) {
+    headers.remove_all(CONNECTION_HEADERS);
+    if headers.get_all(TE).any(|te| te != b"trailers") {
         headers.remove(TE);
     }
 }

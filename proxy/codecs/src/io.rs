@@ -14,6 +14,7 @@ use tokio::{
     net::TcpStream,
 };
 use tokio_rustls::{TlsStream, rustls::pki_types::CertificateDer};
+use types::sidecar_protocol::MULTIPLEXED_HTTP1_ALPN;
 
 use crate::ReadAhead;
 
@@ -66,12 +67,17 @@ impl Io {
         tls::peer_id(self.peer_certificates()).is_ok()
     }
 
+    /// The protocol that ALPN has negotiated.
+    pub fn alpn_protocol(&self) -> Option<&[u8]> {
+        match self {
+            Self::Plain(_) => None,
+            Self::Tls(tls) => tls.get_ref().get_ref().1.alpn_protocol(),
+        }
+    }
+
     /// Whether ALPN negotiated HTTP/2.
     pub fn negotiated_h2(&self) -> bool {
-        match self {
-            Self::Plain(_) => false,
-            Self::Tls(tls) => tls.get_ref().get_ref().1.alpn_protocol() == Some(b"h2"),
-        }
+        matches!(self.alpn_protocol(), Some(b"h2" | MULTIPLEXED_HTTP1_ALPN))
     }
 }
 

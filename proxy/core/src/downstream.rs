@@ -16,16 +16,33 @@ pub(crate) struct Downstream {
     pub(crate) client_cert: Option<HeaderValue>,
     /// Whether the client is a gateway of the mesh.
     pub(crate) is_gateway: bool,
+    /// Whether the client is a sidecar that has negotiated multiplexed HTTP/1.1.
+    pub(crate) multiplexes_http1: bool,
     pub(crate) labels: PeerLabelsId,
     /// The workload that the client's sidecar last sent as peer metadata, and its labels.
-    pub(crate) peer_metadata: Arc<Mutex<Option<(HeaderValue, PeerLabelsId)>>>,
+    pub(crate) peer_metadata: Arc<Mutex<Option<PeerMetadata>>>,
     /// The original destination, if the connection was captured.
     pub(crate) destination: Option<Destination>,
 }
 
+type PeerMetadata = (Vec<u8>, PeerLabelsId);
+
 impl Downstream {
+    /// A client of which only the connection is known so far.
+    pub(crate) fn new(info: ConnectionInfo, labels: PeerLabelsId) -> Self {
+        Self {
+            info,
+            client_cert: None,
+            is_gateway: false,
+            multiplexes_http1: false,
+            labels,
+            peer_metadata: Arc::default(),
+            destination: None,
+        }
+    }
+
     /// The labels of the client that sent a request with this peer metadata.
-    pub(crate) fn labels_of(&self, metadata: Option<HeaderValue>, telemetry: &Telemetry) -> PeerLabelsId {
+    pub(crate) fn labels_of(&self, metadata: Option<&[u8]>, telemetry: &Telemetry) -> PeerLabelsId {
         let Some(metadata) = metadata else { return self.labels };
         let mut last = self.peer_metadata.lock();
         if let Some((known, labels)) = &*last
@@ -33,8 +50,8 @@ impl Downstream {
         {
             return *labels;
         }
-        let labels = telemetry.labels_from_metadata(self.labels, &metadata).unwrap_or(self.labels);
-        *last = Some((metadata, labels));
+        let labels = telemetry.labels_from_metadata(self.labels, metadata).unwrap_or(self.labels);
+        *last = Some((metadata.to_vec(), labels));
         labels
     }
 }

@@ -8,35 +8,26 @@ use std::{
 };
 
 use agent::{
-    Agent, Config, Identity, ProxyError, Role, StateDir, WorkloadNetwork, cannot,
-    parent_processes::{ParentProcesses, serve_child_socket},
+    Agent, Config, Identity, ProxyError, Role, StateDir, WorkloadNetwork, cannot, parent_processes::serve_child_socket,
 };
-use arc_swap::ArcSwap;
 use dns::{DnsClusters, Resolver};
 use futures_util::{FutureExt, future::OptionFuture};
-use limiter::{Limiter, UsageCounters};
 use tasks::TaskGroup;
 use telemetry::{LocalWorkload, SharedFlag, Telemetry};
-use tokio::{
-    sync::{Semaphore, oneshot},
-    time::timeout,
-};
+use tokio::{sync::oneshot, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use xds::Workload;
 
 use crate::{
     admin::{AdminState, StatusPort},
     ads::{self, Client},
-    authz_cache::AuthzCache,
-    body::{MirrorBudget, RetryBufferBudget},
     capture::{self, ApplicationState, Egress},
     listener::Listeners,
     proxyless, rate_limits,
-    reauthentication::InboundBindings,
     reports::Reporter,
     saved_usage,
-    snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
-    upstream::{ClusterBuilder, DynamicForwardProxy},
+    snapshot::SnapshotBuilder,
+    upstream::ClusterBuilder,
     worker::{ProxyShared, Workers},
 };
 
@@ -217,8 +208,8 @@ impl DataPlane {
     ) -> Result<Self, ProxyError> {
         let credentials = identity.credentials();
         let limits = &config.limits;
-        let own_id = config.spiffe_id(&credentials.trust_domain()).to_string();
-        let own = LocalWorkload { workload: own_workload(config), principal: own_id.clone() };
+        let principal = config.spiffe_id(&credentials.trust_domain()).to_string();
+        let own = LocalWorkload { workload: own_workload(config), principal };
         let telemetry = Arc::new(Telemetry::new(own, config).map_err(cannot("open the access log"))?);
         let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
         let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone())
@@ -230,29 +221,7 @@ impl DataPlane {
             // The clients of a gateway are on other hosts.
             config.role == Role::Sidecar && config.passes_through_to_loopback(),
         );
-        let shared = Arc::new(ProxyShared {
-            snapshot: ArcSwap::from_pointee(Snapshot::default()),
-            awaited_hosts: AwaitedHosts::default(),
-            telemetry,
-            dynamic_forward_proxy: DynamicForwardProxy::new(resolver.clone(), clusters.clone(), config),
-            credentials,
-            connections: net::ConnectionTable::new("connections-max", limits.client_connections()),
-            bindings: InboundBindings::default(),
-            parents: ParentProcesses::new(config.hot_restart.clone()),
-            limits: limits.clone(),
-            limiter: Limiter::new(limits.buckets_max),
-            usage: UsageCounters::default(),
-            authz_cache: Arc::new(AuthzCache::new(limits.ext_authz_cache_bytes_max)),
-            mirrors: MirrorBudget::new(limits),
-            retry_buffers: RetryBufferBudget::new(limits),
-            compressions: Arc::new(Semaphore::new(limits.compressed_responses_max.min(Semaphore::MAX_PERMITS))),
-            pending_uploads: TaskTracker::new(),
-            app_stopping: (config.is_in_pod() && config.role == Role::Sidecar).then(Arc::default),
-            terminating: CancellationToken::new(),
-            window_budget: clusters.window_budget.clone(),
-            own_id,
-            own_name: config.name.clone(),
-        });
+        let shared = Arc::new(ProxyShared::new(config, credentials, telemetry, resolver.clone(), clusters.clone()));
         let workers =
             Workers::start(limits.worker_count(), &config.supervisor).map_err(cannot("start a worker thread"))?;
         let workers = Arc::new(workers);

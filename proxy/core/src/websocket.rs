@@ -3,9 +3,12 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 use h2::ext::Protocol;
 use http::{
-    HeaderMap, HeaderValue, Method, Request, StatusCode,
-    header::{CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, UPGRADE},
-    response,
+    StatusCode,
+    header::{SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY},
+};
+use message::{
+    Headers, ResponseHead,
+    known::{CONNECTION, UPGRADE},
 };
 use sha1::{Digest, Sha1};
 
@@ -13,45 +16,41 @@ use sha1::{Digest, Sha1};
 const WEBSOCKET_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// Sets the headers of a message that switches protocols.
-pub(crate) fn mark_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
-    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+pub(crate) fn mark_upgrade(headers: &mut Headers, protocol: &[u8]) {
+    headers.insert(CONNECTION, "upgrade");
     headers.insert(UPGRADE, protocol);
 }
 
 /// An upgrade request that goes to an endpoint over HTTP/2.
 pub(crate) struct ExtendedConnect {
-    protocol: HeaderValue,
-    key: Option<HeaderValue>,
+    protocol: Vec<u8>,
+    key: Option<Vec<u8>>,
 }
 
 impl ExtendedConnect {
-    /// Converts the request to an extended `CONNECT`; `None` if it requests no upgrade.
-    pub(crate) fn begin<B>(request: &mut Request<B>) -> Option<Self> {
-        let protocol = request.headers_mut().remove(UPGRADE)?;
-        request.headers_mut().remove(CONNECTION);
-        *request.method_mut() = Method::CONNECT;
-        request
-            .extensions_mut()
-            .insert(Protocol::from(&*String::from_utf8_lossy(protocol.as_bytes()).to_ascii_lowercase()));
-        Some(Self { protocol, key: request.headers().get(SEC_WEBSOCKET_KEY).cloned() })
+    /// `None` if the request with these headers asks for no upgrade.
+    pub(crate) fn of(headers: &Headers) -> Option<Box<Self>> {
+        let protocol = headers.get(UPGRADE)?.to_vec();
+        Some(Box::new(Self { protocol, key: headers.get(SEC_WEBSOCKET_KEY).map(<[u8]>::to_vec) }))
+    }
+
+    /// The value of `:protocol`.
+    pub(crate) fn protocol(&self) -> Protocol {
+        Protocol::from(&*String::from_utf8_lossy(&self.protocol).to_ascii_lowercase())
     }
 
     /// Converts the endpoint's successful response to an HTTP/1.1 upgrade response.
-    pub(crate) fn accepted(self, head: &mut response::Parts) {
+    pub(crate) fn accepted(&self, head: &mut ResponseHead) {
         head.status = StatusCode::SWITCHING_PROTOCOLS;
-        mark_upgrade(&mut head.headers, self.protocol);
-        if let Some(key) = self.key {
+        mark_upgrade(&mut head.headers, &self.protocol);
+        if let Some(key) = &self.key {
             let digest = Sha1::new().chain_update(key).chain_update(WEBSOCKET_GUID).finalize();
-            head.headers.insert(SEC_WEBSOCKET_ACCEPT, base64(&digest));
+            head.headers.insert(SEC_WEBSOCKET_ACCEPT, BASE64_STANDARD.encode(digest));
         }
     }
 }
 
 /// A value for `sec-websocket-key`.
-pub(crate) fn new_key() -> HeaderValue {
-    base64(&rand::random::<[u8; 16]>())
-}
-
-fn base64(bytes: &[u8]) -> HeaderValue {
-    HeaderValue::try_from(BASE64_STANDARD.encode(bytes)).expect("Base64 is ASCII")
+pub(crate) fn new_key() -> String {
+    BASE64_STANDARD.encode(rand::random::<[u8; 16]>())
 }

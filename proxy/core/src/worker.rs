@@ -5,9 +5,10 @@
 
 use std::{io, sync::Arc, thread, time::Duration};
 
-use agent::{Limits, parent_processes::ParentProcesses};
+use agent::{Config, Limits, Role, parent_processes::ParentProcesses};
 use arc_swap::ArcSwap;
 use codecs::http2::WindowBudget;
+use dns::Resolver;
 use limiter::{Limiter, UsageCounters};
 use tasks::{Supervisor, TaskGroup};
 use telemetry::Telemetry;
@@ -24,7 +25,7 @@ use crate::{
     body::{MirrorBudget, RetryBufferBudget},
     reauthentication::InboundBindings,
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},
-    upstream::{DynamicForwardProxy, HostFailure},
+    upstream::{ClusterBuilder, DynamicForwardProxy, HostFailure},
 };
 
 /// The state that all workers share.
@@ -61,6 +62,40 @@ pub(crate) struct ProxyShared {
 }
 
 impl ProxyShared {
+    /// The state of a proxy that has no configuration yet.
+    pub(crate) fn new(
+        config: &Config,
+        credentials: Credentials,
+        telemetry: Arc<Telemetry>,
+        resolver: Resolver,
+        clusters: ClusterBuilder,
+    ) -> Self {
+        let limits = &config.limits;
+        Self {
+            snapshot: ArcSwap::from_pointee(Snapshot::default()),
+            awaited_hosts: AwaitedHosts::default(),
+            telemetry,
+            window_budget: clusters.window_budget.clone(),
+            dynamic_forward_proxy: DynamicForwardProxy::new(resolver, clusters, config),
+            own_id: config.spiffe_id(&credentials.trust_domain()).to_string(),
+            own_name: config.name.clone(),
+            credentials,
+            connections: net::ConnectionTable::new("connections-max", limits.client_connections()),
+            bindings: InboundBindings::default(),
+            parents: ParentProcesses::new(config.hot_restart.clone()),
+            limits: limits.clone(),
+            limiter: Limiter::new(limits.buckets_max),
+            usage: UsageCounters::default(),
+            authz_cache: Arc::new(AuthzCache::new(limits.ext_authz_cache_bytes_max)),
+            mirrors: MirrorBudget::new(limits),
+            retry_buffers: RetryBufferBudget::new(limits),
+            compressions: Arc::new(Semaphore::new(limits.compressed_responses_max.min(Semaphore::MAX_PERMITS))),
+            pending_uploads: TaskTracker::new(),
+            app_stopping: (config.is_in_pod() && config.role == Role::Sidecar).then(Arc::default),
+            terminating: CancellationToken::new(),
+        }
+    }
+
     /// On-demand xDS: a snapshot that has the configuration for the host of `authority`, which is in lower case and may have a port.
     /// The first request to a host waits for the control plane.
     ///

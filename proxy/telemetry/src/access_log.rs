@@ -65,7 +65,7 @@ struct AccessLine<'a> {
 
 impl<'a> AccessLine<'a> {
     fn new(stream_info: &'a StreamInfo, http: &'a HttpInfo) -> Self {
-        let forwarded = http.headers.get("x-forwarded-for").and_then(|value| value.to_str().ok());
+        let forwarded = http.headers.get_str("x-forwarded-for");
         let peer = stream_info.connection.peer_address;
         Self {
             start_time: stream_info.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis(),

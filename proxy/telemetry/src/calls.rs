@@ -194,7 +194,7 @@ mod tests {
     fn begin(table: &CallTable, path: &str) -> Option<OpenCall> {
         let address = ([127, 0, 0, 1], 80).into();
         let info = ConnectionInfo::plaintext(address, address);
-        let (head, ()) = http::Request::get(path).body(()).unwrap().into_parts();
+        let head = http::Request::get(path).body(()).unwrap().into_parts().0.into();
         let request = Some(RequestView::new(&head, &info));
         table.begin(Call {
             direction: Direction::Inbound,

@@ -1,6 +1,8 @@
 //! Interns label sets as IDs.
 
-use std::{borrow::Borrow, collections::HashMap, hash::Hash, sync::Arc};
+use std::{borrow::Borrow, hash::Hash, sync::Arc};
+
+use foldhash::HashMap;
 
 /// Label sets with their IDs. Equal ones share an ID.
 pub(crate) struct LabelTable<T: ?Sized> {
@@ -13,7 +15,7 @@ impl<T: Eq + Hash + ?Sized> LabelTable<T> {
     /// A table with a first set, whose ID is 0.
     pub(crate) fn new(first: impl Into<Arc<T>>, max: usize) -> Self {
         let first = first.into();
-        Self { ids: HashMap::from([(first.clone(), 0)]), all: vec![first], max }
+        Self { ids: HashMap::from_iter([(first.clone(), 0)]), all: vec![first], max }
     }
 
     /// `None` if the table is full.

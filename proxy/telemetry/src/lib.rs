@@ -127,7 +127,7 @@ impl Telemetry {
     }
 
     /// The labels of a client with the workload from its peer metadata. `None` if the client is unauthenticated.
-    pub fn labels_from_metadata(&self, client: PeerLabelsId, metadata: &HeaderValue) -> Option<PeerLabelsId> {
+    pub fn labels_from_metadata(&self, client: PeerLabelsId, metadata: &[u8]) -> Option<PeerLabelsId> {
         let mut labels = PeerLabels::clone(&self.peer(client));
         let workload = peer_metadata::decode(metadata).filter(|_| labels.mutual_tls)?;
         let namespace = std::mem::take(&mut labels.workload.namespace);

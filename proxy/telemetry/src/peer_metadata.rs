@@ -9,15 +9,16 @@
 use std::io;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::HeaderValue;
+use message::{
+    Headers,
+    known::{KnownHeaders, X_ENVOY_PEER_METADATA, X_ENVOY_PEER_METADATA_ID},
+};
 use prost::Message;
 use proto::google::protobuf::{Struct, Value, value::Kind};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use xds::Workload;
 
-static METADATA: HeaderName = HeaderName::from_static("x-envoy-peer-metadata");
-/// Istio's sidecars also send their node ID.
-static METADATA_ID: HeaderName = HeaderName::from_static("x-envoy-peer-metadata-id");
 /// Longest header that is parsed, bytes.
 const BYTES_MAX: usize = 8 << 10;
 /// The ALPN protocol of a connection that begins with the metadata.
@@ -32,27 +33,20 @@ pub async fn send(stream: &mut (impl AsyncWrite + Unpin), metadata: &HeaderValue
 }
 
 /// Reads what [`send`] has written, and nothing more.
-pub async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<HeaderValue>> {
+pub async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let length = usize::from(stream.read_u16().await?);
     if length > BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer metadata is too long"));
     }
     let mut metadata = vec![0; length];
     stream.read_exact(&mut metadata).await?;
-    Ok(HeaderValue::from_bytes(&metadata).ok())
+    Ok(metadata)
 }
 
-/// Removes the header from a request and returns it.
-pub fn take(headers: &mut HeaderMap) -> Option<HeaderValue> {
-    // Cheaper than hashing two long names that most requests lack.
-    headers.keys().find(|name| **name == METADATA || **name == METADATA_ID)?;
-    headers.remove(&METADATA_ID);
-    headers.remove(&METADATA)
-}
-
-/// Sets the header.
-pub fn set(headers: &mut HeaderMap, metadata: HeaderValue) {
-    headers.insert(&METADATA, metadata);
+/// Removes the header from a request, and the node ID that Istio's sidecars send with it.
+#[inline]
+pub fn remove(headers: &mut Headers) {
+    headers.remove_all(const { KnownHeaders::of(&[X_ENVOY_PEER_METADATA, X_ENVOY_PEER_METADATA_ID]) });
 }
 
 /// The header for a workload.
@@ -75,8 +69,8 @@ pub(crate) fn encode(workload: &Workload) -> Option<HeaderValue> {
 }
 
 /// The workload that a header names.
-pub(crate) fn decode(metadata: &HeaderValue) -> Option<Workload> {
-    let bytes = STANDARD.decode(Some(metadata.as_bytes()).filter(|text| text.len() <= BYTES_MAX)?).ok()?;
+pub(crate) fn decode(metadata: &[u8]) -> Option<Workload> {
+    let bytes = STANDARD.decode(Some(metadata).filter(|text| text.len() <= BYTES_MAX)?).ok()?;
     let message = Struct::decode(&*bytes).ok()?;
     let labels = match message.fields.get("LABELS").and_then(|value| value.kind.as_ref()) {
         Some(Kind::StructValue(labels)) => labels.clone(),
@@ -107,7 +101,7 @@ mod tests {
         send(&mut sent, &HeaderValue::from_static("abc")).await.expect("written");
         sent.extend(b"ping");
         let mut stream = &sent[..];
-        assert_eq!(receive(&mut stream).await.expect("read"), Some(HeaderValue::from_static("abc")));
+        assert_eq!(receive(&mut stream).await.expect("read"), b"abc");
         assert_eq!(stream, b"ping");
         assert!(receive(&mut &vec![0xff; 70_000][..]).await.is_err());
     }
@@ -118,11 +112,11 @@ mod tests {
         let workload =
             Workload { name: text("web-v1"), namespace: text("shop"), app: text("web"), version: text("v1") };
         let header = encode(&workload).expect("text");
-        assert_eq!(decode(&header), Some(workload));
+        assert_eq!(decode(header.as_bytes()), Some(workload));
         for corrupt in ["", "?", "AAAA"] {
-            let workload = decode(&HeaderValue::from_static(corrupt));
+            let workload = decode(corrupt.as_bytes());
             assert!(workload.is_none_or(|workload| workload == Workload::default()), "{corrupt}");
         }
-        assert_eq!(decode(&HeaderValue::try_from("A".repeat(10_000)).expect("text")), None);
+        assert_eq!(decode(&[b'A'; 10_000]), None);
     }
 }

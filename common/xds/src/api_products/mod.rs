@@ -18,10 +18,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use http::{
-    HeaderName, HeaderValue, Method, StatusCode,
-    header::{COOKIE, HOST, WWW_AUTHENTICATE},
-    request::Parts,
+use http::{HeaderName, HeaderValue, Method, StatusCode, header::WWW_AUTHENTICATE};
+use message::{
+    RequestHead,
+    known::{COOKIE, HOST},
 };
 use percent_encoding::percent_decode_str;
 use proto::ratelimit::{self as wire, ApiProductsFilter};
@@ -164,12 +164,12 @@ impl ApiProducts {
     }
 
     /// The products that name the host of a request, also by a wildcard.
-    fn of_host(&self, head: &Parts) -> Vec<&Product> {
+    fn of_host(&self, head: &RequestHead) -> Vec<&Product> {
         self.by_specificity(head).into_iter().flatten().map(Arc::as_ref).collect()
     }
 
     /// How many of the products [`Self::of_host`] decide. A name whose enforced products have no operations shadows less specific wildcards.
-    fn deciding_count(&self, head: &Parts) -> usize {
+    fn deciding_count(&self, head: &RequestHead) -> usize {
         let mut count = 0;
         for products in self.by_specificity(head) {
             count += products.len();
@@ -182,7 +182,7 @@ impl ApiProducts {
     }
 
     /// The products of each name that matches the host of a request, the most specific name first.
-    fn by_specificity(&self, head: &Parts) -> Vec<&[Arc<Product>]> {
+    fn by_specificity(&self, head: &RequestHead) -> Vec<&[Arc<Product>]> {
         let host = bare_host(str::from_utf8(authority(head)).unwrap_or_default()).to_ascii_lowercase();
         let suffixes = host.match_indices('.').map(|(at, _)| &host[at..]);
         let names = Some(&*host).filter(|host| !host.is_empty()).into_iter().chain(suffixes).chain([""]);
@@ -190,7 +190,7 @@ impl ApiProducts {
     }
 
     /// Replaces the API key of a request by its [`Credential`]. In a dry run, the key stays for the application.
-    pub fn take_key(&self, head: &mut Parts) {
+    pub fn take_key(&self, head: &mut RequestHead) {
         let products = self.of_host(head);
         let mut keys = PresentedKeys(Vec::new());
         for product in &products {
@@ -213,7 +213,7 @@ impl ApiProducts {
     ///
     /// # Errors
     /// The response to a denied request.
-    pub fn authorize(&self, head: &mut Parts, secrets: &Secrets) -> Result<Vec<Charge>, Box<LocalReply>> {
+    pub fn authorize(&self, head: &mut RequestHead, secrets: &Secrets) -> Result<Vec<Charge>, Box<LocalReply>> {
         let is_usual = |byte: &u8| byte.is_ascii_alphanumeric() || b"_.:[]-".contains(byte);
         if self.0.is_enforced && !authority(head).iter().all(is_usual) {
             return Err(Box::new(Denial::InvalidHost.reply()));
@@ -236,12 +236,12 @@ impl ApiProducts {
     }
 
     /// Gives a request the claims that an Envoy has verified.
-    pub fn set_claims(head: &mut Parts, claims: Value) {
+    pub fn set_claims(head: &mut RequestHead, claims: Value) {
         head.extensions.insert(Claims(Arc::new(claims)));
     }
 
     /// The locations and digests of the keys that [`Self::take_key`] has found, for a later check of an Envoy's request.
-    pub fn export_keys(head: &Parts) -> Option<String> {
+    pub fn export_keys(head: &RequestHead) -> Option<String> {
         let PresentedKeys(keys) = head.extensions.get()?;
         let export = |(location, credential): &(KeyLocation, Credential)| {
             let (kind, name) = match location {
@@ -255,7 +255,7 @@ impl ApiProducts {
     }
 
     /// Gives a request the keys of [`Self::export_keys`]. A malformed one is skipped.
-    pub fn import_keys(head: &mut Parts, exported: &str) {
+    pub fn import_keys(head: &mut RequestHead, exported: &str) {
         let import = |[kind, name, digest]: [String; 3]| {
             let location = match kind.as_str() {
                 "header" => KeyLocation::Header(name.parse().ok()?),
@@ -270,8 +270,8 @@ impl ApiProducts {
     }
 }
 
-fn authority(head: &Parts) -> &[u8] {
-    let header = || head.headers.get(HOST).map(HeaderValue::as_bytes);
+fn authority(head: &RequestHead) -> &[u8] {
+    let header = || head.headers.get(HOST);
     head.uri.authority().map(|authority| authority.as_str().as_bytes()).or_else(header).unwrap_or_default()
 }
 
@@ -301,7 +301,7 @@ fn most_specific<'a>(
     operations.max_by_key(|operation| &operation.precedence)
 }
 
-fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<Vec<Charge>, Denial> {
+fn decide(products: &[&Product], head: &mut RequestHead, secrets: &Secrets) -> Result<Vec<Charge>, Denial> {
     let path = head.uri.path();
     let operations = |path: &str| -> Vec<_> {
         products.iter().map(|product| product.operations(&head.method, path).next()).collect()
@@ -367,11 +367,8 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
     if client.is_suspended {
         return Err(Denial::Suspended);
     }
-    for (header, name) in [(CLIENT_HEADER, &client.name), (PRODUCT_HEADER, &product.name)] {
-        if let Ok(value) = HeaderValue::from_str(name) {
-            head.headers.insert(header, value);
-        }
-    }
+    head.headers.insert(CLIENT_HEADER, client.name.as_bytes());
+    head.headers.insert(PRODUCT_HEADER, product.name.as_bytes());
     if let Some(expiry) = expiry {
         head.extensions.insert(KeyExpiry(expiry));
     }
@@ -403,14 +400,14 @@ impl Product {
     }
 
     /// The header of the key, unless the request has a JWT there for the JWT filter.
-    fn key_header(&self, head: &Parts) -> Option<&HeaderName> {
-        let is_jwt = |value: &HeaderValue| value.as_bytes().split(|byte| *byte == b'.').count() == 3;
+    fn key_header(&self, head: &RequestHead) -> Option<&HeaderName> {
+        let is_jwt = |value: &[u8]| value.split(|byte| *byte == b'.').count() == 3;
         self.header.as_ref().filter(|name| self.jwt_claim.is_empty() || !head.headers.get(*name).is_some_and(is_jwt))
     }
 
-    fn key_of(&self, head: &Parts) -> Option<(KeyLocation, Credential)> {
+    fn key_of(&self, head: &RequestHead) -> Option<(KeyLocation, Credential)> {
         let in_header = self.key_header(head).and_then(|name| {
-            let value = head.headers.get(name)?.as_bytes();
+            let value = head.headers.get(name)?;
             let bearer =
                 value.split_at_checked("Bearer ".len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Bearer "));
             Some((KeyLocation::Header(name.clone()), Credential::of_key(bearer.map_or(value, |(_, key)| key))))
@@ -437,7 +434,7 @@ impl Product {
     }
 
     /// The value of the product's query parameter, not decoded.
-    fn key_parameter<'a>(&self, head: &'a Parts) -> Option<&'a str> {
+    fn key_parameter<'a>(&self, head: &'a RequestHead) -> Option<&'a str> {
         let query = head.uri.query().filter(|_| !self.query.is_empty())?;
         query::pairs(query).find(|(name, _)| self.is_key_parameter(name)).map(|(_, value)| value)
     }
@@ -452,7 +449,7 @@ impl Product {
         cookie.strip_prefix(self.cookie.as_bytes()).filter(|_| !self.cookie.is_empty())?.strip_prefix(b"=")
     }
 
-    fn remove_key(&self, head: &mut Parts) {
+    fn remove_key(&self, head: &mut RequestHead) {
         if let Some(name) = self.key_header(head) {
             head.headers.remove(name);
         }
@@ -465,12 +462,13 @@ impl Product {
             let others =
                 cookies(head).filter(|cookie| self.key_in(cookie).is_none()).collect::<Vec<_>>().join(&b"; "[..]);
             head.headers.remove(COOKIE);
-            let others = HeaderValue::from_bytes(&others).ok().filter(|others| !others.is_empty());
-            head.headers.extend(others.map(|others| (COOKIE, others)));
+            if !others.is_empty() {
+                head.headers.insert(COOKIE, others);
+            }
         }
     }
 
-    fn jwt_of(&self, head: &Parts) -> Option<Credential> {
+    fn jwt_of(&self, head: &RequestHead) -> Option<Credential> {
         let Claims(claims) = head.extensions.get().filter(|_| !self.jwt_claim.is_empty())?;
         let issuer = claims.get("iss")?.as_str()?;
         match claims.get(&self.jwt_claim)? {
@@ -534,7 +532,6 @@ impl Operation {
 }
 
 /// Each `NAME=VALUE` of all `cookie` headers.
-fn cookies(head: &Parts) -> impl Iterator<Item = &[u8]> {
-    let headers = head.headers.get_all(COOKIE).into_iter();
-    headers.flat_map(|value| value.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii)
+fn cookies(head: &RequestHead) -> impl Iterator<Item = &[u8]> {
+    head.headers.get_all(COOKIE).flat_map(|value| value.split(|byte| *byte == b';')).map(<[u8]>::trim_ascii)
 }

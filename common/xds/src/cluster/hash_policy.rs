@@ -4,10 +4,8 @@
 
 use std::net::IpAddr;
 
-use http::{
-    HeaderName, HeaderValue, Request,
-    header::{COOKIE, HOST},
-};
+use http::{HeaderName, HeaderValue, header::HOST};
+use message::{RequestHead, known::COOKIE};
 use proto::envoy::config::route::v3::route_action::{
     HashPolicy as WireHashPolicy,
     hash_policy::{Cookie, PolicySpecifier},
@@ -67,18 +65,18 @@ impl HashPolicy {
     }
 
     /// The hash of a request, and the `set-cookie` header that its response needs. `None` if the request has no key.
-    pub fn hash<B>(&self, request: &Request<B>, client: impl FnOnce() -> IpAddr) -> Option<(u64, Option<HeaderValue>)> {
+    pub fn hash(&self, request: &RequestHead, client: impl FnOnce() -> IpAddr) -> Option<(u64, Option<HeaderValue>)> {
         let of_text = |text: &str| xxhash(0, text.as_bytes());
         let hash = match self {
             Self::Header(name) => {
-                let mut values: Vec<_> = request.headers().get_all(name).iter().map(HeaderValue::as_bytes).collect();
+                let mut values: Vec<_> = request.headers.get_all(name).collect();
                 values.sort_unstable();
                 (!values.is_empty()).then(|| values.into_iter().fold(0, xxhash))?
             }
-            Self::Method => of_text(request.method().as_str()),
-            Self::Path => of_text(request.uri().path_and_query()?.as_str()),
+            Self::Method => of_text(request.method.as_str()),
+            Self::Path => of_text(request.uri.path_and_query()?.as_str()),
             Self::SourceIp => hash_of_ip(client()),
-            Self::QueryParameter(name) => of_text(crate::query::parameter(request.uri().query()?, name)?),
+            Self::QueryParameter(name) => of_text(crate::query::parameter(request.uri.query()?, name)?),
             Self::Cookie { name, attributes } => {
                 let Some(value) = cookie(request, name) else { return new_cookie(name, attributes.as_ref()?) };
                 xxhash(0, value)
@@ -89,8 +87,8 @@ impl HashPolicy {
 }
 
 /// The value of a cookie without its quotes, unless it is empty.
-fn cookie<'a, B>(request: &'a Request<B>, name: &str) -> Option<&'a [u8]> {
-    let mut pairs = request.headers().get_all(COOKIE).iter().flat_map(|all| all.as_bytes().split(|byte| *byte == b';'));
+fn cookie<'a>(request: &'a RequestHead, name: &str) -> Option<&'a [u8]> {
+    let mut pairs = request.headers.get_all(COOKIE).flat_map(|all| all.split(|byte| *byte == b';'));
     let value = pairs.find_map(|pair| pair.trim_ascii_start().strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
     let value = if let [b'"', inner @ .., b'"'] = value { inner } else { value };
     (!value.is_empty()).then_some(value)
@@ -131,7 +129,8 @@ mod tests {
             };
             let policy = HashPolicy::Cookie { attributes: attributes(&wire), name: wire.name };
             let hash = |cookies: &str| {
-                policy.hash(&Request::builder().header(COOKIE, cookies).body(()).unwrap(), || [0; 4].into())
+                let headers = [(COOKIE, cookies)].into_iter().collect();
+                policy.hash(&RequestHead { headers, ..RequestHead::default() }, || [0; 4].into())
             };
             let Some((first, Some(set))) = hash("ids=1; id=") else { panic!("no cookie is set") };
             let (pair, attributes) = set.to_str().unwrap().split_once(';').unwrap();

@@ -7,7 +7,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Version, header::HOST};
+use http::Version;
+use message::Headers;
 use proto::{
     envoy::{
         config::core::v3::{Address, Metadata, SocketAddress, address, socket_address::PortSpecifier},
@@ -103,7 +104,7 @@ pub(super) fn of_request(
     if let (Some(source), Some(service)) =
         (&mut attributes.source, request.head.headers.get("x-envoy-downstream-service-cluster"))
     {
-        source.service = text(service.as_bytes());
+        source.service = text(service);
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let time = Timestamp {
@@ -123,20 +124,16 @@ fn http_request(
     body: Option<&BufferedBody>,
 ) -> HttpRequest {
     let view = request.view();
-    let scheme = view.headers.get("x-forwarded-proto").map_or(view.scheme.into(), |scheme| text(scheme.as_bytes()));
+    let scheme = view.headers.get("x-forwarded-proto").map_or(view.scheme.into(), text);
     let target = request.head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
     let pseudo_headers =
         [(":authority", view.authority), (":method", view.method.as_str()), (":path", &target), (":scheme", &scheme)];
-    let mut headers: HashMap<_, _> = pseudo_headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let withheld = request.head.extensions.get().into_iter().flat_map(|WithheldHeaders(withheld)| withheld);
     // If an earlier filter has set a withheld header, the service gets the filter's value in place of the client's value.
-    let withheld = withheld.filter(|(name, _)| !view.headers.contains_key(*name));
-    for (name, value) in view.headers.iter().chain(withheld).filter(|(name, _)| *name != HOST && *name != PARTIAL_BODY)
-    {
-        let value = text(value.as_bytes());
-        headers.entry(name.to_string()).and_modify(|all| *all = format!("{all},{value}")).or_insert(value);
-    }
-    headers.retain(|name, _| allowed_headers.allows(name));
+    let joined = withheld.cloned().collect::<Headers>().joined().into_iter().chain(view.headers.joined());
+    let mut headers: HashMap<_, _> = joined.map(|(name, value)| (name, text(&value))).collect();
+    headers.extend(pseudo_headers.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    headers.retain(|name, _| name != "host" && name != PARTIAL_BODY && allowed_headers.allows(name));
     if let Some(body) = body {
         headers.insert(PARTIAL_BODY.to_owned(), body.is_partial.to_string());
     }

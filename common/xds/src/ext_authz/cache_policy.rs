@@ -14,9 +14,10 @@ use std::{
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Request, StatusCode,
+    HeaderName, HeaderValue, Request, StatusCode,
     header::{AUTHORIZATION, CACHE_CONTROL, SET_COOKIE},
 };
+use message::Headers;
 use prost::Message;
 use proto::{
     authz::CachingExtAuthz,
@@ -107,7 +108,7 @@ impl CachePolicy {
     /// The entry for a response, which means `result`. Its lifetime counts from `sent`, since the service may have decided then.
     pub(super) fn entry(
         &self,
-        request_headers: &HeaderMap,
+        request_headers: &Headers,
         response: &AuthzResponse,
         result: &CheckResult,
         sent: Instant,
@@ -119,7 +120,7 @@ impl CachePolicy {
             CheckResult::Denied { headers: for_client, .. } => headers.extend(for_client),
         }
         let of_response = headers.into_iter().filter_map(|(name, value)| self.lifetime_by_header(name, value));
-        let of_tokens = request_headers.get_all(AUTHORIZATION).iter().filter_map(lifetime_of_jwt);
+        let of_tokens = request_headers.get_all(AUTHORIZATION).filter_map(lifetime_of_jwt);
         let lifetime = of_response.chain(of_tokens).fold(self.ttl + self.stale_if_error, Duration::min);
         let encoded = cache::encode(response);
         if lifetime.is_zero() || encoded.len() > CacheEntry::RESPONSE_BYTES_MAX {
@@ -163,8 +164,8 @@ fn is_transient(status: StatusCode) -> bool {
 }
 
 /// The time until the JWT of an `Authorization` header expires. It needs no verification, since it only shortens a lifetime.
-fn lifetime_of_jwt(authorization: &HeaderValue) -> Option<Duration> {
-    let payload = authorization.to_str().ok()?.split('.').nth(1)?;
+fn lifetime_of_jwt(authorization: &[u8]) -> Option<Duration> {
+    let payload = str::from_utf8(authorization).ok()?.split('.').nth(1)?;
     let payload = URL_SAFE_NO_PAD.decode(payload.trim_end_matches('=')).ok()?;
     let claims: serde_json::Value = serde_json::from_slice(&payload).ok()?;
     let expires = Duration::try_from_secs_f64(claims.get("exp")?.as_f64()?).ok()?;

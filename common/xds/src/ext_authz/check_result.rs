@@ -1,6 +1,7 @@
 //! The result of an authorization check: allow with header and query mutations, or deny with a response.
 
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header::HOST, request::Parts};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header::HOST};
+use message::RequestHead;
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
 use crate::{AmbiguousPath, mutation::Mutations, query::with_parameters, sanitizer::remove_aliases, wire::XdsError};
@@ -71,7 +72,7 @@ impl CheckMutations {
     }
 
     /// Applies the mutations to a request, and returns whether there are any. Response mutations are applied later.
-    pub(super) fn apply(&self, head: &mut Parts) -> Result<bool, XdsError> {
+    pub(super) fn apply(&self, head: &mut RequestHead) -> Result<bool, XdsError> {
         let no_header = self.set.is_empty() && self.joined.is_empty() && self.remove.is_empty();
         let is_changed = !no_header || self.target.is_some() || !self.removed_parameters.is_empty();
         if let Some(target) = &self.target {
@@ -84,14 +85,12 @@ impl CheckMutations {
         remove_aliases(&mut head.headers, &self.set.added_names().chain(&self.remove));
         self.set.apply(&mut head.headers);
         if let Some(host) = self.set.host() {
-            head.headers.insert(HOST, host.clone());
+            head.headers.insert(HOST, host);
         }
         for (name, value) in &self.joined {
-            if !head.headers.contains_key(name) {
-                continue;
+            if head.headers.contains(name) {
+                head.headers.append_to_list(name, value);
             }
-            let values = head.headers.get_all(name).iter().chain([value]).map(HeaderValue::as_bytes);
-            head.headers.insert(name, header_value(&values.collect::<Vec<_>>().join(&b","[..]))?);
         }
         for name in &self.remove {
             head.headers.remove(name);

@@ -5,9 +5,10 @@ use std::mem;
 
 use bytes::Bytes;
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Request, StatusCode,
+    HeaderMap, HeaderName, Request, StatusCode,
     header::{CONTENT_LENGTH, HOST, LOCATION, WWW_AUTHENTICATE},
 };
+use message::{Headers, known::KnownHeaders};
 use proto::envoy::{
     config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction, http_uri::HttpUpstreamType},
     extensions::filters::http::ext_authz::v3::HttpService as WireService,
@@ -89,19 +90,20 @@ impl HttpService {
         body: Option<BufferedBody>,
     ) -> Result<Request<Bytes>, http::Error> {
         let target = if original.path.starts_with('/') { &original.path } else { "/" };
+        let body = body.map(|body| body.bytes).unwrap_or_default();
+        let mut headers = Headers::default();
+        for (name, value) in original.headers.iter().filter(|(name, _)| !name.starts_with(':')) {
+            headers.append(HeaderName::try_from(name)?, value);
+        }
+        headers.insert(HOST, &original.host);
+        headers.insert_number(CONTENT_LENGTH, body.len());
+        let record = self.added.has_operators().then(|| unfiltered.stream_info());
+        self.added.apply_with(&mut headers, |_| record.as_ref());
         let mut request = Request::builder()
             .method(original.method.as_str())
             .uri(format!("{}{target}", self.path_prefix))
-            .body(body.map(|body| body.bytes).unwrap_or_default())?;
-        let length = request.body().len();
-        let headers = request.headers_mut();
-        for (name, value) in original.headers.iter().filter(|(name, _)| !name.starts_with(':')) {
-            headers.insert(HeaderName::try_from(name)?, HeaderValue::from_bytes(value.as_bytes())?);
-        }
-        headers.insert(HOST, HeaderValue::from_bytes(original.host.as_bytes())?);
-        headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
-        let record = self.added.has_operators().then(|| unfiltered.stream_info());
-        self.added.apply_with(headers, |_| record.as_ref());
+            .body(body)?;
+        *request.headers_mut() = headers.to_map(KnownHeaders::default())?;
         Ok(request)
     }
 

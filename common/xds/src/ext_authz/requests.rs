@@ -3,7 +3,8 @@
 use std::{mem, time::Instant};
 
 use bytes::Bytes;
-use http::{Extensions, HeaderMap, Request, StatusCode};
+use http::{Extensions, Request, StatusCode};
+use message::Headers;
 use proto::envoy::{
     extensions::filters::http::ext_authz::v3::{BufferSettings, ExtAuthz, ext_authz::Services},
     r#type::v3::HttpStatus,
@@ -244,7 +245,7 @@ fn denial(status: StatusCode, body: Bytes, details: String) -> LocalReply {
 }
 
 /// Applies the response header mutations from authorization services.
-pub fn apply_response_mutations(filter_state: &Extensions, headers: &mut HeaderMap) {
+pub fn apply_response_mutations(filter_state: &Extensions, headers: &mut Headers) {
     if let Some(ResponseMutations(mutations)) = filter_state.get() {
         mutations.apply(headers);
     }

@@ -2,7 +2,8 @@
 
 mod caching;
 
-use http::{Extensions, HeaderMap, Request, StatusCode, request::Parts};
+use http::{Extensions, Request, StatusCode};
+use message::{Headers, RequestHead};
 use proto::{
     envoy::{
         config::core::v3::{
@@ -61,7 +62,7 @@ fn by_http(path_prefix: &str, response: AuthorizationResponse) -> Authorizer {
 }
 
 /// Calls `test` with a request of a workload of the mesh.
-fn with_request<T>(test: impl FnOnce(&mut FilterRequest<'_>) -> T) -> (T, Parts) {
+fn with_request<T>(test: impl FnOnce(&mut FilterRequest<'_>) -> T) -> (T, RequestHead) {
     let request = Request::post("/a/b?c=1&d=2")
         .header("host", "shop.example.com")
         .header("cookie", "session=7")
@@ -69,7 +70,7 @@ fn with_request<T>(test: impl FnOnce(&mut FilterRequest<'_>) -> T) -> (T, Parts)
         .header("x-tag", "1")
         .header("x-tag", "2")
         .header("authorization", "Bearer t");
-    let (mut head, ()) = request.body(()).expect("a request").into_parts();
+    let mut head = RequestHead::from(request.body(()).expect("a request").into_parts().0);
     let connection = ConnectionInfo {
         peer_address: ([10, 0, 0, 7], 1234).into(),
         local_address: ([10, 0, 0, 8], 80).into(),
@@ -172,12 +173,12 @@ fn option(name: &str, value: &str, append: Option<bool>) -> HeaderValueOption {
     }
 }
 
-fn values<'a>(headers: &'a HeaderMap, name: &str) -> Vec<&'a str> {
-    headers.get_all(name).iter().map(|value| value.to_str().expect("text")).collect()
+fn values<'a>(headers: &'a Headers, name: &'static str) -> Vec<&'a str> {
+    headers.get_all(name).map(|value| str::from_utf8(value).expect("text")).collect()
 }
 
-fn mutated_response(filter_state: &Extensions) -> HeaderMap {
-    let mut headers = HeaderMap::new();
+fn mutated_response(filter_state: &Extensions) -> Headers {
+    let mut headers = Headers::default();
     apply_response_mutations(filter_state, &mut headers);
     headers
 }
@@ -208,8 +209,8 @@ fn a_service_changes_the_request_that_it_allows() {
         assert_eq!(values(&head.headers, "x-new"), ["1"]);
         assert_eq!(values(&head.headers, "authorization"), [""; 0]);
         assert_eq!(
-            (head.uri.to_string(), &head.headers["host"]),
-            ("/a/b?d=3".to_owned(), &"shop.example.com".parse().expect("text"))
+            (head.uri.to_string(), head.headers.get_str("host").expect("a host")),
+            ("/a/b?d=3".to_owned(), "shop.example.com")
         );
         assert_eq!(values(&mutated_response(&head.extensions), "set-cookie"), ["seen=1"]);
     }
@@ -227,11 +228,11 @@ fn a_client_cannot_forge_the_headers_of_a_service_by_underscores() {
     let names = ["x_user", "x.secret", "x_tag"];
     let (_, head) = with_request(|request| {
         for name in names {
-            request.head.headers.insert(name, http::HeaderValue::from_static("forged"));
+            request.head.headers.insert(name, "forged");
         }
         by_grpc(ExtAuthz::default()).decide(request, None, Ok(reply(&response)))
     });
-    assert_eq!(names.map(|name| head.headers.contains_key(name)), [false, false, true]);
+    assert_eq!(names.map(|name| head.headers.contains(name)), [false, false, true]);
 }
 
 /// Status, body and details of a denial; `None` for a request that continues.
@@ -301,7 +302,7 @@ fn a_clients_value_of_a_header_that_the_service_may_set_reaches_only_the_service
             authorizer.decide(request, None, Ok(AuthzResponse::default())).expect("a guest is allowed");
             authorizer.check_request(request, LOCAL_ID, None).expect("a check request")
         });
-        assert_eq!(values(check_request.headers(), "x-user"), ["mallory"]);
+        assert_eq!(values(&check_request.headers().into(), "x-user"), ["mallory"]);
         assert_eq!(values(&head.headers, "x-user"), expected, "dry run: {is_dry_run}");
     }
 }
@@ -332,16 +333,19 @@ fn the_status_of_an_http_service_decides() {
     let (decision, head) = with_request(|request| authorizer.decide(request, None, Ok(reply(200))));
     assert!(matches!(decision, Ok(false)), "{decision:?}");
     assert_eq!((values(&head.headers, "x-user"), values(&head.headers, "cookie")), (vec!["alice"], vec!["session=7"]));
-    assert!(!head.headers.contains_key("x-tag") && !head.headers.contains_key("authorization"));
+    assert!(!head.headers.contains("x-tag") && !head.headers.contains("authorization"));
     assert_eq!(values(&mutated_response(&head.extensions), "x-left"), ["9"]);
     for status in [202, 302, 401] {
         let (decision, _) = with_request(|request| authorizer.decide(request, None, Ok(reply(status))));
         let Err(local_reply) = decision else { panic!("{decision:?}") };
         assert_eq!(
-            (local_reply.status.as_u16(), values(&local_reply.headers, "set-cookie")),
+            (local_reply.status.as_u16(), values(&Headers::from(&local_reply.headers), "set-cookie")),
             (status, vec!["a=1", "b=2"])
         );
-        assert_eq!((values(&local_reply.headers, "location"), local_reply.headers.len()), (vec!["/login"], 3));
+        assert_eq!(
+            (values(&Headers::from(&local_reply.headers), "location"), local_reply.headers.len()),
+            (vec!["/login"], 3)
+        );
     }
     assert_eq!(denial(&authorizer, Ok(reply(500))).map(|(status, ..)| status), Some(403));
 }

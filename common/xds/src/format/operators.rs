@@ -2,7 +2,8 @@
 
 use std::{net::SocketAddr, sync::LazyLock, time::Duration};
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::HeaderName;
+use message::Headers;
 use types::names::GRPC_CODES;
 
 use super::{OperatorValue, time::TimeFormat};
@@ -19,7 +20,7 @@ pub(super) enum Operator {
     /// The start of the request, or its end.
     Time(TimeFormat, fn(&StreamInfo) -> Duration),
     /// The first header that is present, or else the default value.
-    Header(fn(&HttpInfo) -> &HeaderMap, Vec<HeaderKey>, String),
+    Header(fn(&HttpInfo) -> &Headers, Vec<HeaderKey>, String),
     QueryParameter(String),
     Fixed(OperatorValue),
 }
@@ -203,15 +204,15 @@ fn names(given: &str) -> Result<Vec<HeaderKey>, XdsError> {
 }
 
 impl HeaderKey {
-    fn find(&self, http: &HttpInfo, headers: &HeaderMap) -> Option<String> {
+    fn find(&self, http: &HttpInfo, headers: &Headers) -> Option<String> {
         let text = match self {
             Self::Header(name) => {
-                return headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+                return headers.get(name).map(|value| String::from_utf8_lossy(value).into_owned());
             }
             Self::Method => &http.method,
             Self::Path => &http.path,
             Self::Authority => &http.authority,
-            Self::Scheme => headers.get("x-forwarded-proto").and_then(|value| value.to_str().ok()).unwrap_or("http"),
+            Self::Scheme => headers.get_str("x-forwarded-proto").unwrap_or("http"),
         };
         (!text.is_empty()).then(|| text.to_owned())
     }
@@ -249,10 +250,10 @@ fn port(address: Option<SocketAddr>) -> OperatorValue {
     address.map_or(OperatorValue::Missing, |address| OperatorValue::Number(address.port().into()))
 }
 
-fn header_bytes(record: &StreamInfo, headers: fn(&HttpInfo) -> &HeaderMap) -> OperatorValue {
+fn header_bytes(record: &StreamInfo, headers: fn(&HttpInfo) -> &Headers) -> OperatorValue {
     let Some(http) = &record.http else { return OperatorValue::Missing };
-    let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
-    OperatorValue::Number(headers(http).iter().map(bytes).sum::<usize>() as u64)
+    let bytes = headers(http).iter().map(|header| header.name.len() + header.value.len());
+    OperatorValue::Number(bytes.sum::<usize>() as u64)
 }
 
 fn grpc_status(record: &StreamInfo) -> Option<u32> {

@@ -1,14 +1,14 @@
 use std::time::{Duration, SystemTime};
 
-use http::HeaderMap;
+use message::Headers;
 use proto::google::protobuf::{Struct, Value, value::Kind};
 
 use super::*;
 use crate::{ConnectionInfo, Direction, HttpInfo, ResponseFlags};
 
 fn record() -> StreamInfo {
-    let mut headers = HeaderMap::new();
-    headers.insert("x-request-id", "r-1".parse().expect("a value"));
+    let mut headers = Headers::default();
+    headers.insert("x-request-id", "r-1");
     let connection = ConnectionInfo::plaintext(([10, 0, 0, 1], 4000).into(), ([10, 0, 0, 2], 80).into());
     let http = HttpInfo {
         method: "GET".to_owned(),
@@ -95,8 +95,8 @@ fn header_mutations_share_one_budget() {
         header: Some(HeaderValue { key: key.into(), value: value.clone(), ..HeaderValue::default() }),
         ..HeaderValueOption::default()
     });
-    let mut headers = HeaderMap::new();
-    headers.insert("c", "sent".parse().expect("a value"));
+    let mut headers = Headers::default();
+    headers.insert("c", "sent");
     let record = record();
     let mut budget = EXPANDED_BYTES_MAX;
     let mut one_by_one = headers.clone();
@@ -104,9 +104,9 @@ fn header_mutations_share_one_budget() {
         let operation = crate::mutation::Mutations::compile(vec![option.clone()], Vec::new()).expect("valid");
         operation.apply_within(&mut one_by_one, &mut budget, |_| Some(&record));
     }
-    assert_eq!(["a", "b", "c"].map(|name| one_by_one.contains_key(name)), [false, true, false]);
+    assert_eq!(["a", "b", "c"].map(|name| one_by_one.contains(name)), [false, true, false]);
     crate::mutation::Mutations::compile(add.into(), Vec::new())
         .expect("valid")
         .apply_with(&mut headers, |_| Some(&record));
-    assert_eq!(["a", "b", "c"].map(|name| headers.contains_key(name)), [true, true, false]);
+    assert_eq!(["a", "b", "c"].map(|name| headers.contains(name)), [true, true, false]);
 }

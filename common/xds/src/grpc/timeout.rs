@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use message::{Headers, known::GRPC_TIMEOUT};
 
-static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const DIGITS_MAX: usize = 8;
 /// A shorter delay in the proxy is not worth a new header.
 const DELAY_MIN: Duration = Duration::from_millis(10);
 
 /// The client's timeout. `None` without a valid header.
-pub fn parse(headers: &HeaderMap) -> Option<Duration> {
-    let (unit, digits) = headers.get(&GRPC_TIMEOUT)?.as_bytes().split_last()?;
+pub fn parse(headers: &Headers) -> Option<Duration> {
+    let (unit, digits) = headers.get(GRPC_TIMEOUT)?.split_last()?;
     let number: u64 = str::from_utf8(digits).ok().filter(|_| digits.len() <= DIGITS_MAX)?.parse().ok()?;
     Some(match unit {
         b'H' => Duration::from_hours(number),
@@ -25,12 +24,12 @@ pub fn parse(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Subtracts the time that a call has spent in the proxy.
-pub fn subtract(headers: &mut HeaderMap, spent: Duration) {
+pub fn subtract(headers: &mut Headers, spent: Duration) {
     let Some(allowed) = (spent >= DELAY_MIN).then(|| parse(headers)).flatten() else { return };
     let left = format!("{}m", allowed.saturating_sub(spent).as_millis());
     // A deadline that is more than a day away is not changed.
-    if let Some(left) = HeaderValue::try_from(left).ok().filter(|left| left.len() <= DIGITS_MAX + 1) {
-        headers.insert(&GRPC_TIMEOUT, left);
+    if left.len() <= DIGITS_MAX + 1 {
+        headers.insert(GRPC_TIMEOUT, left);
     }
 }
 
@@ -43,9 +42,9 @@ mod tests {
         for (sent, forwarded) in
             [("30S", "25000m"), ("300m", "0m"), ("99999999H", "99999999H"), ("123456789S", "123456789S"), ("S", "S")]
         {
-            let mut headers = HeaderMap::from_iter([(GRPC_TIMEOUT.clone(), HeaderValue::from_static(sent))]);
+            let mut headers = Headers::from_iter([(GRPC_TIMEOUT, sent)]);
             subtract(&mut headers, Duration::from_secs(5));
-            assert_eq!(headers[&GRPC_TIMEOUT], forwarded);
+            assert_eq!(headers.get_str(GRPC_TIMEOUT), Some(forwarded));
         }
     }
 }

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use http::{StatusCode, Version, header::CONTENT_LENGTH};
+use http::{StatusCode, Version};
+use message::known::CONTENT_LENGTH;
 use proto::{envoy::extensions::filters::http::buffer::v3::Buffer, google::protobuf::Any};
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
@@ -31,7 +32,7 @@ impl HttpFilter for RequestBodyLimit {
         if head.version == Version::HTTP_2 && is_grpc(&head.headers) {
             return Decision::Continue;
         }
-        let declared = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        let declared = head.headers.get_number::<u64>(CONTENT_LENGTH);
         if declared.is_some_and(|bytes| bytes > self.0) {
             return Decision::LocalReply(LocalReply {
                 details: Some("request_payload_too_large".into()),

@@ -7,8 +7,12 @@
 use std::{mem, sync::Arc};
 
 use http::{
-    HeaderMap, HeaderName, HeaderValue, StatusCode,
-    header::{ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, VARY},
+    StatusCode,
+    header::{ACCEPT_ENCODING, CACHE_CONTROL, ETAG, VARY},
+};
+use message::{
+    Headers,
+    known::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE},
 };
 use prost::Name;
 use proto::{
@@ -88,11 +92,11 @@ impl ContentCoding {
     }
 
     /// Changes the headers of a response whose body gets this coding.
-    pub fn declare(self, headers: &mut HeaderMap) {
-        headers.insert(CONTENT_ENCODING, HeaderValue::from_static(self.name()));
+    pub fn declare(self, headers: &mut Headers) {
+        headers.insert(CONTENT_ENCODING, self.name());
         headers.remove(CONTENT_LENGTH);
         // A strong validator identifies the exact bytes of the uncompressed body.
-        if headers.get(ETAG).is_some_and(|tag| !matches!(tag.as_bytes(), [b'W' | b'w', b'/', ..])) {
+        if headers.get(ETAG).is_some_and(|tag| !matches!(tag, [b'W' | b'w', b'/', ..])) {
             headers.remove(ETAG);
         }
     }
@@ -110,18 +114,18 @@ impl HttpFilter for Compressor {
 
 impl Compressor {
     /// As in Envoy, a response without a content type or a length counts as compressible.
-    fn can_compress(&self, status: StatusCode, headers: &HeaderMap, body_bytes: Option<u64>) -> bool {
-        let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-        let is_listed = |content_type: &HeaderValue| {
-            let media_type = content_type.as_bytes().split(|byte| *byte == b';').next().unwrap_or_default();
+    fn can_compress(&self, status: StatusCode, headers: &Headers, body_bytes: Option<u64>) -> bool {
+        let declared = headers.get_number(CONTENT_LENGTH);
+        let is_listed = |content_type: &[u8]| {
+            let media_type = content_type.split(|byte| *byte == b';').next().unwrap_or_default();
             self.content_types.iter().any(|listed| listed.matches(media_type.trim_ascii()))
         };
         !status.is_informational()
             && !self.uncompressible_statuses.contains(&u32::from(status.as_u16()))
             && declared.or(body_bytes).is_none_or(|bytes| bytes >= self.min_bytes)
             && headers.get(CONTENT_TYPE).is_none_or(is_listed)
-            && !headers.contains_key(CONTENT_ENCODING)
-            && !has_token(headers, &CACHE_CONTROL, "no-transform")
+            && !headers.contains(CONTENT_ENCODING)
+            && !headers.has_token(CACHE_CONTROL, "no-transform")
     }
 }
 
@@ -131,7 +135,7 @@ impl HttpFilters {
     }
 
     /// The content coding that the `Accept-Encoding` of a request chooses among those of the listener.
-    pub fn accepted_coding(&self, request: &HeaderMap) -> Option<ContentCoding> {
+    pub fn accepted_coding(&self, request: &Headers) -> Option<ContentCoding> {
         let is_allowed = |compressor: &&Compressor| {
             !q_values(request).any(|(name, q_value)| name == compressor.coding.name() && q_value <= 0.0)
         };
@@ -154,21 +158,22 @@ impl HttpFilters {
         &self,
         accepted: Option<ContentCoding>,
         status: StatusCode,
-        headers: &mut HeaderMap,
+        headers: &mut Headers,
         body_bytes: Option<u64>,
     ) -> Option<ContentCoding> {
+        self.compressors().next()?;
         let eligible: Vec<_> = self.compressors().filter(|one| one.can_compress(status, headers, body_bytes)).collect();
-        if !eligible.is_empty() && !has_token(headers, &VARY, ACCEPT_ENCODING.as_str()) {
-            headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
+        if !eligible.is_empty() && !headers.has_token(VARY, ACCEPT_ENCODING.as_str()) {
+            headers.append(VARY, "Accept-Encoding");
         }
         accepted.filter(|coding| eligible.iter().any(|compressor| compressor.coding == *coding))
     }
 }
 
 /// The elements of `Accept-Encoding`. One whose q-value is no number is skipped.
-fn q_values(request: &HeaderMap) -> impl Iterator<Item = (&str, f32)> {
-    let values = request.get_all(ACCEPT_ENCODING).into_iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).filter_map(|entry| {
+fn q_values(request: &Headers) -> impl Iterator<Item = (&str, f32)> {
+    request.get_list(ACCEPT_ENCODING).filter_map(|entry| {
+        let entry = str::from_utf8(entry).ok()?;
         let (name, parameter) = entry.split_once(';').unwrap_or((entry, ""));
         let q_value = match parameter.split_once('=') {
             Some((key, value)) if key.trim().eq_ignore_ascii_case("q") => value.trim().parse::<f32>().ok()?,
@@ -176,11 +181,6 @@ fn q_values(request: &HeaderMap) -> impl Iterator<Item = (&str, f32)> {
         };
         Some((name.trim(), q_value))
     })
-}
-
-fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
-    let mut tokens = headers.get_all(name).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    tokens.any(|found| found.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
 }
 
 #[cfg(test)]
@@ -205,8 +205,8 @@ mod tests {
         HttpFilters { filters: vec![filter(Br), filter(Gz)], envoy_headers: false }
     }
 
-    fn header(name: &'static str, value: &'static str) -> HeaderMap {
-        HeaderMap::from_iter([(HeaderName::from_static(name), HeaderValue::from_static(value))])
+    fn header(name: &'static str, value: &'static str) -> Headers {
+        Headers::from_iter([(name, value)])
     }
 
     #[test]
@@ -241,7 +241,7 @@ mod tests {
             let mut headers = header(name, value);
             let status = StatusCode::from_u16(status).unwrap();
             let coding = filters().negotiate_coding(Some(Gz), status, &mut headers, None);
-            assert_eq!([coding.is_some(), headers.contains_key(VARY)], [is_compressed; 2], "{status} {name}: {value}");
+            assert_eq!([coding.is_some(), headers.contains(VARY)], [is_compressed; 2], "{status} {name}: {value}");
         }
     }
 }

@@ -13,8 +13,8 @@ use http::{
         ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
         ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN,
     },
-    request::Parts,
 };
+use message::{Headers, RequestHead};
 use proto::{envoy::extensions::filters::http::cors::v3::CorsPolicy, google::protobuf::Any};
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
@@ -46,7 +46,7 @@ struct Policy {
 
 /// The origin of a request, if the policy allows it.
 #[derive(Clone)]
-struct AllowedOrigin(HeaderValue);
+struct AllowedOrigin(Vec<u8>);
 
 pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let mut wire: CorsPolicy = unpack(config)?;
@@ -66,7 +66,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
 }
 
 /// Whether this is a CORS preflight request.
-pub(super) fn is_preflight(head: &Parts) -> bool {
+pub(super) fn is_preflight(head: &RequestHead) -> bool {
     let has = |name| head.headers.get(name).is_some_and(|value| !value.is_empty());
     head.method == Method::OPTIONS && has(ORIGIN) && has(ACCESS_CONTROL_REQUEST_METHOD)
 }
@@ -84,7 +84,7 @@ impl HttpFilter for Policy {
         let Some(origin) = origin else { return Decision::Continue };
         let is_allowed = self.allows(origin);
         if is_allowed {
-            head.extensions.insert(AllowedOrigin(origin.clone()));
+            head.extensions.insert(AllowedOrigin(origin.to_vec()));
         }
         if !is_preflight(head) || (!is_allowed && self.forwards_unmatched) {
             return Decision::Continue;
@@ -97,30 +97,30 @@ impl HttpFilter for Policy {
         })
     }
 
-    fn response(&self, filter_state: &Extensions, headers: &mut HeaderMap) {
+    fn response(&self, filter_state: &Extensions, headers: &mut Headers) {
         let Some(AllowedOrigin(origin)) = filter_state.get() else { return };
-        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         if self.allows_credentials {
-            headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+            headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, "true");
         }
         if let Some(exposed) = &self.exposed {
-            headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed.clone());
+            headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
         }
     }
 }
 
 impl Policy {
     /// As in Envoy, a matcher that accepts the text `*` allows every origin.
-    fn allows(&self, origin: &HeaderValue) -> bool {
+    fn allows(&self, origin: &[u8]) -> bool {
         let is_valid = origin.len() <= ORIGIN_BYTES_MAX;
-        self.origins.iter().any(|allowed| (is_valid && allowed.matches(origin.as_bytes())) || allowed.matches(b"*"))
+        self.origins.iter().any(|allowed| (is_valid && allowed.matches(origin)) || allowed.matches(b"*"))
     }
 
     /// The headers that only a preflight response has.
-    fn preflight_headers(&self, request: &HeaderMap) -> HeaderMap {
+    fn preflight_headers(&self, request: &Headers) -> HeaderMap {
         // Browsers take `*` literally in requests with credentials, so the response echoes the requested values.
         let granted = |allowed: &Option<HeaderValue>, requested| match allowed {
-            Some(all) if all == "*" => request.get(requested).cloned(),
+            Some(all) if all == "*" => request.get(requested)?.try_into().ok(),
             listed => listed.clone(),
         };
         let all = [

@@ -1,10 +1,8 @@
 //! gRPC-Web: recognizes the calls of browsers, and rewrites their headers to those of a gRPC call. The proxy translates the
 //! bodies and the response.
 
-use http::{
-    HeaderValue,
-    header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, TE},
-};
+use http::header::ACCEPT;
+use message::known::{CONTENT_LENGTH, CONTENT_TYPE, TE};
 
 use super::{Decision, FilterRequest, HttpFilter};
 
@@ -32,8 +30,8 @@ pub struct GrpcWebCall {
 
 impl WebEncoding {
     /// The encoding that a media type names; `None` if it is not one of gRPC-Web.
-    pub fn of(media_type: &HeaderValue) -> Option<Self> {
-        match media_type.as_bytes().strip_prefix(b"application/grpc-web")? {
+    pub fn of(media_type: &[u8]) -> Option<Self> {
+        match media_type.strip_prefix(b"application/grpc-web")? {
             b"" | b"+proto" => Some(Self::Binary),
             b"-text" | b"-text+proto" => Some(Self::Base64),
             _ => None,
@@ -41,11 +39,11 @@ impl WebEncoding {
     }
 
     /// The `content-type` of a message in this encoding.
-    pub fn media_type(self) -> HeaderValue {
-        HeaderValue::from_static(match self {
+    pub fn media_type(self) -> &'static str {
+        match self {
             Self::Binary => "application/grpc-web+proto",
             Self::Base64 => "application/grpc-web-text+proto",
-        })
+        }
     }
 }
 
@@ -55,10 +53,10 @@ impl HttpFilter for GrpcWeb {
         let Some(sent) = headers.get(CONTENT_TYPE).and_then(WebEncoding::of) else { return Decision::Continue };
         let accepted = headers.get(ACCEPT).and_then(WebEncoding::of).unwrap_or(WebEncoding::Binary);
         headers.remove(CONTENT_LENGTH);
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        headers.insert(TE, HeaderValue::from_static("trailers"));
+        headers.insert(CONTENT_TYPE, "application/grpc");
+        headers.insert(TE, "trailers");
         // Clients of gRPC-Web cannot read compressed messages.
-        headers.insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
+        headers.insert("grpc-accept-encoding", "identity");
         request.head.extensions.insert(GrpcWebCall { request: sent, response: accepted });
         Decision::Continue
     }

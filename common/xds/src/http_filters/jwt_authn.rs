@@ -9,14 +9,14 @@
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
 use http::{
-    Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode,
+    Extensions, HeaderName, HeaderValue, StatusCode,
     header::{AUTHORIZATION, COOKIE, WWW_AUTHENTICATE},
-    request::Parts,
 };
 use jsonwebtoken::{
     Algorithm, DecodingKey, Validation, dangerous::insecure_decode_claims, decode, decode_header, errors::ErrorKind,
     jwk::JwkSet,
 };
+use message::{Headers, RequestHead};
 use proto::{
     envoy::extensions::filters::http::jwt_authn::v3::{
         JwtAuthentication, JwtProvider, JwtRequirement, jwt_provider::JwksSourceSpecifier,
@@ -159,7 +159,7 @@ impl JwtAuthn {
     }
 
     /// Verifies all JWTs of a request. The first one provides the claims. Returns whether they may change the route.
-    fn verify(&self, head: &mut Parts) -> Result<bool, JwtError> {
+    fn verify(&self, head: &mut RequestHead) -> Result<bool, JwtError> {
         let age = head.extensions.get().copied().unwrap_or_default();
         let mut accepted = Vec::new();
         for (location, providers) in &self.locations {
@@ -224,9 +224,9 @@ impl HttpFilter for JwtAuthn {
         Decision::LocalReply(failure.local_reply())
     }
 
-    fn response(&self, filter_state: &Extensions, headers: &mut HeaderMap) {
+    fn response(&self, filter_state: &Extensions, headers: &mut Headers) {
         if let Some(Challenge(challenge)) = filter_state.get() {
-            headers.insert(WWW_AUTHENTICATE, challenge.clone());
+            headers.insert(WWW_AUTHENTICATE, challenge);
         }
     }
 
@@ -254,9 +254,10 @@ fn locations(wire: &mut JwtProvider) -> Vec<JwtLocation> {
 }
 
 impl JwtLocation {
-    fn tokens(&self, head: &Parts) -> Vec<String> {
+    fn tokens(&self, head: &RequestHead) -> Vec<String> {
         let texts = |name: &str| -> Vec<_> {
-            head.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect()
+            let named = head.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name.as_bytes()));
+            named.map(|header| String::from_utf8_lossy(header.value)).collect()
         };
         match self {
             Self::Header { name, prefix } => {
@@ -275,10 +276,10 @@ impl JwtLocation {
     }
 
     /// Removes the JWT, so that the application does not receive it. As in Envoy, cookies stay.
-    fn remove(&self, head: &mut Parts) {
+    fn remove(&self, head: &mut RequestHead) {
         match self {
             Self::Header { name, .. } => {
-                head.headers.remove(name);
+                head.headers.retain(|header| !header.name.eq_ignore_ascii_case(name.as_bytes()));
             }
             Self::Parameter(name) => {
                 if let Some(uri) = with_parameters(&head.uri, &[name], &[]) {
@@ -373,7 +374,7 @@ impl Provider {
     }
 
     /// Sets the headers in which the workload gets the claims.
-    fn set_claim_headers(&self, claims: &Value, token: &str, headers: &mut HeaderMap) {
+    fn set_claim_headers(&self, claims: &Value, token: &str, headers: &mut Headers) {
         let mut set = |name: &HeaderName, text: &str| {
             if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
                 headers.insert(name, value);

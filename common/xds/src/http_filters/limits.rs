@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http::request::Parts;
+use message::RequestHead;
 use proto::google::protobuf::Any;
 use types::names::API_HEADERS;
 
@@ -38,7 +38,7 @@ impl HttpFilter for ApiProducts {
         }
     }
 
-    fn take_credentials(&self, head: &mut Parts) {
+    fn take_credentials(&self, head: &mut RequestHead) {
         self.take_key(head);
     }
 

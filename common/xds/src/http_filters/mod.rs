@@ -27,7 +27,8 @@ use std::{
     time::Duration,
 };
 
-use http::{Extensions, HeaderMap};
+use http::Extensions;
+use message::{Headers, RequestHead};
 use prost::Name;
 use proto::{
     envoy::{
@@ -81,14 +82,14 @@ pub trait HttpFilter: Debug + Send + Sync {
     fn reserve_headers(&self, _sanitizer: &mut Sanitizer) {}
 
     /// Removes credentials from a gateway's request, so that they are not logged. This comes first, before normalization.
-    fn take_credentials(&self, _head: &mut http::request::Parts) {}
+    fn take_credentials(&self, _head: &mut RequestHead) {}
 
     /// Processes a request. It may change the request's head for all that follows.
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision;
 
     /// Changes the headers of the response, whether an endpoint, the proxy or a filter generated it. Filters see it in
     /// reverse order. `filter_state` is what the filters left in the request's extensions.
-    fn response(&self, _filter_state: &Extensions, _headers: &mut HeaderMap) {}
+    fn response(&self, _filter_state: &Extensions, _headers: &mut Headers) {}
 
     /// Its header operations. The proxy applies those for responses after [`Self::response`] of all filters.
     fn header_mutation(&self) -> Option<&HeaderMutation> {
@@ -306,7 +307,7 @@ mod tests {
 
     /// The statuses of the filters' local replies.
     fn statuses<'a>(filters: impl Iterator<Item = &'a dyn HttpFilter>) -> Vec<u16> {
-        let (mut head, ()) = http::Request::new(()).into_parts();
+        let mut head = RequestHead::default();
         let address = ([127, 0, 0, 1], 1).into();
         let connection = ConnectionInfo::plaintext(address, address);
         let mut request = FilterRequest { head: &mut head, connection: &connection, client: None };

@@ -1,6 +1,4 @@
 //! Compares the HTTP/1.1 codec with hyper's.
-//!
-//! Only [`Pipeline::request_head`] and [`Pipeline::response_head`] know how the codec represents a head.
 
 use std::{
     cell::Cell,
@@ -13,6 +11,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version, heade
 use http_body_util::{BodyExt, Empty};
 use hyper::{body::Incoming, client, server, service::service_fn};
 use hyper_util::rt::TokioIo;
+use message::{Headers, known::KnownHeaders};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, join, sink};
 
 use crate::http1::{
@@ -139,10 +138,13 @@ impl<'a> Pipeline<'a> {
 
     fn request_head(&mut self, limits: HeadLimits) -> Option<(Message, BodyLength)> {
         loop {
-            if let Some(head) = take_request(&mut self.input, &mut self.searched, limits).ok()? {
-                self.outgoing.request(&head.parts, head.length);
-                self.is_closing = !head.keep_alive;
-                return Some((Message::request(&head.parts.method, &head.parts.uri, &head.parts.headers), head.length));
+            if let Some(parsed) = take_request(&mut self.input, &mut self.searched, limits).ok()? {
+                self.outgoing.request(&parsed.head, parsed.length);
+                self.is_closing = !parsed.keep_alive;
+                return Some((
+                    Message::request(&parsed.head.method, &parsed.head.uri, &to_map(&parsed.head.headers)),
+                    parsed.length,
+                ));
             }
             self.read()?;
         }
@@ -151,19 +153,19 @@ impl<'a> Pipeline<'a> {
     /// Interim responses count as a part of the final one, because hyper skips them.
     fn response_head(&mut self, limits: HeadLimits, to: &ResponseContext) -> Option<(Message, BodyLength)> {
         loop {
-            let Some(head) = take_response(&mut self.input, &mut self.searched, &to.method, limits).ok()? else {
+            let Some(parsed) = take_response(&mut self.input, &mut self.searched, &to.method, limits).ok()? else {
                 self.read()?;
                 continue;
             };
-            let status = head.parts.status;
+            let status = parsed.head.status;
             if status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS {
-                self.forwarded.extend(OutgoingMessage::interim(&head.parts));
+                self.forwarded.extend(OutgoingMessage::interim(&parsed.head));
                 continue;
             }
             // The proxy sends every body of unknown length in chunks.
-            let length = if head.length == BodyLength::UntilClose { BodyLength::Chunked } else { head.length };
-            self.is_closing = !self.outgoing.response(&head.parts, to, length, head.keep_alive);
-            return Some((Message::new(status.as_str().to_owned(), &head.parts.headers), head.length));
+            let length = if parsed.length == BodyLength::UntilClose { BodyLength::Chunked } else { parsed.length };
+            self.is_closing = !self.outgoing.response(&parsed.head, to, length, parsed.keep_alive);
+            return Some((Message::new(status.as_str().to_owned(), &to_map(&parsed.head.headers)), parsed.length));
         }
     }
 
@@ -202,6 +204,10 @@ impl<'a> Pipeline<'a> {
         let written = self.outgoing.poll_write(&mut self.forwarded, &mut Context::from_waker(Waker::noop()));
         assert!(matches!(written, Poll::Ready(Ok(()))), "a vector takes all bytes");
     }
+}
+
+fn to_map(headers: &Headers) -> HeaderMap {
+    headers.to_map(KnownHeaders::default()).expect("all that the codec accepts can be forwarded over HTTP/2")
 }
 
 /// The first message of `bytes` and its length, if hyper accepts it.

@@ -122,7 +122,7 @@ impl Decoder {
                         return Err(Malformed::HeadTooLong);
                     }
                     let Some(length) = length else { return Ok(Decoded::Incomplete) };
-                    let trailers = parse_trailers(&input.split_to(length).freeze())?;
+                    let trailers = parse_trailers(&input.split_to(length))?;
                     *self = Self::Exact(0);
                     return Ok(Decoded::Trailers(trailers));
                 }

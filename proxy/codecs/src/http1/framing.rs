@@ -2,9 +2,10 @@
 
 use std::io;
 
-use http::{
-    HeaderMap, Method, StatusCode, Version,
-    header::{CONTENT_LENGTH, TRANSFER_ENCODING},
+use http::{Method, StatusCode, Version};
+use message::{
+    Headers,
+    known::{CONTENT_LENGTH, TRANSFER_ENCODING},
 };
 
 /// Why a message is rejected. Its connection closes, because the end of the message is not known.
@@ -75,48 +76,45 @@ pub enum BodyLength {
 }
 
 impl BodyLength {
-    pub(crate) fn of_request(version: Version, headers: &HeaderMap) -> Result<Self, Malformed> {
-        if headers.contains_key(TRANSFER_ENCODING) {
+    pub(crate) fn of_request(version: Version, headers: &Headers) -> Result<Self, Malformed> {
+        if headers.contains(TRANSFER_ENCODING) {
             chunked_only(headers)?;
-            if headers.contains_key(CONTENT_LENGTH) {
+            if headers.contains(CONTENT_LENGTH) {
                 return Err(Malformed::AmbiguousFraming);
             }
             return if version == Version::HTTP_11 { Ok(Self::Chunked) } else { Err(Malformed::NotChunked) };
         }
-        let mut lengths = headers.get_all(CONTENT_LENGTH).iter();
+        let mut lengths = headers.get_all(CONTENT_LENGTH);
         match (lengths.next(), lengths.next()) {
             (None, _) => Ok(Self::Exact(0)),
-            (Some(length), None) => number(length.as_bytes()).map(Self::Exact),
+            (Some(length), None) => number(length).map(Self::Exact),
             (Some(_), Some(_)) => Err(Malformed::ContentLength),
         }
     }
 
     /// The length of a response to a request with `method`.
-    pub(crate) fn of_response(method: &Method, status: StatusCode, headers: &HeaderMap) -> Result<Self, Malformed> {
+    pub(crate) fn of_response(method: &Method, status: StatusCode, headers: &Headers) -> Result<Self, Malformed> {
         let empty = status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         if empty || method == Method::HEAD {
             return Ok(Self::Exact(0));
         }
-        if headers.contains_key(TRANSFER_ENCODING) {
+        if headers.contains(TRANSFER_ENCODING) {
             // Transfer-Encoding overrides Content-Length.
             return chunked_only(headers).map(|()| Self::Chunked);
         }
         // Some servers repeat the same length.
-        let lengths = headers.get_all(CONTENT_LENGTH).iter().flat_map(|value| value.as_bytes().split(|b| *b == b','));
-        let mut lengths = lengths.map(|length| number(length.trim_ascii()));
+        let mut lengths = headers.get_list(CONTENT_LENGTH).map(number);
         let Some(first) = lengths.next().transpose()? else { return Ok(Self::UntilClose) };
         if lengths.all(|other| other == Ok(first)) { Ok(Self::Exact(first)) } else { Err(Malformed::ContentLength) }
     }
 }
 
 /// Checks that the transfer codings are `chunked` alone.
-fn chunked_only(headers: &HeaderMap) -> Result<(), Malformed> {
-    let lines = headers.get_all(TRANSFER_ENCODING).iter();
-    let codings = lines.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
+fn chunked_only(headers: &Headers) -> Result<(), Malformed> {
     let mut count = 0;
     let mut chunked = 0;
     let mut last = false;
-    for coding in codings {
+    for coding in headers.get_list(TRANSFER_ENCODING) {
         last = coding.eq_ignore_ascii_case(b"chunked");
         count += 1;
         chunked += u32::from(last);
@@ -129,10 +127,8 @@ fn chunked_only(headers: &HeaderMap) -> Result<(), Malformed> {
 }
 
 fn number(digits: &[u8]) -> Result<u64, Malformed> {
-    if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-        return Err(Malformed::ContentLength);
-    }
-    std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or(Malformed::ContentLength)
+    let append = |number: u64, digit: &u8| number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into());
+    digits.iter().try_fold(0, append).filter(|_| !digits.is_empty()).ok_or(Malformed::ContentLength)
 }
 
 impl From<Malformed> for io::Error {
@@ -143,16 +139,10 @@ impl From<Malformed> for io::Error {
 
 #[cfg(test)]
 mod tests {
-    use http::{HeaderName, HeaderValue};
-
     use super::*;
 
-    fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        for (name, value) in lines {
-            headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
-        }
-        headers
+    fn headers(lines: &[(&'static str, &'static str)]) -> Headers {
+        lines.iter().copied().collect()
     }
 
     const TE: &str = "transfer-encoding";

@@ -3,22 +3,23 @@
 use std::mem::MaybeUninit;
 
 use bytes::{Buf, Bytes, BytesMut};
-use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
-    header::{self, CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING},
-    request, response,
-};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 use httparse::{Header, ParserConfig, Status};
+use message::{
+    Headers, RequestHead, ResponseHead,
+    known::{CONNECTION, CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING},
+};
 
 use super::{
     framing::{BodyLength, Malformed},
-    preserved_case::{OriginalHead, escape, with_utf8_target},
+    target,
 };
 
 /// Maximum number of headers of one message, whatever the settings say.
 const HEADERS_MAX: usize = 512;
-/// Spare capacity for the headers that a proxy adds, such as `x-request-id`.
-const ADDED_HEADERS: usize = 6;
+/// The parser starts over after each read. So a head that is incomplete at this length is not parsed again before its end
+/// has arrived. A shorter one is, so that a client that speaks no HTTP is rejected immediately.
+const REPARSED_BYTES_MAX: usize = 1 << 10;
 
 /// Limits of a head.
 #[derive(Clone, Copy, Debug)]
@@ -33,15 +34,17 @@ pub struct HeadLimits {
     pub requires_crlf: bool,
 }
 
-/// The head of a request.
+/// The head of a request or a response, and what it says about the connection.
 #[derive(Debug)]
-pub struct RequestHead {
-    /// Method, target and headers.
-    pub parts: request::Parts,
-    /// The framing of its body.
+pub struct Parsed<Head> {
+    /// The start line and the headers.
+    pub head: Head,
+    /// The framing of the body.
     pub length: BodyLength,
-    /// Whether the client wants keep-alive.
+    /// Whether the sender allows another message on the connection.
     pub keep_alive: bool,
+    /// The bytes that the head took.
+    bytes: usize,
 }
 
 /// A head that was rejected.
@@ -51,17 +54,6 @@ pub struct MalformedHead {
     pub why: Malformed,
     /// The bytes received so far.
     pub head: Bytes,
-}
-
-/// The head of a response.
-#[derive(Debug)]
-pub struct ResponseHead {
-    /// Status and headers.
-    pub parts: response::Parts,
-    /// The framing of its body.
-    pub length: BodyLength,
-    /// Whether the endpoint allows keep-alive.
-    pub keep_alive: bool,
 }
 
 /// The length of the head at the start of `input`; `None` while its end has not arrived. `searched` remembers how far
@@ -81,160 +73,185 @@ pub(crate) fn head_length(input: &[u8], searched: &mut usize, strict: bool) -> R
     Ok(None)
 }
 
-/// Consumes a request's head from `input`, once it is complete.
+/// Consumes a request's head from `input`, once it is complete. `searched` is 0 at first, and keeps the progress between calls.
 pub fn take_request(
     input: &mut BytesMut,
     searched: &mut usize,
     limits: HeadLimits,
-) -> Result<Option<RequestHead>, MalformedHead> {
-    if input.is_empty() {
-        return Ok(None);
-    }
+) -> Result<Option<Parsed<RequestHead>>, MalformedHead> {
     // Some clients send an empty line after the body of the request before.
     loop {
-        match (*searched, &input[..]) {
-            (0, [b'\r', b'\n', ..]) => input.advance(2),
-            (0, [b'\n', ..]) if !limits.requires_crlf => input.advance(1),
-            // This may be half of an empty line, so the search for the head's end must not begin yet.
-            (0, [b'\r']) => return Ok(None),
+        match &input[..] {
+            [b'\n', ..] if limits.requires_crlf => {
+                return Err(MalformedHead { why: Malformed::LineEnd, head: Bytes::new() });
+            }
+            [b'\n', ..] => input.advance(1),
+            [b'\r', b'\n', ..] => input.advance(2),
+            // A CR may be the first half of an empty line.
+            [] | [b'\r'] => return Ok(None),
             _ => break,
         }
     }
-    let length = match head_length(input, searched, limits.requires_crlf) {
-        Ok(length) if length.unwrap_or(input.len()) > limits.bytes => Err(too_long(input, limits)),
-        other => other,
-    };
-    let head = match length {
-        Ok(None) if has_invalid_start(input) => {
-            return Err(MalformedHead { why: Malformed::Syntax, head: input.split().freeze() });
-        }
-        Ok(None) => return Ok(None),
-        Ok(Some(length)) => input.split_to(length).freeze(),
-        Err(why) => return Err(MalformedHead { why, head: input.split().freeze() }),
-    };
-    *searched = 0;
-    parse_request(&head, limits).map(Some).map_err(|why| MalformedHead { why, head })
+    take_head(input, searched, limits, |input| parse_request(input, limits)).map_err(|why| {
+        let line_bytes = || memchr::memchr(b'\n', input).unwrap_or(input.len());
+        let is_target = why == Malformed::HeadTooLong && line_bytes() > limits.target_bytes;
+        MalformedHead { why: if is_target { Malformed::TargetTooLong } else { why }, head: input.split().freeze() }
+    })
 }
 
-/// Whether the first bytes of a head cannot become a request, so that the client need not wait for a response.
-fn has_invalid_start(input: &[u8]) -> bool {
-    const CHECKED_MAX: usize = 1 << 10;
-    if input.is_empty() || input.len() > CHECKED_MAX {
-        return false;
-    }
-    let escaped = with_utf8_target(input);
-    let mut slots = [const { MaybeUninit::uninit() }; 32];
-    let mut read = httparse::Request::new(&mut []);
-    let parsed = ParserConfig::default().parse_request_with_uninit_headers(
-        &mut read,
-        escaped.as_deref().unwrap_or(input),
-        &mut slots,
-    );
-    parsed.is_err_and(|error| error != httparse::Error::TooManyHeaders)
-}
-
-/// What is too long: the target, or the headers.
-fn too_long(input: &[u8], limits: HeadLimits) -> Malformed {
-    let line = memchr::memchr(b'\n', input).unwrap_or(input.len());
-    if line > limits.target_bytes { Malformed::TargetTooLong } else { Malformed::HeadTooLong }
-}
-
-fn parse_request(original: &Bytes, limits: HeadLimits) -> Result<RequestHead, Malformed> {
-    let escaped = with_utf8_target(original);
-    let head = escaped.as_ref().unwrap_or(original);
-    let mut slots = [const { MaybeUninit::uninit() }; HEADERS_MAX];
-    let mut read = httparse::Request::new(&mut []);
-    let slots = &mut slots[..limits.headers.min(HEADERS_MAX)];
-    complete(ParserConfig::default().parse_request_with_uninit_headers(&mut read, head, slots))?;
-    let (Some(method), Some(target), Some(version)) = (read.method, read.path, read.version) else {
-        return Err(Malformed::Syntax);
-    };
-    if target.len() > limits.target_bytes {
-        return Err(Malformed::TargetTooLong);
-    }
-    let (mut parts, ()) = Request::new(()).into_parts();
-    parts.method = Method::from_bytes(method.as_bytes()).map_err(|_| Malformed::Syntax)?;
-    parts.uri = uri(&parts.method, &head.slice_ref(target.as_bytes()))?;
-    parts.version = if version == 0 { Version::HTTP_10 } else { Version::HTTP_11 };
-    parts.headers = headers(head, read.headers)?;
-    parts.extensions.insert(OriginalHead(original.clone()));
-    let length = BodyLength::of_request(parts.version, &parts.headers)?;
-    if parts.method == Method::CONNECT && length != BodyLength::Exact(0) {
-        // What follows is for the other end of the tunnel.
-        return Err(Malformed::Syntax);
-    }
-    Ok(RequestHead { length, keep_alive: keeps_alive(parts.version, &parts.headers), parts })
-}
-
-/// Whether a client waits for `100 Continue` before it sends a body. One of HTTP/1.0 never does (RFC 9110, section 10.1.1).
-pub fn expects_continue(head: &request::Parts) -> bool {
-    let is_continue = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"100-continue");
-    head.version != Version::HTTP_10 && head.headers.get(header::EXPECT).is_some_and(is_continue)
-}
-
-/// Parses a request target: a path, a URL, or `*`. That of CONNECT is checked when it is normalized.
-fn uri(method: &Method, target: &Bytes) -> Result<Uri, Malformed> {
-    let lower = |start: &[u8]| target.get(..start.len()).is_some_and(|found| found.eq_ignore_ascii_case(start));
-    let known = match target.first() {
-        _ if method == Method::CONNECT => true,
-        Some(b'/') => true,
-        Some(b'*') => target.len() == 1,
-        _ => lower(b"http://") || lower(b"https://"),
-    };
-    // The parser would drop a fragment, which an endpoint may read as part of the path.
-    if !known || target.contains(&b'#') {
-        return Err(Malformed::Target);
-    }
-    Uri::from_maybe_shared(target.clone()).or_else(|_| Uri::try_from(escape(target))).map_err(|_| Malformed::Target)
-}
-
-/// Consumes a response's head from `input`, once it is complete.
+/// As [`take_request`], for the response to a request with `method`.
 pub fn take_response(
     input: &mut BytesMut,
     searched: &mut usize,
     method: &Method,
     limits: HeadLimits,
-) -> Result<Option<ResponseHead>, Malformed> {
-    let length = head_length(input, searched, limits.requires_crlf)?;
-    if length.unwrap_or(input.len()) > limits.bytes {
-        return Err(Malformed::HeadTooLong);
+) -> Result<Option<Parsed<ResponseHead>>, Malformed> {
+    match &input[..] {
+        [] => return Ok(None),
+        // The parser would skip any number of empty lines. One may follow the body of the response before.
+        [b'\r' | b'\n', b'\r' | b'\n', b'\r' | b'\n', ..] => return Err(Malformed::Syntax),
+        _ => {}
     }
-    let Some(length) = length else { return Ok(None) };
-    *searched = 0;
-    parse_response(&input.split_to(length).freeze(), method, limits).map(Some)
+    take_head(input, searched, limits, |input| parse_response(input, method, limits))
 }
 
-fn parse_response(head: &Bytes, method: &Method, limits: HeadLimits) -> Result<ResponseHead, Malformed> {
-    let mut slots = [const { MaybeUninit::uninit() }; HEADERS_MAX];
-    let mut read = httparse::Response::new(&mut []);
-    let slots = &mut slots[..limits.headers.min(HEADERS_MAX)];
-    // A proxy removes such spaces from responses (RFC 9112, section 5.1).
-    let mut config = ParserConfig::default();
-    config.allow_spaces_after_header_name_in_responses(true).allow_obsolete_multiline_headers_in_responses(true);
-    complete(config.parse_response_with_uninit_headers(&mut read, head, slots))?;
-    let (Some(version), Some(code)) = (read.version, read.code) else { return Err(Malformed::Syntax) };
-    let (mut parts, ()) = Response::new(()).into_parts();
-    parts.status = StatusCode::from_u16(code).map_err(|_| Malformed::Syntax)?;
-    parts.version = if version == 0 { Version::HTTP_10 } else { Version::HTTP_11 };
-    parts.headers = headers(head, read.headers)?;
-    parts.extensions.insert(OriginalHead(head.clone()));
-    let length = BodyLength::of_response(method, parts.status, &parts.headers)?;
-    let both = parts.headers.contains_key(TRANSFER_ENCODING) && parts.headers.contains_key(CONTENT_LENGTH);
-    if both || parts.status == StatusCode::NO_CONTENT {
-        parts.headers.remove(CONTENT_LENGTH);
+/// `parse` returns `None` for an incomplete head.
+#[inline]
+fn take_head<Head>(
+    input: &mut BytesMut,
+    searched: &mut usize,
+    limits: HeadLimits,
+    parse: impl FnOnce(&[u8]) -> Result<Option<Parsed<Head>>, Malformed>,
+) -> Result<Option<Parsed<Head>>, Malformed> {
+    let allowed = &input[..input.len().min(limits.bytes)];
+    let is_worth_parsing = *searched < REPARSED_BYTES_MAX || head_length(allowed, searched, false)?.is_some();
+    let parsed = if is_worth_parsing { parse(allowed)? } else { None };
+    match &parsed {
+        Some(head) if limits.requires_crlf && has_bare_lf(&allowed[..head.bytes]) => return Err(Malformed::LineEnd),
+        Some(head) => {
+            input.advance(head.bytes);
+            *searched = 0;
+        }
+        None if input.len() > limits.bytes => return Err(Malformed::HeadTooLong),
+        None => *searched = input.len(),
     }
-    let is_ambiguous = both || (parts.version == Version::HTTP_10 && parts.headers.contains_key(TRANSFER_ENCODING));
-    let keep_alive = !is_ambiguous && length != BodyLength::UntilClose && keeps_alive(parts.version, &parts.headers);
-    Ok(ResponseHead { parts, length, keep_alive })
+    Ok(parsed)
+}
+
+fn has_bare_lf(head: &[u8]) -> bool {
+    memchr::memchr_iter(b'\n', head).any(|at| !head[..at].ends_with(b"\r"))
+}
+
+fn parse_request(input: &[u8], limits: HeadLimits) -> Result<Option<Parsed<RequestHead>>, Malformed> {
+    let mut parsed = parse_utf8_request(input, limits);
+    if matches!(parsed, Err(Malformed::Syntax))
+        && let Some(escaped) = target::with_utf8_target(input)
+    {
+        let added = escaped.len() - input.len();
+        parsed = Ok(parse_utf8_request(&escaped, limits)?.map(|one| Parsed { bytes: one.bytes - added, ..one }));
+    }
+    if let Ok(Some(Parsed { head, .. })) = &mut parsed {
+        target::keep_original_query(head, input);
+    }
+    parsed
+}
+
+fn parse_utf8_request(input: &[u8], limits: HeadLimits) -> Result<Option<Parsed<RequestHead>>, Malformed> {
+    let mut slots = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+    let slots = &mut slots[..limits.headers.min(HEADERS_MAX)];
+    let mut read = httparse::Request::new(&mut []);
+    let status = ParserConfig::default().parse_request_with_uninit_headers(&mut read, input, slots);
+    let Status::Complete(bytes) = status.map_err(parse_error)? else { return Ok(None) };
+    let (Some(method), Some(target)) = (read.method, read.path) else { return Err(Malformed::Syntax) };
+    if target.len() > limits.target_bytes {
+        return Err(Malformed::TargetTooLong);
+    }
+    let method = Method::from_bytes(method.as_bytes()).map_err(|_| Malformed::Syntax)?;
+    let uri = target::parse(&method, target.as_bytes())?;
+    let version = version(read.version);
+    let headers = Headers::from_http1(&input[..bytes], read.headers.iter().map(name_and_value));
+    let length = BodyLength::of_request(version, &headers)?;
+    if method == Method::CONNECT && length != BodyLength::Exact(0) {
+        // What follows is for the other end of the tunnel.
+        return Err(Malformed::Syntax);
+    }
+    let keep_alive = keeps_alive(version, &headers);
+    let head = RequestHead { method, uri, version, headers, extensions: http::Extensions::new() };
+    Ok(Some(Parsed { head, length, keep_alive, bytes }))
+}
+
+/// Whether a client waits for `100 Continue` before it sends a body. One of HTTP/1.0 never does (RFC 9110, section 10.1.1).
+pub fn expects_continue(head: &RequestHead) -> bool {
+    let is_continue = |value: &[u8]| value.eq_ignore_ascii_case(b"100-continue");
+    head.version != Version::HTTP_10 && head.headers.get(EXPECT).is_some_and(is_continue)
+}
+
+fn parse_response(
+    input: &[u8],
+    method: &Method,
+    limits: HeadLimits,
+) -> Result<Option<Parsed<ResponseHead>>, Malformed> {
+    let Some((mut head, version, bytes)) =
+        parse_status_and_headers(input, limits, false).or_else(|_| parse_status_and_headers(input, limits, true))?
+    else {
+        return Ok(None);
+    };
+    let length = BodyLength::of_response(method, head.status, &head.headers)?;
+    let is_chunked = head.headers.contains(TRANSFER_ENCODING);
+    let is_ambiguous = is_chunked && (head.headers.contains(CONTENT_LENGTH) || version == Version::HTTP_10);
+    if is_chunked || head.status == StatusCode::NO_CONTENT {
+        head.headers.remove(CONTENT_LENGTH);
+    }
+    let keep_alive = !is_ambiguous && length != BodyLength::UntilClose && keeps_alive(version, &head.headers);
+    Ok(Some(Parsed { head, length, keep_alive, bytes }))
+}
+
+/// Returns the head, its version and its length. With `repairs`, it accepts spaces after a name and values that continue on the next line.
+/// A proxy removes both from a response (RFC 9112, sections 5.1 and 5.2).
+fn parse_status_and_headers(
+    input: &[u8],
+    limits: HeadLimits,
+    repairs: bool,
+) -> Result<Option<(ResponseHead, Version, usize)>, Malformed> {
+    let mut slots = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+    let slots = &mut slots[..limits.headers.min(HEADERS_MAX)];
+    let mut read = httparse::Response::new(&mut []);
+    let mut config = ParserConfig::default();
+    config.allow_spaces_after_header_name_in_responses(repairs).allow_obsolete_multiline_headers_in_responses(repairs);
+    let status = config.parse_response_with_uninit_headers(&mut read, input, slots);
+    let Status::Complete(bytes) = status.map_err(parse_error)? else { return Ok(None) };
+    let status = read.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or(Malformed::Syntax)?;
+    let reason = (read.reason != status.canonical_reason()).then(|| reason_phrase(input)).flatten().map(Box::from);
+    let lines = read.headers.iter().map(name_and_value);
+    let headers = if repairs { Headers::from_lines(lines) } else { Headers::from_http1(&input[..bytes], lines) };
+    Ok(Some((ResponseHead { status, reason, headers }, version(read.version), bytes)))
+}
+
+/// The rest of the status line after the status. `httparse` returns none of it unless it is ASCII.
+fn reason_phrase(head: &[u8]) -> Option<&[u8]> {
+    let line = head.trim_ascii_start().split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
+    line.splitn(3, |byte| *byte == b' ').nth(2)
+}
+
+fn name_and_value<'a>(header: &Header<'a>) -> (&'a [u8], &'a [u8]) {
+    (header.name.as_bytes(), header.value)
+}
+
+fn version(minor: Option<u8>) -> Version {
+    if minor == Some(0) { Version::HTTP_10 } else { Version::HTTP_11 }
 }
 
 /// Parses trailers. Those that would change a message's framing or content type, or set a cookie, are dropped.
-pub(crate) fn parse_trailers(block: &Bytes) -> Result<HeaderMap, Malformed> {
+pub(crate) fn parse_trailers(block: &[u8]) -> Result<HeaderMap, Malformed> {
     let mut slots = [httparse::EMPTY_HEADER; 64];
     let Status::Complete((_, read)) = httparse::parse_headers(block, &mut slots).map_err(parse_error)? else {
         return Err(Malformed::Syntax);
     };
-    let mut trailers = headers(block, read)?;
+    let mut trailers = HeaderMap::new();
+    for Header { name, value } in read {
+        let name = HeaderName::try_from(*name).map_err(|_| Malformed::Syntax)?;
+        trailers.append(name, HeaderValue::from_bytes(value).map_err(|_| Malformed::Syntax)?);
+    }
     for name in [
         "connection",
         "content-length",
@@ -251,40 +268,14 @@ pub(crate) fn parse_trailers(block: &Bytes) -> Result<HeaderMap, Malformed> {
     Ok(trailers)
 }
 
-fn complete(read: Result<Status<usize>, httparse::Error>) -> Result<(), Malformed> {
-    match read.map_err(parse_error)? {
-        Status::Complete(_) => Ok(()),
-        Status::Partial => Err(Malformed::Syntax),
-    }
-}
-
 fn parse_error(error: httparse::Error) -> Malformed {
     if error == httparse::Error::TooManyHeaders { Malformed::TooManyHeaders } else { Malformed::Syntax }
 }
 
-/// The headers, whose values share the memory of `head`.
-fn headers(head: &Bytes, read: &[Header<'_>]) -> Result<HeaderMap, Malformed> {
-    let mut headers = HeaderMap::with_capacity(read.len() + ADDED_HEADERS);
-    for line in read {
-        let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| Malformed::Syntax)?;
-        let value = if line.value.is_empty() { Bytes::new() } else { head.slice_ref(line.value) };
-        let value = HeaderValue::from_maybe_shared(value).or_else(|_| unfold(line.value))?;
-        headers.try_append(name, value).map_err(|_| Malformed::TooManyHeaders)?;
-    }
-    Ok(headers)
-}
-
-/// Replaces the line breaks of a folded value by spaces (RFC 9112, section 5.2). The parser allows them only in responses.
-fn unfold(value: &[u8]) -> Result<HeaderValue, Malformed> {
-    let unfolded: Vec<_> = value.iter().map(|byte| if b"\r\n".contains(byte) { b' ' } else { *byte }).collect();
-    HeaderValue::from_bytes(unfolded.trim_ascii()).map_err(|_| Malformed::Syntax)
-}
-
 /// Whether a message keeps its connection alive.
-fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
-    let options = || headers.get_all(CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    let has = |wanted: &[u8]| options().any(|option| option.trim_ascii().eq_ignore_ascii_case(wanted));
-    !has(b"close") && (version == Version::HTTP_11 || has(b"keep-alive"))
+fn keeps_alive(version: Version, headers: &Headers) -> bool {
+    !headers.has_token(CONNECTION, "close")
+        && (version == Version::HTTP_11 || headers.has_token(CONNECTION, "keep-alive"))
 }
 
 /// What can be parsed of a malformed request, for the access log: its method and target.
@@ -304,7 +295,7 @@ mod tests {
 
     const LIMITS: HeadLimits = HeadLimits { bytes: 200, headers: 4, target_bytes: 50, requires_crlf: false };
 
-    fn request(text: &str) -> Result<Option<RequestHead>, Malformed> {
+    fn request(text: &str) -> Result<Option<Parsed<RequestHead>>, Malformed> {
         take_request(&mut BytesMut::from(text.as_bytes()), &mut 0, LIMITS).map_err(|malformed| malformed.why)
     }
 
@@ -318,9 +309,9 @@ mod tests {
             assert!(take_request(&mut input, &mut searched, LIMITS).expect("well formed").is_none());
         }
         input.extend_from_slice(b"\nabc");
-        let head = take_request(&mut input, &mut searched, LIMITS).expect("well formed").expect("complete");
-        assert_eq!((head.parts.method, head.parts.uri), (Method::POST, Uri::from_static("/a?b")));
-        assert_eq!((head.length, head.keep_alive, &input[..]), (BodyLength::Exact(3), true, &b"abc"[..]));
+        let parsed = take_request(&mut input, &mut searched, LIMITS).expect("well formed").expect("complete");
+        assert_eq!((parsed.head.method, parsed.head.uri), (Method::POST, http::Uri::from_static("/a?b")));
+        assert_eq!((parsed.length, parsed.keep_alive, &input[..]), (BodyLength::Exact(3), true, &b"abc"[..]));
     }
 
     #[test]
@@ -357,14 +348,14 @@ mod tests {
             (format!("GET /{} HTTP/1.1\r\n\r\n", "x".repeat(60)), Malformed::TargetTooLong),
             (format!("GET /{}", "x".repeat(300)), Malformed::TargetTooLong),
         ] {
-            assert_eq!(request(&text).map(|head| head.is_some()), Err(expected), "{text:?}");
+            assert_eq!(request(&text).map(|parsed| parsed.is_some()), Err(expected), "{text:?}");
         }
     }
 
     #[test]
     fn a_bare_lf_ends_a_line_unless_crlf_is_required() {
         for text in ["GET / HTTP/1.0\na: 1\n\n", "\n\nGET / HTTP/1.1\r\na: 1\nb: 2\r\n\n"] {
-            assert_eq!(request(text).expect("well formed").expect("complete").parts.headers["a"], "1");
+            assert_eq!(request(text).expect("well formed").expect("complete").head.headers.get_str("a"), Some("1"));
             let strict = take_request(&mut BytesMut::from(text), &mut 0, HeadLimits { requires_crlf: true, ..LIMITS });
             assert_eq!(strict.err().map(|malformed| malformed.why), Some(Malformed::LineEnd));
         }
@@ -385,14 +376,14 @@ mod tests {
     #[test]
     fn responses_may_be_less_strict() {
         let read = |text: &str| take_response(&mut BytesMut::from(text), &mut 0, &Method::GET, LIMITS);
-        let head = read("HTTP/1.1 200 OK\nserver : x\n\n").expect("well formed").expect("complete");
-        assert_eq!((&head.parts.headers["server"], head.keep_alive), (&HeaderValue::from_static("x"), false));
-        let head = read("HTTP/1.1 200 OK\r\nx: a\r\n b\r\n\r\n").expect("well formed").expect("complete");
-        assert_eq!(head.parts.headers["x"], "a   b");
-        let head = read("HTTP/1.1 200\r\ncontent-length: 3\r\ntransfer-encoding: chunked\r\n\r\n");
-        let head = head.expect("well formed").expect("complete");
-        assert_eq!((head.length, head.keep_alive), (BodyLength::Chunked, false));
-        assert!(!head.parts.headers.contains_key(CONTENT_LENGTH));
+        let parsed = read("HTTP/1.1 200 OK\nserver : x\n\n").expect("well formed").expect("complete");
+        assert_eq!((parsed.head.headers.get_str("server"), parsed.keep_alive), (Some("x"), false));
+        let parsed = read("HTTP/1.1 200 OK\r\nx: a\r\n b\r\n\r\n").expect("well formed").expect("complete");
+        assert_eq!(parsed.head.headers.get_str("x"), Some("a   b"));
+        let parsed = read("HTTP/1.1 200\r\ncontent-length: 3\r\ntransfer-encoding: chunked\r\n\r\n");
+        let parsed = parsed.expect("well formed").expect("complete");
+        assert_eq!((parsed.length, parsed.keep_alive), (BodyLength::Chunked, false));
+        assert!(!parsed.head.headers.contains(CONTENT_LENGTH));
     }
 
     #[test]

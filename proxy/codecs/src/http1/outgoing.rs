@@ -9,20 +9,20 @@ use std::{
 };
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version,
-    header::{CONNECTION, CONTENT_LENGTH, DATE, HOST, TRANSFER_ENCODING, UPGRADE},
-    request, response,
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
+use message::{
+    Headers, RequestHead, ResponseHead,
+    known::{CONNECTION, CONTENT_LENGTH, DATE, HOST, KnownHeader, KnownHeaders, TRANSFER_ENCODING, UPGRADE},
 };
 use tokio::io::AsyncWrite;
 
-use super::{
-    framing::BodyLength,
-    preserved_case::{OriginalHead, PreservedCase},
-};
+use super::{framing::BodyLength, target::forwarded_query};
 
-/// Most heads fit into this many bytes.
-const HEAD_CAPACITY: usize = 1 << 10;
+/// Spare capacity for a head's start line, and for the headers that the codec adds.
+const ADDED_BYTES: usize = 256;
+/// The headers that the codec writes itself. The framing is always its own, whatever the message says.
+const OWN_REQUEST_HEADERS: KnownHeaders = KnownHeaders::of(&[CONTENT_LENGTH, TRANSFER_ENCODING, HOST]);
+const OWN_RESPONSE_HEADERS: KnownHeaders = KnownHeaders::of(&[CONTENT_LENGTH, TRANSFER_ENCODING, CONNECTION]);
 
 /// One outgoing message: its head and the part of the body that is written now.
 #[derive(Default)]
@@ -37,7 +37,6 @@ pub struct OutgoingMessage {
     until_close: bool,
     /// The bytes that a body of known length still needs.
     left: Option<u64>,
-    preserved_case: PreservedCase,
     /// Whether any byte of the message was written.
     pub begun: bool,
     /// Whether the last write or flush has not finished. TLS may hold bytes that the buffers no longer have.
@@ -46,118 +45,113 @@ pub struct OutgoingMessage {
 
 impl OutgoingMessage {
     /// Begins a request. It is HTTP/1.1 with keep-alive, whatever its client has used, as in Envoy.
-    pub fn request(&mut self, head: &request::Parts, length: BodyLength) {
-        self.begin(length);
-        self.preserved_case.load(&head.extensions);
+    pub fn request(&mut self, head: &RequestHead, length: BodyLength) {
+        let headers = &head.headers;
+        self.begin(headers, length);
         let path = head.uri.path_and_query().map_or("/", |target| target.path());
-        put(&mut self.head, &[head.method.as_str().as_bytes(), b" ", path.as_bytes()]);
-        if let Some(query) = head.uri.query() {
-            put(&mut self.head, &[b"?", self.preserved_case.query(query)]);
+        self.put([head.method.as_str().as_bytes(), b" ", path.as_bytes()]);
+        if let Some(query) = forwarded_query(head) {
+            self.put([b"?", query]);
         }
-        self.head.put_slice(b" HTTP/1.1\r\n");
-        if let Some(host) = head.headers.get(HOST) {
-            self.header(&HOST, host.as_bytes());
+        self.put([b" HTTP/1.1\r\n"]);
+        if let Some(host) = headers.get(HOST) {
+            self.header(headers, HOST, host);
         }
-        self.headers(&head.headers, &[&HOST]);
-        let has_length = head.headers.contains_key(CONTENT_LENGTH);
+        headers.write_http1(&mut self.head, OWN_REQUEST_HEADERS);
         // Some servers require a length for these methods. A client of HTTP/1.1 has made that choice itself.
-        let usual = matches!(head.method, Method::POST | Method::PUT | Method::PATCH)
-            && head.extensions.get::<OriginalHead>().is_none();
-        if length != BodyLength::Exact(0) || has_length || usual {
-            self.length(length);
+        let needs_length =
+            head.version == Version::HTTP_2 && matches!(head.method, Method::POST | Method::PUT | Method::PATCH);
+        if length != BodyLength::Exact(0) || headers.contains(CONTENT_LENGTH) || needs_length {
+            self.length(headers, length);
         }
-        self.end_head();
+        self.put([b"\r\n"]);
     }
 
     /// The whole of an interim response (1xx).
-    pub fn interim(head: &response::Parts) -> BytesMut {
+    pub fn interim(head: &ResponseHead) -> BytesMut {
         let mut message = Self::default();
         message.status_and_headers(head);
-        message.end_head();
+        message.put([b"\r\n"]);
         message.head
     }
 
     /// Begins a response. Returns whether the connection can be reused.
     pub fn response(
         &mut self,
-        head: &response::Parts,
+        head: &ResponseHead,
         to: &ResponseContext,
         length: BodyLength,
         keep_alive: bool,
     ) -> bool {
+        let headers = &head.headers;
         let empty = !to.has_body(head.status);
         // A client of HTTP/1.0 cannot parse chunked encoding.
         let until_close = !empty
             && (length == BodyLength::UntilClose || (length == BodyLength::Chunked && to.version == Version::HTTP_10));
         let length = if until_close { BodyLength::UntilClose } else { length };
-        self.begin(if empty { BodyLength::Exact(0) } else { length });
+        self.begin(headers, if empty { BodyLength::Exact(0) } else { length });
         self.status_and_headers(head);
-        if !head.headers.contains_key(DATE) {
-            self.header(&DATE, date().as_bytes());
+        if !headers.contains(DATE) {
+            self.header(headers, DATE, date().as_bytes());
         }
         if !empty {
-            self.length(length);
-        } else if let Some(length) = head.headers.get(CONTENT_LENGTH)
+            self.length(headers, length);
+        } else if let Some(length) = headers.get(CONTENT_LENGTH)
             // The length of the body that a plain GET would have received (RFC 9110, section 8.6).
             && (to.method == Method::HEAD || head.status == StatusCode::NOT_MODIFIED)
         {
-            self.header(&CONTENT_LENGTH, length.as_bytes());
+            self.header(headers, CONTENT_LENGTH, length);
         }
-        if head.status == StatusCode::UPGRADE_REQUIRED && head.headers.contains_key(UPGRADE) {
-            self.header(&CONNECTION, b"upgrade");
+        if head.status == StatusCode::UPGRADE_REQUIRED && headers.contains(UPGRADE) {
+            self.header(headers, CONNECTION, b"upgrade");
         }
         let keep_alive = keep_alive && !until_close;
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
-            self.header(&CONNECTION, b"upgrade");
+            self.header(headers, CONNECTION, b"upgrade");
         } else if to.method == Method::CONNECT && head.status.is_success() {
             // The connection continues as a tunnel.
         } else if !keep_alive {
-            self.header(&CONNECTION, b"close");
+            self.header(headers, CONNECTION, b"close");
         } else if to.version == Version::HTTP_10 {
-            self.header(&CONNECTION, b"keep-alive");
+            self.header(headers, CONNECTION, b"keep-alive");
         }
-        self.end_head();
+        self.put([b"\r\n"]);
         keep_alive
     }
 
-    fn begin(&mut self, length: BodyLength) {
-        self.head = BytesMut::with_capacity(HEAD_CAPACITY);
+    fn begin(&mut self, headers: &Headers, length: BodyLength) {
+        self.head = BytesMut::with_capacity(headers.http1_bytes_max() + ADDED_BYTES);
         (self.data, self.tail, self.begun) = (Bytes::new(), b"", false);
         self.chunked = length == BodyLength::Chunked;
         self.until_close = length == BodyLength::UntilClose;
         self.left = if let BodyLength::Exact(length) = length { Some(length) } else { None };
     }
 
-    fn status_and_headers(&mut self, head: &response::Parts) {
-        self.preserved_case.load(&head.extensions);
-        let reason = self.preserved_case.reason(head.status);
-        put(&mut self.head, &[b"HTTP/1.1 ", head.status.as_str().as_bytes(), b" ", reason, b"\r\n"]);
-        self.headers(&head.headers, &[&CONNECTION]);
+    fn status_and_headers(&mut self, head: &ResponseHead) {
+        let reason = head.reason.as_deref().or(head.status.canonical_reason().map(str::as_bytes)).unwrap_or_default();
+        self.put([b"HTTP/1.1 ", head.status.as_str().as_bytes(), b" ", reason, b"\r\n"]);
+        head.headers.write_http1(&mut self.head, OWN_RESPONSE_HEADERS);
     }
 
-    fn end_head(&mut self) {
-        self.head.put_slice(b"\r\n");
-        self.preserved_case.clear();
+    /// Writes a header of the codec, with its name in the case that it has in `headers`.
+    fn header(&mut self, headers: &Headers, name: KnownHeader, value: &[u8]) {
+        self.put([headers.spelling(name), b": ", value, b"\r\n"]);
     }
 
-    fn header(&mut self, name: &HeaderName, value: &[u8]) {
-        put(&mut self.head, &[self.preserved_case.name(name), b": ", value, b"\r\n"]);
-    }
-
-    /// Writes all headers but those that describe the framing, which are our own.
-    fn headers(&mut self, headers: &HeaderMap, except: &[&HeaderName]) {
-        for (name, value) in headers {
-            if ![&CONTENT_LENGTH, &TRANSFER_ENCODING].contains(&name) && !except.contains(&name) {
-                self.header(name, value.as_bytes());
+    fn length(&mut self, headers: &Headers, length: BodyLength) {
+        match length {
+            BodyLength::Exact(bytes) => {
+                self.header(headers, CONTENT_LENGTH, itoa::Buffer::new().format(bytes).as_bytes());
             }
+            BodyLength::Chunked => self.header(headers, TRANSFER_ENCODING, b"chunked"),
+            BodyLength::UntilClose => {}
         }
     }
 
-    fn length(&mut self, length: BodyLength) {
-        match length {
-            BodyLength::Exact(length) => self.header(&CONTENT_LENGTH, itoa::Buffer::new().format(length).as_bytes()),
-            BodyLength::Chunked => self.header(&TRANSFER_ENCODING, b"chunked"),
-            BodyLength::UntilClose => {}
+    #[inline]
+    fn put<const PARTS: usize>(&mut self, parts: [&[u8]; PARTS]) {
+        for part in parts {
+            self.head.extend_from_slice(part);
         }
     }
 
@@ -195,9 +189,9 @@ impl OutgoingMessage {
             None if self.tail.is_empty() => self.tail = b"0\r\n\r\n",
             None => self.tail = b"\r\n0\r\n\r\n",
             Some(trailers) => {
-                self.head.put_slice(b"0\r\n");
-                self.headers(trailers, &[]);
-                self.head.put_slice(b"\r\n");
+                self.put([b"0\r\n"]);
+                Headers::from(trailers).write_http1(&mut self.head, OWN_RESPONSE_HEADERS);
+                self.put([b"\r\n"]);
             }
         }
         Ok(())
@@ -248,12 +242,6 @@ impl OutgoingMessage {
     }
 }
 
-fn put(buffer: &mut BytesMut, parts: &[&[u8]]) {
-    for part in parts {
-        buffer.put_slice(part);
-    }
-}
-
 /// What a response must know about its request.
 #[derive(Clone, Debug)]
 pub struct ResponseContext {
@@ -296,11 +284,11 @@ mod tests {
 
     const LIMITS: HeadLimits = HeadLimits { bytes: 1_000, headers: 10, target_bytes: 100, requires_crlf: false };
 
-    fn forwarded(request: &str, change: impl FnOnce(&mut request::Parts)) -> BytesMut {
+    fn forwarded(request: &str, change: impl FnOnce(&mut RequestHead)) -> BytesMut {
         let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
-        change(&mut head.parts);
+        change(&mut head.head);
         let mut outgoing = OutgoingMessage::default();
-        outgoing.request(&head.parts, head.length);
+        outgoing.request(&head.head, head.length);
         outgoing.head
     }
 
@@ -318,17 +306,15 @@ mod tests {
 
     #[test]
     fn a_changed_query_replaces_the_original() {
-        let change = |head: &mut request::Parts| head.uri = http::Uri::from_static("/a?c=%22");
+        let change = |head: &mut RequestHead| head.uri = http::Uri::from_static("/a?c=%22");
         assert_eq!(forwarded("GET /a?b=\" HTTP/1.1\r\n\r\n", change), "GET /a?c=%22 HTTP/1.1\r\n\r\n");
     }
 
     #[test]
-    fn a_reason_phrase_stays_with_its_status() {
-        let response = "HTTP/1.1 103 Hints for you\r\nLink: </a>\r\n\r\n";
-        let head = take_response(&mut response.into(), &mut 0, &Method::GET, LIMITS);
-        let mut head = head.expect("well formed").expect("complete").parts;
-        assert_eq!(OutgoingMessage::interim(&head), response);
-        head.status = StatusCode::PROCESSING;
-        assert!(OutgoingMessage::interim(&head).starts_with(b"HTTP/1.1 102 Processing\r\n"));
+    fn a_reason_phrase_is_forwarded_as_it_was_written() {
+        for response in [&b"HTTP/1.1 103 Hinweise f\xfcr Sie\r\nLink: </a>\r\n\r\n"[..], b"HTTP/1.1 103 \r\n\r\n"] {
+            let parsed = take_response(&mut response.into(), &mut 0, &Method::GET, LIMITS);
+            assert_eq!(OutgoingMessage::interim(&parsed.expect("well formed").expect("complete").head), response);
+        }
     }
 }

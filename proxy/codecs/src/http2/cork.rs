@@ -68,6 +68,8 @@ impl<S: AsyncWrite + Unpin> Cork<S> {
     pub fn batch<T>(&self, cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> T) -> T {
         let mut state = self.0.lock();
         state.is_corked = true;
+        // The handshake reads outside a batch.
+        state.is_read_pending = false;
         state.read_bytes = 0;
         drop(state);
         let polled = poll(cx);
@@ -95,6 +97,10 @@ impl<S: AsyncWrite + Unpin> CorkState<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for Cork<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
+        // `h2` reads again for each stream that is accepted. The task will be woken if there is more.
+        if state.is_corked && state.is_read_pending {
+            return Poll::Pending;
+        }
         let before = buffer.filled().len();
         let read = if state.is_corked && state.read_bytes >= BULK_BYTES {
             cx.waker().wake_by_ref();

@@ -47,7 +47,8 @@ impl Outgoing {
             return Poll::Ready(Err(SendBodyError::Stream));
         }
         loop {
-            if self.waiting.is_some() {
+            // No more data can pile up behind the last chunk, so `h2` may keep that until it has window.
+            if let Some((_, false)) = self.waiting {
                 ready!(poll_window(&mut self.stream, cx))?;
             }
             if let Some((data, is_last)) = self.waiting.take() {

@@ -269,7 +269,7 @@ impl CapturedRoutes<'_> {
         let Some(Action::Forward(forward)) = route.as_ref().map(|route| &route.action) else {
             return Err(tcp::Failure::NoRoute);
         };
-        tcp::cluster(self.shared, destination.cluster(&forward.pick_cluster().cluster))
+        tcp::cluster(self.shared, destination.cluster(&forward.pick_cluster().1.cluster))
     }
 
     async fn route(self, method: Method, authority: &str) -> Result<Option<Arc<Route>>, HostFailure> {
@@ -278,7 +278,7 @@ impl CapturedRoutes<'_> {
         let request = Request::builder().method(method).uri(target).header(HOST, authority).body(());
         let Ok((head, ())) = request.map(Request::into_parts) else { return Ok(None) };
         let table = snapshot.route_table(self.routes, authority);
-        Ok(table.and_then(|table| table.route(&RequestView::new(&head, self.client))).cloned())
+        Ok(table.and_then(|table| table.route(&RequestView::new(&head.into(), self.client))).cloned())
     }
 }
 

@@ -93,12 +93,8 @@ impl Egress {
         };
         let is_request = state.http_services.get(&destination.authority).is_some() && !destination.is_instance();
         let downstream = Downstream {
-            info,
-            client_cert: None,
-            is_gateway: false,
-            labels: shared.telemetry.peer_labels(PeerLabels::client(None)),
-            peer_metadata: Arc::default(),
             destination: Some(destination),
+            ..Downstream::new(info, shared.telemetry.peer_labels(PeerLabels::client(None)))
         };
         tcp::report_refusal(shared, &TcpConfig::from_http(&listener), &downstream, &attempt, is_request);
         decision

@@ -2,7 +2,9 @@
 //!
 //! - No input may cause a panic. A panic is a bug in the code that parses the input.
 
+mod connection;
 mod edit;
+mod listener;
 mod request;
 
 use std::{
@@ -12,7 +14,8 @@ use std::{
 
 use agent::{Config, Limits};
 use dns::{DnsClusters, Resolver};
-use http::{HeaderMap, Method};
+use http::Method;
+use message::Headers;
 use prost::{Message, Name};
 use proto::envoy::{config::route::v3::RouteConfiguration, service::discovery::v3::Resource};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, SanType};
@@ -25,6 +28,10 @@ use crate::{
     upstream::{ClusterBuilder, LoadBalancerContext},
 };
 
+pub use connection::http1_connection;
+pub(crate) use listener::TestListener;
+#[cfg(test)]
+pub(crate) use listener::pack;
 pub use request::request;
 
 /// A trusted root without a certificate of our own.
@@ -89,11 +96,14 @@ pub(crate) fn cluster_builder() -> ClusterBuilder {
     ClusterBuilder::new(CREDENTIALS.clone(), TELEMETRY.clone(), Limits { workers: 1, ..Limits::default() })
 }
 
+fn resolver() -> Resolver {
+    Resolver::new(Some(([127, 0, 0, 1], 53).into())).expect("a resolver needs only an address")
+}
+
 fn builder() -> SnapshotBuilder {
     let clusters = cluster_builder();
     let limits = Limits::default();
-    let resolver = Resolver::new(Some(([127, 0, 0, 1], 53).into())).expect("a resolver needs only an address");
-    let dns_clusters = DnsClusters::new(resolver, TELEMETRY.clone(), limits.dns_endpoints_max, true);
+    let dns_clusters = DnsClusters::new(resolver(), TELEMETRY.clone(), limits.dns_endpoints_max, true);
     SnapshotBuilder::new(clusters, dns_clusters, limits.warming_timeout)
 }
 
@@ -118,7 +128,7 @@ fn request_routes(snapshot: &Snapshot, wire: &RouteConfiguration) {
 
 /// Matches the route of a request, and applies the route's mutations.
 fn request_route(table: &RouteTable, authority: &str, path: &str) {
-    let mut headers = HeaderMap::new();
+    let mut headers = Headers::default();
     let method = Method::GET;
     let query = Some("a=b&c");
     let request = RequestView {
@@ -139,7 +149,7 @@ fn request_route(table: &RouteTable, authority: &str, path: &str) {
         }
         Action::Forward(forward) => {
             let _path = forward.path.as_ref().map(|rewrite| rewrite.apply(path));
-            forward.pick_cluster().request.apply(&mut headers);
+            forward.pick_cluster().1.request.apply(&mut headers);
         }
     }
     route.request.apply(&mut headers);

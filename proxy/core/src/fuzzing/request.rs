@@ -2,7 +2,8 @@
 
 use bytes::BytesMut;
 use codecs::http1::{BodyLength, Decoded, Decoder, HeadLimits, take_request, take_response};
-use http::{Method, Request, Uri, Version, header::HOST, request::Parts};
+use http::{Method, Request, Uri, Version, header::HOST};
+use message::RequestHead;
 use xds::{EscapedSlashes, PathRules, RequestRules, normalize};
 
 /// Normalizes a request, and checks that the result is unambiguous. The first of `bytes` chooses method, version and
@@ -31,11 +32,11 @@ pub fn request(bytes: &[u8]) {
         request = request.header(HOST, host);
     }
     let Ok(request) = request.body(()) else { return };
-    check(request.into_parts().0, rules);
+    check(request.into_parts().0.into(), rules);
 }
 
 /// Parses arbitrary bytes as a request or a response, with its body.
-fn parse_any(bytes: &[u8]) -> Option<Parts> {
+fn parse_any(bytes: &[u8]) -> Option<RequestHead> {
     let limits = HeadLimits { bytes: 16 << 10, headers: 100, target_bytes: 8 << 10, requires_crlf: false };
     let body = |length: BodyLength, mut input: BytesMut| {
         let mut decoder = Decoder::from(length);
@@ -49,19 +50,19 @@ fn parse_any(bytes: &[u8]) -> Option<Parts> {
     let mut input = BytesMut::from(bytes);
     let head = take_request(&mut input, &mut 0, limits).ok()??;
     body(head.length, input);
-    Some(head.parts)
+    Some(head.head)
 }
 
-fn check(mut parts: Parts, rules: RequestRules) {
+fn check(mut parts: RequestHead, rules: RequestRules) {
     if normalize(&mut parts, rules).is_err() {
         return;
     }
     let uri = parts.uri.clone();
-    let headers = parts.headers.clone();
+    let headers = parts.headers.joined();
     assert_eq!(normalize(&mut parts, rules), Ok(()), "{uri:?}");
-    assert_eq!((&parts.uri, &parts.headers), (&uri, &headers));
+    assert_eq!((&parts.uri, &parts.headers.joined()), (&uri, &headers));
     assert!(uri.authority().is_none() && uri.scheme().is_none(), "{uri:?}");
-    let host = headers[HOST].to_str().expect("text");
+    let host = parts.headers.get_str(HOST).expect("text");
     assert!(!host.bytes().any(|byte| byte.is_ascii_uppercase()), "{host:?}");
     let path = uri.path();
     if path != "*" {

@@ -6,13 +6,22 @@
 //!   settings have changed. It then gets no body.
 //! - When routes change, an outbound request is aborted if they have revoked its access: see `Snapshot::revokes_request`.
 
-use std::{future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Instant};
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Instant,
+};
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, StatusCode, request::Parts};
+use futures_util::future::BoxFuture;
+use http::{Method, StatusCode};
+use message::RequestHead;
+use tokio::task::unconstrained;
 use xds::{
-    Authorizer, AuthzError, AuthzResponse, BufferedBody, Decision, KeyExpiry, LocalReply, RequestAge, RequestView,
-    ResponseFlags, Route,
+    Authorizer, AuthzError, AuthzResponse, BufferedBody, Decision, FilterRequest, KeyExpiry, LocalReply, RequestAge,
+    RequestView, ResponseFlags, Route,
 };
 
 use super::{
@@ -25,19 +34,27 @@ use super::{
 pub(super) struct RequestAuthorization {
     versions: ConnectionVersions,
     needs_waker: bool,
+    /// Wakes the request's task for the next version. It exists once the request has had to wait.
+    wakeup: Option<BoxFuture<'static, ()>>,
     /// The version of the filters that the request has passed last.
     policy_version: u64,
-    /// `None` unless the request is forwarded by an outbound listener.
-    forwarded: Option<ForwardedRequest>,
-    /// `None` before the filters have passed the request, and on a listener that no policy protects.
-    authorized: Option<AuthorizedRequest>,
+    grant: Grant,
+}
+
+/// Why a request may continue. It is empty before the request is forwarded.
+#[derive(Default)]
+pub(super) struct Grant {
+    /// `None` on a listener that no policy protects.
+    pub(super) authorized: Option<Box<AuthorizedRequest>>,
+    /// `None` if no change of routes can revoke the request.
+    pub(super) forwarded: Option<ForwardedRequest>,
 }
 
 /// What the filters saw when they passed a request.
 pub(super) struct AuthorizedRequest {
     /// Normalized, and not yet changed by a filter.
-    pub(super) head: Parts,
-    /// Whether the endpoint has received a path that differs from the normalized one.
+    pub(super) head: RequestHead,
+    /// Whether the endpoint may have received a path that differs from the normalized one.
     pub(super) has_original_path: bool,
     pub(super) route: Option<Arc<Route>>,
     pub(super) has_body: bool,
@@ -63,15 +80,15 @@ pub(super) enum RoutedBy {
     /// At a gateway: the head of its [`AuthorizedRequest`].
     OriginalHead,
     /// At a gateway: the head for which a filter has chosen another route.
-    FilteredHead(Box<Parts>),
-    /// At a sidecar, which keeps no copy of the head. `host` is `None` if the connection's original destination decides.
-    Authority { is_connect: bool, host: Option<HeaderValue> },
+    FilteredHead(Box<RequestHead>),
+    /// At a sidecar, which keeps no copy of the head: the host that the workload has called.
+    Authority { is_connect: bool, authority: Box<str> },
 }
 
 impl RequestAuthorization {
     /// For requests that run in the task of their connection. That task sends each new version, and then polls them. So they need no waker.
     pub(super) fn of_connection(versions: ConnectionVersions) -> Self {
-        Self { versions, needs_waker: false, policy_version: 0, authorized: None, forwarded: None }
+        Self { versions, needs_waker: false, wakeup: None, policy_version: 0, grant: Grant::default() }
     }
 
     /// For a request with a task of its own.
@@ -86,43 +103,63 @@ impl RequestAuthorization {
         connection
     }
 
-    /// Records that the filters have passed the request, or with `None` for both that it has completed.
-    pub(super) fn set(&mut self, authorized: Option<AuthorizedRequest>, forwarded: Option<ForwardedRequest>) {
-        self.authorized = authorized;
-        self.forwarded = forwarded;
+    /// Watches the grant of a request that is forwarded. An empty one ends the watch.
+    pub(super) fn watch(&mut self, grant: Grant) {
+        self.grant = grant;
     }
 
-    /// Runs a step of the request for as long as the policies and routes allow the request.
+    /// Runs a part of the request, such as sending its response, for as long as the policies and routes allow the request.
     ///
     /// # Errors
     /// [`Failure::Filter`] with the local reply that a new request would get from a policy, or with one for a revoked route.
-    pub(super) async fn guard<T>(&mut self, mut step: Pin<&mut impl Future<Output = T>>) -> Result<T, Failure> {
-        if self.authorized.is_none() && self.forwarded.is_none() {
-            return Ok(step.await);
+    pub(super) async fn guard<T>(&mut self, mut part: Pin<&mut impl Future<Output = T>>) -> Result<T, Failure> {
+        if self.grant.authorized.is_none() && self.grant.forwarded.is_none() {
+            return Ok(part.await);
         }
         loop {
-            let key_expiry = self.authorized.as_ref().and_then(|authorized| authorized.key_expiry);
-            let has_expired = tokio::select! {
-                biased;
-                () = changed(&mut self.versions, self.needs_waker) => false,
-                () = net::expiry(key_expiry.map(|KeyExpiry(time)| time)) => true,
-                done = step.as_mut() => return Ok(done),
-            };
+            let key_expiry = self.grant.authorized.as_ref().and_then(|authorized| authorized.key_expiry);
+            let mut expiry = key_expiry.map(|KeyExpiry(time)| Box::pin(net::expiry(Some(time))));
+            let mut has_expired = false;
+            let done = poll_fn(|cx| {
+                has_expired = expiry.as_mut().is_some_and(|expiry| expiry.as_mut().poll(cx).is_ready());
+                if has_expired || self.versions.has_changed().unwrap_or(false) {
+                    return Poll::Ready(None);
+                }
+                let polled = part.as_mut().poll(cx);
+                if polled.is_pending() && self.needs_waker && self.wakeup.is_none() {
+                    self.wake_on_change(cx);
+                }
+                polled.map(Some)
+            });
+            if let Some(done) = done.await {
+                return Ok(done);
+            }
             // Boxed, so that the future of every request does not grow by it.
             Box::pin(self.check(has_expired)).await?;
         }
     }
 
+    /// Registers the task's waker once. Polling the channel each time that the task runs would take a lock each time.
+    fn wake_on_change(&mut self, cx: &mut Context<'_>) {
+        let mut versions = self.versions.clone();
+        // Otherwise a task that has used up its cooperative budget would register nothing.
+        let changed = unconstrained(async move { versions.changed().await.unwrap_or_default() });
+        if self.wakeup.insert(Box::pin(changed)).as_mut().poll(cx).is_ready() && self.versions.has_changed().is_ok() {
+            cx.waker().wake_by_ref();
+        }
+    }
+
     async fn check(&mut self, has_expired: bool) -> Result<(), Failure> {
+        self.wakeup = None;
         let policy_version = self.policy_version;
         let connection = self.begin();
         // After a denial, new routes must not interrupt the local reply.
-        let forwarded = self.forwarded.take();
+        let forwarded = self.grant.forwarded.take();
         let needs_filters = has_expired || connection.policy_version != policy_version;
-        if let Some(authorized) = self.authorized.as_mut().filter(|_| needs_filters) {
+        if let Some(authorized) = self.grant.authorized.as_mut().filter(|_| needs_filters) {
             authorized.authorize(&connection).await?;
         }
-        let original = self.authorized.as_ref().map(|authorized| &authorized.head);
+        let original = self.grant.authorized.as_ref().map(|authorized| &authorized.head);
         if forwarded.as_ref().is_some_and(|forwarded| forwarded.is_revoked(&connection, original)) {
             return Err(Failure::Filter(Box::new(LocalReply {
                 flags: ResponseFlags::NO_ROUTE_FOUND,
@@ -130,34 +167,24 @@ impl RequestAuthorization {
                 ..LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, "no route allows this request any more")
             })));
         }
-        self.forwarded = forwarded;
+        self.grant.forwarded = forwarded;
         Ok(())
     }
 }
 
-/// Waits for a new version of the connection.
-async fn changed(versions: &mut ConnectionVersions, needs_waker: bool) {
-    if needs_waker && versions.changed().await.is_ok() {
-        return;
-    }
-    poll_fn(|_| if versions.has_changed().unwrap_or(false) { Poll::Ready(()) } else { Poll::Pending }).await;
-}
-
 impl ForwardedRequest {
-    fn is_revoked(&self, connection: &HttpConnection, original: Option<&Parts>) -> bool {
+    fn is_revoked(&self, connection: &HttpConnection, original: Option<&RequestHead>) -> bool {
         let snapshot = connection.shared.snapshot.load();
         let routes = &connection.config.routes;
-        let revokes = |head: &Parts| {
+        let revokes = |head: &RequestHead| {
             snapshot.revokes_request(routes, &RequestView::new(head, &connection.downstream.info), &self.cluster)
         };
         match &self.routed_by {
             RoutedBy::OriginalHead => original.is_some_and(revokes),
             RoutedBy::FilteredHead(head) => revokes(head),
-            RoutedBy::Authority { is_connect, host } => {
+            RoutedBy::Authority { is_connect, authority } => {
                 let method = if *is_connect { Method::CONNECT } else { Method::GET };
-                let captured = connection.downstream.destination.as_ref().map(|to| &*to.authority);
-                let authority = captured.or_else(|| host.as_ref()?.to_str().ok());
-                authority.is_some_and(|authority| snapshot.revokes_egress(routes, &method, authority, &self.cluster))
+                snapshot.revokes_egress(routes, &method, authority, &self.cluster)
             }
         }
     }
@@ -171,7 +198,8 @@ impl AuthorizedRequest {
         // The new filters may reserve other headers.
         connection.config.sanitizer.sanitize(&mut head, connection.downstream.is_gateway);
         head.extensions.insert(RequestAge(self.started.elapsed()));
-        let mut request = connection.filter_request(&mut head);
+        let client = (connection.role.client_address)(connection, &head.headers);
+        let mut request = FilterRequest { head: &mut head, connection: &connection.downstream.info, client };
         let filters = connection.config.filters.of_route(self.route.as_ref().map(|route| &route.filters));
         let filters: Vec<_> = filters.filter(|filter| filter.controls_access()).collect();
         // A new policy on paths cannot know how the endpoint has interpreted the original one.

@@ -11,12 +11,12 @@ use std::{
 use brotli::CompressorWriter;
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
-use http::{Response, StatusCode};
+use http::StatusCode;
 use http_body::Body;
 use tokio::sync::OwnedSemaphorePermit;
 use xds::ContentCoding;
 
-use super::{connection::HttpConnection, response_body::ResponseBody};
+use super::{connection::HttpConnection, reply::Response};
 
 /// The defaults of Envoy's Brotli compressor.
 const BROTLI_CHUNK_BYTES: usize = 4096;
@@ -24,20 +24,16 @@ const BROTLI_QUALITY: u32 = 3;
 const BROTLI_WINDOW_BITS: u32 = 18;
 
 /// Compresses a response, if the listener's filters say so. `accepted`: the coding that the client has chosen.
-pub(super) fn compress(
-    connection: &HttpConnection,
-    accepted: Option<ContentCoding>,
-    response: &mut Response<ResponseBody>,
-) {
-    let status = response.status();
+pub(super) fn compress(connection: &HttpConnection, accepted: Option<ContentCoding>, response: &mut Response) {
+    let status = response.head.status;
     // A 304 has no body, and must still have the `Vary` of the response that it validates.
-    let body_bytes = response.body().size_hint().exact().filter(|bytes| *bytes > 0);
-    let coding = connection.config.filters.negotiate_coding(accepted, status, response.headers_mut(), body_bytes);
-    if let Some(coding) = coding.filter(|_| has_body(status, response.body().size_hint().exact()))
+    let body_bytes = response.body.size_hint().exact().filter(|bytes| *bytes > 0);
+    let coding = connection.config.filters.negotiate_coding(accepted, status, &mut response.head.headers, body_bytes);
+    if let Some(coding) = coding.filter(|_| has_body(status, response.body.size_hint().exact()))
         && let Ok(permit) = connection.shared.compressions.clone().try_acquire_owned()
     {
-        coding.declare(response.headers_mut());
-        response.body_mut().compress(BodyCompressor::new(coding, permit));
+        coding.declare(&mut response.head.headers);
+        response.body.compress(BodyCompressor::new(coding, permit));
     }
 }
 
@@ -112,6 +108,7 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
+    use crate::http::response_body::ResponseBody;
 
     fn decoder(coding: ContentCoding, bytes: &[u8]) -> Box<dyn Read + '_> {
         match coding {

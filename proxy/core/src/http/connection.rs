@@ -3,14 +3,13 @@
 use std::{io, sync::Arc, time::Duration};
 
 use codecs::BufferedSocket;
-use http::{HeaderValue, request::Parts};
 use net::Activity;
 use telemetry::TagsId;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
-use xds::{Codec, FilterRequest, HttpConfig, RequestView, Route, RouteTable};
+use xds::{Codec, HttpConfig};
 
-use super::{headers::client_address, http1_server, http2_server};
+use super::{Role, http1_server, http2_server};
 use crate::{body::BodyError, downstream::Downstream, upstream::PinnedConnections, worker::ProxyShared};
 
 /// A connection with the latest configuration of its listener.
@@ -21,11 +20,12 @@ pub(crate) struct HttpConnection {
     pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
     pub(crate) config: Arc<HttpConfig>,
+    pub(crate) role: &'static Role,
     /// The version of its policies. It stays if only the routes change.
     pub(crate) policy_version: u64,
     pub(crate) downstream: Downstream,
     /// The client's address, formatted once for all requests.
-    pub(crate) peer_ip: HeaderValue,
+    pub(crate) peer_ip: String,
     /// Cancelled when the connection should close after its current requests.
     pub(crate) drain: CancellationToken,
     pub(crate) activity: Arc<Activity>,
@@ -38,21 +38,6 @@ impl HttpConnection {
     /// How long the connection may be without a request, or its client may read nothing of a response.
     pub(crate) fn idle_timeout(&self) -> Duration {
         self.config.idle_timeout.unwrap_or(self.shared.limits.downstream_idle_timeout)
-    }
-
-    /// The route of a request of this connection.
-    pub(super) fn route(&self, table: &RouteTable, head: &Parts) -> Option<Arc<Route>> {
-        let request = RequestView::new(head, &self.downstream.info);
-        match &self.downstream.destination {
-            Some(destination) => table.route_to(&destination.authority, &request).cloned(),
-            None => table.route(&request).cloned(),
-        }
-    }
-
-    /// A request of this connection, as filters see it.
-    pub(super) fn filter_request<'a>(&'a self, head: &'a mut Parts) -> FilterRequest<'a> {
-        let client = client_address(&head.headers, &self.config, &self.downstream);
-        FilterRequest { head, connection: &self.downstream.info, client }
     }
 }
 

@@ -1,170 +1,209 @@
-//! A request on its way to an endpoint, as the layers see it.
+//! One request and its response, on their way through the steps of a role.
 
 use std::{
-    net::SocketAddr,
+    pin::{Pin, pin},
     sync::Arc,
-    time::{Duration, Instant},
 };
 
-use codecs::http1::OriginalHead;
-use http::{Request, Response, StatusCode, request::Parts};
-use telemetry::{ClientSpans, InFlightId, PeerLabelsId, UploadProgress};
-use xds::{EndpointId, ResponseFlags, RetryPolicy};
+use codecs::http1;
+use http::{StatusCode, Version};
+use http_body::Body;
+use message::RequestHead;
+use xds::{Action, ClusterEntry, ContentCoding, FilterRequest, Forward, ResponseFlags, Route};
 
-use super::{reply::Failure, response_body::ResponseBody};
+use super::{
+    access::{Grant, RequestAuthorization},
+    connection::HttpConnection,
+    forward::within,
+    http2_server::discard_short_body,
+    record::RequestRecord,
+    reply::{Failure, Outcome, Response, plain},
+    role::RESPONSE_STEPS,
+    steps::upstream,
+};
 use crate::{
-    body::{BodyStats, RequestBody, RetryBuffer, RetryBufferBudget},
-    downstream::Instance,
-    upstream::{Cluster, DownstreamContext, Endpoint, Permit},
+    body::{BodyStats, ClientBody, RequestBody, StreamingBody},
+    snapshot::Snapshot,
+    upstream::{Cluster, InterimResponses, Multiplexing},
 };
 
-/// The response, whose body still streams, or the reason why there is none.
-pub(crate) type Outcome = Result<Response<ResponseBody>, Failure>;
+/// One thing that the proxy does with a request.
+pub(super) type Step = fn(&mut Exchange) -> Flow<'_>;
+/// One thing that the proxy does with a response.
+pub(super) type ResponseStep = fn(&mut Exchange, &mut Response);
 
-/// A request, its destination, and what has happened so far.
-pub(crate) struct Exchange {
-    /// `None` while an attempt sends it.
-    pub(crate) request: Option<Request<RequestBody>>,
-    pub(crate) body_stats: Option<Arc<BodyStats>>,
-    pub(crate) retry_buffer: Option<RetryBuffer>,
-    /// Whether the client wants to switch protocols.
-    pub(crate) upgrade: bool,
-    pub(crate) worker: usize,
-    pub(crate) downstream: DownstreamContext,
-    /// The one endpoint that the client has called.
-    pub(crate) instance: Option<Instance>,
-    pub(crate) cluster: Result<Arc<Cluster>, StatusCode>,
-    pub(crate) timeout: Option<Duration>,
-    pub(crate) retry: Option<Arc<RetryPolicy>>,
-    /// Without it, the policy only limits the time of the first attempt.
-    pub(crate) may_retry: bool,
-    /// Only for a client's request with a body, until that is buffered.
-    pub(crate) retry_buffer_budget: Option<RetryBufferBudget>,
-    pub(crate) count_attempts: bool,
-    /// The circuit breaker's permit for the next attempt.
-    pub(crate) permit: Option<Permit>,
-    /// The hash of the request's key, for consistent hashing.
-    pub(crate) hash: Option<u64>,
-    pub(crate) tried: Vec<EndpointId>,
-    pub(crate) stats: AttemptStats,
+/// How a request goes on after a step.
+pub(super) enum Flow<'a> {
+    /// The next step follows.
+    Continue,
+    /// The client gets a local reply, and no further step runs.
+    Respond(Outcome),
+    /// The step has to wait. Few requests do, so only those pay for a future. An error is a local reply.
+    Wait(Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>),
 }
 
-/// What telemetry reports about the attempts.
-#[derive(Debug, Default)]
-pub(crate) struct AttemptStats {
-    pub(crate) flags: ResponseFlags,
-    pub(crate) attempts: u32,
-    /// The endpoint of the last attempt.
-    pub(crate) endpoint: Option<EndpointId>,
-    pub(crate) upstream: Option<SocketAddr>,
-    pub(crate) labels: Option<PeerLabelsId>,
-    /// The request among those in flight, so that a hung or abandoned one counts for its endpoint.
-    pub(crate) in_flight: Option<InFlightId>,
-    /// The endpoints of the attempts before the last.
-    pub(crate) retried: Vec<PeerLabelsId>,
-    /// From the start of the last attempt to its response's head.
-    pub(crate) upstream_time: Option<Duration>,
-    /// The client spans, if the request's trace is sampled.
-    pub(crate) spans: Option<ClientSpans>,
+impl From<Failure> for Flow<'_> {
+    fn from(failure: Failure) -> Self {
+        Self::Respond(Err(failure))
+    }
+}
+
+impl From<Result<(), Failure>> for Flow<'_> {
+    fn from(result: Result<(), Failure>) -> Self {
+        result.map_or_else(Self::from, |()| Self::Continue)
+    }
+}
+
+/// A request, and what its steps have decided so far.
+pub(super) struct Exchange {
+    /// The client's connection, with the configuration under which the request has begun.
+    pub(super) connection: Arc<HttpConnection>,
+    pub(super) snapshot: Arc<Snapshot>,
+    pub(super) head: RequestHead,
+    pub(super) body: RequestBody,
+    pub(super) interim: Arc<InterimResponses>,
+    /// It outlives the exchange, as a part of the response's body.
+    pub(super) record: Box<RequestRecord>,
+    /// The content coding that the client accepts for the response.
+    pub(super) coding: Option<ContentCoding>,
+    /// The protocol that the client wants to switch to.
+    pub(super) upgrade: Option<Vec<u8>>,
+    /// The `cookie` metadata of a gRPC call, if it has several values. Routes and policies see them concatenated.
+    pub(super) cookies: Vec<Vec<u8>>,
+    /// The number of gateways that the request has passed, with this one. Only gateways count.
+    pub(super) hops: Option<u8>,
+    pub(super) routed: Option<Routed>,
+    /// Whether a filter has changed the request so that it has another route.
+    pub(super) is_rerouted: bool,
+    /// What has to stay true for the request to continue.
+    pub(super) grant: Grant,
+    /// Whether the request must not share an upstream HTTP/2 connection with other clients.
+    pub(super) is_exclusive: bool,
+    pub(super) multiplexing: Multiplexing,
+}
+
+/// The route of a request, and the cluster that was chosen among those of the route.
+pub(super) struct Routed {
+    pub(super) route: Arc<Route>,
+    pub(super) cluster_index: usize,
+    /// The status is the response if there is no such cluster. Neither field matters if the route does not forward.
+    pub(super) cluster: Result<Arc<Cluster>, StatusCode>,
+}
+
+impl Routed {
+    /// `None` if the route does not forward, but redirects or responds directly.
+    pub(super) fn forward(&self) -> Option<(&Forward, &ClusterEntry)> {
+        let Action::Forward(forward) = &self.route.action else { return None };
+        Some((forward, forward.cluster_entry(self.cluster_index)?))
+    }
 }
 
 impl Exchange {
-    /// A request of the proxy itself, which is not retried.
-    pub(crate) fn once(
-        request: Request<RequestBody>,
-        worker: usize,
-        cluster: Result<Arc<Cluster>, StatusCode>,
-        timeout: Option<Duration>,
-    ) -> Self {
-        Self {
-            request: Some(request),
-            downstream: DownstreamContext::default(),
-            instance: None,
-            body_stats: None,
-            retry_buffer: None,
-            upgrade: false,
-            worker,
-            cluster,
-            timeout,
-            retry: None,
-            may_retry: false,
-            retry_buffer_budget: None,
-            count_attempts: false,
-            permit: None,
-            hash: None,
-            tried: Vec::new(),
-            stats: AttemptStats::default(),
-        }
+    /// Begins the exchange for a request whose head has arrived. The endpoint's interim responses will be put into `interim`.
+    pub(super) fn new(
+        connection: Arc<HttpConnection>,
+        head: RequestHead,
+        body: ClientBody,
+        interim: Arc<InterimResponses>,
+    ) -> Box<Self> {
+        let body_stats = (!body.is_end_stream()).then(Arc::<BodyStats>::default);
+        interim.begin(body_stats.is_some() && http1::expects_continue(&head));
+        let record = RequestRecord::begin(connection.clone(), &head, body_stats.clone());
+        let body = body_stats.map_or(RequestBody::Empty, |stats| {
+            let sanitizer = connection.config.sanitizer.clone();
+            let idle_timeout = connection.shared.limits.body_timeout;
+            RequestBody::Streaming(StreamingBody::new(body, stats, sanitizer, idle_timeout, record.grpc).into())
+        });
+        Box::new(Self {
+            snapshot: connection.shared.snapshot.load_full(),
+            connection,
+            head,
+            body,
+            interim,
+            record,
+            coding: None,
+            upgrade: None,
+            cookies: Vec::new(),
+            hops: None,
+            routed: None,
+            is_rerouted: false,
+            grant: Grant::default(),
+            is_exclusive: false,
+            multiplexing: Multiplexing::Off,
+        })
     }
 
-    /// Buffers the body while it is sent, so that another attempt can send it again.
-    pub(crate) fn buffer_body(&mut self) {
-        let (Some(request), Some(budget)) = (&mut self.request, self.retry_buffer_budget.take()) else { return };
-        let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
-        *request.body_mut() = match body {
-            RequestBody::Streaming(body) => {
-                let (buffer, replay) = RetryBuffer::new(*body, budget);
-                self.retry_buffer = Some(buffer);
-                RequestBody::Replay(replay)
+    /// Serves the request until its response begins. Dropping the future cancels the request.
+    pub(super) async fn run(&mut self, access: &mut RequestAuthorization) -> Outcome {
+        // The deadline is the client's choice, so it does not count for outlier detection.
+        let timeout = self.record.grpc.then(|| xds::grpc::timeout::parse(&self.head.headers)).flatten();
+        within(timeout, pin!(self.respond(access))).await.unwrap_or(Err(Failure::DeadlineExceeded))
+    }
+
+    async fn respond(&mut self, access: &mut RequestAuthorization) -> Outcome {
+        if let Some(local_reply) = self.pass_steps(self.connection.role.steps).await {
+            if self.head.version == Version::HTTP_2 && !self.interim.awaits_continue() {
+                Box::pin(discard_short_body(&mut self.body)).await;
             }
-            other => other,
-        };
-    }
-
-    /// Restores the request for another attempt: the original if it was not sent, else a copy. Returns false if part of
-    /// the body is no longer buffered.
-    pub(crate) fn restore(&mut self, saved_head: Option<Parts>) -> bool {
-        if self.request.is_some() {
-            return true;
+            return local_reply;
         }
-        let Some(head) = saved_head else { return false };
-        let body = match (&self.retry_buffer, &self.body_stats) {
-            (Some(buffer), Some(_)) => match buffer.rewind() {
-                Some(body) => RequestBody::Replay(body),
-                None => return false,
-            },
-            (None, Some(_)) => return false,
-            (_, None) => RequestBody::Empty,
-        };
-        self.request = Some(Request::from_parts(head, body));
-        true
+        access.watch(std::mem::take(&mut self.grant));
+        access.guard(pin!(upstream::forward(self))).await.flatten()
     }
 
-    /// Reports to outlier detection that the last attempt got no response. A request that was not sent, or a slow or broken
-    /// upload, does not count against the endpoint: otherwise any client could eject endpoints.
-    pub(crate) fn record_no_response(&self, failure: Failure) -> Failure {
-        if let (Ok(cluster), Some(endpoint), None) = (&self.cluster, self.stats.endpoint, &self.request)
-            && !self.body_stats.as_ref().is_some_and(|body_stats| body_stats.awaits_client())
-        {
-            cluster.record_no_response(endpoint);
+    /// Returns the local reply, if one of the steps has responded.
+    pub(super) async fn pass_steps(&mut self, steps: &[Step]) -> Option<Outcome> {
+        for step in steps {
+            match step(self) {
+                Flow::Continue => {}
+                Flow::Respond(local_reply) => return Some(local_reply),
+                Flow::Wait(waiting) => {
+                    if let Err(failure) = waiting.await {
+                        return Some(Err(failure));
+                    }
+                }
+            }
         }
-        failure
+        None
     }
 
-    /// Records the start of an attempt and returns its time, for [`AttemptStats::upstream_time`].
-    pub(crate) fn begin_attempt(&mut self, endpoint: &Endpoint) -> Instant {
-        let labels = endpoint.expected_labels();
-        self.stats.retried.extend(self.stats.labels.replace(labels));
-        if let Some(in_flight) = self.stats.in_flight {
-            endpoint.telemetry.shard(self.worker).attempt_began(in_flight, labels);
+    /// Turns the outcome of [`Self::run`] into the response for the client. The request is recorded when that response is dropped.
+    pub(super) fn finish(mut self: Box<Self>, outcome: Outcome) -> Box<Response> {
+        self.record.count_api_call(&outcome);
+        let mut response = outcome.unwrap_or_else(|failure| {
+            tracing::debug!(?failure, "request not forwarded");
+            self.record.failed(&failure);
+            failure.reply(self.record.grpc)
+        });
+        for step in RESPONSE_STEPS {
+            step(&mut self, &mut response);
         }
-        let endpoint = endpoint.id();
-        self.stats.attempts += 1;
-        self.stats.endpoint = Some(endpoint);
-        self.stats.upstream = Some(endpoint.address);
-        Instant::now()
+        self.record.responded(response.head.status, &response.head.headers);
+        response.body.set_record(self.record);
+        response
     }
-}
 
-/// A copy of a request's head.
-pub(super) fn head_of(request: &Request<RequestBody>) -> Parts {
-    let (mut parts, ()) = Request::new(()).into_parts();
-    parts.method = request.method().clone();
-    parts.uri = request.uri().clone();
-    parts.version = request.version();
-    parts.headers = request.headers().clone();
-    if let Some(original) = request.extensions().get::<OriginalHead>() {
-        parts.extensions.insert(original.clone());
+    /// The local reply to a request whose head could not be parsed. `line` is what was parsed of its method and target.
+    pub(super) fn reject_malformed(
+        connection: Arc<HttpConnection>,
+        (method, mut target): (String, String),
+        status: StatusCode,
+        why: &str,
+    ) -> Box<Response> {
+        if connection.config.filters.of_route(None).any(|filter| !filter.secret_names().is_empty()) {
+            // The query may have an API key.
+            target.truncate(target.find('?').unwrap_or(target.len()));
+        }
+        let mut exchange = Self::new(connection, RequestHead::default(), ClientBody::Empty, Arc::default());
+        exchange.record.arrived(&exchange.head);
+        exchange.record.malformed(method, target);
+        exchange.record.flag(ResponseFlags::DOWNSTREAM_PROTOCOL_ERROR);
+        exchange.finish(Ok(plain(status, format!("bad request: {why}").into())))
     }
-    parts
+
+    /// The request as filters see it.
+    pub(super) fn filter_request(&mut self) -> FilterRequest<'_> {
+        let connection = &self.connection.downstream.info;
+        FilterRequest { head: &mut self.head, connection, client: self.record.client }
+    }
 }

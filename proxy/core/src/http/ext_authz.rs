@@ -1,16 +1,16 @@
 //! Calls external authorization services (Envoy's `ext_authz`) through their clusters, unless a response is cached.
 
 use bytes::Bytes;
-use http::{Request, StatusCode};
+use http::Request;
 use http_body_util::{BodyExt, Limited};
+use message::known::KnownHeaders;
 use tokio::time::Instant;
 use xds::{Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheKey, FilterRequest};
 
 use super::{
     connection::HttpConnection,
-    exchange::Exchange,
-    layers::{self, Handler},
-    reply::Failure,
+    forward::send_once,
+    reply::{Failure, Response},
 };
 use crate::{body::RequestBody, worker::ProxyShared};
 
@@ -71,12 +71,12 @@ pub(crate) async fn check_authorization(
 ) -> Result<AuthzResponse, AuthzError> {
     let deadline = cluster.timeout.map(|timeout| Instant::now() + timeout);
     let cluster = shared.snapshot.load().clusters.get(&cluster.name).cloned();
+    let cluster = cluster.ok_or_else(|| AuthzError::Unavailable("no such cluster".to_owned()))?;
     let mut is_retry = false;
     loop {
         let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let cluster = cluster.clone().ok_or(StatusCode::SERVICE_UNAVAILABLE);
-        let mut exchange = Exchange::once(authz_check.clone().map(RequestBody::Full), worker, cluster, timeout);
-        let response = match layers::stack().handle(&mut exchange).await {
+        let (head, body) = authz_check.clone().into_parts();
+        let response = match send_once(&cluster, worker, (head.into(), RequestBody::Full(body)), timeout).await {
             Ok(response) => response,
             Err(Failure::Connect(_) | Failure::Unsent | Failure::RefusedStream | Failure::Reset) if !is_retry => {
                 is_retry = true;
@@ -84,10 +84,12 @@ pub(crate) async fn check_authorization(
             }
             Err(failure) => return Err(AuthzError::Unavailable(failure.reason())),
         };
-        let (head, body) = response.into_parts();
+        let Response { head, body, .. } = *response;
         let body = Limited::new(body, shared.limits.ext_authz_response_bytes_max).collect().await;
         let body = body.map_err(|error| AuthzError::Unavailable(error.to_string()))?;
         let trailers = body.trailers().cloned().unwrap_or_default();
-        return Ok(AuthzResponse { status: head.status, headers: head.headers, trailers, body: body.to_bytes() });
+        let headers = head.headers.to_map(KnownHeaders::default());
+        let headers = headers.map_err(|error| AuthzError::Unavailable(error.to_string()))?;
+        return Ok(AuthzResponse { status: head.status, headers, trailers, body: body.to_bytes() });
     }
 }

@@ -5,14 +5,15 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use http::{
-    HeaderMap, HeaderValue, Response, StatusCode,
-    header::{CONTENT_LENGTH, CONTENT_TYPE},
-};
+use http::{HeaderMap, StatusCode};
 use http_body::Frame;
+use message::known::{CONTENT_LENGTH, CONTENT_TYPE, GRPC_STATUS};
 use xds::{WebEncoding, is_grpc};
 
-use super::{reply::grpc_status, response_body::ResponseBody};
+use super::{
+    reply::{Response, grpc_status},
+    response_body::ResponseBody,
+};
 use crate::body::{GrpcMessages, RequestBody};
 
 /// The first byte of the message that holds the trailers.
@@ -26,20 +27,22 @@ pub(super) fn translate_request(body: &mut RequestBody, encoding: WebEncoding) {
 }
 
 /// Translates a response to gRPC-Web.
-pub(super) fn translate_response(response: &mut Response<ResponseBody>, encoding: WebEncoding) {
-    let status = response.status();
-    let headers = response.headers_mut();
+pub(super) fn translate_response(response: &mut Response, encoding: WebEncoding) {
+    let status = response.head.status;
+    let headers = &mut response.head.headers;
     // Some endpoints speak gRPC-Web themselves. Its binary form has the same messages.
     let is_web = headers.get(CONTENT_TYPE).and_then(WebEncoding::of) == Some(WebEncoding::Binary);
     let has_messages = status == StatusCode::OK && (is_web || is_grpc(headers));
     headers.insert(CONTENT_TYPE, encoding.media_type());
     headers.remove(CONTENT_LENGTH);
     if has_messages {
-        response.body_mut().encode(ResponseEncoder::new(encoding));
+        response.body.encode(ResponseEncoder::new(encoding));
     } else {
         // The client would read an error page as messages.
-        headers.entry("grpc-status").or_insert(HeaderValue::from(grpc_status(status)));
-        *response.body_mut() = ResponseBody::full(Bytes::new());
+        if !headers.contains(GRPC_STATUS) {
+            headers.insert_number(GRPC_STATUS, grpc_status(status));
+        }
+        response.body = ResponseBody::full(Bytes::new());
     }
 }
 
@@ -94,7 +97,7 @@ mod tests {
 
     #[test]
     fn a_response_is_padded_only_after_a_message() {
-        let trailers = HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), HeaderValue::from(0))]);
+        let trailers = HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), 0.into())]);
         for (encoding, expected) in [
             (WebEncoding::Binary, &b"\0\0\0\0\x02ok\x80\0\0\0\x0fgrpc-status:0\r\n"[..]),
             (WebEncoding::Base64, b"AAAAAAJvaw==gAAAAA9ncnBjLXN0YXR1czowDQo="),

@@ -4,7 +4,7 @@
 //! - The task that forwards a request reads its body from the connection. Nothing reads ahead of it.
 //! - An endpoint that responds early gets the rest of the request afterwards. What it does not take is discarded.
 //! - A client that sends a malformed request gets a response, and time to read it, before the connection closes (lingering close).
-//! - A client's FIN cancels its request, as in Envoy. At a sidecar, a client may half-close after its last request.
+//! - A client's FIN cancels its request, as in Envoy. If the role allows it, a client may half-close after its last request.
 //! - A client cannot be signalled to disconnect between two requests. When its connection drains, it gets a grace period for one
 //!   more request, whose response has `Connection: close`.
 
@@ -21,18 +21,20 @@ use bytes::Bytes;
 use codecs::{
     BufferedSocket, ByteStream,
     http1::{
-        BodyLength, DeadlineTimer, HeadLimits, Malformed, MalformedHead, OutgoingMessage, RequestHead, ResponseContext,
+        BodyLength, DeadlineTimer, HeadLimits, Malformed, MalformedHead, OutgoingMessage, Parsed, ResponseContext,
         request_line, take_request, yield_before_write,
     },
 };
-use http::{Method, Request, Response, StatusCode, Version};
+use http::{Method, StatusCode, Version};
 use http_body::{Body, Frame};
+use message::{Headers, RequestHead};
 
 use super::{
-    access::RequestAuthorization,
+    access::{Grant, RequestAuthorization},
     connection::{ConnectionVersions, HttpConnection},
-    handler::{handle, reject_malformed},
-    headers::strip_hop_by_hop,
+    exchange::Exchange,
+    hop_by_hop::strip_hop_by_hop,
+    reply::Response,
     response_body::ResponseBody,
     tunnel::Tunnel,
 };
@@ -56,8 +58,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             bytes: limits.h1_header_bytes_max,
             headers: limits.headers_max,
             target_bytes: limits.uri_bytes_max,
-            // A load balancer in front of a gateway might pass a bare LF as part of a header's value.
-            requires_crlf: connection.config.is_edge_proxy,
+            requires_crlf: connection.role.requires_crlf,
         },
         searched: 0,
         outgoing: OutgoingMessage::default(),
@@ -71,14 +72,19 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         let request = server.read_head(drained.as_mut()).await?;
         server.connection = access.begin();
         let next = match request {
-            // Boxed, so that an idle connection does not hold the memory of a request.
-            NextRequest::Request(head) => Box::pin(server.respond_to(head, &mut access)).await?,
+            NextRequest::Request(request) => {
+                let keep_alive = request.keep_alive;
+                let body = server.shared.begin(request.length);
+                let exchange = Exchange::new(server.connection.clone(), request.head, body, server.interim.clone());
+                // Boxed, so that an idle connection does not hold the memory of a request.
+                Box::pin(server.respond_to(exchange, keep_alive, &mut access)).await?
+            }
             NextRequest::MalformedHead(malformed) => server.reject_head(&malformed, &mut access).await?,
             NextRequest::TimedOut => server.time_out(&mut access).await?,
             NextRequest::Closed => AfterResponse::Close { sending: false },
         };
         match next {
-            AfterResponse::Request => access.set(None, None),
+            AfterResponse::Request => access.watch(Grant::default()),
             AfterResponse::Close { sending } => {
                 let Some(socket) = server.shared.0.lock().socket.take() else { return Ok(()) };
                 return socket.close(sending, linger).await;
@@ -93,9 +99,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
 }
 
 /// What arrived next.
-#[expect(clippy::large_enum_variant, reason = "nearly all are requests")]
 enum NextRequest {
-    Request(RequestHead),
+    Request(Parsed<RequestHead>),
     MalformedHead(MalformedHead),
     /// The client began a request, but did not continue.
     TimedOut,
@@ -185,37 +190,37 @@ impl Server {
         .await
     }
 
-    async fn respond_to(&mut self, head: RequestHead, access: &mut RequestAuthorization) -> io::Result<AfterResponse> {
-        let RequestHead { parts, length, keep_alive } = head;
-        let to = ResponseContext { method: parts.method.clone(), version: parts.version };
-        let body = self.shared.begin(length);
-        // BusyBox's wget half-closes after a request with `Connection: close` (RFC 9112, section 9.6; envoyproxy/envoy#2066). At a
-        // gateway, a FIN always cancels the request, as in nginx.
-        self.may_half_close = !keep_alive && !self.connection.config.is_edge_proxy;
+    async fn respond_to(
+        &mut self,
+        mut exchange: Box<Exchange>,
+        keep_alive: bool,
+        access: &mut RequestAuthorization,
+    ) -> io::Result<AfterResponse> {
+        let to = ResponseContext { method: exchange.head.method.clone(), version: exchange.head.version };
+        self.may_half_close = !keep_alive && self.connection.role.allows_half_close;
         self.timer.set(self.connection.idle_timeout());
-        let response = {
-            let request = Request::from_parts(parts, body);
-            let mut handled = pin!(handle(self.connection.clone(), access, request, self.interim.clone()));
-            let response = poll_fn(|cx| {
-                let response = handled.as_mut().poll(cx);
+        let outcome = {
+            let mut running = pin!(exchange.run(access));
+            let outcome = poll_fn(|cx| {
+                let outcome = running.as_mut().poll(cx);
                 // An HTTP/1.0 client would mistake an interim response for the final one.
                 let takes_interim = to.version == Version::HTTP_11;
                 for mut head in self.interim.take().into_iter().filter(|_| takes_interim) {
                     strip_hop_by_hop(&mut head.headers);
                     self.shared.0.lock().add_interim(&OutgoingMessage::interim(&head));
                 }
-                match response {
-                    Poll::Ready(response) => Poll::Ready(Some(response)),
+                match outcome {
+                    Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
                     Poll::Pending if matches!(self.shared.0.lock().poll_interim(cx), Poll::Ready(Err(_))) => {
                         Poll::Ready(None)
                     }
                     Poll::Pending => self.poll_disconnected(cx).map(|()| None),
                 }
             });
-            response.await
+            outcome.await
         };
-        let Some(response) = response else { return Ok(AfterResponse::Close { sending: false }) };
-        self.respond(response, &to, keep_alive, access).await
+        let Some(outcome) = outcome else { return Ok(AfterResponse::Close { sending: false }) };
+        self.respond(exchange.finish(outcome), &to, keep_alive, access).await
     }
 
     /// Waits until the client no longer wants the response.
@@ -247,19 +252,19 @@ impl Server {
         access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
         let to = ResponseContext { method: Method::GET, version: Version::HTTP_11 };
-        let response = reject_malformed(&self.connection, line, status, why);
+        let response = Exchange::reject_malformed(self.connection.clone(), line, status, why);
         Box::pin(self.respond(response, &to, false, access)).await?;
         Ok(AfterResponse::Close { sending: true })
     }
 
     async fn respond(
         &mut self,
-        response: Response<ResponseBody>,
+        mut response: Box<Response>,
         to: &ResponseContext,
         keep_alive: bool,
         access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
-        let (head, mut body) = response.into_parts();
+        let Response { head, body, .. } = &mut *response;
         // The endpoint may continue reading the request during and after its response.
         // But a client that gets no `100 Continue` may never send its body.
         let readable = if body.takes_request() && head.status != StatusCode::SWITCHING_PROTOCOLS {
@@ -275,14 +280,16 @@ impl Server {
             written @ Poll::Ready(_) => written,
         })
         .await?;
-        let keep_alive = self.outgoing.response(&head, to, length, keep_alive);
+        let keep_alive = self.outgoing.response(head, to, length, keep_alive);
         self.ended = !to.has_body(head.status);
+        // A body may stream for hours.
+        head.headers = Headers::default();
         if self.ended {
             body.finish();
         }
         yield_before_write().await;
         let sending = async {
-            poll_fn(|cx| self.poll_send(cx, &mut body)).await?;
+            poll_fn(|cx| self.poll_send(cx, body)).await?;
             if body.is_end_stream() && body.takes_request() {
                 poll_fn(|cx| body.poll_upload(cx, self.connection.shared.limits.body_timeout)).await;
             }
@@ -299,7 +306,7 @@ impl Server {
         if let Some(tunnel) = body.take_tunnel() {
             return Ok(AfterResponse::Tunnel(Box::new(tunnel)));
         }
-        drop(body);
+        drop(response);
         if keep_alive && !self.shared.is_request_read() {
             // The response has announced keep-alive, so the client may send its next request without noticing a close.
             self.timer.set(self.connection.shared.limits.lingering_close_timeout);

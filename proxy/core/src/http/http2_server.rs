@@ -5,7 +5,7 @@
 
 use std::{
     future::poll_fn,
-    io,
+    io, mem,
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, Waker, ready},
@@ -26,32 +26,32 @@ use h2::{
     Reason,
     server::{Builder, Connection, SendResponse},
 };
-use http::{
-    Method, Request, Response,
-    header::{CONTENT_LENGTH, DATE},
-    request,
-};
+use http::Method;
 use http_body::Body;
 use http_body_util::BodyExt;
+use message::{
+    RequestHead, ResponseHead,
+    known::{CONTENT_LENGTH, DATE, KnownHeaders},
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     task::JoinSet,
     time::{Sleep, sleep, timeout},
 };
-use xds::{Direction, is_grpc};
+use xds::is_grpc;
 
 use super::{
     access::RequestAuthorization,
     connection::{ConnectionVersions, HttpConnection},
-    handler::handle,
-    headers::strip_hop_by_hop,
-    reply::Failure,
+    exchange::Exchange,
+    hop_by_hop::strip_hop_by_hop,
+    reply::{Failure, Response},
     response_body::ResponseBody,
     tunnel::{from_connect, to_connect_response},
 };
 use crate::{
     body::{ClientBody, RequestBody},
-    upstream::InterimResponses,
+    poll_on_wake::PollOnWake,
 };
 
 /// How often a mesh client is pinged, and how long it has to respond. TCP keepalive detects other dead clients.
@@ -75,8 +75,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let client = versions.borrow().clone();
     let limits = &client.shared.limits;
     let idle = client.idle_timeout();
-    let is_own_workload = !client.config.is_edge_proxy && client.config.direction == Direction::Outbound;
-    let streams_max = if is_own_workload { limits.outbound_h2_streams_max } else { limits.h2_streams_max };
+    let streams_max = (client.role.h2_streams_max)(limits);
     // A connection may carry the requests of many clients, which must not wait for each other's uploads.
     let windows = Windows::initial(limits.h2_window_bytes, streams_max);
     let pinger = Pinger::default();
@@ -86,9 +85,12 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let handshake = builder(&client, streams_max, windows).handshake(cork.clone());
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let keepalive = client.downstream.info.peer_identity.is_some().then_some(KEEP_ALIVE);
-    let mut is_dead = pin!(pinger.run(connection.ping_pong(), keepalive, || true));
-    let mut drains = pin!(client.drain.run_until_cancelled(client.activity.idle(idle)).fuse());
-    let mut ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
+    let is_dead = pin!(pinger.run(connection.ping_pong(), keepalive, || true));
+    let mut is_dead = PollOnWake::new(is_dead);
+    let drains = pin!(client.drain.run_until_cancelled(client.activity.idle(idle)).fuse());
+    let mut drains = PollOnWake::new(drains);
+    let ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
+    let mut ignores_goaway = PollOnWake::new(ignores_goaway);
     let mut streams = JoinSet::new();
     let ended = loop {
         let served = poll_fn(|cx| {
@@ -131,74 +133,89 @@ fn poll_streams(
         if respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_pending() {
             let (head, stream) = request.into_parts();
             let incoming = Incoming::new(stream, &head.headers, flow_control);
-            let access = RequestAuthorization::of_stream(versions.clone());
+            let mut head = RequestHead::from(head);
+            let (body, tunnel_input) = if head.method == Method::CONNECT {
+                from_connect(&mut head);
+                (ClientBody::Empty, Some(incoming))
+            } else {
+                (ClientBody::H2(incoming), None)
+            };
+            let mut access = RequestAuthorization::of_stream(versions.clone());
+            let exchange = Exchange::new(access.begin(), head, body, Arc::default());
             // Boxed, since spawning and completing a task copy its future several times.
-            streams.spawn(Box::pin(serve_stream(access, head, incoming, respond)));
+            streams.spawn(Box::pin(serve_stream(exchange, access, tunnel_input, respond)));
         }
     }
     Poll::Pending
 }
 
+/// `tunnel_input` is the body of a `CONNECT` request.
 async fn serve_stream(
+    mut exchange: Box<Exchange>,
     mut access: RequestAuthorization,
-    mut head: request::Parts,
-    incoming: Incoming,
+    tunnel_input: Option<Incoming>,
     mut respond: SendResponse<Bytes>,
 ) {
-    let connection = access.begin();
-    let (body, tunnel_input) = if head.method == Method::CONNECT {
-        from_connect(&mut head);
-        (ClientBody::Empty, Some(incoming))
-    } else {
-        (ClientBody::H2(incoming), None)
-    };
-    let response = {
-        let interim = Arc::<InterimResponses>::default();
-        let mut handled =
-            pin!(handle(connection.clone(), &mut access, Request::from_parts(head, body), interim.clone()));
+    let shared = exchange.connection.shared.clone();
+    let outcome = {
+        let interim = exchange.interim.clone();
+        let mut running = pin!(exchange.run(&mut access));
         let mut interim_left = 0..INTERIM_MAX;
-        let response = poll_fn(|cx| {
+        let outcome = poll_fn(|cx| {
+            // First, because a reset also fails the request's body, which would count as a failure of the endpoint.
             if respond.poll_reset(cx).is_ready() {
                 return Poll::Ready(None);
             }
-            let response = handled.as_mut().poll(cx);
+            let outcome = running.as_mut().poll(cx);
             for (mut head, _) in interim.take().into_iter().zip(&mut interim_left) {
                 strip_hop_by_hop(&mut head.headers);
                 // The final response fails for the same reason.
-                let _sent = respond.send_informational(Response::from_parts(head, ()));
+                let _sent = to_h2(head).map(|head| respond.send_informational(head));
             }
-            response.map(Some)
+            outcome.map(Some)
         });
-        response.await
+        outcome.await
     };
-    let Some((mut head, mut body)) = response.map(Response::into_parts) else { return };
+    let Some(outcome) = outcome else { return };
+    let mut response = exchange.finish(outcome);
+    let Response { head, body, .. } = &mut *response;
     let tunnel = body.take_tunnel();
     if tunnel_input.is_some() {
-        to_connect_response(&mut head, tunnel.is_some());
+        to_connect_response(head, tunnel.is_some());
     }
     strip_connection_headers(&mut head.headers);
-    head.headers.entry(DATE).or_insert_with(date);
-    if let Some(length) = body.size_hint().exact().filter(|_| !body.is_end_stream()) {
-        head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
+    if !head.headers.contains(DATE) {
+        head.headers.insert(DATE, date());
+    }
+    if !head.headers.contains(CONTENT_LENGTH)
+        && let Some(length) = body.size_hint().exact().filter(|_| !body.is_end_stream())
+    {
+        head.headers.insert_number(CONTENT_LENGTH, length);
     }
     let grpc = is_grpc(&head.headers);
     let end_of_stream = tunnel.is_none() && body.is_end_stream();
-    let Ok(stream) = respond.send_response(Response::from_parts(head, ()), end_of_stream) else {
+    let Some(stream) = to_h2(mem::take(head)).and_then(|head| respond.send_response(head, end_of_stream).ok()) else {
         return respond.send_reset(Reason::INTERNAL_ERROR);
     };
     match tunnel.zip(tunnel_input) {
-        Some((tunnel, input)) => {
-            Box::pin(tunnel.relay(&connection.shared, &mut access, TunnelStream::new(input, stream))).await;
-        }
-        None => send_body(&mut access, Outgoing::new(stream), body, grpc, connection.shared.limits.body_timeout).await,
+        Some((tunnel, input)) => Box::pin(tunnel.relay(&shared, &mut access, TunnelStream::new(input, stream))).await,
+        None => send_body(&mut access, Outgoing::new(stream), body, grpc, shared.limits.body_timeout).await,
     }
+}
+
+/// `None` if the headers exceed what `h2` can send.
+fn to_h2(ResponseHead { status, headers, .. }: ResponseHead) -> Option<http::Response<()>> {
+    let mut response = http::Response::new(());
+    *response.status_mut() = status;
+    *response.headers_mut() = headers.to_map(KnownHeaders::default()).ok()?;
+    Some(response)
 }
 
 /// Sends the response's body to the client, and the rest of the request's to the endpoint.
 async fn send_body(
     access: &mut RequestAuthorization,
     mut outgoing: Outgoing,
-    mut body: ResponseBody,
+    body: &mut ResponseBody,
     grpc: bool,
     body_timeout: Duration,
 ) {
@@ -206,7 +223,7 @@ async fn send_body(
     let sending = async {
         if has_data {
             let sent = poll_fn(|cx| {
-                let sent = outgoing.poll_send(cx, &mut body);
+                let sent = outgoing.poll_send(cx, body);
                 if sent.is_pending() {
                     body.poll_progress(cx).map_err(SendBodyError::Body)?;
                 }

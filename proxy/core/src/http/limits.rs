@@ -1,21 +1,22 @@
-//! Charges a request to its rate limits, and counts it for its API client.
+//! Charges a request to its rate limits, and maps its result to a status for the usage of its API client.
 
-use http::{HeaderMap, HeaderName, StatusCode, request::Parts};
-use limiter::{Denial, RateLimitDecision, UsageCounters};
-use types::rate::{ApiCall, Charge};
+use http::StatusCode;
+use limiter::{Denial, RateLimitDecision};
+use message::{Headers, RequestHead};
+use types::rate::Charge;
 use xds::{DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc};
 
 use super::reply::Failure;
 use crate::worker::ProxyShared;
 
 /// The status of a request whose client has not waited for the response. Source: nginx.
-const CLIENT_CLOSED: u16 = 499;
+pub(super) const CLIENT_CLOSED: u16 = 499;
 
 /// Takes the tokens. The request gets the [`RateLimitDecision`] as an extension.
 ///
 /// # Errors
 /// [`Failure::Filter`] if a limit denies the request.
-pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut Parts) -> Result<(), Failure> {
+pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut RequestHead) -> Result<(), Failure> {
     let decision = shared.limiter.charge(charges).await;
     if let Some(denial) = &decision.dry_run {
         head.extensions.insert(DryRun(denial.details()));
@@ -36,33 +37,11 @@ pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut 
 }
 
 /// Adds the `RateLimit-…` headers, unless an upstream proxy or application reports a lower remaining quota.
-pub(super) fn add_headers(decision: &RateLimitDecision, headers: &mut HeaderMap) {
-    let upstream = headers.get("ratelimit-remaining").and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+pub(super) fn add_headers(decision: &RateLimitDecision, headers: &mut Headers) {
+    let upstream = headers.get_number::<u64>("ratelimit-remaining");
     if upstream.zip(decision.bucket_status).is_none_or(|(upstream, own)| own.remaining < upstream) {
         for (name, number) in decision.headers() {
-            headers.insert(HeaderName::from_static(name), number.into());
-        }
-    }
-}
-
-/// Counts the request of an API client when it is dropped, so also if the client cancels it.
-pub(super) struct UsageGuard<'a> {
-    counters: &'a UsageCounters,
-    /// `None` once another owner counts it.
-    pub(super) call: Option<&'a ApiCall>,
-    pub(super) status: u16,
-}
-
-impl<'a> UsageGuard<'a> {
-    pub(super) fn new(counters: &'a UsageCounters, call: &'a ApiCall) -> Self {
-        Self { counters, call: Some(call), status: CLIENT_CLOSED }
-    }
-}
-
-impl Drop for UsageGuard<'_> {
-    fn drop(&mut self) {
-        if let Some(call) = self.call {
-            self.counters.count(call.clone(), self.status);
+            headers.insert_number(name, number);
         }
     }
 }

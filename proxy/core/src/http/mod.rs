@@ -1,13 +1,16 @@
 //! HTTP, from a client's request to an endpoint's response.
 //!
-//! Owns: the clients' HTTP connections, filter execution, and the layers that a forwarded request passes.
+//! Owns: the clients' HTTP connections, and everything that happens to a request between its connection and an endpoint's.
 //! In:   connections from `listener`, requests that `codecs::http1` and `h2` read from them, the configuration snapshot.
-//! Out:  requests to `upstream`, responses to clients, one report for each request to `telemetry`.
+//! Out:  requests to `upstream`, responses to clients, one record of each request to `telemetry`.
+//!
+//! Start with `role`, which lists the `steps` of a gateway, an inbound listener and an outbound listener. A server
+//! (`http1_server`, `http2_server`) turns each request into an `exchange`, which passes those steps. Then `forward` sends it.
 //!
 //! - A request is normalized and sanitized once. Routes, filters and endpoints see the same form.
 //! - Every request passes the listener's filters before the proxy acts on its route.
 //! - A request begins under the current configuration, and continues only while the current policies and routes allow it.
-//! - Every request is reported once, whatever its outcome.
+//! - Every request is recorded once, whatever its outcome.
 //! - A future is as large as its largest step, and is copied when it moves. So rare steps and large values are boxed.
 
 mod access;
@@ -15,22 +18,20 @@ mod compression;
 mod connection;
 mod exchange;
 mod ext_authz;
-mod filters;
+mod forward;
 mod grpc_web;
-mod handler;
-mod headers;
+mod hop_by_hop;
 mod http1_server;
 mod http2_server;
-mod layers;
 mod limits;
-mod mirror;
+mod record;
 mod reply;
-mod report;
 mod response_body;
-mod rewrite;
+mod role;
+mod steps;
 mod tunnel;
 
 pub(crate) use connection::{HttpConnection, serve};
 pub(crate) use ext_authz::check_authorization;
-pub(crate) use headers::ip_header;
 pub(crate) use http1_server::DRAIN_GRACE;
+pub(crate) use role::Role;

@@ -1,30 +1,38 @@
-//! Local replies: responses from the proxy itself, with Envoy's messages.
+//! Responses, and the local replies among them: responses from the proxy itself, with Envoy's messages.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use types::sidecar_protocol::{WORKLOAD_CLOSED_HEADER, WORKLOAD_CLOSED_VALUE};
+use http::{HeaderMap, StatusCode};
+use message::{
+    Headers, ResponseHead,
+    known::{CONTENT_LENGTH, CONTENT_TYPE, GRPC_STATUS, KnownHeaders, WORKLOAD_CLOSED},
+};
+use types::sidecar_protocol::WORKLOAD_CLOSED_VALUE;
 use xds::{LocalReply, ResponseFlags};
 
 use super::response_body::ResponseBody;
 use crate::{
     body::{BodyError, ClientBodyError},
-    upstream::{ConnectFailure, HostFailure},
+    upstream::{ConnectFailure, HostFailure, SendFailure},
 };
 
 /// Each response has its own copy of `grpc-message`, unlike of a body. By default, gRPC clients accept 8 KiB of metadata.
 const GRPC_MESSAGE_BYTES_MAX: usize = 4096;
 
-pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static(WORKLOAD_CLOSED_HEADER);
-/// In the response of an open circuit breaker, as in Envoy.
-const OVERLOADED: HeaderName = HeaderName::from_static("x-envoy-overloaded");
 /// The type of a local reply with a body.
-pub(super) static DEFAULT_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain");
+pub(super) const DEFAULT_CONTENT_TYPE: &str = "text/plain";
 
-/// Among the extensions of a response: the endpoint's sidecar could not connect to its workload, so the request is safe to retry.
-#[derive(Clone, Copy)]
-pub(super) struct WorkloadClosed;
+/// The response, or the reason why there is none.
+pub(super) type Outcome = Result<Box<Response>, Failure>;
+
+/// A response whose body may still stream.
+pub(super) struct Response {
+    pub(super) head: ResponseHead,
+    pub(super) body: ResponseBody,
+    /// Whether the proxy has generated it, and not an endpoint.
+    pub(super) is_local: bool,
+}
 
 /// Why a request gets no response from an endpoint.
 #[derive(Debug)]
@@ -61,6 +69,25 @@ pub(crate) enum Failure {
     BadResponse,
     /// The request names a host outside the service registry, and cannot be sent there.
     Host(HostFailure),
+}
+
+impl From<SendFailure> for Failure {
+    fn from(failure: SendFailure) -> Self {
+        match failure {
+            SendFailure::Overflow => Self::Overflow,
+            SendFailure::Connect(failure) => Self::Connect(failure),
+            SendFailure::Unsent => Self::Unsent,
+            SendFailure::Refused => Self::RefusedStream,
+            SendFailure::Malformed(error) => {
+                tracing::debug!(%error, "the endpoint's response is malformed");
+                Self::BadResponse
+            }
+            SendFailure::Reset(error) => {
+                tracing::debug!(%error, "the endpoint closed the connection during the request");
+                Self::Reset
+            }
+        }
+    }
 }
 
 impl Failure {
@@ -108,7 +135,7 @@ impl Failure {
         }
     }
 
-    fn status_and_text(&self) -> (StatusCode, Bytes) {
+    pub(super) fn status_and_text(&self) -> (StatusCode, Bytes) {
         const RESET: &str = "upstream connect error or disconnect/reset before headers. reset reason: ";
         let unavailable = |text: String| (StatusCode::SERVICE_UNAVAILABLE, Bytes::from(text));
         match self {
@@ -140,13 +167,11 @@ impl Failure {
 
     /// The trailers that end a gRPC response which has begun.
     pub(super) fn grpc_trailers(&self) -> HeaderMap {
-        let mut trailers = std::mem::take(self.reply(true).headers_mut());
-        trailers.remove(header::CONTENT_TYPE);
-        trailers
+        self.reply(true).head.headers.to_map(const { KnownHeaders::of(&[CONTENT_TYPE]) }).unwrap_or_default()
     }
 
     /// The response. A gRPC client gets a gRPC status.
-    pub(crate) fn reply(&self, grpc_client: bool) -> Response<ResponseBody> {
+    pub(super) fn reply(&self, grpc_client: bool) -> Box<Response> {
         let (status, text) = self.status_and_text();
         let grpc = match self {
             Self::Filter(local_reply) if local_reply.grpc_status.is_some() => local_reply.grpc_status,
@@ -159,14 +184,14 @@ impl Failure {
             Some(code) => grpc_reply(code, &text),
             None => plain(status, text),
         };
+        let headers = &mut response.head.headers;
         match self {
             Self::Connect(failure) if matches!(**failure, ConnectFailure::WorkloadClosed(_)) => {
-                response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static(WORKLOAD_CLOSED_VALUE));
+                headers.insert(WORKLOAD_CLOSED, WORKLOAD_CLOSED_VALUE);
             }
-            Self::Overflow => {
-                response.headers_mut().insert(OVERLOADED, HeaderValue::from_static("true"));
-            }
-            Self::Filter(local_reply) => replace(response.headers_mut(), &local_reply.headers, grpc.is_some()),
+            // As in Envoy.
+            Self::Overflow => headers.insert("x-envoy-overloaded", "true"),
+            Self::Filter(local_reply) => replace(headers, &local_reply.headers, grpc.is_some()),
             _ => {}
         }
         response
@@ -174,48 +199,43 @@ impl Failure {
 }
 
 /// Sets the headers of a filter's local reply. They may occur several times. A gRPC response keeps its content type.
-fn replace(headers: &mut HeaderMap, with: &HeaderMap, grpc: bool) {
-    let names = with.keys().filter(|name| !grpc || **name != header::CONTENT_TYPE);
-    for name in names {
+fn replace(headers: &mut Headers, with: &HeaderMap, grpc: bool) {
+    for name in with.keys().filter(|name| !grpc || **name != CONTENT_TYPE.name()) {
         headers.remove(name);
-        for value in with.get_all(name) {
-            headers.append(name, value.clone());
-        }
+        headers.extend(with.get_all(name).iter().map(|value| (name, value)));
     }
 }
 
 /// A response with a plain-text body or without a body.
-pub(crate) fn plain(status: StatusCode, text: Bytes) -> Response<ResponseBody> {
-    let typed = !text.is_empty();
-    let mut response = Response::new(ResponseBody::full(text));
-    *response.status_mut() = status;
-    if typed {
-        response.headers_mut().insert(header::CONTENT_TYPE, DEFAULT_CONTENT_TYPE.clone());
+pub(super) fn plain(status: StatusCode, text: Bytes) -> Box<Response> {
+    let mut head = ResponseHead::from(status);
+    if !text.is_empty() {
+        head.headers.insert(CONTENT_TYPE, DEFAULT_CONTENT_TYPE);
     }
-    response
+    Box::new(Response { head, body: ResponseBody::full(text), is_local: true })
 }
 
 /// A route's direct response. A gRPC client gets it as a gRPC status.
-pub(super) fn direct_reply(status: StatusCode, text: Bytes, grpc_client: bool) -> Response<ResponseBody> {
+pub(super) fn direct_reply(status: StatusCode, text: Bytes, grpc_client: bool) -> Box<Response> {
     if grpc_client {
         return grpc_reply(grpc_status(status), &text);
     }
-    // The response to HEAD has no body from which its length follows.
-    let length = (!text.is_empty()).then(|| (header::CONTENT_LENGTH, HeaderValue::from(text.len())));
+    let length = text.len();
     let mut response = plain(status, text);
-    response.headers_mut().extend(length);
+    if length > 0 {
+        // The response to HEAD has no body from which its length follows.
+        response.head.headers.insert_number(CONTENT_LENGTH, length);
+    }
     response
 }
 
-fn grpc_reply(code: u32, text: &[u8]) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::full(Bytes::new()));
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    headers.insert("grpc-status", HeaderValue::from(code));
-    if let Ok(message) = HeaderValue::from_bytes(&text[..text.len().min(GRPC_MESSAGE_BYTES_MAX)])
-        && !text.is_empty()
-    {
-        headers.insert("grpc-message", message);
+fn grpc_reply(code: u32, text: &[u8]) -> Box<Response> {
+    let mut response = plain(StatusCode::OK, Bytes::new());
+    let headers = &mut response.head.headers;
+    headers.insert(CONTENT_TYPE, "application/grpc");
+    headers.insert_number(GRPC_STATUS, code);
+    if !text.is_empty() {
+        headers.insert("grpc-message", &text[..text.len().min(GRPC_MESSAGE_BYTES_MAX)]);
     }
     response
 }
@@ -238,15 +258,15 @@ mod tests {
 
     #[test]
     fn a_grpc_client_gets_a_grpc_status() {
-        assert_eq!(Failure::NoHealthyUpstream.reply(false).status(), 503);
+        assert_eq!(Failure::NoHealthyUpstream.reply(false).head.status, 503);
         let reply = Failure::NoHealthyUpstream.reply(true);
-        assert_eq!((reply.status().as_u16(), &reply.headers()["grpc-status"]), (200, &HeaderValue::from(14)));
-        assert_eq!(reply.headers()["grpc-message"], "no healthy upstream");
+        assert_eq!((reply.head.status.as_u16(), reply.head.headers.get_number(GRPC_STATUS)), (200, Some(14)));
+        assert_eq!(reply.head.headers.get_str("grpc-message"), Some("no healthy upstream"));
     }
 
     #[test]
     fn a_long_body_is_not_copied_into_a_grpc_message() {
         let response = direct_reply(StatusCode::OK, vec![b'a'; 1 << 20].into(), true);
-        assert_eq!(response.headers()["grpc-message"].len(), GRPC_MESSAGE_BYTES_MAX);
+        assert_eq!(response.head.headers.get("grpc-message").map(<[u8]>::len), Some(GRPC_MESSAGE_BYTES_MAX));
     }
 }

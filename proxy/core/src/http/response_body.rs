@@ -1,4 +1,4 @@
-//! A response's body, which streams from the endpoint to the client and reports the request at its end.
+//! A response's body, which streams from the endpoint to the client and records the request at its end.
 
 use std::{
     pin::Pin,
@@ -13,7 +13,7 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{
-    compression::BodyCompressor, grpc_web::ResponseEncoder, reply::Failure, report::RequestReporter, tunnel::Tunnel,
+    compression::BodyCompressor, grpc_web::ResponseEncoder, record::RequestRecord, reply::Failure, tunnel::Tunnel,
 };
 use crate::{
     body::BodyError,
@@ -29,7 +29,7 @@ pub(crate) struct ResponseBody {
     deadline: Option<Pin<Box<Sleep>>>,
     /// Runs while the request continues after its response.
     upload_timer: Option<Pin<Box<Sleep>>>,
-    report: Option<Box<RequestReporter>>,
+    record: Option<Box<RequestRecord>>,
     /// Only for a client of gRPC-Web.
     encoder: Option<Box<ResponseEncoder>>,
     /// Until the end of a compressed body.
@@ -51,14 +51,17 @@ enum Inner {
 impl ResponseBody {
     /// A body from the proxy itself.
     pub(crate) fn full(bytes: Bytes) -> Self {
-        let inner = if bytes.is_empty() { Inner::Empty } else { Inner::Full(bytes) };
+        Self::of(if bytes.is_empty() { Inner::Empty } else { Inner::Full(bytes) })
+    }
+
+    fn of(inner: Inner) -> Self {
         Self {
             inner,
             pooled: None,
             upload: None,
             deadline: None,
             upload_timer: None,
-            report: None,
+            record: None,
             encoder: None,
             compressor: None,
             trailers: None,
@@ -72,17 +75,7 @@ impl ResponseBody {
             UpstreamBody::H2(body, upload) => (Inner::H2(body), upload),
             UpstreamBody::Tunnel(endpoint) => (Inner::Tunnel(endpoint), None),
         };
-        let mut body = Self {
-            inner,
-            pooled: Some(pooled),
-            upload,
-            deadline: None,
-            upload_timer: None,
-            report: None,
-            encoder: None,
-            compressor: None,
-            trailers: None,
-        };
+        let mut body = Self { pooled: Some(pooled), upload, ..Self::of(inner) };
         body.release_at_end();
         body
     }
@@ -91,7 +84,7 @@ impl ResponseBody {
     pub(crate) fn take_tunnel(&mut self) -> Option<Tunnel> {
         match std::mem::replace(&mut self.inner, Inner::Empty) {
             Inner::Tunnel(endpoint) => {
-                Some(Tunnel { endpoint, pooled: self.pooled.take(), report: self.report.take() })
+                Some(Tunnel { endpoint, pooled: self.pooled.take(), record: self.record.take() })
             }
             other => {
                 self.inner = other;
@@ -105,14 +98,14 @@ impl ResponseBody {
         matches!(self.inner, Inner::H1 | Inner::H2(_))
     }
 
-    /// Reports the request, of whose response only the last part is still to be written. A response to HEAD has none.
+    /// Records the request, of whose response only the last part is still to be written. A response to HEAD has none.
     pub(crate) fn finish(&mut self) {
         if matches!(self.inner, Inner::Tunnel(_)) {
             return;
         }
         self.inner = Inner::Empty;
-        if let Some(mut report) = self.report.take() {
-            report.complete();
+        if let Some(mut record) = self.record.take() {
+            record.complete();
         }
     }
 
@@ -164,9 +157,9 @@ impl ResponseBody {
     }
 
     /// Aborts a response that a new policy denies.
-    pub(super) fn deny(mut self, denial: &Failure) {
-        if let Some(report) = &mut self.report {
-            report.denied(denial);
+    pub(super) fn deny(&mut self, denial: &Failure) {
+        if let Some(record) = &mut self.record {
+            record.denied(denial);
         }
     }
 
@@ -187,10 +180,12 @@ impl ResponseBody {
         self.compressor = Some(Box::new(compressor));
     }
 
-    /// Reports the request when the body has ended.
-    pub(crate) fn report(mut self, report: Box<RequestReporter>) -> Self {
-        self.report = Some(report);
-        self
+    /// Keeps the request's record until the body has ended.
+    pub(super) fn set_record(&mut self, mut record: Box<RequestRecord>) {
+        if self.is_end_stream() {
+            record.complete();
+        }
+        self.record = Some(record);
     }
 
     fn release_at_end(&mut self) {
@@ -258,12 +253,12 @@ impl ResponseBody {
     }
 
     fn record_frame(&mut self, frame: &Frame<Bytes>) {
-        let Some(report) = &mut self.report else { return };
+        let Some(record) = &mut self.record else { return };
         if let Some(data) = frame.data_ref() {
-            report.sent(data);
+            record.sent(data);
         }
         if let Some(trailers) = frame.trailers_ref() {
-            report.trailers(trailers);
+            record.trailers(trailers);
         }
     }
 }
@@ -278,20 +273,20 @@ impl Body for ResponseBody {
             && deadline.as_mut().poll(cx).is_ready()
         {
             (this.inner, this.pooled, this.deadline) = (Inner::Empty, None, None);
-            if let Some(report) = &mut this.report {
-                report.timed_out();
+            if let Some(record) = &mut this.record {
+                record.timed_out();
             }
             return Poll::Ready(Some(Err(BodyError::Timeout)));
         }
         let polled = this.poll_upstream(cx);
-        if let (Poll::Pending, Some(report)) = (&polled, &mut this.report) {
-            report.awaits_body();
+        if let (Poll::Pending, Some(record)) = (&polled, &mut this.record) {
+            record.awaits_body();
         }
         let frame = match ready!(polled) {
             Some(Err(error)) => {
                 (this.inner, this.pooled) = (Inner::Empty, None);
-                if let Some(report) = &mut this.report {
-                    report.terminated();
+                if let Some(record) = &mut this.record {
+                    record.terminated();
                 }
                 return Poll::Ready(Some(Err(error)));
             }
@@ -309,9 +304,9 @@ impl Body for ResponseBody {
             this.record_frame(frame);
         }
         if matches!(this.inner, Inner::Empty)
-            && let Some(report) = &mut this.report
+            && let Some(record) = &mut this.record
         {
-            report.complete();
+            record.complete();
         }
         match &mut this.encoder {
             Some(encoder) => Poll::Ready(frame.map(|frame| Ok(encoder.encode(frame)))),

@@ -7,13 +7,10 @@ use std::pin::pin;
 
 use codecs::ByteStream;
 use h2::ext::Protocol;
-use http::{
-    HeaderValue, Method, StatusCode,
-    header::{CONTENT_LENGTH, SEC_WEBSOCKET_KEY},
-    request, response,
-};
+use http::{Method, StatusCode, header::SEC_WEBSOCKET_KEY};
+use message::{RequestHead, ResponseHead, known::CONTENT_LENGTH};
 
-use super::{access::RequestAuthorization, report::RequestReporter};
+use super::{access::RequestAuthorization, record::RequestRecord};
 use crate::{
     tcp,
     upstream::PooledConnection,
@@ -25,7 +22,7 @@ use crate::{
 pub(crate) struct Tunnel {
     pub(super) endpoint: Box<dyn ByteStream>,
     pub(super) pooled: Option<PooledConnection>,
-    pub(super) report: Option<Box<RequestReporter>>,
+    pub(super) record: Option<Box<RequestRecord>>,
 }
 
 impl Tunnel {
@@ -39,29 +36,30 @@ impl Tunnel {
         let counters = telemetry::ByteCounters::default();
         let timeouts = self.pooled.as_ref().map(PooledConnection::timeouts).unwrap_or_default();
         let relayed = access.guard(pin!(tcp::relay(shared, client, self.endpoint, timeouts, &counters))).await;
-        if let Some(report) = &mut self.report {
+        if let Some(record) = &mut self.record {
             let (received, sent) = counters.bytes();
-            report.tunnelled(received, sent);
+            record.tunnelled(received, sent);
             if let Err(denial) = relayed {
-                report.denied(&denial);
+                record.denied(&denial);
             }
         }
     }
 }
 
 /// Converts a client's HTTP/2 `CONNECT` to the proxy's internal form.
-pub(super) fn from_connect(head: &mut request::Parts) {
+pub(super) fn from_connect(head: &mut RequestHead) {
     head.headers.remove(CONTENT_LENGTH);
     if let Some(protocol) = head.extensions.remove::<Protocol>() {
         head.method = Method::GET;
-        let protocol = HeaderValue::from_str(protocol.as_str()).unwrap_or(HeaderValue::from_static("unknown"));
-        mark_upgrade(&mut head.headers, protocol);
-        head.headers.entry(SEC_WEBSOCKET_KEY).or_insert_with(new_key);
+        mark_upgrade(&mut head.headers, protocol.as_ref());
+        if !head.headers.contains(SEC_WEBSOCKET_KEY) {
+            head.headers.insert(SEC_WEBSOCKET_KEY, new_key());
+        }
     }
 }
 
 /// Converts the response to such a request to its HTTP/2 form.
-pub(super) fn to_connect_response(head: &mut response::Parts, is_open: bool) {
+pub(super) fn to_connect_response(head: &mut ResponseHead, is_open: bool) {
     if is_open {
         head.status = StatusCode::OK;
         head.headers.remove(CONTENT_LENGTH);

@@ -21,7 +21,7 @@ use tokio::{
 };
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use types::SpiffeId;
+use types::{SpiffeId, sidecar_protocol::MULTIPLEXED_HTTP1_ALPN};
 use xds::{
     ClientCertificate, ConnectionInfo, Direction, FilterChain, InspectedConnection, ListenerConfig, PeerLabels,
     TransportProtocol,
@@ -136,10 +136,11 @@ impl AcceptLoop {
                 // Pinned here, the future is not copied. It is most of an idle connection's memory.
                 let mut served = pin!(accept.serve(stream, address, &slot, drain));
                 tokio::select! {
+                    biased;
+                    _ = PollOnWake::new(evicted) => tracing::debug!(peer = %address, "connection evicted for a new one"),
                     served = served.as_mut() => if let Err(error) = served {
                         tracing::debug!(peer = %address, %error, "connection closed");
                     },
-                    _ = evicted => tracing::debug!(peer = %address, "connection evicted for a new one"),
                 }
             });
         }
@@ -212,7 +213,8 @@ impl AcceptLoop {
         }
         let mut downstream =
             Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
-        downstream.labels = downstream.labels_of(metadata, &self.shared.telemetry);
+        downstream.labels = downstream.labels_of(metadata.as_deref(), &self.shared.telemetry);
+        downstream.multiplexes_http1 = io.alpn_protocol() == Some(MULTIPLEXED_HTTP1_ALPN);
         self.set_client_principals(&chain, &io, &mut downstream.info);
         let http_drain = self.stop_accepting.child_token();
         // The control plane notifies callers with a proxy that the pod terminates.
@@ -362,7 +364,7 @@ impl AcceptLoop {
         let server_name = session.server_name().map(Into::into);
         let metadata = if is_in_mesh && session.alpn_protocol() == Some(peer_metadata::ALPN) {
             let received = timeout(limits.tls_handshake_timeout, peer_metadata::receive(&mut stream)).await;
-            received.map_err(|_| CloseReason::TlsTimeout)??
+            Some(received.map_err(|_| CloseReason::TlsTimeout)??)
         } else {
             None
         };
@@ -398,14 +400,7 @@ impl AcceptLoop {
             tls: matches!(io, Io::Tls(_)),
             server_name,
         };
-        Downstream {
-            client_cert: None,
-            is_gateway: false,
-            labels: self.shared.telemetry.peer_labels(PeerLabels::client(identity)),
-            peer_metadata: Arc::default(),
-            destination: None,
-            info,
-        }
+        Downstream::new(info, self.shared.telemetry.peer_labels(PeerLabels::client(identity)))
     }
 }
 
@@ -419,7 +414,7 @@ struct SecuredConnection<'a> {
     /// The client's SNI.
     server_name: Option<Arc<str>>,
     /// The peer metadata of a client that sends no HTTP.
-    metadata: Option<::http::HeaderValue>,
+    metadata: Option<Vec<u8>>,
 }
 
 /// Whether a gateway's chain verifies the certificates of clients outside the mesh.

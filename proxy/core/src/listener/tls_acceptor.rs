@@ -20,6 +20,7 @@ use tokio_rustls::{
     },
     server::TlsStream,
 };
+use types::sidecar_protocol::MULTIPLEXED_HTTP1_ALPN;
 use xds::{ClientCertificate, ClientValidation, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
@@ -52,6 +53,10 @@ impl TlsServer {
                 };
                 let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
                 let mut alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
+                if alpn.contains(&&b"h2"[..]) {
+                    // First, because the server's order decides, and a caller offers `http/1.1` with it.
+                    alpn.insert(0, MULTIPLEXED_HTTP1_ALPN);
+                }
                 // An Istio sidecar that treats the port as TCP offers no version of HTTP.
                 if !alpn.is_empty() {
                     alpn.push(b"istio");

@@ -40,8 +40,8 @@ pub(crate) use self::{
 /// What connections and requests use.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
-    pub(crate) clusters: HashMap<Arc<str>, Arc<Cluster>>,
-    pub(crate) routes: HashMap<Arc<str>, Arc<RouteTable>>,
+    pub(crate) clusters: foldhash::HashMap<Arc<str>, Arc<Cluster>>,
+    pub(crate) routes: foldhash::HashMap<Arc<str>, Arc<RouteTable>>,
     pub(crate) secrets: HashMap<Arc<str>, SecretContent>,
     /// Grows when a route table changes or a cluster is removed, but not for endpoints. Open connections are checked again then.
     pub(crate) routing_version: u64,
@@ -240,7 +240,8 @@ impl SnapshotBuilder {
             !exists && (is_resuming || self.clusters.contains_key(name))
         };
         let is_warm = |table: &RouteTable| !table.clusters.iter().any(is_awaited);
-        let routes: HashMap<_, _> = choose(&self.routes, is_warm, |name| self.current.routes.get(name), &mut may_wait);
+        let routes: foldhash::HashMap<_, _> =
+            choose(&self.routes, is_warm, |name| self.current.routes.get(name), &mut may_wait);
         let complete = |listener: &ListenerConfig| {
             listener.route_names().iter().all(|name| routes.contains_key(name))
                 && listener.secret_names().iter().all(|name| self.secrets.contains_key(name))
@@ -330,8 +331,8 @@ fn build_clusters(
     accepted: &Accepted<ClusterConfig>,
     current: &Snapshot,
     may_wait: &mut impl FnMut(Instant) -> bool,
-) -> HashMap<Arc<str>, Arc<Cluster>> {
-    let mut clusters = HashMap::with_capacity(accepted.len());
+) -> foldhash::HashMap<Arc<str>, Arc<Cluster>> {
+    let mut clusters = foldhash::HashMap::default();
     for (name, (config, since)) in accepted {
         let old = current.clusters.get(name);
         let cluster = match (sources.cluster(config, old), old) {

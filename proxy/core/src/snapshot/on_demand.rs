@@ -220,7 +220,7 @@ impl SubscribedHosts {
     }
 
     /// The hosts of the next snapshot, which has these tables. `None` if it has the whole mesh: then nothing is subscribed.
-    pub(super) fn loaded(&mut self, tables: &HashMap<Arc<str>, Arc<RouteTable>>) -> Option<LoadedHosts> {
+    pub(super) fn loaded(&mut self, tables: &foldhash::HashMap<Arc<str>, Arc<RouteTable>>) -> Option<LoadedHosts> {
         let base = tables.get(HTTP_PROXY_ROUTES)?;
         if base.on_demand.is_none() {
             self.hosts.clear();

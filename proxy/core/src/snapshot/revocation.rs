@@ -5,9 +5,11 @@
 //! - A route to another cluster, a redirect, a direct response and a missing Service revoke nothing.
 //! - A route table that is missing, not loaded or warming revokes nothing. Its arrival starts the next check.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
-use http::{HeaderMap, Method};
+use foldhash::HashMap;
+use http::Method;
+use message::Headers;
 use types::names::{BLACK_HOLE_CLUSTER, BLOCK_ALL_ROUTE, ClusterName, REVOKED_BACKEND_PREFIX, service_of_host};
 use xds::{Action, RequestView, RouteTable, Routes, TcpConfig};
 
@@ -30,7 +32,7 @@ impl Snapshot {
     pub(crate) fn revokes_egress(&self, routes: &Routes, method: &Method, authority: &str, cluster: &str) -> bool {
         let Some((base, table)) = self.active_tables(routes, authority) else { return false };
         // The egress policy depends on nothing else of a request.
-        let headers = HeaderMap::new();
+        let headers = Headers::default();
         let request = RequestView {
             method,
             scheme: "http",

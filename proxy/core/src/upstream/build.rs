@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     /// Records a response.
-    pub(super) fn record_response(&self, endpoint: &Endpoint, head: &http::response::Parts) {
+    pub(super) fn record_response(&self, endpoint: &Endpoint, head: &message::ResponseHead) {
         if self.config.outlier.is_some() {
             self.record_result(endpoint, RequestResult::of_response(head, self.config.http.error_statuses.as_deref()));
         }

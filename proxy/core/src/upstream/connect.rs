@@ -17,7 +17,8 @@ use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::task::AbortOnDropHandle;
 use types::SpiffeId;
-use xds::{Keepalive, Transport};
+use types::sidecar_protocol::MULTIPLEXED_HTTP1_ALPN;
+use xds::{Keepalive, Protocol, Transport};
 
 use super::{
     ClientAddresses, Endpoint,
@@ -151,7 +152,7 @@ impl Endpoint {
         };
         let credentials = &self.connector.credentials;
         let own = credentials.svid();
-        let mut offered = alpn(connector, http);
+        let mut offered = self.connector.alpn(connector, http);
         let settings = &self.connector.settings;
         let is_mesh_tcp = offered.is_empty() && settings.is_proxy && matches!(settings.transport, Transport::Tls(_));
         let metadata = self.telemetry.own_metadata().filter(|_| is_mesh_tcp);
@@ -244,17 +245,21 @@ impl Connector {
     ) -> io::Result<TlsStream<TcpStream>> {
         let Ok(Some((connector, name))) = &self.tls else { return Err(io::ErrorKind::Unsupported.into()) };
         let tcp = self.dial(address, client).await?;
-        let offered = [self.istio_alpn(http), alpn(connector, http), vec![reauthentication::ALPN.to_vec()]].concat();
+        let offered =
+            [self.istio_alpn(http), self.alpn(connector, http), vec![reauthentication::ALPN.to_vec()]].concat();
         connector.with_alpn(offered).connect(name.clone(), tcp).await
     }
-}
 
-/// The ALPN protocols of a connection. A cluster that speaks several protocols has none in its settings.
-fn alpn(connector: &TlsConnector, http: Option<HttpVersion>) -> Vec<Vec<u8>> {
-    match (&connector.config().alpn_protocols[..], http) {
-        ([], Some(HttpVersion::H2)) => vec![b"h2".into()],
-        ([], Some(_)) => vec![b"http/1.1".into()],
-        (configured, _) => configured.to_vec(),
+    /// The ALPN protocols of a connection. A cluster that speaks several protocols has none in its settings.
+    fn alpn(&self, connector: &TlsConnector, http: Option<HttpVersion>) -> Vec<Vec<u8>> {
+        match (&connector.config().alpn_protocols[..], http) {
+            (_, Some(HttpVersion::Negotiated)) if self.settings.protocol == Protocol::Http1 => {
+                vec![MULTIPLEXED_HTTP1_ALPN.into(), b"http/1.1".into()]
+            }
+            ([], Some(HttpVersion::H2)) => vec![b"h2".into()],
+            ([], Some(_)) => vec![b"http/1.1".into()],
+            (configured, _) => configured.to_vec(),
+        }
     }
 }
 

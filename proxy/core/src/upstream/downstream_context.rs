@@ -2,7 +2,8 @@
 
 use std::{mem, sync::Arc};
 
-use http::{Response, StatusCode, response};
+use http::StatusCode;
+use message::ResponseHead;
 use parking_lot::Mutex;
 
 use super::{ClientAddresses, DownstreamId, PinnedConnections};
@@ -11,14 +12,26 @@ use super::{ClientAddresses, DownstreamId, PinnedConnections};
 const WAITING_MAX: usize = 16;
 
 /// What the connection to an endpoint needs of a request's client. The default is for the proxy's own requests.
-#[derive(Default)]
-pub(crate) struct DownstreamContext {
+#[derive(Clone, Copy, Default)]
+pub(crate) struct DownstreamContext<'a> {
     pub(crate) addresses: Option<ClientAddresses>,
     /// Keeps the connections on which the client authenticates. Without it, such a connection is closed after its response.
-    pub(crate) pinned: Option<Arc<PinnedConnections>>,
-    pub(crate) interim: Option<Arc<InterimResponses>>,
+    pub(crate) pinned: Option<&'a Arc<PinnedConnections>>,
+    pub(crate) interim: Option<&'a InterimResponses>,
     /// Only if the request does not share an HTTP/2 connection with those of other clients.
     pub(crate) downstream_id: Option<DownstreamId>,
+    pub(crate) multiplexing: Multiplexing,
+}
+
+/// Whether a request travels in HTTP/2 between two sidecars, although the application behind the second one is to get HTTP/1.1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Multiplexing {
+    #[default]
+    Off,
+    /// This is the first sidecar. It uses HTTP/2 if the endpoint agrees.
+    Begins,
+    /// This is the second sidecar. It treats the request as one that has come by HTTP/1.1.
+    Ends,
 }
 
 /// The 1xx responses of an endpoint on their way to the client (RFC 9110, section 15.2). One task adds and takes them, so
@@ -28,7 +41,7 @@ pub(crate) struct InterimResponses(Mutex<Interim>);
 
 #[derive(Default)]
 struct Interim {
-    waiting: Vec<response::Parts>,
+    waiting: Vec<ResponseHead>,
     awaits_continue: bool,
 }
 
@@ -45,12 +58,10 @@ impl InterimResponses {
 
     /// Sends `100 Continue` on behalf of the endpoint, since the proxy itself needs the body.
     pub(crate) fn send_continue(&self) {
-        let (mut head, ()) = Response::new(()).into_parts();
-        head.status = StatusCode::CONTINUE;
-        self.add(head);
+        self.add(StatusCode::CONTINUE.into());
     }
 
-    pub(super) fn add(&self, head: response::Parts) {
+    pub(super) fn add(&self, head: ResponseHead) {
         let mut interim = self.0.lock();
         // The client gets one `100 Continue`, however many attempts there are.
         let is_wanted = if head.status == StatusCode::CONTINUE {
@@ -63,7 +74,7 @@ impl InterimResponses {
         }
     }
 
-    pub(crate) fn take(&self) -> Vec<response::Parts> {
+    pub(crate) fn take(&self) -> Vec<ResponseHead> {
         mem::take(&mut self.0.lock().waiting)
     }
 }

@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -112,6 +112,8 @@ pub(crate) struct Endpoint {
     /// Requests and connections from this proxy that it serves now.
     pub(crate) active: AtomicU32,
     pub(crate) health: OutlierState,
+    /// Whether it has chosen HTTP/1.1 when it was offered HTTP/2, as an Envoy does for multiplexed HTTP/1.1.
+    pub(super) declines_http2: AtomicBool,
     /// One for each worker.
     pub(crate) pools: Arc<[Pool]>,
     pub(super) tls_sessions: SessionCache<ClientConfig>,
@@ -143,6 +145,7 @@ impl Endpoint {
             workload,
             active: AtomicU32::new(0),
             health: OutlierState::new(epoch),
+            declines_http2: AtomicBool::new(false),
             pools,
             tls_sessions: SessionCache::default(),
             telemetry,
@@ -152,6 +155,11 @@ impl Endpoint {
 
     pub(crate) fn id(&self) -> EndpointId {
         EndpointId { address: self.address, instance: self.instance }
+    }
+
+    /// Whether it is a sidecar that may accept multiplexed HTTP/1.1.
+    pub(super) fn may_multiplex(&self) -> bool {
+        self.connector.settings.is_proxy && !self.declines_http2.load(Relaxed)
     }
 
     /// The same endpoint at a new address. Its open connections stay in use.

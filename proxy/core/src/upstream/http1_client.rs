@@ -17,20 +17,17 @@ use std::{
 use bytes::Bytes;
 use codecs::{
     BufferedSocket, Io,
-    http1::{
-        BodyLength, Decoded, Decoder, HeadLimits, Malformed, OutgoingMessage, ResponseHead, take_response,
-        yield_before_write,
-    },
+    http1::{BodyLength, Decoded, Decoder, HeadLimits, OutgoingMessage, Parsed, take_response, yield_before_write},
 };
-use http::{HeaderMap, HeaderName, Method, Request, StatusCode, request, response};
+use http::{Method, StatusCode};
 use http_body::{Body, Frame};
+use message::{Headers, RequestHead, ResponseHead, known::KEEP_ALIVE};
 
-use super::InterimResponses;
+use super::{InterimResponses, SendFailure};
 use crate::body::{BodyError, RequestBody};
 
 /// A connection is drained this long before the keep-alive timeout that its endpoint has advertised.
 const CLOSE_MARGIN: Duration = Duration::from_millis(500);
-static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// A connection to an endpoint, which carries one request at a time.
 pub(crate) struct Client {
@@ -50,25 +47,11 @@ pub(crate) struct Client {
     reused: bool,
 }
 
-/// Among the extensions of a 503: the request, if it can be sent again. The 503 may mean that no server has got it.
-#[derive(Clone)]
-pub(crate) struct SentRequest(request::Parts, Bytes);
-
-impl From<SentRequest> for Request<RequestBody> {
-    fn from(SentRequest(head, body): SentRequest) -> Self {
-        Self::from_parts(head, RequestBody::Full(body))
-    }
-}
-
-/// Why there is no response.
-#[expect(clippy::large_enum_variant, reason = "it lives only until the next attempt")]
-pub(crate) enum ExchangeFailure {
-    /// The endpoint cannot have processed the request, or it is safe to send it again on another connection.
-    Unsent(Request<RequestBody>),
-    /// The downstream side of the exchange failed.
-    Body(BodyError),
-    Malformed(Malformed),
-    Io(io::Error),
+/// Why the head of a response could not be read.
+enum ReadFailure {
+    /// The endpoint has closed or reset the connection.
+    Closed(io::Error),
+    Other(SendFailure),
 }
 
 impl Client {
@@ -88,10 +71,14 @@ impl Client {
         }
     }
 
-    /// Whether the connection can carry another request: the last exchange was complete, and the endpoint has not
-    /// closed it since.
-    pub(crate) fn is_reusable(&mut self) -> bool {
-        self.is_complete() && self.closes_at.is_none_or(|closes_at| Instant::now() < closes_at) && self.socket.is_idle()
+    /// Whether the connection can carry another request, unless the endpoint has closed it. [`Self::exchange`] checks that.
+    pub(crate) fn is_reusable(&self) -> bool {
+        self.is_complete() && self.closes_at.is_none_or(|closes_at| Instant::now() < closes_at)
+    }
+
+    /// Whether the endpoint has neither closed the pooled connection nor sent anything on it.
+    pub(crate) fn is_idle(&mut self) -> bool {
+        self.socket.is_idle()
     }
 
     /// Releases buffers before the connection is idle.
@@ -115,62 +102,70 @@ impl Client {
         self.keep_alive && self.decoder.is_done() && !self.is_uploading()
     }
 
-    /// Sends a request and waits for the response's head.
+    /// Sends a request and waits for the response's head. [`send`](super::send) says what happens to `body`.
     pub(crate) async fn exchange(
         &mut self,
-        request: Request<RequestBody>,
+        head: &RequestHead,
+        body: &mut Option<RequestBody>,
         interim: Option<&InterimResponses>,
-    ) -> Result<response::Parts, ExchangeFailure> {
-        let (head, body) = request.into_parts();
-        let length = length_of(&body);
-        self.outgoing.request(&head, length);
+    ) -> Result<ResponseHead, SendFailure> {
+        let length = body.as_ref().ok_or(SendFailure::Unsent)?.size_hint().exact();
+        self.outgoing.request(head, length.map_or(BodyLength::Chunked, BodyLength::Exact));
         yield_before_write().await;
-        // The endpoint may just have closed, or sent stray bytes, which would be mistaken for this request's response.
-        if self.reused && self.socket.is_readable() {
-            return Err(ExchangeFailure::Unsent(Request::from_parts(head, body)));
+        // The endpoint may have closed, or sent stray bytes, which would be mistaken for this request's response.
+        if self.reused && poll_fn(|cx| Poll::Ready(!self.socket.poll_idle(cx) || self.socket.is_readable())).await {
+            return Err(SendFailure::Unsent);
         }
-        self.upload = Some(body);
+        // That check has found nothing to read, and has registered the task's waker.
+        let mut is_read_pending = self.reused;
+        self.upload = body.take();
         let mut searched = 0;
         let mut has_interim = false;
         let read = poll_fn(|cx| {
+            if let Poll::Ready(Err(error)) = self.poll_upload(cx) {
+                return Poll::Ready(Err(ReadFailure::Other(SendFailure::Reset(error))));
+            }
+            if std::mem::take(&mut is_read_pending) {
+                return Poll::Pending;
+            }
             loop {
                 let response = ready!(self.poll_head(cx, &head.method, &mut searched))?;
-                let status = response.parts.status;
+                let status = response.head.status;
                 if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
                     return Poll::Ready(Ok(response));
                 }
                 has_interim = true;
                 if let Some(interim) = interim {
-                    interim.add(response.parts);
+                    interim.add(response.head);
                 }
             }
         });
         let read = read.await;
-        let first = !std::mem::replace(&mut self.reused, true);
+        let was_reused = std::mem::replace(&mut self.reused, true);
         let last_chunk = std::mem::take(&mut self.last_chunk);
-        let has_whole_body = length == BodyLength::Exact(last_chunk.len() as u64);
+        let whole_body = || (length == Some(last_chunk.len() as u64)).then(|| RequestBody::Full(last_chunk));
         match read {
-            Ok(mut response) => {
+            Ok(Parsed { head, length, keep_alive, .. }) => {
                 self.has_responded_early |= self.is_uploading();
-                self.decoder = response.length.into();
-                self.keep_alive = response.keep_alive;
-                self.closes_at = keep_alive_timeout(&response.parts.headers)
-                    .map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
-                if response.parts.status == StatusCode::SERVICE_UNAVAILABLE && has_whole_body {
-                    response.parts.extensions.insert(SentRequest(head, last_chunk));
+                self.decoder = length.into();
+                self.keep_alive = keep_alive;
+                self.closes_at =
+                    keep_alive_timeout(&head.headers).map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
+                // It may come from a sidecar whose workload did not get the request.
+                if head.status == StatusCode::SERVICE_UNAVAILABLE {
+                    *body = whole_body();
                 }
-                Ok(response.parts)
+                Ok(head)
             }
-            Err(ExchangeFailure::Io(error)) => {
+            Err(ReadFailure::Closed(error)) => {
                 // The endpoint may close a persistent connection at any time (RFC 9112, section 9.3.1).
                 let nothing_received = !has_interim && self.socket.input.is_empty();
-                let unsent = !self.outgoing.begun || (!first && nothing_received && head.method.is_idempotent());
-                if unsent && has_whole_body {
-                    return Err(ExchangeFailure::Unsent(SentRequest(head, last_chunk).into()));
+                if !self.outgoing.begun || (was_reused && nothing_received && head.method.is_idempotent()) {
+                    *body = whole_body();
                 }
-                Err(ExchangeFailure::Io(error))
+                Err(if body.is_some() { SendFailure::Unsent } else { SendFailure::Reset(error.into()) })
             }
-            Err(failure) => Err(failure),
+            Err(ReadFailure::Other(failure)) => Err(failure),
         }
     }
 
@@ -179,19 +174,14 @@ impl Client {
         cx: &mut Context<'_>,
         method: &Method,
         searched: &mut usize,
-    ) -> Poll<Result<ResponseHead, ExchangeFailure>> {
-        if let Poll::Ready(Err(error)) = self.poll_upload(cx) {
-            return Poll::Ready(Err(ExchangeFailure::Body(error)));
-        }
+    ) -> Poll<Result<Parsed<ResponseHead>, ReadFailure>> {
         loop {
             let head = take_response(&mut self.socket.input, searched, method, self.limits);
-            match head.map_err(ExchangeFailure::Malformed)? {
-                Some(head) => return Poll::Ready(Ok(head)),
-                None => {
-                    if ready!(self.socket.poll_fill(cx)).map_err(ExchangeFailure::Io)? == 0 {
-                        return Poll::Ready(Err(ExchangeFailure::Io(io::ErrorKind::UnexpectedEof.into())));
-                    }
-                }
+            if let Some(head) = head.map_err(|why| ReadFailure::Other(SendFailure::Malformed(why)))? {
+                return Poll::Ready(Ok(head));
+            }
+            if ready!(self.socket.poll_fill(cx)).map_err(ReadFailure::Closed)? == 0 {
+                return Poll::Ready(Err(ReadFailure::Closed(io::ErrorKind::UnexpectedEof.into())));
             }
         }
     }
@@ -308,13 +298,9 @@ impl Client {
     }
 }
 
-fn length_of(body: &RequestBody) -> BodyLength {
-    body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Exact)
-}
-
 /// Parses `Keep-Alive: timeout=5, max=100`, as Node.js, Apache and Tomcat send it.
-fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let mut parameters = headers.get(&KEEP_ALIVE)?.to_str().ok()?.split(',');
+fn keep_alive_timeout(headers: &Headers) -> Option<Duration> {
+    let mut parameters = headers.get_str(KEEP_ALIVE)?.split(',');
     let seconds: u16 = parameters.find_map(|parameter| parameter.trim().strip_prefix("timeout="))?.parse().ok()?;
     Some(Duration::from_secs(seconds.into()))
 }
@@ -335,7 +321,7 @@ mod tests {
         let mut client = Client::new(Io::Plain(stream), 1024);
         let (mut endpoint, _) = listener.accept().await.expect("accepted");
         endpoint.write_all(format!("HTTP/1.1 204 No Content\r\n{headers}\r\n").as_bytes()).await.expect("written");
-        assert!(client.exchange(Request::new(RequestBody::Empty), None).await.is_ok());
+        assert!(client.exchange(&RequestHead::default(), &mut Some(RequestBody::Empty), None).await.is_ok());
         (client, endpoint)
     }
 
@@ -354,14 +340,11 @@ mod tests {
                 {
                 }
             });
-            let request = Request::builder().method(method).body(RequestBody::Full("order".into())).expect("valid");
-            let outcome = client.exchange(request, None).await;
-            let is_whole = |request: &Request<RequestBody>| request.body().size_hint().exact() == Some(5);
-            assert_eq!(
-                matches!(outcome, Err(ExchangeFailure::Unsent(request)) if is_whole(&request)),
-                expected,
-                "{method}"
-            );
+            let head = RequestHead { method: method.parse().expect("a method"), ..RequestHead::default() };
+            let mut body = Some(RequestBody::Full("order".into()));
+            let is_unsent = matches!(client.exchange(&head, &mut body, None).await, Err(SendFailure::Unsent));
+            let is_whole = body.is_some_and(|body| body.size_hint().exact() == Some(5));
+            assert_eq!([is_unsent, is_whole], [expected; 2], "{method}");
         }
     }
 
@@ -372,14 +355,14 @@ mod tests {
         while !client.socket.is_readable() {
             tokio::task::yield_now().await;
         }
-        let outcome = client.exchange(Request::new(RequestBody::Empty), None).await;
-        assert!(matches!(outcome, Err(ExchangeFailure::Unsent(_))));
+        let outcome = client.exchange(&RequestHead::default(), &mut Some(RequestBody::Empty), None).await;
+        assert!(matches!(outcome, Err(SendFailure::Unsent)));
     }
 
     #[tokio::test]
     async fn a_connection_is_drained_before_its_keep_alive_timeout() {
         for (header, expected) in [("max=5, timeout=0", false), ("timeout=600", true), ("timeout=soon", true)] {
-            let (mut client, _endpoint) = used(&format!("keep-alive: {header}\r\n")).await;
+            let (client, _endpoint) = used(&format!("keep-alive: {header}\r\n")).await;
             assert_eq!(client.is_reusable(), expected, "{header}");
         }
     }

@@ -17,16 +17,15 @@ use std::{
 use bytes::Bytes;
 use codecs::{
     Io,
-    http2::{Cork, FlowControl, Incoming, Outgoing, Pinger, SendBodyError, TunnelStream, strip_connection_headers},
+    http2::{CONNECTION_HEADERS, Cork, FlowControl, Incoming, Outgoing, Pinger, SendBodyError, TunnelStream},
 };
 use h2::client::{Builder, SendRequest};
-use http::{
-    Method, Request, StatusCode, Uri, Version,
-    header::{CONTENT_LENGTH, HOST},
-    response,
-    uri::Scheme,
-};
+use http::{Method, Request, StatusCode, Uri, Version, header, uri::Scheme};
 use http_body::Body;
+use message::{
+    RequestHead, ResponseHead,
+    known::{CONTENT_LENGTH, HOST, TE},
+};
 
 use super::{
     InterimResponses, SendFailure, UpstreamBody,
@@ -140,15 +139,18 @@ impl Client {
         matches!(ready, Poll::Ready(Ok(()))).then_some(sender)
     }
 
-    /// Sends a request and waits for the response's head.
+    /// Sends a request and waits for the response's head. [`send`](super::send) says what happens to `body`.
     pub(super) async fn exchange(
         &self,
-        mut request: Request<RequestBody>,
+        head: &RequestHead,
+        body: &mut Option<RequestBody>,
         interim: Option<&InterimResponses>,
-    ) -> Result<(response::Parts, UpstreamBody), SendFailure> {
-        let Some(mut sender) = self.open_sender() else { return Err(SendFailure::Unsent(request)) };
-        let upgrade = ExtendedConnect::begin(&mut request);
-        let (head, body) = to_h2(request);
+    ) -> Result<(ResponseHead, UpstreamBody), SendFailure> {
+        let mut sender = self.open_sender().ok_or(SendFailure::Unsent)?;
+        let body = body.take().ok_or(SendFailure::Unsent)?;
+        let upgrade = ExtendedConnect::of(&head.headers);
+        let head = to_h2(head, body.size_hint().exact(), upgrade.as_deref());
+        let head = head.map_err(|error| SendFailure::Reset(std::io::Error::other(error).into()))?;
         let has_body = upgrade.is_none() && !body.is_end_stream();
         let (mut response, stream) = sender.send_request(head, upgrade.is_none() && !has_body).map_err(failure)?;
         let (mut upload, tunnel) = if has_body {
@@ -162,12 +164,13 @@ impl Client {
             while let Some(interim) = interim
                 && let Poll::Ready(Some(head)) = response.poll_informational(cx)
             {
-                interim.add(head.map_err(failure)?.into_parts().0);
+                interim.add(head.map_err(failure)?.into_parts().0.into());
             }
             Pin::new(&mut response).poll(cx).map_err(failure)
         });
-        let (mut head, stream) = response.await?.into_parts();
+        let (head, stream) = response.await?.into_parts();
         let incoming = Incoming::new(stream, &head.headers, &self.flow_control);
+        let mut head = ResponseHead::from(head);
         let Some((upgrade, stream)) = tunnel.filter(|_| head.status == StatusCode::OK) else {
             return Ok((head, UpstreamBody::H2(incoming, upload)));
         };
@@ -222,19 +225,32 @@ fn failure(error: h2::Error) -> SendFailure {
 }
 
 /// Converts to the HTTP/2 form, which has the host in `:authority`.
-fn to_h2(request: Request<RequestBody>) -> (Request<()>, RequestBody) {
-    let (mut head, body) = request.into_parts();
-    head.version = Version::HTTP_2;
-    strip_connection_headers(&mut head.headers);
-    if head.method == Method::CONNECT {
-        head.headers.remove(CONTENT_LENGTH);
-    } else if let Some(length) = body.size_hint().exact().filter(|length| *length > 0) {
-        head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
+fn to_h2(
+    head: &RequestHead,
+    length: Option<u64>,
+    upgrade: Option<&ExtendedConnect>,
+) -> Result<Request<()>, http::Error> {
+    let (mut parts, ()) = Request::new(()).into_parts();
+    parts.version = Version::HTTP_2;
+    parts.headers = head.headers.to_map(CONNECTION_HEADERS.with(HOST))?;
+    if head.headers.get_all(TE).any(|te| te != b"trailers") {
+        parts.headers.remove(header::TE);
     }
-    if let Some(authority) = head.headers.remove(HOST).and_then(|host| host.as_bytes().try_into().ok()) {
-        let mut parts = std::mem::take(&mut head.uri).into_parts();
-        (parts.scheme, parts.authority) = (Some(Scheme::HTTP), Some(authority));
-        head.uri = Uri::from_parts(parts).unwrap_or_default();
+    if let Some(upgrade) = upgrade {
+        parts.method = Method::CONNECT;
+        parts.extensions.insert(upgrade.protocol());
+        parts.headers.remove(header::CONTENT_LENGTH);
+    } else {
+        parts.method = head.method.clone();
+        if let Some(length) = length.filter(|length| *length > 0 && !head.headers.contains(CONTENT_LENGTH)) {
+            parts.headers.insert(header::CONTENT_LENGTH, length.into());
+        }
     }
-    (Request::from_parts(head, ()), body)
+    parts.uri = head.uri.clone();
+    if let Some(authority) = head.headers.get(HOST).and_then(|host| host.try_into().ok()) {
+        let mut uri = parts.uri.into_parts();
+        (uri.scheme, uri.authority) = (Some(Scheme::HTTP), Some(authority));
+        parts.uri = Uri::from_parts(uri)?;
+    }
+    Ok(Request::from_parts(parts, ()))
 }

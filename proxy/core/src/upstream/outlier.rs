@@ -46,9 +46,9 @@ pub(crate) enum RequestResult {
 
 impl RequestResult {
     /// `errors`: the statuses that count as errors, instead of 500 to 599.
-    pub(super) fn of_response(head: &http::response::Parts, errors: Option<&[StatusCode]>) -> Self {
+    pub(super) fn of_response(head: &message::ResponseHead, errors: Option<&[StatusCode]>) -> Self {
         let by_status = if matches!(head.status.as_u16(), 502..=504) { Self::GatewayError } else { Self::ServerError };
-        match (errors, head.headers.get("grpc-status").map(http::HeaderValue::as_bytes)) {
+        match (errors, head.headers.get(message::known::GRPC_STATUS)) {
             (Some(errors), _) if errors.contains(&head.status) => by_status,
             // A client can provoke it by `x-meshstore-hops`.
             (None, _) if head.status == StatusCode::LOOP_DETECTED => Self::Success,
@@ -204,7 +204,7 @@ mod tests {
         let outlier = outlier();
         let status = |code| {
             RequestResult::of_response(
-                &http::Response::builder().status::<u16>(code).body(()).unwrap().into_parts().0,
+                &http::Response::builder().status::<u16>(code).body(()).unwrap().into_parts().0.into(),
                 None,
             )
         };

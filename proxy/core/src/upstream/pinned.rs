@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use http::{
-    HeaderMap,
-    header::{AUTHORIZATION, PROXY_AUTHORIZATION},
+use message::{
+    Headers,
+    known::{AUTHORIZATION, PROXY_AUTHORIZATION},
 };
 use parking_lot::Mutex;
 
@@ -28,7 +28,7 @@ impl PinnedConnections {
     pub(super) fn take(&self, endpoint: &Arc<Endpoint>) -> Option<Box<Http1Connection>> {
         let mut all = self.0.lock();
         let position = all.iter().position(|(own, _)| Arc::ptr_eq(own, endpoint))?;
-        let (_, mut connection) = all.remove(position);
+        let (_, connection) = all.remove(position);
         connection.is_usable(&endpoint.connector).then_some(connection)
     }
 
@@ -42,9 +42,9 @@ impl PinnedConnections {
 }
 
 /// Whether a request authenticates its whole connection.
-pub(super) fn has_connection_auth(headers: &HeaderMap) -> bool {
-    headers.get_all(AUTHORIZATION).iter().chain(headers.get_all(PROXY_AUTHORIZATION)).any(|value| {
-        let scheme = value.as_bytes().trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
+pub(super) fn has_connection_auth(headers: &Headers) -> bool {
+    headers.get_all(AUTHORIZATION).chain(headers.get_all(PROXY_AUTHORIZATION)).any(|value| {
+        let scheme = value.split(u8::is_ascii_whitespace).next().unwrap_or_default();
         [&b"ntlm"[..], b"negotiate", b"kerberos"].iter().any(|name| scheme.eq_ignore_ascii_case(name))
     })
 }

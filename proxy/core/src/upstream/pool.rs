@@ -30,6 +30,7 @@ use xds::TcpTimeouts;
 
 use super::{
     BreakerResource, ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, Permit, PinnedConnections,
+    SendFailure,
     connect::CertificateExpiry,
     endpoint::{Connector, InFlightGuard, PoolKey},
     http1_client::Client,
@@ -110,7 +111,7 @@ pub(crate) struct Http2Connection {
 }
 
 impl Http1Connection {
-    pub(super) fn is_usable(&mut self, connector: &Connector) -> bool {
+    pub(super) fn is_usable(&self, connector: &Connector) -> bool {
         !connector.should_drain(self.served, self.opened, self.certificates.as_ref()) && self.client.is_reusable()
     }
 }
@@ -172,21 +173,15 @@ pub(crate) enum HttpVersion {
     Negotiated,
 }
 
-/// Why a request gets no connection.
-#[derive(Debug)]
-pub(crate) enum CheckoutFailure {
-    /// A circuit breaker is open.
-    Overflow,
-    Connect(Arc<ConnectFailure>),
-}
-
 impl Pool {
     /// Closes connections that have been idle for too long, and those that the endpoint has closed.
     pub(crate) fn sweep(&self, now: Instant, connector: &Connector) {
         let mut state = self.state.lock();
         let idle = connector.settings.idle_timeout;
         let expired = |connection: &Http1Connection| now.saturating_duration_since(connection.since) >= idle;
-        state.idle.retain_mut(|connection| !expired(connection) && connection.is_usable(connector));
+        state.idle.retain_mut(|connection| {
+            !expired(connection) && connection.is_usable(connector) && connection.client.is_idle()
+        });
         state.connect_locks.retain(|_, lock| lock.strong_count() > 0);
         let mut unused = 0;
         state.h2.retain(|connection| {
@@ -221,7 +216,7 @@ impl Pool {
         let idle = &mut self.state.lock().idle;
         loop {
             let position = idle.iter().rposition(|connection| connection.key == key)?;
-            let mut connection = idle.remove(position);
+            let connection = idle.remove(position);
             if connection.is_usable(connector) {
                 return Some(connection);
             }
@@ -271,26 +266,34 @@ impl Pool {
 }
 
 impl Endpoint {
-    /// Takes an idle connection or shares one, or else opens a new one.
+    /// Takes an idle connection, or shares one.
+    pub(super) fn reuse(
+        &self,
+        worker: usize,
+        version: HttpVersion,
+        downstream: &DownstreamContext<'_>,
+    ) -> Option<Checkout> {
+        let key = self.connector.pool_key(downstream.addresses);
+        self.pools[worker].reuse(version, key, downstream.downstream_id, &self.connector)
+    }
+
+    /// Opens a connection for a request that could not [`reuse`](Self::reuse) one, or waits until one is free.
     pub(crate) async fn checkout(
         self: &Arc<Self>,
         worker: usize,
         version: HttpVersion,
         cluster: &Cluster,
-        downstream: &DownstreamContext,
-    ) -> Result<Checkout, CheckoutFailure> {
+        downstream: &DownstreamContext<'_>,
+    ) -> Result<Checkout, SendFailure> {
         let (breakers, thresholds) = (&cluster.breakers, &cluster.config.thresholds);
         let DownstreamContext { addresses: client, mut downstream_id, .. } = *downstream;
         let pool = &self.pools[worker];
         let connector = &*self.connector;
         let key = connector.pool_key(client);
-        if let Some(open) = pool.reuse(version, key, downstream_id, connector) {
-            return Ok(open);
-        }
         // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
         let Some(_pending) = breakers.acquire(BreakerResource::Pending, thresholds.pending) else {
             // Sharing another client's connection is better than failing.
-            return pool.reuse(version, key, None, connector).ok_or(CheckoutFailure::Overflow);
+            return pool.reuse(version, key, None, connector).ok_or(SendFailure::Overflow);
         };
         let arrived = Instant::now();
         // One HTTP/2 connection serves many requests, so a burst must not open one each: they queue behind one attempt.
@@ -300,6 +303,9 @@ impl Endpoint {
             HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.connect_lock(downstream_id, key).lock_owned().await),
         };
         loop {
+            if version == HttpVersion::Negotiated && self.declines_http2.load(Relaxed) {
+                connect_lock = None;
+            }
             // A connection may have been opened or returned while this request waited.
             if let Some(open) = pool.reuse(version, key, downstream_id, connector) {
                 return Ok(open);
@@ -309,7 +315,7 @@ impl Endpoint {
             if let Some(Some(failed)) = connect_lock.as_deref()
                 && failed.ended > arrived
             {
-                return Err(CheckoutFailure::Connect(failed.failure.clone()));
+                return Err(SendFailure::Connect(failed.failure.clone()));
             }
             // As in Envoy, each worker may always open one connection, even beyond the circuit breaker's limit.
             // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
@@ -341,7 +347,7 @@ impl Endpoint {
                     None => opening.await.map_err(Arc::new),
                     Some(connect_lock) => open_shared(opening, connect_lock).await,
                 };
-                return opened.map_err(CheckoutFailure::Connect);
+                return opened.map_err(SendFailure::Connect);
             }
             // The circuit breaker allows no further connection. An idle one that this request cannot use is evicted for it, or else
             // one will be returned or closed.
@@ -358,12 +364,12 @@ impl Endpoint {
         cluster: &Cluster,
         request: Permit,
         client: Option<ClientAddresses>,
-    ) -> Result<(BufferedSocket, PooledConnection, PeerLabelsId), CheckoutFailure> {
+    ) -> Result<(BufferedSocket, PooledConnection, PeerLabelsId), SendFailure> {
         let permit = cluster.breakers.acquire(BreakerResource::Connections, cluster.config.thresholds.connections);
-        let open = OpenConnectionGuard::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
+        let open = OpenConnectionGuard::new(self, worker, permit.ok_or(SendFailure::Overflow)?);
         let in_flight = self.track_in_flight();
         let connected =
-            cluster.open_stream(self, client).await.map_err(|failure| CheckoutFailure::Connect(failure.into()))?;
+            cluster.open_stream(self, client).await.map_err(|failure| SendFailure::Connect(failure.into()))?;
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let pooled = PooledConnection {
             held: None,
@@ -389,6 +395,9 @@ impl Endpoint {
         let key = self.connector.pool_key(client);
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let h2 = version == HttpVersion::H2 || (version == HttpVersion::Negotiated && connected.io.negotiated_h2());
+        if version == HttpVersion::Negotiated {
+            self.declines_http2.store(!h2, Relaxed);
+        }
         if h2 {
             let handshake = http2_client::Client::handshake(connected.io, &self.connector);
             let handshake = timeout(settings.connect_timeout, handshake).await.map_err(|_| ConnectFailure::Timeout)?;

@@ -3,36 +3,36 @@
 use std::{io, net::SocketAddr, sync::Arc};
 
 use codecs::{ByteStream, http1::Malformed, http2::Incoming};
-use http::{Method, Request, Response, StatusCode, Version, response};
+use http::{Method, StatusCode, Version};
+use message::{RequestHead, ResponseHead};
 use telemetry::PeerLabelsId;
 use xds::Protocol;
 
 use super::{
-    ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, H2Upload, InterimResponses, Permit,
-    PooledConnection,
-    http1_client::ExchangeFailure,
+    Cluster, ConnectFailure, DownstreamContext, Endpoint, H2Upload, Multiplexing, Permit, PooledConnection,
     outlier::RequestResult,
     pinned::has_connection_auth,
-    pool::{Checkout, CheckoutFailure, HttpVersion},
+    pool::{Checkout, HttpVersion},
 };
 use crate::body::{BodyError, RequestBody};
 
 /// A response, and the endpoint that sends it.
 pub(crate) struct UpstreamResponse {
-    pub(crate) response: Response<UpstreamBody>,
+    pub(crate) head: ResponseHead,
+    pub(crate) body: UpstreamBody,
     /// The connection that delivers the body.
     pub(crate) pooled: PooledConnection,
     pub(crate) labels: PeerLabelsId,
     pub(crate) address: SocketAddr,
 }
 
-/// Why there is no response. A variant that returns the request guarantees that it is safe to send again.
+/// Why there is no response.
 pub(crate) enum SendFailure {
     /// A circuit breaker is open.
-    Overflow(Request<RequestBody>),
-    Connect(Request<RequestBody>, Arc<ConnectFailure>),
+    Overflow,
+    Connect(Arc<ConnectFailure>),
     /// The connection closed before the request was written, or an idle one closed during an idempotent request.
-    Unsent(Request<RequestBody>),
+    Unsent,
     /// The endpoint refused the stream, which means that it did not process the request.
     Refused,
     /// The response cannot be parsed.
@@ -42,91 +42,80 @@ pub(crate) enum SendFailure {
 }
 
 /// Sends a request and waits for the response's head.
+///
+/// `body` is taken when the request is written. It is there again after a failure if the request is safe to send again, and after a
+/// 503 if the whole body is still at hand.
 pub(crate) async fn send(
     cluster: &Cluster,
     endpoint: &Arc<Endpoint>,
     worker: usize,
-    mut request: Request<RequestBody>,
+    (head, body): (&RequestHead, &mut Option<RequestBody>),
     permit: Permit,
-    downstream: &DownstreamContext,
+    downstream: &DownstreamContext<'_>,
 ) -> Result<UpstreamResponse, SendFailure> {
-    let client = downstream.addresses;
-    let pinned = downstream.pinned.as_ref();
-    if request.method() == Method::CONNECT {
-        return Box::pin(connect(cluster, endpoint, worker, request, permit, client)).await;
+    if head.method == Method::CONNECT {
+        let (socket, pooled, labels) = Box::pin(endpoint.tunnel(worker, cluster, permit, downstream.addresses)).await?;
+        let body = UpstreamBody::Tunnel(Box::new(socket));
+        return Ok(UpstreamResponse { head: StatusCode::OK.into(), body, pooled, labels, address: endpoint.address });
     }
     let in_flight = endpoint.track_in_flight();
     let version = match endpoint.connector.settings.protocol {
         Protocol::Http2 => HttpVersion::H2,
         Protocol::Negotiated => HttpVersion::Negotiated,
-        Protocol::Downstream if request.version() == Version::HTTP_2 => HttpVersion::H2,
+        Protocol::Http1 if downstream.multiplexing == Multiplexing::Begins && endpoint.may_multiplex() => {
+            HttpVersion::Negotiated
+        }
+        Protocol::Downstream if head.version == Version::HTTP_2 && downstream.multiplexing != Multiplexing::Ends => {
+            HttpVersion::H2
+        }
         Protocol::Downstream | Protocol::Http1 => HttpVersion::H1,
     };
-    let (mut is_resend, mut was_written) = (false, false);
+    let mut was_written = false;
     loop {
-        let checkout = match pinned.and_then(|pinned| pinned.take(endpoint)) {
-            Some(connection) => Ok(Checkout::H1(connection)),
-            None => endpoint.checkout(worker, version, cluster, downstream).await,
-        };
-        let mut held = match checkout {
-            Ok(held) => held,
-            Err(CheckoutFailure::Overflow) => return Err(SendFailure::Overflow(request)),
-            Err(CheckoutFailure::Connect(failure)) => {
+        let pinned = downstream.pinned.and_then(|pinned| pinned.take(endpoint)).map(Checkout::H1);
+        let mut checkout = match pinned.or_else(|| endpoint.reuse(worker, version, downstream)) {
+            Some(checkout) => checkout,
+            None => match Box::pin(endpoint.checkout(worker, version, cluster, downstream)).await {
+                Ok(checkout) => checkout,
                 // The request may have crashed the workload, and must not be retried on its other instances.
-                if was_written && matches!(*failure, ConnectFailure::WorkloadClosed(_)) {
+                Err(SendFailure::Connect(why)) if was_written && matches!(*why, ConnectFailure::WorkloadClosed(_)) => {
+                    *body = None;
                     return Err(SendFailure::Reset(io::Error::from(io::ErrorKind::ConnectionReset).into()));
                 }
-                cluster.record_result(endpoint, RequestResult::NoResponse);
-                return Err(SendFailure::Connect(request, failure));
-            }
+                Err(failure) => {
+                    if let SendFailure::Connect(_) = failure {
+                        cluster.record_result(endpoint, RequestResult::NoResponse);
+                    }
+                    return Err(failure);
+                }
+            },
         };
-        // The request itself may have crashed the server. On the next pooled connection, it could crash the next worker.
-        if is_resend && matches!(held, Checkout::H1(_)) && held.is_reused() {
-            continue;
-        }
-        if let Checkout::H1(connection) = &mut held
-            && has_connection_auth(request.headers())
-        {
-            connection.owner = Some(pinned.map(Arc::downgrade).unwrap_or_default());
-        }
-        let reused = held.is_reused();
-        let labels = held.labels();
-        let address = held.address();
-        match held.exchange(request, downstream.interim.as_deref()).await {
-            Ok((parts, body)) => {
-                cluster.record_response(endpoint, &parts);
-                let mut pooled = PooledConnection::new(held, worker, in_flight, permit);
-                let switched =
-                    (parts.status == StatusCode::SWITCHING_PROTOCOLS).then(|| pooled.take_socket()).flatten();
+        let is_reused = checkout.is_reused();
+        let exchanged = match &mut checkout {
+            // The request itself may have crashed the server. On the next pooled connection, it could crash the next worker.
+            Checkout::H1(_) if was_written && is_reused => continue,
+            Checkout::H1(connection) => {
+                if has_connection_auth(&head.headers) {
+                    connection.owner = Some(downstream.pinned.map(Arc::downgrade).unwrap_or_default());
+                }
+                let exchanged = connection.client.exchange(head, body, downstream.interim).await;
+                was_written |= connection.client.has_written();
+                exchanged.map(|head| (head, UpstreamBody::H1))
+            }
+            Checkout::H2(stream) => stream.connection.client.exchange(head, body, downstream.interim).await,
+        };
+        match exchanged {
+            Ok((head, body)) => {
+                cluster.record_response(endpoint, &head);
+                let (labels, address) = checkout.peer();
+                let mut pooled = PooledConnection::new(checkout, worker, in_flight, permit);
+                let switched = (head.status == StatusCode::SWITCHING_PROTOCOLS).then(|| pooled.take_socket()).flatten();
                 let body = switched.map_or(body, |socket| UpstreamBody::Tunnel(Box::new(socket)));
-                return Ok(UpstreamResponse { response: Response::from_parts(parts, body), pooled, labels, address });
+                return Ok(UpstreamResponse { head, body, pooled, labels, address });
             }
-            Err(SendFailure::Unsent(unsent)) if reused => {
-                request = unsent;
-                is_resend = true;
-                was_written |= matches!(&held, Checkout::H1(connection) if connection.client.has_written());
-            }
+            Err(SendFailure::Unsent) if is_reused => {}
             Err(failure) => return Err(failure),
         }
-    }
-}
-
-/// Opens the tunnel of a `CONNECT` request.
-async fn connect(
-    cluster: &Cluster,
-    endpoint: &Arc<Endpoint>,
-    worker: usize,
-    request: Request<RequestBody>,
-    permit: Permit,
-    client: Option<ClientAddresses>,
-) -> Result<UpstreamResponse, SendFailure> {
-    match endpoint.tunnel(worker, cluster, permit, client).await {
-        Ok((socket, pooled, labels)) => {
-            let response = Response::new(UpstreamBody::Tunnel(Box::new(socket)));
-            Ok(UpstreamResponse { response, pooled, labels, address: endpoint.address })
-        }
-        Err(CheckoutFailure::Overflow) => Err(SendFailure::Overflow(request)),
-        Err(CheckoutFailure::Connect(failure)) => Err(SendFailure::Connect(request, failure)),
     }
 }
 
@@ -147,35 +136,11 @@ impl Checkout {
         }
     }
 
-    fn labels(&self) -> PeerLabelsId {
+    /// The labels and the address of the connection's other end.
+    fn peer(&self) -> (PeerLabelsId, SocketAddr) {
         match self {
-            Self::H1(connection) => connection.labels,
-            Self::H2(stream) => stream.connection.labels,
-        }
-    }
-
-    fn address(&self) -> SocketAddr {
-        match self {
-            Self::H1(connection) => connection.address,
-            Self::H2(stream) => stream.connection.address,
-        }
-    }
-
-    /// Sends a request.
-    async fn exchange(
-        &mut self,
-        request: Request<RequestBody>,
-        interim: Option<&InterimResponses>,
-    ) -> Result<(response::Parts, UpstreamBody), SendFailure> {
-        match self {
-            Self::H1(connection) => match connection.client.exchange(request, interim).await {
-                Ok(head) => Ok((head, UpstreamBody::H1)),
-                Err(ExchangeFailure::Unsent(request)) => Err(SendFailure::Unsent(request)),
-                Err(ExchangeFailure::Malformed(why)) => Err(SendFailure::Malformed(why)),
-                Err(ExchangeFailure::Body(error)) => Err(SendFailure::Reset(error)),
-                Err(ExchangeFailure::Io(error)) => Err(SendFailure::Reset(error.into())),
-            },
-            Self::H2(stream) => stream.connection.client.exchange(request, interim).await,
+            Self::H1(connection) => (connection.labels, connection.address),
+            Self::H2(stream) => (stream.connection.labels, stream.connection.address),
         }
     }
 }

@@ -16,6 +16,7 @@ mod grpc;
 mod http2;
 mod identity;
 mod mesh;
+mod multiplexing;
 mod mutual_tls;
 mod name_server;
 mod observer;

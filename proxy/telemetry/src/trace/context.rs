@@ -2,18 +2,16 @@
 //!
 //! - The proxy injects both formats, because an application forwards those that it knows.
 
-use std::fmt::Write;
+use message::Headers;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
-
-static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-static TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
-static B3: HeaderName = HeaderName::from_static("b3");
-static B3_TRACE: HeaderName = HeaderName::from_static("x-b3-traceid");
-static B3_SPAN: HeaderName = HeaderName::from_static("x-b3-spanid");
-static B3_PARENT: HeaderName = HeaderName::from_static("x-b3-parentspanid");
-static B3_SAMPLED: HeaderName = HeaderName::from_static("x-b3-sampled");
-static B3_FLAGS: HeaderName = HeaderName::from_static("x-b3-flags");
+const TRACEPARENT: &str = "traceparent";
+const TRACESTATE: &str = "tracestate";
+const B3: &str = "b3";
+const B3_TRACE: &str = "x-b3-traceid";
+const B3_SPAN: &str = "x-b3-spanid";
+const B3_PARENT: &str = "x-b3-parentspanid";
+const B3_SAMPLED: &str = "x-b3-sampled";
+const B3_FLAGS: &str = "x-b3-flags";
 
 /// A span of a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,13 +30,13 @@ pub(super) struct ExtractedContext {
 }
 
 impl ExtractedContext {
-    pub(super) fn extract(headers: &HeaderMap) -> Self {
-        let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-        let w3c = text(&TRACEPARENT).and_then(w3c);
-        w3c.or_else(|| text(&B3).and_then(b3)).unwrap_or_else(|| {
-            let context = text(&B3_TRACE).zip(text(&B3_SPAN)).and_then(|(trace, span)| SpanContext::parse(trace, span));
-            let debug = text(&B3_FLAGS) == Some("1");
-            Self { context, sampled: if debug { Some(true) } else { text(&B3_SAMPLED).and_then(decision) } }
+    pub(super) fn extract(headers: &Headers) -> Self {
+        let text = |name| headers.get_str(name);
+        let w3c = text(TRACEPARENT).and_then(w3c);
+        w3c.or_else(|| text(B3).and_then(b3)).unwrap_or_else(|| {
+            let context = text(B3_TRACE).zip(text(B3_SPAN)).and_then(|(trace, span)| SpanContext::parse(trace, span));
+            let debug = text(B3_FLAGS) == Some("1");
+            Self { context, sampled: if debug { Some(true) } else { text(B3_SAMPLED).and_then(decision) } }
         })
     }
 }
@@ -56,55 +54,46 @@ impl SpanContext {
     }
 
     /// Injects it as the parent of the upstream's spans.
-    pub(super) fn inject(self, headers: &mut HeaderMap) {
+    pub(super) fn inject(self, headers: &mut Headers) {
         let Self { trace, span } = self;
-        set(headers, &TRACEPARENT, format_args!("00-{trace:032x}-{span:016x}-01"));
-        set(headers, &B3, format_args!("{trace:032x}-{span:016x}-1"));
-        set(headers, &B3_TRACE, format_args!("{trace:032x}"));
-        set(headers, &B3_SPAN, format_args!("{span:016x}"));
-        headers.insert(&B3_SAMPLED, HeaderValue::from_static("1"));
-        headers.remove(&B3_PARENT);
-        headers.remove(&B3_FLAGS);
+        headers.insert(TRACEPARENT, format!("00-{trace:032x}-{span:016x}-01"));
+        headers.insert(B3, format!("{trace:032x}-{span:016x}-1"));
+        headers.insert(B3_TRACE, format!("{trace:032x}"));
+        headers.insert(B3_SPAN, format!("{span:016x}"));
+        headers.insert(B3_SAMPLED, "1");
+        headers.remove(B3_PARENT);
+        headers.remove(B3_FLAGS);
     }
 }
 
 /// Propagates the decision that the trace is not sampled.
-pub(super) fn inject_unsampled(headers: &mut HeaderMap, context: Option<SpanContext>) {
-    if !headers.contains_key(&TRACEPARENT) {
+pub(super) fn inject_unsampled(headers: &mut Headers, context: Option<SpanContext>) {
+    if !headers.contains(TRACEPARENT) {
         let SpanContext { trace, span } =
             context.unwrap_or_else(|| SpanContext { trace: rand::random(), span: new_id() });
-        set(headers, &TRACEPARENT, format_args!("00-{trace:032x}-{span:016x}-00"));
+        headers.insert(TRACEPARENT, format!("00-{trace:032x}-{span:016x}-00"));
     }
-    for name in [&B3, &B3_SAMPLED] {
-        if !headers.contains_key(name) {
-            headers.insert(name, HeaderValue::from_static("0"));
+    for name in [B3, B3_SAMPLED] {
+        if !headers.contains(name) {
+            headers.insert(name, "0");
         }
     }
 }
 
 /// The vendor-specific `tracestate`.
-pub(super) fn state(headers: &HeaderMap) -> String {
-    let values = headers.get_all(&TRACESTATE).iter().filter_map(|value| value.to_str().ok());
+pub(super) fn state(headers: &Headers) -> String {
+    let values = headers.get_all(TRACESTATE).filter_map(|value| str::from_utf8(value).ok());
     values.collect::<Vec<_>>().join(",")
 }
 
 /// Removes the `tracestate` of another trace.
-pub(super) fn remove_state(headers: &mut HeaderMap) {
-    headers.remove(&TRACESTATE);
+pub(super) fn remove_state(headers: &mut Headers) {
+    headers.remove(TRACESTATE);
 }
 
 /// The ID of a span, which is not 0.
 pub(super) fn new_id() -> u64 {
     rand::random::<u64>().max(1)
-}
-
-fn set(headers: &mut HeaderMap, name: &HeaderName, text: std::fmt::Arguments<'_>) {
-    let mut line = String::with_capacity(55);
-    if write!(line, "{text}").is_ok()
-        && let Ok(value) = HeaderValue::try_from(line)
-    {
-        headers.insert(name, value);
-    }
 }
 
 /// Parses `VERSION-TRACE-PARENT-FLAGS`. Later versions may have more fields.
@@ -149,9 +138,9 @@ mod tests {
 
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
-    fn headers(lines: &str) -> HeaderMap {
+    fn headers(lines: &str) -> Headers {
         let lines = lines.lines().filter_map(|line| line.split_once(": "));
-        lines.map(|(name, value)| (name.parse().expect("a name"), value.parse().expect("a value"))).collect()
+        Headers::from_lines(lines.map(|(name, value)| (name.as_bytes(), value.as_bytes())))
     }
 
     #[test]
@@ -184,14 +173,13 @@ mod tests {
         let context = SpanContext { trace: 0xabc, span: 7 };
         let mut sampled_headers = headers("x-b3-parentspanid: 1\nx-b3-flags: 0");
         context.inject(&mut sampled_headers);
-        let mut unsampled = HeaderMap::new();
+        let mut unsampled = Headers::default();
         inject_unsampled(&mut unsampled, None);
         for known in
             [&["traceparent"][..], &["b3"], &["x-b3-traceid", "x-b3-spanid", "x-b3-sampled", "x-b3-parentspanid"]]
         {
-            let forwarded = |headers: &HeaderMap| -> HeaderMap {
-                let pairs = headers.iter().filter(|(name, _)| known.contains(&name.as_str()));
-                pairs.map(|(name, value)| (name.clone(), value.clone())).collect()
+            let forwarded = |headers: &Headers| -> Headers {
+                known.iter().filter_map(|name| Some((*name, headers.get(*name)?))).collect()
             };
             let read = ExtractedContext::extract(&forwarded(&sampled_headers));
             assert_eq!(read, ExtractedContext { context: Some(context), sampled: Some(true) }, "{known:?}");

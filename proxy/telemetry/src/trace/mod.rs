@@ -10,7 +10,7 @@ mod span;
 
 use std::{net::SocketAddr, time::SystemTime};
 
-use http::HeaderMap;
+use message::Headers;
 use xds::{Direction, HttpConfig, StreamInfo, Tracing};
 
 use self::{
@@ -39,10 +39,10 @@ pub struct Trace {
 
 impl Trace {
     /// Continues or starts the trace of a request, and injects the trace context. `None`: it is not sampled.
-    pub fn begin(config: &HttpConfig, headers: &mut HeaderMap) -> Option<Self> {
+    pub fn begin(config: &HttpConfig, headers: &mut Headers) -> Option<Self> {
         let tracing = config.tracing.as_ref()?;
         let incoming = ExtractedContext::extract(headers);
-        let is_sampled = incoming.sampled.unwrap_or_else(|| tracing.samples(headers.contains_key(CLIENT_TRACE_ID)));
+        let is_sampled = incoming.sampled.unwrap_or_else(|| tracing.samples(headers.contains(CLIENT_TRACE_ID)));
         if !is_sampled {
             if tracing.propagates {
                 context::inject_unsampled(headers, incoming.context);
@@ -106,7 +106,7 @@ impl Telemetry {
 }
 
 /// The trace that the headers name, sampled or not, and the parent span of the request.
-pub fn trace_of(headers: &HeaderMap) -> Option<(u128, u64)> {
+pub fn trace_of(headers: &Headers) -> Option<(u128, u64)> {
     ExtractedContext::extract(headers).context.map(|context| (context.trace, context.span))
 }
 
@@ -132,7 +132,7 @@ pub(crate) struct ClientSpan {
 
 impl ClientSpans {
     /// Begins the span of an attempt, and writes its context into the request's `headers` if that is propagated.
-    pub fn begin(&mut self, headers: &mut HeaderMap, endpoint: SocketAddr) {
+    pub fn begin(&mut self, headers: &mut Headers, endpoint: SocketAddr) {
         let id = context::new_id();
         if self.propagates {
             SpanContext { trace: self.trace, span: id }.inject(headers);

@@ -7,7 +7,7 @@ use proto::authz::CachingExtAuthz;
 
 use super::*;
 
-type Change = fn(&mut Parts, &mut ConnectionInfo);
+type Change = fn(&mut RequestHead, &mut ConnectionInfo);
 
 /// With a TTL of 60 seconds.
 fn cached(mut authorizer: Authorizer, stale_if_error_millis: u32) -> Authorizer {
@@ -23,10 +23,6 @@ fn over_http(stale_if_error_millis: u32) -> Authorizer {
 fn over_grpc(stale_if_error_millis: u32) -> Authorizer {
     let body = BufferSettings { max_request_bytes: 4, allow_partial_message: true, pack_as_bytes: true };
     cached(by_grpc(ExtAuthz { with_request_body: Some(body), ..ExtAuthz::default() }), stale_if_error_millis)
-}
-
-fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
-    headers.insert(name, value.parse().expect("a value"));
 }
 
 /// The key of the usual request after a change.
@@ -45,16 +41,16 @@ fn key_of(authorizer: &Authorizer, local_id: &str, body: &'static str, change: C
 #[test]
 fn a_cached_response_never_serves_another_caller_or_request() {
     let changes: [(&str, Change); 8] = [
-        ("cookie", |head, _| set(&mut head.headers, "cookie", "session=8")),
-        ("token", |head, _| set(&mut head.headers, "authorization", "Bearer u")),
-        ("host", |head, _| set(&mut head.headers, "host", "bank.example.com")),
+        ("cookie", |head, _| head.headers.insert("cookie", "session=8")),
+        ("token", |head, _| head.headers.insert("authorization", "Bearer u")),
+        ("host", |head, _| head.headers.insert("host", "bank.example.com")),
         ("method", |head, _| head.method = http::Method::DELETE),
         ("query", |head, _| head.uri = http::Uri::from_static("/a/b?c=1&d=3")),
         ("caller", |_, connection| connection.peer_identity = Some(LOCAL_ID.into())),
         ("no caller", |_, connection| connection.peer_identity = None),
         ("a header inside another", |head, _| {
             head.headers.remove("cookie");
-            set(&mut head.headers, "authorization", "Bearer tcookiesession=7");
+            head.headers.insert("authorization", "Bearer tcookiesession=7");
         }),
     ];
     for (authorizer, reconfigured) in [(over_http(0), over_http(1)), (over_grpc(0), over_grpc(1))] {
@@ -76,7 +72,7 @@ fn equal_requests_have_one_key_at_all_replicas() {
         for _ in 0..20 {
             let key = key_of(&authorizer, LOCAL_ID, "body", |head, connection| {
                 for name in ["x-request-id", "traceparent", "x-b3-spanid"] {
-                    set(&mut head.headers, name, "1");
+                    head.headers.insert(name, "1");
                 }
                 connection.peer_address.set_port(4321);
                 connection.local_address.set_ip([10, 0, 0, 9].into());
@@ -90,7 +86,7 @@ fn equal_requests_have_one_key_at_all_replicas() {
 fn lifetimes(authorizer: &Authorizer, response: &AuthzResponse, authorization: &str) -> Option<(u64, u64)> {
     let sent = Instant::now();
     let (entry, _) = with_request(|request| {
-        set(&mut request.head.headers, "authorization", authorization);
+        request.head.headers.insert("authorization", authorization);
         authorizer.cache_entry(request, response, sent)
     });
     let seconds = |end: Instant| end.duration_since(sent).as_secs();
@@ -117,7 +113,7 @@ fn an_http_service_limits_the_lifetime_of_its_response() {
     for (status, name, value, expected) in cases {
         let status = StatusCode::from_u16(status).expect("a status");
         let mut response = AuthzResponse { status, ..AuthzResponse::default() };
-        set(&mut response.headers, name, value);
+        response.headers.insert(name, value.parse().expect("a value"));
         assert_eq!(lifetimes(&over_http(600_000), &response, "Basic a"), expected, "{status} {name}: {value}");
     }
     assert_eq!(lifetimes(&over_http(0), &AuthzResponse::default(), "Basic a"), Some((60, 0)));

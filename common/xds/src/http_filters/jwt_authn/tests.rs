@@ -52,8 +52,8 @@ fn token(key: &str, claims: &Value) -> String {
 }
 
 /// The request after the filter, or why it is rejected.
-fn pass(filter: &dyn HttpFilter, request: http::request::Builder) -> Result<Parts, (u16, bytes::Bytes)> {
-    let (mut head, ()) = request.body(()).expect("a request").into_parts();
+fn pass(filter: &dyn HttpFilter, request: http::request::Builder) -> Result<RequestHead, (u16, bytes::Bytes)> {
+    let mut head = RequestHead::from(request.body(()).expect("a request").into_parts().0);
     let mut sanitizer = Sanitizer::default();
     filter.reserve_headers(&mut sanitizer);
     sanitizer.sanitize(&mut head, false);
@@ -162,7 +162,7 @@ fn the_workload_gets_claims_and_not_the_jwt() {
     let request = request.header("x-token", &token).header("x-user", "root").header("x-list", "root");
     let head = pass(&*filter, request).expect("valid");
     assert_eq!(head.uri, "/path?a=b");
-    let sent = |name: &str| head.headers.get(name).map(|value| value.to_str().expect("text"));
+    let sent = |name| head.headers.get_str(name);
     assert_eq!(
         [sent("x-user"), sent("x-level"), sent("x-list"), sent("x-token")],
         [Some("alice"), Some("3"), None, None]
@@ -172,7 +172,7 @@ fn the_workload_gets_claims_and_not_the_jwt() {
     assert_eq!((&found["sub"], &found["scope"]), (&json!("alice"), &json!(["read", "write"])));
 
     let forged = pass(&*filter, http::Request::get("/").header("x-user", "root").header("x.user", "root"));
-    assert_eq!(forged.expect("no token is needed").headers, HeaderMap::new());
+    assert_eq!(forged.expect("no token is needed").headers.iter().count(), 0);
 }
 
 #[test]

@@ -13,11 +13,13 @@ fn outcome(text: &str, proxy: &Proxy, authority: &str) -> String {
     let config = compiled(mesh(text)).for_proxy(proxy, None);
     let encoded = config.resources(ResourceType::Route).iter().next().expect("a route table");
     let table = RouteTable::compile(unpack(&encoded.body), None).expect("valid");
-    let (head, ()) = http::Request::get("/a").header("host", authority).body(()).expect("a request").into_parts();
+    let head = http::Request::get("/a").header("host", authority).body(()).expect("a request").into_parts().0.into();
     let address = (Ipv4Addr::LOCALHOST, 1).into();
     let connection = ConnectionInfo::plaintext(address, address);
     match table.route(&RequestView::new(&head, &connection)).map(|route| &route.action) {
-        Some(xds::Action::Forward(forward)) => forward.pick_cluster().cluster.replace(".default.svc.cluster.local", ""),
+        Some(xds::Action::Forward(forward)) => {
+            forward.pick_cluster().1.cluster.replace(".default.svc.cluster.local", "")
+        }
         Some(xds::Action::DirectResponse(response)) => response.status.as_str().to_owned(),
         Some(xds::Action::Redirect(redirect)) => redirect.status.as_str().to_owned(),
         None => "404".to_owned(),

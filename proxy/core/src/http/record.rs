@@ -1,0 +1,484 @@
+//! The one record of a request, which feeds metrics, logs and traces when the request has completed.
+
+use std::{
+    mem,
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
+
+use codecs::http1::OpenRequest;
+use http::{HeaderMap, Method, StatusCode, Uri, Version, header::USER_AGENT};
+use message::{
+    Headers, RequestHead,
+    known::{CONTENT_LENGTH, GRPC_STATUS, GRPC_TIMEOUT, HOST, X_REQUEST_ID},
+};
+use telemetry::{
+    ActiveRequest, Call, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, StreamKey, TagsId,
+    Telemetry, Trace, UploadProgress, trace_of,
+};
+use types::rate::ApiCall;
+use xds::{AuditedRules, DryRun, HttpInfo, RequestView, ResponseFlags, Route, StreamInfo, is_grpc};
+
+use super::{
+    connection::HttpConnection,
+    forward::Attempts,
+    limits::{CLIENT_CLOSED, usage_status},
+    reply::{Failure, Outcome},
+};
+use crate::body::{BodyStats, GrpcMessages};
+
+/// A client that disconnects after it has waited this long for the rest of a response has timed out.
+const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded
+/// too.
+pub(super) struct RequestRecord {
+    connection: Arc<HttpConnection>,
+    pub(super) started: Instant,
+    /// The client's workload.
+    pub(super) source: PeerLabelsId,
+    /// The client's address. `None` at a sidecar, unless a trusted proxy has forwarded the request.
+    pub(super) client: Option<IpAddr>,
+    /// Whether the request is a gRPC call, or has been translated to one.
+    pub(super) grpc: bool,
+    /// Counts the bytes of the request's body. `None` without a body.
+    pub(super) body_stats: Option<Arc<BodyStats>>,
+    pub(super) attempts: Attempts,
+    status: u16,
+    grpc_status: Option<u32>,
+    flags: ResponseFlags,
+    destination: PeerLabelsId,
+    bytes_sent: u64,
+    messages_sent: GrpcMessages,
+    /// Bytes that a tunnel received from the client.
+    bytes_tunnelled: u64,
+    complete: bool,
+    /// More data is expected: the rest of a declared length, or the first message of a gRPC call with a deadline. Other
+    /// streams may be idle.
+    is_body_due: bool,
+    /// Since when the proxy has waited for that.
+    stalled: Option<Instant>,
+    _active: net::ActiveRequestGuard,
+    _open: OpenRequest,
+    /// Copies of the heads, and much else. Only if a log, a trace, a tap or a command operator needs them.
+    details: Option<Box<StreamInfo>>,
+    trace: Option<Box<Trace>>,
+    /// The call of an API client, until it is counted.
+    api_call: Option<Box<ApiCall>>,
+    call: Option<OpenCall>,
+    summary: RequestSummary,
+}
+
+/// What the flight recorder needs of a request. It costs much less than a [`StreamInfo`].
+#[derive(Default)]
+struct RequestSummary {
+    method: Method,
+    uri: Uri,
+    version: Version,
+    request_id: Box<[u8]>,
+    route: Option<Arc<str>>,
+    response_code_details: Option<String>,
+}
+
+impl RequestRecord {
+    pub(super) fn begin(
+        connection: Arc<HttpConnection>,
+        head: &RequestHead,
+        body_stats: Option<Arc<BodyStats>>,
+    ) -> Box<Self> {
+        Box::new(Self {
+            started: Instant::now(),
+            source: connection.downstream.labels,
+            client: None,
+            grpc: is_grpc(&head.headers),
+            body_stats,
+            attempts: Attempts::default(),
+            status: 0,
+            grpc_status: None,
+            flags: ResponseFlags::default(),
+            destination: PeerLabelsId::UNKNOWN,
+            bytes_sent: 0,
+            messages_sent: GrpcMessages::default(),
+            bytes_tunnelled: 0,
+            complete: false,
+            is_body_due: head.headers.contains(GRPC_TIMEOUT),
+            stalled: None,
+            _active: connection.activity.begin(),
+            _open: OpenRequest::begin(),
+            details: None,
+            trace: None,
+            api_call: None,
+            call: None,
+            summary: RequestSummary::default(),
+            connection,
+        })
+    }
+
+    fn telemetry(&self) -> &Arc<Telemetry> {
+        &self.connection.shared.telemetry
+    }
+
+    fn http(&mut self) -> Option<&mut HttpInfo> {
+        self.details.as_mut()?.http.as_mut()
+    }
+
+    /// Records the target and the host as the client has sent them, if the request will be logged.
+    pub(super) fn arrived(&mut self, head: &RequestHead) {
+        if self.connection.config.records_requests() || self.telemetry().records_all_requests() {
+            self.begin_details(head);
+        }
+    }
+
+    fn begin_details(&mut self, RequestHead { method, uri, version, headers, .. }: &RequestHead) {
+        let text = |value: Option<&[u8]>| String::from_utf8_lossy(value.unwrap_or_default()).into_owned();
+        let http = HttpInfo {
+            method: method.to_string(),
+            path: uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            authority: uri.authority().map_or_else(|| text(headers.get(HOST)), ToString::to_string),
+            version: *version,
+            user_agent: text(headers.get(USER_AGENT)),
+            grpc: self.grpc,
+            ..HttpInfo::default()
+        };
+        let direction = self.connection.config.direction;
+        let info = self.connection.downstream.info.clone();
+        self.details = Some(Box::new(StreamInfo::begin(direction, info, Some(http))));
+    }
+
+    /// Records the request after normalization, when it has an ID, and begins or continues its trace.
+    pub(super) fn accepted(&mut self, head: &mut RequestHead) {
+        self.summary.method = head.method.clone();
+        self.summary.uri = head.uri.clone();
+        self.summary.version = head.version;
+        self.summary.request_id = head.headers.get(X_REQUEST_ID).unwrap_or_default().into();
+        self.trace = Trace::begin(&self.connection.config, &mut head.headers).map(Box::new);
+        if let Some(trace) = &self.trace {
+            self.attempts.spans = trace.client_spans();
+            self.keep_details(head);
+        }
+        self.copy_head(head);
+    }
+
+    /// Keeps the details of the request from now on, even if it will not be logged.
+    pub(super) fn keep_details(&mut self, head: &RequestHead) {
+        if self.details.is_none() {
+            self.begin_details(head);
+            self.copy_head(head);
+        }
+    }
+
+    fn copy_head(&mut self, RequestHead { headers, .. }: &RequestHead) {
+        let Some(http) = self.details.as_mut().and_then(|details| details.http.as_mut()) else { return };
+        http.headers = headers.clone();
+        http.client = self.client;
+        headers.get_str(X_REQUEST_ID).unwrap_or_default().clone_into(&mut http.request_id);
+        let own_context = self.trace.as_ref().map(|trace| (trace.id, trace.server_span_id));
+        if let Some((trace, span)) = own_context.or_else(|| trace_of(headers).map(|(trace, span)| (trace, Some(span))))
+        {
+            http.trace_id = format!("{trace:032x}");
+            http.span_id = span.map(|span| format!("{span:016x}")).unwrap_or_default();
+        }
+    }
+
+    /// The details so far, with the request's headers as they are now.
+    pub(super) fn with_request(&mut self, headers: &Headers) -> Option<&StreamInfo> {
+        self.http()?.headers.clone_from(headers);
+        self.details.as_deref()
+    }
+
+    /// The details so far, with the head of the response.
+    pub(super) fn with_response(&mut self, status: StatusCode, headers: &Headers) -> Option<&StreamInfo> {
+        self.responded(status, headers);
+        let details = self.details.take()?;
+        self.details = Some(Box::new(self.finish(*details, &self.request_stats())));
+        self.details.as_deref()
+    }
+
+    /// Records that the request is a gRPC call, although it did not come as one.
+    pub(super) fn translated_to_grpc(&mut self) {
+        self.grpc = true;
+        if let Some(http) = self.http() {
+            http.grpc = true;
+        }
+    }
+
+    /// Records what could be parsed of a malformed request.
+    pub(super) fn malformed(&mut self, method: String, target: String) {
+        if let Some(http) = self.http() {
+            (http.method, http.path) = (method, target);
+        }
+    }
+
+    /// Records the route and the cluster. From now on, the request counts as in flight.
+    pub(super) fn routed(&mut self, route: &Route, cluster: &str, destination: PeerLabelsId) {
+        self.destination = destination;
+        self.summary.route = (!route.label.is_empty()).then(|| route.label.clone());
+        if self.attempts.in_flight.is_none() {
+            let upload = self.body_stats.clone().map(|stats| stats as Arc<dyn UploadProgress>);
+            let active = ActiveRequest::new(self.stream_key(), self.started, upload);
+            let in_flight = self.telemetry().shard(self.connection.worker).request_began(active);
+            self.attempts.in_flight = Some(in_flight);
+        }
+        if let Some(details) = &mut self.details {
+            cluster.clone_into(&mut details.cluster);
+        }
+        if let Some(http) = self.http() {
+            (*route.name).clone_into(&mut http.route);
+        }
+    }
+
+    fn stream_key(&self) -> StreamKey {
+        let HttpConnection { config, tags, .. } = &*self.connection;
+        StreamKey { direction: config.direction, source: self.source, destination: self.destination, tags: *tags }
+    }
+
+    /// Shows scrapes and reports that the response has begun, and its gRPC messages so far.
+    fn update_active(&self) {
+        if let Some(in_flight) = self.attempts.in_flight {
+            let messages = self.grpc.then(|| self.messages_sent.count());
+            let mut shard = self.telemetry().shard(self.connection.worker);
+            shard.response_began(in_flight, self.stream_key(), messages, self.stalled);
+        }
+    }
+
+    /// Records the verdict of the filters, and counts the request among the distinct calls.
+    pub(super) fn filtered(&mut self, head: &RequestHead, cluster: &str, is_rejected: bool) {
+        let HttpConnection { shared, worker, config, downstream, .. } = &*self.connection;
+        let request = Some(RequestView::new(head, &downstream.info));
+        let destination = downstream.destination.as_ref().map(|to| &*to.authority);
+        let call =
+            Call { direction: config.direction, info: &downstream.info, destination, cluster, request, is_rejected };
+        self.call = shared.telemetry.calls[*worker].begin(call);
+        self.api_call = head.extensions.get().cloned().map(Box::new);
+        let audited = head.extensions.get::<AuditedRules>();
+        if audited.is_some() {
+            shared.telemetry.proxy_stats.audited.add();
+        }
+        if let Some(http) = self.http() {
+            http.dry_run = head.extensions.get().map(|DryRun(details)| details.clone());
+            http.audit = audited.map(|AuditedRules(rules)| rules.join(", "));
+        }
+    }
+
+    /// Records that the attempts have ended.
+    pub(super) fn attempted(&mut self) {
+        self.flags.add(self.attempts.flags);
+        self.destination = self.attempts.labels.unwrap_or(self.destination);
+        for destination in mem::take(&mut self.attempts.retried) {
+            self.telemetry().shard(self.connection.worker).retried(StreamKey { destination, ..self.stream_key() });
+        }
+    }
+
+    /// Records why the request gets a local reply, or is aborted.
+    pub(super) fn failed(&mut self, failure: &Failure) {
+        self.flags.add(failure.flags());
+        self.summary.response_code_details = failure.details().map(str::to_owned);
+    }
+
+    /// Counts the call of an API client by its status. A gRPC call that an endpoint serves has its status at the end of the
+    /// response, so it is counted then.
+    pub(super) fn count_api_call(&mut self, outcome: &Outcome) {
+        let Some(call) = self.api_call.take() else { return };
+        let status = match outcome {
+            Ok(response) if self.grpc && response.head.status == StatusCode::OK => return self.api_call = Some(call),
+            Ok(response) => response.head.status.as_u16(),
+            Err(Failure::DeadlineExceeded) => CLIENT_CLOSED,
+            Err(failure) => failure.status_and_text().0.as_u16(),
+        };
+        self.connection.shared.usage.count(*call, status);
+    }
+
+    pub(super) fn flag(&mut self, flags: ResponseFlags) {
+        self.flags.add(flags);
+    }
+
+    /// Records the response's head.
+    pub(super) fn responded(&mut self, status: StatusCode, headers: &Headers) {
+        self.status = status.as_u16();
+        self.read_grpc_status(headers);
+        self.is_body_due = if self.grpc { self.is_body_due } else { headers.contains(CONTENT_LENGTH) };
+        self.update_active();
+        let started = self.started;
+        if let Some(http) = self.http() {
+            (http.response_time, http.response_headers) = (Some(started.elapsed()), headers.clone());
+        }
+    }
+
+    pub(super) fn trailers(&mut self, trailers: &HeaderMap) {
+        let trailers = Headers::from(trailers);
+        self.read_grpc_status(&trailers);
+        if let Some(http) = self.http() {
+            http.response_trailers = trailers;
+        }
+    }
+
+    fn read_grpc_status(&mut self, headers: &Headers) {
+        if self.grpc && headers.contains(GRPC_STATUS) {
+            self.grpc_status = headers.get_number(GRPC_STATUS);
+        }
+    }
+
+    pub(super) fn sent(&mut self, data: &[u8]) {
+        self.bytes_sent += data.len() as u64;
+        if self.grpc {
+            self.messages_sent.read(data);
+            self.is_body_due &= self.messages_sent.count() == 0;
+        }
+        if self.stalled.take().is_some() || self.grpc {
+            self.update_active();
+        }
+    }
+
+    /// Records that the client would take more of the body, but the endpoint has sent none.
+    pub(super) fn awaits_body(&mut self) {
+        if self.is_body_due && self.stalled.is_none() {
+            self.stalled = Some(Instant::now());
+            self.update_active();
+        }
+    }
+
+    /// Records the bytes from and to the client after a protocol upgrade.
+    pub(super) fn tunnelled(&mut self, received: u64, sent: u64) {
+        self.bytes_tunnelled = received;
+        self.bytes_sent += sent;
+        self.complete = true;
+    }
+
+    /// Records that a new policy has aborted the request after its response began.
+    pub(super) fn denied(&mut self, denial: &Failure) {
+        self.failed(denial);
+        self.trailers(&denial.grpc_trailers());
+        self.complete = true;
+    }
+
+    pub(super) fn timed_out(&mut self) {
+        self.flags.add(ResponseFlags::UPSTREAM_REQUEST_TIMEOUT);
+        self.complete = true;
+    }
+
+    pub(super) fn terminated(&mut self) {
+        self.flags.add(ResponseFlags::UPSTREAM_CONNECTION_TERMINATION);
+        self.complete = true;
+    }
+
+    pub(super) fn complete(&mut self) {
+        self.complete = true;
+    }
+}
+
+impl Drop for RequestRecord {
+    fn drop(&mut self) {
+        self.connection.shared.telemetry.calls[self.connection.worker].end(&mut self.call);
+        if let Some(call) = self.api_call.take() {
+            let status = if self.status == 0 { CLIENT_CLOSED } else { usage_status(self.grpc_status) };
+            self.connection.shared.usage.count(*call, status);
+        }
+        if !self.complete {
+            self.flags.add(ResponseFlags::DOWNSTREAM_CONNECTION_TERMINATION);
+            let awaits_client = self.body_stats.as_ref().is_some_and(|body| body.awaits_client());
+            if !awaits_client && self.stalled.is_some_and(|since| since.elapsed() >= STALL_TIMEOUT_MIN) {
+                self.flags.add(ResponseFlags::UPSTREAM_REQUEST_TIMEOUT);
+            }
+        }
+        let request_stats = self.request_stats();
+        let details = self.details.take().map(|details| self.finish(*details, &request_stats));
+        let key = RequestKey {
+            direction: self.connection.config.direction,
+            source: self.source,
+            destination: self.destination,
+            protocol: if self.grpc { RequestProtocol::Grpc } else { RequestProtocol::Http },
+            status: self.status,
+            grpc_status: self.grpc_status,
+            flags: self.flags,
+            tags: self.tags(details.as_ref()),
+            is_denied: self.summary.response_code_details.as_deref().is_some_and(proto::is_denial),
+            routes: [0; 2],
+        };
+        let route = self.summary.route.as_deref().unwrap_or_default();
+        let exists = self.grpc_status.is_some_and(proto::method_exists) && self.attempts.count > 0;
+        let method = if exists { self.summary.uri.path() } else { "" };
+        let in_flight = self.attempts.in_flight.take();
+        if self.telemetry().shard(self.connection.worker).request(in_flight, key, [route, method], &request_stats) {
+            match &details {
+                Some(details) => self.telemetry().record(details),
+                None => self.telemetry().record(&self.finish(self.summarized(), &request_stats)),
+            }
+        }
+        if let Some(details) = details {
+            self.publish(&details);
+        }
+    }
+}
+
+impl RequestRecord {
+    /// The details of a request that has kept only its summary.
+    fn summarized(&self) -> StreamInfo {
+        let RequestSummary { method, uri, version, request_id, route, .. } = &self.summary;
+        let http = HttpInfo {
+            method: method.to_string(),
+            path: uri.path().to_owned(),
+            version: *version,
+            grpc: self.grpc,
+            request_id: String::from_utf8_lossy(request_id).into_owned(),
+            route: route.as_deref().unwrap_or_default().to_owned(),
+            ..HttpInfo::default()
+        };
+        let HttpConnection { config, downstream, .. } = &*self.connection;
+        let begun = StreamInfo::begin(config.direction, downstream.info.clone(), Some(http));
+        let started = SystemTime::now() - self.started.elapsed();
+        StreamInfo { started, ..begun }
+    }
+
+    fn request_stats(&self) -> RequestStats {
+        RequestStats {
+            duration: self.started.elapsed(),
+            received: self.body_stats.as_ref().map_or(0, |body_stats| body_stats.bytes()) + self.bytes_tunnelled,
+            sent: self.bytes_sent,
+            request_messages: self.body_stats.as_ref().map_or(0, |body_stats| body_stats.messages()),
+            response_messages: self.messages_sent.count(),
+        }
+    }
+
+    fn finish(&self, details: StreamInfo, request_stats: &RequestStats) -> StreamInfo {
+        let direction = self.connection.config.direction;
+        let (source, destination) = self.telemetry().source_and_destination(direction, self.source, self.destination);
+        let finish_http = |http| HttpInfo {
+            status: self.status,
+            grpc_status: self.grpc_status,
+            upstream_time: self.attempts.upstream_time,
+            details: self.summary.response_code_details.clone(),
+            ..http
+        };
+        StreamInfo {
+            source,
+            destination,
+            duration: request_stats.duration,
+            flags: self.flags,
+            bytes_received: request_stats.received,
+            bytes_sent: request_stats.sent,
+            upstream: self.attempts.upstream,
+            attempts: self.attempts.count,
+            http: details.http.map(finish_http),
+            ..details
+        }
+    }
+
+    /// The labels that the listener adds to metrics.
+    fn tags(&self, details: Option<&StreamInfo>) -> TagsId {
+        match &self.connection.config.metrics {
+            Some(overrides) if overrides.has_values() => self.telemetry().tags(overrides, details),
+            _ => self.connection.tags,
+        }
+    }
+
+    /// Logs the request and sends its spans.
+    fn publish(&self, details: &StreamInfo) {
+        let telemetry = self.telemetry();
+        let config = &self.connection.config;
+        telemetry.log(details, &config.logs);
+        if let (Some(trace), Some(tracing)) = (&self.trace, &config.tracing) {
+            telemetry.trace(tracing, details, trace, self.attempts.spans.as_ref());
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! What a gateway, an inbound listener and an outbound listener do with a request.
+//!
+//! A step never asks which role runs it: a role that needs other behaviour lists another step. The rules for paths and
+//! reserved headers also differ between the roles. `xds` compiles those into the listener, because `mesh explain` needs them too.
+
+use std::net::IpAddr;
+
+use agent::Limits;
+use message::Headers;
+use xds::{Direction, HttpConfig};
+
+use super::{
+    connection::HttpConnection,
+    exchange::{ResponseStep, Step},
+    steps::{filters, forwarded, mirror, receive, rewrite, route, upstream, watch},
+};
+
+/// How a listener treats its HTTP clients.
+pub(crate) struct Role {
+    /// A request passes them in this order, until one of them responds. After the last one, the request is forwarded.
+    pub(super) steps: &'static [Step],
+    /// The address of the original client, if a proxy that this role trusts has named it in these headers.
+    pub(super) client_address: fn(&HttpConnection, &Headers) -> Option<IpAddr>,
+    /// Whether each line of an HTTP/1.1 head must end with CR LF.
+    pub(super) requires_crlf: bool,
+    /// Whether an HTTP/1.1 client still gets the response to its last request after it has sent a FIN.
+    pub(super) allows_half_close: bool,
+    /// The concurrent streams of one HTTP/2 connection.
+    pub(super) h2_streams_max: fn(&Limits) -> u32,
+}
+
+impl Role {
+    /// The role that a listener's configuration describes.
+    pub(crate) fn of(config: &HttpConfig) -> &'static Self {
+        match (config.is_edge_proxy, config.direction) {
+            (true, _) => &GATEWAY,
+            (false, Direction::Inbound) => &INBOUND,
+            (false, Direction::Outbound) => &OUTBOUND,
+        }
+    }
+}
+
+/// Serves clients that may be anywhere, so it believes nothing that they say about themselves.
+static GATEWAY: Role = Role {
+    steps: &[
+        filters::take_credentials,
+        receive::record_arrival,
+        receive::normalize,
+        receive::ignore_upgrade_of_http10,
+        receive::sanitize,
+        forwarded::count_hops,
+        forwarded::distrust_client,
+        forwarded::add_missing,
+        receive::begin_trace,
+        receive::reject_connect,
+        route::find,
+        watch::keep_head,
+        filters::run,
+        route::respond_locally,
+        watch::policies,
+        watch::gateway_route,
+        rewrite::request,
+        forwarded::set_hops,
+        upstream::resolve_host,
+        upstream::accept_upgrade,
+        mirror::send,
+        upstream::isolate_uploads,
+    ],
+    client_address: forwarded::external_address,
+    // A load balancer in front of a gateway might pass a bare LF as part of a header's value.
+    requires_crlf: true,
+    // As in nginx, a FIN always cancels the request.
+    allows_half_close: false,
+    h2_streams_max: |limits| limits.h2_streams_max,
+};
+
+/// Protects a workload from its callers.
+static INBOUND: Role = Role {
+    steps: &[
+        receive::record_arrival,
+        receive::normalize,
+        receive::sanitize,
+        forwarded::remove_hops,
+        forwarded::find_client,
+        forwarded::add_missing,
+        receive::begin_trace,
+        receive::reject_connect,
+        route::find,
+        watch::keep_head,
+        filters::run,
+        route::respond_locally,
+        watch::policies,
+        rewrite::request,
+        upstream::choose_workload_port,
+        upstream::accept_upgrade,
+        mirror::send,
+        upstream::isolate_uploads,
+        upstream::isolate_http2_client,
+        upstream::end_multiplexing,
+    ],
+    client_address: forwarded::client_of_gateway,
+    requires_crlf: false,
+    // BusyBox's wget half-closes after a request with `Connection: close` (RFC 9112, section 9.6; envoyproxy/envoy#2066).
+    allows_half_close: true,
+    h2_streams_max: |limits| limits.h2_streams_max,
+};
+
+/// Carries the requests of the proxy's own workload. They were captured, or the workload uses the proxy as its HTTP proxy.
+static OUTBOUND: Role = Role {
+    steps: &[
+        receive::record_arrival,
+        receive::normalize_captured,
+        receive::remove_proxy_credentials,
+        receive::sanitize,
+        forwarded::find_client,
+        forwarded::add_missing,
+        receive::begin_trace,
+        receive::allow_connect_of_proxy_client,
+        route::load_host,
+        route::find,
+        filters::run,
+        route::respond_locally,
+        watch::egress,
+        rewrite::request,
+        upstream::resolve_host,
+        upstream::accept_upgrade,
+        mirror::send,
+        upstream::isolate_http2_client,
+        upstream::keep_multiplexing,
+    ],
+    client_address: forwarded::client_of_workload,
+    requires_crlf: false,
+    allows_half_close: true,
+    h2_streams_max: |limits| limits.outbound_h2_streams_max,
+};
+
+/// Every response passes these steps, in all roles, whether it comes from an endpoint or is a local reply. A step does nothing
+/// if the request has not come far enough for it, for example if the request has no route.
+pub(super) const RESPONSE_STEPS: &[ResponseStep] =
+    &[rewrite::response, filters::respond, filters::mutate_response, filters::compress];

@@ -1,0 +1,244 @@
+//! Runs the HTTP filters of a request, and enforces their decisions. `xds` has the filters themselves, and says how to add one.
+
+use http::StatusCode;
+use message::known::SERVER;
+use xds::{
+    BufferedBody, Decision, EXPANDED_BYTES_MAX, ExtAuthzCheck, FilterRequest, GrpcWebCall, HeaderMutation, LocalReply,
+    RequestBodyLimit, ResponseFlags, apply_response_mutations,
+};
+
+use super::route;
+use crate::{
+    body::RequestBody,
+    http::{
+        access::ExtAuthzResult,
+        compression,
+        exchange::{Exchange, Flow, Routed},
+        ext_authz::check_request,
+        grpc_web, limits,
+        record::RequestRecord,
+        reply::{Failure, Response},
+    },
+};
+
+/// Removes API keys from the request, before anything can log them.
+pub(in crate::http) fn take_credentials(exchange: &mut Exchange) -> Flow<'_> {
+    exchange.connection.config.filters.of_route(None).for_each(|filter| filter.take_credentials(&mut exchange.head));
+    Flow::Continue
+}
+
+/// Passes the request to each filter, until one of them sends a local reply. Filters may change the request and its route.
+pub(in crate::http) fn run(exchange: &mut Exchange) -> Flow<'_> {
+    let mut position = 0;
+    match next_decision(exchange, &mut position) {
+        None => conclude(exchange, Ok(())).into(),
+        Some(decision) => Flow::Wait(Box::pin(async move {
+            let result = enforce(exchange, decision, position).await;
+            conclude(exchange, result)
+        })),
+    }
+}
+
+/// Runs the filters from `position` on, until one decides more than that the request continues. `None` after the last filter.
+fn next_decision(exchange: &mut Exchange, position: &mut usize) -> Option<Decision> {
+    let Exchange { connection, head, record, routed, .. } = exchange;
+    let overrides = routed.as_ref().map(|routed| &routed.route.filters);
+    let mut request = FilterRequest { head, connection: &connection.downstream.info, client: record.client };
+    for filter in connection.config.filters.of_route(overrides).skip(*position) {
+        *position += 1;
+        if let Some(mutation) = filter.header_mutation() {
+            mutate_request(mutation, &mut request, record);
+        }
+        match filter.request(&mut request) {
+            Decision::Continue => {}
+            decision => return Some(decision),
+        }
+    }
+    None
+}
+
+fn mutate_request(
+    mutation: &HeaderMutation,
+    FilterRequest { head, .. }: &mut FilterRequest<'_>,
+    record: &mut RequestRecord,
+) {
+    if mutation.has_operators {
+        record.keep_details(head);
+    }
+    let mut budget = EXPANDED_BYTES_MAX;
+    for operation in &mutation.request {
+        operation.apply_within(&mut head.headers, &mut budget, |headers| record.with_request(headers));
+    }
+    if !mutation.request.is_empty() {
+        // As in Envoy, access logs and the operations on the response see the changed request.
+        record.with_request(&head.headers);
+    }
+}
+
+/// Enforces the decision of one filter, and then those of the filters from `position` on.
+async fn enforce(exchange: &mut Exchange, first: Decision, mut position: usize) -> Result<(), Failure> {
+    let mut pending = Some(first);
+    let mut charges = Vec::new();
+    let mut api_denial = None;
+    while let Some(decision) = pending.take().or_else(|| next_decision(exchange, &mut position)) {
+        match decision {
+            Decision::Continue => {}
+            Decision::LocalReply(local_reply) => return Err(Failure::Filter(Box::new(local_reply))),
+            Decision::Delay(time, next) => {
+                exchange.record.flag(ResponseFlags::DELAY_INJECTED);
+                tokio::time::sleep(time).await;
+                pending = Some(*next);
+            }
+            // Even without a route, unlike in Envoy: a later filter may find one, such as a route for JWT claims.
+            Decision::ExtAuthz(check) => pending = Some(Box::pin(ask_authorizer(exchange, &check)).await?),
+            Decision::ApiProducts(products) => {
+                match products.authorize(&mut exchange.head, &exchange.connection.shared.snapshot.load().secrets) {
+                    Ok(of_product) => charges.extend(of_product),
+                    Err(reply) => {
+                        // The limits before this filter still count the request, and may deny it first.
+                        api_denial = Some(Failure::Filter(reply));
+                        break;
+                    }
+                }
+            }
+            Decision::RateLimits(limits) => {
+                let route = exchange.routed.as_ref().map(|routed| routed.route.name.clone()).unwrap_or_default();
+                // Before those of API products, so that a request beyond a rate limit takes no lease of a quota.
+                charges.splice(..0, limits.of_request(&exchange.filter_request(), &route));
+            }
+            Decision::ClearRouteCache => route::find_again(exchange),
+        }
+    }
+    if !charges.is_empty() {
+        Box::pin(limits::charge(&exchange.connection.shared, &charges, &mut exchange.head)).await?;
+    }
+    api_denial.map_or(Ok(()), Err)
+}
+
+/// Calls an external authorization service, with the beginning of the body if the service wants that.
+async fn ask_authorizer(exchange: &mut Exchange, check: &ExtAuthzCheck) -> Result<Decision, Failure> {
+    let Exchange { connection, head, body, interim, record, grant, .. } = exchange;
+    let authorizer = &check.authorizer;
+    let buffered = match (authorizer.body, body) {
+        (Some(rules), RequestBody::Streaming(upload)) => {
+            interim.send_continue();
+            let read = upload.peek(rules.bytes_max, rules.allow_partial).await;
+            let (bytes, is_whole) = read.map_err(|_| upload.client_error().map_or(Failure::Reset, Failure::Body))?;
+            if !is_whole && !rules.allow_partial {
+                return Ok(Decision::LocalReply(LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large")));
+            }
+            Some(BufferedBody { bytes, received: upload.received(), is_partial: !is_whole })
+        }
+        _ => None,
+    };
+    let mut request = FilterRequest { head, connection: &connection.downstream.info, client: record.client };
+    let response = check_request(connection, authorizer, &request, buffered).await;
+    if let Some(authorized) = &mut grant.authorized {
+        authorized.checks.push(ExtAuthzResult { authorizer: authorizer.clone(), response: response.clone() });
+    }
+    Ok(check.decide(&mut request, response))
+}
+
+/// Applies what the filters have left in the request's extensions, and records their verdict.
+fn conclude(exchange: &mut Exchange, result: Result<(), Failure>) -> Result<(), Failure> {
+    let Exchange { connection, head, body, record, routed, .. } = exchange;
+    let result = result.and_then(|()| match routed {
+        Some(Routed { route, .. }) => connection.config.check_path(route, head).map_err(Failure::Malformed),
+        None => Ok(()),
+    });
+    if let (Ok(()), Some(RequestBodyLimit(bytes_max)), RequestBody::Streaming(upload)) =
+        (&result, head.extensions.get(), &mut *body)
+    {
+        upload.limit(*bytes_max);
+    }
+    if let Some(call) = head.extensions.get::<GrpcWebCall>() {
+        grpc_web::translate_request(body, call.request);
+        record.translated_to_grpc();
+    }
+    let cluster = routed.as_ref().and_then(Routed::forward).map_or("", |(_, entry)| &entry.cluster);
+    let is_denied = matches!(&result, Err(Failure::Filter(reply)) if [401, 403].contains(&reply.status.as_u16()));
+    record.filtered(head, cluster, is_denied || routed.is_none());
+    result
+}
+
+/// Lets the filters change the response, in reverse order.
+pub(in crate::http) fn respond(Exchange { connection, head, routed, .. }: &mut Exchange, response: &mut Response) {
+    let filter_state = &head.extensions;
+    let headers = &mut response.head.headers;
+    apply_response_mutations(filter_state, headers);
+    if let Some(decision) = filter_state.get() {
+        limits::add_headers(decision, headers);
+    }
+    for filter in connection.config.filters.of_route(routed.as_ref().map(|routed| &routed.route.filters)).rev() {
+        filter.response(filter_state, headers);
+    }
+    if let Some(call) = filter_state.get::<GrpcWebCall>() {
+        grpc_web::translate_response(response, call.response);
+    }
+}
+
+/// Applies the listener's header operations, also to the response to a request that no filter has seen.
+pub(in crate::http) fn mutate_response(Exchange { connection, record, .. }: &mut Exchange, response: &mut Response) {
+    let status = response.head.status;
+    let headers = &mut response.head.headers;
+    let mut budget = EXPANDED_BYTES_MAX;
+    for mutation in connection.config.filters.of_route(None).rev().filter_map(|filter| filter.header_mutation()) {
+        for operation in &mutation.response {
+            operation.apply_within(headers, &mut budget, |headers| record.with_response(status, headers));
+        }
+    }
+    if let Some(server) = &connection.config.headers.server {
+        headers.insert(SERVER, server);
+    }
+}
+
+/// Compresses the body, if the listener's filters say so. This is the last change to a response.
+pub(in crate::http) fn compress(exchange: &mut Exchange, response: &mut Response) {
+    compression::compress(&exchange.connection, exchange.coding, response);
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::{
+        envoy::{
+            extensions::filters::{
+                common::fault::v3::{FaultDelay, fault_delay::FaultDelaySecifier},
+                http::{buffer::v3::Buffer, fault::v3::HttpFault, grpc_web::v3::GrpcWeb},
+            },
+            r#type::v3::FractionalPercent,
+        },
+        google::protobuf::{Duration, UInt32Value},
+    };
+
+    use super::{super::testing::*, *};
+
+    const WEB_CALL: &str = "POST / HTTP/1.1\nhost: a\ncontent-type: application/grpc-web\ncontent-length: 9";
+
+    #[tokio::test]
+    async fn filters_that_only_continue_need_no_future() {
+        let listener = TestListener { filters: vec![pack(&GrpcWeb::default())], ..TestListener::gateway() };
+        let mut request = exchange(listener.connection(), WEB_CALL);
+        assert!(matches!(run(&mut request), Flow::Continue));
+        assert!(request.record.grpc);
+        let mut response = Failure::NoRoute.reply(true);
+        respond(&mut request, &mut response);
+        assert_eq!(lines(&response.head.headers), "content-type: application/grpc-web+proto|grpc-status: 12");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_chain_resumes_after_a_wait_and_ends_at_a_local_reply() {
+        let delay = FaultDelay {
+            percentage: Some(FractionalPercent { numerator: 100, denominator: 0 }),
+            fault_delay_secifier: Some(FaultDelaySecifier::FixedDelay(Duration { seconds: 7, nanos: 0 })),
+        };
+        let filters = vec![
+            pack(&HttpFault { delay: Some(delay), ..Default::default() }),
+            pack(&Buffer { max_request_bytes: Some(UInt32Value { value: 8 }) }),
+            pack(&GrpcWeb::default()),
+        ];
+        let mut request = exchange(TestListener { filters, ..TestListener::gateway() }.connection(), WEB_CALL);
+        let start = tokio::time::Instant::now();
+        assert_eq!(pass(&mut request, &[route::find, run]).await, Some(413));
+        assert_eq!((start.elapsed().as_secs(), request.record.grpc), (7, false));
+    }
+}

@@ -1,0 +1,12 @@
+//! The steps that `role` lists. Each is a function that reads and changes an `Exchange`.
+
+pub(super) mod filters;
+pub(super) mod forwarded;
+pub(super) mod mirror;
+pub(super) mod receive;
+pub(super) mod rewrite;
+pub(super) mod route;
+#[cfg(test)]
+mod testing;
+pub(super) mod upstream;
+pub(super) mod watch;

@@ -1,0 +1,147 @@
+//! Finds the route of a request and its cluster, and responds if the route does not forward.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{StatusCode, header::LOCATION};
+use message::{RequestHead, known::HOST};
+use telemetry::PeerLabelsId;
+use types::names::{BLOCK_ALL_ROUTE, ClusterName};
+use xds::{Action, DirectResponse, Malformed, Redirect, RequestView, Route, is_grpc};
+
+use crate::{
+    downstream::Destination,
+    http::{
+        connection::HttpConnection,
+        exchange::{Exchange, Flow, Routed},
+        reply::{Failure, Outcome, direct_reply, plain},
+    },
+    snapshot::Snapshot,
+};
+
+/// On-demand xDS: the first request to a host waits until the control plane has sent the host's routes.
+pub(in crate::http) fn load_host(exchange: &mut Exchange) -> Flow<'_> {
+    let Exchange { connection, head, snapshot, .. } = exchange;
+    let authority = called_authority(connection, head.headers.get_str(HOST).unwrap_or_default());
+    if !snapshot.needs_loading(authority) {
+        return Flow::Continue;
+    }
+    let loaded = connection.shared.load_host(authority);
+    Flow::Wait(Box::pin(async move {
+        *snapshot = loaded.await.map_err(Failure::Host)?;
+        Ok(())
+    }))
+}
+
+/// The address that a captured application has connected to chooses the service, because its `Host` may be untrusted input.
+pub(super) fn called_authority<'a>(connection: &'a HttpConnection, host: &'a str) -> &'a str {
+    connection.downstream.destination.as_ref().map_or(host, |called| &called.authority)
+}
+
+/// Matches the route and chooses its cluster. As in Envoy, that comes before the filters, so that a request with a filter's local
+/// reply counts for its service. A request without a route passes the filters, too.
+pub(in crate::http) fn find(exchange: &mut Exchange) -> Flow<'_> {
+    let route = matching_route(exchange);
+    exchange.routed = route.map(|route| choose_cluster(exchange, route));
+    Flow::Continue
+}
+
+/// Matches the route again, after a filter has changed the request.
+pub(super) fn find_again(exchange: &mut Exchange) {
+    let route = matching_route(exchange);
+    if route.as_ref().map(Arc::as_ptr) != exchange.routed.as_ref().map(|routed| Arc::as_ptr(&routed.route)) {
+        exchange.is_rerouted = true;
+        exchange.routed = route.map(|route| choose_cluster(exchange, route));
+    }
+}
+
+fn matching_route(Exchange { connection, head, snapshot, .. }: &Exchange) -> Option<Arc<Route>> {
+    let request = RequestView::new(head, &connection.downstream.info);
+    let authority = called_authority(connection, request.authority);
+    snapshot.route_table(&connection.config.routes, authority)?.route_to(authority, &request).cloned()
+}
+
+fn choose_cluster(Exchange { connection, head, snapshot, record, .. }: &mut Exchange, route: Arc<Route>) -> Routed {
+    if route.has_operators() {
+        record.keep_details(head);
+    }
+    let Action::Forward(forward) = &route.action else {
+        return Routed { route, cluster_index: 0, cluster: Err(StatusCode::NOT_FOUND) };
+    };
+    let (cluster_index, entry) = forward.pick_cluster();
+    let called = connection.downstream.destination.as_ref();
+    let name = called.map_or(&entry.cluster, |called| called.cluster(&entry.cluster));
+    let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.cluster_not_found_status);
+    let service =
+        cluster.as_ref().map_or_else(|_| service_of_missing(snapshot, name, called), |cluster| cluster.labels);
+    record.routed(&route, name, service);
+    Routed { route, cluster_index, cluster }
+}
+
+/// A request for a missing subset counts for its service, and one for a missing host for the called service. `mesh top` names that.
+fn service_of_missing(snapshot: &Snapshot, cluster: &str, called: Option<&Destination>) -> PeerLabelsId {
+    let find = |host, port| snapshot.clusters.get(&*ClusterName::Outbound { port, subset: "", host }.to_string());
+    let routed = match ClusterName::parse(cluster) {
+        Some(ClusterName::Outbound { port, host, .. }) => find(host, port),
+        _ => None,
+    };
+    let service = routed.or_else(|| called.and_then(|called| find(called.host(), called.port)));
+    service.map(|cluster| cluster.labels).unwrap_or_default()
+}
+
+/// Responds to a request that is not forwarded: it has no route, or its route redirects or has a direct response.
+pub(in crate::http) fn respond_locally(exchange: &mut Exchange) -> Flow<'_> {
+    let Exchange { connection, head, routed: Some(Routed { route, .. }), .. } = exchange else {
+        return Failure::NoRoute.into();
+    };
+    Flow::Respond(match &route.action {
+        Action::Forward(_) => return Flow::Continue,
+        Action::Redirect(to) => redirect(to, &RequestView::new(head, &connection.downstream.info)),
+        Action::DirectResponse(direct) => {
+            Ok(direct_reply(direct.status, direct_body(route, direct, head), is_grpc(&head.headers)))
+        }
+    })
+}
+
+fn redirect(to: &Redirect, request: &RequestView<'_>) -> Outcome {
+    let location = to.location(request.scheme, request.authority, request.path, request.query);
+    let location = http::HeaderValue::try_from(location.map_err(Failure::Malformed)?);
+    let mut response = plain(to.status, Bytes::new());
+    response.head.headers.insert(LOCATION, location.map_err(|_| Failure::Malformed(Malformed::Target))?);
+    Ok(response)
+}
+
+/// Istio's `block_all` route has no body. It gets a message.
+fn direct_body(route: &Route, direct: &DirectResponse, head: &RequestHead) -> Bytes {
+    if !direct.body.is_empty() || &*route.name != BLOCK_ALL_ROUTE {
+        return direct.body.clone();
+    }
+    let host = head.headers.get_str(HOST).unwrap_or_default();
+    format!("no service {host:?} in the mesh: check the name, or add a Service or, under REGISTRY_ONLY, a ServiceEntry")
+        .into()
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::envoy::config::route::v3::{DirectResponseAction, RedirectAction, route::Action as WireAction};
+
+    use super::{super::testing::*, *};
+
+    #[tokio::test]
+    async fn only_a_request_with_a_forwarding_route_continues() {
+        let direct = WireAction::DirectResponse(DirectResponseAction { status: 418, ..Default::default() });
+        let redirect = WireAction::Redirect(RedirectAction { host_redirect: "b".to_owned(), ..Default::default() });
+        for (line, action, status) in [
+            ("GET /", None, None),
+            ("GET /", Some(direct), Some(418)),
+            ("GET /", Some(redirect), Some(301)),
+            ("CONNECT a:1", None, Some(404)),
+        ] {
+            let mut listener = TestListener::outbound();
+            listener.route.action = action.or(listener.route.action);
+            let mut request = exchange(listener.connection(), &format!("{line} HTTP/1.1\nhost: a"));
+            assert_eq!(pass(&mut request, &[load_host, find, respond_locally]).await, status);
+            assert_eq!(request.routed.is_some_and(|routed| routed.cluster.is_ok()), status.is_none());
+        }
+    }
+}
