@@ -10,7 +10,7 @@ from functools import partial
 import workloads
 from processes import Sandbox, find_program, free_port
 from proxies import Deployment, Meshstore, Topology, nginx
-from workloads import HTTP, IPERF, REDIS, Upstream
+from workloads import HTTP, HTTP_BY_HTTP2, IPERF, REDIS, Upstream
 
 Proxy = Callable[[Sandbox, Topology, int], Deployment]
 # The values of one row, by column.
@@ -120,13 +120,13 @@ def idle_run(plan: Plan) -> Values:
     return values
 
 
-def instructions(subject: str, topology: Topology, *flags: str) -> Row:
+def instructions(subject: str, topology: Topology, *flags: str, upstream: Upstream = HTTP) -> Row:
     """User-space instructions of our builds. The flags are h2load's."""
 
     def measure(plan: Plan) -> Values:
         find_program("valgrind")
         builds = {name: replace(build, wrapper=workloads.CALLGRIND) for name, build in plan.builds.items()}
-        return once(topology, HTTP, lambda deployment: workloads.instructions_per_request(deployment, *flags), builds)
+        return once(topology, upstream, lambda proxies: workloads.instructions_per_request(proxies, *flags), builds)
 
     return Row(subject, "instructions per request", measure)
 
@@ -152,5 +152,5 @@ ROWS = {
     "instructions-gateway-h1": instructions("Gateway, HTTP/1.1", Topology.GATEWAY, "--h1"),
     "instructions-gateway-h2": instructions("Gateway, HTTP/2", Topology.GATEWAY),
     "instructions-pair-h1": instructions("Two sidecars, HTTP/1.1", Topology.HTTP_PAIR, "--h1"),
-    "instructions-pair-h2": instructions("Two sidecars, HTTP/2", Topology.HTTP_PAIR),
+    "instructions-pair-h2": instructions("Two sidecars, HTTP/2", Topology.HTTP_PAIR, upstream=HTTP_BY_HTTP2),
 }

@@ -44,6 +44,8 @@ HTTP = Upstream(
     start=lambda sandbox, port: start_nginx(sandbox, "nginx-upstream.conf", port=port, body=BODY),
     probe=lambda deployment: http_get(connect(deployment)),
 )
+# An HTTP/1.1 probe would leave an idle connection between two sidecars, which a single stream would then use.
+HTTP_BY_HTTP2 = Upstream(start=HTTP.start, probe=lambda deployment: h2load(deployment, "-n1"))
 REDIS = Upstream(start=start_redis, probe=lambda deployment: redis_ping(connect(deployment)))
 IPERF = Upstream(
     start=lambda sandbox, port: sandbox.start("iperf3", "--server", "--bind=127.0.0.1", f"--port={port}"),

@@ -202,6 +202,11 @@ fn parse_response(
     if is_chunked || head.status == StatusCode::NO_CONTENT {
         head.headers.remove(CONTENT_LENGTH);
     }
+    // An HTTP/2 client would reject a length that is repeated (RFC 9110, section 8.6).
+    let repeated = head.headers.get_list(CONTENT_LENGTH).nth(1).map(<[u8]>::to_vec);
+    if let Some(repeated) = repeated {
+        head.headers.insert(CONTENT_LENGTH, repeated);
+    }
     let keep_alive = !is_ambiguous && length != BodyLength::UntilClose && keeps_alive(version, &head.headers);
     Ok(Some(Parsed { head, length, keep_alive, bytes }))
 }
@@ -254,6 +259,8 @@ pub(crate) fn parse_trailers(block: &[u8]) -> Result<HeaderMap, Malformed> {
     }
     for name in [
         "connection",
+        "keep-alive",
+        "proxy-connection",
         "content-length",
         "transfer-encoding",
         "upgrade",
@@ -384,6 +391,16 @@ mod tests {
         let parsed = parsed.expect("well formed").expect("complete");
         assert_eq!((parsed.length, parsed.keep_alive), (BodyLength::Chunked, false));
         assert!(!parsed.head.headers.contains(CONTENT_LENGTH));
+    }
+
+    #[test]
+    fn a_repeated_length_becomes_one() {
+        for lines in ["content-length: 2, 2", "content-length: 2\r\ncontent-length: 2"] {
+            let mut input = BytesMut::from(format!("HTTP/1.1 200 OK\r\n{lines}\r\n\r\n").as_str());
+            let parsed =
+                take_response(&mut input, &mut 0, &Method::GET, LIMITS).expect("well formed").expect("complete");
+            assert!(parsed.head.headers.get_all(CONTENT_LENGTH).eq([b"2"]), "{lines}");
+        }
     }
 
     #[test]

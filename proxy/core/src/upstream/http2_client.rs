@@ -206,7 +206,8 @@ fn builder(settings: &ConnectionSettings) -> Builder {
         .initial_window_size(settings.h2_windows.stream)
         .initial_connection_window_size(settings.h2_windows.connection)
         .max_send_buffer_size(settings.h2_windows.stream as usize)
-        .max_header_list_size(64 << 10)
+        // Enough for the largest head of HTTP/1.1 that another sidecar accepts. HTTP/2 counts 32 more bytes for each header.
+        .max_header_list_size(80 << 10)
         // Both limits close the connection, and both count the frames that were in flight when a client cancelled. So one client
         // could end the streams of all others. `FlowControl` bounds the memory of small frames.
         .max_local_error_reset_streams(None)

@@ -133,7 +133,7 @@ fn trusted_client(headers: &Headers, trusted: u32) -> Option<IpAddr> {
 /// Parses an entry of `x-forwarded-for`. Azure's Application Gateway writes it with the client's port (traefik/traefik#11508).
 fn entry_address(entry: &[u8]) -> Option<IpAddr> {
     let entry = str::from_utf8(entry.trim_ascii()).ok()?;
-    entry.parse().or_else(|_| entry.parse().map(|with_port: SocketAddr| with_port.ip())).ok()
+    entry.trim_matches(['[', ']']).parse().or_else(|_| entry.parse().map(|with_port: SocketAddr| with_port.ip())).ok()
 }
 
 #[cfg(test)]
@@ -200,6 +200,7 @@ mod tests {
             ("6.6.6.6, 203.0.113.7,10.0.0.2", 2, Some("203.0.113.7")),
             ("203.0.113.7", 2, None),
             ("203.0.113.7:50001", 1, Some("203.0.113.7")),
+            ("[2001:db8::1]", 1, Some("2001:db8::1")),
             ("[2001:db8::1]:50001", 1, Some("2001:db8::1")),
             ("é, 203.0.113.7", 1, Some("203.0.113.7")),
             ("10.0.0.1\né, 203.0.113.7", 1, Some("203.0.113.7")),
