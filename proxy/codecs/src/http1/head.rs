@@ -394,6 +394,13 @@ mod tests {
     }
 
     #[test]
+    fn trailers_lose_the_headers_that_http2_forbids() {
+        let block = b"Keep-Alive: timeout=5\r\nProxy-Connection: close\r\nConnection: close\r\nx-checksum: 1\r\n\r\n";
+        let trailers = parse_trailers(block).expect("well formed");
+        assert_eq!(trailers.keys().collect::<Vec<_>>(), ["x-checksum"]);
+    }
+
+    #[test]
     fn a_repeated_length_becomes_one() {
         for lines in ["content-length: 2, 2", "content-length: 2\r\ncontent-length: 2"] {
             let mut input = BytesMut::from(format!("HTTP/1.1 200 OK\r\n{lines}\r\n\r\n").as_str());

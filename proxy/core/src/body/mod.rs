@@ -200,7 +200,7 @@ impl Body for ClientBody {
 /// A request's body, which fails after an idle timeout.
 pub(crate) struct StreamingBody {
     body: ClientBody,
-    /// For its trailers.
+    /// Removes reserved headers from the body's trailers.
     sanitizer: Arc<Sanitizer>,
     /// What was read before the body is sent, and whether nothing follows.
     read_ahead: VecDeque<Frame<Bytes>>,

@@ -47,9 +47,9 @@ pub(super) struct ForwardOptions<'a> {
     pub(super) hash: Option<u64>,
     pub(super) timeout: Option<Duration>,
     pub(super) retry: Option<&'a RetryPolicy>,
-    /// Without it, the retry policy only limits the time of the first attempt.
+    /// Whether a failed attempt may be retried. If not, only the per-try timeout of the retry policy applies.
     pub(super) may_retry: bool,
-    /// Only for a client's request with a body.
+    /// The progress of the client's body, and the memory in which a retry may buffer it. `None` without such a body.
     pub(super) upload: Option<(&'a BodyStats, &'a RetryBufferBudget)>,
     /// Whether the request gets `x-envoy-attempt-count`.
     pub(super) counts_attempts: bool,
