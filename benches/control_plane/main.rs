@@ -42,8 +42,8 @@ struct Args {
     /// Proxies of the scenario `on-demand`.
     #[arg(long, default_value_t = 1000)]
     subscribers: usize,
-    /// Proxies of the scenario `storm`. Two cores, which all members and proxies share, are too few for 10,000.
-    #[arg(long, default_value_t = 5000)]
+    /// Proxies of the scenario `storm`.
+    #[arg(long, default_value_t = 10_000)]
     proxies: usize,
     /// In `unreached` and `storm`, the proxies are Envoys with a Sidecar resource, instead of ours.
     #[arg(long)]

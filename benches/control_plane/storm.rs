@@ -1,7 +1,7 @@
-//! A reconnect storm: a follower of three members is killed, and starts again once its proxies have failed over.
+//! A reconnect storm: the leader of three members is killed, and starts again once its proxies have failed over.
 //!
-//! The members have their default limits. The proxies choose a member, ping it and fail over by the agent's own code, and keep a
-//! registration. They send no telemetry.
+//! The members have their default limits. The proxies choose a member, ping it and fail over by the agent's own code. They keep a
+//! registration, and follow their standby configuration. They send no telemetry.
 
 use std::{
     net::SocketAddr,
@@ -59,22 +59,24 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     let resources = Get { keys_only: true, ..Get::prefix(resources::KEY_PREFIX) };
     let before = storm.cluster.client().get(resources.clone()).await?;
 
-    let follower = (storm.cluster.leader().await + 1) % MEMBERS;
+    let leader = storm.cluster.leader().await;
     let killed = Instant::now();
-    storm.cluster.kill(follower);
-    let is_up = |member| member != members[follower];
+    storm.cluster.kill(leader);
+    let is_up = |member| member != members[leader];
     storm.subscribers.wait("the failover", |all| all.progress().all(|one| one.synced_with.is_some_and(is_up))).await?;
-    storm.print("a follower is killed, until all are synced", killed.elapsed()).await?;
+    storm.print("the leader is killed, until all are synced", killed.elapsed()).await?;
 
-    storm.cluster.start(follower).await;
+    storm.cluster.start(leader).await;
     let elapsed = storm.last_move().await;
     storm.print("it has started again, until the last move", elapsed).await?;
     let spread = storm.distribution();
     ensure!(spread.iter().sum::<usize>() == args.proxies, "some proxies are not synced");
-    ensure!(spread[follower] >= args.proxies / (MEMBERS + 1), "the proxies have not spread over the members");
+    ensure!(spread[leader] >= args.proxies / (MEMBERS + 1), "the proxies have not spread over the members");
     let after = storm.cluster.client().get(resources).await?;
     let kept = after.kvs.iter().filter(|kv| kv.mod_revision <= before.revision).count();
-    println!("\nRegistrations that expired: {}", before.kvs.len() - kept);
+    let expired = before.kvs.len() - kept;
+    println!("\nRegistrations that expired: {expired}");
+    ensure!(expired == 0, "registrations have expired");
     Ok(())
 }
 

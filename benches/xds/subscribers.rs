@@ -19,7 +19,7 @@ use proto::{
         service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
         r#type::v3::SemanticVersion,
     },
-    mesh::{ProbesRequest, workloads_client::WorkloadsClient},
+    mesh::{ProbesRequest, StandbyRequest, workloads_client::WorkloadsClient},
 };
 use rcgen::{CertificateParams, KeyPair};
 use tls::{Credentials, ExpectedPeer, Svid, TrustBundle};
@@ -31,7 +31,7 @@ use types::{Namespace, ServiceAccount};
 use super::session::Session;
 
 /// Timeout for a condition.
-const DEADLINE: Duration = Duration::from_mins(2);
+const DEADLINE: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Subscribers that get their certificate, or their first configuration, at the same time.
 const CONCURRENCY: usize = 32;
@@ -95,6 +95,8 @@ pub(crate) struct Subscriber {
     pub(crate) credentials: Credentials,
     pub(crate) progress: Arc<Mutex<Progress>>,
     session: Session,
+    /// Of the standby configuration that it has received.
+    standby_digest: Arc<Mutex<u64>>,
 }
 
 impl Subscriber {
@@ -119,7 +121,13 @@ impl Subscriber {
         let (root, chain) = issued.cert_chain.split_last().context("the chain is empty")?;
         let svid = Svid::from_pem(chain.concat().as_bytes(), key.serialize_pem().as_bytes())?;
         let credentials = Credentials::new(TrustBundle::from_pem(root.as_bytes())?, Some(svid))?;
-        Ok(Self { session: Session::new(&profile.hosts), profile, credentials, progress: Arc::default() })
+        Ok(Self {
+            session: Session::new(&profile.hosts),
+            profile,
+            credentials,
+            progress: Arc::default(),
+            standby_digest: Arc::default(),
+        })
     }
 
     /// Runs the delta ADS stream until it closes.
@@ -132,8 +140,9 @@ impl Subscriber {
         for request in first {
             requests.send(request)?;
         }
-        let mut api = AggregatedDiscoveryServiceClient::new(channel).max_decoding_message_size(usize::MAX);
+        let mut api = AggregatedDiscoveryServiceClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
         let mut responses = api.delta_aggregated_resources(UnboundedReceiverStream::new(outgoing)).await?.into_inner();
+        let mut standby = JoinSet::new();
         while let Some(response) = responses.message().await? {
             let mut progress = self.progress.lock();
             if !response.resources.is_empty() {
@@ -145,9 +154,23 @@ impl Subscriber {
                 requests.send(request)?;
             }
             progress.synced_with = self.session.is_synced().then_some(member);
+            if self.session.is_synced() && standby.is_empty() && !self.profile.hosts.is_empty() {
+                standby.spawn(follow_standby(channel.clone(), self.profile.node()?.id, self.standby_digest.clone()));
+            }
         }
         bail!("the server has closed the stream")
     }
+}
+
+/// Receives the standby configuration, as our proxy does. It keeps only the digest, since thousands share this process.
+async fn follow_standby(channel: Channel, node: String, digest: Arc<Mutex<u64>>) -> anyhow::Result<()> {
+    let request = StandbyRequest { node, digest: *digest.lock() };
+    let mut api = WorkloadsClient::new(channel).max_decoding_message_size(usize::MAX);
+    let mut responses = api.standby(request).await?.into_inner();
+    while let Some(response) = responses.message().await? {
+        *digest.lock() = response.digest;
+    }
+    Ok(())
 }
 
 /// The running subscribers.

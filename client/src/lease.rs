@@ -109,6 +109,20 @@ impl Client {
         Ok(LeaseResponse { header, revision, id: lease_id(response.id)?, ttl: seconds(response.ttl) })
     }
 
+    /// Renews many leases once, on one stream. Those that do not exist are skipped. Source: etcd v3 `Lease.LeaseKeepAlive`.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Some of the leases may have been renewed.
+    pub async fn lease_keep_alive_all(&self, ids: &[LeaseId]) -> Result<(), ClientError> {
+        let renew_all = |channel| async move {
+            let requests: Vec<_> = ids.iter().map(|id| pb::LeaseKeepAliveRequest { id: id.get() }).collect();
+            let mut responses = LeaseClient::new(channel).lease_keep_alive(tokio_stream::iter(requests)).await?;
+            while responses.get_mut().message().await?.is_some() {}
+            Ok(tonic::Response::new(()))
+        };
+        self.transport.call(Retry::Always, renew_all).await
+    }
+
     /// Renews a lease in the background until the returned handle is dropped.
     ///
     /// # Errors

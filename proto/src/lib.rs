@@ -10,6 +10,7 @@
 
 mod audit;
 mod change;
+mod proxy_state;
 mod traffic;
 
 pub use traffic::{add_latency, is_denial, latency_bucket, method_exists};

@@ -41,8 +41,6 @@ const CERTIFICATE_TTL: Duration = Duration::from_hours(24);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it tries to release its locks. Without a quorum it cannot.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a stopping coordinator of rate limits stores its buckets. Requests wait for tokens meanwhile.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The directory of the data directory for files with telemetry.
 const TELEMETRY: &str = "telemetry";
 /// The directory of the data directory for the history of traffic.
@@ -271,7 +269,7 @@ impl ControlPlanePort {
         let listening = supervisor.group(stop.clone());
         listening.spawn_fallible("mesh-listener", server.serve(services, listener, stop.clone()));
         stop.cancelled().await;
-        rate_limits.hand_over(HANDOVER_TIMEOUT).await;
+        rate_limits.return_leases().await;
         resign(&client).await;
         // This closes all xDS streams, so that the connections can drain.
         control.shutdown().await;

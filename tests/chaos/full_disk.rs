@@ -2,8 +2,8 @@
 
 use std::{fs::File, io::Write, path::Path};
 
-use client::{AlarmKind, Client, Config, Get, Put};
-use harness::{Server, eventually, free_port};
+use client::{Client, Config, Get, Put};
+use harness::{Cluster, Process, Server, eventually, free_port, meshstore};
 use history::Outcome;
 
 use crate::{run::Run, volume::Volume};
@@ -26,23 +26,30 @@ fn fill(dir: &Path, left: u64) {
     }
 }
 
-/// When only the reserve is left, the whole cluster rejects writes that may grow the database, but serves reads and
-/// membership changes. When nothing is left, the member continues or stops, and the others serve reads. No data is lost
-/// in either case.
+/// When only the reserve of one disk is left, its member steps aside and the cluster goes on. When nothing is left, that member
+/// continues or stops. When a second disk is full, the cluster rejects writes that may grow the database, until there is space
+/// again. No data is lost in any case.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_rejects_writes_and_loses_nothing() {
-    let Some(volume) = Volume::tmpfs(DISK_BYTES) else { return };
-    let mut run = Run::start_on("a_full_disk_rejects_writes_and_loses_nothing", &[volume.path()]).await;
-    let filler = volume.path().join("filler");
+async fn only_the_full_disks_of_a_majority_reject_writes() {
+    let (Some(first), Some(second)) = (Volume::tmpfs(DISK_BYTES), Volume::tmpfs(DISK_BYTES)) else { return };
+    let volumes = [first.path(), second.path()];
+    let mut run = Run::start_on("only_the_full_disks_of_a_majority_reject_writes", &volumes).await;
+    let fillers = volumes.each_ref().map(|volume| volume.join("filler"));
 
-    fill(&volume.path(), DISK_BYTES / 20);
+    fill(&first.path(), DISK_BYTES / 20);
+    has_stepped_aside(&mut run.cluster, 0).await;
+    eventually("another member leads", || async { (run.leader().await != 0).then_some(()) }).await;
+    run.wait_for_writes("while one disk is full").await;
+    assert_eq!(run.client().alarms().await.unwrap().alarms, []);
+
+    fill(&second.path(), DISK_BYTES / 20);
     let rejected = || async {
-        match run.put(1).await {
+        match run.put(2).await {
             Outcome::Failed(text) if text.contains("database space exceeded") => Some(()),
             _ => None,
         }
     };
-    eventually("a put is rejected because the disk is full", rejected).await;
+    eventually("a put is rejected because two disks are full", rejected).await;
     for at in run.members() {
         run.client_of(at).get(Get::prefix("k")).await.unwrap();
     }
@@ -50,27 +57,63 @@ async fn a_full_disk_rejects_writes_and_loses_nothing() {
     let client = run.client();
     let added = client.member_add(vec![format!("https://{}", free_port())], true).await.unwrap();
     client.member_remove(added.member.id).await.unwrap();
-    std::fs::remove_file(&filler).unwrap();
-    disarm(&run).await;
-    run.wait_for_writes("when there is space again").await;
+    std::fs::remove_file(&fillers[1]).unwrap();
+    run.wait_for_writes("when the alarm has cleared itself").await;
 
     // Space that is preallocated for the WAL may still hold some writes.
-    fill(&volume.path(), 0);
+    fill(&first.path(), 0);
     for _ in 0..50 {
-        run.put(1).await;
+        eventually("a put", || async { matches!(run.put(1).await, Outcome::Succeeded(_)).then_some(()) }).await;
     }
-    let stopped = run.has_exited(0);
-    if stopped {
+    std::fs::remove_file(&fillers[0]).unwrap();
+    if run.has_exited(0) {
         let (_, log) = run.wait_for_exit(0).await;
         assert!(log.contains("No space left on device"), "{log}");
-    }
-    run.client_of(1).get(Get::prefix("k")).await.unwrap();
-    std::fs::remove_file(&filler).unwrap();
-    if stopped {
         run.spawn(0);
     }
-    disarm(&run).await;
     run.finish().await;
+}
+
+/// Regression test: one follower's disk raised NOSPACE for the whole cluster, and no workload could register.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_workload_registers_while_the_disk_of_a_follower_is_full() {
+    let Some(volume) = Volume::tmpfs(DISK_BYTES) else { return };
+    let mut cluster = Cluster::of_three().await;
+    let follower = (cluster.leader().await + 1) % 3;
+    cluster.stop(follower).await;
+    let moved = volume.path().join("data");
+    harness::commands::run("mv", &[cluster.member(follower).data_dir(), moved.to_str().unwrap()]).unwrap();
+    cluster.member_mut(follower).data = moved;
+    cluster.start(follower).await;
+    fill(&volume.path(), DISK_BYTES / 20);
+    has_stepped_aside(&mut cluster, follower).await;
+
+    // Everything goes through the member with the full disk.
+    let server = format!("--server={}", cluster.member(follower).mesh);
+    let credentials = format!("--credentials={}", cluster.path("credentials"));
+    let admin = async |args: &[&str]| cluster.run(&[args, &[&server, &credentials]].concat()).await;
+    let token = admin(&["cluster", "token", "create", "default/web"]).await.unwrap();
+    std::fs::write(cluster.path("web.token"), token).unwrap();
+    let application = std::net::TcpListener::bind(free_port()).unwrap();
+    let inbound = format!("--inbound=http={}:{}", free_port(), application.local_addr().unwrap().port());
+    let flags = [
+        format!("--trust-bundle={}", cluster.path("credentials/ca.crt")),
+        format!("--token-file={}", cluster.path("web.token")),
+        format!("--state-dir={}", cluster.path("web")),
+        format!("--admin={}", free_port()),
+        format!("--http-outbound={}", free_port().port()),
+    ];
+    let args = ["proxy", "sidecar", "--name=web", "--service-account=web", &server, &inbound];
+    let args = args.into_iter().chain(flags.iter().map(String::as_str));
+    let _sidecar = Process::start("web", meshstore(), args, Path::new(&cluster.path("")));
+    let registered = || async { admin(&["mesh", "get", "workloadentry", "web.web"]).await.ok() };
+    eventually("the workload registers", registered).await;
+    assert_eq!(cluster.client().alarms().await.unwrap().alarms, []);
+}
+
+async fn has_stepped_aside(cluster: &mut Cluster, at: usize) {
+    let process = &*cluster.member_mut(at).process().unwrap();
+    eventually("it steps aside", || async { process.log().contains("the other members go on").then_some(()) }).await;
 }
 
 /// The WAL is on a separate disk, and only that one is full.
@@ -89,25 +132,5 @@ async fn a_full_wal_disk_rejects_writes_too() {
     eventually("a put is rejected because the disk is full", rejected).await;
     assert_eq!(client.get(Get::key("k")).await.unwrap().kvs.len(), 1);
     std::fs::remove_file(volume.path().join("filler")).unwrap();
-    let accepted = || async {
-        for alarm in client.alarms().await.ok()?.alarms {
-            client.alarm_disarm(alarm).await.ok()?;
-        }
-        put().await.ok()
-    };
-    eventually("a put succeeds when there is space again", accepted).await;
-}
-
-/// Disarms the alarm until a put succeeds. The alarm returns if the member has not checked its disk since space was
-/// freed.
-async fn disarm(run: &Run) {
-    let client = run.client();
-    let disarmed = || async {
-        for alarm in client.alarms().await.ok()?.alarms {
-            assert_eq!(alarm.kind, AlarmKind::NoSpace);
-            client.alarm_disarm(alarm).await.ok()?;
-        }
-        matches!(run.put(1).await, Outcome::Succeeded(_)).then_some(())
-    };
-    eventually("a put succeeds when the alarm is disarmed", disarmed).await;
+    eventually("a put succeeds when there is space again", || async { put().await.ok() }).await;
 }

@@ -27,6 +27,14 @@ impl Sidecar {
         .await;
     }
 
+    async fn expect_standby_configuration(&self) {
+        eventually("the sidecar has its standby configuration", || async {
+            let metrics = get(self.admin, "localhost", "/metrics").await;
+            (metrics.contains("standby_entries") && !metrics.contains("standby_entries 0")).then_some(())
+        })
+        .await;
+    }
+
     async fn expect_response(&self, host: &str, expected: &str) {
         let matches = || async { (self.call(host).await == expected).then_some(()) };
         eventually(&format!("{host} returns {expected}"), matches).await;
@@ -74,22 +82,25 @@ async fn a_mesh_grows_and_shrinks_without_a_failed_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_control_plane_only_the_first_call_of_a_mesh_host_fails() {
+async fn without_a_control_plane_a_first_call_uses_the_standby_configuration() {
     let mut mesh = mesh_of(SERVICES).await;
+    mesh.apply_text("route.yaml", &route(3, 0)).await;
     let sidecar = Sidecar::start(&mesh, &[]).await;
     sidecar.expect_response("s1", "200 v1").await;
+    sidecar.expect_standby_configuration().await;
     mesh.kill_server();
+    assert_eq!(sidecar.call("s2.default").await, "200 v1");
 
-    let sidecar = sidecar.restart(&mesh, &["host-load-timeout=100ms"]).await;
+    let sidecar = sidecar.restart(&mesh, &[]).await;
     assert_eq!(sidecar.call("s1").await, "200 v1", "a host from the on-disk cache");
+    assert_eq!(sidecar.call("s3").await, "200 v2", "a first call follows the host's routes, also after a restart");
     assert_eq!(sidecar.call(&backend("outside").await.to_string()).await, "200 outside");
-    let rejection = sidecar.call("s2.default").await;
-    assert!(rejection.starts_with("503 the proxy has no configuration for \"s2.default\""), "{rejection}");
+    let rejection = sidecar.call("missing.default").await;
+    assert!(rejection.starts_with("503 the control plane does not respond"), "{rejection}");
 
     mesh.restart_server().await;
-    sidecar.expect_response("s2.default", "200 v1").await;
-    mesh.apply_text("route.yaml", &route(1, 0)).await;
-    sidecar.expect_response("s1", "200 v2").await;
+    mesh.apply_text("route.yaml", &route(2, 0)).await;
+    sidecar.expect_response("s2.default", "200 v2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

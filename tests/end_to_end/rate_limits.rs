@@ -239,7 +239,7 @@ async fn only_a_proxy_that_enforces_a_limit_gets_its_tokens() {
         ..TokenRequest::default()
     });
     let leases = rate_limit_service
-        .lease_tokens(LeaseTokensRequest { buckets: buckets.into() })
+        .lease_tokens(LeaseTokensRequest { buckets: buckets.into(), ..LeaseTokensRequest::default() })
         .await
         .unwrap()
         .into_inner()

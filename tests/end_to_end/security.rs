@@ -2,4 +2,4 @@
 
 mod capture;
 mod identity;
-mod roles;
+pub(crate) mod roles;

@@ -28,6 +28,7 @@ BEHAVIOURS=(
   "19 progressive_rollout"
   "11 one_owner"
   "12 outages"
+  "20 without_servers"
   "17 webhook_availability"
 )
 SKIPPED=77

@@ -72,6 +72,9 @@ pub(crate) struct CreateArgs {
     /// Host names that an editor may route at shared gateways
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', requires = "namespaces")]
     hostnames: Vec<String>,
+    /// Hosts in private networks from which servers may fetch a JWKS for an editor
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',', requires = "namespaces")]
+    jwks_hosts: Vec<String>,
     /// New directory for admin.crt, admin.key and ca.crt [default: credentials-NAME]
     #[arg(long, value_name = "DIR")]
     credentials_dir: Option<PathBuf>,
@@ -101,7 +104,7 @@ impl Credential {
 
 impl CreateArgs {
     async fn run(self) -> Result<(), Failure> {
-        let Self { name, role, namespaces, hostnames, credentials_dir, file, data_dir, mut admin } = self;
+        let Self { name, role, namespaces, hostnames, jwks_hosts, credentials_dir, file, data_dir, mut admin } = self;
         if role != UserRole::Editor && !namespaces.is_empty() {
             let failure = Failure::bad_args(format!("--namespaces does not confine the role {}", role.name()));
             return Err(failure.hint("add --role editor"));
@@ -140,7 +143,7 @@ impl CreateArgs {
                 "apiVersion": "meshstore.io/v1",
                 "kind": "EditorGrant",
                 "metadata": {"name": name, "namespace": namespace},
-                "spec": {"hostnames": hostnames},
+                "spec": {"hostnames": hostnames, "jwksHosts": jwks_hosts},
             });
             print_warnings(&apply_one(&client, &format!("EditorGrant {name}"), &grant).await?)?;
         }

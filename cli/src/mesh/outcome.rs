@@ -63,11 +63,11 @@ impl ChangeResult {
         let resources = self.changes.iter().filter_map(|change| change.resource.as_ref());
         let opens_ports =
             resources.clone().any(|resource| ["Gateway", "ListenerSet", "Sidecar"].contains(&&*resource.kind));
-        let revision = resources.map(|resource| resource.mod_revision).max();
+        let revisions = resources.map(|resource| resource.mod_revision).collect();
         if matches!(output, Output::Table | Output::Wide) {
             self.print_lines(&mut io::stdout())?;
         }
-        let waited = wait.wait_for(client, revision, opens_ports).await;
+        let waited = wait.wait_for(client, revisions, opens_ports).await;
         let mut document = self.document();
         document["proxies"] = waited.as_ref().map(WaitResult::document).unwrap_or_default();
         output

@@ -1,6 +1,7 @@
-//! `--wait`: returns when all proxies run a change.
+//! `--wait`: returns when all proxies that a change reaches run it.
 
 use std::{
+    collections::BTreeSet,
     io::{self, Write},
     time::{Duration, Instant},
 };
@@ -51,14 +52,14 @@ impl WaitFlags {
         self.wait
     }
 
-    /// `None` is the newest revision of the configuration. Fails only if no member responds. `opens_ports`: the change may add listeners.
+    /// `revisions`: those of the changes; none for the newest. Fails only if no member responds. `opens_ports`: the change may add listeners.
     pub(super) async fn wait_for(
         &self,
         client: &Client,
-        revision: Option<i64>,
+        revisions: BTreeSet<i64>,
         opens_ports: bool,
     ) -> Result<WaitResult, Failure> {
-        let mut result = self.wait_for_acknowledgements(client, revision).await?;
+        let mut result = self.wait_for_acknowledgements(client, revisions.into_iter().collect()).await?;
         if opens_ports && result.check().is_ok() {
             sleep(BIND_REPORT_TIME).await;
             result.propagation.add_failed_binds(&client.mesh_proxies().await.map_err(unknown)?);
@@ -66,19 +67,17 @@ impl WaitFlags {
         Ok(result)
     }
 
-    async fn wait_for_acknowledgements(
-        &self,
-        client: &Client,
-        mut revision: Option<i64>,
-    ) -> Result<WaitResult, Failure> {
+    async fn wait_for_acknowledgements(&self, client: &Client, mut revisions: Vec<i64>) -> Result<WaitResult, Failure> {
         let started = Instant::now();
         let mut bar = ProgressBar::new(100);
         let mut interval = INTERVAL_MIN;
         loop {
             // An error is retried: the member may be restarting, and the client then uses another.
             let result = client.mesh_proxies().await.map(|status| {
-                let revision = *revision.get_or_insert(status.revisions.last().copied().unwrap_or_default());
-                WaitResult::of(&status, revision, started.elapsed())
+                if revisions.is_empty() {
+                    revisions.extend(status.revisions.last());
+                }
+                WaitResult::of(&status, &revisions, started.elapsed())
             });
             if let Ok(WaitResult { propagation, .. }) = &result {
                 let synced = propagation.synced;
@@ -100,11 +99,12 @@ fn unknown(error: ClientError) -> Failure {
 }
 
 impl WaitResult {
-    fn of(status: &ProxiesResponse, revision: i64, elapsed: Duration) -> Self {
+    fn of(status: &ProxiesResponse, revisions: &[i64], elapsed: Duration) -> Self {
         let unresponsive = status.members.iter().filter(|member| !member.problem.is_empty());
         let member_problems = unresponsive.map(member_problem).collect();
         let is_incomplete = status.members.iter().any(|member| member.starting);
-        Self { revision, propagation: Propagation::of(status, revision), member_problems, is_incomplete, elapsed }
+        let revision = revisions.last().copied().unwrap_or_default();
+        Self { revision, propagation: Propagation::of(status, revisions), member_problems, is_incomplete, elapsed }
     }
 
     fn is_final(&self) -> bool {

@@ -1,13 +1,14 @@
 //! The tokens that this process has leased from global buckets.
 //!
-//! - A lease grows with the demand, to a fraction of a second of it, or seconds for a quota.
-//!   It is renewed before it is exhausted. Then no request waits.
+//! - A lease grows with the demand, to a fraction of a second of it. It is renewed before it is exhausted. Then no request waits.
 //! - It is renewed when half of the last granted prefetch is left. What it holds beyond two prefetches is returned:
 //!   those are the tokens of denied or cancelled requests.
 //! - A key's first request leases only its own cost. So keys that occur once hold no tokens.
 //! - A request whose full cost the bucket cannot cover leases nothing.
 //! - Tokens expire when their bucket is refilled.
 //! - Tokens leave the lease before the call that returns them. So a failed call loses them, and none is ever used twice.
+//! - Tokens that were used without a lease are owed until their bucket is refilled. They are settled once the control plane
+//!   responds again, and never twice.
 //! - One call is in flight at a time, for all buckets that need tokens.
 
 use std::{
@@ -25,7 +26,7 @@ use tokio::{
 use tonic::Status;
 use types::rate::{BucketKey, Charge, Rate};
 
-use crate::{BucketStatus, Outcome};
+use crate::{BucketStatus, Outcome, Share};
 
 /// The buckets of one call.
 pub const LEASES_PER_CALL_MAX: usize = 256;
@@ -36,11 +37,8 @@ pub const PREFETCH_DIVISOR: u64 = 16;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// A lease that is exhausted within this time is doubled. One that lasts longer is halved.
 const LEASE_TARGET: Duration = Duration::from_millis(200);
-/// The lease target of a quota, whose tokens last for a day or longer. Its lease outlasts a failover of the
-/// coordinator.
-const QUOTA_LEASE_TARGET: Duration = Duration::from_secs(10);
-/// The smallest prefetch that is requested of a quota, so that a client with little traffic outlasts a failover, too.
-const QUOTA_PREFETCH_MIN: u64 = 8;
+/// How many tokens an idle lease may have prefetched.
+const IDLE_PREFETCH_MAX: u64 = 4;
 /// A lease that has lasted this long returns all but a few tokens.
 const IDLE_AFTER: Duration = Duration::from_secs(30);
 /// How long the denial of an empty bucket is cached. Its limit may be raised at any time.
@@ -53,6 +51,8 @@ pub(crate) struct Leases {
     state: Mutex<LeaseTable>,
     has_queued: Notify,
     capacity: usize,
+    /// See [`LeaseTokensRequest::proxy`].
+    proxy: u64,
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +62,8 @@ struct LeaseTable {
     queue: VecDeque<LeaseKey>,
     /// Consecutive failures of entire calls, not of single buckets.
     failures: Failures,
+    /// The last [`TokenLease::proxies`] of each limit, while a lease or the configuration has the limit's ID.
+    proxies: HashMap<Arc<str>, u32>,
 }
 
 /// The first and the last of the calls that have failed in a row.
@@ -72,6 +74,10 @@ impl Failures {
     fn record(&mut self, has_failed: bool, sent: Instant, now: Instant) {
         let first = self.0.filter(|(_, last)| sent < *last + 2 * WAIT_MAX).map_or(sent, |(first, _)| first);
         self.0 = has_failed.then_some((first, now));
+    }
+
+    fn is_failing(&self) -> bool {
+        self.0.is_some()
     }
 
     /// Whether waiting is pointless. A short failure may only mean that a control plane member does not have a new limit yet.
@@ -88,6 +94,8 @@ struct Lease {
     expires: Instant,
     /// Tokens from before a change of the rate. They are not used, and the next call returns them.
     outdated: u64,
+    /// The tokens that were used without a lease, and when their bucket is refilled.
+    debt: Option<(u64, Instant)>,
     /// [`TokenLease::refill_at`].
     refill_at: u64,
     /// What the bucket had left, and when that was. `None` before the first response.
@@ -115,6 +123,7 @@ impl Lease {
             tokens: 0,
             expires: now,
             outdated: 0,
+            debt: None,
             refill_at: 0,
             remaining: None,
             size: 0,
@@ -135,6 +144,11 @@ impl Lease {
     /// The tokens that have not expired.
     fn held(&self, now: Instant) -> u64 {
         if now < self.expires { self.tokens } else { 0 }
+    }
+
+    /// The tokens that were used without a lease in the current period.
+    fn owed(&self, now: Instant) -> u64 {
+        self.debt.filter(|(_, refill)| now < *refill).map_or(0, |(tokens, _)| tokens)
     }
 
     /// The tokens that it should return.
@@ -179,14 +193,12 @@ impl Lease {
         if surplus > 0 {
             return self.return_request(key, surplus);
         }
-        let (target, prefetch_min) =
-            if self.rate.is_quota() { (QUOTA_LEASE_TARGET, QUOTA_PREFETCH_MIN) } else { (LEASE_TARGET, 1) };
         let prefetch = match self.remaining {
             None => 0,
             // No prefetch could cover such a request. It would only leave the bucket short for another proxy.
             Some(_) if self.cost > (self.rate.burst() / PREFETCH_DIVISOR).max(1) => 0,
-            Some((_, at)) if now < at + target => self.size.saturating_mul(2).max(prefetch_min),
-            Some(_) => (self.size / 2).max(prefetch_min),
+            Some((_, at)) if now < at + LEASE_TARGET => self.size.saturating_mul(2).max(1),
+            Some(_) => (self.size / 2).max(1),
         };
         let held = self.held(now);
         let all_or_nothing = self.waiters.iter().any(|(cost, _)| *cost > 1);
@@ -236,7 +248,7 @@ impl Lease {
 
 impl Leases {
     pub(crate) fn new(capacity: usize) -> Self {
-        Self { state: Mutex::default(), has_queued: Notify::new(), capacity }
+        Self { state: Mutex::default(), has_queued: Notify::new(), capacity, proxy: rand::random() }
     }
 
     /// Orders the charges of a request: the local ones, and then the global ones by how many such requests their
@@ -267,7 +279,7 @@ impl Leases {
     fn take_or_wait(&self, charge: &Charge) -> Result<Outcome, oneshot::Receiver<Outcome>> {
         let now = Instant::now();
         let key = (charge.limit.clone(), charge.key);
-        let LeaseTable { leases, queue, failures } = &mut *self.state.lock();
+        let LeaseTable { leases, queue, failures, .. } = &mut *self.state.lock();
         if leases.len() >= self.capacity && !leases.contains_key(&key) {
             evict(leases, queue, self.capacity / 2, now);
         }
@@ -293,6 +305,24 @@ impl Leases {
             return Err(outcome);
         }
         Ok(outcome.unwrap_or(Outcome::Unavailable))
+    }
+
+    /// This proxy's share of a bucket, by what the coordinator has last reported. Without any report, that is the whole bucket.
+    pub(crate) fn share(&self, charge: &Charge) -> Share {
+        let now = Instant::now();
+        let LeaseTable { leases, proxies, .. } = &*self.state.lock();
+        let lease = leases.get(&(charge.limit.clone(), charge.key)).filter(|lease| now < lease.expires);
+        Share {
+            proxies: proxies.get(&charge.limit).copied().unwrap_or(1),
+            used: lease.map_or(0, |lease| charge.rate.burst().saturating_sub(lease.bucket_status(now).remaining)),
+        }
+    }
+
+    /// Records a request that was allowed without a lease. [`Self::take`] has queued its lease already.
+    pub(crate) fn owe(&self, charge: &Charge, refill: Instant) {
+        if let Some(lease) = self.state.lock().leases.get_mut(&(charge.limit.clone(), charge.key)) {
+            lease.debt = Some((lease.owed(Instant::now()).saturating_add(charge.cost), refill));
+        }
     }
 
     pub(crate) fn refund(&self, charge: &Charge) {
@@ -321,7 +351,9 @@ impl Leases {
         };
         let all: Vec<_> = self.state.lock().leases.iter_mut().filter_map(return_request).collect();
         for buckets in all.chunks(LEASES_PER_CALL_MAX) {
-            let response = timeout_at(now + WAIT_MAX, call(LeaseTokensRequest { buckets: buckets.to_vec() })).await;
+            let response =
+                timeout_at(now + WAIT_MAX, call(LeaseTokensRequest { buckets: buckets.to_vec(), proxy: self.proxy }))
+                    .await;
             response.unwrap_or_else(|_| Err(no_response()))?;
         }
         Ok(())
@@ -330,14 +362,15 @@ impl Leases {
     /// Evicts the leases that have expired, and shrinks those that are idle.
     pub(crate) fn prune(&self) {
         let now = Instant::now();
-        let LeaseTable { leases, queue, .. } = &mut *self.state.lock();
+        let LeaseTable { leases, queue, proxies, .. } = &mut *self.state.lock();
+        proxies.retain(|limit, _| Arc::strong_count(limit) > 1);
         for (key, lease) in
             leases.iter_mut().filter(|(_, lease)| lease.remaining.is_some_and(|(_, at)| now > at + IDLE_AFTER))
         {
-            lease.size = lease.size.min(QUOTA_PREFETCH_MIN / 2);
+            lease.size = lease.size.min(IDLE_PREFETCH_MAX);
             self.return_surplus(key, lease, queue, now);
         }
-        leases.retain(|_, lease| lease.is_requested || now < lease.expires);
+        leases.retain(|_, lease| lease.is_requested || now < lease.expires || lease.owed(now) > 0);
         leases.shrink_to(2 * leases.len());
     }
 
@@ -354,7 +387,7 @@ impl Leases {
                 continue;
             }
             let buckets = requests.iter().map(|(_, request)| request.clone()).collect();
-            let response = timeout(WAIT_MAX, call(LeaseTokensRequest { buckets })).await;
+            let response = timeout(WAIT_MAX, call(LeaseTokensRequest { buckets, proxy: self.proxy })).await;
             let response = response.unwrap_or_else(|_| Err(no_response()));
             self.apply(requests, response.as_ref().ok().map(|response| &response.leases[..]), sent);
             let error = match &response {
@@ -375,15 +408,24 @@ impl Leases {
     }
 
     fn next_requests(&self, now: Instant) -> Vec<(LeaseKey, TokenRequest)> {
-        let LeaseTable { leases, queue, .. } = &mut *self.state.lock();
-        let keys = queue.drain(..queue.len().min(LEASES_PER_CALL_MAX));
-        keys.filter_map(|key| Some((key.clone(), leases.get_mut(&key)?.request(&key, now)))).collect()
+        let LeaseTable { leases, queue, failures, .. } = &mut *self.state.lock();
+        let request = |key: LeaseKey| {
+            let lease = leases.get_mut(&key)?;
+            let mut request = lease.request(&key, now);
+            // A call that fails may still have arrived. So a debt is sent only once, after a call has succeeded.
+            if !failures.is_failing() && !lease.failures.is_failing() {
+                request.owed = lease.owed(now);
+                lease.debt = None;
+            }
+            Some((key, request))
+        };
+        queue.drain(..queue.len().min(LEASES_PER_CALL_MAX)).filter_map(request).collect()
     }
 
     /// `granted`: `None` if the call has failed.
     fn apply(&self, requests: Vec<(LeaseKey, TokenRequest)>, granted: Option<&[TokenLease]>, sent: Instant) {
         let now = Instant::now();
-        let LeaseTable { leases, queue, failures } = &mut *self.state.lock();
+        let LeaseTable { leases, queue, failures, proxies } = &mut *self.state.lock();
         failures.record(granted.is_none(), sent, now);
         for (index, (key, request)) in requests.into_iter().enumerate() {
             let Some(lease) = leases.get_mut(&key) else { continue };
@@ -391,9 +433,10 @@ impl Leases {
             lease.failures.record(granted.is_some_and(|granted| !granted.error.is_empty()), sent, now);
             if let Some(granted) = granted.filter(|granted| granted.error.is_empty()) {
                 lease.add(&request, granted, sent, now);
+                proxies.insert(key.0.clone(), granted.proxies.max(1));
             }
             lease.waiters.retain(|(_, waiter)| !waiter.is_closed());
-            lease.is_requested = !lease.waiters.is_empty() || lease.surplus(now) > 0;
+            lease.is_requested = !lease.waiters.is_empty() || lease.surplus(now) > 0 || lease.owed(now) > 0;
             if lease.is_requested {
                 queue.push_back(key);
             }
@@ -405,10 +448,10 @@ fn no_response() -> Status {
     Status::deadline_exceeded("the control plane does not respond")
 }
 
-/// Keeps the leases that requests wait for, and up to `kept` of those with tokens. Evicting a lease only wastes its tokens.
+/// Keeps the leases that requests wait for, and up to `kept` of those with tokens or a debt. An evicted lease loses these.
 fn evict(leases: &mut HashMap<LeaseKey, Lease>, queue: &mut VecDeque<LeaseKey>, mut kept: usize, now: Instant) {
     leases.retain(|_, lease| {
-        let is_kept = lease.held(now) > 0 && kept > 0;
+        let is_kept = (lease.held(now) > 0 || lease.owed(now) > 0) && kept > 0;
         kept -= usize::from(is_kept);
         is_kept || lease.waiters.iter().any(|(_, waiter)| !waiter.is_closed())
     });

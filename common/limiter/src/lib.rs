@@ -4,7 +4,9 @@
 //! In:   the [`Charge`]s of each request.
 //! Out:  a [`RateLimitDecision`]; calls to the control plane, by a function that the owner passes.
 //!
-//! - A token of a global bucket is used only while it is leased. So all proxies together never exceed a limit.
+//! - While the control plane responds, a token of a global bucket is used only while it is leased. So all proxies together stay
+//!   within a limit.
+//! - Without the control plane, a proxy by default enforces its share of a global limit, and later settles what it has used.
 //! - A request that one limit denies costs the others nothing. Its tightest global bucket is charged first, so a flood of denied
 //!   requests rarely leases tokens that others need. What it does lease is returned.
 //! - Memory is bounded, however many keys clients generate.
@@ -22,7 +24,7 @@ use parking_lot::Mutex;
 use proto::ratelimit::{LeaseTokensRequest, LeaseTokensResponse};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
-use types::rate::{Buckets, Charge, unix_micros};
+use types::rate::{Bucket, Buckets, Charge, FailureMode, unix_micros};
 
 use self::leases::Leases;
 pub use self::{
@@ -52,12 +54,31 @@ enum Outcome {
     Unavailable,
 }
 
+/// The part of a bucket that one proxy may use by itself.
+#[derive(Clone, Copy, Debug)]
+struct Share {
+    /// The number of proxies that use the bucket.
+    proxies: u32,
+    /// The tokens that all of them are known to have used in the current period.
+    used: u64,
+}
+
+impl Share {
+    const WHOLE: Self = Self { proxies: 1, used: 0 };
+
+    /// What a request costs the proxy's own copy of the bucket: as much as if every proxy had got such a request. A bucket that
+    /// is smaller than that still allows one request.
+    fn cost(self, charge: &Charge) -> u64 {
+        charge.cost.saturating_mul(self.proxies.into()).min(charge.rate.burst()).max(charge.cost)
+    }
+}
+
 /// Why a request is denied, with the ID of the limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Denial {
     /// The bucket has too few tokens.
     Exceeded(Arc<str>),
-    /// The bucket is global, and the control plane does not respond.
+    /// The bucket is global, the control plane does not respond, and the limit fails closed.
     Unavailable(Arc<str>),
 }
 
@@ -131,17 +152,25 @@ impl Limiter {
         let began = Instant::now();
         for charge in charges {
             let enforcement = charge.enforcement;
-            let outcome = if enforcement.is_global { self.leases.take(charge).await } else { self.take_local(charge) };
+            let mut outcome = if enforcement.is_global {
+                self.leases.take(charge).await
+            } else {
+                self.take_local(charge, Share::WHOLE)
+            };
+            let mut share = (!enforcement.is_global).then_some(Share::WHOLE);
+            if outcome == Outcome::Unavailable && enforcement.failure_mode == FailureMode::LocalShare {
+                outcome = self.take_local(charge, *share.insert(self.leases.share(charge)));
+            }
             let (denial, status) = match outcome {
                 Outcome::Taken(status) => {
-                    taken.push((charge, began + status.reset));
+                    taken.push((charge, share, began + status.reset));
                     let is_fewest = decision.bucket_status.is_none_or(|other| status.remaining < other.remaining);
                     if is_fewest && !enforcement.is_dry_run {
                         decision.bucket_status = Some(status);
                     }
                     continue;
                 }
-                Outcome::Unavailable if enforcement.fails_open => continue,
+                Outcome::Unavailable if enforcement.failure_mode == FailureMode::Open => continue,
                 Outcome::Unavailable => (Denial::Unavailable(charge.limit.clone()), None),
                 Outcome::Exhausted(status) => (Denial::Exceeded(charge.limit.clone()), Some(status)),
             };
@@ -151,10 +180,14 @@ impl Limiter {
             }
             decision.dry_run = Some(denial);
         }
-        if decision.denial.is_some() {
-            // A token from before a refill must not be added to the new ones.
-            for (charge, _) in taken.into_iter().filter(|(_, refill)| Instant::now() < *refill) {
-                self.refund(charge);
+        for (charge, share, refill) in taken {
+            match (&decision.denial, share) {
+                (None, Some(_)) if charge.enforcement.is_global => self.leases.owe(charge, refill),
+                (None, _) => {}
+                // A token from before a refill must not be added to the new ones.
+                (Some(_), _) if Instant::now() >= refill => {}
+                (Some(_), Some(share)) => self.refund_local(charge, share),
+                (Some(_), None) => self.leases.refund(charge),
             }
         }
         decision
@@ -187,13 +220,15 @@ impl Limiter {
         }
     }
 
-    fn take_local(&self, charge: &Charge) -> Outcome {
-        let Charge { key, rate, cost, .. } = *charge;
+    fn take_local(&self, charge: &Charge, share: Share) -> Outcome {
+        let Charge { key, rate, .. } = *charge;
+        let cost = share.cost(charge);
         let mut local = self.local.lock();
         // Read under the lock, so that no bucket sees time go back.
         let now = unix_micros(SystemTime::now());
         let buckets = local.entry(charge.limit.clone()).or_default();
         let bucket = buckets.get(&key).unwrap_or_default().at(rate, now);
+        let bucket = Bucket { used: bucket.used.max(share.used), ..bucket };
         let is_enough = bucket.available(rate) >= cost;
         let bucket = bucket.without(if is_enough { cost } else { 0 }, rate);
         buckets.insert(key, bucket, self.buckets_max, now);
@@ -202,14 +237,11 @@ impl Limiter {
         if is_enough { Outcome::Taken(status) } else { Outcome::Exhausted(status) }
     }
 
-    fn refund(&self, charge: &Charge) {
-        if charge.enforcement.is_global {
-            return self.leases.refund(charge);
-        }
+    fn refund_local(&self, charge: &Charge, share: Share) {
         if let Some(buckets) = self.local.lock().get_mut(&charge.limit)
             && let Some(mut bucket) = buckets.get(&charge.key)
         {
-            bucket.used = bucket.used.saturating_sub(charge.cost);
+            bucket.used = bucket.used.saturating_sub(share.cost(charge));
             buckets.insert(charge.key, bucket, self.buckets_max, 0);
         }
     }

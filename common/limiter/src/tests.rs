@@ -3,7 +3,7 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
-use proto::ratelimit::{ReportUsageRequest, TokenLease};
+use proto::ratelimit::{ReportUsageRequest, TokenLease, TokenRequest};
 use types::rate::{ApiCall, Enforcement, Period, Rate};
 
 use super::*;
@@ -15,7 +15,7 @@ fn charge(limit: &str, requests: u64, is_global: bool) -> Charge {
         client: None,
         rate: Rate::new(requests, Period::Hour, 0).expect("not zero"),
         cost: 1,
-        enforcement: Enforcement { is_global, is_dry_run: false, fails_open: false },
+        enforcement: Enforcement { is_global, is_dry_run: false, failure_mode: FailureMode::LocalShare },
     }
 }
 
@@ -109,25 +109,6 @@ async fn steady_traffic_hardly_waits_and_leases_a_fraction_of_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_lease_of_a_quota_outlasts_a_failover() {
-    let limiter = Limiter::new(10);
-    let is_up = AtomicBool::new(true);
-    let control_plane =
-        |request| if is_up.load(Relaxed) { Ok(grant_all(&request)) } else { Err(Status::unavailable("down")) };
-    let rate = Rate::new(1 << 30, Period::Month, 0).expect("not zero");
-    let quota = [Charge { rate, ..charge("quota", 1, true) }];
-    let traffic = async {
-        // Twenty requests a second. After half a minute, the control plane is unavailable for five seconds.
-        for request in 0..700 {
-            is_up.store(request < 600, Relaxed);
-            assert_eq!(limiter.charge(&quota).await.denial, None, "{request}");
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    with_control_plane(&limiter, control_plane, traffic).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_changed_rate_and_an_idle_lease_return_their_tokens() {
     let limiter = Limiter::new(10);
     let leased = AtomicU64::new(0);
@@ -160,9 +141,10 @@ async fn without_the_control_plane_a_limit_fails_closed_or_open_and_recovers() {
     let is_up = AtomicBool::new(false);
     let control_plane =
         |request| if is_up.load(Relaxed) { Ok(grant_all(&request)) } else { Err(Status::unavailable("down")) };
-    let closed = [charge("global", 5, true)];
-    let mut open = closed.clone();
-    open[0].enforcement.fails_open = true;
+    let [closed, open] = [FailureMode::Closed, FailureMode::Open].map(|failure_mode| {
+        let charge = charge("global", 5, true);
+        [Charge { enforcement: Enforcement { failure_mode, ..charge.enforcement }, ..charge }]
+    });
     let outage = async {
         assert_eq!(limiter.charge(&closed).await.denial, Some(Denial::Unavailable("global".into())));
         sleep(Duration::from_millis(100)).await;
@@ -172,6 +154,57 @@ async fn without_the_control_plane_a_limit_fails_closed_or_open_and_recovers() {
         is_up.store(true, Relaxed);
         sleep(Duration::from_millis(100)).await;
         assert_eq!(limiter.charge(&closed).await.denial, None);
+    };
+    with_control_plane(&limiter, control_plane, outage).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_the_control_plane_a_proxy_uses_its_share_and_settles_it_once() {
+    let limiter = Limiter::new(10);
+    let is_up = AtomicBool::new(true);
+    let settled = AtomicU64::new(0);
+    let control_plane = |request: LeaseTokensRequest| {
+        if !is_up.load(Relaxed) {
+            return Err(Status::unavailable("down"));
+        }
+        let TokenRequest { needed, owed, .. } = request.buckets[0];
+        settled.fetch_add(owed, Relaxed);
+        let lease = TokenLease { tokens: needed, remaining: 40, proxies: 4, ttl_micros: 1 << 40, ..Default::default() };
+        Ok(LeaseTokensResponse { leases: vec![lease] })
+    };
+    let limit = [charge("global", 100, true)];
+    let denied_by_another = [limit[0].clone(), Charge { cost: 2_000, ..charge("other", 1_000, true) }];
+    let outage = async {
+        assert_eq!(limiter.charge(&limit).await.denial, None);
+        is_up.store(false, Relaxed);
+        for _ in 0..10 {
+            assert!(limiter.charge(&denied_by_another).await.denial.is_some());
+            assert_eq!(limiter.charge(&limit).await.denial, None, "a quarter of the 40 tokens that were left");
+        }
+        assert_eq!(limiter.charge(&limit).await.denial, Some(Denial::Exceeded("global".into())));
+        is_up.store(true, Relaxed);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(settled.load(Relaxed), 10);
+    };
+    with_control_plane(&limiter, control_plane, outage).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_debt_ends_with_its_period() {
+    let limiter = Limiter::new(10);
+    let is_up = AtomicBool::new(false);
+    let control_plane = |request: LeaseTokensRequest| {
+        assert_eq!(request.buckets[0].owed, 0);
+        if is_up.load(Relaxed) { Ok(grant_all(&request)) } else { Err(Status::unavailable("down")) }
+    };
+    let limit = [charge("global", 100, true)];
+    let outage = async {
+        assert_eq!(limiter.charge(&limit).await.denial, None, "it has never had a lease");
+        sleep(Duration::from_mins(61)).await;
+        is_up.store(true, Relaxed);
+        for _ in 0..2 {
+            assert_eq!(limiter.charge(&limit).await.denial, None);
+        }
     };
     with_control_plane(&limiter, control_plane, outage).await;
 }

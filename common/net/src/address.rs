@@ -26,6 +26,8 @@ pub enum AddressFilter {
     Routable,
     /// Routable unicast addresses, except those of this host.
     RoutableRemote,
+    /// As `RoutableRemote`, except the addresses of private networks.
+    Public,
 }
 
 impl AddressFilter {
@@ -37,11 +39,30 @@ impl AddressFilter {
             Self::Any => true,
             Self::RoutableOrLoopback => is_routable || ip.is_loopback(),
             Self::Routable => is_routable,
+            Self::Public => !is_private(ip) && Self::RoutableRemote.allows(address),
             // The route to one of this host's own addresses has it as its source address.
             Self::RoutableRemote => {
                 is_routable && !source_address(SocketAddr::new(ip, address.port())).is_ok_and(|own| own == ip)
             }
         }
+    }
+}
+
+/// Whether an address cannot be reached from the internet. Source: IANA's registries of special-purpose addresses.
+fn is_private(ip: IpAddr) -> bool {
+    match ip {
+        // "This network", the shared address space of RFC 6598, benchmarking, and the reserved range, which clusters use, too.
+        IpAddr::V4(ip) => {
+            ip.is_private() || matches!(ip.octets(), [0 | 240.., ..] | [100, 64..128, ..] | [198, 18..20, ..])
+        }
+        IpAddr::V6(ip) => match ip.segments() {
+            // NAT64 leads to the IPv4 address in the last 32 bits.
+            [0x64, 0xff9b, 0, 0, 0, 0, high, low] => {
+                let embedded = IpAddr::V4((u32::from(high) << 16 | u32::from(low)).into());
+                is_private(embedded) || special_address_kind(embedded).is_some()
+            }
+            [first, ..] => !(0x2000..0x4000).contains(&first),
+        },
     }
 }
 
@@ -87,6 +108,17 @@ mod tests {
     fn a_server_on_this_host_is_reached_by_loopback() {
         let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
         assert_eq!(source_address((loopback, 15012).into()).expect("a route"), loopback);
+    }
+
+    #[test]
+    fn a_public_address_is_in_no_private_network() {
+        let is_public = |ip: &str| AddressFilter::Public.allows(SocketAddr::new(ip.parse().expect("an address"), 80));
+        for ip in
+            "10.8.0.2 172.16.0.1 100.64.0.1 240.0.0.1 127.0.0.1 ::ffff:192.168.0.1 fd00::1 64:ff9b::a08:2".split(' ')
+        {
+            assert!(!is_public(ip), "{ip}");
+        }
+        assert!(["8.8.8.8", "100.128.0.1", "2606:4700::1111", "64:ff9b::808:808"].into_iter().all(is_public));
     }
 
     #[test]

@@ -62,7 +62,14 @@ impl DecodeLimit {
         self.fields_max.saturating_mul(FIELD_READS_MIN)
     }
 
-    fn check(self, message: &[u8]) -> Result<(), Status> {
+    /// Checks one uncompressed message.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` if it has too many fields.
+    pub fn check(self, message: &[u8]) -> Result<(), Status> {
+        if message.len() <= self.unchecked_bytes_max() {
+            return Ok(());
+        }
         if let Some(skip_items) = self.skip_items {
             let mut reads = CountedReads { bytes: message, left: self.reads_max() / FIELDS_PER_ITEM };
             skip_items(&mut reads);

@@ -94,11 +94,6 @@ impl Rate {
         self.interval_micros().map(Duration::from_micros)
     }
 
-    /// How long an empty bucket takes to become full, unless it is a quota.
-    pub fn time_to_full(self) -> Option<Duration> {
-        Some(Duration::from_micros(self.interval_micros()?.saturating_mul(self.burst.div_ceil(self.fill()))))
-    }
-
     fn interval_micros(self) -> Option<u64> {
         let micros = (u128::from(self.per.micros()?) * u128::from(self.fill())).div_ceil(self.requests.into());
         Some(u64::try_from(micros).unwrap_or(u64::MAX))
@@ -222,8 +217,30 @@ pub struct Enforcement {
     pub is_global: bool,
     /// Whether a request beyond it is only reported.
     pub is_dry_run: bool,
-    /// Whether the limit fails open while a global bucket is unreachable.
-    pub fails_open: bool,
+    /// What a proxy does while it cannot lease tokens of a global bucket.
+    pub failure_mode: FailureMode,
+}
+
+/// How a global limit is enforced while the control plane is unavailable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureMode {
+    /// Each proxy enforces its share of the limit by itself.
+    LocalShare,
+    /// All requests are allowed.
+    Open,
+    /// All requests are denied.
+    Closed,
+}
+
+impl FailureMode {
+    /// The mode that the fields `failOpen` and `failClosed` select. Validation rejects a limit with both.
+    pub fn new(fail_open: bool, fail_closed: bool) -> Self {
+        match (fail_open, fail_closed) {
+            (_, true) => Self::Closed,
+            (true, false) => Self::Open,
+            (false, false) => Self::LocalShare,
+        }
+    }
 }
 
 /// What a request or a connection takes from one bucket.

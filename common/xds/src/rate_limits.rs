@@ -13,7 +13,7 @@ use proto::{
 };
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use types::rate::{ApiCall, BucketKey, Charge, Enforcement, Period, Rate};
+use types::rate::{ApiCall, BucketKey, Charge, Enforcement, FailureMode, Period, Rate};
 
 use crate::{
     ConnectionInfo, FilterRequest, claims,
@@ -181,7 +181,11 @@ impl Limit {
         Ok(Self {
             id: wire.id.into(),
             rate: rate(&wire.rate.unwrap_or_default())?,
-            enforcement: Enforcement { is_global: wire.global, is_dry_run: wire.dry_run, fails_open: wire.fail_open },
+            enforcement: Enforcement {
+                is_global: wire.global,
+                is_dry_run: wire.dry_run,
+                failure_mode: FailureMode::new(wire.fail_open, wire.fail_closed),
+            },
             rules: Rules::compile(Rbac::decode(wire.rules).map_err(|error| XdsError::invalid("rules", error))?)?,
             costs: wire.costs,
             routes: wire.routes,

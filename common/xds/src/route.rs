@@ -15,7 +15,10 @@ use std::{
 
 use bytes::Bytes;
 use http::StatusCode;
-use prost::Message;
+use prost::{
+    DecodeError, Message,
+    encoding::{self, DecodeContext, WireType},
+};
 use proto::envoy::config::{
     core::v3::Metadata,
     route::v3::{
@@ -23,6 +26,7 @@ use proto::envoy::config::{
         VirtualHost as WireHost, route::Action as WireAction, virtual_host::TlsRequirementType,
     },
 };
+use proto::google::protobuf::Any;
 use types::names::{ALLOW_ANY_ROUTE, DISCOVERY_METADATA, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY, route_label};
 
 use super::{
@@ -33,7 +37,7 @@ use super::{
     matcher::{Fraction, HeaderMatch, MATCH_STEPS_MAX, PathMatch, QueryMatch, RequestView},
     mesh_domains::MeshDomains,
     mutation::{Mutations, take_mutations},
-    wire::{ErrorContext, XdsError, flag, metadata_strings, number, reject_unread_fields},
+    wire::{ErrorContext, XdsError, check_type, flag, metadata_strings, number, reject_unread_fields, undecodable},
 };
 use crate::{AmbiguousPath, RecordedAttributes, rbac::all_of, wire::take_all};
 
@@ -113,9 +117,22 @@ struct RouteMatch {
 impl RouteTable {
     /// Parses a table. `earlier` is the last accepted one with the same name.
     pub fn compile(mut wire: RouteConfiguration, earlier: Option<&Self>) -> Result<Self, XdsError> {
-        let virtual_hosts = mem::take(&mut wire.virtual_hosts);
+        let hosts: Vec<_> = mem::take(&mut wire.virtual_hosts).iter().map(Message::encode_to_vec).collect();
+        Self::of_parts(&wire.encode_to_vec(), &hosts.iter().map(Vec::as_slice).collect::<Vec<_>>(), earlier)
+    }
+
+    /// Parses an RDS resource. The virtual hosts that `earlier` has already are not even decoded, so a change of a large table
+    /// takes little time and memory.
+    pub fn decode(any: &Any, earlier: Option<&Self>) -> Result<Self, XdsError> {
+        check_type::<RouteConfiguration>(any)?;
+        let (settings, hosts) = split_virtual_hosts(&any.value).map_err(undecodable)?;
+        Self::of_parts(&settings, &hosts, earlier)
+    }
+
+    fn of_parts(settings: &[u8], virtual_hosts: &[&[u8]], earlier: Option<&Self>) -> Result<Self, XdsError> {
+        let mut wire = RouteConfiguration::decode(settings).map_err(undecodable)?;
         let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.by_content.hasher().clone());
-        let settings = hasher.hash_one(wire.encode_to_vec());
+        let settings = hasher.hash_one(settings);
         let (request, response) = take_mutations!(wire);
         let outer = InheritedSettings {
             request,
@@ -136,8 +153,7 @@ impl RouteTable {
             rejected: Vec::new(),
         };
         for host in virtual_hosts {
-            let content = hasher.hash_one((settings, host.encode_to_vec()));
-            table.add(host, content, &outer, earlier);
+            table.add(host, hasher.hash_one((settings, host)), &outer, earlier)?;
         }
         // A route may name a cluster that does not exist yet: requests then get an error.
         (wire.validate_clusters, wire.metadata) = (None, None);
@@ -146,16 +162,24 @@ impl RouteTable {
     }
 
     /// Adds a virtual host, or its fallback if it is rejected.
-    fn add(&mut self, mut wire: WireHost, content: u64, outer: &InheritedSettings, earlier: Option<&Self>) {
-        let name = wire.name.clone();
+    fn add(
+        &mut self,
+        encoded: &[u8],
+        content: u64,
+        outer: &InheritedSettings,
+        earlier: Option<&Self>,
+    ) -> Result<(), XdsError> {
+        let HostNames { name, domains } = HostNames::decode(encoded).map_err(undecodable)?;
         let mut domains_added = Ok(());
-        for domain in mem::take(&mut wire.domains) {
+        for domain in domains {
             domains_added = domains_added.and(self.hosts.add(&domain, self.virtual_hosts.len()));
         }
         let unchanged = earlier.and_then(|table| table.by_content.get(&content)).cloned();
-        let host = match domains_added
-            .and_then(|()| unchanged.map_or_else(|| VirtualHost::compile(wire, outer).map(Arc::new), Ok))
-        {
+        let compile = || {
+            let wire = WireHost { domains: Vec::new(), ..WireHost::decode(encoded).map_err(undecodable)? };
+            VirtualHost::compile(wire, outer).map(Arc::new)
+        };
+        let host = match domains_added.and_then(|()| unchanged.map_or_else(compile, Ok)) {
             Ok(host) => self.by_content.entry(content).or_insert(host).clone(),
             Err(reason) => {
                 let last = earlier.and_then(|table| table.virtual_hosts.iter().find(|host| *host.name == *name));
@@ -165,6 +189,7 @@ impl RouteTable {
         };
         self.clusters.extend(host.routes.iter().flat_map(|(_, route)| route.action.clusters()).cloned());
         self.virtual_hosts.push(host);
+        Ok(())
     }
 
     /// The route of a request, whose authority is in lower case.
@@ -243,6 +268,34 @@ impl RouteTable {
         let host = if self.ignore_port { without_port(authority) } else { authority };
         Some(&self.virtual_hosts[self.hosts.find(host)?])
     }
+}
+
+/// The first two fields of Envoy's `VirtualHost`. Decoding them skips the routes.
+#[derive(Message)]
+struct HostNames {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, repeated, tag = "2")]
+    domains: Vec<String>,
+}
+
+/// Splits an encoded `RouteConfiguration` into its other fields and its encoded virtual hosts.
+fn split_virtual_hosts(mut table: &[u8]) -> Result<(Vec<u8>, Vec<&[u8]>), DecodeError> {
+    const VIRTUAL_HOSTS_FIELD: u32 = 2;
+    let (mut settings, mut hosts) = (Vec::new(), Vec::new());
+    while !table.is_empty() {
+        let start = table;
+        let (number, wire_type) = encoding::decode_key(&mut table)?;
+        let mut value = table;
+        encoding::skip_field(wire_type, number, &mut table, DecodeContext::default())?;
+        if (number, wire_type) == (VIRTUAL_HOSTS_FIELD, WireType::LengthDelimited) {
+            encoding::decode_varint(&mut value)?;
+            hosts.push(&value[..value.len() - table.len()]);
+        } else {
+            settings.extend_from_slice(&start[..start.len() - table.len()]);
+        }
+    }
+    Ok((settings, hosts))
 }
 
 impl VirtualHost {

@@ -100,11 +100,21 @@ fn fields(pretty: &str) -> impl Iterator<Item = &str> {
 
 /// Unpacks an `Any` that must hold an `M`.
 pub fn unpack<M: Message + Default + Name>(any: &Any) -> Result<M, XdsError> {
+    check_type::<M>(any)?;
+    M::decode(any.value.as_slice()).map_err(undecodable)
+}
+
+/// Checks that an `Any` holds an `M`.
+pub(crate) fn check_type<M: Name>(any: &Any) -> Result<(), XdsError> {
     if any.type_url != M::type_url() {
         return Err(XdsError::Type { expected: M::full_name(), got: any.type_url.clone() });
     }
-    M::decode(any.value.as_slice())
-        .map_err(|error| XdsError::Invalid { field: "typed_config", reason: error.to_string() })
+    Ok(())
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+pub(crate) fn undecodable(error: prost::DecodeError) -> XdsError {
+    XdsError::Invalid { field: "typed_config", reason: error.to_string() }
 }
 
 /// Longest duration, seconds. Source: `google.protobuf.Duration`.

@@ -29,7 +29,7 @@ mod wire;
 pub use analyze::{Level, LiveMesh, Message, analyze, declared_resources, summarize};
 pub use compile::{
     AffectedProxies, ApiConfig, CompiledMesh, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources,
-    Stage, TLS_MODE_LABEL,
+    Stage, StandbyConfig, TLS_MODE_LABEL,
     east_west::{GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT, exports, gateways},
     hardened_for_envoy, named, roots_secret, with_network_ext_authz, with_secrets_from,
 };
@@ -42,8 +42,8 @@ pub use mesh::acme::{AcmeRequest, acme_requests};
 pub use mesh::agents::affected_agents;
 pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};
 pub use mesh::{
-    InstanceNameChanges, Mesh, Peer, PeerSyncState, ReadSet, ResolvedEntry, Snapshot, complete_entry, grant_of,
-    host_grant_name, namespace_trust, policies::jwks_urls, probe_of, recording, referenced_objects,
+    InstanceNameChanges, Mesh, Peer, PeerSyncState, ReadSet, ResolvedEntry, Snapshot, StaleResults, complete_entry,
+    grant_of, host_grant_name, namespace_trust, policies::jwks_urls, probe_of, recording, referenced_objects,
     registration_entries_for, telemetry::TelemetrySettings,
 };
 pub use proxy::{NodeType, Pod, Proxy};

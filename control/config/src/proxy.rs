@@ -105,6 +105,30 @@ pub(crate) struct TcpOutbound {
 pub struct NodeError(String);
 
 impl Proxy {
+    /// A sidecar without a namespace, labels or ports.
+    pub(crate) fn anonymous_sidecar() -> Self {
+        Self {
+            id: String::new(),
+            node_type: NodeType::Sidecar,
+            namespace: String::new(),
+            service_account: String::new(),
+            labels: BTreeMap::new(),
+            pod: None,
+            http_proxy_port: None,
+            inbound: Vec::new(),
+            tcp_outbound: Vec::new(),
+            on_demand: None,
+            retained_hosts: BTreeSet::new(),
+            is_envoy: false,
+            has_filter_chain: false,
+            uses_vhds: false,
+            trusted_proxies: None,
+            secrets_dir: None,
+            agent_cluster: None,
+            is_proxyless: false,
+        }
+    }
+
     /// Its inbound and TCP outbound ports, each of which has a listener.
     pub fn port_count(&self) -> usize {
         self.inbound.len() + self.tcp_outbound.len()

@@ -104,23 +104,11 @@ pub(crate) fn labels(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 pub fn sidecar(app: &str) -> Proxy {
     Proxy {
         id: format!("sidecar~127.0.0.1~{app}.default~default.svc.cluster.local"),
-        node_type: NodeType::Sidecar,
         namespace: "default".to_owned(),
         service_account: "default".to_owned(),
         labels: labels(&[("app", app)]),
-        pod: None,
         http_proxy_port: Some(15001),
-        inbound: Vec::new(),
-        tcp_outbound: Vec::new(),
-        on_demand: None,
-        is_envoy: false,
-        has_filter_chain: false,
-        trusted_proxies: None,
-        secrets_dir: None,
-        retained_hosts: [].into(),
-        uses_vhds: false,
-        agent_cluster: None,
-        is_proxyless: false,
+        ..Proxy::anonymous_sidecar()
     }
 }
 

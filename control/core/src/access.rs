@@ -45,7 +45,7 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.mesh.v1.Observe", &["Report", "LogRequests"], Workloads),
     (
         "meshstore.mesh.v1.Workloads",
-        &["Register", "RegistrationEntries", "Probes", "AwaitProxies", "AwaitTermination"],
+        &["Register", "RegistrationEntries", "Probes", "Standby", "AwaitProxies", "AwaitTermination"],
         Workloads,
     ),
     ("envoy.service.auth.v3.Authorization", &["Check"], Workloads),

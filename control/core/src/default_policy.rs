@@ -8,7 +8,9 @@ use resources::{Author, ParsedResource, ROOT_NAMESPACE, SourceText};
 use tokio::sync::watch;
 use types::{SpiffeId, TrustDomain};
 
-use crate::{Attribution, Change, Cipher, ConfigStore, Metrics, Mode, source::ConfigWatcher};
+use crate::{
+    Attribution, Change, Cipher, ConfigStore, Metrics, Mode, source::ConfigWatcher, tenant_quota::TenantQuota,
+};
 
 const DOCUMENT: &str = "
 apiVersion: security.istio.io/v1
@@ -56,6 +58,7 @@ async fn commit(change: Change, client: Client, trust_domain: &TrustDomain) -> R
         cipher: Cipher::default(),
         trust_domain: trust_domain.clone(),
         metrics: Metrics::default(),
+        quota: TenantQuota::new(&crate::Limits::default()),
         publish: watch::Sender::new(None),
     };
     let author = Attribution::unrecorded(Author::Administrator(SpiffeId::admin(trust_domain.clone()).to_string()));

@@ -5,11 +5,12 @@
 //! Out:  [`Directory`]: the control plane addresses and the load of all members, and the signal to close streams.
 //!
 //! - A member that has been down for a minute is not listed any more.
-//! - A member that cannot read the directory has lost its leader. It delivers no changes, so it closes its streams, and
-//!   proxies fail over to another member. It still accepts new streams: if no member has a leader, a proxy that starts
-//!   gets the last configuration.
+//! - A member that has lost its leader delivers no changes. So it closes its streams, and proxies fail over to another member.
+//!   It still accepts new streams: if no member has a leader, a proxy that starts gets the last configuration.
+//! - A member that is only slow keeps its streams, because reconnecting proxies would make it slower.
+//! - Each member renews its lease every second. So the others see from its remaining TTL when that member is late.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Delete, Get, Op, Put, Txn};
 use parking_lot::Mutex;
@@ -27,8 +28,14 @@ use crate::schemas;
 const KEY_PREFIX: &str = "/mesh/servers/";
 /// The poll interval of the directory.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Without a successful read for this time, the member has lost its leader. A usual election is shorter.
+/// Without a successful read for this time, a member that knows no leader has lost it. A usual election is shorter.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for a member that does know a leader. It may be busy, or its disk may hang.
+const STALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// A member without a leader closes the streams of about one proxy in this time.
+const CLOSE_INTERVAL: Duration = Duration::from_millis(10);
+/// Another member is late while it has not renewed its lease for so long. Afterwards its proxies have failed over.
+const LATE: Range<Duration> = Duration::from_secs(3)..Duration::from_secs(15);
 /// A stream that is opened on a member without a leader is closed after this time.
 const STALE_STREAM: Duration = Duration::from_secs(10);
 /// How long a member is listed after it last renewed its lease.
@@ -72,6 +79,7 @@ pub(crate) fn load_resolution(stored: usize) -> usize {
 struct Loads {
     local: usize,
     others: Vec<MemberLoad>,
+    is_other_late: bool,
 }
 
 /// This member in the directory.
@@ -126,6 +134,11 @@ impl Directory {
         loads.others.clone()
     }
 
+    /// Whether another member has just stopped responding.
+    pub(crate) fn is_another_member_late(&self) -> bool {
+        self.loads.lock().is_other_late
+    }
+
     /// Waits until the servers differ from `known`.
     pub(crate) async fn changed(&mut self, known: &BTreeMap<String, ServerEntry>) -> BTreeMap<String, ServerEntry> {
         let changed = self.state.wait_for(|state| state.servers != *known).await;
@@ -142,10 +155,16 @@ impl Directory {
         if !self.state.borrow().has_leader {
             sleep(STALE_STREAM).await;
         }
-        if self.state.wait_for(|state| !state.has_leader).await.is_err() {
-            // The member is stopping, which also closes all streams.
-            std::future::pending::<()>().await;
+        while self.state.wait_for(|state| !state.has_leader).await.is_ok() {
+            // Thousands of proxies must not fail over at once, and most need not if the leader is back soon.
+            let proxies = u32::try_from(self.loads.lock().local).unwrap_or(u32::MAX);
+            sleep((CLOSE_INTERVAL * proxies).mul_f64(rand::random())).await;
+            if !self.state.borrow().has_leader {
+                return;
+            }
         }
+        // The member is stopping, which also closes all streams.
+        std::future::pending::<()>().await;
     }
 }
 
@@ -158,7 +177,7 @@ pub(crate) fn watch(client: Client, local: Option<LocalServer>, tasks: &TaskGrou
         DirectoryTask {
             client: client.clone(),
             local: local.clone(),
-            renewed: None,
+            is_listed: false,
             publish: publish.clone(),
             loads: loads.clone(),
         }
@@ -173,8 +192,8 @@ type Entries = BTreeMap<String, (StoredEntry, Option<LeaseId>)>;
 struct DirectoryTask {
     client: Client,
     local: Option<LocalServer>,
-    /// When the lease of this member's entry was last renewed.
-    renewed: Option<Instant>,
+    /// Whether this task has written or renewed this member's entry.
+    is_listed: bool,
     publish: watch::Sender<DirectoryState>,
     loads: Arc<Mutex<Loads>>,
 }
@@ -193,16 +212,37 @@ impl DirectoryTask {
                     if let Err(error) = self.register_self(&entries).await {
                         warn!(%error, "cannot write this member's control plane address to the store, will try again");
                     }
+                    let is_other_late = timeout(LEADER_TIMEOUT, self.is_other_late(&entries)).await;
+                    self.loads.lock().is_other_late = is_other_late.unwrap_or(true);
                 }
                 failed => {
                     debug!(?failed, "cannot read the control plane addresses of the members");
-                    if last_read.elapsed() >= LEADER_TIMEOUT {
+                    if last_read.elapsed() >= self.patience().await {
                         self.set(|state| state.has_leader = false);
                     }
                 }
             }
             sleep(INTERVAL).await;
         }
+    }
+
+    /// For how long reads may fail until the member counts as having no leader.
+    async fn patience(&self) -> Duration {
+        match timeout(INTERVAL, self.client.status()).await {
+            Ok(Ok(status)) if status.leader == 0 => LEADER_TIMEOUT,
+            _ => STALL_TIMEOUT,
+        }
+    }
+
+    async fn is_other_late(&self, entries: &Entries) -> bool {
+        let is_other = |member: &String| self.local.as_ref().is_none_or(|local| local.member != *member);
+        for lease in entries.iter().filter(|(member, _)| is_other(member)).filter_map(|(_, (_, lease))| *lease) {
+            let remaining = self.client.lease_time_to_live(lease, false).await.ok().and_then(|lease| lease.remaining);
+            if remaining.is_some_and(|remaining| LATE.contains(&TTL.saturating_sub(remaining))) {
+                return true;
+            }
+        }
+        false
     }
 
     fn other_loads(&self, entries: &Entries) -> Vec<MemberLoad> {
@@ -245,12 +285,10 @@ impl DirectoryTask {
             Put { lease: Some(lease), ..Put::new(format!("{KEY_PREFIX}{}", local.member), value) }
         };
         // After a restart, this may be another release.
-        let schema = if self.renewed.is_none() { schemas::publish(&self.client, &local.member).await? } else { None };
+        let schema = if self.is_listed { None } else { schemas::publish(&self.client, &local.member).await? };
         if let (Some(&(ref entry, Some(lease))), None) = (stored, &schema) {
-            if self.renewed.is_none_or(|renewed| renewed.elapsed() > TTL / 3) {
-                self.client.lease_keep_alive_once(lease).await?;
-                self.renewed = Some(Instant::now());
-            }
+            self.client.lease_keep_alive_once(lease).await?;
+            self.is_listed = true;
             let is_outdated = entry.proxies.abs_diff(proxies) >= load_resolution(entry.proxies);
             if is_outdated && entries.len() > 1 {
                 self.client.put(put(lease)).await?;
@@ -259,7 +297,7 @@ impl DirectoryTask {
         }
         let lease = self.client.lease_grant(TTL, None).await?.id;
         self.client.txn(schema.into_iter().fold(Txn::new().then(Op::Put(put(lease))), Txn::then)).await?;
-        self.renewed = Some(Instant::now());
+        self.is_listed = true;
         Ok(())
     }
 }

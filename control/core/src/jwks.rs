@@ -5,7 +5,8 @@
 //! Out:  the JWKS of each issuer, which all members read together with the configuration.
 //!
 //! - Only one member fetches, once for the whole mesh. Its writes are fenced.
-//! - A URL cannot reach the server's own host, or a cloud's metadata service.
+//! - A URL cannot reach the server's own host, or a cloud's metadata service. An editor's URL cannot reach a private
+//!   address either, unless its `EditorGrant` lists the host.
 //! - If a fetch fails, the issuer's last JWKS stays in use. An issuer that publishes no usable key has withdrawn its keys.
 
 mod fetch;
@@ -80,14 +81,16 @@ async fn refresh(
     let mut known: BTreeMap<String, FetchSchedule> = BTreeMap::new();
     while let Some(snapshot) = snapshot_with_issuers(compiled) {
         let urls = jwks_urls(&snapshot);
-        known.retain(|url, _| urls.contains(url));
-        let unused: Vec<_> = snapshot.jwks.keys().filter(|url| !urls.contains(*url)).collect();
+        known.retain(|url, _| urls.contains_key(url));
+        let unused: Vec<_> = snapshot.jwks.keys().filter(|url| !urls.contains_key(*url)).collect();
         for url in unused {
             client.write_fenced(&fence, vec![Op::delete(format!("{KEY_PREFIX}{url}"))]).await?;
         }
         let now = Instant::now();
-        let due: Vec<_> = urls.iter().filter(|url| known.get(*url).is_none_or(|due| due.at <= now)).cloned().collect();
-        let fetch = |url: String| async move { (fetcher.keys(&url).await, url) };
+        let due: Vec<_> = urls.into_iter().filter(|(url, _)| known.get(url).is_none_or(|due| due.at <= now)).collect();
+        let fetch = |(url, private_hosts): (String, Option<Vec<String>>)| async move {
+            (fetcher.keys(&url, private_hosts.as_deref()).await, url)
+        };
         let mut results = stream::iter(due).map(fetch).buffer_unordered(PARALLEL);
         while let Some((fetched, url)) = results.next().await {
             let mut backoff = known.remove(&url).map_or_else(|| first_backoff.clone(), |due| due.backoff);

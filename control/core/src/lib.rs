@@ -37,6 +37,7 @@ mod source;
 mod status;
 mod sync_admission;
 mod telemetry;
+mod tenant_quota;
 #[cfg(test)]
 mod testing;
 mod trust_bundle;
@@ -81,6 +82,10 @@ types::limits! {
         pub apply_bytes_max: usize = 32 << 20,
         /// Bytes per hour that one editor may write to the store. Unchanged resources do not count.
         pub editor_written_bytes_max: u64 = 16 << 20,
+        /// Bytes that the resources of one namespace may take in the store, if an editor or Kubernetes writes them. Workloads and security policies may take twice as much. Kubernetes may also write this much a minute.
+        pub namespace_bytes_max: usize = 32 << 20,
+        /// Bytes of all resources beyond which editors and Kubernetes may add only workloads and security policies.
+        pub configuration_bytes_max: usize = 512 << 20,
         /// How long `mesh history` keeps a change or an audit event, and so how far `mesh rollback` can go back.
         pub change_history_retention: Duration = Duration::from_hours(30 * 24),
         /// Maximum bytes of that history in the store: an eighth each for changes and for audit events, the rest for replaced versions. Beyond its share, the oldest are deleted.
@@ -201,6 +206,7 @@ impl Control {
             cipher: cipher.clone(),
             trust_domain,
             metrics: metrics.clone(),
+            quota: tenant_quota::TenantQuota::new(&limits),
             publish,
         };
         let config_store = ConfigStore::new(&source, txn_ops_max);
@@ -277,7 +283,7 @@ impl Control {
             tasks,
             telemetry,
         };
-        control.workloads.start(control.ads.streams.clone(), &control.tasks);
+        control.workloads.start(control.ads.streams.clone(), control.ads.admission.clone(), &control.tasks);
         control
     }
 

@@ -1,17 +1,26 @@
 //! The proxies that are connected to this member: their status, and which of them a change has to wake.
 //!
 //! A stream sleeps through the revisions that do not affect its proxy. If the proxy was up to date before, it counts as having
-//! acknowledged those, too.
+//! acknowledged those, too. For a proxy that lags or has disconnected, the registry lists the revisions that did affect it. So
+//! that proxy holds up only those.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    ops::RangeInclusive,
     sync::Arc,
+    time::{Duration, Instant},
 };
 
 use config::{AffectedProxies, CompiledMesh, Proxy, ProxyConfig, ReadSet, ResourceType};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use types::{Revision, SpiffeId};
+
+/// The ranges of pending revisions of one proxy. Beyond that, the oldest are merged.
+const PENDING_MAX: usize = 16;
+/// How many closed streams are followed, and for how long. Afterwards every change counts as affecting their proxies.
+const DEPARTED_MAX: usize = 1_000;
+const DEPARTED_RETENTION: Duration = Duration::from_mins(10);
 
 /// The two variants of the xDS protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +57,31 @@ pub(crate) struct ProxyStatus {
     pub(crate) types: BTreeMap<ResourceType, AckState>,
     /// The version of the mesh's trust bundle that the proxy has acknowledged.
     pub(crate) trust_bundle_version: Option<Revision>,
+    /// The revisions that have affected the proxy since the last one that it has accepted in full, in order. They may include others.
+    pub(crate) pending: VecDeque<RangeInclusive<Revision>>,
+    /// The revision up to which `pending` is complete. `None` before the first configuration.
+    pub(crate) pending_until: Option<Revision>,
+}
+
+impl ProxyStatus {
+    /// Records that a change within `revisions` has affected the proxy.
+    fn add_pending(&mut self, revisions: RangeInclusive<Revision>) {
+        self.drop_accepted();
+        if self.pending.len() >= PENDING_MAX
+            && let Some((oldest, next)) = self.pending.pop_front().zip(self.pending.front_mut())
+        {
+            *next = *oldest.start()..=*next.end();
+        }
+        self.pending.push_back(revisions);
+    }
+
+    fn drop_accepted(&mut self) {
+        let is_accepted = |revision: Revision, ack_state: &AckState| {
+            ack_state.acknowledged >= Some(revision) && ack_state.rejected.as_ref().is_none_or(|(at, _)| *at > revision)
+        };
+        let types = &self.types;
+        self.pending.retain(|range| types.is_empty() || !types.values().all(|one| is_accepted(*range.end(), one)));
+    }
 }
 
 /// All connected proxies. Clones share it.
@@ -65,18 +99,40 @@ struct RegistryState {
     revision: Option<Revision>,
     /// The proxies that may lack its endpoints.
     lagging: BTreeSet<u64>,
+    /// The proxies whose streams have closed. They stay in `affected`.
+    departed: HashMap<u64, ProxyStatus>,
+    /// Their keys, each with the time of its departure, in order.
+    departures: VecDeque<(Instant, u64)>,
 }
 
 impl RegistryState {
     /// Records that a proxy's configuration is outdated after `revision`. Returns how to wake its stream, unless that is done.
     fn invalidate(&mut self, key: u64, revision: Revision, fan_out: usize) -> Option<Arc<Notify>> {
+        // One revision can be compiled twice.
+        let newest = self.revision.unwrap_or(revision);
+        let changed = revision.next().min(newest)..=newest;
+        if let Some(departed) = self.departed.get_mut(&key) {
+            departed.add_pending(changed);
+            return None;
+        }
         let stream = self.proxies.get_mut(&key)?;
+        stream.status.add_pending(changed);
         stream.fan_out = stream.fan_out.max(fan_out);
         stream.valid_until.is_none().then(|| {
             self.lagging.insert(key);
             stream.valid_until = Some(revision);
             stream.wake.clone()
         })
+    }
+
+    fn forget_old_departures(&mut self) {
+        while let Some(&(since, key)) = self.departures.front()
+            && (self.departures.len() > DEPARTED_MAX || since.elapsed() > DEPARTED_RETENTION)
+        {
+            self.departures.pop_front();
+            self.departed.remove(&key);
+            self.affected.remove(key);
+        }
     }
 }
 
@@ -91,6 +147,15 @@ struct StreamState {
 }
 
 impl StreamState {
+    /// Its status with the revisions that have not affected the proxy.
+    fn effective_status(&self, newest: Option<Revision>) -> ProxyStatus {
+        let mut status = self.status.clone();
+        status.types.values_mut().for_each(|ack_state| *ack_state = self.effective(ack_state, newest));
+        status.drop_accepted();
+        status.pending_until = status.pending_until.and(newest);
+        status
+    }
+
     /// `ack_state` with the revisions that have not affected the proxy.
     fn effective(&self, ack_state: &AckState, newest: Option<Revision>) -> AckState {
         let reached = self.valid_until.or(newest).max(ack_state.acknowledged);
@@ -104,7 +169,16 @@ impl Registry {
         let node = String::new();
         let client_version = String::new();
         let types = BTreeMap::new();
-        let status = ProxyStatus { node, spiffe_id, client_version, protocol, types, trust_bundle_version: None };
+        let status = ProxyStatus {
+            node,
+            spiffe_id,
+            client_version,
+            protocol,
+            types,
+            trust_bundle_version: None,
+            pending: VecDeque::new(),
+            pending_until: None,
+        };
         let mut proxies = self.0.lock();
         proxies.last_key += 1;
         let key = proxies.last_key;
@@ -116,10 +190,11 @@ impl Registry {
     /// Wakes the streams that a new configuration affects. They must be able to read it already.
     pub(crate) fn advance_to(&self, compiled: &CompiledMesh) {
         let mut connected = self.0.lock();
+        connected.forget_old_departures();
         let affected = connected.affected.advance_to(compiled);
+        let fan_out = affected.iter().filter(|key| connected.proxies.contains_key(key)).count();
         let previous = connected.revision.replace(compiled.revision()).unwrap_or(Revision::FIRST);
-        let woken: Vec<_> =
-            affected.iter().filter_map(|key| connected.invalidate(*key, previous, affected.len())).collect();
+        let woken: Vec<_> = affected.iter().filter_map(|key| connected.invalidate(*key, previous, fan_out)).collect();
         // Each of them needs the lock.
         drop(connected);
         for wake in woken {
@@ -165,18 +240,18 @@ impl Registry {
     /// All connected proxies, ordered by node ID.
     pub(crate) fn list(&self) -> Vec<ProxyStatus> {
         let connected = self.0.lock();
-        let status = |stream: &StreamState| {
-            let mut status = stream.status.clone();
-            status
-                .types
-                .values_mut()
-                .for_each(|ack_state| *ack_state = stream.effective(ack_state, connected.revision));
-            status
-        };
-        let mut all: Vec<_> = connected.proxies.values().map(status).collect();
+        let mut all: Vec<_> =
+            connected.proxies.values().map(|stream| stream.effective_status(connected.revision)).collect();
         drop(connected);
         all.sort_by(|left, right| left.node.cmp(&right.node));
         all
+    }
+
+    /// The proxies whose streams have closed recently, in the order of their departure.
+    pub(crate) fn departed(&self) -> Vec<ProxyStatus> {
+        let connected = self.0.lock();
+        let all = connected.departures.iter().filter_map(|(_, key)| connected.departed.get(key));
+        all.map(|status| ProxyStatus { pending_until: connected.revision, ..status.clone() }).collect()
     }
 }
 
@@ -212,6 +287,9 @@ impl ProxyHandle {
             *ack_state = AckState { is_up_to_date: false, ..stream.effective(ack_state, connected.revision) };
         }
         stream.status.types = types;
+        if stream.status.pending_until.replace(config.revision).is_none() {
+            stream.status.add_pending(Revision::FIRST..=config.revision);
+        }
         stream.valid_until = None;
         let fan_out = std::mem::take(&mut stream.fan_out);
         connected.lagging.insert(self.key);
@@ -258,16 +336,21 @@ impl ProxyHandle {
 
 impl Drop for ProxyHandle {
     fn drop(&mut self) {
-        let RegistryState { proxies, verified, affected, lagging, .. } = &mut *self.registry.0.lock();
-        affected.remove(self.key);
-        lagging.remove(&self.key);
-        if let Some(StreamState { status: ProxyStatus { spiffe_id, .. }, .. }) = proxies.remove(&self.key)
-            && let Some(of_identity) = verified.get_mut(&spiffe_id)
-        {
+        let connected = &mut *self.registry.0.lock();
+        connected.lagging.remove(&self.key);
+        let Some(stream) = connected.proxies.remove(&self.key) else { return };
+        let status = stream.effective_status(connected.revision);
+        if let Some(of_identity) = connected.verified.get_mut(&status.spiffe_id) {
             of_identity.remove(&self.key);
             if of_identity.is_empty() {
-                verified.remove(&spiffe_id);
+                connected.verified.remove(&status.spiffe_id);
             }
         }
+        if status.pending_until.is_none() {
+            return connected.affected.remove(self.key);
+        }
+        connected.departed.insert(self.key, ProxyStatus { types: BTreeMap::new(), ..status });
+        connected.departures.push_back((Instant::now(), self.key));
+        connected.forget_old_departures();
     }
 }

@@ -18,13 +18,14 @@ use resources::{Key, SchemaSkew};
 use tasks::Backoff;
 use tokio::{sync::watch, time::Instant, time::sleep_until};
 use tracing::{error, info, warn};
-use types::{KeyRange, TrustDomain};
+use types::{KeyRange, Revision, TrustDomain};
 
 use crate::{
     cipher::Cipher,
     jwks,
     metrics::{Change, Metrics},
     schemas,
+    tenant_quota::TenantQuota,
 };
 
 /// The prefix of the configuration, of the JWKS of issuers, and of the schemas of members.
@@ -39,11 +40,15 @@ const COALESCE_MAX: usize = 1024;
 /// Reads the newest configuration.
 pub(crate) async fn load(client: &Client, cipher: &Cipher) -> Result<Snapshot, ClientError> {
     let response = client.get(Get::prefix(WATCHED)).await?;
-    let mut snapshot = Snapshot::empty(response.revision);
-    for kv in &response.kvs {
+    Ok(decode(response.revision, &response.kvs, cipher))
+}
+
+fn decode(revision: Revision, kvs: &[KeyValue], cipher: &Cipher) -> Snapshot {
+    let mut snapshot = Snapshot::empty(revision);
+    for kv in kvs {
         put(&mut snapshot, kv, cipher);
     }
-    Ok(snapshot)
+    snapshot
 }
 
 /// Where the configuration is, and what is needed to decode it.
@@ -54,6 +59,8 @@ pub(crate) struct ConfigWatcher {
     pub(crate) trust_domain: TrustDomain,
     /// Counts the changes.
     pub(crate) metrics: Metrics,
+    /// Counts the stored bytes.
+    pub(crate) quota: TenantQuota,
     pub(crate) publish: watch::Sender<Option<Arc<CompiledMesh>>>,
 }
 
@@ -79,8 +86,13 @@ impl ConfigWatcher {
 
     /// Reads the configuration and watches it until the watch is canceled or fails.
     async fn run(&self) -> Result<(), ClientError> {
-        let ConfigWatcher { client, cipher, metrics, .. } = self;
-        let mut snapshot = load(client, cipher).await?;
+        let client = &self.client;
+        let mut snapshot = {
+            let stored = client.get(Get::prefix(WATCHED)).await?;
+            self.quota.clear();
+            stored.kvs.iter().for_each(|kv| self.quota.record(&kv.key, Some(&kv.value)));
+            decode(stored.revision, &stored.kvs, &self.cipher)
+        };
         let options = WatchOptions { start: Some(snapshot.revision.next()), ..WatchOptions::default() };
         self.compile(&snapshot).await;
         info!(revision = %snapshot.revision, resources = snapshot.iter().count(), "configuration loaded");
@@ -96,8 +108,8 @@ impl ConfigWatcher {
                 }
             };
             let Some(batch) = batch else { return Ok(()) };
-            apply(&mut snapshot, batch?, cipher, metrics);
-            apply_pending(&mut watch, &mut snapshot, cipher, metrics)?;
+            apply(&mut snapshot, batch?, self);
+            apply_pending(&mut watch, &mut snapshot, self)?;
             self.compile(&snapshot).await;
             transition_ends_at = transition_ends_at.or(Some(Instant::now() + PROPAGATION_DELAY));
         }
@@ -135,20 +147,15 @@ impl ConfigWatcher {
 }
 
 /// Applies the changes that have already arrived.
-fn apply_pending(
-    watch: &mut Watch,
-    snapshot: &mut Snapshot,
-    cipher: &Cipher,
-    metrics: &Metrics,
-) -> Result<(), ClientError> {
+fn apply_pending(watch: &mut Watch, snapshot: &mut Snapshot, watcher: &ConfigWatcher) -> Result<(), ClientError> {
     for _ in 0..COALESCE_MAX {
         let Some(Some(batch)) = watch.next().now_or_never() else { return Ok(()) };
-        apply(snapshot, batch?, cipher, metrics);
+        apply(snapshot, batch?, watcher);
     }
     Ok(())
 }
 
-fn apply(snapshot: &mut Snapshot, batch: WatchBatch, cipher: &Cipher, metrics: &Metrics) {
+fn apply(snapshot: &mut Snapshot, batch: WatchBatch, ConfigWatcher { cipher, metrics, quota, .. }: &ConfigWatcher) {
     for event in batch.events {
         match event {
             Event::Put { kv, .. } => {
@@ -156,9 +163,11 @@ fn apply(snapshot: &mut Snapshot, batch: WatchBatch, cipher: &Cipher, metrics: &
                     metrics
                         .changed(&id, if kv.create_revision == kv.mod_revision { Change::Add } else { Change::Update });
                 }
+                quota.record(&kv.key, Some(&kv.value));
                 put(snapshot, &kv, cipher);
             }
             Event::Delete { key, .. } => {
+                quota.record(&key, None);
                 if let Some(key) = Key::parse(&key) {
                     key.id().inspect(|id| metrics.changed(id, Change::Delete));
                     snapshot.delete(&key);

@@ -8,7 +8,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::{sync::Semaphore, time::sleep};
+use parking_lot::Mutex;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep},
+};
 
 /// Streams that are admitted at a time.
 const SLOTS: usize = 16;
@@ -17,16 +21,27 @@ const SLOT_TIME: Duration = Duration::from_millis(10);
 
 /// The queue of new streams, which `account-streams-max` bounds for each service account. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct SyncAdmission(Arc<Semaphore>);
+pub(crate) struct SyncAdmission {
+    slots: Arc<Semaphore>,
+    longest_wait: Arc<Mutex<Duration>>,
+}
 
 impl SyncAdmission {
     pub(crate) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(SLOTS)))
+        Self { slots: Arc::new(Semaphore::new(SLOTS)), longest_wait: Arc::default() }
+    }
+
+    /// The longest time that a stream has waited, of those that were admitted since the last call.
+    pub(crate) fn take_longest_wait(&self) -> Duration {
+        std::mem::take(&mut self.longest_wait.lock())
     }
 
     /// Waits until a stream may start.
     pub(crate) async fn admit(&self) {
-        let slot = self.0.clone().acquire_owned().await;
+        let started = Instant::now();
+        let slot = self.slots.clone().acquire_owned().await;
+        let mut longest = self.longest_wait.lock();
+        *longest = started.elapsed().max(*longest);
         tokio::spawn(async move {
             sleep(SLOT_TIME).await;
             drop(slot);

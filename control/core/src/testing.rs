@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
-use crate::{Cipher, CipherError, Metrics, source::ConfigWatcher};
+use crate::{Cipher, CipherError, Metrics, source::ConfigWatcher, tenant_quota::TenantQuota};
 use bytes::Bytes;
 use client::Client;
 use config::testing::trust_domain;
@@ -70,6 +70,7 @@ impl Store {
             cipher: cipher(),
             trust_domain: trust_domain(),
             metrics: Metrics::default(),
+            quota: TenantQuota::new(&crate::Limits::default()),
             publish,
         }
     }

@@ -15,11 +15,13 @@
 //! - If the proxy deregisters, the workload is removed immediately. So is one that is terminating, if that cannot be stored.
 
 mod address;
+mod grace;
 mod instance_names;
 mod own_service;
 mod owner;
 mod registration;
 mod registration_entries;
+mod standby;
 mod termination;
 mod watch_stream;
 
@@ -32,7 +34,7 @@ use parking_lot::Mutex;
 use proto::mesh::{
     AwaitProxiesRequest, AwaitProxiesResponse, AwaitTerminationRequest, ProbesRequest, ProbesResponse, RegisterRequest,
     RegisterResponse, RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse,
-    Workload, workloads_server,
+    StandbyRequest, StandbyResponse, Workload, workloads_server,
 };
 use resources::kinds::workload_entry::{GATEWAY_TLS_MODE, TERMINATING_LABEL};
 use resources::{Id, Kind, Resource, Spec, kinds::workload_entry::WorkloadEntry};
@@ -54,6 +56,7 @@ use crate::{
     rebalancer::Rebalancer,
     registry::Registry,
     stream_limiter::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, rate_limited, stopping},
+    sync_admission::SyncAdmission,
 };
 use owner::INSTANCE;
 use registration::Registration;
@@ -123,6 +126,8 @@ struct WorkloadsState {
     identities: StreamLimiter,
     probes: StreamLimiter,
     proxy_waits: StreamLimiter,
+    standby_streams: StreamLimiter,
+    standby: Arc<standby::StandbyQueue>,
     watchers: Watchers,
     rebalancer: Rebalancer,
     /// The bytes that each service account has written.
@@ -151,6 +156,8 @@ impl Workloads {
             identities: streams(),
             probes: streams(),
             proxy_waits: streams(),
+            standby_streams: streams(),
+            standby: Arc::default(),
             watchers: Watchers::default(),
             rebalancer: Rebalancer::default(),
             written: Mutex::new(RateLimiter::new(written, Duration::from_hours(1), KEYS_MAX)),
@@ -158,10 +165,19 @@ impl Workloads {
         }))
     }
 
-    /// Starts the tasks that notify its streams of changes, delete orphaned instance names, and redirect proxies to other members.
-    pub(crate) fn start(&self, xds_streams: StreamLimiter, tasks: &TaskGroup) {
+    /// Starts its background tasks.
+    pub(crate) fn start(&self, xds_streams: StreamLimiter, admission: SyncAdmission, tasks: &TaskGroup) {
+        let state = self.0.clone();
+        tasks.spawn_restarting("registration-grace", move || {
+            let Config { client, directory, limits, .. } = &state.config;
+            grace::run(client.clone(), directory.clone(), admission.clone(), limits.workload_ttl)
+        });
         let state = self.0.clone();
         tasks.spawn_restarting("agent-settings", move || state.watchers.clone().run(state.config.compiled.clone()));
+        let state = self.0.clone();
+        tasks.spawn_restarting("standby-configuration", move || {
+            state.standby.clone().run(state.config.compiled.clone())
+        });
         let state = self.0.clone();
         tasks.spawn_restarting("orphaned-instance-names", move || {
             instance_names::delete_orphaned(state.config.store.clone(), state.config.compiled.clone())
@@ -180,6 +196,7 @@ type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 impl workloads_server::Workloads for Workloads {
     type RegisterStream = Responses<RegisterResponse>;
     type ProbesStream = Responses<ProbesResponse>;
+    type StandbyStream = Responses<StandbyResponse>;
     type ServersStream = Responses<ServersResponse>;
     type RegistrationEntriesStream = Responses<RegistrationEntriesResponse>;
 
@@ -250,6 +267,11 @@ impl workloads_server::Workloads for Workloads {
             });
             Ok(ProbesResponse { probe })
         })))
+    }
+
+    async fn standby(&self, request: Request<StandbyRequest>) -> Result<Response<Self::StandbyStream>, Status> {
+        let open = self.0.standby_streams.open(&request)?;
+        Ok(Response::new(standby::watch(self.0.clone(), open, request.into_inner())))
     }
 
     async fn await_proxies(

@@ -68,8 +68,10 @@ impl ObserveState {
     pub(crate) async fn own_proxies(&self) -> ProxiesResponse {
         let members = vec![self.this_member_in_raft().await];
         let connected = self.connected.list();
+        let departed = self.connected.departed();
         let proxies = self.reports.lock().observed_proxies(
             connected,
+            departed,
             &self.local_server.server.name,
             self.limits.disconnected_proxy_retention,
         );

@@ -1,10 +1,9 @@
 //! The coordinator, which grants the tokens of global buckets, and the forwarding of calls to it.
 //!
-//! - It holds a lock, and publishes its address. Its writes are fenced, so a deposed coordinator grants no token that needs one.
-//! - It grants in batches: all calls that wait share one write, if they need any.
+//! - It holds a lock, and publishes its address. Its writes are fenced, so a deposed coordinator overwrites no bucket.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, Weak},
     time::{Duration, SystemTime},
 };
 
@@ -17,8 +16,8 @@ use proto::ratelimit::{
 };
 use tls::{Credentials, ExpectedPeer};
 use tokio::{
-    sync::{Notify, mpsc, oneshot, watch},
-    time::{interval, timeout},
+    sync::watch,
+    time::{Instant, sleep, timeout},
 };
 use tonic::{
     Status,
@@ -28,8 +27,8 @@ use types::{SpiffeId, rate::unix_micros};
 
 use crate::{
     Limits,
+    buckets::{GlobalBuckets, PREFIX, SAVE_INTERVAL},
     limit::{LimitId, any_is_global},
-    reservations::{PREFIX, Reservations},
     scan,
 };
 
@@ -37,16 +36,11 @@ const LOCK: &str = "/mesh/rate-limits-member";
 const ADDRESS_KEY: &str = "/mesh/rate-limits-address";
 /// Another member takes over this long after the coordinator has failed.
 const LOCK_TTL: Duration = Duration::from_secs(3);
-/// The calls that wait, and those of one batch.
-const QUEUE_MAX: usize = 1_024;
-const BATCH_MAX: usize = 32;
 /// The operations of one transaction.
 const WRITES_MAX: usize = 1_000;
 const PRUNE_INTERVAL: Duration = Duration::from_mins(1);
 /// Shorter than the proxy's timeout, so that the proxy receives the error.
 const CALL_TIMEOUT: Duration = Duration::from_millis(800);
-
-type Call = (LeaseTokensRequest, oneshot::Sender<LeaseTokensResponse>);
 
 pub(crate) struct Coordinator {
     store: Client,
@@ -54,10 +48,8 @@ pub(crate) struct Coordinator {
     own_address: String,
     connector: Connector,
     limits: Limits,
-    /// Open while this member is the coordinator.
-    calls: Mutex<Option<mpsc::Sender<Call>>>,
-    /// Notified when the buckets are stored, after `calls` was closed.
-    handed_over: Notify,
+    /// They exist while this member is the coordinator.
+    buckets: Mutex<Weak<Mutex<GlobalBuckets>>>,
     /// The last connection to another member, with its address.
     remote: Mutex<Option<(String, Channel)>>,
 }
@@ -78,8 +70,7 @@ impl Coordinator {
             own_address,
             connector,
             limits,
-            calls: Mutex::default(),
-            handed_over: Notify::new(),
+            buckets: Mutex::default(),
             remote: Mutex::default(),
         }
     }
@@ -90,23 +81,18 @@ impl Coordinator {
         request: LeaseTokensRequest,
         may_forward: bool,
     ) -> Result<LeaseTokensResponse, Status> {
-        let calls = self.calls.lock().clone().filter(|calls| !calls.is_closed());
-        let leased = async {
-            match calls {
-                Some(calls) => {
-                    let (response, granted) = oneshot::channel();
-                    calls
-                        .try_send((request, response))
-                        .map_err(|_| Status::unavailable("the coordinator is overloaded"))?;
-                    granted.await.map_err(|_| no_coordinator())
-                }
-                None if may_forward => {
-                    Ok(RateLimitsClient::new(self.channel().await?).lease_tokens(request).await?.into_inner())
-                }
-                None => Err(no_coordinator()),
-            }
-        };
-        timeout(CALL_TIMEOUT, leased).await.unwrap_or_else(|_| Err(no_coordinator()))
+        let buckets = self.buckets.lock().upgrade();
+        if let Some((buckets, compiled)) = buckets.zip(self.configuration.borrow().clone()) {
+            let mut buckets = buckets.lock();
+            let leases = request.buckets.iter().map(|one| grant(&mut buckets, one, request.proxy, &compiled.snapshot));
+            return Ok(LeaseTokensResponse { leases: leases.collect() });
+        }
+        if !may_forward {
+            return Err(no_coordinator());
+        }
+        let forwarded =
+            async { Ok(RateLimitsClient::new(self.channel().await?).lease_tokens(request).await?.into_inner()) };
+        timeout(CALL_TIMEOUT, forwarded).await.unwrap_or_else(|_| Err(no_coordinator()))
     }
 
     /// The connection to the member whose address is published. The address is read from the local replica of the store.
@@ -144,69 +130,45 @@ impl Coordinator {
         self.store.run_as_leader(LOCK, LOCK_TTL, needed, |fence| self.coordinate(fence)).await;
     }
 
-    /// If this member is the coordinator, it stops granting tokens and stores its buckets. It keeps the lock.
-    pub(crate) async fn hand_over(&self) {
-        let is_coordinator = self.calls.lock().take().is_some_and(|calls| !calls.is_closed());
-        if is_coordinator {
-            self.handed_over.notified().await;
-        }
-    }
-
+    /// Loads the buckets, and stores their changes until no limit is global.
     async fn coordinate(&self, fence: Comparison) -> Result<(), ClientError> {
-        let now = || unix_micros(SystemTime::now());
-        let mut reservations = Reservations::new(now(), self.limits.buckets_max);
-        scan(&self.store, PREFIX.to_owned(), format!("{PREFIX}\u{7f}"), |key, value| reservations.load(key, value))
+        let mut buckets = GlobalBuckets::new(self.limits.buckets_max);
+        scan(&self.store, PREFIX.to_owned(), format!("{PREFIX}\u{7f}"), |key, value| buckets.load(key, value, now()))
             .await?;
         self.store.write_fenced(&fence, vec![Op::put(ADDRESS_KEY, self.own_address.clone())]).await?;
-        let (sender, mut calls) = mpsc::channel(QUEUE_MAX);
-        *self.calls.lock() = Some(sender);
+        let buckets = Arc::new(Mutex::new(buckets));
+        *self.buckets.lock() = Arc::downgrade(&buckets);
         tracing::info!("this member coordinates the global rate limits");
-        let mut pruning = interval(PRUNE_INTERVAL);
+        let mut pruned_at = Instant::now();
         loop {
-            let mut batch: Vec<Call> = Vec::new();
-            let is_pruning = tokio::select! {
-                _ = calls.recv_many(&mut batch, BATCH_MAX) => false,
-                _ = pruning.tick() => true,
-            };
-            if !is_pruning && batch.is_empty() {
-                // `hand_over` has closed the queue.
-                break;
-            }
+            sleep(SAVE_INTERVAL).await;
             let Some(compiled) = self.configuration.borrow().clone() else { return Ok(()) };
             let snapshot = &compiled.snapshot;
+            let mut writes = Vec::new();
+            let is_pruning = pruned_at.elapsed() >= PRUNE_INTERVAL;
             if is_pruning {
-                reservations.prune(now(), |id| LimitId::parse(id).is_some_and(|limit| limit.exists(snapshot)));
+                pruned_at = Instant::now();
+                let exists = |id: &str| LimitId::parse(id).is_some_and(|limit| limit.exists(snapshot));
+                writes.extend(buckets.lock().prune(now(), exists).into_iter().map(Op::delete));
             }
-            // The tokens of a cancelled call would be lost.
-            batch.retain(|(_, response)| !response.is_closed());
-            let mut responses = Vec::new();
-            for (request, response) in batch {
-                let leases = request.buckets.iter().map(|one| grant(&mut reservations, one, snapshot, now())).collect();
-                responses.push((response, LeaseTokensResponse { leases }));
-            }
-            for writes in reservations.take_unsaved().chunks(WRITES_MAX) {
+            writes.extend(buckets.lock().take_unsaved(now()).into_iter().map(|(key, value)| Op::put(key, value)));
+            for writes in writes.chunks(WRITES_MAX) {
                 self.store.write_fenced(&fence, writes.to_vec()).await?;
-            }
-            for (response, leases) in responses {
-                let _cancelled = response.send(leases);
             }
             if is_pruning && !any_is_global(snapshot) {
                 return Ok(());
             }
         }
-        let exact: Vec<_> = reservations.hand_over(now()).into_iter().map(|(key, value)| Op::put(key, value)).collect();
-        for writes in exact.chunks(WRITES_MAX) {
-            self.store.write_fenced(&fence, writes.to_vec()).await?;
-        }
-        self.handed_over.notify_one();
-        // Returning would campaign again. The member is about to resign, which drops this future.
-        std::future::pending().await
     }
 }
 
-fn grant(reservations: &mut Reservations, request: &TokenRequest, snapshot: &Snapshot, now: u64) -> TokenLease {
+fn now() -> u64 {
+    unix_micros(SystemTime::now())
+}
+
+fn grant(buckets: &mut GlobalBuckets, request: &TokenRequest, proxy: u64, snapshot: &Snapshot) -> TokenLease {
     match LimitId::parse(&request.limit).and_then(|limit| limit.bucket(request, snapshot)) {
-        Some(bucket) => reservations.grant(bucket, request, now),
+        Some(bucket) => buckets.grant(bucket, request, proxy, now()),
         None => TokenLease { error: "the configuration has no such global limit".to_owned(), ..TokenLease::default() },
     }
 }

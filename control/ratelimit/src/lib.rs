@@ -10,16 +10,15 @@
 //! - Besides these, [`AuthzCacheService`] caches the responses of external authorization providers.
 
 mod authz_cache;
+mod buckets;
 mod coordinator;
 mod envoy;
 mod granted;
 mod limit;
-mod reservations;
 mod usage;
 
 use std::{
-    collections::HashMap,
-    sync::{Arc, Weak},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -42,7 +41,7 @@ use proto::{
 use resources::kinds::editor_grant::EditorGrant;
 use tasks::TaskGroup;
 use tls::Credentials;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 use types::{RateLimiter, SYSTEM_NAMESPACE, SpiffeId};
 
@@ -55,8 +54,6 @@ const MESSAGE_BYTES_MAX: usize = 256 << 10;
 const REPORTERS_MAX: usize = 10_000;
 /// How many times the usage of an editor's gateway counts against that limit.
 const EDITOR_COST: u64 = 16;
-/// The calls of one identity that wait at the coordinator. More wait here, so that they do not fill its queue.
-const CALLS_PER_IDENTITY_MAX: usize = 4;
 
 types::limits! {
     /// The limits of one member.
@@ -100,7 +97,6 @@ struct MemberState {
     limits: Limits,
     coordinator: Coordinator,
     report_rate_limiter: Mutex<RateLimiter<SpiffeId>>,
-    call_slots: Mutex<HashMap<SpiffeId, Weak<Semaphore>>>,
     granted: GrantedTokens,
     /// These three are for Envoys.
     limiter: Limiter,
@@ -121,7 +117,6 @@ impl RateLimitService {
             configuration,
             limits,
             report_rate_limiter: Mutex::new(rate_limiter),
-            call_slots: Mutex::default(),
             granted: GrantedTokens::new(limits.buckets_max),
             limiter: Limiter::new(limits.buckets_max),
             usage: UsageCounters::default(),
@@ -147,13 +142,9 @@ impl RateLimitService {
         AuthorizationServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Returns the tokens that this member has leased for its Envoys. Then it stores the exact global buckets, if it is their
-    /// coordinator and is about to resign. That times out after `limit`.
-    pub async fn hand_over(&self, limit: Duration) {
+    /// Returns the tokens that this member has leased for its Envoys, before it stops.
+    pub async fn return_leases(&self) {
         self.0.limiter.return_leases(|request| self.0.coordinator.lease(request, true)).await;
-        if tokio::time::timeout(limit, self.0.coordinator.hand_over()).await.is_err() {
-            tracing::warn!("cannot store the buckets of global rate limits: they lose tokens as in a failover");
-        }
     }
 
     /// Stores the usage of this member's Envoys, before it stops. It times out after `limit`.
@@ -185,16 +176,6 @@ impl MemberState {
             Some(stored) => self.connected.any(caller, |proxy| compiled.enforces(proxy, stored)),
             None => limit.is_of_product() && self.is_gateway(caller) && is_trusted(caller, limit.namespace, compiled),
         }
-    }
-
-    fn call_slots(&self, caller: &SpiffeId) -> Arc<Semaphore> {
-        let mut all = self.call_slots.lock();
-        all.get(caller).and_then(Weak::upgrade).unwrap_or_else(|| {
-            all.retain(|_, slots| slots.strong_count() > 0);
-            let slots = Arc::new(Semaphore::new(CALLS_PER_IDENTITY_MAX));
-            all.insert(caller.clone(), Arc::downgrade(&slots));
-            slots
-        })
     }
 
     fn is_gateway(&self, caller: &SpiffeId) -> bool {
@@ -229,9 +210,8 @@ impl rate_limits_server::RateLimits for RateLimitService {
         if caller.has_service_account(SYSTEM_NAMESPACE, "server") {
             return self.0.coordinator.lease(request, false).await.map(Response::new);
         }
-        let _slot = self.0.call_slots(&caller).acquire_owned().await;
         let compiled = self.0.compiled()?;
-        let mut allowed = LeaseTokensRequest::default();
+        let mut allowed = LeaseTokensRequest { buckets: Vec::new(), proxy: request.proxy };
         let mut is_allowed = Vec::new();
         for bucket in request.buckets {
             let may_take =

@@ -23,8 +23,6 @@ pub(crate) struct LimitId<'a> {
 pub(crate) struct GlobalBucket {
     pub(crate) key: BucketKey,
     pub(crate) rate: Rate,
-    /// Whether clients choose the keys, so that their cardinality is unbounded.
-    pub(crate) has_unbounded_keys: bool,
 }
 
 impl<'a> LimitId<'a> {
@@ -55,9 +53,8 @@ impl<'a> LimitId<'a> {
     pub(crate) fn bucket(&self, request: &TokenRequest, snapshot: &Snapshot) -> Option<GlobalBucket> {
         if !self.is_of_product() {
             let spec = self.rate_limit(snapshot)?.spec::<RateLimit>().filter(|spec| spec.enforcement().is_global)?;
-            let has_unbounded_keys = !spec.by.is_empty();
-            let key = if has_unbounded_keys { request.key[..].try_into().ok()? } else { BucketKey::default() };
-            return Some(GlobalBucket { key, rate: spec.rate().bucket()?, has_unbounded_keys });
+            let key = if spec.by.is_empty() { BucketKey::default() } else { request.key[..].try_into().ok()? };
+            return Some(GlobalBucket { key, rate: spec.rate().bucket()? });
         }
         let product = self.get(Kind::ApiProduct, self.name, snapshot)?.spec::<ApiProduct>()?;
         let client = self.get(Kind::ApiClient, &request.client, snapshot)?.spec::<ApiClient>()?;
@@ -65,7 +62,7 @@ impl<'a> LimitId<'a> {
             if self.kind == "quota" { [&client.quota, &product.quota] } else { [&client.limit, &product.limit] };
         let rate =
             rates.into_iter().flatten().next().filter(|_| client.products.iter().any(|name| name == self.name))?;
-        Some(GlobalBucket { key: xds::bucket_key([&request.client]), rate: rate.bucket()?, has_unbounded_keys: false })
+        Some(GlobalBucket { key: xds::bucket_key([&request.client]), rate: rate.bucket()? })
     }
 }
 

@@ -106,6 +106,17 @@ pub enum Owner {
 }
 
 impl Author {
+    /// Whether it is a user with the role `editor`.
+    pub fn is_editor(&self) -> bool {
+        let Self::Administrator(user) = self else { return false };
+        types::SpiffeId::parse(user).is_ok_and(|id| matches!(id.user(), Some((types::UserRole::Editor, _))))
+    }
+
+    /// Whether it is the syncer, which writes what the users of Kubernetes have written.
+    pub fn is_kubernetes(&self) -> bool {
+        matches!(self, Self::Controller(name) if name == crate::KUBERNETES_CONTROLLER)
+    }
+
     /// The owner of what it writes.
     pub fn owner(&self) -> Owner {
         match self {
@@ -215,8 +226,7 @@ impl Record {
 
     /// Whether its last author is an editor.
     fn is_by_editor(&self) -> bool {
-        let Some(Author::Administrator(author)) = &self.status.author else { return false };
-        types::SpiffeId::parse(author).is_ok_and(|id| matches!(id.user(), Some((types::UserRole::Editor, _))))
+        self.status.author.as_ref().is_some_and(Author::is_editor)
     }
 
     /// The kind of author that manages it.

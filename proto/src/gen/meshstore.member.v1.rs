@@ -140,6 +140,14 @@ pub struct HashResponse {
     #[prost(int64, tag = "2")]
     pub compact_revision: i64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskSpaceRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskSpaceResponse {
+    /// Whether more than the reserve is free.
+    #[prost(bool, tag = "1")]
+    pub has_space: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewRequest {
     #[prost(int64, repeated, tag = "1")]
@@ -830,6 +838,31 @@ pub mod peers_client {
                 .insert(GrpcMethod::new("meshstore.member.v1.Peers", "Hash"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns whether the member's disk has space. A member that is low on disk asks the others.
+        pub async fn disk_space(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DiskSpaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DiskSpaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.member.v1.Peers/DiskSpace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.member.v1.Peers", "DiskSpace"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Renews leases. The calling member has checked that its client may do so. Only the leader serves this and the next
         /// method. Other members return FAILED_PRECONDITION.
         pub async fn renew(
@@ -906,6 +939,14 @@ pub mod peers_server {
             &self,
             request: tonic::Request<super::HashRequest>,
         ) -> std::result::Result<tonic::Response<super::HashResponse>, tonic::Status>;
+        /// Returns whether the member's disk has space. A member that is low on disk asks the others.
+        async fn disk_space(
+            &self,
+            request: tonic::Request<super::DiskSpaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DiskSpaceResponse>,
+            tonic::Status,
+        >;
         /// Renews leases. The calling member has checked that its client may do so. Only the leader serves this and the next
         /// method. Other members return FAILED_PRECONDITION.
         async fn renew(
@@ -1069,6 +1110,49 @@ pub mod peers_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HashSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.member.v1.Peers/DiskSpace" => {
+                    #[allow(non_camel_case_types)]
+                    struct DiskSpaceSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::UnaryService<super::DiskSpaceRequest>
+                    for DiskSpaceSvc<T> {
+                        type Response = super::DiskSpaceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DiskSpaceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::disk_space(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DiskSpaceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

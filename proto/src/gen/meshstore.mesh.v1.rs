@@ -381,6 +381,22 @@ pub struct ProxyState {
     /// they contain at least. 0: the proxy does not get them here.
     #[prost(int64, tag = "6")]
     pub trust_bundle_version: i64,
+    /// The revisions that have changed the proxy's configuration since the last one that it has acknowledged in full. They may
+    /// include others.
+    #[prost(message, repeated, tag = "7")]
+    pub pending: ::prost::alloc::vec::Vec<RevisionRange>,
+    /// The revision up to which `pending` is complete: the newest that the proxy's member has compiled. 0 if it is unknown which
+    /// changes concern the proxy.
+    #[prost(int64, tag = "8")]
+    pub pending_until: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionRange {
+    /// Both are included.
+    #[prost(int64, tag = "1")]
+    pub first: i64,
+    #[prost(int64, tag = "2")]
+    pub last: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterRequest {
@@ -443,6 +459,59 @@ pub struct RegisterResponse {
     /// The store revision at which this request has registered or deregistered the workload; 0 if it has changed nothing.
     #[prost(int64, tag = "2")]
     pub revision: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StandbyRequest {
+    /// The ID of the sidecar's xDS node.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// The last `digest` that the sidecar has received, from any member; 0 means none.
+    #[prost(fixed64, tag = "2")]
+    pub digest: u64,
+}
+/// A change of the standby configuration.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StandbyResponse {
+    /// If it is set, the sidecar drops all its entries first. It is the preset dictionary of all entries from now on.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub dictionary: ::prost::bytes::Bytes,
+    /// They replace the entries with the same names.
+    #[prost(message, repeated, tag = "2")]
+    pub entries: ::prost::alloc::vec::Vec<StandbyEntry>,
+    /// The names of the entries that are removed.
+    #[prost(string, repeated, tag = "3")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Identifies the entries that the sidecar has after this response.
+    #[prost(fixed64, tag = "4")]
+    pub digest: u64,
+}
+/// What on-demand xDS would send for one host or address.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StandbyEntry {
+    /// The FQDN of the host, or the address.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The other names and addresses of the host, separated by spaces.
+    #[prost(string, tag = "2")]
+    pub aliases: ::prost::alloc::string::String,
+    /// A StandbyContent, compressed by raw DEFLATE with the dictionary.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub content: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StandbyContent {
+    /// An encoded envoy.config.route.v3.RouteConfiguration, without a name.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub table: ::prost::bytes::Bytes,
+    /// The names of the other entries whose clusters the table refers to.
+    #[prost(string, repeated, tag = "2")]
+    pub references: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Each is an encoded envoy.config.cluster.v3.Cluster.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub clusters: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Each is an encoded envoy.config.endpoint.v3.ClusterLoadAssignment.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub endpoints: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServersRequest {}
@@ -1590,6 +1659,32 @@ pub mod workloads_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Workloads", "Probes"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Returns the standby configuration of a sidecar that uses on-demand xDS, and then its changes. The sidecar needs an xDS
+        /// stream to the same member.
+        pub async fn standby(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StandbyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::StandbyResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Workloads/Standby",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Workloads", "Standby"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Returns when all proxies that are connected to this member have the endpoints of a revision.
         pub async fn await_proxies(
             &mut self,
@@ -1708,6 +1803,18 @@ pub mod workloads_server {
             &self,
             request: tonic::Request<super::ProbesRequest>,
         ) -> std::result::Result<tonic::Response<Self::ProbesStream>, tonic::Status>;
+        /// Server streaming response type for the Standby method.
+        type StandbyStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::StandbyResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Returns the standby configuration of a sidecar that uses on-demand xDS, and then its changes. The sidecar needs an xDS
+        /// stream to the same member.
+        async fn standby(
+            &self,
+            request: tonic::Request<super::StandbyRequest>,
+        ) -> std::result::Result<tonic::Response<Self::StandbyStream>, tonic::Status>;
         /// Returns when all proxies that are connected to this member have the endpoints of a revision.
         async fn await_proxies(
             &self,
@@ -1975,6 +2082,52 @@ pub mod workloads_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProbesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Workloads/Standby" => {
+                    #[allow(non_camel_case_types)]
+                    struct StandbySvc<T: Workloads>(pub Arc<T>);
+                    impl<
+                        T: Workloads,
+                    > tonic::server::ServerStreamingService<super::StandbyRequest>
+                    for StandbySvc<T> {
+                        type Response = super::StandbyResponse;
+                        type ResponseStream = T::StandbyStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StandbyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Workloads>::standby(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StandbySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -4,6 +4,9 @@ pub struct LeaseTokensRequest {
     /// At most 256.
     #[prost(message, repeated, tag = "1")]
     pub buckets: ::prost::alloc::vec::Vec<TokenRequest>,
+    /// Random, and new with each process. The coordinator counts the proxies of a limit by it.
+    #[prost(fixed64, tag = "2")]
+    pub proxy: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TokenRequest {
@@ -32,6 +35,10 @@ pub struct TokenRequest {
     /// The `refill_at` of the lease of the returned tokens. They are ignored after a later refill.
     #[prost(uint64, tag = "8")]
     pub refill_at: u64,
+    /// Tokens that the caller has used in the current period without a lease, while the coordinator was unavailable. The
+    /// caller never sends them again.
+    #[prost(uint64, tag = "9")]
+    pub owed: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LeaseTokensResponse {
@@ -55,6 +62,9 @@ pub struct TokenLease {
     /// When the bucket is refilled, in microseconds of Unix time by the coordinator's clock.
     #[prost(uint64, tag = "5")]
     pub refill_at: u64,
+    /// How many proxies have recently leased tokens of this limit, the caller included.
+    #[prost(uint32, tag = "6")]
+    pub proxies: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportUsageRequest {
@@ -148,6 +158,8 @@ pub struct Limit {
     /// The attributes that choose a bucket, as a RateLimit names them.
     #[prost(string, repeated, tag = "9")]
     pub by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "10")]
+    pub fail_closed: bool,
 }
 /// An HTTP filter.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -187,6 +199,8 @@ pub struct Product {
     /// another namespace protects the host.
     #[prost(string, repeated, tag = "13")]
     pub ungranted_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "14")]
+    pub fail_closed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Operation {

@@ -20,7 +20,7 @@ use xds::Workload;
 
 use crate::{
     admin::{AdminState, StatusPort},
-    ads::{self, Client},
+    ads::Client,
     capture::{self, ApplicationState, Egress},
     listener::Listeners,
     proxyless, rate_limits,
@@ -96,10 +96,7 @@ pub async fn run_captured(
     let stopping = stop.child_token();
     let reporter = Reporter { config: config.clone(), shared: shared.clone(), metrics, stopping: stopping.clone() };
     reporter.spawn(agent.connections.clone(), &tasks);
-    exclusive.spawn_graceful(
-        "configuration-cache",
-        ads::persist(dir.clone(), client.resources.clone(), exclusive.stop_token().clone()),
-    );
+    client.spawn_caches(&dir, agent.connections.clone(), &exclusive);
     // The ADS client owns the listeners. It outlives the drain, since open connections need new policies, CRLs and endpoints.
     let draining = client.draining.clone();
     let updates = config.supervisor.group(CancellationToken::new());

@@ -73,7 +73,7 @@ impl ProxyShared {
         let limits = &config.limits;
         Self {
             snapshot: ArcSwap::from_pointee(Snapshot::default()),
-            awaited_hosts: AwaitedHosts::default(),
+            awaited_hosts: AwaitedHosts::new(),
             telemetry,
             window_budget: clusters.window_budget.clone(),
             dynamic_forward_proxy: DynamicForwardProxy::new(resolver, clusters, config),
@@ -100,7 +100,7 @@ impl ProxyShared {
     /// The first request to a host waits for the control plane.
     ///
     /// # Errors
-    /// The host may belong to the mesh, and the control plane has not responded in time.
+    /// The host may belong to the mesh, and neither the control plane nor the standby configuration has it in time.
     pub(crate) async fn load_host(&self, authority: &str) -> Result<Arc<Snapshot>, HostFailure> {
         let snapshot = self.snapshot.load_full();
         if !snapshot.needs_loading(authority) {
@@ -108,18 +108,22 @@ impl ProxyShared {
         }
         // Boxed, so that the future of every request does not grow by it.
         let loaded = Box::pin(timeout(self.limits.host_load_timeout, self.await_host(authority))).await;
-        loaded.map_err(|_| HostFailure::NotLoaded(host_of_authority(authority).to_owned()))
+        loaded.ok().flatten().ok_or_else(|| HostFailure::NotLoaded(host_of_authority(authority).to_owned()))
     }
 
-    async fn await_host(&self, authority: &str) -> Arc<Snapshot> {
+    async fn await_host(&self, authority: &str) -> Option<Arc<Snapshot>> {
+        /// How often a waiting call checks for how long the control plane has been silent.
+        const INTERVAL: Duration = Duration::from_millis(100);
         loop {
             let replaced = self.awaited_hosts.snapshot_replaced.notified();
             let snapshot = self.snapshot.load_full();
             if !snapshot.needs_loading(authority) {
-                return snapshot;
+                return Some(snapshot);
             }
-            self.awaited_hosts.add(host_of_authority(authority), self.limits.loaded_hosts_max);
-            replaced.await;
+            if !self.awaited_hosts.request(host_of_authority(authority), self.limits.loaded_hosts_max) {
+                return None;
+            }
+            let _elapsed = timeout(INTERVAL, replaced).await;
         }
     }
 }

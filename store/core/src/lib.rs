@@ -61,7 +61,6 @@ pub use lessor::{Lessor, Renewal};
 pub use limits::{AutoCompaction, LEASE_TTL_MAX, Limits, QueueLimits};
 pub use paged_range::PagedRange;
 pub use physical_compaction::{PhysicalCompaction, PhysicalCompactor};
-pub use raised_alarms::is_exempt_from_quota;
 pub use response::{
     AlarmResponse, AuthResponse, CommandResponse, CompactResponse, DeleteRangeResponse, KeyValue, Lease,
     LeaseCheckpointResponse, LeaseCleanupResponse, LeaseGrantResponse, LeaseRevokeResponse, OpResponse, PutResponse,

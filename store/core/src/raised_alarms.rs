@@ -5,8 +5,8 @@
 //! Out:  rejections of blocked commands; the list of alarms.
 //!
 //! - Only the alarms that the log raised before a command count. So every member decides alike.
-//! - NOSPACE blocks commands that need space: puts, transactions that may put, and lease grants. Users' changes of the mesh
-//!   are exempt: see [`is_exempt_from_quota`].
+//! - NOSPACE blocks commands that need space: puts, transactions that may put, and lease grants. The control plane is
+//!   exempt, so that a full store does not stop the mesh.
 //! - CORRUPT blocks all writes until an operator disarms the alarm.
 
 use std::collections::BTreeSet;
@@ -55,10 +55,12 @@ impl Alarms {
     }
 }
 
-/// Whether a command is a user's change of the mesh, which the control plane may write to a full store.
-pub fn is_exempt_from_quota(principal: &Principal, command: &Command) -> bool {
+/// Whether a command may write to a full store. Release 0.3.0 exempts only users' changes of the mesh, by their marker. Its log
+/// entries must keep their effect.
+fn is_exempt_from_quota(principal: &Principal, command: &Command) -> bool {
     let is_marker = |op: &Op| matches!(op, Op::Put(put) if put.key == LAST_CHANGE_KEY.as_bytes());
-    matches!((principal, command), (Principal::Trusted, Command::Txn(txn)) if txn.success.iter().any(is_marker))
+    *principal == Principal::Exempt
+        || matches!((principal, command), (Principal::Trusted, Command::Txn(txn)) if txn.success.iter().any(is_marker))
 }
 
 /// Whether the alarm CORRUPT blocks a command.

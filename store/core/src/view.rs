@@ -199,7 +199,7 @@ impl View {
         read: impl FnOnce(&Self) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let auth = self.auth();
-        if !auth.is_enabled() || *principal == Principal::Trusted {
+        if !auth.is_enabled() || principal.is_trusted() {
             return read(self);
         }
         authorize(&auth.access(principal)?)?;

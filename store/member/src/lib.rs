@@ -19,6 +19,7 @@
 mod auth;
 mod background;
 mod clock;
+mod command_cost;
 mod config;
 mod core;
 mod durable_file;

@@ -225,6 +225,7 @@ impl Member {
         let state_path = || config.data_dir.join(STATE);
         let machine = machine.map_err(|source| ServerError::Engine { path: state_path(), source })?;
         let has_mesh = machine.has_trust_domain();
+        let mesh_bytes = machine.mesh_bytes();
         let raft_config = raft::Config { ignore_lost_data, ..raft_config(&config, cluster, member, initial_state) };
         let dialer_or_none = dialer.clone().unwrap_or_else(|| Arc::new(raft::NoPeers));
         let raft = Raft::start(raft_config, log, machine, dialer_or_none).await?;
@@ -235,7 +236,7 @@ impl Member {
         let core = Arc::new(Core::new(
             raft,
             (view, space),
-            has_mesh,
+            (has_mesh, mesh_bytes),
             (auth, lessor),
             (clock, metrics, calls),
             config,

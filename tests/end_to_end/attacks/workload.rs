@@ -1,7 +1,8 @@
 //! Resource exhaustion attacks by a workload with a valid certificate.
 
-use std::{cell::Cell, fs};
+use std::{cell::Cell, fs, time::Duration};
 
+use futures_util::future::join_all;
 use harness::{Mesh, eventually};
 use net::Connector;
 use proto::{
@@ -20,6 +21,7 @@ use proto::{
         trace::v1::{ResourceSpans, ScopeSpans, Span},
     },
 };
+use rand::distr::{Alphanumeric, SampleString};
 use tls::{Credentials, ExpectedPeer, H2, Svid, TrustBundle};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,7 +31,7 @@ use tonic::{
 };
 
 use super::{GROWTH_MAX_BYTES, caller::memory};
-use crate::envoy::obtain;
+use crate::{envoy::obtain, security::roles::run_as};
 
 /// A connection with a certificate of the service account.
 pub(crate) async fn connect(mesh: &Mesh, service_account: &str) -> Channel {
@@ -62,9 +64,18 @@ async fn register(
     workloads: usize,
     labels: usize,
 ) -> (usize, Option<tonic::Status>) {
+    register_on(connect(mesh, service_account).await, service_account, workloads, labels).await
+}
+
+async fn register_on(
+    channel: Channel,
+    service_account: &str,
+    workloads: usize,
+    labels: usize,
+) -> (usize, Option<tonic::Status>) {
     let (requests, outgoing) = mpsc::channel(1);
     requests.send(workload(service_account, "w-0".to_owned(), labels)).await.unwrap();
-    let mut api = WorkloadsClient::new(connect(mesh, service_account).await);
+    let mut api = WorkloadsClient::new(channel);
     let mut responses = api.register(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
     for number in 1..=workloads {
         if let Err(rejection) = responses.message().await {
@@ -86,6 +97,46 @@ async fn a_workload_cannot_fill_the_store() {
     assert!((10..100).contains(&written), "{written} were written");
     let (_, rejection) = register(&mesh, "quiet", 3, 1).await;
     assert!(rejection.is_none(), "another service account: {rejection:?}");
+}
+
+/// Regression test: a tenant's changes filled the store with their history, and no workload could register.
+#[tokio::test(flavor = "multi_thread")]
+async fn workloads_register_while_a_tenant_writes_as_fast_as_it_can() {
+    const QUOTA_BYTES: usize = 24 << 20;
+    const VALUE_BYTES: usize = 200_000;
+    let limits =
+        "--limit=editor-written-bytes-max=1GiB --limit=namespace-bytes-max=1MiB --limit=change-history-bytes-max=2MiB";
+    let flags = format!("--quota-backend-bytes={QUOTA_BYTES} {limits}");
+    let mesh = Mesh::start_with(&["quiet"], &flags.split(' ').collect::<Vec<_>>()).await;
+    mesh.command("cluster", &["credential", "create", "ed", "--role", "editor", "--namespaces", "shop"]).await.unwrap();
+    let apply = async |name: &str| {
+        // Random data cannot be compressed.
+        let data = Alphanumeric.sample_string(&mut rand::rng(), VALUE_BYTES);
+        let text = format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}, data: {{ca.crt: {data}}}}}");
+        fs::write(mesh.path(name), text).unwrap();
+        run_as(&mesh, "credentials-ed", &["mesh", "apply", "-f", name, "-n", "shop"]).await
+    };
+    let rewrite = async |name| {
+        for _ in 0..QUOTA_BYTES / VALUE_BYTES / 2 {
+            apply(name).await.unwrap();
+        }
+    };
+    let channel = connect(&mesh, "quiet").await;
+    let registrations = async {
+        loop {
+            assert!(register_on(channel.clone(), "quiet", 2, 1).await.1.is_none(), "a workload was refused");
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    };
+    tokio::select! {
+        _ = join_all(["a", "b", "c", "d"].map(rewrite)) => {}
+        () = registrations => {}
+    }
+    apply("e").await.unwrap();
+    assert!(apply("f").await.unwrap_err().contains("namespace-bytes-max"));
+    assert!(register_on(channel, "quiet", 3, 1).await.1.is_none());
+    let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
+    assert_eq!(store.alarms().await.unwrap().alarms, [], "twice the quota was written");
 }
 
 /// Regression test: 1.2 GB of xDS resource names were kept.
@@ -149,16 +200,16 @@ async fn denied_requests_do_not_fill_the_log() {
     assert!(log.len() < 1 << 20, "{} bytes", log.len());
 }
 
-/// Regression test: NOSPACE also blocked the policy that would have stopped its cause.
+/// Regression test: NOSPACE blocked registrations, and the policy that would have stopped its cause.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_store_accepts_policies_and_revocations() {
+async fn a_full_store_accepts_registrations_policies_and_revocations() {
     let mesh = Mesh::start_with(&["noisy"], &["--quota-backend-bytes", "1000000"]).await;
     mesh.command("host", &["add", "vm", "--service-accounts", "web"]).await.unwrap();
     let mut store =
         KvClient::new(Endpoint::from_shared(format!("http://{}", mesh.client_address())).unwrap().connect_lazy());
     let filler = || PutRequest { key: "a".into(), value: vec![7; 1_200_000].into(), ..PutRequest::default() };
     assert_eq!(store.put(filler()).await.unwrap_err().code(), Code::ResourceExhausted);
-    assert!(register(&mesh, "noisy", 1, 0).await.1.is_some(), "the alarm is raised");
+    assert!(register(&mesh, "noisy", 1, 0).await.1.is_none(), "the alarm is raised, and a workload registers");
     let deny_all = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: none}, spec: {}}";
     mesh.apply_text("policy.yaml", deny_all).await;
     mesh.mesh(&["delete", "authorizationpolicy", "none"]).await.unwrap();

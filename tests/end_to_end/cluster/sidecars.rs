@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use harness::{Cluster, Process, eventually, free_port, listening, meshstore};
 use http_body_util::Empty;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
 /// A registration's lease expires after 10 s without a keep-alive.
@@ -208,6 +209,47 @@ async fn no_request_fails_when_a_member_dies_or_a_sidecar_stops() {
     // Without an instance there are failures, but only until the application has restarted.
     first.app.take().unwrap().kill();
     mesh.has_entries(0).await;
+}
+
+/// Its proxies take longer to detect that than a registration's TTL, so the other members renew the registrations.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_registration_expires_when_a_member_hangs() {
+    let mut mesh = Mesh::start().await;
+    let follower = if mesh.cluster.leader().await == 1 { 2 } else { 1 };
+    let instance = mesh.workload("details-1", follower, true).await;
+    mesh.has_entries(1).await;
+    let store = mesh.cluster.client_of(0);
+    let resources = async || store.get(Get::prefix(resources::KEY_PREFIX)).await.unwrap().kvs;
+    let before = resources().await;
+    mesh.cluster.member_mut(follower).process().unwrap().signal(Signal::STOP);
+    let has_resumed = || async { (instance.sidecar.log().matches("workload registered").count() > 1).then_some(()) };
+    eventually("the proxy fails over", has_resumed).await;
+    assert_eq!(resources().await, before);
+    mesh.cluster.kill(follower);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_proxy_that_a_change_reaches_holds_it_up() {
+    let mesh = Mesh::start().await;
+    let stuck = mesh.workload("stuck", 1, true).await;
+    let mut stopped = mesh.workload("stopped", 2, true).await;
+    mesh.has_entries(2).await;
+    let apply = async |namespace: &str, name: &str| {
+        let spec = format!("{{action: DENY, rules: [{{to: [{{operation: {{paths: [/{name}]}}}}]}}]}}");
+        let kind = "apiVersion: security.istio.io/v1, kind: AuthorizationPolicy";
+        let file = mesh.cluster.path("policy.yaml");
+        std::fs::write(&file, format!("{{{kind}, metadata: {{name: {name}}}, spec: {spec}}}")).unwrap();
+        mesh.admin(&["mesh", "apply", "-f", &file, "-n", namespace, "--wait", "--timeout=3s"]).await
+    };
+    stopped.sidecar.terminate();
+    stopped.sidecar.wait();
+    eventually("a proxy that has stopped is gone", || async { apply("default", "first").await.ok() }).await;
+
+    stuck.sidecar.signal(Signal::STOP);
+    apply("other", "second").await.expect("the change does not reach the stuck proxy");
+    let error = apply("default", "third").await.unwrap_err();
+    assert!(error.contains("stuck") && !error.contains("stopped."), "{error}");
+    stuck.sidecar.signal(Signal::CONT);
 }
 
 #[tokio::test(flavor = "multi_thread")]

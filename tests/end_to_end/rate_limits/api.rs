@@ -280,17 +280,19 @@ async fn a_quota_and_the_usage_are_exact_over_a_restart() {
 
     mesh.kill_server();
     assert_eq!(send(ours, "GET api.test/v1/reports", &[ANN]).await.status, 403, "keys need no control plane");
-    assert_eq!(send(ours, ORDER, &[ANN]).await.status, 503, "a quota does");
+    assert_eq!(send(ours, ORDER, &[ANN]).await.status, 200, "nor does the gateway's share of a quota");
     mesh.restart_server().await;
-    let unavailable = std::cell::Cell::new(1);
-    let is_served = || async {
-        let status = send(ours, ORDER, &[ANN]).await.status;
-        unavailable.set(unavailable.get() + u64::from(status == 503));
-        (status == 200).then_some(())
-    };
-    eventually("the quota is available", is_served).await;
+    let is_settled = || async { (stored_quota(&mesh).await? == 4).then_some(()) };
+    eventually("the coordinator has charged that request", is_settled).await;
     assert_eq!(statuses(ours, ORDER, &[ANN]).await, [200, 429]);
-    usage(&mesh, &[(0, 1), (200, 4), (403, 1), (429, 1), (503, unavailable.get())]).await;
+    usage(&mesh, &[(0, 1), (200, 4), (403, 1), (429, 1)]).await;
+}
+
+/// The used tokens of the only quota, as the coordinator has last stored them.
+async fn stored_quota(mesh: &harness::Mesh) -> Option<u64> {
+    let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
+    let stored = store.get(client::Get::prefix("/mesh/rate-limits/quota/")).await.ok()?.kvs.pop()?;
+    Some(serde_json::from_slice::<[u64; 3]>(&stored.value).unwrap()[0])
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! A global limit holds under load while members and proxies die. A coordinator that shuts down releases its lock.
+//! A global limit allows traffic, and about holds, while members and proxies die. A coordinator that shuts down releases its lock.
 
 use harness::eventually;
 
@@ -110,21 +110,19 @@ async fn holds_with(proxies: u16) {
     for member in (0..3).filter(|member| *member != coordinator) {
         cluster.process(&format!("member-{member}")).kill();
     }
-    cluster
-        .expect(&format!("curl -so /dev/null -w '%{{http_code}}' 127.0.0.1:{}", listed.last().unwrap()), "503")
-        .await;
+    progress(&cluster, "the loss of all members").await;
     (0..3).for_each(|member| cluster.start_member(member));
-    progress(&cluster, "an outage of all members").await;
+    progress(&cluster, "their restart").await;
 
     let total: u32 =
         eventually("the limit is reached", || async { cluster.run("cat finished").await.ok()?.parse().ok() }).await;
     println!("{proxies} proxies have allowed {total} of {LIMIT} requests");
-    // Each of the two failovers costs up to an eighth, and so may the leases of the dead proxy.
-    assert!((LIMIT * 5 / 8..=LIMIT).contains(&total), "{total}");
+    // Each of the two failovers forgets a second of about 200 requests, or more on a busy machine. The dead proxy loses its leases.
+    assert!((LIMIT * 7 / 8..=LIMIT * 5 / 4).contains(&total), "{total}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_global_limit_is_never_exceeded() {
+async fn a_global_limit_outlasts_the_loss_of_all_members() {
     let is_long = std::env::var_os("MESHSTORE_TEST_LONG").is_some();
     for proxies in if is_long { &[1, 10, 50][..] } else { &[10] } {
         holds_with(*proxies).await;

@@ -60,7 +60,7 @@ const METHODS: &[(&str, &str, &str)] = &[
         "Proxies Traffic Services Tap RecordedRequests Trace SignIn Objectives Rollouts",
         "vea",
     ),
-    ("meshstore.mesh.v1.Workloads", "Register RegistrationEntries Probes AwaitProxies AwaitTermination", "wa"),
+    ("meshstore.mesh.v1.Workloads", "Register RegistrationEntries Probes Standby AwaitProxies AwaitTermination", "wa"),
     ("meshstore.mesh.v1.Workloads", "Servers", "wha"),
     ("meshstore.ratelimit.v1.RateLimits", "LeaseTokens ReportUsage", "wa"),
     ("meshstore.ratelimit.v1.RateLimits", "GetUsage", "vea"),
@@ -310,7 +310,7 @@ async fn with_users() -> Mesh {
 }
 
 /// Runs a command with the credentials in `dir`.
-async fn run_as(mesh: &Mesh, dir: &str, args: &[&str]) -> Result<String, String> {
+pub(crate) async fn run_as(mesh: &Mesh, dir: &str, args: &[&str]) -> Result<String, String> {
     let flags = ["--credentials", dir, "--server", &mesh.address().to_string()].map(str::to_owned);
     outcome(Command::new(meshstore()).args(args).args(flags).current_dir(mesh.path(""))).await
 }

@@ -133,6 +133,45 @@ outages() {
   expect Hostname=web call client http://web/
 }
 
+# In a mesh of 200 Services with all servers down, first calls and an API product lose no request, and policies hold.
+without_servers() {
+  local api number key=0123456789abcdef0123456789abcdef
+  service() { echo "---
+{apiVersion: v1, kind: Service, metadata: {name: s$1}, spec: {selector: {app: web}, ports: [{name: http, port: 80, targetPort: 8080}]}}"; }
+  standby_entries() { call fresh http://localhost:15021/metrics | awk '$1 == "meshstore_standby_entries" { print ($2 > 200 ? "complete" : $2) }'; }
+  apply < <(for number in {1..200}; do service "$number"; done)
+  apply < <(responding routed | sed s/web/s7/g)
+  apply < <(policy "action: DENY, rules: [{to: [{operation: {paths: [/admin]}}]}]")
+  apply < <(manifest api | sed "s/SHA256/$(printf $key | sha256sum | cut -d' ' -f1)/")
+  api="http://$(gateway_address edge)/db"
+  expect status=401 call plain -H 'Host: api.test' "$api"
+  expect status=200 call plain -H 'Host: api.test' -H "x-api-key: $key" "$api"
+  expect routed call client http://s7/
+  expect status=403 call client http://s200/admin
+  # This pod has called nothing yet.
+  apply <<<"{apiVersion: v1, kind: Pod, metadata: {name: fresh}, spec: {serviceAccountName: client, containers: [{name: app, image: $TOOLS_IMAGE}]}}"
+  wait_for Ready pod/fresh
+  expect complete standby_entries
+
+  start_load plain api "curl -fsS -m 5 --rate 20/s --fail-early -H 'Host: api.test' -H 'x-api-key: $key' '$api?[1-20]'"
+  stop_servers
+  k exec fresh -c app -- curl -fsS -m 2 --fail-early 'http://s[8-200]/' >"$WORK/first-calls"
+  [ "$(grep -c "URI=spiffe://cluster.local/ns/$NAMESPACE/sa/client" "$WORK/first-calls")" = 193 ] || fail "not all calls had mutual TLS"
+  check routed call fresh http://s7/
+  check status=403 call fresh http://s1/admin
+  check Hostname=db-0 call fresh http://db-0.db:8080/
+  check Hostname=plain call fresh "http://$(field pod/plain .status.podIP):8080/"
+  check gitVersion call fresh --insecure https://kubernetes.default.svc/version
+  check status=401 call plain -H 'Host: api.test' "$api"
+
+  # No proxy can know this Service.
+  apply < <(service 201)
+  expect 'the control plane does not respond' call fresh -m 2 http://s201/
+  stop_load plain api
+  start_servers
+  expect Hostname=web call fresh http://s201/
+}
+
 # A watch whose packets are dropped is restarted. That takes more than a minute.
 silent_watch() {
   local server; server=$(server_address)

@@ -28,7 +28,7 @@ use proto::ratelimit::{self as wire, ApiProductsFilter};
 use serde_json::Value;
 use types::{
     names::{API_HEADERS, API_SHARDS, api_shard},
-    rate::{ApiCall, Charge, Enforcement, Rate},
+    rate::{ApiCall, Charge, Enforcement, FailureMode, Rate},
 };
 
 pub use self::{
@@ -393,7 +393,11 @@ impl Product {
             cookie: wire.cookie.clone(),
             jwt_claim: wire.jwt_claim.clone(),
             limits: [limit("limit", &wire.limit)?, limit("quota", &wire.quota)?],
-            enforcement: Enforcement { is_global: true, is_dry_run: wire.dry_run, fails_open: wire.fail_open },
+            enforcement: Enforcement {
+                is_global: true,
+                is_dry_run: wire.dry_run,
+                failure_mode: FailureMode::new(wire.fail_open, wire.fail_closed),
+            },
             shards: (0..API_SHARDS).map(|shard| api_shard(namespace, shard).into()).collect(),
             is_granted: true,
         })

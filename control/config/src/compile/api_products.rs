@@ -91,6 +91,7 @@ fn product(snapshot: &Snapshot, stored: &StoredResource, spec: &ApiProduct) -> P
         quota: spec.quota.as_ref().map(rate),
         dry_run: spec.dry_run,
         fail_open: spec.fail_open,
+        fail_closed: spec.fail_closed,
     }
 }
 

@@ -53,6 +53,7 @@ pub(super) fn canonical(name: &str, message: &[u8]) -> Vec<u8> {
         "envoy.config.endpoint.v3.ClusterLoadAssignment" => &ASSIGNMENT,
         "envoy.config.listener.v3.Listener" => &LISTENER,
         "envoy.config.rbac.v3.RBAC" => &RBAC,
+        "envoy.config.route.v3.Route" => &ROUTE,
         "envoy.config.route.v3.RouteConfiguration" => &ROUTES,
         "envoy.config.route.v3.VirtualHost" => &VIRTUAL_HOST,
         "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager" => &CONNECTION_MANAGER,

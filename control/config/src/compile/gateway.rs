@@ -8,12 +8,14 @@
 
 mod acme;
 mod auto_passthrough;
+mod encoder;
 mod listeners;
 mod tls;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
+    sync::Arc,
 };
 
 use prost::Message;
@@ -22,7 +24,7 @@ use proto::envoy::{
         cluster::v3::Cluster,
         core::v3::{TrafficDirection, transport_socket::ConfigType},
         listener::v3::{Filter, FilterChain, Listener},
-        route::v3::{Route, RouteConfiguration, VirtualHost, virtual_host::TlsRequirementType},
+        route::v3::{VirtualHost, virtual_host::TlsRequirementType},
     },
     extensions::transport_sockets::tls::v3::{DownstreamTlsContext, Secret},
 };
@@ -37,7 +39,7 @@ use resources::{
 use types::pod::MANAGED_LABEL;
 
 use super::{
-    Authorization, CompiledMesh,
+    Authorization, CompiledMesh, EncodedResource,
     listener::{self, ListenerClass, Routes},
     names,
     routes::{RouteContext, WeightedClusters, http_routes, is_catch_all, tcp_clusters},
@@ -50,6 +52,8 @@ use crate::{
     },
     proxy::Proxy,
 };
+pub(super) use encoder::GatewayRoutes;
+use encoder::{EncodedRoute, Encoder, Parent, Rank, merged};
 
 /// The servers of one port, those of the oldest gateway first.
 type PortServers<'a> = Vec<(&'a Id, &'a Server)>;
@@ -58,7 +62,7 @@ type PortServers<'a> = Vec<(&'a Id, &'a Server)>;
 type PortListeners<'a> = Vec<gateway_api::Listener<'a>>;
 
 /// The routes of each host.
-type Hosts = BTreeMap<String, Vec<Route>>;
+type Hosts = BTreeMap<String, Vec<EncodedRoute>>;
 
 /// How a virtual service is visible to a gateway proxy, in the order of precedence. Source: Istio's `VirtualServicesForGateway`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,8 +89,12 @@ impl<'a> Gateways<'a> {
             .collect()
     }
 
-    pub(super) fn route_tables(self) -> Vec<RouteConfiguration> {
-        self.ports().iter().flat_map(|(port, servers, declared)| port.route_tables(servers, declared)).collect()
+    /// The route tables, and what their next version can reuse. `earlier` is that part of the last result.
+    pub(super) fn route_tables(self, earlier: Option<&'a GatewayRoutes>) -> (Vec<Arc<EncodedResource>>, GatewayRoutes) {
+        let encoder = Encoder::new(self, earlier);
+        let ports = self.ports();
+        let tables = ports.iter().flat_map(|(port, servers, declared)| port.route_tables(servers, declared, &encoder));
+        (tables.collect(), encoder.finish())
     }
 
     /// The clusters that only this gateway has.
@@ -234,20 +242,25 @@ impl GatewayPort<'_> {
         authorization.tcp(&[self.port], Protocol::Tcp).into_iter().chain([listener::tcp(&stats, clusters)]).collect()
     }
 
-    fn route_tables(self, servers: &PortServers<'_>, declared: &PortListeners<'_>) -> Vec<RouteConfiguration> {
+    fn route_tables(
+        self,
+        servers: &PortServers<'_>,
+        declared: &PortListeners<'_>,
+        encoder: &Encoder<'_>,
+    ) -> Vec<Arc<EncodedResource>> {
         if has_tls(servers, declared) {
-            return tls::route_tables(self, servers)
+            return tls::route_tables(self, servers, encoder)
                 .into_iter()
-                .chain(listeners::route_tables(self, declared))
+                .chain(listeners::route_tables(self, declared, encoder))
                 .collect();
         }
         if is_tcp(servers, declared) {
             return Vec::new();
         }
-        let mut hosts = self.hosts(servers);
-        listeners::add_routes(self, declared, &mut hosts);
+        let mut hosts = self.hosts(servers, encoder);
+        listeners::add_routes(self, declared, encoder, &mut hosts);
         let redirecting: Vec<_> = servers.iter().copied().filter(|(_, server)| server.redirects_to_https()).collect();
-        let mut redirected: BTreeSet<_> = self.hosts(&redirecting).into_keys().collect();
+        let mut redirected: BTreeSet<_> = self.hosts(&redirecting, encoder).into_keys().collect();
         for host in redirecting.iter().flat_map(|(_, server)| server.host_names()) {
             hosts.entry(host.to_owned()).or_default();
             redirected.insert(host.to_owned());
@@ -260,7 +273,7 @@ impl GatewayPort<'_> {
         let challenged = acme::challenged_hosts(self.gateways, self.port, &hosts, has_host, redirects);
         hosts.extend(challenged.clone());
         let requires_tls = |host: &str| redirects(host) && !challenged.contains_key(host);
-        vec![self.table(names::gateway_routes(self.bind, self.port), hosts, requires_tls)]
+        vec![self.table(names::gateway_routes(self.bind, self.port), hosts, requires_tls, encoder)]
     }
 
     /// The name of one of the port's route tables for HTTPS: `https.8443.OWNER`.
@@ -282,29 +295,35 @@ impl GatewayPort<'_> {
     }
 
     /// `redirects` says whether a host redirects plaintext requests to HTTPS.
-    fn table(self, name: String, hosts: Hosts, redirects: impl Fn(&str) -> bool) -> RouteConfiguration {
+    fn table(
+        self,
+        name: String,
+        hosts: Hosts,
+        redirects: impl Fn(&str) -> bool,
+        encoder: &Encoder<'_>,
+    ) -> Arc<EncodedResource> {
         let mut hosts: Vec<_> = hosts.into_iter().collect();
         hosts.sort_by(|(left, _), (right, _)| more_specific(left, right).then_with(|| left.cmp(right)));
-        let virtual_host = |(host, routes): (String, _)| VirtualHost {
-            name: format!("{host}:{}", self.port),
-            require_tls: if redirects(&host) { TlsRequirementType::All } else { TlsRequirementType::None }.into(),
-            domains: vec![host],
-            routes,
+        let include_request_attempt_count = self.gateways.compiled.snapshot.mesh_config.includes_attempt_count();
+        let virtual_host = |name: &str, domain: String, requires_tls: bool| VirtualHost {
+            name: format!("{name}:{}", self.port),
+            require_tls: if requires_tls { TlsRequirementType::All } else { TlsRequirementType::None }.into(),
+            domains: vec![domain],
+            include_request_attempt_count,
             ..Default::default()
         };
-        let mut virtual_hosts: Vec<_> = hosts.into_iter().map(virtual_host).collect();
+        let mut virtual_hosts: Vec<_> = hosts
+            .into_iter()
+            .map(|(host, routes)| (virtual_host(&host, host.clone(), redirects(&host)), routes))
+            .collect();
         if virtual_hosts.is_empty() {
-            let name = format!("blackhole:{}", self.port);
-            virtual_hosts.push(VirtualHost { name, domains: vec!["*".to_owned()], ..Default::default() });
+            virtual_hosts.push((virtual_host("blackhole", "*".to_owned(), false), Vec::new()));
         }
-        let Gateways { compiled, proxy, .. } = self.gateways;
-        let table =
-            super::rollouts::split_routes(listener::route_table(name, virtual_hosts), compiled, &proxy.namespace);
-        listener::with_attempt_count(table, &compiled.snapshot)
+        encoder.table(&listener::route_table(name, Vec::new()), &virtual_hosts)
     }
 
     /// The routes of all virtual services for these servers.
-    fn hosts(self, servers: &PortServers<'_>) -> Hosts {
+    fn hosts(self, servers: &PortServers<'_>, encoder: &Encoder<'_>) -> Hosts {
         let gateways: BTreeSet<_> = servers.iter().map(|(gateway, _)| *gateway).collect();
         let mut bound = Vec::new();
         for gateway in gateways {
@@ -313,18 +332,19 @@ impl GatewayPort<'_> {
             bound.extend(services.into_iter().map(|service| (gateway, name.clone(), service)));
         }
         bound.sort_by_cached_key(|(_, _, service)| (self.gateways.export_scope(service), service.stored.age()));
-        let mut hosts = Hosts::new();
+        let mut hosts = BTreeMap::<_, Vec<_>>::new();
         for (gateway, name, service) in &bound {
-            let routes = http_routes(&service.spec.http, self.context(name, service));
+            let parent = Parent::Server { gateway: name.clone(), port: self.number };
+            let routes = encoder.routes_of(service.stored.id(), parent, || {
+                let routes = http_routes(&service.spec.http, self.context(name, service)).into_iter();
+                routes.map(|route| (Rank::VirtualService { is_catch_all: is_catch_all(&route) }, route)).collect()
+            });
             // A host without routes would shadow those of a wildcard.
             for host in common_hosts(servers, gateway, service).into_iter().filter(|_| !routes.is_empty()) {
-                hosts.entry(host.to_owned()).or_default().extend_from_slice(&routes);
+                hosts.entry(host).or_default().push(routes.clone());
             }
         }
-        for routes in hosts.values_mut() {
-            routes.sort_by_key(is_catch_all);
-        }
-        hosts
+        hosts.into_iter().map(|(host, resources)| (host.to_owned(), merged(&resources))).collect()
     }
 
     fn tcp_clusters(self, gateway: &Id, server: &Server) -> Option<WeightedClusters> {

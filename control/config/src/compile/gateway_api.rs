@@ -20,7 +20,7 @@ use proto::envoy::{
 };
 use resources::{
     Id, Kind, MESH, covers,
-    kinds::gateway_api::{AttachmentPoint, Backend, Route, Scheme},
+    kinds::gateway_api::{AttachmentPoint, Backend, Precedence, Route, Scheme},
     more_specific,
 };
 use types::names::{BLACK_HOLE_CLUSTER, DISCOVERY_METADATA, REVOKED_BACKEND_PREFIX, REVOKED_BACKENDS_KEY};
@@ -46,18 +46,16 @@ fn listener_of<'a, 'b>(listeners: &'b [Listener<'a>], host: &str) -> Option<&'b 
 }
 
 impl<'a> Resolver<'a> {
-    /// The routes of each host of a listener. `port` has all listeners of its port.
-    pub(crate) fn listener_routes(
+    /// The routes of each host of a listener. `port` has all listeners of its port. `compile` gets the resources of one host, the
+    /// oldest first.
+    pub(crate) fn listener_routes<R: Clone>(
         self,
         listener: &Listener<'a>,
         port: &[Listener<'a>],
-    ) -> BTreeMap<String, Vec<WireRoute>> {
-        let scheme = if listener.protocol.has_tls() { Scheme::Https } else { Scheme::Http };
-        let listener_context =
-            ListenerContext { attachment_point: AttachmentPoint::Gateway, scheme, port: listener.port };
+        compile: impl Fn(&[Route<'a>]) -> Vec<R>,
+    ) -> BTreeMap<String, Vec<R>> {
         let by_host = self.by_host(listener, port).into_iter();
-        let mut hosts: BTreeMap<_, _> =
-            by_host.map(|(host, routes)| (host.to_owned(), self.compile(&routes, listener_context))).collect();
+        let mut hosts: BTreeMap<_, _> = by_host.map(|(host, routes)| (host.to_owned(), compile(&routes))).collect();
         // A proxy searches only one virtual host. So each also gets the routes of the wildcards that cover it, as a
         // fallback.
         let mut wildcards: Vec<_> = hosts
@@ -72,6 +70,12 @@ impl<'a> Resolver<'a> {
         }
         hosts.entry(listener.spec.hostname().to_owned()).or_default();
         hosts
+    }
+
+    /// The routes of one resource at a listener, in the order of its rules.
+    pub(crate) fn gateway_routes(self, route: Route<'_>, listener: &Listener<'_>) -> Vec<(Precedence, WireRoute)> {
+        let scheme = if listener.protocol.has_tls() { Scheme::Https } else { Scheme::Http };
+        self.compile(route, ListenerContext { attachment_point: AttachmentPoint::Gateway, scheme, port: listener.port })
     }
 
     /// Where the connections of a listener go, by SNI. The oldest route of a name wins.
@@ -93,7 +97,9 @@ impl<'a> Resolver<'a> {
         let routes = self.routes_of_port(host, port, caller, Route::is_l7);
         let listener_context =
             ListenerContext { attachment_point: AttachmentPoint::Sidecar, scheme: Scheme::Http, port: port.number };
-        (!routes.is_empty()).then(|| self.compile(&routes, listener_context))
+        let mut compiled: Vec<_> = routes.iter().flat_map(|route| self.compile(*route, listener_context)).collect();
+        compiled.sort_by_key(|(precedence, _)| Reverse(*precedence));
+        (!routes.is_empty()).then(|| compiled.into_iter().map(|(_, route)| route).collect())
     }
 
     /// The weighted clusters for connections to a port. A `TLSRoute` applies if its hostnames cover the host.
@@ -120,21 +126,16 @@ impl<'a> Resolver<'a> {
         hosts
     }
 
-    /// The rules of `routes`, which are ordered by age, in the order of their precedence.
-    fn compile(self, routes: &[Route<'_>], listener_context: ListenerContext) -> Vec<WireRoute> {
-        let mut translated_routes = Vec::new();
-        for route in routes {
-            for (index, rule) in route.rules().iter().enumerate() {
-                let name = route.rule_name(index, rule);
-                let translation = Translation { resolver: self, route: route.id, rule, name, listener_context };
-                translated_routes.extend(translation.routes().into_iter().map(|translated| (route.id, translated)));
+    fn compile(self, route: Route<'_>, listener_context: ListenerContext) -> Vec<(Precedence, WireRoute)> {
+        let mut compiled = Vec::new();
+        for (index, rule) in route.rules().iter().enumerate() {
+            let name = route.rule_name(index, rule);
+            for translated in (Translation { resolver: self, route: route.id, rule, name, listener_context }).routes() {
+                let routes = self.compile_translated(route.id, &translated, listener_context.port);
+                compiled.extend(routes.into_iter().map(|route| (translated.rank, route)));
             }
         }
-        translated_routes.sort_by_key(|(_, translated)| Reverse(translated.rank));
-        translated_routes
-            .into_iter()
-            .flat_map(|(route, translated)| self.compile_translated(route, &translated, listener_context.port))
-            .collect()
+        compiled
     }
 
     fn compile_translated(self, route: &Id, translated: &TranslatedRoute, port: u16) -> Vec<WireRoute> {

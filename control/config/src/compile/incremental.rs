@@ -2,6 +2,7 @@
 
 mod on_demand;
 mod scope;
+mod standby;
 
 use proptest::prelude::*;
 

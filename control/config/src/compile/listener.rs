@@ -220,6 +220,9 @@ pub(super) fn network_filter(name: &str, config: Any) -> Filter {
     Filter { name: name.to_owned(), config_type: Some(filter::ConfigType::TypedConfig(config)) }
 }
 
+/// The number of the field `virtual_hosts` of a `RouteConfiguration`.
+pub(super) const VIRTUAL_HOSTS_FIELD: u32 = 2;
+
 /// A route table. Hosts match without the port of the request, as in Istio.
 pub(super) fn route_table(name: String, virtual_hosts: Vec<VirtualHost>) -> RouteConfiguration {
     RouteConfiguration {
@@ -231,14 +234,6 @@ pub(super) fn route_table(name: String, virtual_hosts: Vec<VirtualHost>) -> Rout
         validate_clusters: boolean(false),
         ..Default::default()
     }
-}
-
-/// Adds `x-envoy-attempt-count` to each attempt, if the `MeshConfig` enables it.
-pub(super) fn with_attempt_count(mut table: RouteConfiguration, snapshot: &Snapshot) -> RouteConfiguration {
-    if snapshot.mesh_config.includes_attempt_count() {
-        table.virtual_hosts.iter_mut().for_each(|host| host.include_request_attempt_count = true);
-    }
-    table
 }
 
 /// A route table with one route for all hosts.

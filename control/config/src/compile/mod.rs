@@ -46,6 +46,7 @@ mod resource_type;
 mod rollouts;
 pub(crate) mod routes;
 mod selection;
+mod standby;
 mod tables;
 mod telemetry;
 mod tls;
@@ -91,6 +92,7 @@ pub use envoy_agent::with_network_ext_authz;
 pub use envoy_hardening::hardened_for_envoy;
 pub use resource::{EncodedResource, ResourceMap, Resources, named};
 pub use resource_type::{ResourceType, Stage};
+pub use standby::StandbyConfig;
 pub use tls::{roots_secret, with_secrets_from};
 
 /// The number of revisions that are retained. A proxy may be further behind.
@@ -202,6 +204,8 @@ struct Caches {
     /// By the hashes of their dependencies and of their content.
     host_routes: WeakMap<(u64, u64), HostRoutes>,
     tables: WeakMap<(RoutePart, RouteKey), RouteTables>,
+    /// By the group of sidecars.
+    standby: WeakMap<Proxy, parking_lot::Mutex<standby::Layer>>,
     api: api_products::ApiCache,
 }
 

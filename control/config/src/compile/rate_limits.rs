@@ -180,6 +180,7 @@ fn native_filter<'a>(limits: impl Iterator<Item = &'a PortLimit<'a>>) -> Option<
         global: spec.enforcement().is_global,
         dry_run: spec.dry_run,
         fail_open: spec.fail_open,
+        fail_closed: spec.fail_closed,
         rules: any(rules).value.into(),
         costs: spec.costs(),
         routes: routes.clone(),

@@ -6,7 +6,7 @@
 //! - It applies to the finished routes, so that it covers every kind of route. One that names a subset stays as it is.
 
 use proto::envoy::config::route::v3::{
-    RouteConfiguration, WeightedCluster, route::Action, route_action::ClusterSpecifier, weighted_cluster::ClusterWeight,
+    Route, WeightedCluster, route::Action, route_action::ClusterSpecifier, weighted_cluster::ClusterWeight,
 };
 use resources::kinds::{rollout::RolloutState, workload_entry::WorkloadEntry};
 use types::names::{ClusterName, VERSION_SUBSET_PREFIX};
@@ -51,33 +51,28 @@ impl<'a> RolloutVersion<'a> {
     }
 }
 
-/// Splits the destinations of all routes of a table.
-pub(super) fn split_routes(mut table: RouteConfiguration, mesh: &Mesh, namespace: &str) -> RouteConfiguration {
-    for route in table.virtual_hosts.iter_mut().flat_map(|host| &mut host.routes) {
-        let Some(Action::Route(action)) = &mut route.action else { continue };
-        let Some(specifier) = &mut action.cluster_specifier else { continue };
-        match specifier {
-            ClusterSpecifier::Cluster(name) => match split(&[(name.as_str(), 1)], mesh, namespace).as_deref() {
-                None => {}
-                Some([only]) => name.clone_from(&only.cluster),
-                Some(shares) => {
-                    let clusters = shares.iter().map(|share| share.weighted(ClusterWeight::default())).collect();
-                    *specifier = ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, ..Default::default() });
-                }
-            },
-            ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, .. }) => {
-                let weights: Vec<_> = clusters
-                    .iter()
-                    .map(|one| (one.name.as_str(), one.weight.map_or(0, |weight| weight.value)))
-                    .collect();
-                if let Some(shares) = split(&weights, mesh, namespace) {
-                    *clusters = shares.iter().map(|share| share.weighted(clusters[share.index].clone())).collect();
-                }
+/// Splits the destinations of a route.
+pub(super) fn split_route(route: &mut Route, mesh: &Mesh, namespace: &str) {
+    let Some(Action::Route(action)) = &mut route.action else { return };
+    let Some(specifier) = &mut action.cluster_specifier else { return };
+    match specifier {
+        ClusterSpecifier::Cluster(name) => match split(&[(name.as_str(), 1)], mesh, namespace).as_deref() {
+            None => {}
+            Some([only]) => name.clone_from(&only.cluster),
+            Some(shares) => {
+                let clusters = shares.iter().map(|share| share.weighted(ClusterWeight::default())).collect();
+                *specifier = ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, ..Default::default() });
             }
-            _ => {}
+        },
+        ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, .. }) => {
+            let weights: Vec<_> =
+                clusters.iter().map(|one| (one.name.as_str(), one.weight.map_or(0, |weight| weight.value))).collect();
+            if let Some(shares) = split(&weights, mesh, namespace) {
+                *clusters = shares.iter().map(|share| share.weighted(clusters[share.index].clone())).collect();
+            }
         }
+        _ => {}
     }
-    table
 }
 
 /// Splits the destinations of a TCP proxy.

@@ -7,7 +7,7 @@ use types::names::HTTP_PROXY_ROUTES;
 
 use super::{
     CompiledMesh, Dependencies, EncodedResource, ResourceMap,
-    gateway::Gateways,
+    gateway::{GatewayRoutes, Gateways},
     named, on_demand,
     outbound::{OutboundTable, http_proxy_routes},
     selection::HostSelection,
@@ -47,6 +47,8 @@ pub(super) struct TableContent {
     pub(super) is_unknown: bool,
     /// What the next version of `http_proxy` is updated from.
     pub(super) outbound: Option<OutboundTable>,
+    /// What the next version of a gateway's tables is updated from.
+    pub(super) gateway: GatewayRoutes,
 }
 
 /// The properties of a proxy that its route tables depend on.
@@ -77,17 +79,16 @@ impl CompiledMesh {
 
     fn route_tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&TableContent>) -> TableContent {
         let last_routes = last.map(|last| &last.routes);
-        let encode = |tables: &[RouteConfiguration]| self.encode(tables, |table| &table.name, last_routes);
         let selection = match (proxy.node_type, part) {
             (NodeType::Gateway, _) => {
-                let routes = encode(&Gateways { compiled: self, proxy }.route_tables());
-                return TableContent { routes, ..TableContent::default() };
+                let (tables, gateway) = Gateways { compiled: self, proxy }.route_tables(last.map(|last| &last.gateway));
+                return TableContent { routes: named(tables, last_routes), gateway, ..TableContent::default() };
             }
             (NodeType::Sidecar, RoutePart::Host(name)) => {
                 let (table, cluster) = on_demand::host_table(self, proxy, name);
                 return TableContent {
                     is_unknown: table.virtual_hosts.is_empty(),
-                    routes: encode(&[table]),
+                    routes: self.encode(&[table], |table| &table.name, last_routes),
                     pod_cluster: cluster.map(|cluster| EncodedResource::new(&cluster.name, &cluster, self.revision())),
                     ..TableContent::default()
                 };

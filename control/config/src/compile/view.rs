@@ -47,7 +47,7 @@ pub(super) struct ClusterView {
 
 /// A compiled host, with the resources that it was compiled from.
 #[derive(Debug)]
-struct CompiledHost {
+pub(super) struct CompiledHost {
     name: Arc<str>,
     declared: Arc<StoredResource>,
     /// Other service entries may add to `declared`.
@@ -59,8 +59,8 @@ struct CompiledHost {
     caller: Caller,
     /// Everything else.
     dependencies: Dependencies,
-    clusters: Vec<Arc<EncodedResource>>,
-    endpoints: Vec<Arc<EncodedResource>>,
+    pub(super) clusters: Vec<Arc<EncodedResource>>,
+    pub(super) endpoints: Vec<Arc<EncodedResource>>,
 }
 
 impl CompiledHost {
@@ -129,7 +129,7 @@ impl CachedHosts {
 }
 
 /// The host `name` as `caller` sees it.
-fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option<Arc<CompiledHost>> {
+pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option<Arc<CompiledHost>> {
     let Mesh { snapshot, registry, destination_rules, .. } = &inputs.mesh;
     let host = registry.find(name, &caller.namespace)?;
     let rules = destination_rules.effective(&host.name, host.namespace(), caller);

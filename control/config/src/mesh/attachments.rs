@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use resources::{
-    Id, MESH, StoredResource,
+    Id, Kind, MESH, StoredResource,
     kinds::{gateway::gateway_id, virtual_service::VirtualService},
 };
 
@@ -31,11 +31,21 @@ impl Attachments {
 
     /// The resources that name `parent`: the oldest first, then by namespace and name, as the Gateway API orders them.
     pub(super) fn of(&self, parent: &Id) -> Vec<&StoredResource> {
-        let own = self.0.from(&(parent.clone(), None)).take_while(|((other, _), _)| other == parent);
-        let mut found: Vec<_> = own.map(|(_, stored)| &**stored).collect();
-        found.sort_by_key(|stored| (stored.creation(), &stored.id().namespace, &stored.id().name));
-        found
+        oldest_first(self.0.from(&(parent.clone(), None)).take_while(|((other, _), _)| other == parent))
     }
+
+    /// Those of one kind.
+    pub(super) fn of_kind(&self, parent: &Id, kind: Kind) -> Vec<&StoredResource> {
+        let from_first =
+            self.0.from(&(parent.clone(), Some(Id { kind, namespace: String::new(), name: String::new() })));
+        oldest_first(from_first.take_while(|((other, _), stored)| other == parent && stored.id().kind == kind))
+    }
+}
+
+fn oldest_first<'a>(entries: impl Iterator<Item = (&'a Key, &'a Arc<StoredResource>)>) -> Vec<&'a StoredResource> {
+    let mut found: Vec<_> = entries.map(|(_, stored)| &**stored).collect();
+    found.sort_by_cached_key(|stored| (stored.creation(), &stored.id().namespace, &stored.id().name));
+    found
 }
 
 fn parents(stored: &StoredResource) -> Vec<Id> {
@@ -53,7 +63,11 @@ fn keys(stored: &StoredResource) -> impl Iterator<Item = Key> {
 /// Records which parents, and which of their hosts, have other attachments now.
 pub(super) fn record_changes(snapshot: &Snapshot, changed: &[ChangedResource], history: &mut Changes) {
     let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
-    for parent in states.flat_map(|stored| parents(stored)) {
+    for (kind, parent) in states.flat_map(|stored| parents(stored).into_iter().map(|parent| (stored.id().kind, parent)))
+    {
+        if kind == Kind::ListenerSet {
+            history.change(Read::ListenerSets(parent.clone()));
+        }
         for host in snapshot.get(&parent).into_iter().flat_map(declared_hosts) {
             history.change_hosts(&host.name);
         }

@@ -96,6 +96,12 @@ impl HostNames {
             .map_while(move |((owner, host), _)| namespace.is_none_or(|wanted| owner == wanted).then_some(&**host))
     }
 
+    /// The addresses that several hosts have, some of them several times.
+    pub(crate) fn shared_addresses(&self) -> impl Iterator<Item = &str> {
+        let addresses = || self.addresses.keys().map(|(address, _)| address.as_str());
+        addresses().zip(addresses().skip(1)).filter_map(|(address, next)| (address == next).then_some(address))
+    }
+
     /// The wildcard hosts, and those with a CIDR range.
     pub(crate) fn wildcards(&self) -> impl Iterator<Item = &String> {
         record_read(|| Read::Wildcards);

@@ -1,12 +1,10 @@
 //! Which security policies apply to a workload.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{
     Id, Kind, ROOT_NAMESPACE, StoredResource,
+    kinds::editor_grant::EditorGrant,
     kinds::{
         authorization_policy::{AuthorizationPolicy, is_dry_run},
         gateway_api::{GATEWAY_LABEL, gateway_label},
@@ -99,9 +97,23 @@ pub(crate) fn authorization_policies(
 }
 
 /// The URLs of all JWKS that have to be fetched.
-pub fn jwks_urls(snapshot: &Snapshot) -> BTreeSet<String> {
-    let rules = snapshot.all::<RequestAuthentication>().flat_map(|(_, policy)| &policy.jwt_rules);
-    rules.filter_map(JwtRule::jwks_url).collect()
+///
+/// Each has the patterns of the hosts that may have a private address, or `None` if all may. Only the URLs that no one but editors
+/// has written have such a list.
+pub fn jwks_urls(snapshot: &Snapshot) -> BTreeMap<String, Option<Vec<String>>> {
+    let mut urls = BTreeMap::new();
+    for (stored, policy) in snapshot.all::<RequestAuthentication>() {
+        for url in policy.jwt_rules.iter().filter_map(JwtRule::jwks_url) {
+            let private_hosts = urls.entry(url).or_insert(Some(Vec::new()));
+            if !stored.is_by_editor {
+                *private_hosts = None;
+            } else if let Some(hosts) = private_hosts {
+                let grants = snapshot.all_in::<EditorGrant>(&stored.id().namespace);
+                hosts.extend(grants.filter_map(|one| one.spec::<EditorGrant>()).flat_map(|one| one.jwks_hosts.clone()));
+            }
+        }
+    }
+    urls
 }
 
 /// The rules for a workload of `namespace` with these labels.

@@ -146,12 +146,6 @@ impl Snapshot {
         self.unreadable.get(&Key::from(id)).map(|unreadable| unreadable.reason.as_str())
     }
 
-    /// Whether nothing but `WorkloadEntry` and `InstanceName` resources can differ from `other`. It compares pointers only.
-    pub fn differs_in_workloads_only(&self, other: &Self) -> bool {
-        let kinds = Kind::ALL.iter().copied().filter(|kind| !matches!(kind, Kind::WorkloadEntry | Kind::InstanceName));
-        self.shares(other, kinds) && Arc::ptr_eq(&self.unreadable, &other.unreadable)
-    }
-
     /// Adds or replaces a resource.
     pub(crate) fn put(&mut self, mut stored: Arc<StoredResource>) {
         if let Some(mesh_config) = config_map::mesh_config(&stored.resource) {
@@ -212,6 +206,12 @@ impl Snapshot {
     pub(crate) fn attached(&self, parent: &Id) -> Vec<&StoredResource> {
         record_read(|| Read::Attached(parent.clone()));
         self.attachments.of(parent)
+    }
+
+    /// The listener sets that attach to a Gateway, the oldest first.
+    pub(crate) fn listener_sets(&self, gateway: &Id) -> Vec<&StoredResource> {
+        record_read(|| Read::ListenerSets(gateway.clone()));
+        self.attachments.of_kind(gateway, Kind::ListenerSet)
     }
 
     /// The attachments of the resource that declares a host. They count as a part of the host.

@@ -114,7 +114,8 @@ impl WorkloadAddresses {
         pods.map(|(stored, _)| stored).max_by(|left, right| left.age().cmp(&right.age()))
     }
 
-    fn claimants<'a>(&self, address: &str, snapshot: &'a Snapshot) -> Vec<Workload<'a>> {
+    /// All workloads that claim this address.
+    pub(crate) fn claimants<'a>(&self, address: &str, snapshot: &'a Snapshot) -> Vec<Workload<'a>> {
         record_read(|| Read::WorkloadsAt(address.to_owned()));
         let from_first = self.entries.from(&(address.to_owned(), String::new(), String::new()));
         let keys = from_first.map(|(key, _)| key).take_while(|(known, ..)| known == address);

@@ -4,7 +4,7 @@
 //! - Gateway API kinds have the status that their standard defines. An `AcmeCertificate` has `Ready`. All others have `Accepted` and `ResolvedRefs`,
 //!   and a `Rollout` also `Promoted`.
 
-use std::collections::{BTreeSet, HashMap};
+use std::{cell::RefCell, collections::HashMap};
 
 use resources::{
     FieldError, Id, Kind, Record, Spec,
@@ -16,31 +16,25 @@ use resources::{
 use serde_json::{Value, json};
 
 use super::references::{CheckTarget, References};
-use crate::{compile::CompiledMesh, mesh::gateway_api::Resolver};
+use crate::{
+    compile::CompiledMesh,
+    mesh::{ReadSet, gateway_api::Resolver, recording},
+};
 
-/// Computes the status of some resources of one configuration.
+/// Computes the status of resources of one configuration. The cost depends on their number, not on the size of the mesh.
 pub struct Conditions<'a> {
     compiled: &'a CompiledMesh,
-    conflicts: HashMap<Id, Vec<String>>,
-    unresolved: HashMap<Id, Vec<String>>,
+    /// The results of the checks that cover all resources of a kind, with what they have read.
+    of_kinds: RefCell<HashMap<Kind, (References, ReadSet)>>,
 }
 
 impl<'a> Conditions<'a> {
-    /// Checks the references of `records`. The cost depends on their number, not on the size of the mesh.
-    pub fn new(compiled: &'a CompiledMesh, records: &[Record]) -> Self {
-        Self::of(compiled, records.iter().filter_map(|record| record.key.id()))
+    /// Computes nothing yet.
+    pub fn new(compiled: &'a CompiledMesh) -> Self {
+        Self { compiled, of_kinds: RefCell::default() }
     }
 
-    /// Like [`Self::new`], for resources by their names.
-    pub fn of(compiled: &'a CompiledMesh, ids: impl Iterator<Item = Id>) -> Self {
-        let ids = ids.filter(|id| id.kind.group() != GROUP);
-        let targets: BTreeSet<_> = ids.flat_map(|id| [CheckTarget::Kind(id.kind), CheckTarget::Resource(id)]).collect();
-        let found = References::default().check(compiled, compiled.trust_domain(), &targets);
-        let conflicts = by_resource([found.conflicts, found.shadowed].concat());
-        Self { compiled, conflicts, unresolved: by_resource(found.unresolved) }
-    }
-
-    /// The `status` of one of the records, without its owner.
+    /// The `status` of a record, without its owner.
     pub fn status(&self, record: &Record) -> Value {
         let generation = record.version.generation;
         if !record.status.rejected.is_empty() {
@@ -70,10 +64,20 @@ impl<'a> Conditions<'a> {
             let status = stored.and_then(|stored| Resolver::of(self.compiled).status(stored, generation));
             return status.unwrap_or_else(|| json!({}));
         }
-        let of = |errors: &HashMap<Id, Vec<String>>| errors.get(id).cloned().unwrap_or_default();
+        let check = |target| References::default().check(self.compiled, self.compiled.trust_domain(), [&target]);
+        let mut of_kinds = self.of_kinds.borrow_mut();
+        let (of_kind, reads) =
+            of_kinds.entry(id.kind).or_insert_with(|| recording(|| check(CheckTarget::Kind(id.kind))));
+        reads.record_read();
+        let own = check(CheckTarget::Resource(id.clone()));
+        let messages = |lists: &[&Vec<FieldError>]| -> Vec<String> {
+            let errors = lists.iter().copied().flatten().filter(|error| error.id == *id);
+            errors.map(|error| format!("{}: {}", error.field, error.message)).collect()
+        };
+        let conflicts = messages(&[&own.conflicts, &of_kind.conflicts, &own.shadowed, &of_kind.shadowed]);
         let mut conditions = vec![
-            condition(generation, "Accepted", "Conflicted", &of(&self.conflicts)),
-            condition(generation, "ResolvedRefs", "RefNotFound", &of(&self.unresolved)),
+            condition(generation, "Accepted", "Conflicted", &conflicts),
+            condition(generation, "ResolvedRefs", "RefNotFound", &messages(&[&own.unresolved, &of_kind.unresolved])),
         ];
         conditions.extend(self.promoted(id, generation));
         json!({"conditions": conditions})
@@ -95,12 +99,4 @@ fn condition(generation: i64, kind: &str, reason: &str, messages: &[String]) -> 
     let (status, reason) = if messages.is_empty() { ("True", kind) } else { ("False", reason) };
     let message = messages.join("; ");
     json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": generation})
-}
-
-fn by_resource(errors: Vec<FieldError>) -> HashMap<Id, Vec<String>> {
-    let mut messages: HashMap<_, Vec<_>> = HashMap::new();
-    for FieldError { id, field, message, .. } in errors {
-        messages.entry(id).or_default().push(format!("{field}: {message}"));
-    }
-    messages
 }

@@ -47,7 +47,7 @@ const SOTW_STREAMS_FACTOR: usize = 32;
 pub struct Ads {
     config: Arc<Config>,
     pub(crate) streams: StreamLimiter,
-    admission: SyncAdmission,
+    pub(crate) admission: SyncAdmission,
     /// For state-of-the-world streams, of which gRPC opens one for each target.
     sotw_streams: StreamLimiter,
 }

@@ -27,6 +27,11 @@ impl ConnectedProxies {
         self.registry.list().into_iter().map(wire::proxy).collect()
     }
 
+    /// The proxies whose streams have closed recently, the latest last. Each has the revisions that have affected it since.
+    pub fn departed(&self) -> Vec<ProxyState> {
+        self.registry.departed().into_iter().map(wire::proxy).collect()
+    }
+
     /// Whether a proxy of this identity is connected that passes the test. Its labels and its role are verified.
     pub fn any(&self, spiffe_id: &SpiffeId, test: impl Fn(&Proxy) -> bool) -> bool {
         self.registry.any(spiffe_id, test)

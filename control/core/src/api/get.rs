@@ -33,7 +33,7 @@ pub(super) async fn get(api: &MeshApi, request: GetRequest) -> Result<GetRespons
         records.sort_by_cached_key(|record| (record.key.id(), record.key.clone()));
         records.dedup_by(|left, right| left.key == right.key);
         // Conditions are about the current configuration.
-        let conditions = (request.revision == 0).then(|| Conditions::new(&compiled, &records));
+        let conditions = (request.revision == 0).then(|| Conditions::new(&compiled));
         GetResponse {
             revision: revision.map_or(0, Revision::get),
             resources: records.iter().map(|record| resource(record, conditions.as_ref())).collect(),

@@ -1,7 +1,7 @@
 //! Converts messages of the mesh API.
 
 use config::{ResourceType, diagnostic};
-use proto::mesh::{self, ProxyState, TypeStatus};
+use proto::mesh::{self, ProxyState, RevisionRange, TypeStatus};
 use resources::Diagnostic;
 use tonic::Status;
 use types::Revision;
@@ -26,6 +26,12 @@ pub(super) fn proxy(status: ProxyStatus) -> ProxyState {
         protocol: protocol.to_owned(),
         types: status.types.into_iter().map(type_status).collect(),
         trust_bundle_version: status.trust_bundle_version.map_or(0, Revision::get),
+        pending: status
+            .pending
+            .iter()
+            .map(|range| RevisionRange { first: range.start().get(), last: range.end().get() })
+            .collect(),
+        pending_until: status.pending_until.map_or(0, Revision::get),
     }
 }
 

@@ -147,7 +147,7 @@ impl ConfigStore {
     }
 
     /// Queues for the lock if this member keeps losing against others, or another member has queued. A failure is no reason to
-    /// reject commits: a full store grants no lease, but accepts them.
+    /// reject commits.
     async fn lock_if_contended(&self) -> Option<Session> {
         if self.queue.waiting.lock().front()?.conflicts < CONFLICTS_BEFORE_LOCK {
             let queued = Get { serializable: true, count_only: true, ..Get::prefix(LOCK) };

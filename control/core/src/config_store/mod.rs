@@ -11,6 +11,7 @@
 //! - All-or-nothing commits that queue up are stored together: see [`group_commit`].
 //! - A per-object commit looks at no other resource. So it waits for no compilation, and many run at the same time.
 //! - Unchanged resources are not written.
+//! - What editors and the users of Kubernetes store is bounded: see [`crate::tenant_quota`].
 //! - Each transaction also writes its entry of the [`History`](crate::History).
 
 mod change;
@@ -20,7 +21,7 @@ mod transactions;
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Client, ClientError, Code, Comparison, Get, KeyValue, Txn};
+use client::{AlarmKind, Client, ClientError, Code, Comparison, Get, KeyValue, Txn};
 use config::{CompiledMesh, Snapshot};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use resources::{Diagnostic, Id, KEY_PREFIX, Key, Owner, Record};
@@ -32,6 +33,7 @@ use crate::{
     history::{Attribution, OPS_PER_ENTRY},
     schemas::OlderMembers,
     source,
+    tenant_quota::TenantQuota,
 };
 use group_commit::CommitQueue;
 use plan::Planner;
@@ -100,6 +102,7 @@ pub struct ConfigStore {
     trust_domain: TrustDomain,
     compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     queue: CommitQueue,
+    quota: TenantQuota,
 }
 
 impl ConfigStore {
@@ -111,6 +114,7 @@ impl ConfigStore {
             trust_domain: source.trust_domain.clone(),
             compiled: source.publish.subscribe(),
             queue: CommitQueue::default(),
+            quota: source.quota.clone(),
         }
     }
 
@@ -125,9 +129,13 @@ impl ConfigStore {
         author: impl Into<Attribution>,
         mode: Mode,
     ) -> Result<Outcome, ClientError> {
-        let attribution = author.into();
+        let attribution: Attribution = author.into();
         let older_members = OlderMembers::find(&self.client, self.compiled()).await;
-        let planner = Arc::new(Planner { changes, attribution, older_members, cipher: self.cipher.clone() });
+        let is_tenant = attribution.author.is_editor() || attribution.author.is_kubernetes();
+        let quota = is_tenant.then(|| self.quota.clone());
+        let is_store_full = is_tenant && self.is_store_full().await;
+        let cipher = self.cipher.clone();
+        let planner = Arc::new(Planner { changes, attribution, older_members, cipher, quota, is_store_full });
         match mode {
             Mode::AllOrNothing { dry_run, require_references } => {
                 self.commit_all_or_nothing(planner, dry_run, require_references).await
@@ -197,6 +205,14 @@ impl ConfigStore {
             }
         }
         Err(too_many_conflicts())
+    }
+
+    /// If the alarms cannot be read, the commit fails by itself.
+    async fn is_store_full(&self) -> bool {
+        self.client
+            .alarms()
+            .await
+            .is_ok_and(|raised| raised.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace))
     }
 
     /// Reads what the store has for each change.

@@ -1,6 +1,6 @@
 //! Validates the changes of a commit, and plans their writes. It does no I/O.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Instant};
 
 use client::KeyValue;
 use config::{Dependents, Mesh, Snapshot, ValidationResult, resource_name, validate_affected};
@@ -14,7 +14,12 @@ use super::{
     Change, Outcome,
     transactions::{TXN_BYTES_MAX, Write},
 };
-use crate::{cipher::Cipher, history::Attribution, schemas::OlderMembers};
+use crate::{
+    cipher::Cipher,
+    history::Attribution,
+    schemas::OlderMembers,
+    tenant_quota::{SizedWrite, TenantQuota},
+};
 
 /// Maximum number of errors that are stored in the status of an invalid resource, and the characters of each.
 const STATUS_ERRORS_MAX: usize = 8;
@@ -26,6 +31,9 @@ pub(super) struct Planner {
     pub(super) attribution: Attribution,
     pub(super) older_members: OlderMembers,
     pub(super) cipher: Cipher,
+    /// Set if the author is a tenant.
+    pub(super) quota: Option<TenantQuota>,
+    pub(super) is_store_full: bool,
 }
 
 /// What one attempt of a commit does.
@@ -66,6 +74,9 @@ impl Planner {
             };
             plan.errors.extend(planned.err().map(|diagnostic| *diagnostic));
         }
+        // Deletions count first, so that one commit can replace a large resource by another.
+        plan.writes.sort_by_key(|write| write.value.is_some());
+        self.enforce_quota(&mut plan);
         if plan.errors.is_empty() {
             let parsed: Vec<ParsedResource> = self.changes.iter().filter_map(|change| change.put.clone()).collect();
             let after = Mesh::new(self.result(&before.snapshot, current), Some(before));
@@ -104,7 +115,28 @@ impl Planner {
             plan.errors.extend(errors.into_iter().chain(planned.err().map(|diagnostic| *diagnostic)));
             plan.warnings.extend(warnings);
         }
+        self.enforce_quota(&mut plan);
         plan
+    }
+
+    /// Replaces the writes that a tenant may not make by errors. The resources keep their stored versions.
+    fn enforce_quota(&self, plan: &mut Plan) {
+        let Some(quota) = &self.quota else { return };
+        let has_rate = self.attribution.author.is_kubernetes();
+        let mut refused = HashMap::new();
+        let sized = |write: &Write| SizedWrite { key: write.key.clone(), bytes: write.value.as_ref().map(Vec::len) };
+        let writes: Vec<_> = plan.writes.iter().map(sized).collect();
+        for (write, checked) in writes.iter().zip(quota.check(&writes, self.is_store_full)) {
+            let charged = checked.and_then(|()| if has_rate { quota.charge(write, Instant::now()) } else { Ok(()) });
+            refused.extend(charged.err().map(|refusal| (write.key.clone(), refusal)));
+        }
+        plan.writes.retain(|write| !refused.contains_key(&write.key));
+        plan.actions.retain(|(key, ..)| !refused.contains_key(key));
+        plan.adopted.retain(|key| !refused.contains_key(key));
+        for change in &self.changes {
+            let Some(refusal) = refused.get(&change.key) else { continue };
+            plan.errors.push(change.diagnostic("", refusal.to_string(), "store less, or ask an administrator"));
+        }
     }
 
     fn add(&self, change: &Change, current: Option<&Record>, plan: &mut Plan) -> Result<(), Box<Diagnostic>> {

@@ -5,7 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Uri, header};
 use net::{AddressFilter, Connector, HttpClient, HttpError};
-use resources::kinds::request_authentication::{JwksError, public_keys};
+use resources::{
+    covers,
+    kinds::request_authentication::{JwksError, public_keys},
+};
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -18,6 +21,8 @@ pub(super) enum FetchError {
     Url(String),
     #[error("{0}. The server needs --limit jwks-local-addresses=true to fetch it")]
     Forbidden(HttpError),
+    #[error("{0}. Only editors name this URL, so their EditorGrant needs its host in jwksHosts")]
+    NotGranted(HttpError),
     #[error("the issuer uses https, but names {0:?} as its jwks_uri")]
     Downgrade(String),
     #[error("no response within {0:?}")]
@@ -63,11 +68,12 @@ impl Fetcher {
     }
 
     /// The JWKS at a URL, or the one that the discovery document at this URL names. Private keys are removed.
-    pub(super) async fn keys(&self, url: &str) -> Result<String, FetchError> {
+    /// `private_hosts`: the patterns of the hosts that may have a private address; `None` for all.
+    pub(super) async fn keys(&self, url: &str, private_hosts: Option<&[String]>) -> Result<String, FetchError> {
         let found = async {
-            let mut text = self.get(url).await?;
+            let mut text = self.get(url, private_hosts).await?;
             if let Ok(discovery) = serde_json::from_slice::<Discovery>(&text) {
-                text = self.get(&discovery.jwks_url(url)?).await?;
+                text = self.get(&discovery.jwks_url(url)?, private_hosts).await?;
             }
             let keys = public_keys(&String::from_utf8_lossy(&text))?;
             serde_json::to_string(&keys).map_err(|error| FetchError::Jwks(error.into()))
@@ -75,17 +81,22 @@ impl Fetcher {
         timeout(self.timeout, found).await.map_err(|_| FetchError::Timeout(self.timeout))?
     }
 
-    async fn get(&self, url: &str) -> Result<Bytes, FetchError> {
+    async fn get(&self, url: &str, private_hosts: Option<&[String]>) -> Result<Bytes, FetchError> {
         let malformed = || FetchError::Url(super::loggable(url));
         let request = Request::get(url).header(header::ACCEPT, "application/json");
         let request = request.body(Bytes::new()).map_err(|_| malformed())?;
         if !matches!(request.uri().scheme_str(), Some("http" | "https")) {
             return Err(malformed());
         }
-        let connector = Connector::for_url(request.uri(), &[b"http/1.1"])?.filtered(self.filter);
+        let host = request.uri().host().unwrap_or_default().to_ascii_lowercase();
+        let may_be_private = private_hosts.is_none_or(|patterns| patterns.iter().any(|pattern| covers(pattern, &host)));
+        let filter = if may_be_private { self.filter } else { AddressFilter::Public };
+        let connector = Connector::for_url(request.uri(), &[b"http/1.1"])?.filtered(filter);
         let fetched = HttpClient::new(connector).fetch(request, self.bytes_max).await;
-        fetched.map_err(|error| {
-            if error.is_forbidden_address() { FetchError::Forbidden(error) } else { FetchError::Http(error) }
+        fetched.map_err(|error| match (error.is_forbidden_address(), may_be_private) {
+            (false, _) => FetchError::Http(error),
+            (true, true) => FetchError::Forbidden(error),
+            (true, false) => FetchError::NotGranted(error),
         })
     }
 }
@@ -93,6 +104,16 @@ impl Fetcher {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_editor_reaches_a_private_address_only_by_its_grant() {
+        let fetcher = Fetcher::new(&Limits { jwks_local_addresses: true, ..Limits::default() });
+        let granted = ["127.0.0.1".to_owned()];
+        for (private_hosts, is_refused) in [(None, false), (Some(&granted[..]), false), (Some(&[]), true)] {
+            let error = fetcher.keys("http://127.0.0.1:1/keys", private_hosts).await.unwrap_err();
+            assert_eq!(matches!(error, FetchError::NotGranted(_)), is_refused, "{error}");
+        }
+    }
 
     #[test]
     fn an_https_issuer_cannot_name_an_http_jwks_uri() {

@@ -38,7 +38,7 @@ async fn serve_with(store: &Store, caller: &str, stop: &CancellationToken, limit
         ca_log: None,
         stop: stop.clone(),
     });
-    workloads.start(StreamLimiter::new(&Limits::default(), stop), &tasks);
+    workloads.start(StreamLimiter::new(&Limits::default(), stop), SyncAdmission::new(), &tasks);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
     let addr = listener.local_addr().expect("bound");
     let spiffe_id = Some(SpiffeId::parse(caller).expect("valid"));

@@ -11,11 +11,7 @@ use kube::{
 };
 use serde_json::{Value, json};
 
-use super::{
-    kinds::api_resource,
-    object::{ObjectDetails, ObjectKey},
-    state::Entry,
-};
+use super::{kinds::api_resource, object::ObjectKey, state::Entry};
 use crate::names::FIELD_MANAGER;
 
 /// The longest note that the API server accepts.
@@ -34,7 +30,7 @@ pub(super) struct Event {
 impl Event {
     /// The Events that an object needs.
     pub(super) fn all_of(name: &ObjectKey, entry: &Entry) -> Vec<Self> {
-        let generation = if let ObjectDetails::Custom(custom) = &entry.object.details { custom.generation } else { 0 };
+        let generation = entry.generation();
         let rejected = entry.rejection().map(|rejection| Self::new(name, entry, generation, "Rejected", &rejection));
         rejected.into_iter().chain(entry.is_adopted.then(|| Self::new(name, entry, 0, "Adopted", ADOPTED))).collect()
     }

@@ -4,7 +4,7 @@ use kube::api::ApiResource;
 use resources::Kind;
 
 /// A resource of the API server that the syncer watches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Source {
     Pod,
     Node,

@@ -139,7 +139,7 @@ async fn commit(
             let outcome = context.config_store.commit(writes, author(), mode.clone()).await?;
             state.lock().record(batch, &outcome);
         }
-        if state.lock().take_status_change() {
+        if state.lock().has_status_changes() {
             changed.notify_one();
         }
     }

@@ -13,13 +13,15 @@ use super::{
 
 /// The annotation of a synced custom resource that has its `metadata.generation`.
 pub(super) const GENERATION_ANNOTATION: &str = "meshstore.io/generation";
+/// The label of an `EndpointSlice` that names its Service.
+const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The fields of `spec` that say whose status an object has, also if it is invalid.
 const STATUS_FIELDS: [&str; 6] =
     ["addresses", "controllerName", "gatewayClassName", "parentRef", "parentRefs", "targetRefs"];
 
 /// The name of an object.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct ObjectKey {
     pub(super) source: Source,
     /// Empty for a cluster-scoped object.
@@ -98,6 +100,7 @@ impl Object {
             }
         };
         let resource = resource.map(|mut resource| {
+            retain_read_metadata(&mut resource);
             let created = text(&object["metadata"]["creationTimestamp"]);
             resource.annotations.insert(UID_ANNOTATION.to_owned(), uid.clone());
             resource.annotations.insert(CREATED_ANNOTATION.to_owned(), created.to_owned());
@@ -107,6 +110,21 @@ impl Object {
             resource
         });
         Some(Self { version, uid, resource, errors, details })
+    }
+}
+
+/// Removes the labels and annotations that the mesh does not read. Otherwise each change of them would be a write to the store.
+fn retain_read_metadata(resource: &mut Resource) {
+    let is_of_mesh = |key: &str| {
+        let domain = key.split_once('/').map_or("", |(domain, _)| domain);
+        ["istio.io", "meshstore.io"]
+            .iter()
+            .any(|own| domain.strip_suffix(own).is_some_and(|rest| rest.is_empty() || rest.ends_with('.')))
+    };
+    resource.annotations.retain(|key, _| is_of_mesh(key));
+    // Selectors may name any label of these kinds.
+    if !matches!(resource.id.kind, Kind::Namespace | Kind::WorkloadEntry) {
+        resource.labels.retain(|key, _| is_of_mesh(key) || key == SERVICE_LABEL);
     }
 }
 

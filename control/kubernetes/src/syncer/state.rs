@@ -25,6 +25,8 @@ use crate::context::DeployFailures;
 /// The ports that all hosts of an untrusted namespace may have together. Each is an xDS cluster, which delays the changes of all namespaces.
 const PORTS_MAX: usize = 4_000;
 
+pub(super) const GATEWAY: Source = Source::Kind(Kind::KubernetesGateway);
+
 /// What a watch has seen.
 #[derive(Debug)]
 pub(super) enum Update {
@@ -48,6 +50,15 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// The generation of a custom resource; 0 for any other object.
+    pub(super) fn generation(&self) -> i64 {
+        if let ObjectDetails::Custom(custom) = &self.object.details { custom.generation } else { 0 }
+    }
+
+    fn needs_event(&self) -> bool {
+        self.rejection.is_some() || self.is_adopted
+    }
+
     /// Why this version of the object is not in effect.
     pub(super) fn rejection(&self) -> Option<String> {
         let errors: Vec<_> = self.object.errors.iter().map(describe).collect();
@@ -55,17 +66,17 @@ impl Entry {
     }
 }
 
-/// What status and Events are made from.
+/// What the status and the Events of some objects are made from.
 #[derive(Debug, Default)]
 pub(super) struct StatusView {
-    /// The custom resources, and all objects that need an Event.
+    /// Those that are custom resources, or need an Event.
     pub(super) entries: Vec<(ObjectKey, Entry)>,
-    /// The addresses of Gateways, by namespace and UID.
+    /// The others, which may have been deleted.
+    pub(super) without_status: Vec<ObjectKey>,
+    /// The addresses of the Gateways among them, by namespace and UID.
     pub(super) addresses: BTreeMap<(String, String), Vec<Value>>,
-    /// The Gateways with a ready pod, by namespace and gateway label.
+    /// Those Gateways that have a ready pod, by namespace and gateway label.
     pub(super) ready_gateways: BTreeSet<(String, String)>,
-    /// The ready pods with a proxy, as `POD.NAMESPACE`.
-    pub(super) proxies: BTreeSet<String>,
     pub(super) deploy_failures: DeployFailures,
 }
 
@@ -81,7 +92,8 @@ pub(super) struct State {
     dirty: BTreeSet<Id>,
     /// The resources beyond [`PORTS_MAX`].
     over_quota: BTreeSet<Id>,
-    has_status_change: bool,
+    /// The objects whose status or Events may have changed.
+    status_changes: BTreeSet<ObjectKey>,
 }
 
 impl State {
@@ -108,7 +120,6 @@ impl State {
                 }
                 self.dirty.extend(self.inherited.remove(&source).unwrap_or_default());
                 self.listed.insert(source);
-                self.has_status_change = true;
             }
             Update::Unserved(source) => {
                 self.listed.insert(source);
@@ -127,12 +138,17 @@ impl State {
             for details in before.into_iter().chain(after).map(|one| &one.details) {
                 match details {
                     ObjectDetails::Node { locality } if !locality.is_empty() => self.move_pods_of(&name.name),
-                    ObjectDetails::None
-                    | ObjectDetails::Node { .. }
-                    | ObjectDetails::Pod { ready_gateway: None, .. } => {}
-                    _ => self.has_status_change = true,
+                    ObjectDetails::Pod { ready_gateway: Some(_), .. } | ObjectDetails::LoadBalancer { .. } => {
+                        let gateways = self.entries_in(GATEWAY, &name.namespace).map(|(name, _)| name.clone());
+                        self.status_changes.extend(gateways.collect::<Vec<_>>());
+                    }
+                    ObjectDetails::Custom(_) => _ = self.status_changes.insert(name.clone()),
+                    ObjectDetails::None | ObjectDetails::Node { .. } | ObjectDetails::Pod { .. } => {}
                 }
             }
+        }
+        if earlier.as_ref().is_some_and(Entry::needs_event) {
+            self.status_changes.insert(name.clone());
         }
         let is_same = before.map(|one| (&one.resource, &one.errors)) == after.map(|one| (&one.resource, &one.errors));
         if !is_same {
@@ -188,14 +204,19 @@ impl State {
         ids
     }
 
+    fn entries_in<'a>(
+        &'a self,
+        source: Source,
+        namespace: &'a str,
+    ) -> impl Iterator<Item = (&'a ObjectKey, &'a Entry)> {
+        let first = ObjectKey { source, namespace: namespace.to_owned(), name: String::new() };
+        self.entries.range(first..).take_while(move |(name, _)| name.source == source && name.namespace == namespace)
+    }
+
     fn apply_quota(&mut self, namespace: &str) {
         let own = self.winner(&Id::new(Kind::Namespace, "", namespace));
         let is_exempt = own.and_then(|(_, object)| object.resource.as_ref()).is_some_and(is_trusted);
-        let of_kind = |kind| {
-            let first = ObjectKey { source: Source::Kind(kind), namespace: namespace.to_owned(), name: String::new() };
-            let entries = self.entries.range(first..);
-            entries.take_while(move |(name, _)| name.source == Source::Kind(kind) && name.namespace == namespace)
-        };
+        let of_kind = |kind| self.entries_in(Source::Kind(kind), namespace);
         let objects = of_kind(Kind::Service).chain(of_kind(Kind::ServiceEntry)).filter(|_| !is_exempt);
         let mut resources: Vec<_> = objects.filter_map(|(_, entry)| entry.object.resource.as_ref()).collect();
         resources.sort_by_key(|resource| resource.annotations.get(CREATED_ANNOTATION));
@@ -256,43 +277,61 @@ impl State {
                     Some(format!("{id} belongs to the {} {}: use another name", winner.source.name(), winner.name))
                 };
                 let is_adopted = *name == winner && outcome.adopted.contains(&Key::from(id));
-                self.has_status_change |= is_adopted || rejection != entry.rejection;
+                if is_adopted || rejection != entry.rejection {
+                    self.status_changes.insert(name.clone());
+                }
                 entry.is_adopted |= is_adopted;
                 entry.rejection = rejection;
             }
         }
     }
 
-    /// Whether the [`StatusView`] has changed since the last call.
-    pub(super) fn take_status_change(&mut self) -> bool {
-        take(&mut self.has_status_change)
+    /// Whether [`Self::take_status_view`] would have an object.
+    pub(super) fn has_status_changes(&self) -> bool {
+        !self.status_changes.is_empty()
     }
 
-    /// `None` while it would lack the Services or pods of Gateways.
-    pub(super) fn view(&self) -> Option<StatusView> {
+    /// The view of the objects that have changed since the last call, and of `others`. `None` while it would lack the Services or
+    /// pods of Gateways.
+    pub(super) fn take_status_view(&mut self, others: impl IntoIterator<Item = ObjectKey>) -> Option<StatusView> {
+        self.status_changes.extend(others);
         if ![Source::Pod, Source::Kind(Kind::Service)].iter().all(|source| self.listed.contains(source)) {
             return None;
         }
         let mut view = StatusView::default();
-        for (name, entry) in &self.entries {
-            match &entry.object.details {
-                ObjectDetails::LoadBalancer { gateway_uid, addresses } => {
-                    view.addresses.insert((name.namespace.clone(), gateway_uid.clone()), addresses.clone());
-                }
-                ObjectDetails::Pod { ready_gateway: Some(label), .. } => {
-                    view.ready_gateways.insert((name.namespace.clone(), label.clone()));
-                }
-                _ => {}
+        for name in take(&mut self.status_changes) {
+            let has_status =
+                |entry: &&Entry| matches!(entry.object.details, ObjectDetails::Custom(_)) || entry.needs_event();
+            match self.entries.get(&name).filter(has_status) {
+                Some(entry) => view.entries.push((name, entry.clone())),
+                None => view.without_status.push(name),
             }
-            if matches!(entry.object.details, ObjectDetails::Pod { has_ready_proxy: true, .. }) {
-                view.proxies.insert(format!("{}.{}", name.name, name.namespace));
-            }
-            if matches!(entry.object.details, ObjectDetails::Custom(_)) || entry.rejection.is_some() || entry.is_adopted
+        }
+        let gateways = view.entries.iter().filter(|(name, _)| name.source == GATEWAY);
+        for namespace in gateways.map(|(name, _)| &name.namespace).collect::<BTreeSet<_>>() {
+            for (_, entry) in
+                self.entries_in(Source::Kind(Kind::Service), namespace).chain(self.entries_in(Source::Pod, namespace))
             {
-                view.entries.push((name.clone(), entry.clone()));
+                match &entry.object.details {
+                    ObjectDetails::LoadBalancer { gateway_uid, addresses } => {
+                        view.addresses.insert((namespace.clone(), gateway_uid.clone()), addresses.clone());
+                    }
+                    ObjectDetails::Pod { ready_gateway: Some(label), .. } => {
+                        view.ready_gateways.insert((namespace.clone(), label.clone()));
+                    }
+                    _ => {}
+                }
             }
         }
         Some(view)
+    }
+
+    /// Whether a pod is ready, and has a proxy.
+    pub(super) fn has_ready_proxy(&self, namespace: &str, name: &str) -> bool {
+        let pod = ObjectKey { source: Source::Pod, namespace: namespace.to_owned(), name: name.to_owned() };
+        self.entries
+            .get(&pod)
+            .is_some_and(|entry| matches!(entry.object.details, ObjectDetails::Pod { has_ready_proxy: true, .. }))
     }
 }
 

@@ -159,7 +159,7 @@ fn a_pod_wins_the_name_of_its_entry_and_follows_its_node() {
     state.apply(update(Source::Pod, &pod("a", &json!({"nodeName": "n"}))));
     let ids = state.take_dirty();
     state.record(&ids, &Outcome::default());
-    assert!(state.view().unwrap().entries[0].1.rejection().unwrap().contains("belongs to the Pod a"));
+    assert!(state.take_status_view([]).unwrap().entries[0].1.rejection().unwrap().contains("belongs to the Pod a"));
 
     state.apply(update(
         Source::Node,
@@ -181,14 +181,33 @@ fn the_newest_services_beyond_the_quota_stay_out_until_the_namespace_is_trusted(
     }
     let ids = state.take_dirty();
     state.record(&ids, &Outcome::default());
-    let rejected =
-        |state: &State| state.view().unwrap().entries.iter().map(|(key, _)| key.name.clone()).collect::<Vec<_>>();
-    assert_eq!(rejected(&state), ["a"]);
+    let rejected = |state: &mut State| {
+        state.take_status_view([]).unwrap().entries.iter().map(|(key, _)| key.name.clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(rejected(&mut state), ["a"]);
     let is_put = |change: &control::Change| format!("{change:?}").contains("p3000");
     assert_eq!(state.changes(&ids).iter().map(is_put).collect::<Vec<_>>(), [false, true]);
     let namespace = json!({"metadata": {"name": "shop", "labels": {TRUSTED_LABEL: "true"}}});
     state.apply(update(Source::Kind(Kind::Namespace), &namespace));
     assert!(state.take_dirty().contains(&ids[0]));
     state.record(&ids, &Outcome::default());
-    assert!(rejected(&state).is_empty());
+    assert!(rejected(&mut state).is_empty());
+}
+
+/// Regression test: each update of a Service with 4,000 labels added 1.6 MB to the store.
+#[test]
+fn metadata_that_the_mesh_does_not_read_causes_no_write() {
+    for kind in [Kind::Service, Kind::AuthorizationPolicy] {
+        let mut state = listed();
+        let mut changed = |field: &str, metadata: Value| {
+            let mut object = object("a", &json!({}));
+            object["metadata"][field] = metadata;
+            state.apply(update(Source::Kind(kind), &object));
+            !state.take_dirty().is_empty()
+        };
+        assert!(changed("labels", json!({})));
+        assert!(!changed("labels", json!({"n": "a1", "notistio.io/a": "b"})));
+        assert!(!changed("annotations", json!({"argocd.argoproj.io/tracking-id": "x"})));
+        assert!(changed("annotations", json!({"networking.istio.io/exportTo": "."})));
+    }
 }

@@ -5,6 +5,7 @@
 //! Out:  their responses.
 //!
 //! - Clients are not authenticated. So a review changes nothing, calls nothing, and reads no resource of the mesh.
+//! - The memory of a review is bounded before it is decoded. Large reviews run one at a time, and never delay the usual ones.
 
 mod annotations;
 mod inject;
@@ -12,6 +13,7 @@ mod review;
 
 use std::{convert::Infallible, io, net::TcpListener, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
@@ -27,7 +29,10 @@ use kube::{
 use net::{BodyKind, Connection, ConnectionBudget, HttpServer, RequestBody, RequestLimits, Router, Security};
 use serde_json::Value;
 use tls::{ClientAuth, ExpectedPeer};
-use tokio::sync::Notify;
+use tokio::{
+    sync::{Notify, Semaphore},
+    task::spawn_blocking,
+};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
@@ -39,6 +44,12 @@ use crate::{
 
 /// A review has the old and the new object, and the API server accepts 3 MiB for one.
 const REVIEW_BYTES_MAX: usize = 7 << 20;
+/// The memory of a decoded review of a mesh resource. That is enough for several thousand routes.
+const RESOURCE_DECODED_BYTES_MAX: usize = 64 << 20;
+/// The same for a pod or its template, of which injection makes several copies. A usual one takes less than a hundredth of it.
+const POD_DECODED_BYTES_MAX: usize = 8 << 20;
+/// A review that takes more memory than this is large.
+const LARGE_REVIEW_BYTES: usize = 1 << 20;
 /// The API server's maximum timeout for a webhook.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The label of a namespace that has its Pod Security Standard.
@@ -53,7 +64,8 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
         tls::server_config(&context.credentials, ClientAuth::None, ExpectedPeer::OwnTrustDomain, tls::H2_AND_HTTP1);
     let limits = RequestLimits { request_timeout: REQUEST_TIMEOUT, ..RequestLimits::default() };
     let server = HttpServer { request_limits: Some(limits), ..HttpServer::new(Security::Tls(tls)) };
-    let webhooks = Webhooks { context: context.clone(), enforcing, budget: None };
+    let webhooks =
+        Webhooks { context: context.clone(), enforcing, budget: None, large_reviews: Arc::new(Semaphore::new(1)) };
     tokio::select! {
         // On threads of their own, so that a costly review does not delay the control plane.
         result = server.serve(webhooks, listener, stop) => result,
@@ -67,6 +79,7 @@ struct Webhooks {
     /// If it lags, Pod Security admission still rejects an injected pod, only with its own message.
     enforcing: Store<Namespace>,
     budget: Option<Arc<ConnectionBudget>>,
+    large_reviews: Arc<Semaphore>,
 }
 
 impl Router for Webhooks {
@@ -93,7 +106,7 @@ impl Service<Request<Incoming>> for Webhooks {
         let body = Body::new(body);
         async move {
             let reviewed = match Limited::new(body, REVIEW_BYTES_MAX).collect().await {
-                Ok(body) => webhooks.review(head.uri.path(), &body.to_bytes()),
+                Ok(body) => webhooks.admit(head.uri.path().to_owned(), body.to_bytes()).await,
                 Err(_) => Err(StatusCode::PAYLOAD_TOO_LARGE),
             };
             Ok(response(reviewed))
@@ -102,7 +115,29 @@ impl Service<Request<Incoming>> for Webhooks {
     }
 }
 
+/// Whether a review is large.
+///
+/// # Errors
+/// It is too large.
+fn is_large(path: &str, body: &[u8]) -> Result<bool, StatusCode> {
+    let bytes = net::decoded_json_bytes(body);
+    let bytes_max = if path == VALIDATE_PATH { RESOURCE_DECODED_BYTES_MAX } else { POD_DECODED_BYTES_MAX };
+    if bytes > bytes_max { Err(StatusCode::PAYLOAD_TOO_LARGE) } else { Ok(bytes > LARGE_REVIEW_BYTES) }
+}
+
 impl Webhooks {
+    async fn admit(self, path: String, body: Bytes) -> Result<Value, StatusCode> {
+        if !is_large(&path, &body)? {
+            return self.review(&path, &body);
+        }
+        let slot = self.large_reviews.clone().try_acquire_owned().map_err(|_| StatusCode::TOO_MANY_REQUESTS)?;
+        let reviewed = spawn_blocking(move || {
+            let _slot = slot;
+            self.review(&path, &body)
+        });
+        reviewed.await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?
+    }
+
     fn review(&self, path: &str, body: &[u8]) -> Result<Value, StatusCode> {
         let review: Value = serde_json::from_slice(body).map_err(|_| StatusCode::BAD_REQUEST)?;
         let request = &review["request"];
@@ -127,7 +162,35 @@ fn response(reviewed: Result<Value, StatusCode>) -> Response<Body> {
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
             *response.body_mut() = Body::new(Full::from(review.to_string()));
         }
-        Err(status) => *response.status_mut() = status,
+        Err(status) => {
+            *response.status_mut() = status;
+            // With this header, the API server's client sends the review again.
+            if status == StatusCode::TOO_MANY_REQUESTS {
+                response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+            }
+        }
     }
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: 500,000 containers took 2.4 GiB.
+    #[test]
+    fn a_review_is_sized_before_it_is_decoded() {
+        let pod =
+            |containers| format!(r#"{{"spec":{{"containers":[{}]}}}}"#, vec![r#"{"name":"a"}"#; containers].join(","));
+        let too_large = Err(StatusCode::PAYLOAD_TOO_LARGE);
+        for (path, containers, expected) in [
+            (INJECT_PATH, 100, Ok(false)),
+            (INJECT_PATH, 5_000, Ok(true)),
+            (WARN_PATH, 20_000, too_large),
+            (VALIDATE_PATH, 20_000, Ok(true)),
+            (VALIDATE_PATH, 100_000, too_large),
+        ] {
+            assert_eq!(is_large(path, pod(containers).as_bytes()), expected, "{path} {containers}");
+        }
+    }
 }

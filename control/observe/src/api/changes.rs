@@ -132,7 +132,7 @@ pub(crate) fn viewer(shared: &ObserveState) -> SpiffeId {
 }
 
 fn change(entry: HistoryEntry, proxies: &ProxiesResponse) -> ConfigChange {
-    let propagation = Propagation::of(proxies, entry.revision);
+    let propagation = Propagation::of(proxies, &[entry.revision]);
     let unsynced = propagation.rejecting.iter().chain(&propagation.lagging).take(UNSYNCED_MAX);
     let resources = entry.changes.iter().filter_map(|change| change.resource.as_ref());
     let mut namespaces: BTreeSet<_> = resources.map(|resource| resource.namespace.clone()).collect();

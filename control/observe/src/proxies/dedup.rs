@@ -7,19 +7,25 @@ use super::is_proxyless;
 /// The xDS type of certificates and roots.
 const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 
-/// The proxies of all members, each once: a proxy that moved to another member is not listed as disconnected.
+/// The proxies of all members, each once. The newest record of a proxy hides its older ones. So a proxy that has moved to
+/// another member is not listed as disconnected, and one that has stopped cleanly is not listed at all.
 pub(crate) fn dedup_proxies(mut proxies: Vec<ObservedProxy>) -> Vec<ObservedProxy> {
     // Its address, which is the second part of its ID, may differ from member to member.
     let id = |proxy: &ObservedProxy| {
         let state = proxy.state.clone().unwrap_or_default();
         (state.id.split('~').nth(2).unwrap_or(&state.id).to_owned(), state.spiffe_id)
     };
-    proxies.sort_by_cached_key(|proxy| (id(proxy), proxy.disconnected_seconds));
+    proxies.sort_by_cached_key(|proxy| (id(proxy), proxy.disconnected_seconds, !has_stopped(proxy)));
     proxies.dedup_by(|later, earlier| {
         id(later) == id(earlier)
             && (later.disconnected_seconds > 0 || merge_proxyless(later, earlier) || merge_streams(later, earlier))
     });
+    proxies.retain(|proxy| !has_stopped(proxy));
     proxies
+}
+
+fn has_stopped(proxy: &ObservedProxy) -> bool {
+    proxy.stopping && proxy.disconnected_seconds > 0
 }
 
 /// Merges two streams of a proxyless workload into `earlier`, if they are such. Its agent has one, and gRPC one for each target.
@@ -63,14 +69,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proxy_that_moved_is_not_disconnected() {
+    fn a_proxy_that_moved_is_not_disconnected_and_one_that_then_stopped_is_gone() {
         let proxy = |id: &str, member: &str, disconnected_seconds| ObservedProxy {
             state: Some(ProxyState { id: id.to_owned(), ..ProxyState::default() }),
             member: member.to_owned(),
             disconnected_seconds,
             ..ObservedProxy::default()
         };
-        let found = dedup_proxies(vec![proxy("a", "1", 3), proxy("a", "2", 0), proxy("b", "1", 9)]);
+        let stopped = |id, seconds| ObservedProxy { stopping: true, ..proxy(id, "2", seconds) };
+        let moved = [proxy("a", "1", 3), proxy("a", "2", 0)];
+        let crashed_after_a_restart = [proxy("b", "1", 9), stopped("b", 60)];
+        let moved_and_stopped = [proxy("c", "1", 14), stopped("c", 2)];
+        let found = dedup_proxies([moved, crashed_after_a_restart, moved_and_stopped].concat());
         let listed: Vec<_> = found.iter().map(|proxy| (proxy.member.as_str(), proxy.disconnected_seconds)).collect();
         assert_eq!(listed, [("2", 0), ("1", 9)]);
     }

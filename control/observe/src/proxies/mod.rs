@@ -1,6 +1,8 @@
 //! The last report of each proxy.
 //!
-//! - A proxy whose connection was lost stays listed for some time. One that shut down gracefully does not.
+//! - A proxy whose connection was lost stays listed for some time.
+//! - One that has stopped cleanly is kept for as long, as disconnected and stopping. That record hides the older ones which other
+//!   members have of the proxy, and is never shown: see [`dedup_proxies`].
 
 mod dedup;
 mod propagation;
@@ -43,6 +45,9 @@ struct LastReport {
     stopping: bool,
     metrics_address: String,
     unhealthy: Vec<UnhealthyEndpoint>,
+    received: Instant,
+    /// When the stream's last report was received, once the stream has closed. Members notice a lost connection after different
+    /// times, so the time of that would not tell which of their records is the newest.
     disconnected: Option<Instant>,
 }
 
@@ -89,38 +94,38 @@ impl ProxyReports {
             stopping: report.stopping,
             metrics_address: truncate(&report.metrics_address),
             unhealthy: unhealthy.collect(),
+            received: Instant::now(),
             disconnected: None,
         };
         self.proxies.insert(key.clone(), reported);
     }
 
-    /// Whether the service account may have one more proxy.
-    /// Evicts its proxy that has been disconnected for longest, if it has
-    /// to.
+    /// Whether the service account may have one more proxy. At a limit, the proxy that has been disconnected for longest is evicted.
     fn has_capacity(&mut self, quota_identity: &SpiffeId) -> bool {
-        let own = self.proxies.iter().filter(|(key, _)| key.quota_identity == *quota_identity);
-        if own.clone().count() >= self.service_account_max {
-            let disconnected = own.filter_map(|(key, reported)| Some((reported.disconnected?, key.clone())));
-            let Some((_, oldest)) = disconnected.min_by_key(|(disconnected, _)| *disconnected) else { return false };
-            self.proxies.remove(&oldest);
+        let is_own = |key: &ProxyKey| key.quota_identity == *quota_identity;
+        let is_account_full = self.proxies.keys().filter(|key| is_own(key)).count() >= self.service_account_max;
+        if !is_account_full && self.proxies.len() < self.max {
+            return true;
         }
-        self.proxies.len() < self.max
+        let candidates = self.proxies.iter().filter(|(key, _)| !is_account_full || is_own(key));
+        let disconnected = candidates.filter_map(|(key, reported)| Some((reported.disconnected?, key)));
+        let oldest = disconnected.min_by_key(|(since, _)| *since).map(|(_, key)| key.clone());
+        oldest.is_some_and(|key| self.proxies.remove(&key).is_some())
     }
 
     /// The stream has closed. If the proxy has another one, nothing changes.
     pub(crate) fn end(&mut self, key: &ProxyKey, stream: u64) {
-        let Some(reported) = self.proxies.get_mut(key).filter(|reported| reported.stream == stream) else { return };
-        if reported.stopping {
-            self.proxies.remove(key);
-        } else {
-            reported.disconnected = Some(Instant::now());
+        if let Some(reported) = self.proxies.get_mut(key).filter(|reported| reported.stream == stream) {
+            reported.disconnected = Some(reported.received);
         }
     }
 
-    /// Adds the reports to the states of the connected proxies, and the proxies that are disconnected.
+    /// Adds the reports to the states of the connected proxies, and the proxies that are disconnected. `departed` says
+    /// which changes concern those.
     pub(crate) fn observed_proxies(
         &mut self,
         connected: Vec<ProxyState>,
+        departed: Vec<ProxyState>,
         member: &str,
         disconnected_proxy_retention: Duration,
     ) -> Vec<ObservedProxy> {
@@ -149,7 +154,8 @@ impl ProxyReports {
         let mut all = Vec::new();
         for state in connected.into_iter().rev() {
             let key = (state.spiffe_id.clone(), state.id.clone());
-            let reported = reports.remove(&key);
+            // A process that connects after its predecessor has stopped is not stopping.
+            let reported = reports.remove(&key).filter(|last| !(last.stopping && last.disconnected.is_some()));
             let mut proxy = observed(state, reported);
             proxy.stopping |= current.contains(&key);
             current.extend(reported.map(|_| key));
@@ -157,8 +163,12 @@ impl ProxyReports {
         }
         all.reverse();
         let disconnected = reports.into_iter().filter(|(_, reported)| reported.disconnected.is_some());
-        all.extend(disconnected.map(|((spiffe_id, id), reported)| {
-            observed(ProxyState { id, spiffe_id, ..ProxyState::default() }, Some(reported))
+        let mut departed: HashMap<_, _> =
+            departed.into_iter().map(|state| ((state.spiffe_id.clone(), state.id.clone()), state)).collect();
+        all.extend(disconnected.map(|(key, reported)| {
+            let ProxyState { pending, pending_until, .. } = departed.remove(&key).unwrap_or_default();
+            let (spiffe_id, id) = key;
+            observed(ProxyState { id, spiffe_id, pending, pending_until, ..ProxyState::default() }, Some(reported))
         }));
         all
     }
@@ -192,11 +202,11 @@ mod tests {
 
     fn listed(reports: &mut ProxyReports, connected: &[&str]) -> Vec<(String, bool)> {
         let connected = connected.iter().map(|node| state(node)).collect();
-        let mut all: Vec<_> = reports
-            .observed_proxies(connected, "m", Duration::from_mins(1))
-            .into_iter()
-            .map(|proxy| (proxy.state.expect("set").id, proxy.disconnected_seconds > 0))
-            .collect();
+        let mut all: Vec<_> =
+            dedup_proxies(reports.observed_proxies(connected, Vec::new(), "m", Duration::from_mins(1)))
+                .into_iter()
+                .map(|proxy| (proxy.state.expect("set").id, proxy.disconnected_seconds > 0))
+                .collect();
         all.sort();
         all
     }

@@ -1,7 +1,7 @@
 //! Which proxies run a revision of the configuration.
 //!
-//! - A proxy that a change does not affect runs it as soon as its member has compiled it, even if the proxy is unresponsive.
-//! - A proxy with an unresolved NACK runs no later revision in full.
+//! A proxy that a change does not affect runs it as soon as its member has compiled it, even if the proxy lags behind other changes
+//! or is disconnected.
 
 use proto::mesh::{ObservedProxy, ProxiesResponse};
 
@@ -28,24 +28,20 @@ pub struct UnsyncedProxy {
 }
 
 impl Propagation {
-    /// Sorts the proxies by their state.
-    pub fn of(status: &ProxiesResponse, revision: i64) -> Self {
+    /// Sorts the proxies by whether they run the changes of all `revisions`.
+    pub fn of(status: &ProxiesResponse, revisions: &[i64]) -> Self {
         let mut propagation = Self::default();
         for proxy in status.proxies.iter().filter(|proxy| !proxy.stopping) {
             let Some(state) = &proxy.state else { continue };
-            let acknowledged = state.types.iter().map(|one| one.acknowledged).min();
             // A proxy that has not subscribed yet will start with the newest revision.
-            if acknowledged.is_none() && proxy.disconnected_seconds == 0 {
+            if state.types.is_empty() && proxy.disconnected_seconds == 0 {
                 continue;
             }
-            if acknowledged >= Some(revision) && !state.types.iter().any(|one| (1..=revision).contains(&one.rejected)) {
+            let Some(missing) = revisions.iter().copied().filter(|revision| state.lacks(*revision)).max() else {
                 propagation.synced += 1;
                 continue;
-            }
-            // An earlier NACK is not final until the proxy has responded to this revision, which may be its fix.
-            let is_rejected =
-                state.types.iter().any(|one| one.rejected > 0 && one.acknowledged.max(one.rejected) >= revision);
-            let list = if is_rejected { &mut propagation.rejecting } else { &mut propagation.lagging };
+            };
+            let list = if state.has_rejected(missing) { &mut propagation.rejecting } else { &mut propagation.lagging };
             list.push(UnsyncedProxy { name: ProxyNode::parse(&state.id).full_name(), reason: reason(proxy) });
         }
         propagation
@@ -76,7 +72,7 @@ fn reason(proxy: &ObservedProxy) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::mesh::{ProxyState, TypeStatus};
+    use proto::mesh::{ProxyState, RevisionRange, TypeStatus};
 
     use super::*;
 
@@ -101,10 +97,27 @@ mod tests {
             proxy("rejects", &[(7, 0), (6, 7)]),
             proxy("accepts-others", &[(8, 7)]),
         ];
-        let propagation = Propagation::of(&ProxiesResponse { proxies, ..ProxiesResponse::default() }, 7);
+        let propagation = Propagation::of(&ProxiesResponse { proxies, ..ProxiesResponse::default() }, &[7]);
         let names = |proxies: &[UnsyncedProxy]| proxies.iter().map(|proxy| proxy.name.clone()).collect::<Vec<_>>();
         assert_eq!(propagation.synced, 2);
         assert_eq!(names(&propagation.lagging), ["shop/half", "shop/rejected-earlier", "shop/disconnected"]);
         assert_eq!(names(&propagation.rejecting), ["shop/rejects", "shop/accepts-others"]);
+    }
+
+    #[test]
+    fn a_stuck_proxy_holds_up_only_the_changes_that_reach_it() {
+        let stuck = [
+            proxy("silent", &[(4, 0)]),
+            proxy("rejects", &[(4, 5)]),
+            ObservedProxy { disconnected_seconds: 3, ..proxy("gone", &[]) },
+        ];
+        let mut status = ProxiesResponse { proxies: stuck.into(), ..ProxiesResponse::default() };
+        for state in status.proxies.iter_mut().filter_map(|proxy| proxy.state.as_mut()) {
+            state.pending = vec![RevisionRange { first: 5, last: 6 }];
+            state.pending_until = 8;
+        }
+        for (revisions, synced) in [(&[4][..], 3), (&[5], 0), (&[7], 3), (&[6, 8], 0), (&[9], 0)] {
+            assert_eq!(Propagation::of(&status, revisions).synced, synced, "{revisions:?}");
+        }
     }
 }

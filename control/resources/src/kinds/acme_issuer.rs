@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn an_editor_gets_certificates_only_for_its_hostnames() {
-        let grant = EditorGrant { hostnames: vec!["*.shop.example".to_owned()] };
+        let grant = EditorGrant { hostnames: vec!["*.shop.example".to_owned()], ..EditorGrant::default() };
         let scope = EditorScope::new([("default", &grant)].into_iter(), &ClusterDomain::default());
         for (host, is_allowed) in [
             ("www.shop.example", true),

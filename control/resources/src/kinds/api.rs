@@ -41,8 +41,11 @@ message! {
         quota: Option<Rate>,
         /// Only counts, and reports what it would deny. The application still gets the key. All products of a host need it for that.
         dry_run: bool,
-        /// Allows a known client whose limit or quota cannot be checked, because the control plane is unavailable. Default: status 503.
+        /// Allows all requests of a known client while its limit or quota cannot be checked, because the control plane is unavailable.
+        /// Default: each gateway enforces its share of them.
         fail_open: bool,
+        /// Responds with status 503 in that case. Mutually exclusive with `failOpen`.
+        fail_closed: bool,
     }
 }
 
@@ -217,6 +220,7 @@ impl ConfigKind for ApiProduct {
         validate_length("spec.hosts", self.hosts.len(), LIST_MAX, check);
         check.hosts("spec.hosts", &self.hosts[..self.hosts.len().min(LIST_MAX)]);
         self.all_credentials().validate(check);
+        super::rate_limit::validate_failure_mode(self.fail_open, self.fail_closed, check);
         validate_rates(self.limit.as_ref(), self.quota.as_ref(), check);
         let operations = self.all_operations();
         validate_length("spec.operations", operations.len(), OPERATIONS_MAX, check);

@@ -53,8 +53,11 @@ message! {
         routes: Vec<String>,
         /// Only reports what it would deny, in `meshstore mesh tap` and access logs.
         dry_run: bool,
-        /// Allows what a `Global` limit cannot check, because the control plane is unavailable. Default: status 503.
+        /// Allows all requests while a `Global` limit cannot be checked, because the control plane is unavailable. Default: each proxy
+        /// enforces its share of the limit.
         fail_open: bool,
+        /// Responds with status 503 in that case. Mutually exclusive with `failOpen`.
+        fail_closed: bool,
     }
 }
 
@@ -217,7 +220,7 @@ impl RateLimit {
         Enforcement {
             is_global: self.scope == LimitScope::Global,
             is_dry_run: self.dry_run,
-            fails_open: self.fail_open,
+            failure_mode: rate::FailureMode::new(self.fail_open, self.fail_closed),
         }
     }
 
@@ -231,9 +234,11 @@ impl RateLimit {
     }
 }
 
-/// Whether three crashes of the coordinator can leave a bucket of this rate empty for longer than a minute.
-fn is_drained_by_failover(rate: rate::Rate) -> bool {
-    rate.burst() <= 3 && rate.interval().is_none_or(|interval| interval > Duration::from_mins(1))
+/// Rejects a limit that should both fail open and fail closed.
+pub(super) fn validate_failure_mode(fail_open: bool, fail_closed: bool, check: &mut ResourceCheck) {
+    if fail_open && fail_closed {
+        check.error("spec.failClosed", "it contradicts failOpen", "keep one of them");
+    }
 }
 
 impl ConfigKind for RateLimit {
@@ -248,14 +253,10 @@ impl ConfigKind for RateLimit {
         if self.scope == LimitScope::Local && rate.bucket().is_some_and(rate::Rate::is_quota) {
             check.error("spec.per", "a proxy resets its local counters when it restarts", "add \"scope: Global\"");
         }
-        if self.scope == LimitScope::Local && self.fail_open {
-            check.warn("spec.failOpen", "a Local limit needs no control plane", "remove it, or add \"scope: Global\"");
-        }
-        if self.scope == LimitScope::Global && !self.by.is_empty() && rate.bucket().is_some_and(is_drained_by_failover)
-        {
-            let message =
-                "after a crash of the rate limit coordinator, every key counts as having used one of these few tokens";
-            check.warn("spec.requests", message, "allow at least 4, over a longer period if necessary");
+        validate_failure_mode(self.fail_open, self.fail_closed, check);
+        if self.scope == LimitScope::Local && (self.fail_open || self.fail_closed) {
+            let field = if self.fail_open { "spec.failOpen" } else { "spec.failClosed" };
+            check.warn(field, "a Local limit needs no control plane", "remove it, or add \"scope: Global\"");
         }
         for (name, count) in [("by", self.by.len()), ("rules", self.rules.len()), ("routes", self.routes.len())] {
             if count > LIST_MAX {

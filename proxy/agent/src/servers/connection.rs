@@ -4,6 +4,7 @@
 //!   no changes, and the proxy fails over to another one.
 //! - After a stable connection, another member is tried after a short jitter. Only repeated failures back off, and not for
 //!   long: the proxy reconnects soon after an outage of the whole cluster.
+//! - Members that are down refuse at once, and overloaded ones time out. So a slow attempt also backs off by up to its own duration.
 //! - Rebalancing: a member with more than its share of proxies redirects some. The proxy disconnects only once it has connected to
 //!   the other member.
 
@@ -22,6 +23,8 @@ use super::{Connection, Servers};
 
 /// Initial and maximum backoff between attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+/// The longest additional backoff after a slow attempt.
+const SLOW_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// After a connection of this length, the next attempt does not back off.
 const STABLE: Duration = Duration::from_secs(2);
 /// The proxies of a member that fails reconnect within this time. It is short, since requests may wait for the control plane.
@@ -100,6 +103,7 @@ async fn reconnect(servers: &Servers, publish: &watch::Sender<Option<ServerConne
                     tracing::warn!(%error, "serving the last configuration, trying again");
                     reported = Some(Instant::now());
                 }
+                sleep(started.elapsed().min(SLOW_BACKOFF_MAX).mul_f64(rand::random())).await;
             }
         }
         if reported.is_none() && started.elapsed() > STABLE {

@@ -41,10 +41,11 @@ const FILE: &str = "servers";
 /// Maximum number of members that are persisted.
 const SERVERS_MAX: usize = 64;
 /// Timeout of a DNS lookup, and of each connection with its TLS handshake.
-const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// An idle connection is pinged after this time, and closed if the ping times out.
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// An idle connection is pinged after this time, and closed if the ping times out. Traffic does not wait for a server, so
+/// the proxy can afford patience. A short timeout would take a busy member for a dead one, and reconnecting adds to the load.
+const KEEP_ALIVE: Duration = Duration::from_secs(4);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// No server can be reached. The message has the reason for each address.
 #[derive(Debug, thiserror::Error)]

@@ -492,7 +492,8 @@ types::limits! {
         pub preloaded_hosts_max: usize = 50,
         /// Hosts that a sidecar has loaded by on-demand xDS. At the limit, the least recently used one is evicted.
         pub loaded_hosts_max: usize = 1_024,
-        /// How long the first request to a host waits for on-demand xDS before it fails.
+        /// How long the first request to a host waits for its routes, clusters and endpoints. Without a response of the control
+        /// plane, the request uses the standby configuration, or fails within two seconds.
         pub host_load_timeout: Duration = Duration::from_secs(5),
         /// Endpoints of one cluster found by DNS; more are ignored.
         pub dns_endpoints_max: usize = 1_024,

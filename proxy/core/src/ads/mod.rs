@@ -7,16 +7,19 @@
 //! - Resources of one response are accepted one by one: an invalid one is rejected (NACK) by name, and the valid ones
 //!   apply. The same holds for the virtual hosts of a route table.
 //! - A resource that arrives again unchanged changes nothing; connections stay open.
-//! - Without the control plane, the last accepted configuration stays active, also after a restart.
+//! - Without the control plane, the last accepted configuration stays active, also after a restart. A host that is not
+//!   loaded yet then comes from the [`standby`] configuration.
 
 mod disk;
 mod resources;
 mod session;
+mod standby;
 
 use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Instant};
 
 use agent::{Config, ProblemSource, Role, ServerConnections, StateDir, TrustStore};
 use futures_util::future::OptionFuture;
+use tasks::TaskGroup;
 use telemetry::SharedFlag;
 use tokio::{sync::watch, time::sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -28,7 +31,6 @@ use crate::{
     worker::{ProxyShared, Workers},
 };
 
-pub(crate) use disk::persist;
 pub(crate) use resources::{NamedResource, Resources};
 
 /// The xDS client. Nothing else changes the active configuration.
@@ -108,11 +110,20 @@ impl Client {
         tracing::info!("serving the saved configuration");
     }
 
+    /// Starts the tasks that keep what the proxy needs without a server: its saved and its standby configuration.
+    pub(crate) fn spawn_caches(&self, dir: &StateDir, connections: ServerConnections, tasks: &TaskGroup) {
+        let stop = || tasks.stop_token().clone();
+        tasks.spawn_graceful("configuration-cache", disk::persist(dir.clone(), self.resources.clone(), stop()));
+        let standby = standby::run(self.shared.clone(), self.config.clone(), connections, dir.clone(), stop());
+        tasks.spawn_graceful("standby-configuration", standby);
+    }
+
     /// Applies the control plane's updates until `stop`.
     pub(crate) async fn run(mut self, mut connections: ServerConnections, stop: CancellationToken) {
         while let Some(connection) = self.apply_while(connections.next(), &stop).await {
             let result = session::run(&mut self, &connection, &stop).await;
             self.shared.telemetry.proxy_stats.xds_connected.set(false);
+            self.shared.awaited_hosts.expect_response();
             match result {
                 Ok(()) => break,
                 // The agent logs why it has disconnected from the control plane.
@@ -137,11 +148,35 @@ impl Client {
                     self.listeners.close();
                 }
                 () = endpoints_changed.notified() => {}
+                () = self.shared.awaited_hosts.overdue_added.notified() => self.load_from_standby(),
                 () = self.listeners.ca_files_changed() => {}
                 Some(()) = self.listeners.application_listens() => {}
                 Some(()) = OptionFuture::from(self.reapply_at.map(|at| sleep_until(at.into()))) => {}
             }
             self.apply();
+        }
+    }
+
+    /// Loads the hosts for which the control plane has not responded in time.
+    fn load_from_standby(&mut self) {
+        let shared = self.shared.clone();
+        for host in shared.awaited_hosts.take_overdue() {
+            // Only an xDS stream evicts hosts, so an outage needs a limit of its own.
+            if self.builder.hosts.count() >= 2 * shared.limits.loaded_hosts_max {
+                break;
+            }
+            let Some(content) = shared.awaited_hosts.standby.lock().open(&host) else { continue };
+            if shared.snapshot.load().needs_loading(&host) {
+                tracing::info!(%host, "no server responds, using the standby configuration of a host");
+            }
+            for resource in standby::resources(&host, content) {
+                // What a server has sent by xDS is at least as new.
+                if !self.resources.has(resource.resource_type, &resource.name)
+                    && let Err(error) = self.accept(resource)
+                {
+                    tracing::warn!(%host, %error, "standby resource rejected");
+                }
+            }
         }
     }
 

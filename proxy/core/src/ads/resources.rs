@@ -51,6 +51,11 @@ impl Resources {
             .is_some_and(|old| !old.version.is_empty() && old.any == *any)
     }
 
+    /// Whether any version of a resource was accepted.
+    pub(crate) fn has(&self, resource_type: &ResourceType, name: &str) -> bool {
+        self.accepted.lock().get(resource_type.type_url).is_some_and(|accepted| accepted.contains_key(name))
+    }
+
     pub(crate) fn insert(&self, resource: NamedResource) {
         let NamedResource { resource_type, name, version, any } = resource;
         self.accepted.lock().entry(resource_type.type_url).or_default().insert(name, Versioned { version, any });

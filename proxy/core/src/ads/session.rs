@@ -132,6 +132,9 @@ impl Session {
         for host in client.shared.awaited_hosts.take() {
             self.awaits_hosts |= client.builder.hosts.add(&host);
         }
+        if self.awaits_hosts {
+            client.shared.awaited_hosts.expect_response();
+        }
         self.subscribe(client, true)
     }
 
@@ -144,7 +147,10 @@ impl Session {
     fn acknowledge(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionError> {
         let type_url = response.type_url.clone();
         let nonce = response.nonce.clone();
-        self.awaits_hosts &= type_url != RouteConfiguration::type_url();
+        if type_url == RouteConfiguration::type_url() {
+            self.awaits_hosts = false;
+            client.shared.awaited_hosts.got_response();
+        }
         client.builder.awaited_types.remove(type_url.as_str());
         let rejected = match ResourceType::find(&type_url) {
             Some(resource_type) => accept(client, resource_type, response),

@@ -149,8 +149,6 @@ impl Egress {
         let Self { shared, state } = self;
         state.used.record(state.destination(shared, address).host());
         if self.needs_loading(address) {
-            // Datagrams that wait hold memory that all flows share.
-            shared.telemetry.proxy_stats.xds_connected.get().then_some(())?;
             shared.load_host(&address.to_string()).await.ok()?;
         }
         Some(())

@@ -32,7 +32,7 @@ use self::on_demand::{LoadedHosts, SubscribedHosts};
 use crate::upstream::{Cluster, ClusterBuilder};
 
 pub(crate) use self::{
-    on_demand::{AwaitedHosts, UsedHosts, host_of_authority, host_of_table},
+    on_demand::{AwaitedHosts, UsedHosts, host_of_authority, host_of_table, table_of},
     resource_type::{RESOURCE_TYPES, ResourceType},
     service_index::{HostPort, ServiceIndex},
 };
@@ -161,7 +161,7 @@ impl SnapshotBuilder {
 
     fn accept_routes(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), ResourceError> {
         let earlier = self.routes.get(name).map(|(table, _)| &**table);
-        let mut table = RouteTable::compile(unpack(any)?, earlier)?;
+        let mut table = RouteTable::decode(any, earlier)?;
         same_name(name, &table.name)?;
         let rejected = std::mem::take(&mut table.rejected);
         // By this, the hosts of an earlier run are subscribed to again.

@@ -5,7 +5,8 @@
 //! Out:  subscriptions to route tables `http_proxy/HOST`. The control plane adds the clusters that they name.
 //!
 //! - The control plane decides: if its table `http_proxy` lists no domains of the mesh, it is complete.
-//! - A name that may belong to the mesh is never treated as external. Without the control plane's response, the call fails.
+//! - A name that may belong to the mesh is never treated as external. Without the control plane's response, the host comes from
+//!   the standby configuration. If that lacks it, the call fails.
 //! - A host that is loaded, and a name outside the mesh, need no xDS request and take no lock.
 //! - At the limit, the least recently used host is evicted.
 
@@ -16,13 +17,14 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 use types::names::{HTTP_PROXY_ROUTES, OTHER_PORTS_HOST};
-use xds::{RouteTable, Routes, without_port};
+use xds::{RouteTable, Routes, StandbyEntries, without_port};
 
 use super::Snapshot;
 
@@ -32,6 +34,11 @@ const UNKNOWN_NAMES_MAX: usize = 32;
 const UNKNOWN_ADDRESSES_MAX: usize = 96;
 /// Hosts, and as many addresses, that are subscribed to once they need on-demand xDS.
 const USED_HOSTS_MAX: usize = 256;
+
+/// After this silence of the control plane, hosts come from the standby configuration. A server usually takes milliseconds.
+const STANDBY_AFTER: Duration = Duration::from_millis(500);
+/// After this silence, a call fails unless the standby configuration has its host.
+const FAILURE_AFTER: Duration = Duration::from_millis(1_700);
 
 /// The host whose routes a table has, if the table belongs to on-demand xDS.
 pub(crate) fn host_of_table(table: &str) -> Option<&str> {
@@ -69,6 +76,11 @@ impl Snapshot {
             == Some(OTHER_PORTS_HOST)
     }
 
+    /// Whether some hosts or addresses come by on-demand xDS.
+    pub(crate) fn is_on_demand(&self) -> bool {
+        self.loaded.is_some()
+    }
+
     /// Whether the routes of exactly this name or address have come by on-demand xDS.
     pub(crate) fn is_loaded(&self, host: &str) -> bool {
         self.loaded.as_ref().is_some_and(|loaded| loaded.table(host).is_some())
@@ -87,22 +99,62 @@ impl Snapshot {
 pub(crate) struct AwaitedHosts {
     hosts: Mutex<HashSet<Arc<str>>>,
     pub(crate) added: Notify,
+    /// Those that are to be loaded from the standby configuration.
+    overdue: Mutex<HashSet<Arc<str>>>,
+    pub(crate) overdue_added: Notify,
     pub(crate) snapshot_replaced: Notify,
+    pub(crate) standby: Mutex<StandbyEntries>,
+    /// Since when the control plane owes the proxy its routes. One clock serves all calls, so only the first calls of an
+    /// outage wait for a server.
+    unanswered_since: Mutex<Option<Instant>>,
 }
 
 impl AwaitedHosts {
-    /// If there are too many, the caller tries again with the next snapshot.
-    pub(crate) fn add(&self, host: &str, hosts_max: usize) {
-        let mut hosts = self.hosts.lock();
-        if hosts.len() < hosts_max {
-            hosts.insert(host.into());
+    /// The state of a proxy that has not heard from a server yet.
+    pub(crate) fn new() -> Self {
+        Self { unanswered_since: Mutex::new(Some(Instant::now())), ..Self::default() }
+    }
+
+    /// Requests a host from the control plane, or from the standby configuration if the control plane is silent. Returns
+    /// `false` if neither can be expected to have it. With too many hosts waiting, the caller's next attempt adds it.
+    pub(crate) fn request(&self, host: &str, hosts_max: usize) -> bool {
+        let add = |hosts: &Mutex<HashSet<Arc<str>>>, added: &Notify| {
+            let mut hosts = hosts.lock();
+            if hosts.len() < hosts_max {
+                hosts.insert(host.into());
+            }
+            added.notify_one();
+        };
+        add(&self.hosts, &self.added);
+        let silence = self.silence().unwrap_or_default();
+        if silence >= STANDBY_AFTER && self.standby.lock().has(host) {
+            add(&self.overdue, &self.overdue_added);
+            return true;
         }
-        drop(hosts);
-        self.added.notify_one();
+        silence < FAILURE_AFTER
     }
 
     pub(crate) fn take(&self) -> HashSet<Arc<str>> {
         std::mem::take(&mut self.hosts.lock())
+    }
+
+    pub(crate) fn take_overdue(&self) -> HashSet<Arc<str>> {
+        std::mem::take(&mut self.overdue.lock())
+    }
+
+    /// For how long the proxy has been without a server, or has waited for routes that it subscribed to.
+    pub(crate) fn silence(&self) -> Option<Duration> {
+        self.unanswered_since.lock().map(|since| since.elapsed())
+    }
+
+    /// Starts the clock of [`Self::silence`], unless it is running.
+    pub(crate) fn expect_response(&self) {
+        self.unanswered_since.lock().get_or_insert_with(Instant::now);
+    }
+
+    /// Stops that clock.
+    pub(crate) fn got_response(&self) {
+        *self.unanswered_since.lock() = None;
     }
 }
 
@@ -183,6 +235,10 @@ impl SubscribedHosts {
         is_new
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.hosts.len()
+    }
+
     pub(crate) fn contains(&self, host: &str) -> bool {
         self.hosts.contains_key(host)
     }
@@ -235,6 +291,7 @@ impl SubscribedHosts {
     }
 }
 
-fn table_of(host: &str) -> String {
+/// The name of the route table of a host.
+pub(crate) fn table_of(host: &str) -> String {
     format!("{HTTP_PROXY_ROUTES}/{host}")
 }

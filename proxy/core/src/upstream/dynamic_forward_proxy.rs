@@ -48,7 +48,7 @@ pub(crate) enum HostFailure {
         "{0:?} is on the loopback of the proxy's host, which is closed to this workload: declare it in a ServiceEntry"
     )]
     Loopback(String),
-    #[error("the proxy has no configuration for {0:?} yet, and the control plane has not sent it in time: is it up?")]
+    #[error("the control plane does not respond, and the proxy has no configuration for {0:?}: is a server up?")]
     NotLoaded(String),
 }
 

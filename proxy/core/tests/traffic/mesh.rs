@@ -26,7 +26,7 @@ use proto::{
     mesh::{
         AwaitProxiesRequest, AwaitProxiesResponse, AwaitTerminationRequest, Probe, ProbesRequest, ProbesResponse,
         RegisterRequest, RegisterResponse, RegistrationEntriesRequest, RegistrationEntriesResponse, Server,
-        ServersRequest, ServersResponse, Workload,
+        ServersRequest, ServersResponse, StandbyRequest, StandbyResponse, Workload,
         observe_server::ObserveServer,
         register_request,
         workloads_server::{Workloads, WorkloadsServer},
@@ -548,6 +548,12 @@ impl Workloads for FakeControlPlane {
             let probe = probes.borrow_and_update().clone();
             Some((Ok(ProbesResponse { probe }), probes))
         }))))
+    }
+
+    type StandbyStream = Pin<Box<dyn Stream<Item = Result<StandbyResponse, Status>> + Send>>;
+
+    async fn standby(&self, _: Request<StandbyRequest>) -> Result<Response<Self::StandbyStream>, Status> {
+        Err(Status::unimplemented("as a server of an earlier release"))
     }
 
     type ServersStream = Pin<Box<dyn Stream<Item = Result<ServersResponse, Status>> + Send>>;

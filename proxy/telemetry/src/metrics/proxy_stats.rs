@@ -1,6 +1,9 @@
 //! Counters and flags of the proxy itself.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
 use agent::IssuanceCounters;
 use types::prometheus::Exposition;
@@ -16,6 +19,8 @@ pub struct ProxyStats {
     pub xds_rejected: Counter,
     /// Whether the proxy is connected to the control plane.
     pub xds_connected: SharedFlag,
+    /// The hosts and addresses in its standby configuration.
+    pub standby_entries: AtomicUsize,
     /// The requests for certificates and JWT-SVIDs.
     pub issuance: Arc<IssuanceCounters>,
     /// DNS lookups that returned no address.
@@ -93,6 +98,12 @@ impl Telemetry {
         exposition
             .gauge("meshstore_xds_connected", "1 while connected to the control plane.")
             .set(u8::from(proxy_stats.xds_connected.get()));
+        exposition
+            .gauge(
+                "meshstore_standby_entries",
+                "Hosts and addresses that the proxy can call for the first time without a server.",
+            )
+            .set(proxy_stats.standby_entries.load(Relaxed));
         let build = [("component", "proxy"), ("tag", env!("CARGO_PKG_VERSION"))];
         exposition.gauge("istio_build", "Release of the proxy.").with(&build, 1);
     }

@@ -13,7 +13,7 @@ use crate::{AuthCommand, AuthResponse, Command, Failure, Principal, auth::AuthAp
 impl Store {
     /// Rejects a command that its principal may not run, according to the users and roles at this point of the log.
     pub(super) fn authorize(&self, principal: &Principal, command: &Command) -> Result<(), Failure> {
-        if !self.auth.is_enabled() || *principal == Principal::Trusted {
+        if !self.auth.is_enabled() || principal.is_trusted() {
             return Ok(());
         }
         let within = |id: LeaseId, set: &KeySet| self.lease_within(id, set);

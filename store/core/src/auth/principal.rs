@@ -12,6 +12,9 @@ pub enum Principal {
     Anonymous,
     /// The member itself, or its control plane, which authenticates its own clients.
     Trusted,
+    /// As `Trusted`, and exempt from the alarm NOSPACE. The control plane is that while the alarm is raised. It is a principal of its
+    /// own so that a member of release 0.3.0, which would reject the command, stops at it and does not diverge.
+    Exempt,
     /// A user who was authenticated by a token or a certificate.
     User {
         /// The user's name. The user may have been deleted since.
@@ -19,6 +22,13 @@ pub enum Principal {
         /// The auth revision at which the user was authenticated.
         revision: u64,
     },
+}
+
+impl Principal {
+    /// Whether it is the member or its control plane, which have all permissions.
+    pub fn is_trusted(&self) -> bool {
+        matches!(self, Self::Trusted | Self::Exempt)
+    }
 }
 
 /// A log entry: a command and its principal. See [`Entry::encode`] and [`Entry::decode`].

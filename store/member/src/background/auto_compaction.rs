@@ -6,6 +6,7 @@
 //! - With a retention period, a revision is compacted when it has been outdated for that long. With a number of
 //!   revisions, the task compacts every five minutes.
 //! - Without a configured retention, only a mesh that is running out of space compacts. etcd would wait for NOSPACE.
+//! - A mesh that writes too fast for its retention is compacted earlier: see [`super::disk_space`].
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -42,7 +43,7 @@ fn is_needed(core: &Core, mode: AutoCompaction) -> bool {
 }
 
 /// Returns whether everything before `revision` is compacted now.
-async fn compact(core: &Core, revision: i64) -> bool {
+pub(super) async fn compact(core: &Core, revision: i64) -> bool {
     if core.view.compacted().is_some_and(|compacted| compacted.get() >= revision) {
         return true;
     }

@@ -1,32 +1,50 @@
-//! Watches the disk: raises the alarm when it is full, and reclaims the space of compacted history.
+//! Watches the space of the store: updates the alarm, compacts the mesh's history early, and reclaims the space of compacted history.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tokio::time::sleep;
 use tracing::warn;
 
+use super::auto_compaction::compact;
 use crate::core::Core;
 
 /// Interval between two measurements.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Measures the disk, raises the alarm when it is full, and reclaims space when that is worth it.
+/// Runs until it is dropped.
 pub(crate) async fn run(core: Arc<Core>) {
     let space = &core.space;
     let view = &core.view;
+    let mut mesh_bytes_at_compaction = 0;
+    let mut is_reclaim_due = false;
     loop {
+        // An early compaction keeps the history of one tick, so that a watcher which is up to date is not cancelled.
+        let earlier_revision = view.revision();
+        let earlier_mesh_bytes = core.mesh_bytes.load(Ordering::Relaxed);
         sleep(TICK).await;
         if let Err(error) = space.measure() {
             warn!(%error, "cannot measure the space of the store");
         }
-        if space.is_disk_full()
-            && let Err(error) = core.raise_no_space().await
-        {
-            warn!(error = error.message(), "cannot raise the alarm for a full disk");
+        if let Err(error) = core.update_space_alarm().await {
+            warn!(error = error.message(), "cannot raise or clear the alarm NOSPACE, will try again");
         }
-        if space.is_worth_reclaiming(view) {
+        // Only the mesh's own writes count. A client that fills the store with its history gets NOSPACE, as from etcd.
+        let mesh_bytes = core.mesh_bytes.load(Ordering::Relaxed);
+        if mesh_bytes - mesh_bytes_at_compaction >= space.mesh_history_bytes_max() {
+            if core.raft.leadership().borrow().is_ready_leader {
+                compact(&core, earlier_revision.get()).await;
+                view.finished_compaction().await;
+            }
+            mesh_bytes_at_compaction = earlier_mesh_bytes;
+            is_reclaim_due = true;
+        }
+        if (is_reclaim_due && space.can_reclaim(view)) || space.is_worth_reclaiming(view) {
             view.finished_compaction().await;
             space.reclaim(view).await;
+            is_reclaim_due = false;
         }
     }
 }

@@ -5,12 +5,16 @@ pub(crate) mod batch_wakeups;
 pub(crate) mod ca_log;
 pub(crate) mod cluster_version;
 mod mesh_keys;
+mod no_space;
 pub(crate) mod propose;
 mod read;
 pub(crate) mod response_stream;
 
 use std::{
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::Duration,
 };
 
@@ -44,6 +48,8 @@ pub(crate) struct Core {
     pub(crate) space: Arc<SpaceQuota>,
     /// A trust domain exists, so only the mesh API may write `/mesh/`.
     has_mesh: Arc<AtomicBool>,
+    /// The bytes that the control planes of all members have written since this member started.
+    pub(crate) mesh_bytes: Arc<AtomicU64>,
     /// This member has the keys of a mesh's CA. A new member has them before it receives the log.
     has_ca_keys: bool,
     pub(crate) corruption: CorruptionMonitor,
@@ -71,7 +77,7 @@ impl Core {
     pub(crate) fn new(
         raft: Raft<StateMachine>,
         (view, space): (View, Arc<SpaceQuota>),
-        has_mesh: Arc<AtomicBool>,
+        (has_mesh, mesh_bytes): (Arc<AtomicBool>, Arc<AtomicU64>),
         (auth, lessor): (Authenticator, Arc<Mutex<Lessor>>),
         (clock, metrics, calls): (Clock, Arc<Metrics>, Arc<CallMetrics>),
         config: Config,
@@ -86,6 +92,7 @@ impl Core {
             view,
             space,
             has_mesh,
+            mesh_bytes,
             has_ca_keys,
             corruption: CorruptionMonitor::new(),
             auth,

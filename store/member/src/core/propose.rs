@@ -1,11 +1,8 @@
 //! Writing: commands go through the replicated log, and complete once this member has applied them.
 
-use store::{
-    Alarm, AlarmChange, AlarmKind, AlarmResponse, AuthCommand, Command, CommandResponse, Principal, Rejection,
-};
+use store::{AlarmChange, AlarmResponse, AuthCommand, Command, CommandResponse, Principal, Rejection};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
-use tracing::warn;
 use types::{Bug, KeyRange};
 
 use crate::{
@@ -16,8 +13,7 @@ use crate::{
     wire::{
         deadline::Deadline,
         status::{
-            auth_rejected, database_failed, deadline_exceeded, leader_changed, not_proposed, rejected, timed_out,
-            unexpected_response,
+            auth_rejected, deadline_exceeded, leader_changed, not_proposed, rejected, timed_out, unexpected_response,
         },
     },
 };
@@ -32,9 +28,13 @@ impl Core {
     ) -> Result<CommandResponse, Status> {
         store::validate(command, limits).map_err(|rejection| rejected(&rejection))?;
         self.check_mesh_keys(command, caller)?;
-        self.check_space(command, caller).await?;
+        if caller.is_client() {
+            self.check_space(command).await?;
+        }
         let principal = if Bug::AuthorizedBeforeApply.is_injected() {
             self.authorize_early(command, caller)?
+        } else if !caller.is_client() && self.is_exemption_needed(command) {
+            Principal::Exempt
         } else {
             caller.principal()
         };
@@ -98,32 +98,6 @@ impl Core {
             CommandResponse::Alarm(response) => Ok(response),
             other => Err(unexpected_response(&other)),
         }
-    }
-
-    /// Rejects a command for which there is no space, and raises the alarm NOSPACE. When a command is applied, the
-    /// alarm alone decides.
-    async fn check_space(&self, command: &Command, caller: &Caller) -> Result<(), Status> {
-        let has_space = || self.space.has_space_for(command).map_err(|error| database_failed(&error));
-        if has_space()? || (self.space.reclaim_compacted(&self.view).await && has_space()?) {
-            return Ok(());
-        }
-        self.raise_no_space().await?;
-        if store::is_exempt_from_quota(&caller.principal(), command) {
-            Ok(())
-        } else {
-            Err(rejected(&Rejection::NoSpace))
-        }
-    }
-
-    /// Raises the alarm NOSPACE for this member, unless it is raised already.
-    pub(crate) async fn raise_no_space(&self) -> Result<(), Status> {
-        let alarm = Alarm { kind: AlarmKind::NoSpace, member: self.member.0 };
-        if self.view.alarms().contains(&alarm) {
-            return Ok(());
-        }
-        let why = if self.space.is_disk_full() { "the disk is full" } else { "the space quota is exceeded" };
-        warn!(quota_bytes = self.space.quota_bytes(), "{why}");
-        Box::pin(self.change_alarm(AlarmChange { alarm, raised: true }, &Caller::ControlPlane)).await.map(drop)
     }
 
     /// Waits for `response`, at most as long as the server lets any request wait. A call with an earlier deadline

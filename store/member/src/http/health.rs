@@ -124,6 +124,9 @@ async fn find_problem(core: &Core, serializable: bool, excluded: &BTreeSet<&str>
     if let Some(alarm) = alarm {
         return Some(format!("ALARM {}", alarm.as_str_name()));
     }
+    if core.space.has_stepped_aside() {
+        return Some("DISK NEARLY FULL".to_owned());
+    }
     if !serializable && core.raft.status().leader.is_none() {
         return Some("RAFT NO LEADER".to_owned());
     }

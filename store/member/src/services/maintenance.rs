@@ -47,6 +47,7 @@ impl Maintenance for MaintenanceService {
         let in_use = core.space.measure().map_err(|error| database_failed(&error))?;
         let on_disk = core.space.disk_bytes().map_err(|error| database_failed(&error))?.max(in_use);
         let no_leader = raft.leader.is_none().then(|| "etcdserver: no leader".to_owned());
+        let low_disk = core.space.has_stepped_aside().then(|| "etcdserver: the disk is nearly full".to_owned());
         let alarms = core.view.alarms().into_iter().map(alarm_text);
         Ok(Response::new(pb::StatusResponse {
             header: Some(core.header(core.view.revision())),
@@ -56,7 +57,7 @@ impl Maintenance for MaintenanceService {
             raft_index: raft.commit_index,
             raft_term: raft.term,
             raft_applied_index: raft.applied_index,
-            errors: no_leader.into_iter().chain(alarms).collect(),
+            errors: no_leader.into_iter().chain(low_disk).chain(alarms).collect(),
             db_size_in_use: bytes(in_use),
             is_learner: core.raft.is_learner(),
             storage_version: format!("{}.0", etcd_minor(core.version())),

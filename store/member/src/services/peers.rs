@@ -48,6 +48,10 @@ impl Peers for PeersService {
         corruption_check::hash_local(&self.0, Revision::new(request.into_inner().revision)).await.map(Response::new)
     }
 
+    async fn disk_space(&self, _: Request<pb::DiskSpaceRequest>) -> Result<Response<pb::DiskSpaceResponse>, Status> {
+        Ok(Response::new(pb::DiskSpaceResponse { has_space: self.0.space.has_ample_disk() }))
+    }
+
     async fn renew(&self, request: Request<pb::RenewRequest>) -> Result<Response<pb::RenewResponse>, Status> {
         let ids = request.into_inner().ids;
         if ids.len() > RENEWALS_MAX {

@@ -12,7 +12,7 @@ mod state_transfer;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -29,6 +29,7 @@ use types::{Bug, Release};
 use crate::{
     auth::simple_tokens::{SimpleTokens, TokenChange},
     clock::Clock,
+    command_cost::cost,
     state_machine::command::{ClusterCommand, Command},
     telemetry::Metrics,
 };
@@ -88,6 +89,7 @@ pub(crate) struct StateMachine {
     token_changes: Vec<TokenChange>,
     /// Whether a trust domain exists.
     has_trust_domain: Arc<AtomicBool>,
+    mesh_bytes: Arc<AtomicU64>,
     /// The cluster's version.
     version: Option<Release>,
     clock: Clock,
@@ -114,6 +116,7 @@ impl StateMachine {
             tokens,
             token_changes,
             has_trust_domain,
+            mesh_bytes: Arc::default(),
             version,
             clock,
             metrics,
@@ -123,6 +126,11 @@ impl StateMachine {
     /// Whether a trust domain exists, updated as the log is applied.
     pub(crate) fn has_trust_domain(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.has_trust_domain)
+    }
+
+    /// The cost of the control plane's commands that were applied since the start. It is no part of the replicated state.
+    pub(crate) fn mesh_bytes(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.mesh_bytes)
     }
 
     fn run(
@@ -157,6 +165,9 @@ impl StateMachine {
     fn run_store(&mut self, batch: &mut Batch, index: u64, entry: Entry) -> Result<ApplyResult, StateMachineError> {
         let is_login = matches!(entry.command, store::Command::Auth(AuthCommand::Authenticate { .. }));
         let token_changes = TokenChange::of(&entry.command, index);
+        if entry.principal.is_trusted() {
+            self.mesh_bytes.fetch_add(cost(&entry.command), Ordering::Relaxed);
+        }
         let outcome = self.store.apply(batch, entry).map_err(StateMachineError::new)?;
         self.token_changes.extend(token_changes.filter(|_| outcome.is_ok()));
         Ok(if is_login && outcome.is_ok() { ApplyResult::Login { index } } else { ApplyResult::Store(outcome) })

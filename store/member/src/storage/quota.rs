@@ -2,7 +2,7 @@
 //!
 //! - Writes are checked against a cheap estimate. Only when the estimate reaches the limit is the space measured.
 //! - There are two limits: the quota, which counts live data, and the disk, which other processes fill, too. Beyond a
-//!   limit nothing may grow, but deletes and reads continue.
+//!   limit no client's keys may grow, but deletes and reads continue. So does the control plane, which bounds its own writes.
 //! - Space is reclaimed automatically: a manual RocksDB compaction drops deleted history when that is worth it,
 //!   and immediately when space runs out. Reads and writes continue meanwhile.
 
@@ -16,24 +16,31 @@ use std::{
 };
 
 use engine::{EngineDir, EngineError, ExecutionMode};
-use store::{Command, Op, Put, PutValue, Store, Txn, View};
+use store::{Command, Store, View};
 use tokio::{sync::Notify, time::timeout};
 use tracing::{info, warn};
 
-use crate::storage::free_space::free_bytes;
+use crate::{command_cost::cost, storage::free_space::free_bytes};
 
 /// The default quota. Source: etcd `DefaultQuotaBytes`.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
-/// Cost of a key in addition to its bytes. Source: etcd `kvOverhead`.
-const KEY_OVERHEAD_BYTES: u64 = 256;
-/// Cost of a lease. Source: etcd `leaseOverhead`.
-const LEASE_OVERHEAD_BYTES: u64 = 64;
 /// How long a request waits for space to be reclaimed. The compaction continues after that.
 const RECLAIM_WAIT: Duration = Duration::from_secs(1);
 /// Write amplification: bytes are written to the Raft log, to RocksDB's WAL and to SST files, which compaction rewrites.
 const WRITE_AMPLIFICATION: u64 = 4;
 /// Fewer deleted rows than this are not worth a compaction of the database.
 const COMPACTED_ROWS_MIN: u64 = 20_000;
+/// The least that the mesh writes between two early compactions, unless the quota is small.
+const MESH_HISTORY_BYTES_MIN: u64 = 8 << 20;
+/// The free disk space, beyond the reserve, at which an alarm clears itself. The largest request of a client fits into it.
+const AMPLE_DISK_BYTES: u64 = 8 << 20;
+
+/// The limit that a command would exceed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shortage {
+    Quota,
+    Disk,
+}
 
 /// The space of one member.
 #[derive(Debug)]
@@ -45,6 +52,8 @@ pub(crate) struct SpaceQuota {
     measured_bytes: AtomicU64,
     /// Free space on the fullest disk at the last measurement.
     disk_free_bytes: AtomicU64,
+    /// Set while this member's disk is full, and the cluster does not need this member.
+    has_stepped_aside: AtomicBool,
     /// Estimated cost of the writes since the last measurement.
     estimated_bytes: AtomicU64,
     /// The database is being compacted.
@@ -67,6 +76,7 @@ impl SpaceQuota {
             quota_bytes,
             measured_bytes: AtomicU64::new(0),
             disk_free_bytes: AtomicU64::new(u64::MAX),
+            has_stepped_aside: AtomicBool::new(false),
             estimated_bytes: AtomicU64::new(0),
             reclaiming: AtomicBool::new(false),
             reclaimed: Notify::new(),
@@ -76,21 +86,62 @@ impl SpaceQuota {
         Ok(space)
     }
 
-    /// Whether there is space for a command. A command that adds nothing always fits.
+    /// Why there is no space for a command; `None` if there is. A command that adds nothing always fits.
     ///
     /// # Errors
     /// If the space cannot be measured.
-    pub(crate) fn has_space_for(&self, command: &Command) -> Result<bool, EngineError> {
+    pub(crate) fn shortage(&self, command: &Command) -> Result<Option<Shortage>, EngineError> {
         let cost = cost(command);
         if cost == 0 {
-            return Ok(true);
+            return Ok(None);
         }
-        let fits = |measured: u64, estimated: u64| {
-            self.quota_bytes.is_none_or(|quota| measured + estimated < quota)
-                && WRITE_AMPLIFICATION * estimated < self.disk_free_bytes.load(Ordering::Relaxed)
+        let shortage = |measured: u64, estimated: u64| {
+            if self.quota_bytes.is_some_and(|quota| measured + estimated >= quota) {
+                return Some(Shortage::Quota);
+            }
+            let exceeds_disk = WRITE_AMPLIFICATION * estimated >= self.disk_free_bytes.load(Ordering::Relaxed);
+            (exceeds_disk && !self.has_stepped_aside()).then_some(Shortage::Disk)
         };
         let estimated = self.estimated_bytes.fetch_add(cost, Ordering::Relaxed) + cost;
-        Ok(fits(self.measured_bytes.load(Ordering::Relaxed), estimated) || fits(self.measure()?, cost))
+        match shortage(self.measured_bytes.load(Ordering::Relaxed), estimated) {
+            None => Ok(None),
+            Some(_) => Ok(shortage(self.measure()?, cost)),
+        }
+    }
+
+    /// Whether this member's disk is full, while enough other members have space to go on without it.
+    pub(crate) fn has_stepped_aside(&self) -> bool {
+        self.has_stepped_aside.load(Ordering::Relaxed)
+    }
+
+    /// Returns the previous value.
+    pub(crate) fn set_stepped_aside(&self, has_stepped_aside: bool) -> bool {
+        self.has_stepped_aside.swap(has_stepped_aside, Ordering::Relaxed)
+    }
+
+    /// Whether the disk had clearly more than the reserve left at the last measurement.
+    pub(crate) fn has_ample_disk(&self) -> bool {
+        self.disk_free_bytes.load(Ordering::Relaxed) >= AMPLE_DISK_BYTES
+    }
+
+    /// Whether nine tenths of the quota were used at the last measurement.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.quota_bytes.is_some_and(|quota| self.measured_bytes.load(Ordering::Relaxed) >= quota / 10 * 9)
+    }
+
+    /// How much history the mesh may add before it is compacted early: as much as there is space left. So the mesh's history
+    /// alone fills about half of the store.
+    pub(crate) fn mesh_history_bytes_max(&self) -> u64 {
+        let quota = self.quota_bytes.unwrap_or(u64::MAX);
+        let of_quota = quota.saturating_sub(self.measured_bytes.load(Ordering::Relaxed));
+        let left = of_quota.min(self.disk_free_bytes.load(Ordering::Relaxed));
+        left.max(MESH_HISTORY_BYTES_MIN.min(quota / 16))
+    }
+
+    /// Whether rows were deleted, and the disk has space for the copy that reclaiming them takes.
+    pub(crate) fn can_reclaim(&self, view: &View) -> bool {
+        self.compacted_rows(view) > 0
+            && self.disk_free_bytes.load(Ordering::Relaxed) > self.measured_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether only the reserve was left at the last measurement.
@@ -174,86 +225,29 @@ impl SpaceQuota {
     /// runs out.
     pub(crate) fn is_worth_reclaiming(&self, view: &View) -> bool {
         let compacted_rows = self.compacted_rows(view);
-        let is_out_of_space =
-            self.quota_bytes.is_some_and(|quota| self.measured_bytes.load(Ordering::Relaxed) >= quota / 10 * 9);
         let kept = view.history_rows().unwrap_or(u64::MAX);
-        compacted_rows > 0 && (is_out_of_space || compacted_rows >= (kept / 2).max(COMPACTED_ROWS_MIN))
+        compacted_rows > 0 && (self.is_nearly_full() || compacted_rows >= (kept / 2).max(COMPACTED_ROWS_MIN))
     }
-}
-
-/// The bytes that a command may add. Source: etcd `server/storage/quota.go`.
-fn cost(command: &Command) -> u64 {
-    match command {
-        Command::Put(put) => put_cost(put),
-        Command::Txn(txn) => txn_cost(txn),
-        Command::LeaseGrant(_) => LEASE_OVERHEAD_BYTES,
-        _ => 0,
-    }
-}
-
-fn put_cost(put: &Put) -> u64 {
-    let value_bytes = if let PutValue::Set(value) = &put.value { value.len() } else { 0 };
-    KEY_OVERHEAD_BYTES + (put.key.len() + value_bytes) as u64
-}
-
-/// The cost of the more expensive branch, including nested transactions.
-fn txn_cost(txn: &Txn) -> u64 {
-    let branch_cost = |ops: &[Op]| -> u64 {
-        let op_cost = |op: &Op| match op {
-            Op::Put(put) => put_cost(put),
-            Op::Txn(txn) => txn_cost(txn),
-            Op::Range(_) | Op::DeleteRange(_) => 0,
-        };
-        ops.iter().map(op_cost).sum()
-    };
-    branch_cost(&txn.success).max(branch_cost(&txn.failure))
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use store::{DeleteRange, PutLease};
-    use types::KeyRange;
+    use store::{Put, PutLease, PutValue};
 
     use super::*;
-
-    fn put(value_bytes: usize) -> Put {
-        let value = PutValue::Set(vec![b'v'; value_bytes].into());
-        Put { key: Bytes::from_static(b"key"), value, lease: PutLease::Set(None), prev_kv: false }
-    }
-
-    #[test]
-    fn a_command_costs_the_bytes_that_it_may_add() {
-        let delete = DeleteRange { keys: KeyRange::all(), prev_kv: false };
-        let nested = Txn { success: vec![Op::Put(put(100))], ..Txn::default() };
-        let cases = [
-            (Command::Put(put(10)), 256 + 3 + 10),
-            (Command::DeleteRange(delete.clone()), 0),
-            (Command::Txn(Txn { success: vec![Op::DeleteRange(delete)], ..Txn::default() }), 0),
-            (
-                Command::Txn(Txn { success: vec![Op::Put(put(1))], failure: vec![Op::Put(put(9))], ..Txn::default() }),
-                268,
-            ),
-            (Command::Txn(Txn { failure: vec![Op::Put(put(0)), Op::Txn(nested)], ..Txn::default() }), 259 + 359),
-        ];
-        for (command, expected) in cases {
-            assert_eq!(cost(&command), expected, "{command:?}");
-        }
-    }
 
     #[test]
     fn the_quota_limits_estimated_and_stored_bytes() {
         let space = |quota| SpaceQuota::new(EngineDir::in_memory(Store::KEYSPACES), vec![], quota).expect("an engine");
-        let one = Command::Put(put(741));
+        let value = PutValue::Set(vec![0; 741].into());
+        let one = Command::Put(Put { key: "key".into(), value, lease: PutLease::Set(None), prev_kv: false });
         let bounded = space(2500);
-        assert!(bounded.has_space_for(&one).expect("the size is known"));
-        assert!(bounded.has_space_for(&one).expect("the size is known"));
-        assert!(
-            bounded.has_space_for(&one).expect("the size is known"),
-            "nothing was written to the engine, so measuring resets the estimate"
-        );
-        assert!(!space(1000).has_space_for(&one).expect("the size is known"));
-        assert!(space(-1).has_space_for(&one).expect("the size is known"));
+        let shortage = |space: &SpaceQuota| space.shortage(&one).expect("the size is known");
+        for _ in 0..3 {
+            assert_eq!(shortage(&bounded), None, "nothing was written to the engine, so measuring resets the estimate");
+        }
+        assert_eq!(shortage(&space(1000)), Some(Shortage::Quota));
+        assert_eq!(shortage(&space(-1)), None);
         assert_eq!(space(0).quota_bytes(), Some(2 << 30));
     }
 }

@@ -11,7 +11,7 @@ use proto::envoy::config::route::v3::{
 };
 use resources::{covers, kinds::acme_certificate::AcmeCertificate, more_specific};
 
-use super::{Gateways, Hosts};
+use super::{Gateways, Hosts, encoder::encoded};
 use crate::compile::{
     authorization, ext_authz,
     jwt::JWT_AUTHN,
@@ -49,12 +49,12 @@ pub(super) fn challenged_hosts(
     let pending = certificates.filter_map(|stored| stored.spec::<AcmeCertificate>()).flat_map(|one| &one.challenges);
     let mut challenged = Hosts::new();
     for (host, key_authorization) in pending.filter(|(host, _)| serves(host)) {
-        challenged.entry(host.clone()).or_default().push(challenge_route(key_authorization, port));
+        challenged.entry(host.clone()).or_default().push(encoded(&challenge_route(key_authorization, port)));
     }
     for (host, routes) in &mut challenged {
         let covering = hosts.iter().filter(|(domain, _)| covers(domain, host));
         if let Some((domain, others)) = covering.min_by(|(left, _), (right, _)| more_specific(left, right)) {
-            routes.extend(redirects(domain).then(https_redirect));
+            routes.extend(redirects(domain).then(|| encoded(&https_redirect())));
             routes.extend_from_slice(others);
         }
     }
@@ -108,9 +108,10 @@ mod tests {
             certificate("other", "b.example.com: t.k"),
         ];
         let compiled = CompiledMesh::new(mesh(&text.concat()), &trust_domain(), None);
-        let tables = Gateways { compiled: &compiled, proxy: &gateway() }.route_tables();
+        let (tables, _) = Gateways { compiled: &compiled, proxy: &gateway() }.route_tables(None);
+        let table: proto::envoy::config::route::v3::RouteConfiguration = xds::unpack(&tables[0].body).unwrap();
         let mut found = Vec::new();
-        for host in &tables[0].virtual_hosts {
+        for host in &table.virtual_hosts {
             for route in &host.routes {
                 assert_eq!(route.typed_per_filter_config.contains_key(API_PRODUCTS), route.name == "acme-challenge");
             }
@@ -124,7 +125,7 @@ mod tests {
             "tls.example.com 0 acme-challenge,https-redirect,all",
         ];
         assert_eq!(found, expected);
-        assert_eq!(xds::RouteTable::compile(tables[0].clone(), None).unwrap().rejected, []);
+        assert_eq!(xds::RouteTable::decode(&tables[0].body, None).unwrap().rejected, []);
         assert!(https_redirect().r#match.unwrap().headers[0].invert_match);
     }
 }

@@ -3,8 +3,10 @@
 //! - They share a port with Istio's servers if both are for plain HTTP, or both for TLS. Otherwise the servers keep it.
 //! - Each HTTPS listener has its own route table, which responds with status 421 to requests for the other listeners.
 
+use std::{cmp::Reverse, sync::Arc};
+
 use proto::envoy::{
-    config::{core::v3::TransportSocket, listener::v3::Filter, route::v3::RouteConfiguration},
+    config::{core::v3::TransportSocket, listener::v3::Filter},
     extensions::transport_sockets::tls::v3::Secret,
 };
 use resources::{
@@ -17,10 +19,11 @@ use resources::{
 
 use super::{
     GatewayPort, Gateways, Hosts, PortServers,
+    encoder::{Encoder, Parent, Rank, merged},
     tls::{FilterChains, misdirected},
 };
 use crate::{
-    compile::{Authorization, names, tls},
+    compile::{Authorization, EncodedResource, names, tls},
     mesh::gateway_api::{Listener, Resolver, gateway_of},
 };
 
@@ -51,11 +54,29 @@ pub(super) fn can_share_port(listener: &Listener<'_>, servers: &PortServers<'_>)
     })
 }
 
+/// The routes of each host of a listener. `listeners` has all listeners of its port.
+fn hosts_of(
+    port: GatewayPort<'_>,
+    listener: &Listener<'_>,
+    listeners: &[Listener<'_>],
+    encoder: &Encoder<'_>,
+) -> Hosts {
+    let resolver = port.gateways.resolver();
+    let parent = Parent::Listeners { port: listener.port, has_tls: listener.protocol.has_tls() };
+    resolver.listener_routes(listener, listeners, |routes| {
+        let resources = routes.iter().map(|route| {
+            encoder.routes_of(route.id, parent.clone(), || {
+                let compiled = resolver.gateway_routes(*route, listener).into_iter();
+                compiled.map(|(precedence, route)| (Rank::GatewayApi(Reverse(precedence)), route)).collect()
+            })
+        });
+        merged(&resources.collect::<Vec<_>>())
+    })
+}
+
 /// Adds the routes of listeners for plain HTTP.
-pub(super) fn add_routes(port: GatewayPort<'_>, listeners: &[Listener<'_>], hosts: &mut Hosts) {
-    for (host, routes) in
-        listeners.iter().flat_map(|listener| port.gateways.resolver().listener_routes(listener, listeners))
-    {
+pub(super) fn add_routes(port: GatewayPort<'_>, listeners: &[Listener<'_>], encoder: &Encoder<'_>, hosts: &mut Hosts) {
+    for (host, routes) in listeners.iter().flat_map(|listener| hosts_of(port, listener, listeners, encoder)) {
         hosts.entry(host).or_default().extend(routes);
     }
 }
@@ -92,9 +113,13 @@ pub(super) fn add_chains(
 }
 
 /// The route tables of listeners for HTTPS.
-pub(super) fn route_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>]) -> Vec<RouteConfiguration> {
+pub(super) fn route_tables(
+    port: GatewayPort<'_>,
+    listeners: &[Listener<'_>],
+    encoder: &Encoder<'_>,
+) -> Vec<Arc<EncodedResource>> {
     let table = |listener: &Listener<'_>| {
-        let mut hosts = port.gateways.resolver().listener_routes(listener, listeners);
+        let mut hosts = hosts_of(port, listener, listeners, encoder);
         // A TLS listener matters only where its hostname overrides part of this one's.
         let is_relevant = |other: &&Listener<'_>| {
             other.protocol == listener.protocol || covers(listener.spec.hostname(), other.spec.hostname())
@@ -102,7 +127,7 @@ pub(super) fn route_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>]) ->
         for other in listeners.iter().filter(is_relevant) {
             hosts.entry(other.spec.hostname().to_owned()).or_insert_with(|| vec![misdirected()]);
         }
-        port.table(table_name(port, listener), hosts, |_| false)
+        port.table(table_name(port, listener), hosts, |_| false, encoder)
     };
     listeners.iter().filter(|listener| listener.protocol == ListenerProtocol::Https).map(table).collect()
 }

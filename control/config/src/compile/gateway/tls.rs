@@ -5,13 +5,12 @@
 //! - A server whose certificate is missing in the proxy's namespace is omitted. The others of the port serve.
 //! - A host whose server requires client certificates cannot be reached over a connection to another server.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use proto::envoy::{
     config::{
         core::v3::TransportSocket,
         listener::v3::{Filter, FilterChain},
-        route::v3::{Route, RouteConfiguration},
     },
     extensions::transport_sockets::tls::v3::Secret as WireSecret,
 };
@@ -21,8 +20,11 @@ use resources::{
 };
 
 use super::{
-    GatewayPort, Gateways, Hosts, PortListeners, PortServers, allowed_host, auto_passthrough, listeners, server_of,
+    GatewayPort, Gateways, Hosts, PortListeners, PortServers, allowed_host, auto_passthrough,
+    encoder::{EncodedRoute, Encoder, encoded},
+    listeners, server_of,
 };
+use crate::compile::EncodedResource;
 use crate::compile::{
     Authorization, listener,
     routes::{WeightedClusters, direct_response, tls_clusters},
@@ -162,12 +164,16 @@ fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<Strin
 }
 
 /// The route tables of the servers that terminate TLS for HTTP.
-pub(super) fn route_tables(port: GatewayPort<'_>, servers: &PortServers<'_>) -> Vec<RouteConfiguration> {
+pub(super) fn route_tables(
+    port: GatewayPort<'_>,
+    servers: &PortServers<'_>,
+    encoder: &Encoder<'_>,
+) -> Vec<Arc<EncodedResource>> {
     let groups = groups(servers).into_iter();
     let table = |group: ServerGroup<'_>| {
-        let mut hosts = port.hosts(&group.servers);
+        let mut hosts = port.hosts(&group.servers, encoder);
         reject_hosts_with_client_auth(&mut hosts, &group, servers);
-        port.table(group.table(port), hosts, |_| false)
+        port.table(group.table(port), hosts, |_| false, encoder)
     };
     groups.filter(|group| group.terminates_tls() && group.protocol == GatewayProtocol::Https).map(table).collect()
 }
@@ -186,8 +192,8 @@ fn reject_hosts_with_client_auth(hosts: &mut Hosts, group: &ServerGroup<'_>, ser
     }
 }
 
-pub(super) fn misdirected() -> Route {
-    direct_response("", MISDIRECTED_REQUEST)
+pub(super) fn misdirected() -> EncodedRoute {
+    encoded(&direct_response("", MISDIRECTED_REQUEST))
 }
 
 /// The secrets that a server names. `None` if one of them is missing in the proxy's namespace.

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The names that workloads call.
-const CALLED: &[&str] = &[
+pub(super) const CALLED: &[&str] = &[
     "a",
     "b",
     "a.other",
@@ -68,13 +68,13 @@ pub(super) fn assert_matches_full(compiled: &CompiledMesh, proxy: &Proxy, partia
     }
 }
 
-fn table(config: &ProxyConfig, name: &str) -> Option<RouteConfiguration> {
+pub(super) fn table(config: &ProxyConfig, name: &str) -> Option<RouteConfiguration> {
     let encoded = config.resources(ResourceType::Route).get(name)?;
     Some(RouteConfiguration::decode(&*encoded.body.value).expect("a route table"))
 }
 
 /// Whether a sidecar subscribes to the routes of a name.
-fn subscribes_to(base: &RouteConfiguration, name: &str) -> bool {
+pub(super) fn subscribes_to(base: &RouteConfiguration, name: &str) -> bool {
     let Some((_, parent)) = name.split_once('.') else { return true };
     let ranges = name.match_indices('.').map(|(dot, _)| format!("{}.*", &name[..dot]));
     let domains: Vec<_> = ranges.chain([name.to_owned(), format!("*.{parent}")]).collect();
@@ -86,7 +86,7 @@ fn subscribes_to(base: &RouteConfiguration, name: &str) -> bool {
 }
 
 /// The routes of the virtual host that Envoy chooses.
-fn routes<'a>(table: &'a RouteConfiguration, authority: &str) -> Option<&'a [Route]> {
+pub(super) fn routes<'a>(table: &'a RouteConfiguration, authority: &str) -> Option<&'a [Route]> {
     let rank = |domain: &String| match (domain.strip_prefix('*'), domain.strip_suffix('*')) {
         (Some(""), _) => Some((0, 0)),
         (None, Some(prefix)) => authority.starts_with(prefix).then_some((1, prefix.len())),

@@ -23,13 +23,15 @@ use super::{
     routes::{block, only_for},
 };
 use crate::{
-    compile::{CompiledMesh, Dependencies, EncodedResource, listener, rollouts::split_routes, wire},
+    compile::{
+        CompiledMesh, Dependencies, EncodedResource,
+        listener::{self, VIRTUAL_HOSTS_FIELD},
+        rollouts::split_route,
+        wire,
+    },
     mesh::Changes,
     proxy::Proxy,
 };
-
-/// The number of the field `virtual_hosts` of a `RouteConfiguration`.
-const VIRTUAL_HOSTS_FIELD: u32 = 2;
 
 /// A part of a route table, before it is encoded.
 #[derive(Debug, Default, PartialEq)]
@@ -83,15 +85,13 @@ impl PartialRouteTable {
 
     /// Takes the virtual hosts, and encodes them.
     fn encode(&mut self, compiled: &CompiledMesh, proxy: &Proxy) -> Vec<EncodedVirtualHost> {
-        let table = RouteConfiguration { virtual_hosts: std::mem::take(&mut self.virtual_hosts), ..Default::default() };
-        let table = listener::with_attempt_count(split_routes(table, compiled, &proxy.namespace), &compiled.snapshot);
-        let mut encoded = Vec::with_capacity(table.virtual_hosts.len());
-        encoded.extend(
-            table
-                .virtual_hosts
-                .into_iter()
-                .filter_map(|host| EncodedVirtualHost::new(host, proxy, compiled.revision())),
-        );
+        let encode = |mut host: VirtualHost| {
+            host.routes.iter_mut().for_each(|route| split_route(route, compiled, &proxy.namespace));
+            host.include_request_attempt_count = compiled.snapshot.mesh_config.includes_attempt_count();
+            EncodedVirtualHost::new(host, proxy, compiled.revision())
+        };
+        let mut encoded = Vec::with_capacity(self.virtual_hosts.len());
+        encoded.extend(std::mem::take(&mut self.virtual_hosts).into_iter().filter_map(encode));
         encoded
     }
 }

@@ -271,10 +271,10 @@ pub(super) fn http_filters(
     filters
 }
 
-/// Our proxy needs no rate limit service for a `Local` limit, so an Envoy must not depend on one either.
+/// Whether an Envoy denies requests while it cannot reach the rate limit service. It cannot enforce a local share, so only `failClosed`
+/// makes its traffic depend on that service.
 fn fails_closed(limit: &PortLimit<'_>) -> bool {
-    let enforcement = limit.spec.enforcement();
-    enforcement.is_global && !enforcement.fails_open && !enforcement.is_dry_run
+    limit.spec.enforcement().is_global && limit.spec.fail_closed && !limit.spec.dry_run
 }
 
 /// One filter for the limits that fail open, and then one for the others. So a `Local` limit that denies costs those no token.

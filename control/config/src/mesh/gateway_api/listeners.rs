@@ -102,7 +102,7 @@ impl<'a> Resolver<'a> {
     /// All listeners of the Gateway that `parent` is or belongs to, in the order of their precedence.
     pub(super) fn declared(self, parent: Parent<'a>) -> Vec<DeclaredListener<'a>> {
         let gateway = Parent { id: parent.gateway_id, listeners: &parent.gateway.listeners, ..parent };
-        let attached = self.snapshot.attached(gateway.id).into_iter();
+        let attached = self.snapshot.listener_sets(gateway.id).into_iter();
         let sets = attached.filter_map(|stored| self.listener_set(stored.id(), stored.spec()?).ok());
         let mut all = Vec::new();
         let mut taken = BTreeMap::<(u32, &str), (&Id, &ListenerSpec)>::new();

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use resources::{
-    Id, Kind, Spec, StoredResource, intersection,
+    Id, Spec, StoredResource, intersection,
     kinds::gateway_api::{
         BackendTlsPolicy, ConditionError, GROUP, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSpec,
         Route,
@@ -109,7 +109,7 @@ impl<'a> StatusBuilder<'a> {
         let mut references = Vec::new();
         for (gateway, _) in snapshot.all::<KubernetesGateway>() {
             let Id { kind, namespace, name } = gateway.id();
-            let mut sets = snapshot.attached(gateway.id()).into_iter().filter(|one| one.id().kind == Kind::ListenerSet);
+            let mut sets = snapshot.listener_sets(gateway.id()).into_iter();
             if has_route(gateway) || sets.any(has_route) {
                 references.push(json!({ "group": GROUP, "kind": kind.name(), "namespace": namespace, "name": name }));
             }

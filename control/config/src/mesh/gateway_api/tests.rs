@@ -238,8 +238,11 @@ fn only_a_backend_without_its_grant_or_service_entry_is_revoked() {
         let resolver = Resolver { snapshot: &snapshot, registry: &ServiceRegistry::new(&snapshot) };
         let edge = snapshot.iter().find(|stored| stored.id().name == "edge").expect("applied");
         let listeners = resolver.listeners(edge);
-        let hosts = listeners.iter().flat_map(|listener| resolver.listener_routes(listener, &listeners).into_values());
-        let route = hosts.flatten().next().expect("a route");
+        let mut routes = listeners.iter().flat_map(|listener| {
+            let attached = resolver.routes_of_listener(edge.id(), listener.spec).into_iter();
+            attached.flat_map(|route| resolver.gateway_routes(route, listener))
+        });
+        let (_, route) = routes.next().expect("a route");
         let metadata = route.metadata.expect("its source").filter_metadata.remove(types::names::DISCOVERY_METADATA);
         let revoked = metadata.map(|mut metadata| metadata.fields.remove(types::names::REVOKED_BACKENDS_KEY));
         assert_eq!(revoked.flatten(), expected.map(crate::compile::wire::string_value), "{spec}");

@@ -1,6 +1,6 @@
 //! Computes our entries in the status of each custom resource. It does no I/O.
 
-use config::{CompiledMesh, Conditions, GATEWAY_CONTROLLER, is_served};
+use config::{CompiledMesh, Conditions, GATEWAY_CONTROLLER, ReadSet, is_served, recording};
 use resources::{
     Id, Kind, UID_ANNOTATION,
     kinds::gateway_api::{GROUP, GatewayAddress, gateway_label},
@@ -9,12 +9,13 @@ use serde_json::{Value, json};
 
 use super::{
     StatusUpdate,
+    acknowledgements::{DEADLINE, Progress},
     merge::{is_same, merge},
 };
 use crate::syncer::{
     events::{Event, truncated},
     kinds::Source,
-    object::{CustomResourceDetails, GENERATION_ANNOTATION, ObjectDetails, items, text},
+    object::{CustomResourceDetails, GENERATION_ANNOTATION, ObjectDetails, ObjectKey, items, text},
     state::{Entry, StatusView},
 };
 
@@ -36,66 +37,74 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
     HTTPRouteRetryConnectionError HTTPRouteSchemeRedirect ListenerSet ReferenceGrant TCPRoute TLSRoute TLSRouteModeMixed \
     TLSRouteModeTerminate";
 
-/// What one reconciliation has to write.
+/// What a reconciliation has to write for one object.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    pub(super) writes: Vec<StatusUpdate>,
+    pub(super) write: Option<StatusUpdate>,
     /// All whose cause remains, also those that exist.
     pub(super) events: Vec<Event>,
-    /// Whether a proxy has yet to acknowledge a change.
+    /// Whether a proxy has yet to acknowledge a change. Then the status will change without a notification.
     pub(super) awaits_proxies: bool,
-    /// Whether a status will change without a notification.
-    pub(super) is_pending: bool,
+    /// What the plan has read of the configuration.
+    pub(super) reads: ReadSet,
 }
 
-impl Plan {
-    /// `acknowledged`: a revision that all proxies have acknowledged. `now`: the time of a transition.
-    pub(super) fn new(compiled: &CompiledMesh, view: &StatusView, acknowledged: i64, now: &str) -> Self {
-        let mut plan = Self::default();
-        let ids = view.entries.iter().filter_map(|(_, entry)| Some(entry.object.resource.as_ref()?.id.clone()));
-        let conditions = Conditions::of(compiled, ids);
-        for (name, entry) in &view.entries {
-            let (Source::Kind(kind), ObjectDetails::Custom(custom)) = (name.source, &entry.object.details) else {
-                plan.events.extend(Event::all_of(name, entry));
-                continue;
-            };
-            let custom_resource =
-                CustomResource { compiled, id: Id::new(kind, &name.namespace, &name.name), entry, custom };
-            let is_ours = custom_resource.is_ours();
-            if is_ours {
-                plan.events.extend(Event::all_of(name, entry));
-            }
-            // A route that is no longer ours loses our entries.
-            if kind == Kind::ReferenceGrant || !(is_ours || is_route(kind)) {
-                continue;
-            }
-            let ours = if let Some(rejection) = entry.rejection() {
-                let mut ours = custom_resource.rejected(truncated(&rejection));
-                custom_resource.complete(&mut ours, view);
-                ours
-            } else if let Some(revision) = custom_resource.compiled_revision() {
-                let mut ours = conditions.status_of(&custom_resource.id, custom.generation);
-                custom_resource.complete(&mut ours, view);
-                plan.awaits_proxies |= !custom_resource.add_programmed(&mut ours, revision <= acknowledged);
-                ours
-            } else {
-                // A change of a `WorkloadEntry` does not start a reconciliation.
-                plan.is_pending |= kind == Kind::WorkloadEntry;
-                continue;
-            };
-            let merged = merge(&custom.status, &ours, now);
-            if !is_same(&merged, &custom.status) {
-                let resource_version = custom.resource_version.clone();
-                plan.writes.push(StatusUpdate {
-                    name: name.clone(),
-                    version: entry.object.version,
-                    resource_version,
-                    ours,
-                    merged,
-                });
-            }
+/// The progress of an object's changes, by their revisions.
+pub(super) type ProgressOf<'a> = &'a dyn Fn(&ObjectKey, &[i64]) -> Progress;
+
+/// Plans the objects of `view`, in their order. `now`: the time of a transition.
+pub(super) fn plan_all(compiled: &CompiledMesh, view: &StatusView, progress: ProgressOf<'_>, now: &str) -> Vec<Plan> {
+    let planner = Planner { compiled, conditions: Conditions::new(compiled), view, progress, now };
+    let plan = |(name, entry): &(ObjectKey, Entry)| {
+        let (plan, reads) = recording(|| planner.plan(name, entry));
+        Plan { reads, ..plan }
+    };
+    view.entries.iter().map(plan).collect()
+}
+
+struct Planner<'a> {
+    compiled: &'a CompiledMesh,
+    conditions: Conditions<'a>,
+    view: &'a StatusView,
+    progress: ProgressOf<'a>,
+    now: &'a str,
+}
+
+impl Planner<'_> {
+    fn plan(&self, name: &ObjectKey, entry: &Entry) -> Plan {
+        let (Source::Kind(kind), ObjectDetails::Custom(custom)) = (name.source, &entry.object.details) else {
+            return Plan { events: Event::all_of(name, entry), ..Plan::default() };
+        };
+        let id = Id::new(kind, &name.namespace, &name.name);
+        let custom_resource = CustomResource { compiled: self.compiled, id, entry, custom };
+        let is_ours = custom_resource.is_ours();
+        let mut plan =
+            Plan { events: if is_ours { Event::all_of(name, entry) } else { Vec::new() }, ..Plan::default() };
+        // A route that is no longer ours loses our entries.
+        if kind == Kind::ReferenceGrant || !(is_ours || is_route(kind)) {
+            return plan;
         }
-        plan.is_pending |= plan.awaits_proxies;
+        let ours = if let Some(rejection) = entry.rejection() {
+            let mut ours = custom_resource.rejected(truncated(&rejection));
+            custom_resource.complete(&mut ours, self.view);
+            ours
+        } else if let Some(revisions) = custom_resource.compiled_revisions() {
+            let mut ours = self.conditions.status_of(&custom_resource.id, custom.generation);
+            custom_resource.complete(&mut ours, self.view);
+            plan.awaits_proxies = !custom_resource.add_programmed(&mut ours, &|| (self.progress)(name, &revisions));
+            ours
+        } else {
+            // The plan has read the resource, so it is made again once the configuration has this generation.
+            return plan;
+        };
+        let merged = merge(&custom.status, &ours, self.now);
+        plan.write = (!is_same(&merged, &custom.status)).then(|| StatusUpdate {
+            name: name.clone(),
+            version: entry.object.version,
+            resource_version: custom.resource_version.clone(),
+            ours,
+            merged,
+        });
         plan
     }
 }
@@ -133,20 +142,16 @@ impl CustomResource<'_> {
         Some(Id::new(kind, parent["namespace"].as_str().unwrap_or(&self.id.namespace), text(&parent["name"])))
     }
 
-    /// The revision at which the configuration got this generation of the object, and its parents. `None` if it has another.
-    fn compiled_revision(&self) -> Option<i64> {
+    /// The revisions at which the configuration got this generation of the object, and its parents. `None` if it has another.
+    fn compiled_revisions(&self) -> Option<Vec<i64>> {
         let stored = self.compiled.snapshot.get(&self.id)?;
         let annotations = &stored.resource.annotations;
         let is_same = *annotations.get(UID_ANNOTATION)? == self.entry.object.uid
             && annotations.get(GENERATION_ANNOTATION)?.parse::<i64>().ok()? == self.custom.generation;
         // A change of its parent can attach an old route.
         let parents = items(&self.custom.spec["parentRefs"]).iter().filter_map(|parent| self.parent_id(parent));
-        parents
-            .filter_map(|id| self.compiled.snapshot.get(&id))
-            .chain([stored])
-            .map(|one| one.modified.get())
-            .max()
-            .filter(|_| is_same)
+        let changed = parents.filter_map(|id| self.compiled.snapshot.get(&id)).chain([stored]);
+        is_same.then(|| changed.map(|one| one.modified.get()).collect())
     }
 
     fn rejected(&self, message: &str) -> Value {
@@ -167,7 +172,7 @@ impl CustomResource<'_> {
     }
 
     /// Makes `Programmed` depend on the proxies. A route gets it for each parent. Returns whether that is final.
-    fn add_programmed(&self, ours: &mut Value, is_acknowledged: bool) -> bool {
+    fn add_programmed(&self, ours: &mut Value, progress: &dyn Fn() -> Progress) -> bool {
         let known = &self.custom.status;
         if let Some(Value::Array(parents)) = ours.get_mut("parents") {
             let mut is_final = true;
@@ -176,30 +181,39 @@ impl CustomResource<'_> {
                     one["controllerName"] == GATEWAY_CONTROLLER && one["parentRef"] == parent["parentRef"]
                 };
                 let known = items(&known["parents"]).iter().find(is_same).unwrap_or(&Value::Null);
-                is_final &= self.set_programmed(parent, known, is_acknowledged);
+                is_final &= self.set_programmed(parent, known, progress);
             }
             return is_final;
         }
         // A Gateway that is not programmed has its own reason. Classes and policies of that API have no such condition.
-        self.id.kind.group() == GROUP && !is_true(ours, PROGRAMMED) || self.set_programmed(ours, known, is_acknowledged)
+        self.id.kind.group() == GROUP && !is_true(ours, PROGRAMMED) || self.set_programmed(ours, known, progress)
     }
 
     /// `known`: what the API server has in the place of `ours`.
-    fn set_programmed(&self, ours: &mut Value, known: &Value, is_acknowledged: bool) -> bool {
+    fn set_programmed(&self, ours: &mut Value, known: &Value, progress: &dyn Fn() -> Progress) -> bool {
         // A new leader knows no acknowledgements, and a proxy that rejects a later change has had this one.
-        let was_programmed = items(&known["conditions"]).iter().any(|one| {
+        let earlier = items(&known["conditions"]).iter().find(|one| {
             one["type"] == PROGRAMMED && one["status"] == "True" && one["observedGeneration"] == self.custom.generation
         });
-        let programmed = if !is_true(ours, ACCEPTED) {
-            self.failed(PROGRAMMED, "Invalid", "it is not accepted")
-        } else if is_acknowledged || was_programmed {
-            self.condition(PROGRAMMED, "True", PROGRAMMED, "")
-        } else {
-            self.failed(PROGRAMMED, PENDING, "a proxy has not acknowledged it yet: see `meshstore mesh status`")
+        if !is_true(ours, ACCEPTED) {
+            set(ours, self.failed(PROGRAMMED, "Invalid", "it is not accepted"));
+            return true;
+        }
+        let programmed = |message: &str| self.condition(PROGRAMMED, "True", PROGRAMMED, message);
+        let pending = |why: &str| self.failed(PROGRAMMED, PENDING, &format!("{why}: see `meshstore mesh status`"));
+        let progress =
+            if earlier.is_some_and(|one| text(&one["message"]).is_empty()) { Progress::Complete } else { progress() };
+        let condition = match (&progress, earlier) {
+            (Progress::Complete, _) => programmed(""),
+            (Progress::Overdue(names), _) => {
+                programmed(&format!("these proxies have not accepted it within {} s: {names}", DEADLINE.as_secs()))
+            }
+            (Progress::Rejected(names), _) => pending(&format!("these gateways have rejected it: {names}")),
+            (Progress::Pending, Some(overdue)) => programmed(text(&overdue["message"])),
+            (Progress::Pending, None) => pending("a proxy has not acknowledged it yet"),
         };
-        let is_final = programmed["reason"] != PENDING;
-        set(ours, programmed);
-        is_final
+        set(ours, condition);
+        progress == Progress::Complete
     }
 
     /// Adds what only Kubernetes knows to a status of the Gateway API, and removes what belongs to other controllers.

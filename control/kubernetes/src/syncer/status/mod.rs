@@ -1,8 +1,11 @@
 //! Writes the status of custom resources, and Events.
 //!
-//! - A status is written only if our entries in it differ. A change of a pod, other than a gateway's, computes none.
+//! - A status is computed only if its object has changed, or something that the status has read of the configuration. So the cost
+//!   of a change does not depend on the number of other objects.
+//! - A status is written only if our entries in it differ.
 //! - Each write names the `resourceVersion` that it was merged with, so no other controller's entry is lost.
 
+mod acknowledgements;
 mod desired;
 mod merge;
 
@@ -14,14 +17,14 @@ use std::{
 };
 
 use chrono::{SecondsFormat, Utc};
-use config::{CompiledMesh, Snapshot};
+use config::{CompiledMesh, StaleResults};
 use futures_util::{StreamExt, future::OptionFuture, stream};
 use kube::{
     Api, Client,
     api::{DynamicObject, Patch, PatchParams},
 };
 use parking_lot::Mutex;
-use proto::mesh::ProxiesResponse;
+use resources::kinds::gateway_api::GROUP;
 use serde_json::{Value, json};
 use tasks::Backoff;
 use tokio::{
@@ -31,11 +34,15 @@ use tokio::{
 };
 use tracing::warn;
 
-use self::desired::Plan;
+use self::{
+    acknowledgements::{Acknowledgements, DEADLINE, Progress},
+    desired::{Plan, plan_all},
+};
 use super::{
     events::Event,
+    kinds::Source,
     object::ObjectKey,
-    state::{State, StatusView},
+    state::{Entry, GATEWAY, State, StatusView},
     watch::REQUEST_TIMEOUT,
 };
 use crate::{
@@ -46,11 +53,7 @@ use crate::{
 /// A reconciliation waits this long for more changes, and for the acknowledgements of proxies.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The backoff while a proxy has not acknowledged a change, or a write has failed.
-const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-/// After this long, the proxies of a member that does not respond count as disconnected.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long `Programmed` waits for a ready pod whose proxy is not connected. A proxy reconnects sooner, unless its node is lost.
-const PROXY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 const CONCURRENT_WRITES: usize = 8;
 
 /// A status that differs from that in the API server.
@@ -70,6 +73,16 @@ struct LastWrite {
     resource_versions: [String; 2],
 }
 
+/// What is known of the earlier reconciliations of one object.
+#[derive(Default)]
+struct Reconciled {
+    written: Option<LastWrite>,
+    /// The names of the created Events whose cause remains.
+    events: BTreeSet<String>,
+    /// The generation that waits for proxies, and since when.
+    waiting: Option<(i64, Instant)>,
+}
+
 /// Reconciles whenever the configuration has changed, or `changed` is notified.
 pub(super) async fn run(
     context: &Context,
@@ -80,173 +93,160 @@ pub(super) async fn run(
     let mut configuration = context.configuration.clone();
     let mut writer = StatusWriter {
         context,
-        acknowledged: 0,
-        incomplete_since: None,
-        missing: MissingProxies::default(),
-        written: BTreeMap::new(),
-        events: BTreeSet::new(),
+        state,
+        stale: StaleResults::default(),
+        objects: BTreeMap::new(),
+        unsettled: BTreeSet::new(),
     };
-    let mut snapshot: Option<Snapshot> = None;
     let mut backoff = RETRY;
     let mut retry_at: Option<Instant> = None;
     loop {
+        let mut due = BTreeSet::new();
         tokio::select! {
-            () = changed.notified() => backoff.reset(),
-            Ok(()) = failures.changed() => {}
-            Ok(()) = configuration.changed() => {
-                let now = configuration.borrow_and_update().clone();
-                if now.zip(snapshot.as_ref()).is_some_and(|(now, last)| now.snapshot.differs_in_workloads_only(last)) {
-                    continue;
-                }
-                backoff.reset();
-            }
+            () = changed.notified() => {}
+            Ok(()) = failures.changed() => due.extend(writer.objects.keys().filter(|name| name.source == GATEWAY).cloned()),
+            Ok(()) = configuration.changed() => {}
             Some(()) = OptionFuture::from(retry_at.map(sleep_until)) => {}
         }
-        retry_at = None;
         sleep(DEBOUNCE).await;
-        let compiled = configuration.borrow_and_update().clone();
-        let view = state
-            .lock()
-            .view()
-            .map(|view| StatusView { deploy_failures: failures.borrow_and_update().clone(), ..view });
-        let Some((compiled, view)) = compiled.zip(view) else { continue };
-        snapshot = Some(compiled.snapshot.clone());
-        if !writer.reconcile(compiled, Arc::new(view)).await {
-            retry_at = Some(Instant::now() + backoff.next_delay());
+        let Some(compiled) = configuration.borrow_and_update().clone() else { continue };
+        due.append(&mut writer.stale.advance_to(&compiled));
+        if retry_at.take_if(|at| *at <= Instant::now()).is_some() {
+            due.append(&mut writer.unsettled);
+        }
+        let Some(view) = state.lock().take_status_view(due) else { continue };
+        let view = StatusView { deploy_failures: failures.borrow().clone(), ..view };
+        writer.reconcile(compiled, view).await;
+        if writer.unsettled.is_empty() {
+            backoff.reset();
+        } else {
+            retry_at.get_or_insert_with(|| Instant::now() + backoff.next_delay());
         }
     }
 }
 
 struct StatusWriter<'a> {
     context: &'a Context,
-    /// A revision that all connected proxies have acknowledged.
-    acknowledged: i64,
-    /// Since when some member does not list its proxies.
-    incomplete_since: Option<Instant>,
-    missing: MissingProxies,
-    written: BTreeMap<ObjectKey, LastWrite>,
-    /// The names of the created Events whose cause remains.
-    events: BTreeSet<String>,
+    state: &'a Mutex<State>,
+    stale: StaleResults<ObjectKey>,
+    objects: BTreeMap<ObjectKey, Reconciled>,
+    /// The objects that wait for proxies, or for which a write has failed.
+    unsettled: BTreeSet<ObjectKey>,
 }
 
 impl StatusWriter<'_> {
-    /// Returns whether nothing is left to wait for, or to try again.
-    async fn reconcile(&mut self, compiled: Arc<CompiledMesh>, view: Arc<StatusView>) -> bool {
-        let Some(mut plan) = make_plan(compiled.clone(), view.clone(), self.acknowledged).await else { return false };
-        if plan.awaits_proxies && self.query_proxies(compiled.revision().get(), &view.proxies).await {
-            let Some(newer) = make_plan(compiled, view, self.acknowledged).await else { return false };
-            plan = newer;
+    async fn reconcile(&mut self, compiled: Arc<CompiledMesh>, mut view: StatusView) {
+        for name in std::mem::take(&mut view.without_status) {
+            self.objects.remove(&name);
+            self.stale.set(name, None);
         }
-        if !plan.awaits_proxies {
-            self.missing.waiting_since = None;
+        let view = Arc::new(view);
+        let Some(plans) = self.plan(compiled, view.clone()).await else {
+            return self.unsettled.extend(view.entries.iter().map(|(name, _)| name.clone()));
+        };
+        let mut writes = Vec::new();
+        let mut events = Vec::new();
+        for ((name, entry), plan) in view.entries.iter().zip(plans) {
+            self.stale.set(name.clone(), Some(plan.reads));
+            let known = self.objects.entry(name.clone()).or_default();
+            let since = known.waiting_since(entry).unwrap_or_else(Instant::now);
+            known.waiting = plan.awaits_proxies.then_some((entry.generation(), since));
+            if plan.awaits_proxies {
+                self.unsettled.insert(name.clone());
+            }
+            known.events.retain(|created| plan.events.iter().any(|event| event.name == *created));
+            let new_events = plan.events.into_iter().filter(|event| !known.events.contains(&event.name));
+            events.extend(new_events.map(|event| (name, event)));
+            known.written.take_if(|last| !plan.write.as_ref().is_some_and(|write| last.is_repeated_by(write)));
+            writes.extend(plan.write.filter(|_| known.written.is_none()));
         }
-        let has_statuses = self.write_statuses(plan.writes).await;
-        let has_events = self.create_events(plan.events).await;
-        has_statuses && has_events && !plan.is_pending
+        self.write_statuses(writes).await;
+        self.create_events(events).await;
     }
 
-    /// Returns whether the proxies have acknowledged more than before. `compiled`: the newest revision.
-    async fn query_proxies(&mut self, compiled: i64, pods: &BTreeSet<String>) -> bool {
+    /// The proxies are queried only if a status depends on them. `None` if the computation has failed.
+    async fn plan(&self, compiled: Arc<CompiledMesh>, view: Arc<StatusView>) -> Option<Vec<Plan>> {
+        if view.entries.is_empty() {
+            return Some(Vec::new());
+        }
+        let plans = compute(compiled.clone(), view.clone(), |_, _| Progress::Pending).await?;
+        if !plans.iter().any(|plan| plan.awaits_proxies) {
+            return Some(plans);
+        }
         let all = (self.context.proxies)().await;
-        let awaits_pods = self.missing.update(pods, &all, Instant::now());
-        if all.members.iter().all(|member| member.problem.is_empty()) {
-            self.incomplete_since = None;
-        } else if self.incomplete_since.get_or_insert_with(Instant::now).elapsed() < MEMBER_TIMEOUT {
-            return false;
-        }
-        if awaits_pods {
-            return false;
-        }
-        let before = self.acknowledged;
-        self.acknowledged = before.max(acknowledged(&all).map_or(compiled, |oldest| oldest.min(compiled)));
-        self.acknowledged > before
+        let proxies = Acknowledgements::new(all, |namespace, name| self.state.lock().has_ready_proxy(namespace, name));
+        let is_overdue = |(name, entry): &&(ObjectKey, Entry)| {
+            self.objects
+                .get(name)
+                .and_then(|known| known.waiting_since(entry))
+                .is_some_and(|since| since.elapsed() >= DEADLINE)
+        };
+        let overdue: BTreeSet<_> = view.entries.iter().filter(is_overdue).map(|(name, _)| name.clone()).collect();
+        compute(compiled, view, move |name, revisions| {
+            let is_of_gateways = matches!(name.source, Source::Kind(kind) if kind.group() == GROUP);
+            proxies.progress(revisions, overdue.contains(name), is_of_gateways)
+        })
+        .await
     }
 
-    async fn write_statuses(&mut self, writes: Vec<StatusUpdate>) -> bool {
-        let mut earlier = std::mem::take(&mut self.written);
-        let mut requests = Vec::new();
-        for write in writes {
-            let is_same =
-                |last: &LastWrite| last.ours == write.ours && last.resource_versions.contains(&write.resource_version);
-            match earlier.remove(&write.name).filter(is_same) {
-                Some(last) => self.written.extend([(write.name, last)]),
-                None => requests.push(patch(self.context.api.clone(), write)),
-            }
-        }
-        let count = requests.len();
+    async fn write_statuses(&mut self, writes: Vec<StatusUpdate>) {
+        let api = &self.context.api;
+        let requests: Vec<_> = writes
+            .into_iter()
+            .map(|write| async move { (write.name.clone(), patch(api.clone(), write).await) })
+            .collect();
         let results: Vec<_> = stream::iter(requests).buffer_unordered(CONCURRENT_WRITES).collect().await;
-        let written: Vec<_> = results.into_iter().flatten().collect();
-        let is_complete = written.len() == count;
-        self.written.extend(written);
-        is_complete
-    }
-
-    async fn create_events(&mut self, events: Vec<Event>) -> bool {
-        let earlier = std::mem::take(&mut self.events);
-        let mut is_complete = true;
-        for event in events {
-            let name = event.name.clone();
-            // After a failure the others would only wait for the same timeout.
-            if !earlier.contains(&name) {
-                if !is_complete {
-                    continue;
-                }
-                let result = timeout(REQUEST_TIMEOUT, event.create(self.context.api.clone())).await;
-                if !matches!(result, Ok(Ok(()))) {
-                    warn!(?result, "cannot create an Event in Kubernetes, will try again");
-                    is_complete = false;
-                    continue;
-                }
+        for (name, written) in results {
+            if written.is_none() {
+                self.unsettled.insert(name.clone());
             }
-            self.events.insert(name);
+            self.objects.entry(name).or_default().written = written;
         }
-        is_complete
+    }
+
+    async fn create_events(&mut self, events: Vec<(&ObjectKey, Event)>) {
+        let mut events = events.into_iter();
+        for (name, event) in events.by_ref() {
+            let created = event.name.clone();
+            let result = timeout(REQUEST_TIMEOUT, event.create(self.context.api.clone())).await;
+            if !matches!(result, Ok(Ok(()))) {
+                warn!(?result, "cannot create an Event in Kubernetes, will try again");
+                self.unsettled.insert(name.clone());
+                // The others would only wait for the same timeout.
+                break;
+            }
+            self.objects.entry(name.clone()).or_default().events.insert(created);
+        }
+        self.unsettled.extend(events.map(|(name, _)| name.clone()));
     }
 }
 
-/// The ready pods whose proxies have acknowledged nothing on their current connection, each with the time since when. They enforce an
-/// earlier configuration.
-#[derive(Default)]
-struct MissingProxies {
-    pods: BTreeMap<String, Instant>,
-    /// When the current wait began. New pods do not prolong it, or one namespace could delay all others indefinitely.
-    waiting_since: Option<Instant>,
+impl Reconciled {
+    /// Since when the current generation of the object waits for proxies.
+    fn waiting_since(&self, entry: &Entry) -> Option<Instant> {
+        self.waiting.filter(|(waiting, _)| *waiting == entry.generation()).map(|(_, since)| since)
+    }
 }
 
-impl MissingProxies {
-    /// Returns whether one of `pods` has been missing for less than [`PROXY_TIMEOUT`].
-    fn update(&mut self, pods: &BTreeSet<String>, all: &ProxiesResponse, now: Instant) -> bool {
-        let connected = all.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0);
-        let current = connected.filter_map(|proxy| proxy.state.as_ref()).filter(|state| {
-            !state.types.is_empty() && state.types.iter().all(|one| one.acknowledged > 0 || one.rejected > 0)
-        });
-        // The ID of a node is `ROLE~ADDRESS~POD.NAMESPACE~DOMAIN`.
-        let present: BTreeSet<_> = current.filter_map(|state| state.id.split('~').nth(2)).collect();
-        let missing = pods.iter().filter(|pod| !present.contains(pod.as_str()));
-        self.pods = missing.map(|pod| (pod.clone(), self.pods.get(pod).copied().unwrap_or(now))).collect();
-        let is_recent = |since: &Instant| now - *since < PROXY_TIMEOUT;
-        let since = self.waiting_since.unwrap_or(now);
-        self.waiting_since = (is_recent(&since) && self.pods.values().any(is_recent)).then_some(since);
-        self.waiting_since.is_some()
+impl LastWrite {
+    fn is_repeated_by(&self, write: &StatusUpdate) -> bool {
+        self.ours == write.ours && self.resource_versions.contains(&write.resource_version)
     }
 }
 
 /// Computes on the blocking thread pool, so that no commit waits. `None` if that has failed.
-async fn make_plan(compiled: Arc<CompiledMesh>, view: Arc<StatusView>, acknowledged: i64) -> Option<Plan> {
+async fn compute(
+    compiled: Arc<CompiledMesh>,
+    view: Arc<StatusView>,
+    progress: impl Fn(&ObjectKey, &[i64]) -> Progress + Send + 'static,
+) -> Option<Vec<Plan>> {
     let now = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
-    let plan = spawn_blocking(move || Plan::new(&compiled, &view, acknowledged, &now)).await;
-    plan.inspect_err(|error| warn!(%error, "cannot compute the status of objects in Kubernetes")).ok()
-}
-
-/// The oldest revision that a connected proxy has. One that is still waiting for its first will get the newest.
-fn acknowledged(all: &ProxiesResponse) -> Option<i64> {
-    let connected = all.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0);
-    let types = connected.filter_map(|proxy| proxy.state.as_ref()).flat_map(|state| &state.types);
-    types.filter(|one| one.acknowledged > 0 || one.rejected > 0).map(|one| one.acknowledged).min()
+    let plans = spawn_blocking(move || plan_all(&compiled, &view, &progress, &now)).await;
+    plans.inspect_err(|error| warn!(%error, "cannot compute the status of objects in Kubernetes")).ok()
 }
 
 /// `None` if it has to be tried again.
-async fn patch(client: Client, write: StatusUpdate) -> Option<(ObjectKey, LastWrite)> {
+async fn patch(client: Client, write: StatusUpdate) -> Option<LastWrite> {
     let StatusUpdate { name, version, resource_version, ours, merged } = write;
     let resource = name.source.api_resource(version);
     let api: Api<DynamicObject> = if name.namespace.is_empty() {
@@ -268,7 +268,7 @@ async fn patch(client: Client, write: StatusUpdate) -> Option<(ObjectKey, LastWr
             return None;
         }
     };
-    Some((name, LastWrite { ours, resource_versions: [resource_version, after] }))
+    Some(LastWrite { ours, resource_versions: [resource_version, after] })
 }
 
 #[cfg(test)]

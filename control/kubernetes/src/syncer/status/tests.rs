@@ -1,26 +1,45 @@
 //! The status that a reconciliation writes.
 
-use config::GATEWAY_CONTROLLER;
+use config::{GATEWAY_CONTROLLER, Snapshot};
 use resources::{Kind, StoredResource, kinds::gateway_api::GATEWAY_LABEL};
 use types::{Revision, TrustDomain};
 
 use super::*;
 use crate::syncer::{
-    kinds::Source,
     object::items,
     tests::{listed, object, pod, resource, update},
 };
 
-/// A reconciliation once `objects` are compiled at revision 1.
-fn reconcile(objects: &[(Source, &Value)], acknowledged: i64, now: &str) -> Plan {
-    let mut state = listed();
-    let mut snapshot = Snapshot::empty(Revision::FIRST);
+/// The plans of all objects together.
+#[derive(Debug, Default)]
+struct Reconciliation {
+    writes: Vec<StatusUpdate>,
+    events: Vec<Event>,
+    awaits_proxies: bool,
+}
+
+/// Adds objects to the state, and to the configuration after `earlier`.
+fn compile(state: &mut State, objects: &[(Source, &Value)], earlier: Option<&CompiledMesh>) -> CompiledMesh {
+    let mut snapshot = earlier.map_or(Snapshot::empty(Revision::FIRST), |earlier| earlier.snapshot.clone());
     for &(source, object) in objects {
         state.apply(update(source, object));
         snapshot.replace(StoredResource::new(resource(source, object), Revision::FIRST, Revision::FIRST));
     }
-    let compiled = CompiledMesh::new(snapshot, &TrustDomain::parse("cluster.local").unwrap(), None);
-    Plan::new(&compiled, &state.view().unwrap(), acknowledged, now)
+    CompiledMesh::new(snapshot, &TrustDomain::parse("cluster.local").unwrap(), earlier)
+}
+
+/// A reconciliation once `objects` are compiled at revision 1.
+fn reconcile(objects: &[(Source, &Value)], acknowledged: i64, now: &str) -> Reconciliation {
+    let mut state = listed();
+    let compiled = compile(&mut state, objects, None);
+    let progress = |_: &ObjectKey, _: &[i64]| if acknowledged > 0 { Progress::Complete } else { Progress::Pending };
+    let mut all = Reconciliation::default();
+    for plan in plan_all(&compiled, &state.take_status_view([]).unwrap(), &progress, now) {
+        all.writes.extend(plan.write);
+        all.events.extend(plan.events);
+        all.awaits_proxies |= plan.awaits_proxies;
+    }
+    all
 }
 
 fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {
@@ -30,8 +49,6 @@ fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {
 fn gateway(name: &str, class: &str) -> Value {
     object(name, &json!({"gatewayClassName": class, "listeners": [{"name": "a", "port": 80, "protocol": "HTTP"}]}))
 }
-
-const GATEWAY: Source = Source::Kind(Kind::KubernetesGateway);
 
 #[test]
 fn a_policy_is_programmed_once_acknowledged_and_then_never_written() {
@@ -49,7 +66,7 @@ fn a_policy_is_programmed_once_acknowledged_and_then_never_written() {
 
     policy["status"]["conditions"].as_array_mut().unwrap().reverse();
     let idle = reconcile(&[(source, &policy)], 0, "third");
-    assert!(idle.writes.is_empty() && !idle.is_pending, "{idle:?}");
+    assert!(idle.writes.is_empty() && !idle.awaits_proxies, "{idle:?}");
 }
 
 #[test]
@@ -101,19 +118,51 @@ fn a_rejection_is_a_condition_and_an_event() {
 }
 
 #[test]
-fn a_ready_pod_without_a_synced_proxy_delays_programmed_for_a_while() {
-    use proto::mesh::{ObservedProxy, ProxyState, TypeStatus};
-    let with = |acknowledged| {
-        let types = vec![TypeStatus { acknowledged, ..TypeStatus::default() }];
-        let state = ProxyState { id: "sidecar~10.0.0.1~a.shop~shop.svc".to_owned(), types, ..ProxyState::default() };
-        let proxies = vec![ObservedProxy { state: Some(state), ..ObservedProxy::default() }];
-        ProxiesResponse { proxies, ..ProxiesResponse::default() }
+fn a_change_plans_only_the_statuses_that_depend_on_it() {
+    let mut state = listed();
+    let mut outdated = StaleResults::default();
+    let mut compiled = None;
+    let mut planned_after = |source, object: &Value| {
+        let next = compile(&mut state, &[(source, object)], compiled.as_ref());
+        let view = state.take_status_view(outdated.advance_to(&next)).unwrap();
+        for ((name, _), plan) in view.entries.iter().zip(plan_all(&next, &view, &|_, _| Progress::Complete, "")) {
+            outdated.set(name.clone(), Some(plan.reads));
+        }
+        compiled = Some(next);
+        view.entries.into_iter().map(|(name, _)| name.name).collect::<Vec<_>>()
     };
-    let pods = ["a.shop".to_owned()].into();
-    let start = Instant::now();
-    let mut missing = MissingProxies::default();
-    assert!(!missing.update(&pods, &with(7), start));
-    assert!(missing.update(&pods, &ProxiesResponse::default(), start));
-    assert!(missing.update(&pods, &with(0), start + PROXY_TIMEOUT / 2));
-    assert!(!missing.update(&pods, &with(0), start + PROXY_TIMEOUT));
+    let route = |name: &str| {
+        let rules = json!([{"backendRefs": [{"name": format!("{name}-backend"), "port": 80}]}]);
+        object(name, &json!({"parentRefs": [{"name": "edge"}], "rules": rules}))
+    };
+    let routes = Source::Kind(Kind::HttpRoute);
+    assert_eq!(planned_after(GATEWAY, &gateway("edge", "meshstore")), ["edge"]);
+    assert_eq!(planned_after(routes, &route("a")), ["edge", "a"]);
+    assert_eq!(planned_after(routes, &route("b")), ["edge", "b"]);
+    assert_eq!(
+        planned_after(Source::Kind(Kind::Service), &object("a-backend", &json!({"ports": [{"port": 80}]}))),
+        ["a"]
+    );
+    assert_eq!(planned_after(Source::Pod, &pod("a", &json!({}))), [""; 0]);
+    assert_eq!(planned_after(GATEWAY, &gateway("edge", "other")), ["edge", "a", "b"]);
+}
+
+#[test]
+fn an_overdue_change_is_programmed_and_names_its_proxies_until_they_have_it() {
+    let source = Source::Kind(Kind::PeerAuthentication);
+    let mut policy = object("a", &json!({}));
+    let overdue = || Progress::Overdue("shop/stuck".to_owned());
+    let steps: [(&dyn Fn() -> Progress, _); 3] =
+        [(&overdue, true), (&|| Progress::Pending, true), (&|| Progress::Complete, false)];
+    for (progress, is_named) in steps {
+        let mut state = listed();
+        let compiled = compile(&mut state, &[(source, &policy)], None);
+        let plan = plan_all(&compiled, &state.take_status_view([]).unwrap(), &|_, _| progress(), "").remove(0);
+        if let Some(write) = plan.write {
+            policy["status"] = write.merged;
+        }
+        let programmed = condition(&policy["status"], "Programmed");
+        assert_eq!(programmed["status"], "True");
+        assert_eq!([programmed.to_string().contains("shop/stuck"), plan.awaits_proxies], [is_named; 2]);
+    }
 }

@@ -27,6 +27,9 @@ message! {
         /// `*.shop.example.com`. It may route them at the gateways of other namespaces, and get ACME certificates for
         /// them. Default: none.
         hostnames: Vec<String>,
+        /// The hosts in private networks from which the control plane may fetch a JWKS for the editor, such as `keycloak.corp`,
+        /// `*.idp.corp` or `10.8.0.2`. Default: it fetches only from public addresses.
+        jwks_hosts: Vec<String>,
     }
 }
 

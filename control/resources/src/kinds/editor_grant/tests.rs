@@ -17,7 +17,7 @@ fn rejected_fields(kind: &str, spec: &str) -> Vec<String> {
     let text = format!("{{apiVersion: {group}, kind: {kind}, metadata: {{name: a}}, spec: {spec}}}");
     let documents = Documents::parse(&[SourceText { name: "a.yaml".into(), text }], namespace);
     assert_eq!(documents.errors, [], "{spec}");
-    let grant = EditorGrant { hostnames: vec!["*.shop.example.com".to_owned()] };
+    let grant = EditorGrant { hostnames: vec!["*.shop.example.com".to_owned()], ..EditorGrant::default() };
     let scope = EditorScope::new([("shop", &grant)].into_iter(), &ClusterDomain::default());
     scope.check(&documents.parsed[0].resource).into_iter().map(|error| error.field).collect()
 }

@@ -437,6 +437,16 @@ impl VirtualService {
         let tcp = self.tcp.iter().flat_map(|route| &route.r#match).map(|matched| &matched.source_labels);
         matches.map(|matched| &matched.source_labels).chain(tls).chain(tcp).flat_map(BTreeMap::keys)
     }
+
+    /// Whether its routes may differ between callers: by their labels, by their namespace, or by what a delegate exports.
+    pub fn depends_on_caller(&self) -> bool {
+        let http = self.http.iter().flat_map(|route| &route.r#match).map(|matched| &matched.source_namespace);
+        let tls = self.tls.iter().flat_map(|route| &route.r#match).map(|matched| &matched.source_namespace);
+        let tcp = self.tcp.iter().flat_map(|route| &route.r#match).map(|matched| &matched.source_namespace);
+        http.chain(tls).chain(tcp).any(|namespace| !namespace.is_empty())
+            || self.source_labels().next().is_some()
+            || self.http.iter().any(|route| route.delegate.is_some())
+    }
 }
 
 /// Whether a header is the request's authority, which Envoy rewrites in another way than headers.

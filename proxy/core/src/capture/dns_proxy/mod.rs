@@ -213,10 +213,8 @@ async fn records_beyond_cluster(egress: &Egress, query: &Query) -> Option<Vec<Re
     let Egress { shared, state } = egress;
     let name = name_of(query);
     let hosts = possible_hosts(&name);
-    if shared.telemetry.proxy_stats.xds_connected.get() {
-        let loaded = join_all(hosts.iter().map(|host| shared.load_host(host)));
-        let _loaded = timeout(CLUSTER_DOMAIN_TIMEOUT, loaded).await;
-    }
+    let loaded = join_all(hosts.iter().map(|host| shared.load_host(host)));
+    let _loaded = timeout(CLUSTER_DOMAIN_TIMEOUT, loaded).await;
     let snapshot = shared.snapshot.load();
     let found = state.names.find(&snapshot, hosts.first()?);
     if found.is_some_and(|found| snapshot.services().is_in_cluster_dns(&found.host)) {

@@ -2,8 +2,9 @@ use std::time::Duration;
 
 use ca::{CaLogCommand, KeyStore, Time};
 use proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    PutRequest, RequestOp, TxnRequest, kv_client::KvClient, lease_client::LeaseClient, request_op::Request as Op,
+    AlarmRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, PutRequest, RequestOp, TxnRequest, kv_client::KvClient, lease_client::LeaseClient,
+    maintenance_client::MaintenanceClient, request_op::Request as Op,
 };
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
@@ -104,17 +105,45 @@ fn large_put() -> PutRequest {
     PutRequest { value: (0..256 << 10).map(|_| rand::random::<u8>()).collect(), ..put("/mesh/workloads/a", 0) }
 }
 
+async fn alarms(member: &Member) -> usize {
+    let mut client = MaintenanceClient::new(member.routes());
+    client.alarm(AlarmRequest::default()).await.expect("listed").into_inner().alarms.len()
+}
+
+async fn until(mut condition: impl AsyncFnMut() -> bool) {
+    let polled = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_mins(1), polled).await.expect("in time");
+}
+
 #[tokio::test]
-async fn a_full_store_accepts_only_users_changes_of_the_mesh() {
+async fn a_store_that_a_client_has_filled_stops_clients_but_not_the_mesh() {
     let dir = tempfile::tempdir().expect("a directory");
     let member = small_member(dir.path(), None).await;
+    let mut client = KvClient::new(member.routes());
+    while client.put(PutRequest { key: "a".into(), ..large_put() }).await.is_ok() {}
+    assert_eq!(client.put(put("b", 0)).await.expect_err("NOSPACE").code(), Code::ResourceExhausted);
+    let grant = LeaseGrantRequest { ttl: 60, id: 0 };
+    let lease = LeaseClient::new(member.control_plane_routes()).lease_grant(grant).await.expect("exempt").into_inner();
+    KvClient::new(member.control_plane_routes()).txn(txn(put("/mesh/workloads/b", lease.id))).await.expect("exempt");
+    assert_eq!(alarms(&member).await, 1);
+    assert!(!dir.path().join("data/nospace-clears-itself").exists());
+}
+
+#[tokio::test]
+async fn the_history_of_the_mesh_is_compacted_early_and_its_alarm_clears_itself() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = small_member(dir.path(), Some(store::AutoCompaction::WhenHalfFull(Duration::from_hours(2)))).await;
     let mut mesh = KvClient::new(member.control_plane_routes());
-    while mesh.put(large_put()).await.is_ok() {}
-    let full = mesh.txn(txn(put("/mesh/workloads/b", 0))).await.expect_err("NOSPACE");
-    assert_eq!(full.code(), Code::ResourceExhausted);
-    let mut change = txn(large_put());
-    change.success.extend(txn(put(types::names::LAST_CHANGE_KEY, 0)).success);
-    assert!(mesh.txn(change).await.expect("exempt").into_inner().succeeded);
+    let mut client = KvClient::new(member.routes());
+    while client.put(put("a", 0)).await.is_ok() {
+        mesh.put(large_put()).await.expect("the mesh is never rejected");
+    }
+    until(async || alarms(&member).await == 0).await;
+    client.put(put("a", 0)).await.expect("there is space again");
 }
 
 #[tokio::test]
@@ -132,10 +161,5 @@ async fn a_mesh_compacts_its_history_when_half_the_quota_is_used() {
     for _ in 0..6 {
         mesh.put(large_put()).await.expect("stored");
     }
-    let compacted = async {
-        while mesh.range(oldest.clone()).await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_mins(1), compacted).await.expect("compacted");
+    until(async || mesh.range(oldest.clone()).await.is_err()).await;
 }

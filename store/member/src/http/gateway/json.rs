@@ -11,6 +11,9 @@ use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use tonic::Status;
 
+/// The memory of one decoded request. That is enough for a transaction of 20,000 operations.
+const DECODED_BYTES_MAX: usize = 32 << 20;
+
 /// Why JSON could not be converted.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum JsonError {
@@ -23,6 +26,9 @@ pub(crate) enum JsonError {
     /// The JSON is longer than any request may be.
     #[error("message larger than max ({0} bytes)")]
     TooLong(usize),
+    /// The JSON would take too much memory.
+    #[error("the request has too many JSON values: send smaller requests")]
+    TooManyValues,
 }
 
 impl JsonError {
@@ -30,7 +36,7 @@ impl JsonError {
     pub(crate) fn in_request(&self) -> Status {
         match self {
             Self::Truncated | Self::Invalid(_) => Status::invalid_argument(self.to_string()),
-            Self::TooLong(_) => Status::resource_exhausted(self.to_string()),
+            Self::TooLong(_) | Self::TooManyValues => Status::resource_exhausted(self.to_string()),
         }
     }
 
@@ -45,6 +51,9 @@ impl JsonError {
 pub(crate) fn read(message: &MessageDescriptor, json: &[u8]) -> Result<Bytes, JsonError> {
     if json.iter().all(u8::is_ascii_whitespace) {
         return Ok(Bytes::new());
+    }
+    if net::decoded_json_bytes(json) > DECODED_BYTES_MAX {
+        return Err(JsonError::TooManyValues);
     }
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let mut text = serde_json::Deserializer::from_slice(json);

@@ -2,23 +2,29 @@
 //!
 //! - These calls are unary. Skipping tonic's streaming codec saves allocations.
 //! - [`KvService`] handles them as it does all others.
-//! - The length of a request is checked while it arrives.
+//! - The length of a request is checked while it arrives. The number of a transaction's fields is checked before it is decoded.
 //!
 //! Source of the format: gRPC over HTTP/2, `PROTOCOL-HTTP2.md`.
 
 use std::{
     convert::Infallible,
     future::Future,
+    io::Read,
     pin::Pin,
     task::{Context, Poll},
 };
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use flate2::read::GzDecoder;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use http_body::Frame;
 use http_body_util::BodyExt;
+use net::DecodeLimit;
 use prost::Message;
-use proto::etcdserverpb::kv_server::{Kv, KvServer};
+use proto::etcdserverpb::{
+    RequestOp, TxnRequest,
+    kv_server::{Kv, KvServer},
+};
 use tonic::{
     Status, body::Body, codec::CompressionEncoding, codegen::BoxFuture, metadata::MetadataMap, server::NamedService,
 };
@@ -34,6 +40,9 @@ const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const OK: HeaderValue = HeaderValue::from_static("0");
 
+/// An empty operation takes two bytes on the wire, and about a hundred times as many in memory.
+const TXN_DECODE_LIMIT: DecodeLimit = DecodeLimit::of::<TxnRequest, RequestOp>(64 << 20);
+
 /// All paths of the service start with this.
 pub(crate) const KV_PATHS: &str = "/etcdserverpb.KV/";
 
@@ -41,7 +50,7 @@ pub(crate) const KV_PATHS: &str = "/etcdserverpb.KV/";
 #[derive(Clone, Debug)]
 pub(crate) struct KvFastPath {
     service: KvService,
-    /// Handles all other methods, and compressed requests.
+    /// Handles all other methods, and compressed requests other than `Txn`.
     rest: KvServer<KvService>,
     request_bytes_max: usize,
 }
@@ -74,19 +83,25 @@ impl Service<Request<Body>> for KvFastPath {
         let service = self.service.clone();
         let bytes_max = self.request_bytes_max;
         let is_uncompressed = request.headers().get(ENCODING).is_none_or(|encoding| encoding == "identity");
-        match request.uri().path().strip_prefix(KV_PATHS).filter(|_| is_uncompressed) {
-            Some("Range") => Box::pin(handle(request, bytes_max, |request| async move {
+        let has_fast_path = |method: &&str| is_uncompressed || (*method == "Txn" && is_gzip(request.headers()));
+        match request.uri().path().strip_prefix(KV_PATHS).filter(has_fast_path) {
+            Some("Range") => Box::pin(handle(request, bytes_max, None, |request| async move {
                 match service.range_of_any_length(request).await? {
                     RangeResult::Whole(response) => respond(tonic::Response::new(response)),
                     RangeResult::TooLong(principal, range) => long_range::handle(&service.core, principal, range).await,
                 }
             })),
             Some("Put") => {
-                Box::pin(handle(request, bytes_max, |request| async move { respond(service.put(request).await?) }))
+                Box::pin(handle(
+                    request,
+                    bytes_max,
+                    None,
+                    |request| async move { respond(service.put(request).await?) },
+                ))
             }
-            Some("Txn") => {
-                Box::pin(handle(request, bytes_max, |request| async move { respond(service.txn(request).await?) }))
-            }
+            Some("Txn") => Box::pin(handle(request, bytes_max, Some(TXN_DECODE_LIMIT), |request| async move {
+                respond(service.txn(request).await?)
+            })),
             _ => self.rest.call(request),
         }
     }
@@ -96,6 +111,7 @@ impl Service<Request<Body>> for KvFastPath {
 async fn handle<Req, F>(
     request: Request<Body>,
     bytes_max: usize,
+    limit: Option<DecodeLimit>,
     handle: impl FnOnce(tonic::Request<Req>) -> F,
 ) -> Result<Response<Body>, Infallible>
 where
@@ -103,7 +119,7 @@ where
     F: Future<Output = Result<Response<Body>, Status>>,
 {
     let (head, body) = request.into_parts();
-    let message = match receive(body, bytes_max).await {
+    let message = match receive(&head.headers, body, bytes_max, limit).await {
         Ok(message) => message,
         Err(status) => return Ok(status.into_http()),
     };
@@ -112,20 +128,44 @@ where
 }
 
 /// Reads the only message of a request.
-async fn receive<Req: Message + Default>(body: Body, bytes_max: usize) -> Result<Req, Status> {
+async fn receive<Req: Message + Default>(
+    headers: &HeaderMap,
+    body: Body,
+    bytes_max: usize,
+    limit: Option<DecodeLimit>,
+) -> Result<Req, Status> {
     let mut message = collect_body(body, bytes_max).await?;
     if message.len() < PREFIX_BYTES {
         return Err(Status::internal("grpc: the request has no message"));
     }
     let is_compressed = message.get_u8() != 0;
     let length = message.get_u32() as usize;
-    if is_compressed {
+    if is_compressed && !is_gzip(headers) {
         return Err(Status::internal("grpc: compressed flag set with identity or empty encoding"));
     }
     if message.len() != length {
         return Err(Status::internal("grpc: the request is not one message"));
     }
+    if is_compressed {
+        message = decompress(&message, bytes_max)?;
+    }
+    limit.map_or(Ok(()), |limit| limit.check(&message))?;
     Req::decode(message).map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
+}
+
+fn is_gzip(headers: &HeaderMap) -> bool {
+    headers.get(ENCODING).is_some_and(|encoding| encoding == "gzip")
+}
+
+fn decompress(compressed: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
+    let mut message = Vec::new();
+    let read = GzDecoder::new(compressed).take(bytes_max as u64 + 1).read_to_end(&mut message);
+    match read.map_err(|error| Status::internal(format!("grpc: failed to decompress the received message: {error}")))? {
+        length if length > bytes_max => Err(Status::resource_exhausted(format!(
+            "grpc: received message after decompression larger than max {bytes_max}"
+        ))),
+        _ => Ok(message.into()),
+    }
 }
 
 /// Reads the whole body, which nearly always arrives in one frame.

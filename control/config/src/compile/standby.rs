@@ -1,0 +1,206 @@
+//! Compiles the standby configuration, by which a sidecar makes a first call while no server responds.
+//!
+//! It has an entry for each host and each workload address, with what on-demand xDS would send for that name. So a call
+//! without a server has the same routes, policies and mutual TLS as any other.
+//!
+//! Compiling every name for every sidecar would cost the size of the mesh times the number of sidecars. But most hosts look
+//! the same to all callers. So there are three layers, each for a narrower group of sidecars:
+//!
+//! 1. All sidecars of a locality. This layer has every name.
+//! 2. Those of them in one namespace. This layer replaces the entries that [differ](differences) for that namespace.
+//! 3. Those of them with the same labels.
+//!
+//! - A layer compiles an entry again only if something has changed that the entry was compiled from.
+//! - A name beyond the limits has no entry. Without a server, a first call of that name fails.
+
+mod differences;
+mod entry;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use proto::mesh::StandbyResponse;
+use resources::kinds::{destination_rule::Locality, workload_entry::WorkloadEntry};
+use xds::StandbyCompressor;
+
+use super::{CompiledMesh, on_demand::loads_addresses};
+use crate::{
+    mesh::{OrderedMap, StaleResults, complete_proxy, recording},
+    proxy::{OnDemandState, Pod, Proxy},
+};
+use differences::Differences;
+use entry::{DICTIONARY, Entry};
+
+/// The limits of the first layer, and of each other one.
+const SHARED_LIMITS: Limits = Limits { names: 20_000, bytes: 4 << 20 };
+const OWN_LIMITS: Limits = Limits { names: 5_000, bytes: 1 << 20 };
+
+#[derive(Clone, Copy)]
+struct Limits {
+    names: usize,
+    /// After compression.
+    bytes: usize,
+}
+
+type Entries = OrderedMap<Arc<str>, Arc<Entry>>;
+
+/// The standby configuration of one sidecar at a revision.
+#[derive(Clone, Debug)]
+pub struct StandbyConfig {
+    entries: Entries,
+    /// The sum of the hashes of the entries.
+    digest: u64,
+    /// A layer stays cached while a sidecar has it.
+    _layers: Vec<Arc<Mutex<Layer>>>,
+}
+
+impl StandbyConfig {
+    /// Identifies its content, on every member.
+    pub fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// The response for a sidecar that has `earlier`, or that has nothing.
+    pub fn response(&self, earlier: Option<&Self>) -> StandbyResponse {
+        let dictionary = if earlier.is_none() { &DICTIONARY[..] } else { &[] }.into();
+        let mut response = StandbyResponse { dictionary, digest: self.digest, ..StandbyResponse::default() };
+        let is_same = |left: &Arc<Entry>, right: &Arc<Entry>| left.hash == right.hash;
+        for difference in self.entries.differences(earlier.map_or(&Entries::default(), |old| &old.entries), is_same) {
+            match difference.after {
+                Some(entry) => response.entries.push(entry.wire.clone()),
+                None => response.removed.push(difference.key.to_string()),
+            }
+        }
+        response
+    }
+}
+
+/// The entries of one group of sidecars.
+#[derive(Debug, Default)]
+pub(super) struct Layer {
+    /// The generation of the configuration that it was compiled from.
+    generation: Option<u64>,
+    /// The entries that this layer has compiled. `None` if a name has no entry for this group.
+    own: BTreeMap<Arc<str>, Option<Arc<Entry>>>,
+    own_bytes: usize,
+    stale: StaleResults<Arc<str>>,
+    differences: Differences,
+    /// The entries of the layer before it, with its own ones in their place.
+    entries: Entries,
+    digest: u64,
+}
+
+impl CompiledMesh {
+    /// The standby configuration of a sidecar. The first call compiles the whole mesh, which may take seconds. Calls must not
+    /// go back to an earlier revision.
+    pub fn standby(&self, proxy: &Proxy) -> StandbyConfig {
+        let mut groups = self.groups_of(&complete_proxy(&self.snapshot, proxy));
+        groups.dedup();
+        let layer = |group: &Proxy| self.caches.standby.get_or_insert_with(group.clone(), |_| true, Mutex::default);
+        let layers: Vec<_> = groups.iter().map(layer).collect();
+        // All callers lock from the widest group to the narrowest, so they cannot deadlock.
+        let mut shared = layers[0].lock();
+        if shared.generation != Some(self.changes.generation()) {
+            shared.compile(self, &groups[0], &self.standby_names(), SHARED_LIMITS);
+            shared.merge(Entries::default(), 0);
+        }
+        let (mut entries, mut digest) = (shared.entries.clone(), shared.digest);
+        for (layer, pair) in layers[1..].iter().zip(groups.array_windows()) {
+            let mut layer = layer.lock();
+            if layer.generation != Some(self.changes.generation()) {
+                let (names, inherits) = layer.differences.update(self, pair, &shared.stale);
+                layer.compile(self, &pair[1], &names, OWN_LIMITS);
+                if inherits { layer.merge(entries, digest) } else { layer.merge(Entries::default(), 0) }
+            }
+            (entries, digest) = (layer.entries.clone(), layer.digest);
+        }
+        drop(shared);
+        StandbyConfig { entries, digest, _layers: layers }
+    }
+
+    /// The group of each layer, as a sidecar that has only the properties which the group has in common.
+    fn groups_of(&self, proxy: &Proxy) -> Vec<Proxy> {
+        let on_demand = OnDemandState { loads_addresses: loads_addresses(proxy), ..OnDemandState::new(0) };
+        let locality = Proxy {
+            labels: Locality::of_labels(&proxy.labels).labels().collect(),
+            pod: proxy.pod.as_ref().map(|_| Pod::default()),
+            on_demand: Some(on_demand),
+            ..Proxy::anonymous_sidecar()
+        };
+        let namespace = Proxy { namespace: proxy.namespace.clone(), ..locality.clone() };
+        let mut labels = proxy.labels.clone();
+        labels.retain(|label, _| self.source_labels.contains(label));
+        labels.extend(self.caller(proxy).labels);
+        vec![locality, namespace.clone(), Proxy { labels, ..namespace }]
+    }
+
+    /// All hosts and addresses that get an entry.
+    fn standby_names(&self) -> BTreeSet<Arc<str>> {
+        let hosts = self.host_names.named_in(None).filter(|host| !host.starts_with('*'));
+        let workloads = self.snapshot.all::<WorkloadEntry>().map(|(_, workload)| workload.address.as_str());
+        let addresses = workloads.filter(|address| is_address(address)).chain(self.host_names.shared_addresses());
+        hosts.chain(addresses).map(Arc::from).collect()
+    }
+}
+
+impl Layer {
+    /// Brings its own entries up to date. They are those of `names`.
+    fn compile(&mut self, compiled: &CompiledMesh, group: &Proxy, names: &BTreeSet<Arc<str>>, limits: Limits) {
+        self.generation = Some(compiled.changes.generation());
+        let mut outdated = self.stale.advance_to(compiled);
+        outdated.extend(self.own.keys().filter(|name| !names.contains(*name)).cloned());
+        for name in outdated {
+            self.own_bytes -= self.own.remove(&name).flatten().map_or(0, |entry| entry.bytes());
+            self.stale.set(name, None);
+        }
+        let mut missing: Vec<_> = names.iter().filter(|name| !self.own.contains_key(*name)).collect();
+        // Most calls are for hosts, so addresses are the first to go without an entry.
+        missing.sort_by_key(|name| is_address(name));
+        let mut compressor = None;
+        for name in missing {
+            if self.own.len() >= limits.names {
+                self.own.insert(name.clone(), None);
+                continue;
+            }
+            let compressor = compressor.get_or_insert_with(|| StandbyCompressor::new(&DICTIONARY));
+            let (entry, reads) = recording(|| Entry::compile(compiled, group, name, compressor));
+            let entry = entry.filter(|entry| self.own_bytes + entry.bytes() <= limits.bytes);
+            self.own_bytes += entry.as_ref().map_or(0, Entry::bytes);
+            self.own.insert(name.clone(), entry.map(Arc::new));
+            self.stale.set(name.clone(), Some(reads));
+        }
+    }
+
+    /// Puts its own entries in the place of the `inherited` ones, whose digest is `digest`.
+    fn merge(&mut self, mut inherited: Entries, mut digest: u64) {
+        if inherited.len() == 0 {
+            // Starting from the last result keeps the unchanged parts shared with it, so comparing both stays cheap.
+            (inherited, digest) = (self.entries.clone(), self.digest);
+            for name in self.entries.keys().filter(|name| !self.own.contains_key(*name)) {
+                replace(&mut inherited, &mut digest, name, None);
+            }
+        }
+        for (name, entry) in &self.own {
+            replace(&mut inherited, &mut digest, name, entry.as_ref());
+        }
+        (self.entries, self.digest) = (inherited, digest);
+    }
+}
+
+fn replace(entries: &mut Entries, digest: &mut u64, name: &Arc<str>, entry: Option<&Arc<Entry>>) {
+    let [old, new] = [entries.get(name), entry].map(|entry| entry.map_or(0, |entry| entry.hash));
+    if old != new {
+        *digest = digest.wrapping_sub(old).wrapping_add(new);
+        match entry {
+            Some(entry) => entries.insert(name.clone(), entry.clone()),
+            None => entries.remove(name),
+        }
+    }
+}
+
+fn is_address(name: &str) -> bool {
+    name.parse::<std::net::Ipv4Addr>().is_ok()
+}

@@ -1,0 +1,120 @@
+//! One entry of the standby configuration.
+
+use std::{
+    collections::BTreeSet,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    sync::{Arc, LazyLock},
+};
+
+use prost::Message;
+use proto::mesh::{StandbyContent, StandbyEntry};
+use resources::{SourceText, StoredResource, parse};
+use types::{Revision, TrustDomain, virtual_ip};
+use xds::{StandbyCompressor, without_port};
+
+use super::is_address;
+use crate::{
+    compile::{
+        CompiledMesh, EncodedResource,
+        on_demand::{host_table, loads_addresses},
+        view, wire,
+    },
+    mesh::{Read, Snapshot, record_read, recording},
+    proxy::{Pod, Proxy},
+};
+
+/// The largest entry after compression, bytes. So one host cannot use up the limit of a layer.
+const ENTRY_BYTES_MAX: usize = 32 << 10;
+
+/// The mesh whose entries are the dictionary.
+const SAMPLE: &str = "
+{apiVersion: v1, kind: Service, metadata: {name: a}, spec: {clusterIP: 10.96.0.1, selector: {app: a},
+  ports: [{name: http, port: 80, targetPort: 8080}, {name: tcp, port: 443}]}}
+---
+{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {name: a},
+  spec: {address: 10.244.0.1, serviceAccount: default, labels: {app: a, security.istio.io/tlsMode: istio, UID: a}}}
+";
+
+/// The preset dictionary of all entries. It is compiled, so it follows every change of what the compiler generates.
+pub(super) static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let text = SAMPLE.replace("UID", types::pod::UID_LABEL);
+    let mut snapshot = Snapshot::empty(Revision::FIRST);
+    for parsed in parse(&[SourceText { name: String::new(), text }], "default").0 {
+        snapshot.put(Arc::new(StoredResource::new(parsed.resource, Revision::FIRST, Revision::FIRST)));
+    }
+    let trust_domain = TrustDomain::parse("cluster.local").expect("a valid name");
+    let compiled = CompiledMesh::new(snapshot, &trust_domain, None);
+    let pod = Proxy { pod: Some(Pod::default()), ..Proxy::anonymous_sidecar() };
+    let contents = ["a.default.svc.cluster.local", "10.244.0.1"].map(|name| content(&compiled, &pod, name).0);
+    contents.iter().flat_map(Message::encode_to_vec).collect()
+});
+
+/// An entry as sidecars get it.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) wire: StandbyEntry,
+    pub(super) hash: u64,
+}
+
+impl Entry {
+    /// The entry of a host or an address. `None` if a first call without a server has to fail.
+    pub(super) fn compile(
+        compiled: &CompiledMesh,
+        proxy: &Proxy,
+        name: &str,
+        compressor: &mut StandbyCompressor<'_>,
+    ) -> Option<Self> {
+        let (content, mut aliases) = content(compiled, proxy, name);
+        let workloads = compiled.workload_addresses.claimants(name, &compiled.snapshot);
+        for (stored, workload) in &workloads {
+            // These reads tell the later layers which addresses belong to the hosts that differ for them.
+            for host in compiled.registry.serving(&stored.id().namespace, &workload.labels) {
+                record_read(|| Read::Host(host.name.clone()));
+            }
+        }
+        // An entry without routes says that the name is outside the mesh, and the call passes through. That must never
+        // happen to a Service or to a workload with a sidecar.
+        let is_in_mesh = !workloads.is_empty() || compiled.snapshot.domain.namespace_of(name).is_some();
+        if aliases.is_empty() && content.clusters.is_empty() && is_in_mesh {
+            return None;
+        }
+        if is_address(name) {
+            aliases.clear();
+        } else if loads_addresses(proxy) {
+            aliases.insert(virtual_ip::of(name).to_string());
+        }
+        aliases.retain(|alias| alias != name && !alias.starts_with('*'));
+        let aliases = Vec::from_iter(aliases).join(" ");
+        let wire = StandbyEntry { name: name.to_owned(), aliases, content: compressor.compress(&content)? };
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((&wire.name, &wire.aliases, &wire.content));
+        Some(Self { wire, hash }).filter(|entry| entry.bytes() <= ENTRY_BYTES_MAX)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.wire.encoded_len()
+    }
+}
+
+/// What on-demand xDS sends for `name`, and the hosts of the table's domains.
+fn content(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> (StandbyContent, BTreeSet<String>) {
+    let ((mut table, pod_cluster), reads) = recording(|| host_table(compiled, proxy, name));
+    // The sidecar names the table after the name that its workload has called.
+    table.name.clear();
+    let references = reads.iter().filter_map(|read| match read {
+        Read::Clusters(host) if host != name => Some(host.clone()),
+        _ => None,
+    });
+    record_read(|| Read::Workloads(name.to_owned()));
+    let host = view::host(&compiled.caller(proxy), name, compiled);
+    let bodies =
+        |resources: &[Arc<EncodedResource>]| resources.iter().map(|one| one.body.value.clone().into()).collect();
+    let mut content = StandbyContent {
+        table: wire::any(&table).value.into(),
+        references: references.collect(),
+        clusters: host.as_ref().map(|host| bodies(&host.clusters)).unwrap_or_default(),
+        endpoints: host.as_ref().map(|host| bodies(&host.endpoints)).unwrap_or_default(),
+    };
+    content.clusters.extend(pod_cluster.map(|cluster| wire::any(&cluster).value.into()));
+    let domains = table.virtual_hosts.iter().flat_map(|host| &host.domains);
+    (content, domains.map(|domain| without_port(domain.trim_end_matches(":*")).to_owned()).collect())
+}

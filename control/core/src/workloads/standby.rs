@@ -1,0 +1,131 @@
+//! Sends sidecars their standby configuration, by which they make first calls while no server responds.
+//!
+//! Every change of the mesh concerns every sidecar here, and none of it is urgent. So one task updates the sidecars in turn,
+//! and rests after each. With more sidecars or more changes the updates take longer, but they cost no more CPU time.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use config::{CompiledMesh, NodeType, Proxy, StandbyConfig};
+use futures_util::stream;
+use parking_lot::Mutex;
+use prost::Message;
+use proto::mesh::{StandbyRequest, StandbyResponse};
+use tokio::{
+    sync::{Notify, oneshot, watch},
+    time::{Instant, sleep},
+};
+use tonic::Status;
+
+use super::{Responses, WorkloadsState};
+use crate::stream_limiter::{OpenStream, stopping};
+
+/// The shortest time between two updates of one sidecar.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The task rests at least this long after each sidecar.
+const REST: Duration = Duration::from_millis(2);
+/// The bytes that the task sends in a second, at most.
+const BYTES_PER_SECOND: f64 = 10e6;
+/// Each stream has at most one update in the queue. This limit only stops a client that opens and closes streams.
+const QUEUE_MAX: usize = 100_000;
+
+/// The sidecars that wait for their turn.
+#[derive(Debug, Default)]
+pub(super) struct StandbyQueue {
+    updates: Mutex<VecDeque<Update>>,
+    added: Notify,
+}
+
+#[derive(Debug)]
+struct Update {
+    proxy: Arc<Proxy>,
+    /// What this stream has sent.
+    sent: Option<StandbyConfig>,
+    /// What the sidecar has, from this stream or an earlier one.
+    digest: u64,
+    /// There is no response if the sidecar is up to date.
+    result: oneshot::Sender<(StandbyConfig, Option<StandbyResponse>)>,
+}
+
+impl StandbyQueue {
+    /// Computes the updates until the member stops.
+    pub(super) async fn run(self: Arc<Self>, compiled: watch::Receiver<Option<Arc<CompiledMesh>>>) {
+        loop {
+            let next = self.updates.lock().pop_front();
+            let Some(Update { proxy, sent, digest, result }) = next else {
+                self.added.notified().await;
+                continue;
+            };
+            let Some(compiled) = compiled.borrow().clone().filter(|_| !result.is_closed()) else { continue };
+            let started = Instant::now();
+            let computed = tokio::task::spawn_blocking(move || {
+                let config = compiled.standby(&proxy);
+                let response = (config.digest() != digest).then(|| config.response(sent.as_ref()));
+                (config, response)
+            });
+            let Ok((config, response)) = computed.await else { continue };
+            let bytes = u32::try_from(response.as_ref().map_or(0, Message::encoded_len)).unwrap_or(u32::MAX);
+            let _closed = result.send((config, response));
+            // Resting as long as the work took leaves at least half of a core to xDS, which is urgent.
+            sleep(REST + started.elapsed() + Duration::from_secs_f64(f64::from(bytes) / BYTES_PER_SECOND)).await;
+        }
+    }
+
+    fn add(&self, update: Update) -> Result<(), Status> {
+        let mut updates = self.updates.lock();
+        if updates.len() >= QUEUE_MAX {
+            return Err(Status::resource_exhausted("too many sidecars wait for their standby configuration"));
+        }
+        updates.push_back(update);
+        self.added.notify_one();
+        Ok(())
+    }
+}
+
+/// The stream of one sidecar.
+struct StandbyStream {
+    shared: Arc<WorkloadsState>,
+    compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
+    request: StandbyRequest,
+    sent: Option<StandbyConfig>,
+}
+
+/// The standby configuration, and then its changes.
+pub(super) fn watch(
+    shared: Arc<WorkloadsState>,
+    open: OpenStream,
+    request: StandbyRequest,
+) -> Responses<StandbyResponse> {
+    let stream = StandbyStream { compiled: shared.config.compiled.clone(), shared, request, sent: None };
+    Box::pin(stream::try_unfold((stream, open), |(mut stream, open)| async move {
+        let response = tokio::select! {
+            closed = open.closed() => Err(closed),
+            response = stream.next(&open) => response,
+        }?;
+        Ok(Some((response, (stream, open))))
+    }))
+}
+
+impl StandbyStream {
+    async fn next(&mut self, open: &OpenStream) -> Result<StandbyResponse, Status> {
+        loop {
+            if self.sent.is_some() {
+                sleep(INTERVAL).await;
+                self.compiled.changed().await.map_err(|_| stopping())?;
+            }
+            self.compiled.mark_unchanged();
+            // The xDS stream has verified the proxy's namespace and labels.
+            let proxy = self.shared.config.registry.find(open.spiffe_id(), &self.request.node);
+            let proxy = proxy.filter(|proxy| proxy.node_type == NodeType::Sidecar);
+            let proxy =
+                proxy.ok_or_else(|| Status::failed_precondition("no such sidecar has an xDS stream to this member"))?;
+            let (result, computed) = oneshot::channel();
+            self.shared.standby.add(Update { proxy, sent: self.sent.take(), digest: self.request.digest, result })?;
+            let (config, response) = computed.await.map_err(|_| stopping())?;
+            self.request.digest = config.digest();
+            self.sent = Some(config);
+            if let Some(response) = response {
+                return Ok(response);
+            }
+        }
+    }
+}
