@@ -29,7 +29,7 @@ impl Sidecar {
 
     async fn expect_standby_configuration(&self) {
         eventually("the sidecar has its standby configuration", || async {
-            let metrics = get(self.admin, "localhost", "/metrics").await;
+            let metrics = get(self.admin, "localhost", "/stats/prometheus").await;
             (metrics.contains("standby_entries") && !metrics.contains("standby_entries 0")).then_some(())
         })
         .await;

@@ -311,8 +311,11 @@ impl Leases {
     pub(crate) fn share(&self, charge: &Charge) -> Share {
         let now = Instant::now();
         let LeaseTable { leases, proxies, .. } = &*self.state.lock();
-        let lease = leases.get(&(charge.limit.clone(), charge.key)).filter(|lease| now < lease.expires);
+        let lease = leases.get(&(charge.limit.clone(), charge.key));
+        let is_settled = lease.is_some_and(|lease| lease.debt.is_none());
+        let lease = lease.filter(|lease| now < lease.expires);
         Share {
+            is_settled,
             proxies: proxies.get(&charge.limit).copied().unwrap_or(1),
             used: lease.map_or(0, |lease| charge.rate.burst().saturating_sub(lease.bucket_status(now).remaining)),
         }
@@ -434,6 +437,10 @@ impl Leases {
             if let Some(granted) = granted.filter(|granted| granted.error.is_empty()) {
                 lease.add(&request, granted, sent, now);
                 proxies.insert(key.0.clone(), granted.proxies.max(1));
+            }
+            // The coordinator responds, but keeps refusing this bucket. Its limit or its client has been deleted.
+            if granted.is_some() && lease.failures.are_persistent(now) {
+                lease.debt = None;
             }
             lease.waiters.retain(|(_, waiter)| !waiter.is_closed());
             lease.is_requested = !lease.waiters.is_empty() || lease.surplus(now) > 0 || lease.owed(now) > 0;

@@ -61,10 +61,12 @@ struct Share {
     proxies: u32,
     /// The tokens that all of them are known to have used in the current period.
     used: u64,
+    /// Whether the proxy owes no tokens, so that `used` includes those of earlier outages.
+    is_settled: bool,
 }
 
 impl Share {
-    const WHOLE: Self = Self { proxies: 1, used: 0 };
+    const WHOLE: Self = Self { proxies: 1, used: 0, is_settled: false };
 
     /// What a request costs the proxy's own copy of the bucket: as much as if every proxy had got such a request. A bucket that
     /// is smaller than that still allows one request.
@@ -228,7 +230,9 @@ impl Limiter {
         let now = unix_micros(SystemTime::now());
         let buckets = local.entry(charge.limit.clone()).or_default();
         let bucket = buckets.get(&key).unwrap_or_default().at(rate, now);
-        let bucket = Bucket { used: bucket.used.max(share.used), ..bucket };
+        // The proxy's own copy counts each request once for every proxy. A quota would keep that estimate for up to a month.
+        let estimated = if share.is_settled && rate.is_quota() { 0 } else { bucket.used };
+        let bucket = Bucket { used: estimated.max(share.used), ..bucket };
         let is_enough = bucket.available(rate) >= cost;
         let bucket = bucket.without(if is_enough { cost } else { 0 }, rate);
         buckets.insert(key, bucket, self.buckets_max, now);

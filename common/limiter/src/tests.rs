@@ -172,7 +172,7 @@ async fn without_the_control_plane_a_proxy_uses_its_share_and_settles_it_once() 
         let lease = TokenLease { tokens: needed, remaining: 40, proxies: 4, ttl_micros: 1 << 40, ..Default::default() };
         Ok(LeaseTokensResponse { leases: vec![lease] })
     };
-    let limit = [charge("global", 100, true)];
+    let limit = [Charge { rate: Rate::new(100, Period::Month, 0).unwrap(), ..charge("global", 100, true) }];
     let denied_by_another = [limit[0].clone(), Charge { cost: 2_000, ..charge("other", 1_000, true) }];
     let outage = async {
         assert_eq!(limiter.charge(&limit).await.denial, None);
@@ -185,6 +185,12 @@ async fn without_the_control_plane_a_proxy_uses_its_share_and_settles_it_once() 
         is_up.store(true, Relaxed);
         sleep(Duration::from_secs(1)).await;
         assert_eq!(settled.load(Relaxed), 10);
+        is_up.store(false, Relaxed);
+        assert_eq!(
+            limiter.charge(&limit).await.denial,
+            None,
+            "the next outage starts from what the coordinator reports"
+        );
     };
     with_control_plane(&limiter, control_plane, outage).await;
 }

@@ -2,7 +2,7 @@
 //!
 //! - No grant waits for a write. The buckets that have changed are stored once a second, and the next coordinator continues from
 //!   them. So after a failover, a bucket may grant the tokens of its last second again.
-//! - The writes of a limit are bounded, however many keys clients generate. Its most used buckets are stored first.
+//! - The writes are bounded, however many limits and keys there are. The most used buckets are stored first.
 
 use std::{
     cmp::Reverse,
@@ -22,6 +22,9 @@ pub(crate) const PREFIX: &str = "/mesh/rate-limits/";
 pub(crate) const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The buckets of one limit that are stored in each interval.
 const SAVED_BUCKETS_MAX: usize = 500;
+/// The same for all limits together, and the keys of all limits in the store. Beyond these, each limit gets an equal share.
+const SAVED_TOTAL_MAX: usize = 5_000;
+const STORED_TOTAL_MAX: usize = 250_000;
 /// A prefetch gets at most this fraction of a quota. What a proxy does not use of a quota is lost until the end of the day or month.
 const QUOTA_PREFETCH_DIVISOR: u64 = 1_000;
 /// How long a proxy counts as sharing a limit after its last call, in microseconds.
@@ -99,13 +102,20 @@ impl GlobalBuckets {
     pub(crate) fn take_unsaved(&mut self, now: u64) -> Vec<(String, String)> {
         let outlasts_interval =
             |bucket: &Bucket| Duration::from_micros(bucket.full_at.saturating_sub(now)) > SAVE_INTERVAL;
+        let changed_limits = self.limits.values().filter(|limit| !limit.unsaved.is_empty()).count();
+        let saved_max = (SAVED_TOTAL_MAX / changed_limits.max(1)).clamp(1, SAVED_BUCKETS_MAX);
+        let is_full = self.limits.values().map(|limit| limit.stored.len()).sum::<usize>() >= STORED_TOTAL_MAX;
+        let stored_max = if is_full { STORED_TOTAL_MAX / self.limits.len() } else { usize::MAX };
         let mut writes = Vec::new();
         for (id, limit) in &mut self.limits {
+            if limit.stored.len() >= stored_max {
+                limit.unsaved.retain(|key| limit.stored.contains(key));
+            }
             let changed = limit.unsaved.drain().filter_map(|key| Some((key, limit.buckets.get(&key)?)));
             let mut changed: Vec<_> = changed.filter(|(_, bucket)| outlasts_interval(bucket)).collect();
-            if changed.len() > SAVED_BUCKETS_MAX {
-                changed.select_nth_unstable_by_key(SAVED_BUCKETS_MAX, |(_, bucket)| Reverse(bucket.used));
-                limit.unsaved.extend(changed.drain(SAVED_BUCKETS_MAX..).map(|(key, _)| key));
+            if changed.len() > saved_max {
+                changed.select_nth_unstable_by_key(saved_max, |(_, bucket)| Reverse(bucket.used));
+                limit.unsaved.extend(changed.drain(saved_max..).map(|(key, _)| key));
             }
             for (key, Bucket { used, refill_at, full_at }) in changed {
                 limit.stored.insert(key);

@@ -138,7 +138,7 @@ without_servers() {
   local api number key=0123456789abcdef0123456789abcdef
   service() { echo "---
 {apiVersion: v1, kind: Service, metadata: {name: s$1}, spec: {selector: {app: web}, ports: [{name: http, port: 80, targetPort: 8080}]}}"; }
-  standby_entries() { call fresh http://localhost:15021/metrics | awk '$1 == "meshstore_standby_entries" { print ($2 > 200 ? "complete" : $2) }'; }
+  standby_entries() { call fresh http://localhost:15021/stats/prometheus | awk '$1 == "meshstore_standby_entries" { print ($2 > 200 ? "complete" : $2) }'; }
   apply < <(for number in {1..200}; do service "$number"; done)
   apply < <(responding routed | sed s/web/s7/g)
   apply < <(policy "action: DENY, rules: [{to: [{operation: {paths: [/admin]}}]}]")

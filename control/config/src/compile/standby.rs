@@ -17,7 +17,7 @@ mod differences;
 mod entry;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -41,9 +41,12 @@ const OWN_LIMITS: Limits = Limits { names: 5_000, bytes: 1 << 20 };
 #[derive(Clone, Copy)]
 struct Limits {
     names: usize,
-    /// After compression.
+    /// The bytes of all entries that are larger than [`SMALL_ENTRY_BYTES`].
     bytes: usize,
 }
+
+/// An entry of this size always fits. So the large entries of one tenant cannot displace the ordinary ones of others.
+const SMALL_ENTRY_BYTES: usize = 1 << 10;
 
 type Entries = OrderedMap<Arc<str>, Arc<Entry>>;
 
@@ -85,7 +88,9 @@ pub(super) struct Layer {
     generation: Option<u64>,
     /// The entries that this layer has compiled. `None` if a name has no entry for this group.
     own: BTreeMap<Arc<str>, Option<Arc<Entry>>>,
-    own_bytes: usize,
+    large_bytes: usize,
+    /// The names beyond its limit. They have no entry for this group either.
+    omitted: Vec<Arc<str>>,
     stale: StaleResults<Arc<str>>,
     differences: Differences,
     /// The entries of the layer before it, with its own ones in their place.
@@ -104,7 +109,7 @@ impl CompiledMesh {
         // All callers lock from the widest group to the narrowest, so they cannot deadlock.
         let mut shared = layers[0].lock();
         if shared.generation != Some(self.changes.generation()) {
-            shared.compile(self, &groups[0], &self.standby_names(), SHARED_LIMITS);
+            shared.compile(self, &groups[0], self.standby_names(), SHARED_LIMITS);
             shared.merge(Entries::default(), 0);
         }
         let (mut entries, mut digest) = (shared.entries.clone(), shared.digest);
@@ -112,7 +117,7 @@ impl CompiledMesh {
             let mut layer = layer.lock();
             if layer.generation != Some(self.changes.generation()) {
                 let (names, inherits) = layer.differences.update(self, pair, &shared.stale);
-                layer.compile(self, &pair[1], &names, OWN_LIMITS);
+                layer.compile(self, &pair[1], names, OWN_LIMITS);
                 if inherits { layer.merge(entries, digest) } else { layer.merge(Entries::default(), 0) }
             }
             (entries, digest) = (layer.entries.clone(), layer.digest);
@@ -137,40 +142,50 @@ impl CompiledMesh {
         vec![locality, namespace.clone(), Proxy { labels, ..namespace }]
     }
 
-    /// All hosts and addresses that get an entry.
+    /// The hosts and addresses that get an entry. If there are too many, the namespaces with most of them lose some.
     fn standby_names(&self) -> BTreeSet<Arc<str>> {
-        let hosts = self.host_names.named_in(None).filter(|host| !host.starts_with('*'));
-        let workloads = self.snapshot.all::<WorkloadEntry>().map(|(_, workload)| workload.address.as_str());
-        let addresses = workloads.filter(|address| is_address(address)).chain(self.host_names.shared_addresses());
-        hosts.chain(addresses).map(Arc::from).collect()
+        let hosts = self.host_names.with_namespaces().filter(|(_, host)| !host.starts_with('*'));
+        let workloads =
+            self.snapshot.all::<WorkloadEntry>().map(|(stored, entry)| (&*stored.id().namespace, &*entry.address));
+        let addresses = workloads.filter(|(_, address)| is_address(address));
+        let shared = self.host_names.shared_addresses().map(|address| ("", address));
+        let mut counts = HashMap::<_, usize>::new();
+        let with_position =
+            |(namespace, name)| (*counts.entry(namespace).and_modify(|count| *count += 1).or_default(), name);
+        let mut names: Vec<_> = hosts.chain(shared).chain(addresses).map(with_position).collect();
+        if names.len() > SHARED_LIMITS.names {
+            names.select_nth_unstable(SHARED_LIMITS.names);
+        }
+        names.into_iter().take(SHARED_LIMITS.names).map(|(_, name)| name.into()).collect()
     }
 }
 
 impl Layer {
     /// Brings its own entries up to date. They are those of `names`.
-    fn compile(&mut self, compiled: &CompiledMesh, group: &Proxy, names: &BTreeSet<Arc<str>>, limits: Limits) {
+    fn compile(&mut self, compiled: &CompiledMesh, group: &Proxy, names: BTreeSet<Arc<str>>, limits: Limits) {
         self.generation = Some(compiled.changes.generation());
+        let mut names = Vec::from_iter(names);
+        if names.len() > limits.names {
+            // Most calls are for hosts, so addresses are the first to go without an entry.
+            names.sort_by_cached_key(|name| is_address(name));
+        }
+        self.omitted = names.split_off(names.len().min(limits.names));
+        names.sort_unstable();
         let mut outdated = self.stale.advance_to(compiled);
-        outdated.extend(self.own.keys().filter(|name| !names.contains(*name)).cloned());
+        outdated.extend(self.own.keys().filter(|name| names.binary_search(name).is_err()).cloned());
         for name in outdated {
-            self.own_bytes -= self.own.remove(&name).flatten().map_or(0, |entry| entry.bytes());
+            self.large_bytes -= self.own.remove(&name).flatten().map_or(0, |entry| large_bytes(&entry));
             self.stale.set(name, None);
         }
-        let mut missing: Vec<_> = names.iter().filter(|name| !self.own.contains_key(*name)).collect();
-        // Most calls are for hosts, so addresses are the first to go without an entry.
-        missing.sort_by_key(|name| is_address(name));
+        names.retain(|name| !self.own.contains_key(name));
         let mut compressor = None;
-        for name in missing {
-            if self.own.len() >= limits.names {
-                self.own.insert(name.clone(), None);
-                continue;
-            }
+        for name in names {
             let compressor = compressor.get_or_insert_with(|| StandbyCompressor::new(&DICTIONARY));
-            let (entry, reads) = recording(|| Entry::compile(compiled, group, name, compressor));
-            let entry = entry.filter(|entry| self.own_bytes + entry.bytes() <= limits.bytes);
-            self.own_bytes += entry.as_ref().map_or(0, Entry::bytes);
+            let (entry, reads) = recording(|| Entry::compile(compiled, group, &name, compressor));
+            let entry = entry.filter(|entry| self.large_bytes + large_bytes(entry) <= limits.bytes);
+            self.large_bytes += entry.as_ref().map_or(0, large_bytes);
             self.own.insert(name.clone(), entry.map(Arc::new));
-            self.stale.set(name.clone(), Some(reads));
+            self.stale.set(name, Some(reads));
         }
     }
 
@@ -186,6 +201,9 @@ impl Layer {
         for (name, entry) in &self.own {
             replace(&mut inherited, &mut digest, name, entry.as_ref());
         }
+        for name in &self.omitted {
+            replace(&mut inherited, &mut digest, name, None);
+        }
         (self.entries, self.digest) = (inherited, digest);
     }
 }
@@ -199,6 +217,10 @@ fn replace(entries: &mut Entries, digest: &mut u64, name: &Arc<str>, entry: Opti
             None => entries.remove(name),
         }
     }
+}
+
+fn large_bytes(entry: &Entry) -> usize {
+    if entry.bytes() > SMALL_ENTRY_BYTES { entry.bytes() } else { 0 }
 }
 
 fn is_address(name: &str) -> bool {

@@ -96,6 +96,12 @@ impl HostNames {
             .map_while(move |((owner, host), _)| namespace.is_none_or(|wanted| owner == wanted).then_some(&**host))
     }
 
+    /// All hosts, each after a namespace whose resources name it.
+    pub(crate) fn with_namespaces(&self) -> impl Iterator<Item = (&str, &str)> {
+        record_read(|| Read::HostNames(None));
+        self.by_namespace.keys().map(|(namespace, host)| (&**namespace, &**host))
+    }
+
     /// The addresses that several hosts have, some of them several times.
     pub(crate) fn shared_addresses(&self) -> impl Iterator<Item = &str> {
         let addresses = || self.addresses.keys().map(|(address, _)| address.as_str());

@@ -141,43 +141,48 @@ impl Client {
         let endpoints_changed = self.builder.endpoints_changed();
         loop {
             tokio::select! {
-                () = stop.cancelled() => return None,
-                done = &mut work => return Some(done),
-                () = self.draining.cancelled(), if !self.is_draining => {
-                    self.is_draining = true;
-                    self.listeners.close();
-                }
-                () = endpoints_changed.notified() => {}
-                () = self.shared.awaited_hosts.overdue_added.notified() => self.load_from_standby(),
-                () = self.listeners.ca_files_changed() => {}
-                Some(()) = self.listeners.application_listens() => {}
-                Some(()) = OptionFuture::from(self.reapply_at.map(|at| sleep_until(at.into()))) => {}
-            }
+                            () = stop.cancelled() => return None,
+                            done = &mut work => return Some(done),
+                            () = self.draining.cancelled(), if !self.is_draining => {
+                                self.is_draining = true;
+                                self.listeners.close();
+                            }
+                            () = endpoints_changed.notified() => {}
+                            () = self.shared.awaited_hosts.overdue_added.notified() => if !self.load_from_standby() {
+             continue;
+            },
+                            () = self.listeners.ca_files_changed() => {}
+                            Some(()) = self.listeners.application_listens() => {}
+                            Some(()) = OptionFuture::from(self.reapply_at.map(|at| sleep_until(at.into()))) => {}
+                        }
             self.apply();
         }
     }
 
-    /// Loads the hosts for which the control plane has not responded in time.
-    fn load_from_standby(&mut self) {
+    /// Loads the hosts for which the control plane has not responded in time. Returns whether that has added a resource.
+    fn load_from_standby(&mut self) -> bool {
         let shared = self.shared.clone();
+        let mut is_changed = false;
         for host in shared.awaited_hosts.take_overdue() {
             // Only an xDS stream evicts hosts, so an outage needs a limit of its own.
             if self.builder.hosts.count() >= 2 * shared.limits.loaded_hosts_max {
                 break;
             }
             let Some(content) = shared.awaited_hosts.standby.lock().open(&host) else { continue };
-            if shared.snapshot.load().needs_loading(&host) {
+            // What a server has sent by xDS is at least as new.
+            let is_missing = |resource: &NamedResource| !self.resources.has(resource.resource_type, &resource.name);
+            let missing: Vec<_> = standby::resources(&host, content).filter(is_missing).collect();
+            if !missing.is_empty() {
                 tracing::info!(%host, "no server responds, using the standby configuration of a host");
             }
-            for resource in standby::resources(&host, content) {
-                // What a server has sent by xDS is at least as new.
-                if !self.resources.has(resource.resource_type, &resource.name)
-                    && let Err(error) = self.accept(resource)
-                {
-                    tracing::warn!(%host, %error, "standby resource rejected");
+            for resource in missing {
+                match self.accept(resource) {
+                    Ok(()) | Err(ResourceError::Partial(_)) => is_changed = true,
+                    Err(error) => tracing::warn!(%host, %error, "standby resource rejected"),
                 }
             }
         }
+        is_changed
     }
 
     fn accept(&mut self, mut resource: NamedResource) -> Result<(), ResourceError> {

@@ -118,6 +118,21 @@ fn a_pod_has_every_service_and_pod_by_each_of_their_names() {
 }
 
 #[test]
+fn another_namespace_can_neither_take_nor_break_the_names_of_a_service() {
+    for more in ["", "exportTo: ['.'],"] {
+        let port = "ports: [{name: http, number: 80, protocol: HTTP}]";
+        let spec =
+            format!("hosts: [s0, s1.shop], {more} {port}, resolution: STATIC, endpoints: [{{address: 10.6.6.6}}]");
+        let entry = istio("ServiceEntry", "grab", &spec).replace("name: grab", "name: grab, namespace: evil");
+        let compiled = CompiledMesh::new(mesh(&format!("{}---\n{entry}", cluster_of(2))), &trust_domain(), None);
+        let standby = copy_of(&compiled.standby(&pod()));
+        for name in ["s0", "s1.shop", "s1.shop.svc", "10.96.0.0", "10.96.0.1"] {
+            assert!(assert_matches_on_demand(&compiled, &pod(), &standby, name), "{name}");
+        }
+    }
+}
+
+#[test]
 fn entries_are_small_and_a_change_sends_only_its_own() {
     let before = CompiledMesh::new(mesh(&cluster_of(40)), &trust_domain(), None);
     let first = before.standby(&pod());

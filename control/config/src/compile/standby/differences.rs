@@ -50,8 +50,8 @@ impl Differences {
             return (names, false);
         }
         self.update_hosts(compiled, groups);
-        let ambiguous = ambiguous_namespaces(compiled, groups);
-        (shared.readers_of(&change_set(self.hosts.iter().chain(&ambiguous).map(String::as_str))), true)
+        let shadowed = shadowed_names(compiled, groups);
+        (shared.readers_of(&change_set(self.hosts.iter().chain(&shadowed).map(String::as_str))), true)
     }
 
     fn update_hosts(&mut self, compiled: &CompiledMesh, groups: &[Proxy; 2]) {
@@ -101,14 +101,20 @@ fn differs(compiled: &CompiledMesh, [wide, narrow]: &[Proxy; 2], name: &str) -> 
             .any(|host| is_own(&host.stored) || compiled.snapshot.attached_to_host(host).into_iter().any(is_own))
 }
 
-/// Wildcards for the tenants' namespaces that have the name of a Service in the narrower group's own namespace. For that
-/// group, `NAME.NAMESPACE` is no name of their Services.
-fn ambiguous_namespaces(compiled: &CompiledMesh, [wide, narrow]: &[Proxy; 2]) -> Vec<String> {
+/// The names that mean something else to the narrower group, because its own namespace has a Service with that name.
+fn shadowed_names(compiled: &CompiledMesh, [wide, narrow]: &[Proxy; 2]) -> Vec<String> {
     let snapshot = &compiled.snapshot;
-    let services = snapshot.all_in::<Service>(&narrow.namespace).filter(|_| wide.namespace != narrow.namespace);
-    let tenants =
-        services.map(|stored| &stored.id().name).filter(|name| snapshot.all_in::<EditorGrant>(name).next().is_some());
-    tenants.map(|namespace| format!("*.{namespace}.svc.{}", snapshot.domain)).collect()
+    let mut names = Vec::new();
+    for service in snapshot.all_in::<Service>(&narrow.namespace).filter(|_| wide.namespace != narrow.namespace) {
+        let name = &service.id().name;
+        // A ServiceEntry of another namespace may have this short name as its host.
+        names.push(name.clone());
+        // `X.NAME` is then an instance of the Service, and not a Service in a tenant's namespace `NAME`.
+        if snapshot.all_in::<EditorGrant>(name).next().is_some() {
+            names.push(format!("*.{name}.svc.{}", snapshot.domain));
+        }
+    }
+    names
 }
 
 fn change_set<'a>(hosts: impl Iterator<Item = &'a str>) -> ChangeSet {

@@ -12,7 +12,6 @@ use resources::{SourceText, StoredResource, parse};
 use types::{Revision, TrustDomain, virtual_ip};
 use xds::{StandbyCompressor, without_port};
 
-use super::is_address;
 use crate::{
     compile::{
         CompiledMesh, EncodedResource,
@@ -78,12 +77,10 @@ impl Entry {
         if aliases.is_empty() && content.clusters.is_empty() && is_in_mesh {
             return None;
         }
-        if is_address(name) {
-            aliases.clear();
-        } else if loads_addresses(proxy) {
-            aliases.insert(virtual_ip::of(name).to_string());
-        }
-        aliases.retain(|alias| alias != name && !alias.starts_with('*'));
+        aliases.extend(loads_addresses(proxy).then(|| virtual_ip::of(name).to_string()));
+        // The table also has the other hosts that `name` may mean. Their names belong to their own entries.
+        let means = |alias: &str| compiled.host_names.candidates(alias, &proxy.namespace, &compiled.snapshot.domain);
+        aliases.retain(|alias| alias != name && means(alias).contains(name));
         let aliases = Vec::from_iter(aliases).join(" ");
         let wire = StandbyEntry { name: name.to_owned(), aliases, content: compressor.compress(&content)? };
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((&wire.name, &wire.aliases, &wire.content));

@@ -50,17 +50,23 @@ impl Acknowledgements {
         }
     }
 
-    /// The progress of the changes at `revisions`. `is_of_gateways`: a gateway's NACK means that they have no effect.
+    /// The progress of the changes at `revisions`. The last is that of the object itself, and the others are those of its parents.
+    /// `is_of_gateways`: a gateway's NACK of the object's own revision means that the object has no effect.
     pub(super) fn progress(&self, revisions: &[i64], is_overdue: bool, is_of_gateways: bool) -> Progress {
-        let missing = |state: &ProxyState| revisions.iter().copied().filter(|revision| state.lacks(*revision)).max();
-        let lacking: Vec<_> = self.proxies.iter().filter_map(|state| Some((state, missing(state)?))).collect();
-        let rejecting = lacking.iter().filter(|(state, at)| state.id.starts_with("router~") && state.has_rejected(*at));
+        let lacking = self.proxies.iter().filter(|state| revisions.iter().any(|revision| state.lacks(*revision)));
+        let lacking: Vec<_> = lacking.collect();
+        // A gateway that rejects its first configuration lacks all older revisions, also those of other Gateways.
+        let rejects = |state: &&ProxyState| {
+            state.id.starts_with("router~")
+                && revisions.last().is_some_and(|own| state.lacks(*own) && state.has_rejected(*own))
+        };
+        let rejecting = lacking.iter().copied().filter(rejects);
         if is_of_gateways && rejecting.clone().next().is_some() {
-            Progress::Rejected(names(rejecting.map(|(state, _)| *state)))
+            Progress::Rejected(names(rejecting))
         } else if lacking.is_empty() && (is_overdue || !self.is_incomplete) {
             Progress::Complete
         } else if is_overdue {
-            Progress::Overdue(names(lacking.iter().map(|(state, _)| *state)))
+            Progress::Overdue(names(lacking.into_iter()))
         } else {
             Progress::Pending
         }
@@ -112,5 +118,10 @@ mod tests {
         let proxies = stuck("router~1~edge.shop~x", 5, 0);
         assert_eq!(proxies.progress(&[5], true, true), Progress::Rejected("shop/edge".to_owned()));
         assert_eq!(proxies.progress(&[5], true, false), Progress::Overdue("shop/edge".to_owned()));
+        assert_eq!(
+            proxies.progress(&[5, 7], true, true),
+            Progress::Overdue("shop/edge".to_owned()),
+            "another Gateway's route"
+        );
     }
 }
