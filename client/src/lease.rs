@@ -101,7 +101,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Rejected`] with `NotFound` if there is no such lease.
     pub async fn lease_keep_alive_once(&self, id: LeaseId) -> Result<LeaseResponse, ClientError> {
-        let response = self.transport.call(Retry::Always, |channel| renew(channel, id)).await?;
+        let ids = [id];
+        let response = self.transport.call(Retry::Always, |channel| renew(channel, &ids)).await?.remove(0);
         let (header, revision) = Header::with_revision(response.header, None)?;
         if response.ttl <= 0 {
             return Err(ClientError::Rejected { code: Code::NotFound, text: NOT_FOUND.to_owned() });
@@ -109,18 +110,14 @@ impl Client {
         Ok(LeaseResponse { header, revision, id: lease_id(response.id)?, ttl: seconds(response.ttl) })
     }
 
-    /// Renews many leases once, on one stream. Those that do not exist are skipped. Source: etcd v3 `Lease.LeaseKeepAlive`.
+    /// Renews many leases once, on one stream. Returns the TTL of each; `None` if there is no such lease. Source: etcd v3
+    /// `Lease.LeaseKeepAlive`.
     ///
     /// # Errors
     /// See [`ClientError`]. Some of the leases may have been renewed.
-    pub async fn lease_keep_alive_all(&self, ids: &[LeaseId]) -> Result<(), ClientError> {
-        let renew_all = |channel| async move {
-            let requests: Vec<_> = ids.iter().map(|id| pb::LeaseKeepAliveRequest { id: id.get() }).collect();
-            let mut responses = LeaseClient::new(channel).lease_keep_alive(tokio_stream::iter(requests)).await?;
-            while responses.get_mut().message().await?.is_some() {}
-            Ok(tonic::Response::new(()))
-        };
-        self.transport.call(Retry::Always, renew_all).await
+    pub async fn lease_keep_alive_all(&self, ids: &[LeaseId]) -> Result<Vec<Option<Duration>>, ClientError> {
+        let responses = self.transport.call(Retry::Always, |channel| renew(channel, ids)).await?;
+        Ok(responses.iter().map(|response| (response.ttl > 0).then(|| seconds(response.ttl))).collect())
     }
 
     /// Renews a lease in the background until the returned handle is dropped.
@@ -165,13 +162,19 @@ impl Client {
     }
 }
 
-/// Renews once. Each renewal has its own stream, so that it fails over between endpoints like every other call.
-async fn renew(channel: AuthChannel, id: LeaseId) -> Result<tonic::Response<pb::LeaseKeepAliveResponse>, Status> {
-    let request = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: id.get() }]);
+/// Returns one response for each lease. Each call has its own stream, so that it fails over between endpoints like every other call.
+async fn renew(
+    channel: AuthChannel,
+    ids: &[LeaseId],
+) -> Result<tonic::Response<Vec<pb::LeaseKeepAliveResponse>>, Status> {
+    let requests: Vec<_> = ids.iter().map(|id| pb::LeaseKeepAliveRequest { id: id.get() }).collect();
     let mut client = LeaseClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let mut responses = client.lease_keep_alive(request).await?.into_inner();
-    let response = responses.message().await?;
-    response.map(tonic::Response::new).ok_or_else(|| Status::unavailable("no response to a lease renewal"))
+    let mut stream = client.lease_keep_alive(tokio_stream::iter(requests)).await?.into_inner();
+    let mut responses = Vec::with_capacity(ids.len());
+    while responses.len() < ids.len() {
+        responses.push(stream.message().await?.ok_or_else(|| Status::unavailable("no response to a lease renewal"))?);
+    }
+    Ok(tonic::Response::new(responses))
 }
 
 /// Why a lease is lost.

@@ -21,6 +21,7 @@ mod own_service;
 mod owner;
 mod registration;
 mod registration_entries;
+mod renewals;
 mod standby;
 mod termination;
 mod watch_stream;
@@ -128,6 +129,7 @@ struct WorkloadsState {
     proxy_waits: StreamLimiter,
     standby_streams: StreamLimiter,
     standby: Arc<standby::StandbyQueue>,
+    renewals: Arc<renewals::Renewals>,
     watchers: Watchers,
     rebalancer: Rebalancer,
     /// The bytes that each service account has written.
@@ -158,6 +160,7 @@ impl Workloads {
             proxy_waits: streams(),
             standby_streams: streams(),
             standby: Arc::default(),
+            renewals: Arc::default(),
             watchers: Watchers::default(),
             rebalancer: Rebalancer::default(),
             written: Mutex::new(RateLimiter::new(written, Duration::from_hours(1), KEYS_MAX)),
@@ -167,6 +170,9 @@ impl Workloads {
 
     /// Starts its background tasks.
     pub(crate) fn start(&self, xds_streams: StreamLimiter, admission: SyncAdmission, tasks: &TaskGroup) {
+        let state = self.0.clone();
+        tasks
+            .spawn_restarting("registration-renewals", move || state.renewals.clone().run(state.config.client.clone()));
         let state = self.0.clone();
         tasks.spawn_restarting("registration-grace", move || {
             let Config { client, directory, limits, .. } = &state.config;

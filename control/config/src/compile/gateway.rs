@@ -303,7 +303,7 @@ impl GatewayPort<'_> {
         encoder: &Encoder<'_>,
     ) -> Arc<EncodedResource> {
         let mut hosts: Vec<_> = hosts.into_iter().collect();
-        hosts.sort_by(|(left, _), (right, _)| more_specific(left, right).then_with(|| left.cmp(right)));
+        hosts.sort_by(|(left, _), (right, _)| more_specific(left, right));
         let include_request_attempt_count = self.gateways.compiled.snapshot.mesh_config.includes_attempt_count();
         let virtual_host = |name: &str, domain: String, requires_tls: bool| VirtualHost {
             name: format!("{name}:{}", self.port),

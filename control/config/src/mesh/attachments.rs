@@ -1,6 +1,6 @@
 //! Finds the resources that attach to another one: the routes of a Gateway, the policies of a Service.
 
-use std::sync::Arc;
+use std::{cmp::Ordering, sync::Arc};
 
 use resources::{
     Id, Kind, MESH, StoredResource,
@@ -11,41 +11,80 @@ use super::{
     ChangedResource, Changes, OrderedMap, Read, Snapshot, gateway_api, hosts::declared_hosts, instance_names, rollouts,
 };
 
-/// Resources by their parent and their own name. The parent need not exist.
+/// Resources by their parent. The parent need not exist.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Attachments(Arc<OrderedMap<Key, Arc<StoredResource>>>);
+pub(super) struct Attachments {
+    all: Arc<ByParent>,
+    /// A Gateway may have thousands of routes. This finds its listener sets without visiting those.
+    listener_sets: Arc<ByParent>,
+}
 
-/// No entry has `None`, which marks where those of a parent start.
-type Key = (Id, Option<Id>);
+type ByParent = OrderedMap<Id, OrderedMap<ByAge, ()>>;
+
+/// Orders resources as the Gateway API does: the oldest first, then by namespace and name.
+#[derive(Clone, Debug)]
+struct ByAge(Arc<StoredResource>);
+
+impl Ord for ByAge {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let [own, other] =
+            [&self.0, &other.0].map(|one| (one.creation(), &one.id().namespace, &one.id().name, one.id().kind));
+        own.cmp(&other)
+    }
+}
+
+impl PartialOrd for ByAge {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for ByAge {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for ByAge {}
 
 impl Attachments {
     /// Applies the change of one resource.
     pub(super) fn replace(&mut self, before: Option<&Arc<StoredResource>>, after: Option<&Arc<StoredResource>>) {
-        if let Some(before) = before {
-            keys(before).for_each(|key| Arc::make_mut(&mut self.0).remove(&key));
-        }
-        if let Some(after) = after {
-            keys(after).for_each(|key| Arc::make_mut(&mut self.0).insert(key, after.clone()));
+        for (stored, is_added) in before.map(|old| (old, false)).into_iter().chain(after.map(|new| (new, true))) {
+            for parent in parents(stored) {
+                if stored.id().kind == Kind::ListenerSet {
+                    update(&mut self.listener_sets, parent.clone(), stored, is_added);
+                }
+                update(&mut self.all, parent, stored, is_added);
+            }
         }
     }
 
-    /// The resources that name `parent`: the oldest first, then by namespace and name, as the Gateway API orders them.
+    /// The resources that name `parent`, in the order of [`ByAge`].
     pub(super) fn of(&self, parent: &Id) -> Vec<&StoredResource> {
-        oldest_first(self.0.from(&(parent.clone(), None)).take_while(|((other, _), _)| other == parent))
+        list(&self.all, parent)
     }
 
-    /// Those of one kind.
-    pub(super) fn of_kind(&self, parent: &Id, kind: Kind) -> Vec<&StoredResource> {
-        let from_first =
-            self.0.from(&(parent.clone(), Some(Id { kind, namespace: String::new(), name: String::new() })));
-        oldest_first(from_first.take_while(|((other, _), stored)| other == parent && stored.id().kind == kind))
+    /// The listener sets among them.
+    pub(super) fn listener_sets(&self, gateway: &Id) -> Vec<&StoredResource> {
+        list(&self.listener_sets, gateway)
     }
 }
 
-fn oldest_first<'a>(entries: impl Iterator<Item = (&'a Key, &'a Arc<StoredResource>)>) -> Vec<&'a StoredResource> {
-    let mut found: Vec<_> = entries.map(|(_, stored)| &**stored).collect();
-    found.sort_by_cached_key(|stored| (stored.creation(), &stored.id().namespace, &stored.id().name));
-    found
+fn update(index: &mut Arc<ByParent>, parent: Id, stored: &Arc<StoredResource>, is_added: bool) {
+    let index = Arc::make_mut(index);
+    let mut attached = index.get(&parent).cloned().unwrap_or_default();
+    let key = ByAge(stored.clone());
+    if is_added {
+        attached.insert(key, ());
+    } else {
+        attached.remove(&key);
+    }
+    if attached.len() == 0 { index.remove(&parent) } else { index.insert(parent, attached) }
+}
+
+fn list<'a>(index: &'a ByParent, parent: &Id) -> Vec<&'a StoredResource> {
+    index.get(parent).into_iter().flat_map(OrderedMap::keys).map(|ByAge(stored)| &**stored).collect()
 }
 
 fn parents(stored: &StoredResource) -> Vec<Id> {
@@ -54,10 +93,6 @@ fn parents(stored: &StoredResource) -> Vec<Id> {
     }
     let Some(service) = stored.spec::<VirtualService>() else { return gateway_api::parents(stored) };
     service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace)).collect()
-}
-
-fn keys(stored: &StoredResource) -> impl Iterator<Item = Key> {
-    parents(stored).into_iter().map(|parent| (parent, Some(stored.id().clone())))
 }
 
 /// Records which parents, and which of their hosts, have other attachments now.

@@ -211,7 +211,7 @@ impl Snapshot {
     /// The listener sets that attach to a Gateway, the oldest first.
     pub(crate) fn listener_sets(&self, gateway: &Id) -> Vec<&StoredResource> {
         record_read(|| Read::ListenerSets(gateway.clone()));
-        self.attachments.of_kind(gateway, Kind::ListenerSet)
+        self.attachments.listener_sets(gateway)
     }
 
     /// The attachments of the resource that declares a host. They count as a part of the host.

@@ -50,5 +50,5 @@ pub(super) async fn run(client: Client, directory: Directory, admission: SyncAdm
 async fn renew_all(client: &Client) -> Result<(), ClientError> {
     let entries = Get { keys_only: true, serializable: true, ..Get::prefix(resources::KEY_PREFIX) };
     let leases: Vec<_> = client.get(entries).await?.kvs.iter().filter_map(|kv| kv.lease).collect();
-    client.lease_keep_alive_all(&leases).await
+    client.lease_keep_alive_all(&leases).await.map(drop)
 }

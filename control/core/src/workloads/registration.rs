@@ -283,12 +283,8 @@ impl Registration {
     ) -> Result<Option<(LeaseId, Duration)>, Status> {
         let same = found.filter(|record| record.content.as_ref().is_ok_and(|stored| stored == resource));
         let Some(lease) = same.and_then(|record| record.version.lease) else { return Ok(None) };
-        let renewed = self.client().lease_keep_alive_once(lease).await;
-        match renewed {
-            Ok(renewed) => Ok(Some((lease, renewed.ttl))),
-            Err(ClientError::Rejected { code: Code::NotFound, .. }) => Ok(None),
-            Err(error) => Err(status(&error)),
-        }
+        let ttl = self.shared.renewals.renew(lease).await.map_err(|error| status(&error))?;
+        Ok(ttl.map(|ttl| (lease, ttl)))
     }
 
     /// Checks, before anything is written, that the service account may write this entry now.
@@ -393,16 +389,15 @@ impl Registration {
 
     /// `None` if the workload has no entry.
     async fn renew_entry(&self, registered: &RegisteredWorkload) -> Result<Option<Duration>, ClientError> {
-        // This member has applied the registration, so a serializable read is enough.
-        let entry = Get { serializable: true, count_only: true, ..Get::key(registered.resource.id.key()) };
-        if self.client().get(entry).await?.count == 0 {
+        let id = &registered.resource.id;
+        let is_compiled =
+            self.shared.config.compiled.borrow().as_ref().is_some_and(|one| one.snapshot.get(id).is_some());
+        // The configuration may not have a new entry yet. This member has applied it, so a serializable read is enough.
+        let entry = Get { serializable: true, count_only: true, ..Get::key(id.key()) };
+        if !is_compiled && self.client().get(entry).await?.count == 0 {
             return Ok(None);
         }
-        match self.client().lease_keep_alive_once(registered.lease).await {
-            Ok(renewed) => Ok(Some(renewed.ttl)),
-            Err(ClientError::Rejected { code: Code::NotFound, .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+        self.shared.renewals.renew(registered.lease).await
     }
 
     /// Removes the workload. The response has the revision that removed it, unless it had already expired.

@@ -3,7 +3,7 @@
 //! Every change of the mesh concerns every sidecar here, and none of it is urgent. So one task updates the sidecars in turn,
 //! and rests after each. With more sidecars or more changes the updates take longer, but they cost no more CPU time.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use config::{CompiledMesh, NodeType, Proxy, StandbyConfig};
 use futures_util::stream;
@@ -19,7 +19,8 @@ use tonic::Status;
 use super::{Responses, WorkloadsState};
 use crate::stream_limiter::{OpenStream, stopping};
 
-/// The shortest time between two updates of one sidecar.
+/// The pause between two rounds. A round has all sidecars that wait, and brings them to the same revision. So the layers that
+/// they share are compiled once in a round, however often the mesh changes.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The task rests at least this long after each sidecar.
 const REST: Duration = Duration::from_millis(2);
@@ -31,7 +32,7 @@ const QUEUE_MAX: usize = 100_000;
 /// The sidecars that wait for their turn.
 #[derive(Debug, Default)]
 pub(super) struct StandbyQueue {
-    updates: Mutex<VecDeque<Update>>,
+    updates: Mutex<Vec<Update>>,
     added: Notify,
 }
 
@@ -46,27 +47,33 @@ struct Update {
     result: oneshot::Sender<(StandbyConfig, Option<StandbyResponse>)>,
 }
 
+impl Update {
+    /// Sends the result to the stream. Returns the bytes of the response.
+    fn compute(self, compiled: &CompiledMesh) -> u32 {
+        let config = compiled.standby(&self.proxy);
+        let response = (config.digest() != self.digest).then(|| config.response(self.sent.as_ref()));
+        let bytes = response.as_ref().map_or(0, Message::encoded_len);
+        let _closed = self.result.send((config, response));
+        u32::try_from(bytes).unwrap_or(u32::MAX)
+    }
+}
+
 impl StandbyQueue {
     /// Computes the updates until the member stops.
     pub(super) async fn run(self: Arc<Self>, compiled: watch::Receiver<Option<Arc<CompiledMesh>>>) {
         loop {
-            let next = self.updates.lock().pop_front();
-            let Some(Update { proxy, sent, digest, result }) = next else {
-                self.added.notified().await;
-                continue;
-            };
-            let Some(compiled) = compiled.borrow().clone().filter(|_| !result.is_closed()) else { continue };
-            let started = Instant::now();
-            let computed = tokio::task::spawn_blocking(move || {
-                let config = compiled.standby(&proxy);
-                let response = (config.digest() != digest).then(|| config.response(sent.as_ref()));
-                (config, response)
-            });
-            let Ok((config, response)) = computed.await else { continue };
-            let bytes = u32::try_from(response.as_ref().map_or(0, Message::encoded_len)).unwrap_or(u32::MAX);
-            let _closed = result.send((config, response));
-            // Resting as long as the work took leaves at least half of a core to xDS, which is urgent.
-            sleep(REST + started.elapsed() + Duration::from_secs_f64(f64::from(bytes) / BYTES_PER_SECOND)).await;
+            self.added.notified().await;
+            let round = std::mem::take(&mut *self.updates.lock());
+            let Some(compiled) = compiled.borrow().clone() else { continue };
+            for update in round.into_iter().filter(|update| !update.result.is_closed()) {
+                let started = Instant::now();
+                let compiled = compiled.clone();
+                let bytes = tokio::task::spawn_blocking(move || update.compute(&compiled)).await.unwrap_or_default();
+                // Resting twice as long as the work took leaves most of a core to xDS, which is urgent.
+                sleep(REST + 2 * started.elapsed() + Duration::from_secs_f64(f64::from(bytes) / BYTES_PER_SECOND))
+                    .await;
+            }
+            sleep(INTERVAL).await;
         }
     }
 
@@ -75,7 +82,7 @@ impl StandbyQueue {
         if updates.len() >= QUEUE_MAX {
             return Err(Status::resource_exhausted("too many sidecars wait for their standby configuration"));
         }
-        updates.push_back(update);
+        updates.push(update);
         self.added.notify_one();
         Ok(())
     }
@@ -109,7 +116,6 @@ impl StandbyStream {
     async fn next(&mut self, open: &OpenStream) -> Result<StandbyResponse, Status> {
         loop {
             if self.sent.is_some() {
-                sleep(INTERVAL).await;
                 self.compiled.changed().await.map_err(|_| stopping())?;
             }
             self.compiled.mark_unchanged();

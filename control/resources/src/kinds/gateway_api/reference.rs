@@ -62,6 +62,12 @@ impl Target<'_> {
         Some(Id::new(Kind::of_name(self.group, self.kind)?, self.namespace, self.name))
     }
 
+    /// Whether it names this resource.
+    pub fn is(self, id: &Id) -> bool {
+        (self.name, self.namespace, self.kind) == (&id.name, &id.namespace, id.kind.name())
+            && [id.kind.group(), id.kind.key_group()].contains(&self.group)
+    }
+
     /// The name of the resource, if it is of one of `kinds`. Otherwise the error has `reason`.
     pub fn of_kinds(self, kinds: &[Kind], reason: &'static str) -> Result<Id, ConditionError> {
         self.id().filter(|id| kinds.contains(&id.kind)).ok_or_else(|| {

@@ -278,7 +278,7 @@ impl<'a> Route<'a> {
 
     /// Whether one of its `parentRefs` selects the listener or port of `parent` with this name and number.
     pub fn has_parent(self, parent: &Id, name: &str, port: u32) -> bool {
-        let is_parent = |own: &ParentRef| own.target(&self.id.namespace).id().as_ref() == Some(parent);
+        let is_parent = |own: &ParentRef| own.target(&self.id.namespace).is(parent);
         self.parent_refs.iter().any(|own| own.selects(name, port) && is_parent(own))
     }
 }
