@@ -5,7 +5,7 @@ use std::sync::Arc;
 use resources::{
     Id, Kind, Resource, Spec, StoredResource,
     kinds::{
-        endpoints::{EndpointPort, EndpointSlice, Endpoints},
+        endpoints::{EndpointPort, EndpointSlice, Endpoints, SERVICE_LABEL},
         service::{Service, TargetPort},
         workload_entry::WorkloadEntry,
     },
@@ -13,9 +13,6 @@ use resources::{
 };
 
 use super::Snapshot;
-
-/// The label by which a slice names its Service.
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
 /// The Service whose listed addresses depend on a resource.
 pub(crate) fn service_of(stored: &StoredResource) -> Option<Id> {

@@ -2,7 +2,7 @@
 
 use resources::{
     CREATED_ANNOTATION, Diagnostic, Documents, Id, Kind, ROOT_NAMESPACE, Resource, SourceText, UID_ANNOTATION,
-    kinds::workload_entry::pod_label,
+    kinds::{endpoints::SERVICE_LABEL, workload_entry::pod_label},
 };
 use serde_json::{Value, json};
 
@@ -13,8 +13,6 @@ use super::{
 
 /// The annotation of a synced custom resource that has its `metadata.generation`.
 pub(super) const GENERATION_ANNOTATION: &str = "meshstore.io/generation";
-/// The label of an `EndpointSlice` that names its Service.
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The fields of `spec` that say whose status an object has, also if it is invalid.
 const STATUS_FIELDS: [&str; 6] =

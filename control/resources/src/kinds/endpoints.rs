@@ -8,6 +8,9 @@ use crate::document::{
     field::{enumeration, message},
 };
 
+/// The label by which an `EndpointSlice` names its Service.
+pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+
 message! {
     /// Lists the addresses of a Service without a selector.
     ///

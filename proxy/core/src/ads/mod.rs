@@ -141,20 +141,22 @@ impl Client {
         let endpoints_changed = self.builder.endpoints_changed();
         loop {
             tokio::select! {
-                            () = stop.cancelled() => return None,
-                            done = &mut work => return Some(done),
-                            () = self.draining.cancelled(), if !self.is_draining => {
-                                self.is_draining = true;
-                                self.listeners.close();
-                            }
-                            () = endpoints_changed.notified() => {}
-                            () = self.shared.awaited_hosts.overdue_added.notified() => if !self.load_from_standby() {
-             continue;
-            },
-                            () = self.listeners.ca_files_changed() => {}
-                            Some(()) = self.listeners.application_listens() => {}
-                            Some(()) = OptionFuture::from(self.reapply_at.map(|at| sleep_until(at.into()))) => {}
-                        }
+                () = stop.cancelled() => return None,
+                done = &mut work => return Some(done),
+                () = self.draining.cancelled(), if !self.is_draining => {
+                    self.is_draining = true;
+                    self.listeners.close();
+                }
+                () = endpoints_changed.notified() => {}
+                () = self.shared.awaited_hosts.overdue_added.notified() => {
+                    if !self.load_from_standby() {
+                        continue;
+                    }
+                }
+                () = self.listeners.ca_files_changed() => {}
+                Some(()) = self.listeners.application_listens() => {}
+                Some(()) = OptionFuture::from(self.reapply_at.map(|at| sleep_until(at.into()))) => {}
+            }
             self.apply();
         }
     }
