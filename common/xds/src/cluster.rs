@@ -85,7 +85,7 @@ pub struct ClusterConfig {
     /// The options for TCP proxying.
     pub tcp: TcpOptions,
     /// Transport socket matches: the first that matches an endpoint's metadata selects its transport socket.
-    pub transport_matches: Vec<TransportMatch>,
+    pub transport_matches: Box<[TransportMatch]>,
     /// For endpoints without a transport socket match.
     pub transport: Transport,
     /// For the endpoints with `transport`.
@@ -113,7 +113,7 @@ pub struct ClusterConfig {
 }
 
 /// A transport socket match: its criteria, and its transport socket.
-type TransportMatch = (BTreeMap<String, String>, Transport);
+type TransportMatch = (Box<[(String, String)]>, Transport);
 
 /// A service discovery type.
 #[derive(Clone, Debug, PartialEq)]
@@ -293,7 +293,7 @@ impl ClusterConfig {
 
     /// The transport of an endpoint with these labels.
     pub fn transport_of(&self, labels: &BTreeMap<String, String>) -> &Transport {
-        let has = |wanted: &BTreeMap<String, String>| wanted.iter().all(|(key, value)| labels.get(key) == Some(value));
+        let has = |wanted: &[(String, String)]| wanted.iter().all(|(key, value)| labels.get(key) == Some(value));
         let found = self.transport_matches.iter().find(|(wanted, _)| has(wanted));
         found.map_or(&self.transport, |(_, transport)| transport)
     }
@@ -362,7 +362,7 @@ fn keepalive(wire: Option<UpstreamConnectionOptions>) -> Result<Option<Keepalive
     Ok((!off).then(|| Keepalive { probes, idle: seconds(idle), interval: seconds(interval) }))
 }
 
-fn transport_matches(wire: &mut Cluster) -> Result<Vec<TransportMatch>, XdsError> {
+fn transport_matches(wire: &mut Cluster) -> Result<Box<[TransportMatch]>, XdsError> {
     let matches = mem::take(&mut wire.transport_socket_matches).into_iter();
     let compile = matches.map(|wire| {
         let labels = wire.r#match.as_ref().map(struct_strings).unwrap_or_default();
@@ -370,7 +370,8 @@ fn transport_matches(wire: &mut Cluster) -> Result<Vec<TransportMatch>, XdsError
             return Err(XdsError::Unsupported("a transport socket match with values other than strings".to_owned()));
         }
         let socket = wire.transport_socket.ok_or(XdsError::Missing("transport_socket"))?;
-        Ok((labels, tls_context::upstream(socket).within(|| format!("transport_socket_matches {:?}", wire.name))?))
+        let transport = tls_context::upstream(socket).within(|| format!("transport_socket_matches {:?}", wire.name))?;
+        Ok((labels.into_iter().collect(), transport))
     });
     compile.collect()
 }
@@ -398,7 +399,7 @@ fn endpoints_at<A>(
     mut wire: ClusterLoadAssignment,
     parse_address: impl Fn(Option<Address>) -> Result<A, XdsError>,
 ) -> Result<Vec<EndpointConfig<A>>, XdsError> {
-    let mut endpoints = Vec::new();
+    let mut endpoints = Vec::with_capacity(wire.endpoints.iter().map(|locality| locality.lb_endpoints.len()).sum());
     for (index, locality) in mem::take(&mut wire.endpoints).into_iter().enumerate() {
         if locality.lb_config.is_some() {
             return Err(XdsError::Unsupported("LocalityLbEndpoints.lb_config".to_owned()));

@@ -314,7 +314,8 @@ impl VirtualHost {
             Ok(TlsRequirementType::All) => Some(Arc::new(Route::of(Action::Redirect(action::to_https())))),
             other => return Err(XdsError::Unsupported(format!("VirtualHost.require_tls {other:?}"))),
         };
-        let mut host = Self { name: mem::take(&mut wire.name).into(), https_redirect, routes: Vec::new() };
+        let routes = Vec::with_capacity(wire.routes.len());
+        let mut host = Self { name: mem::take(&mut wire.name).into(), https_redirect, routes };
         let retry = wire.retry_policy.take();
         let routes = mem::take(&mut wire.routes).into_iter().enumerate().map(|(at, route)| {
             let location = location(at, &route);

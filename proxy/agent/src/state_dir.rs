@@ -133,6 +133,11 @@ impl StateDir {
 
     /// Replaces a file. This blocks, so never call it on a worker.
     pub fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        self.write_parts(name, [bytes])
+    }
+
+    /// As [`Self::write`], for content that is produced in parts.
+    pub fn write_parts(&self, name: &str, parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> io::Result<()> {
         // During a hot restart, two processes write.
         let dir = File::open(&self.path)?;
         dir.lock()?;
@@ -142,9 +147,10 @@ impl StateDir {
         let temporary = format!(".{name}.new");
         self.remove(&temporary)?;
         let temporary = self.path.join(temporary);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
+        let mut file =
+            io::BufWriter::new(OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?);
+        parts.into_iter().try_for_each(|part| file.write_all(part.as_ref()))?;
+        file.into_inner()?.sync_all()?;
         fs::rename(&temporary, self.path.join(name))?;
         dir.sync_all()
     }

@@ -2,7 +2,7 @@
 //!
 //! - The file holds the private keys of secrets. As every file of the state directory, only its owner can read it.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use agent::StateDir;
 use prost::Message;
@@ -32,15 +32,18 @@ pub(crate) fn load(dir: &StateDir) -> io::Result<Vec<NamedResource>> {
     Ok(saved.resources.into_iter().filter_map(resource).collect())
 }
 
-fn save(dir: &StateDir, resources: Vec<NamedResource>) -> io::Result<()> {
-    let wire = |resource: NamedResource| WireResource {
-        name: resource.name,
-        version: resource.version,
-        resource: Some(resource.any),
-        ..WireResource::default()
+/// Concatenating encoded messages merges them. So the resources are encoded one by one, and a large configuration is never copied whole.
+fn save(dir: &StateDir, resources: &[Arc<NamedResource>]) -> io::Result<()> {
+    let encode = |resource: &Arc<NamedResource>| {
+        let wire = WireResource {
+            name: resource.name.clone(),
+            version: resource.version.clone(),
+            resource: Some(resource.any.clone()),
+            ..WireResource::default()
+        };
+        DeltaDiscoveryResponse { resources: vec![wire], ..DeltaDiscoveryResponse::default() }.encode_to_vec()
     };
-    let resources = resources.into_iter().map(wire).collect();
-    dir.write(FILE, &DeltaDiscoveryResponse { resources, ..DeltaDiscoveryResponse::default() }.encode_to_vec())
+    dir.write_parts(FILE, resources.iter().map(encode))
 }
 
 /// Saves each change until `stop`, then what is not saved yet.
@@ -61,7 +64,7 @@ pub(crate) async fn persist(dir: StateDir, resources: Resources, stop: Cancellat
         changes.mark_unchanged();
         let dir = dir.clone();
         let all = resources.all();
-        let written = tokio::task::spawn_blocking(move || save(&dir, all)).await;
+        let written = tokio::task::spawn_blocking(move || save(&dir, &all)).await;
         if let Ok(Err(error)) = written {
             tracing::warn!(%error, "cannot save the configuration to the state directory");
         }

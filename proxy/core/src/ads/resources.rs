@@ -17,14 +17,11 @@ use crate::snapshot::{RESOURCE_TYPES, ResourceType};
 /// Accepted resources by type URL and name. Clones share them. Requests never take the lock.
 #[derive(Clone, Default)]
 pub(crate) struct Resources {
-    accepted: Arc<Mutex<BTreeMap<&'static str, BTreeMap<String, Versioned>>>>,
+    accepted: Arc<Mutex<BTreeMap<&'static str, ByName>>>,
     changed: watch::Sender<()>,
 }
 
-struct Versioned {
-    version: String,
-    any: Any,
-}
+type ByName = BTreeMap<String, Arc<NamedResource>>;
 
 /// One resource with its name and version.
 pub(crate) struct NamedResource {
@@ -57,8 +54,8 @@ impl Resources {
     }
 
     pub(crate) fn insert(&self, resource: NamedResource) {
-        let NamedResource { resource_type, name, version, any } = resource;
-        self.accepted.lock().entry(resource_type.type_url).or_default().insert(name, Versioned { version, any });
+        let mut accepted = self.accepted.lock();
+        accepted.entry(resource.resource_type.type_url).or_default().insert(resource.name.clone(), Arc::new(resource));
     }
 
     pub(crate) fn remove(&self, resource_type: &ResourceType, name: &str) {
@@ -75,18 +72,10 @@ impl Resources {
     }
 
     /// All resources, for the disk.
-    pub(crate) fn all(&self) -> Vec<NamedResource> {
+    pub(crate) fn all(&self) -> Vec<Arc<NamedResource>> {
         let accepted = self.accepted.lock();
-        let of_type = |resource_type: &'static ResourceType| {
-            let accepted = accepted.get(resource_type.type_url).into_iter().flatten();
-            accepted.map(move |(name, resource)| NamedResource {
-                resource_type,
-                name: name.clone(),
-                version: resource.version.clone(),
-                any: resource.any.clone(),
-            })
-        };
-        RESOURCE_TYPES.iter().flat_map(of_type).collect()
+        let by_type = RESOURCE_TYPES.iter().filter_map(|resource_type| accepted.get(resource_type.type_url));
+        by_type.flat_map(BTreeMap::values).cloned().collect()
     }
 
     /// Names and versions by type URL, for the admin server.
