@@ -48,12 +48,12 @@ use crate::{
     mesh::{
         ResolvedTargetPort, gateway_api,
         namespace_trust::{is_from_untrusted_namespace, is_tenant_of_other},
-        virtual_services::{BoundVirtualService, bound_to},
+        virtual_services::{BoundVirtualService, bind_if_exported, bound_to},
     },
     proxy::Proxy,
 };
 pub(super) use encoder::GatewayRoutes;
-use encoder::{EncodedRoute, Encoder, Parent, Rank, merged};
+use encoder::{CompiledRoutes, EncodedRoutes, Encoder, Rank, Section, SectionRoutes, merged_hosts};
 
 /// The servers of one port, those of the oldest gateway first.
 type PortServers<'a> = Vec<(&'a Id, &'a Server)>;
@@ -62,10 +62,10 @@ type PortServers<'a> = Vec<(&'a Id, &'a Server)>;
 type PortListeners<'a> = Vec<gateway_api::Listener<'a>>;
 
 /// The routes of each host.
-type Hosts = BTreeMap<String, Vec<EncodedRoute>>;
+type Hosts = BTreeMap<String, Vec<EncodedRoutes>>;
 
 /// How a virtual service is visible to a gateway proxy, in the order of precedence. Source: Istio's `VirtualServicesForGateway`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ExportScope {
     /// It is in the proxy's namespace, and not exported to all.
     Private,
@@ -312,39 +312,36 @@ impl GatewayPort<'_> {
             include_request_attempt_count,
             ..Default::default()
         };
-        let mut virtual_hosts: Vec<_> = hosts
-            .into_iter()
-            .map(|(host, routes)| (virtual_host(&host, host.clone(), redirects(&host)), routes))
-            .collect();
-        if virtual_hosts.is_empty() {
-            virtual_hosts.push((virtual_host("blackhole", "*".to_owned(), false), Vec::new()));
-        }
-        encoder.table(&listener::route_table(name, Vec::new()), &virtual_hosts)
+        let blackhole = hosts.is_empty().then(|| (virtual_host("blackhole", "*".to_owned(), false), Vec::new()));
+        let virtual_hosts =
+            hosts.into_iter().map(|(host, routes)| (virtual_host(&host, host.clone(), redirects(&host)), routes));
+        encoder.table(&listener::route_table(name, Vec::new()), virtual_hosts.chain(blackhole))
     }
 
     /// The routes of all virtual services for these servers.
     fn hosts(self, servers: &PortServers<'_>, encoder: &Encoder<'_>) -> Hosts {
         let gateways: BTreeSet<_> = servers.iter().map(|(gateway, _)| *gateway).collect();
-        let mut bound = Vec::new();
-        for gateway in gateways {
-            let name = format!("{}/{}", gateway.namespace, gateway.name);
-            let services = self.gateways.virtual_services(&name);
-            bound.extend(services.into_iter().map(|service| (gateway, name.clone(), service)));
-        }
-        bound.sort_by_cached_key(|(_, _, service)| (self.gateways.export_scope(service), service.stored.age()));
-        let mut hosts = BTreeMap::<_, Vec<_>>::new();
-        for (gateway, name, service) in &bound {
-            let parent = Parent::Server { gateway: name.clone(), port: self.number };
-            let routes = encoder.routes_of(service.stored.id(), parent, || {
-                let routes = http_routes(&service.spec.http, self.context(name, service)).into_iter();
-                routes.map(|route| (Rank::VirtualService { is_catch_all: is_catch_all(&route) }, route)).collect()
-            });
-            // A host without routes would shadow those of a wildcard.
-            for host in common_hosts(servers, gateway, service).into_iter().filter(|_| !routes.is_empty()) {
-                hosts.entry(host).or_default().push(routes.clone());
-            }
-        }
-        hosts.into_iter().map(|(host, resources)| (host.to_owned(), merged(&resources))).collect()
+        let sections: Vec<_> = gateways.into_iter().map(|gateway| self.routes_of(gateway, servers, encoder)).collect();
+        merged_hosts(&sections)
+    }
+
+    /// The routes of the virtual services for those of the servers that belong to `gateway`.
+    fn routes_of(self, gateway: &Id, servers: &PortServers<'_>, encoder: &Encoder<'_>) -> SectionRoutes {
+        let Gateways { compiled, proxy } = self.gateways;
+        let name = format!("{}/{}", gateway.namespace, gateway.name);
+        let own_servers = servers.iter().filter(|(id, _)| *id == gateway);
+        let hosts = own_servers.flat_map(|(_, server)| server.hosts.clone()).collect();
+        encoder.routes_of(gateway, Section::Servers { port: self.number, hosts }, |stored| {
+            let service = bind_if_exported(&compiled.snapshot, stored, &name, &proxy.namespace)?;
+            let hosts = Some(common_hosts(servers, gateway, &service)).filter(|hosts| !hosts.is_empty())?;
+            let scope = self.gateways.export_scope(&service);
+            let ranked = |route| (Rank::VirtualService { is_catch_all: is_catch_all(&route), scope }, route);
+            let routes: Vec<_> =
+                http_routes(&service.spec.http, self.context(&name, &service)).into_iter().map(ranked).collect();
+            // A host without routes would shadow the routes of a wildcard.
+            (!routes.is_empty())
+                .then(|| CompiledRoutes { hosts: hosts.into_iter().map(str::to_owned).collect(), routes })
+        })
     }
 
     fn tcp_clusters(self, gateway: &Id, server: &Server) -> Option<WeightedClusters> {

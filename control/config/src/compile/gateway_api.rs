@@ -6,10 +6,7 @@
 
 mod translate;
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use proto::envoy::{
     config::{
@@ -39,39 +36,13 @@ use translate::{ListenerContext, TranslatedRoute, Translation};
 /// No cluster has this name, so proxies close the connections that are meant for it.
 const INVALID_BACKEND: &str = "InvalidBackend";
 
-/// The listener of a port that `host` belongs to.
-fn listener_of<'a, 'b>(listeners: &'b [Listener<'a>], host: &str) -> Option<&'b Listener<'a>> {
-    let covering = listeners.iter().filter(|listener| covers(listener.spec.hostname(), host));
-    covering.min_by(|left, right| more_specific(left.spec.hostname(), right.spec.hostname()))
+/// Whether `host` belongs to `listener`, and not to a more specific listener of its port.
+pub(super) fn owns_host(listener: &Listener<'_>, port: &[Listener<'_>], host: &str) -> bool {
+    let covering = port.iter().map(|other| other.spec.hostname()).filter(|hostname| covers(hostname, host));
+    covering.min_by(|left, right| more_specific(left, right)) == Some(listener.spec.hostname())
 }
 
 impl<'a> Resolver<'a> {
-    /// The routes of each host of a listener. `port` has all listeners of its port. `compile` gets the resources of one host, the
-    /// oldest first.
-    pub(crate) fn listener_routes<R: Clone>(
-        self,
-        listener: &Listener<'a>,
-        port: &[Listener<'a>],
-        compile: impl Fn(&[Route<'a>]) -> Vec<R>,
-    ) -> BTreeMap<String, Vec<R>> {
-        let by_host = self.by_host(listener, port).into_iter();
-        let mut hosts: BTreeMap<_, _> = by_host.map(|(host, routes)| (host.to_owned(), compile(&routes))).collect();
-        // A proxy searches only one virtual host. So each also gets the routes of the wildcards that cover it, as a
-        // fallback.
-        let mut wildcards: Vec<_> = hosts
-            .iter()
-            .filter(|(host, _)| host.starts_with('*'))
-            .map(|(host, routes)| (host.clone(), routes.clone()))
-            .collect();
-        wildcards.sort_by(|(left, _), (right, _)| more_specific(left, right));
-        for (host, routes) in &mut hosts {
-            let wider = wildcards.iter().filter(|(wildcard, _)| wildcard != host && covers(wildcard, host));
-            routes.extend(wider.flat_map(|(_, routes)| routes.iter().cloned()));
-        }
-        hosts.entry(listener.spec.hostname().to_owned()).or_default();
-        hosts
-    }
-
     /// The routes of one resource at a listener, in the order of its rules.
     pub(crate) fn gateway_routes(self, route: Route<'_>, listener: &Listener<'_>) -> Vec<(Precedence, WireRoute)> {
         let scheme = if listener.protocol.has_tls() { Scheme::Https } else { Scheme::Http };
@@ -84,10 +55,14 @@ impl<'a> Resolver<'a> {
         listener: &Listener<'a>,
         port: &[Listener<'a>],
     ) -> BTreeMap<&'a str, WeightedClusters> {
-        let by_host = self.by_host(listener, port).into_iter();
-        let mut hosts: BTreeMap<_, _> = by_host
-            .filter_map(|(host, routes)| Some((host, self.clusters(*routes.first()?, AttachmentPoint::Gateway))))
-            .collect();
+        let mut hosts = BTreeMap::new();
+        for route in self.routes_of_listener(listener.owner, listener.spec) {
+            for host in
+                route.intersect_hostnames(listener.spec).into_iter().filter(|host| owns_host(listener, port, host))
+            {
+                hosts.entry(host).or_insert_with(|| self.clusters(route, AttachmentPoint::Gateway));
+            }
+        }
         hosts.entry(listener.spec.hostname()).or_insert_with(|| vec![(BLACK_HOLE_CLUSTER.to_owned(), 1)]);
         hosts
     }
@@ -111,19 +86,6 @@ impl<'a> Resolver<'a> {
         self.routes_of_port(host, port, caller, is_match)
             .first()
             .map(|route| self.clusters(*route, AttachmentPoint::Sidecar))
-    }
-
-    fn by_host(self, listener: &Listener<'a>, port: &[Listener<'a>]) -> BTreeMap<&'a str, Vec<Route<'a>>> {
-        let mut hosts = BTreeMap::<_, Vec<_>>::new();
-        for route in self.routes_of_listener(listener.owner, listener.spec) {
-            for host in BTreeSet::from_iter(route.intersect_hostnames(listener.spec)) {
-                hosts.entry(host).or_default().push(route);
-            }
-        }
-        hosts.retain(|host, _| {
-            listener_of(port, host).is_some_and(|owner| owner.spec.hostname == listener.spec.hostname)
-        });
-        hosts
     }
 
     fn compile(self, route: Route<'_>, listener_context: ListenerContext) -> Vec<(Precedence, WireRoute)> {

@@ -19,16 +19,23 @@ pub(super) struct Attachments {
     listener_sets: Arc<ByParent>,
 }
 
-type ByParent = OrderedMap<Id, OrderedMap<ByAge, ()>>;
+type ByParent = OrderedMap<Id, Attached>;
 
-/// Orders resources as the Gateway API does: the oldest first, then by namespace and name.
+/// The resources that attach to one parent.
+pub(crate) type Attached = OrderedMap<ByAge, Arc<StoredResource>>;
+
+/// Orders resources by their precedence: the oldest first.
 #[derive(Clone, Debug)]
-struct ByAge(Arc<StoredResource>);
+pub(crate) struct ByAge(pub(crate) Arc<StoredResource>);
 
 impl Ord for ByAge {
     fn cmp(&self, other: &Self) -> Ordering {
-        let [own, other] =
-            [&self.0, &other.0].map(|one| (one.creation(), &one.id().namespace, &one.id().name, one.id().kind));
+        let [own, other] = [&self.0, &other.0].map(|stored| {
+            let Id { kind, namespace, name } = stored.id();
+            // Of two resources with the same age, Istio compares the names first, and the Gateway API the namespaces.
+            let names = if *kind == Kind::VirtualService { [name, namespace] } else { [namespace, name] };
+            (stored.creation(), names, kind)
+        });
         own.cmp(&other)
     }
 }
@@ -65,6 +72,11 @@ impl Attachments {
         list(&self.all, parent)
     }
 
+    /// The same resources as a map.
+    pub(super) fn index_of(&self, parent: &Id) -> Attached {
+        self.all.get(parent).cloned().unwrap_or_default()
+    }
+
     /// The listener sets among them.
     pub(super) fn listener_sets(&self, gateway: &Id) -> Vec<&StoredResource> {
         list(&self.listener_sets, gateway)
@@ -76,7 +88,7 @@ fn update(index: &mut Arc<ByParent>, parent: Id, stored: &Arc<StoredResource>, i
     let mut attached = index.get(&parent).cloned().unwrap_or_default();
     let key = ByAge(stored.clone());
     if is_added {
-        attached.insert(key, ());
+        attached.insert(key, stored.clone());
     } else {
         attached.remove(&key);
     }
@@ -84,7 +96,7 @@ fn update(index: &mut Arc<ByParent>, parent: Id, stored: &Arc<StoredResource>, i
 }
 
 fn list<'a>(index: &'a ByParent, parent: &Id) -> Vec<&'a StoredResource> {
-    index.get(parent).into_iter().flat_map(OrderedMap::keys).map(|ByAge(stored)| &**stored).collect()
+    index.get(parent).into_iter().flat_map(OrderedMap::values).map(Arc::as_ref).collect()
 }
 
 fn parents(stored: &StoredResource) -> Vec<Id> {

@@ -34,6 +34,7 @@ mod visibility;
 mod workload_addresses;
 mod workload_groups;
 
+pub(crate) use attachments::{Attached, ByAge};
 pub(crate) use endpoints::{service_of, without_selector};
 pub use identities::{ResolvedEntry, grant_of, host_grant_name, registration_entries_for};
 pub use indexed::Mesh;

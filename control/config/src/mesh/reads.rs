@@ -203,6 +203,11 @@ impl Changes {
         *self = Self { generation: self.generation, all: self.generation, ..Self::default() };
     }
 
+    /// Whether [`Self::last`] knows every change between the generation `since` and this one.
+    pub(crate) fn are_tracked_since(&self, since: u64) -> bool {
+        (self.all..=self.generation).contains(&since)
+    }
+
     /// Whether nothing of `reads` has changed after `since`.
     pub(crate) fn are_current(&self, reads: &ReadSet, since: u64) -> bool {
         since >= self.all && reads.iter().all(|read| self.last(read) <= since)

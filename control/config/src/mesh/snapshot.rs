@@ -16,7 +16,12 @@ use resources::{
 };
 use types::{ClusterDomain, Revision};
 
-use super::{Host, OrderedMap, Read, attachments::Attachments, ordered_map::Difference, record_read};
+use super::{
+    Host, OrderedMap, Read,
+    attachments::{Attached, Attachments},
+    ordered_map::Difference,
+    record_read,
+};
 
 /// A stored resource that cannot be decoded.
 #[derive(Clone, Debug)]
@@ -206,6 +211,12 @@ impl Snapshot {
     pub(crate) fn attached(&self, parent: &Id) -> Vec<&StoredResource> {
         record_read(|| Read::Attached(parent.clone()));
         self.attachments.of(parent)
+    }
+
+    /// As [`Self::attached`], but as a map that is cheap to compare with its earlier versions.
+    pub(crate) fn attached_index(&self, parent: &Id) -> Attached {
+        record_read(|| Read::Attached(parent.clone()));
+        self.attachments.index_of(parent)
     }
 
     /// The listener sets that attach to a Gateway, the oldest first.

@@ -10,7 +10,7 @@ use resources::{MESH, StoredResource, covers, kinds::virtual_service::VirtualSer
 use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
 use bound::bind;
 
-pub(crate) use bound::{BoundVirtualService, bound_to, gateway_name};
+pub(crate) use bound::{BoundVirtualService, bind_if_exported, bound_to, gateway_name};
 pub(crate) use delegates::{delegated_routes, merged_routes};
 
 /// The virtual services of a snapshot.

@@ -67,7 +67,7 @@ impl Entry {
 }
 
 /// What the status and the Events of some objects are made from.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct StatusView {
     /// Those that are custom resources, or need an Event.
     pub(super) entries: Vec<(ObjectKey, Entry)>,

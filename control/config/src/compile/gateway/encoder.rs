@@ -1,52 +1,91 @@
-//! Compiles and encodes the routes of each resource once, and assembles a gateway's route tables from those bytes.
+//! Keeps the encoded routes of a gateway, and assembles its route tables from those bytes.
 //!
-//! A gateway may have thousands of routes in one table. When one resource changes, the routes of the others are only copied.
+//! A gateway may have thousands of routes in one table. A change compiles only the resources that it affects, and merges only
+//! their hosts again. The bytes of all other hosts are copied.
 
-use std::{cell::RefCell, cmp::Reverse, collections::HashMap, sync::Arc};
+use std::{
+    cell::RefCell,
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use prost::{Message, encoding};
 use proto::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
-use resources::{Id, kinds::gateway_api::Precedence};
+use resources::{
+    Id, StoredResource,
+    kinds::gateway_api::{ListenerSpec, Precedence},
+};
 
-use super::Gateways;
+use super::{ExportScope, Gateways, Hosts};
 use crate::{
-    compile::{Dependencies, EncodedResource, listener::VIRTUAL_HOSTS_FIELD, rollouts::split_route, wire},
-    mesh::Read,
+    compile::{EncodedResource, listener::VIRTUAL_HOSTS_FIELD, rollouts::split_route, wire},
+    mesh::{Attached, ByAge, Changes, OrderedMap, Read, ReadSet, record_read, recording},
 };
 
 /// The number of the field `routes` of a `VirtualHost`.
 const ROUTES_FIELD: u32 = 3;
 
-/// An encoded `Route`.
-pub(super) type EncodedRoute = Arc<[u8]>;
+/// One or more routes, encoded as elements of the field `routes` of a `VirtualHost`. Protobuf allows the elements of a repeated
+/// field anywhere in a message, so these bytes can be appended to an encoded virtual host.
+pub(super) type EncodedRoutes = Arc<[u8]>;
 
-/// The position of a route among those of other resources for the same host. The lowest comes first.
+/// The position of a route among the routes of its host. The lowest comes first. With equal ranks, the older resource comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
-    VirtualService { is_catch_all: bool },
+    VirtualService { is_catch_all: bool, scope: ExportScope },
     GatewayApi(Reverse<Precedence>),
 }
 
-/// What the routes of a resource are compiled for.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Parent {
-    /// A port of Istio's Gateway `NAMESPACE/NAME`.
-    Server { gateway: String, port: u16 },
-    /// The listeners of the Gateway API on a port. All of them have the same scheme.
-    Listeners { port: u16, has_tls: bool },
+/// The part of a Gateway or `ListenerSet` that routes are compiled for. It has all the settings that the routes depend on.
+#[derive(Debug, PartialEq)]
+pub(super) enum Section {
+    /// Servers of Istio's Gateway on one port.
+    Servers { port: u16, hosts: Vec<String> },
+    /// A listener of the Gateway API.
+    Listener(Box<ListenerSpec>),
 }
 
-/// The routes of one resource for one parent.
+/// What one resource adds to a section. Each of the hosts gets all of the routes.
+#[derive(Default)]
+pub(super) struct CompiledRoutes {
+    pub(super) hosts: BTreeSet<String>,
+    pub(super) routes: Vec<(Rank, Route)>,
+}
+
+/// The encoded form of [`CompiledRoutes`].
 #[derive(Debug)]
-pub(super) struct ResourceRoutes {
-    routes: Vec<(Rank, EncodedRoute)>,
-    /// All but the resource itself, on which the table depends through its Gateway already.
-    dependencies: Dependencies,
+struct ResourceRoutes {
+    resource: ByAge,
+    hosts: Box<[String]>,
+    routes: Box<[(Rank, EncodedRoutes)]>,
+    /// What the routes were compiled from, besides the resource itself.
+    reads: ReadSet,
 }
 
-/// The routes from which the tables of a gateway were assembled.
+/// The routes of all resources for one host.
+#[derive(Clone, Debug)]
+struct HostRoutes {
+    /// The oldest first.
+    resources: Vec<Arc<ResourceRoutes>>,
+    merged: EncodedRoutes,
+}
+
+/// The routes of one section. A clone shares most of its memory.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SectionRoutes {
+    /// The generation of the configuration that they were compiled from, and the resources that were attached then.
+    generation: u64,
+    attached: Attached,
+    resources: OrderedMap<ByAge, Arc<ResourceRoutes>>,
+    hosts: OrderedMap<String, HostRoutes>,
+    /// The reads of all resources, with reference counts.
+    reads: OrderedMap<Read, usize>,
+}
+
+/// The routes from which the tables of a gateway were assembled, by Gateway or `ListenerSet`.
 #[derive(Debug, Default)]
-pub(in crate::compile) struct GatewayRoutes(HashMap<(Read, Parent), Arc<ResourceRoutes>>);
+pub(in crate::compile) struct GatewayRoutes(HashMap<Id, Vec<(Section, SectionRoutes)>>);
 
 /// Encodes one version of the route tables of a gateway.
 pub(super) struct Encoder<'a> {
@@ -58,8 +97,7 @@ pub(super) struct Encoder<'a> {
 impl<'a> Encoder<'a> {
     /// `earlier` belongs to the last version of the same proxy's tables.
     pub(super) fn new(gateways: Gateways<'a>, earlier: Option<&'a GatewayRoutes>) -> Self {
-        let used = HashMap::with_capacity(earlier.map_or(0, |earlier| earlier.0.len() + 1));
-        Self { gateways, earlier, used: RefCell::new(GatewayRoutes(used)) }
+        Self { gateways, earlier, used: RefCell::default() }
     }
 
     /// What the next version can reuse.
@@ -67,34 +105,31 @@ impl<'a> Encoder<'a> {
         self.used.into_inner()
     }
 
-    /// The routes of the resource `id`. `compile` is called only if the resource, or anything else that it reads, has changed.
+    /// The routes of a section of `parent`. `compile` is called for an attached resource only if that resource, or anything that
+    /// `compile` has read for it, has changed. It returns `None` if the resource does not apply to the section.
     pub(super) fn routes_of(
         &self,
-        id: &Id,
-        parent: Parent,
-        compile: impl FnOnce() -> Vec<(Rank, Route)>,
-    ) -> Arc<ResourceRoutes> {
-        let compiled = self.gateways.compiled;
-        let key = (Read::Resource(id.clone()), parent);
-        if let Some(routes) = self.used.borrow().0.get(&key) {
-            return routes.clone();
-        }
-        let is_current = |ResourceRoutes { dependencies, .. }: &ResourceRoutes| {
-            compiled.changes.last(&key.0) <= dependencies.at && dependencies.is_current(&compiled.changes)
+        parent: &Id,
+        section: Section,
+        compile: impl Fn(&StoredResource) -> Option<CompiledRoutes>,
+    ) -> SectionRoutes {
+        let Gateways { compiled, proxy } = self.gateways;
+        let encode_route = |(rank, mut route)| {
+            split_route(&mut route, compiled, &proxy.namespace);
+            (rank, encoded(&route))
         };
-        let earlier = self.earlier.and_then(|earlier| earlier.0.get(&key)).filter(|routes| is_current(routes));
-        let routes = if let Some(routes) = earlier {
-            routes.dependencies.reads.record_read();
-            routes.clone()
-        } else {
-            let encode = |(rank, mut route)| {
-                split_route(&mut route, compiled, &self.gateways.proxy.namespace);
-                (rank, encoded(&route))
-            };
-            let (routes, dependencies) = compiled.compile(|| compile().into_iter().map(encode).collect());
-            Arc::new(ResourceRoutes { routes, dependencies })
+        let encode_resource = |resource: ByAge| {
+            let ((hosts, routes), reads) = recording(|| {
+                let CompiledRoutes { hosts, routes } = compile(&resource.0).unwrap_or_default();
+                (hosts.into_iter().collect(), routes.into_iter().map(encode_route).collect())
+            });
+            ResourceRoutes { resource, hosts, routes, reads }
         };
-        self.used.borrow_mut().0.insert(key, routes.clone());
+        let earlier = self.earlier.and_then(|all| all.0.get(parent)?.iter().find(|(known, _)| *known == section));
+        let mut routes = earlier.map(|(_, routes)| routes.clone()).unwrap_or_default();
+        routes.update(compiled.snapshot.attached_index(parent), &compiled.changes, encode_resource);
+        routes.reads.keys().for_each(|read| record_read(|| read.clone()));
+        self.used.borrow_mut().0.entry(parent.clone()).or_default().push((section, routes.clone()));
         routes
     }
 
@@ -102,44 +137,114 @@ impl<'a> Encoder<'a> {
     pub(super) fn table(
         &self,
         settings: &RouteConfiguration,
-        hosts: &[(VirtualHost, Vec<EncodedRoute>)],
+        hosts: impl Iterator<Item = (VirtualHost, Vec<EncodedRoutes>)>,
     ) -> Arc<EncodedResource> {
-        // Protobuf allows the elements of a repeated field anywhere in a message, so encoded ones can be appended.
         let mut body = wire::any(settings);
-        let mut one = Vec::new();
+        let mut parts = vec![Arc::from(body.value)];
+        let mut head = Vec::new();
         for (host, routes) in hosts {
-            one.clear();
-            host.encode_raw(&mut one);
-            for route in routes {
-                append(ROUTES_FIELD, route, &mut one);
-            }
-            append(VIRTUAL_HOSTS_FIELD, &one, &mut body.value);
+            head.clear();
+            let bytes = host.encoded_len() + routes.iter().map(|routes| routes.len()).sum::<usize>();
+            begin_field(VIRTUAL_HOSTS_FIELD, bytes, &mut head);
+            host.encode_raw(&mut head);
+            parts.push(Arc::from(&head[..]));
+            parts.extend(routes);
         }
-        body.value.shrink_to_fit();
+        body.value = parts.concat();
         EncodedResource::of_body(&settings.name, body, self.gateways.compiled.revision())
     }
 }
 
-impl ResourceRoutes {
-    pub(super) fn is_empty(&self) -> bool {
-        self.routes.is_empty()
+impl SectionRoutes {
+    /// Advances to the generation of `changes`, in which the resources of `attached` attach to the parent.
+    fn update(&mut self, attached: Attached, changes: &Changes, encode: impl Fn(ByAge) -> ResourceRoutes) {
+        if !changes.are_tracked_since(self.generation) {
+            *self = Self::default();
+        }
+        let mut changed_hosts = BTreeMap::new();
+        for key in self.outdated(&attached, changes) {
+            let old = self.resources.get(&key).cloned();
+            self.resources.remove(&key);
+            let new = attached.get(&key).map(|stored| Arc::new(encode(ByAge(stored.clone()))));
+            for (routes, is_added) in old.iter().map(|old| (old, false)).chain(new.iter().map(|new| (new, true))) {
+                for read in routes.reads.iter() {
+                    self.reads.count(read.clone(), if is_added { 1 } else { -1 });
+                }
+                for host in &routes.hosts {
+                    let known = || self.hosts.get(host).map(|known| known.resources.clone()).unwrap_or_default();
+                    let resources: &mut Vec<_> = changed_hosts.entry(host.clone()).or_insert_with(known);
+                    let at = resources.partition_point(|other| other.resource < key);
+                    if is_added { resources.insert(at, routes.clone()) } else { drop(resources.remove(at)) }
+                }
+            }
+            // Most routes of a Gateway with many listeners belong to another listener, and need no entry.
+            if let Some(new) = new.filter(|new| !new.hosts.is_empty() || new.reads.iter().next().is_some()) {
+                self.resources.insert(new.resource.clone(), new);
+            }
+        }
+        for (host, resources) in changed_hosts {
+            if resources.is_empty() {
+                self.hosts.remove(&host);
+            } else {
+                self.hosts.insert(host, HostRoutes { merged: merged(&resources), resources });
+            }
+        }
+        self.attached = attached;
+        self.generation = changes.generation();
+    }
+
+    /// The resources that were added, changed or removed, and the resources that have read something which has changed.
+    fn outdated(&self, attached: &Attached, changes: &Changes) -> BTreeSet<ByAge> {
+        let differences = attached.differences(&self.attached, Arc::ptr_eq);
+        let mut outdated: BTreeSet<_> = differences.into_iter().map(|difference| difference.key).collect();
+        let changed_reads: BTreeSet<_> =
+            self.reads.keys().filter(|read| changes.last(read) > self.generation).collect();
+        if !changed_reads.is_empty() {
+            let readers =
+                self.resources.values().filter(|one| one.reads.iter().any(|read| changed_reads.contains(read)));
+            outdated.extend(readers.map(|one| one.resource.clone()));
+        }
+        outdated
     }
 }
 
-/// Encodes a route that belongs to no resource.
-pub(super) fn encoded(route: &Route) -> EncodedRoute {
-    wire::any(route).value.into()
+/// The hosts of some sections. A host that several of them have gets the routes of all.
+pub(super) fn merged_hosts(sections: &[SectionRoutes]) -> Hosts {
+    let mut hosts: Vec<_> = sections.iter().flat_map(|section| section.hosts.iter()).collect();
+    hosts.sort_by_key(|(host, _)| *host);
+    let routes_of = |same_host: &[(&String, &HostRoutes)]| {
+        if let [(_, only)] = same_host {
+            return only.merged.clone();
+        }
+        let mut resources: Vec<_> = same_host.iter().flat_map(|(_, routes)| &routes.resources).cloned().collect();
+        resources.sort_by(|left, right| left.resource.cmp(&right.resource));
+        merged(&resources)
+    };
+    let by_host = hosts.chunk_by(|(left, _), (right, _)| left == right);
+    by_host.map(|same_host| (same_host[0].0.clone(), vec![routes_of(same_host)])).collect()
 }
 
-/// The routes of several resources by their rank. Those of equal rank keep their order.
-pub(super) fn merged(resources: &[Arc<ResourceRoutes>]) -> Vec<EncodedRoute> {
+/// Encodes one route.
+pub(super) fn encoded(route: &Route) -> EncodedRoutes {
+    let message = wire::any(route).value;
+    let mut field = Vec::new();
+    begin_field(ROUTES_FIELD, message.len(), &mut field);
+    field.extend(message);
+    field.into()
+}
+
+/// The routes of several resources by their rank. Routes of equal rank keep their order.
+fn merged(resources: &[Arc<ResourceRoutes>]) -> EncodedRoutes {
     let mut routes: Vec<_> = resources.iter().flat_map(|resource| &resource.routes).collect();
     routes.sort_by_key(|(rank, _)| *rank);
-    routes.into_iter().map(|(_, route)| route.clone()).collect()
+    routes.into_iter().map(|(_, route)| &**route).collect::<Vec<_>>().concat().into()
 }
 
-fn append(field: u32, message: &[u8], to: &mut Vec<u8>) {
+/// Appends the key and the length of a field whose value is a message of this size.
+fn begin_field(field: u32, bytes: usize, to: &mut Vec<u8>) {
     encoding::encode_key(field, encoding::WireType::LengthDelimited, to);
-    encoding::encode_varint(message.len() as u64, to);
-    to.extend_from_slice(message);
+    encoding::encode_varint(bytes as u64, to);
 }
+
+#[cfg(test)]
+mod tests;

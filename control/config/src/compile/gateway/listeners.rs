@@ -13,17 +13,18 @@ use resources::{
     Id, Protocol, covers,
     kinds::{
         gateway::{ServerTlsSettings, TlsMode},
-        gateway_api::ListenerProtocol,
+        gateway_api::{ListenerProtocol, Route},
     },
+    more_specific,
 };
 
 use super::{
     GatewayPort, Gateways, Hosts, PortServers,
-    encoder::{Encoder, Parent, Rank, merged},
+    encoder::{CompiledRoutes, Encoder, Rank, Section, merged_hosts},
     tls::{FilterChains, misdirected},
 };
 use crate::{
-    compile::{Authorization, EncodedResource, names, tls},
+    compile::{Authorization, EncodedResource, gateway_api::owns_host, names, tls},
     mesh::gateway_api::{Listener, Resolver, gateway_of},
 };
 
@@ -62,16 +63,30 @@ fn hosts_of(
     encoder: &Encoder<'_>,
 ) -> Hosts {
     let resolver = port.gateways.resolver();
-    let parent = Parent::Listeners { port: listener.port, has_tls: listener.protocol.has_tls() };
-    resolver.listener_routes(listener, listeners, |routes| {
-        let resources = routes.iter().map(|route| {
-            encoder.routes_of(route.id, parent.clone(), || {
-                let compiled = resolver.gateway_routes(*route, listener).into_iter();
-                compiled.map(|(precedence, route)| (Rank::GatewayApi(Reverse(precedence)), route)).collect()
-            })
-        });
-        merged(&resources.collect::<Vec<_>>())
-    })
+    let routes = encoder.routes_of(listener.owner, Section::Listener(listener.spec.clone().into()), |stored| {
+        let route = Route::of(stored).filter(|route| resolver.is_attached(*route, listener.owner, listener.spec))?;
+        let compiled = resolver.gateway_routes(route, listener).into_iter();
+        Some(CompiledRoutes {
+            hosts: route.intersect_hostnames(listener.spec).into_iter().map(str::to_owned).collect(),
+            routes: compiled.map(|(precedence, route)| (Rank::GatewayApi(Reverse(precedence)), route)).collect(),
+        })
+    });
+    let mut hosts = merged_hosts(&[routes]);
+    hosts.retain(|host, _| owns_host(listener, listeners, host));
+    add_wildcard_routes(&mut hosts);
+    hosts.entry(listener.spec.hostname().to_owned()).or_default();
+    hosts
+}
+
+/// A proxy searches only one virtual host. So each host also gets the routes of the wildcards that cover it, as a fallback.
+fn add_wildcard_routes(hosts: &mut Hosts) {
+    let wildcards = hosts.iter().filter(|(host, _)| host.starts_with('*'));
+    let mut wildcards: Vec<_> = wildcards.map(|(host, routes)| (host.clone(), routes.clone())).collect();
+    wildcards.sort_by(|(left, _), (right, _)| more_specific(left, right));
+    for (host, routes) in hosts {
+        let wider = wildcards.iter().filter(|(wildcard, _)| wildcard != host && covers(wildcard, host));
+        routes.extend(wider.flat_map(|(_, routes)| routes.iter().cloned()));
+    }
 }
 
 /// Adds the routes of listeners for plain HTTP.

@@ -21,12 +21,11 @@ use resources::{
 
 use super::{
     GatewayPort, Gateways, Hosts, PortListeners, PortServers, allowed_host, auto_passthrough,
-    encoder::{EncodedRoute, Encoder, encoded},
+    encoder::{EncodedRoutes, Encoder, encoded},
     listeners, server_of,
 };
-use crate::compile::EncodedResource;
 use crate::compile::{
-    Authorization, listener,
+    Authorization, EncodedResource, listener,
     routes::{WeightedClusters, direct_response, tls_clusters},
     tls,
 };
@@ -192,7 +191,7 @@ fn reject_hosts_with_client_auth(hosts: &mut Hosts, group: &ServerGroup<'_>, ser
     }
 }
 
-pub(super) fn misdirected() -> EncodedRoute {
+pub(super) fn misdirected() -> EncodedRoutes {
     encoded(&direct_response("", MISDIRECTED_REQUEST))
 }
 

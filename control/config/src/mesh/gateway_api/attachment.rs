@@ -21,10 +21,14 @@ impl<'a> Resolver<'a> {
     /// The routes of a listener of `owner`, the oldest first.
     pub(crate) fn routes_of_listener(self, owner: &Id, listener: &ListenerSpec) -> Vec<Route<'a>> {
         let routes = self.snapshot.attached(owner).into_iter().filter_map(Route::of);
-        let candidates = routes.filter(|route| route.has_parent(owner, &listener.name, listener.port));
-        candidates
-            .filter(|route| self.allows(owner, listener, *route) && !route.intersect_hostnames(listener).is_empty())
-            .collect()
+        routes.filter(|route| self.is_attached(*route, owner, listener)).collect()
+    }
+
+    /// Whether a route selects a listener of `owner`, and the listener accepts the route.
+    pub(crate) fn is_attached(self, route: Route<'_>, owner: &Id, listener: &ListenerSpec) -> bool {
+        route.has_parent(owner, &listener.name, listener.port)
+            && !route.intersect_hostnames(listener).is_empty()
+            && self.allows(owner, listener, route)
     }
 
     /// The routes for callers in the namespace `caller` to a port, the oldest first: the consumer routes of their own namespace, else

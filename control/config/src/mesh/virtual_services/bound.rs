@@ -28,15 +28,24 @@ pub(crate) fn bound_to<'a>(
     } else {
         snapshot.attached(&gateway_id(gateway, client_namespace))
     };
-    let mut bound: Vec<_> =
-        candidates.into_iter().filter_map(|stored| bind(stored, gateway, client_namespace)).collect();
-    bound.retain(|BoundVirtualService { stored, spec, .. }| {
-        snapshot
-            .export_to_of_mesh_config(stored, &spec.export_to)
-            .is_none_or(|to| visible(&to, &stored.id().namespace, client_namespace))
-    });
+    let mut bound: Vec<_> = candidates
+        .into_iter()
+        .filter_map(|stored| bind_if_exported(snapshot, stored, gateway, client_namespace))
+        .collect();
     bound.sort_by(|left, right| left.stored.age().cmp(&right.stored.age()));
     bound
+}
+
+/// As [`bind`], and the default `exportTo` of the `MeshConfig` applies, too.
+pub(crate) fn bind_if_exported<'a>(
+    snapshot: &Snapshot,
+    stored: &'a StoredResource,
+    gateway: &str,
+    client_namespace: &str,
+) -> Option<BoundVirtualService<'a>> {
+    let bound = bind(stored, gateway, client_namespace)?;
+    let export_to = snapshot.export_to_of_mesh_config(stored, &bound.spec.export_to);
+    export_to.is_none_or(|to| visible(&to, &stored.id().namespace, client_namespace)).then_some(bound)
 }
 
 /// The virtual service, if it is bound to `gateway` and visible in the namespace `client_namespace`.

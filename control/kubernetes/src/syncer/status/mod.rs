@@ -169,7 +169,7 @@ impl StatusWriter<'_> {
         if view.entries.is_empty() {
             return Some(Vec::new());
         }
-        let plans = compute(compiled.clone(), view.clone(), |_, _| Progress::Pending).await?;
+        let mut plans = compute(compiled.clone(), view.clone(), |_, _| Progress::Pending).await?;
         if !plans.iter().any(|plan| plan.awaits_proxies) {
             return Some(plans);
         }
@@ -182,11 +182,16 @@ impl StatusWriter<'_> {
                 .is_some_and(|since| since.elapsed() >= DEADLINE)
         };
         let overdue: BTreeSet<_> = view.entries.iter().filter(is_overdue).map(|(name, _)| name.clone()).collect();
-        compute(compiled, view, move |name, revisions| {
+        // The other plans are final, and the plan of a Gateway is costly: it counts all attached routes.
+        let waiting = view.entries.iter().zip(&plans).filter(|(_, plan)| plan.awaits_proxies);
+        let waiting = StatusView { entries: waiting.map(|(entry, _)| entry.clone()).collect(), ..(*view).clone() };
+        let replanned = compute(compiled, Arc::new(waiting), move |name, revisions| {
             let is_of_gateways = matches!(name.source, Source::Kind(kind) if kind.group() == GROUP);
             proxies.progress(revisions, overdue.contains(name), is_of_gateways)
-        })
-        .await
+        });
+        let replanned = replanned.await?;
+        plans.iter_mut().filter(|plan| plan.awaits_proxies).zip(replanned).for_each(|(plan, new)| *plan = new);
+        Some(plans)
     }
 
     async fn write_statuses(&mut self, writes: Vec<StatusUpdate>) {
