@@ -11,6 +11,7 @@ use prost::Message;
 use proto::envoy::config::core::v3::Node;
 use tokio::{
     sync::watch,
+    task::yield_now,
     time::{Instant, sleep_until, timeout},
 };
 use tonic::{Status, Streaming};
@@ -149,7 +150,12 @@ impl<F: XdsVariant> Connection<F> {
                     Some(request) => self.request(request).await?,
                     None => return Ok(None),
                 },
-                () = invalidated => self.recompile()?,
+                () = invalidated => {
+                    // While changes arrive faster than they compile, this loop never waits. Its thread also reads the sockets, so
+                    // without this yield the proxies would get no response to their pings, and fail over.
+                    yield_now().await;
+                    self.recompile()?;
+                }
                 Some(()) = drained => self.recompile()?,
                 Ok(()) = self.trust_bundle.changed(), if has_proxy => self.replace_trust_bundle(),
                 Some(()) = warming => self.state.iter_mut().for_each(|(_, session)| session.end_warming()),
@@ -376,7 +382,9 @@ impl<F: XdsVariant> Connection<F> {
             }
             self.config.metrics.compiled(started.elapsed());
             let fan_out = u32::try_from(self.entry.set_config(&config, &checks)).unwrap_or(u32::MAX);
-            self.next_push = started + PUSH_INTERVAL_PER_PROXY.saturating_mul(fan_out).min(PUSH_INTERVAL_MAX);
+            // A configuration that is slow to compile leaves half of the thread's time to the other streams.
+            let interval = PUSH_INTERVAL_PER_PROXY.saturating_mul(fan_out).max(2 * started.elapsed());
+            self.next_push = started + interval.min(PUSH_INTERVAL_MAX);
             session.set_config(Arc::new(config));
         }
         Ok(())

@@ -218,6 +218,21 @@ impl Proxy {
     }
 }
 
+/// Regression test: while routes were added, a gateway's stream compiled without a pause, and its member responded to no ping.
+#[tokio::test]
+async fn a_stream_that_never_catches_up_does_not_block_its_thread() {
+    let fixture = Fixture::start(RATINGS).await;
+    // Only the registry gets this change. So each configuration that the stream compiles is outdated at once.
+    let published = fixture.publish.borrow().clone();
+    fixture.registry.advance_to(&CompiledMesh::new(
+        with(&fixture.snapshot, FLIP),
+        &trust_domain(),
+        published.as_deref(),
+    ));
+    let first = delta(ResourceType::Route, &["http_proxy"], Some(node("bookinfo-ratings")));
+    Proxy::open(&fixture, first).await.expect("opened").next().await.expect("a response");
+}
+
 #[tokio::test]
 async fn a_proxy_that_subscribes_to_too_many_missing_resources_is_rejected() {
     let limits = Limits { account_names_bytes_max: 30_000, ..Limits::default() };
