@@ -11,7 +11,7 @@ use std::{
 
 use agent::{HotRestart, ServerAddress, Servers, StateDir, keep_connected};
 use anyhow::{Context, ensure};
-use client::Get;
+use client::{Client, Config, Get};
 use futures_util::{StreamExt, stream};
 use harness::Cluster;
 use proto::mesh::{KeepAlive, RegisterRequest, Workload, register_request::Request, workloads_client::WorkloadsClient};
@@ -57,7 +57,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     storm.last_move().await;
     storm.print("first sync, a few at a time", elapsed).await?;
     let resources = Get { keys_only: true, ..Get::prefix(resources::KEY_PREFIX) };
-    let before = storm.cluster.client().get(resources.clone()).await?;
+    let before = storm.client()?.get(resources.clone()).await?;
 
     let leader = storm.cluster.leader().await;
     let killed = Instant::now();
@@ -72,7 +72,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     let spread = storm.distribution();
     ensure!(spread.iter().sum::<usize>() == args.proxies, "some proxies are not synced");
     ensure!(spread[leader] >= args.proxies / (MEMBERS + 1), "the proxies have not spread over the members");
-    let after = storm.cluster.client().get(resources).await?;
+    let after = storm.client()?.get(resources).await?;
     let kept = after.kvs.iter().filter(|kv| kv.mod_revision <= before.revision).count();
     let expired = before.kvs.len() - kept;
     println!("\nRegistrations that expired: {expired}");
@@ -88,6 +88,12 @@ struct Storm {
 }
 
 impl Storm {
+    /// A client that is patient enough for members which share their cores with all proxies.
+    fn client(&self) -> anyhow::Result<Client> {
+        let config = Config::new(self.cluster.endpoints().split(','));
+        Ok(Client::connect(&Config { request_timeout: Duration::from_mins(1), ..config })?)
+    }
+
     /// Waits until rebalancing is complete. Returns the time until the last one moved.
     async fn last_move(&self) -> Duration {
         let started = Instant::now();
@@ -122,7 +128,7 @@ impl Storm {
             );
         }
         let proxies = self.distribution();
-        let term = self.cluster.client().status().await?.raft_term;
+        let term = self.client()?.status().await?.raft_term;
         println!("| {title} | {elapsed:.1?} | {streams} | {resources} | {bytes} | {proxies:?} | {peaks:?} | {term} |");
         Ok(())
     }

@@ -25,6 +25,7 @@ pub mod fuzzing;
 mod stream_limiter;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use ads::discovery;
+mod grpc_stream;
 mod history;
 mod hosts;
 mod jwks;
@@ -47,7 +48,7 @@ use std::{sync::Arc, time::Duration};
 
 use client::Client;
 use config::{MeshDescription, TelemetrySettings};
-use proto::mesh::{hosts_server::HostsServer, mesh_server::MeshServer, workloads_server::WorkloadsServer};
+use proto::mesh::{hosts_server::HostsServer, mesh_server::MeshServer};
 use tasks::{Supervisor, TaskGroup};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -313,10 +314,8 @@ impl Control {
     }
 
     /// The registration of workloads. Callers need the certificate of their workload.
-    pub fn workloads(&self) -> WorkloadsServer<Workloads> {
-        // A workload that is only a little too large gets an error that names the limit.
-        let message_bytes_max = self.limits.workload_bytes_max.saturating_mul(4);
-        WorkloadsServer::new(self.workloads.clone()).max_decoding_message_size(message_bytes_max)
+    pub fn workloads(&self) -> Workloads {
+        self.workloads.clone()
     }
 
     /// The management of joined hosts, if there is a CA log. Callers need the administrator's certificate.

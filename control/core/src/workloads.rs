@@ -22,6 +22,7 @@ mod owner;
 mod registration;
 mod registration_entries;
 mod renewals;
+mod service;
 mod standby;
 mod termination;
 mod watch_stream;
