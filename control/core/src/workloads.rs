@@ -175,10 +175,7 @@ impl Workloads {
         tasks
             .spawn_restarting("registration-renewals", move || state.renewals.clone().run(state.config.client.clone()));
         let state = self.0.clone();
-        tasks.spawn_restarting("registration-grace", move || {
-            let Config { client, directory, limits, .. } = &state.config;
-            grace::run(client.clone(), directory.clone(), admission.clone(), limits.workload_ttl)
-        });
+        tasks.spawn_restarting("registration-grace", move || grace::run(state.clone(), admission.clone()));
         let state = self.0.clone();
         tasks.spawn_restarting("agent-settings", move || state.watchers.clone().run(state.config.compiled.clone()));
         let state = self.0.clone();

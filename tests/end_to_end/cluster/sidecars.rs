@@ -228,6 +228,32 @@ async fn no_registration_expires_when_a_member_hangs() {
     mesh.cluster.kill(follower);
 }
 
+/// Regression test: a leader that got its quorum back expired all registrations at once.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_registration_expires_when_the_quorum_returns() {
+    let mut mesh = Mesh::start().await;
+    let leader = mesh.cluster.leader().await;
+    let _instance = mesh.workload("details-1", leader, true).await;
+    mesh.has_entries(1).await;
+    let store = mesh.cluster.client_of(leader);
+    let resources = async || store.get(Get::prefix(resources::KEY_PREFIX)).await.ok().map(|response| response.kvs);
+    let before = resources().await.unwrap();
+    let followers = [1, 2].map(|offset| (leader + offset) % 3);
+    for follower in followers {
+        mesh.cluster.kill(follower);
+    }
+    // The outage outlasts the TTL of the registration.
+    tokio::time::sleep(Duration::from_secs(12)).await;
+    for follower in followers {
+        mesh.cluster.start(follower).await;
+    }
+    // Leases expire in the order of their deadlines. So an overdue registration is gone before this lease is.
+    let marker =
+        eventually("a lease", || async { store.lease_grant(Duration::from_secs(1), None).await.ok() }).await.id;
+    eventually("its expiry", || async { (!store.leases().await.ok()?.leases.contains(&marker)).then_some(()) }).await;
+    assert_eq!(resources().await, Some(before));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_proxy_that_a_change_reaches_holds_it_up() {
     let mesh = Mesh::start().await;

@@ -7,42 +7,49 @@
 //!
 //! - A workload that dies meanwhile stays registered for longer. Its callers retry at other instances, as they do before any expiry.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Get};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-use crate::{directory::Directory, sync_admission::SyncAdmission};
+use super::{Config, WorkloadsState};
+use crate::sync_admission::SyncAdmission;
 
 /// How often the member checks whether the control plane is late.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The member is late if its timers or its new streams wait this long.
+/// The member is late if its timers, its new streams or its renewals wait this long.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// Renews all registrations while the control plane is late, until the member stops. `ttl` is their time to live.
-pub(super) async fn run(client: Client, directory: Directory, admission: SyncAdmission, ttl: Duration) {
-    let mut renewed = None::<Instant>;
+/// Renews all registrations while the control plane is late, until the member stops.
+pub(super) async fn run(shared: Arc<WorkloadsState>, admission: SyncAdmission) {
+    let Config { client, directory, limits, .. } = &shared.config;
+    let mut renewed_at = None::<Instant>;
+    // Whether the control plane has been late at any time since the last renewal.
+    let mut was_late = false;
     loop {
         let started = Instant::now();
         sleep(INTERVAL).await;
-        let delay = started.elapsed().saturating_sub(INTERVAL).max(admission.take_longest_wait());
-        let is_late = delay > DELAY_MAX || directory.is_another_member_late();
-        match renewed {
-            Some(last) if last.elapsed() < ttl / 3 => {}
-            Some(last) if !is_late && last.elapsed() > ttl => {
-                info!("the control plane has caught up, registrations expire again");
-                renewed = None;
-            }
-            _ if !is_late => {}
-            _ => match renew_all(&client).await {
-                Ok(()) if renewed.replace(Instant::now()).is_none() => {
-                    warn!("a member is overloaded or does not respond, no registration expires meanwhile");
-                }
-                Ok(()) => {}
-                // A new leader extends all leases by itself.
-                Err(error) => debug!(%error, "cannot renew the registrations"),
-            },
+        let delays = [
+            started.elapsed().saturating_sub(INTERVAL),
+            admission.take_longest_wait(),
+            shared.renewals.take_longest_wait(),
+        ];
+        was_late |= delays.iter().any(|delay| *delay > DELAY_MAX) || directory.is_another_member_late();
+        if !was_late && renewed_at.take_if(|at| at.elapsed() > limits.workload_ttl).is_some() {
+            info!("the control plane has caught up, registrations expire again");
+        }
+        if !was_late || renewed_at.is_some_and(|at| at.elapsed() < limits.workload_ttl / 3) {
+            continue;
+        }
+        if let Err(error) = renew_all(client).await {
+            // Without a quorum nothing expires, and the leader renews all leases when it has one again.
+            debug!(%error, "cannot renew the registrations");
+            continue;
+        }
+        was_late = false;
+        if renewed_at.replace(started).is_none() {
+            warn!("a member is overloaded or does not respond, no registration expires meanwhile");
         }
     }
 }

@@ -9,7 +9,7 @@ use client::{Client, ClientError};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, oneshot},
-    time::sleep,
+    time::{Instant, sleep},
 };
 use types::LeaseId;
 
@@ -24,6 +24,7 @@ type Renewal = Result<Option<Duration>, ClientError>;
 pub(super) struct Renewals {
     waiting: Mutex<Vec<(LeaseId, oneshot::Sender<Renewal>)>>,
     added: Notify,
+    longest_wait: Mutex<Duration>,
 }
 
 impl Renewals {
@@ -43,11 +44,20 @@ impl Renewals {
         }
     }
 
+    /// The longest time that a renewal has taken, of those that have completed since the last call.
+    pub(super) fn take_longest_wait(&self) -> Duration {
+        std::mem::take(&mut self.longest_wait.lock())
+    }
+
     /// Renews a lease with the next batch.
     pub(super) async fn renew(&self, lease: LeaseId) -> Renewal {
+        let started = Instant::now();
         let (sender, renewed) = oneshot::channel();
         self.waiting.lock().push((lease, sender));
         self.added.notify_one();
-        renewed.await.unwrap_or_else(|_| Err(ClientError::Unavailable { text: "the member is stopping".to_owned() }))
+        let renewed = renewed.await;
+        let mut longest = self.longest_wait.lock();
+        *longest = started.elapsed().max(*longest);
+        renewed.unwrap_or_else(|_| Err(ClientError::Unavailable { text: "the member is stopping".to_owned() }))
     }
 }

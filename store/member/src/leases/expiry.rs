@@ -4,6 +4,8 @@
 //!   full TTL.
 //! - A leader expires leases only right after a quorum has confirmed its leadership. A leader that was paused may have
 //!   been replaced, and does not know which leases the new one has renewed.
+//! - No client can renew a lease while the leader is paused or has no quorum. So a leader that returns from such a stall renews
+//!   the leases before it expires any.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,6 +20,10 @@ use crate::{core::Core, wire::status::unexpected_response};
 
 /// How often a leader looks for expired leases.
 const TICK: Duration = Duration::from_millis(100);
+/// How often a leader with leases has its leadership confirmed, if none of them is due.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(1);
+/// A longer time between two confirmations is a stall.
+const STALL: Duration = Duration::from_secs(3);
 /// Maximum number of leases in one command. Source: etcd `lease.maxLeaseCheckpointBatchSize`.
 const LEASES_PER_COMMAND: usize = 1000;
 
@@ -40,8 +46,9 @@ async fn watch_leadership(core: &Arc<Core>, leadership: &mut watch::Receiver<Lea
         return;
     }
     promote_lessor(core, term);
+    let mut confirmed_at = core.clock.now();
     while !leadership.has_changed().unwrap_or(true) {
-        expire_due(core, term).await;
+        expire_due(core, term, &mut confirmed_at).await;
         checkpoint_remaining(core, term).await;
         sleep(TICK).await;
     }
@@ -55,10 +62,24 @@ fn promote_lessor(core: &Core, term: u64) {
     lessor.promote(core.clock.now(), leases, core.config.election_timeout);
 }
 
-async fn expire_due(core: &Core, term: u64) {
-    let is_due = |core: &Core| core.lessor.lock().next_expiry().is_some_and(|due| due <= core.clock.now());
-    while is_due(core) && core.wait_for_read_index().await.is_ok() {
-        let mut ids = core.lessor.lock().expired(core.clock.now(), LEASES_PER_COMMAND);
+/// `confirmed_at`: when a quorum has last confirmed the leadership.
+async fn expire_due(core: &Core, term: u64, confirmed_at: &mut Duration) {
+    loop {
+        let Some(next_expiry) = core.lessor.lock().next_expiry() else {
+            *confirmed_at = core.clock.now();
+            return;
+        };
+        let is_due = next_expiry.min(*confirmed_at + CONFIRMATION_INTERVAL) <= core.clock.now();
+        if !is_due || core.wait_for_read_index().await.is_err() {
+            return;
+        }
+        let now = core.clock.now();
+        let unconfirmed = now.saturating_sub(std::mem::replace(confirmed_at, now));
+        if unconfirmed > STALL {
+            warn!(elapsed_ms = unconfirmed.as_millis(), "the leader was paused or had no quorum, renewing the leases");
+            renew_all(&mut core.lessor.lock(), now);
+        }
+        let mut ids = core.lessor.lock().expired(now, LEASES_PER_COMMAND);
         while !ids.is_empty() {
             match revoke(core, ids, term).await {
                 Ok(left) => ids = left,
@@ -67,6 +88,15 @@ async fn expire_due(core: &Core, term: u64) {
                     return;
                 }
             }
+        }
+    }
+}
+
+/// A lease with a checkpoint keeps its deadline, since its client has not renewed it for minutes.
+fn renew_all(lessor: &mut Lessor, now: Duration) {
+    for id in lessor.by_deadline() {
+        if lessor.persisted([id]).is_empty() {
+            lessor.renew(id, now);
         }
     }
 }
