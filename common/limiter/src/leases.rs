@@ -11,6 +11,8 @@
 //!   responds again, and never twice.
 //! - One call is in flight at a time, for all buckets that need tokens.
 
+mod saved;
+
 use std::{
     collections::{HashMap, VecDeque},
     sync::Arc,
@@ -26,6 +28,7 @@ use tokio::{
 use tonic::Status;
 use types::rate::{BucketKey, Charge, Rate};
 
+pub use self::saved::SavedQuotas;
 use crate::{BucketStatus, Outcome, Share};
 
 /// The buckets of one call.
@@ -116,10 +119,10 @@ struct Lease {
 }
 
 impl Lease {
-    fn new(charge: &Charge, now: Instant) -> Self {
+    fn new(client: Option<Arc<str>>, rate: Rate, now: Instant) -> Self {
         Self {
-            client: charge.client.clone(),
-            rate: charge.rate,
+            client,
+            rate,
             tokens: 0,
             expires: now,
             outdated: 0,
@@ -128,7 +131,7 @@ impl Lease {
             remaining: None,
             size: 0,
             may_prefetch: false,
-            cost: charge.cost,
+            cost: 1,
             was_refused: false,
             is_requested: false,
             failures: Failures::default(),
@@ -139,6 +142,11 @@ impl Lease {
     fn bucket_status(&self, now: Instant) -> BucketStatus {
         let remaining = self.tokens.saturating_add(self.remaining.map_or(0, |(remaining, _)| remaining));
         BucketStatus { limit: self.rate.burst(), remaining, reset: self.expires.saturating_duration_since(now) }
+    }
+
+    /// The tokens that all proxies are known to have used in the current period.
+    fn used(&self, now: Instant) -> u64 {
+        if now < self.expires { self.rate.burst().saturating_sub(self.bucket_status(now).remaining) } else { 0 }
     }
 
     /// The tokens that have not expired.
@@ -283,7 +291,7 @@ impl Leases {
         if leases.len() >= self.capacity && !leases.contains_key(&key) {
             evict(leases, queue, self.capacity / 2, now);
         }
-        let lease = leases.entry(key.clone()).or_insert_with(|| Lease::new(charge, now));
+        let lease = leases.entry(key.clone()).or_insert_with(|| Lease::new(charge.client.clone(), charge.rate, now));
         if lease.rate != charge.rate {
             // The limit may have been lowered.
             lease.rate = charge.rate;
@@ -312,12 +320,10 @@ impl Leases {
         let now = Instant::now();
         let LeaseTable { leases, proxies, .. } = &*self.state.lock();
         let lease = leases.get(&(charge.limit.clone(), charge.key));
-        let is_settled = lease.is_some_and(|lease| lease.debt.is_none());
-        let lease = lease.filter(|lease| now < lease.expires);
         Share {
-            is_settled,
+            is_settled: lease.is_some_and(|lease| lease.debt.is_none()),
             proxies: proxies.get(&charge.limit).copied().unwrap_or(1),
-            used: lease.map_or(0, |lease| charge.rate.burst().saturating_sub(lease.bucket_status(now).remaining)),
+            used: lease.map_or(0, |lease| lease.used(now)),
         }
     }
 

@@ -28,7 +28,7 @@ use types::rate::{Bucket, Buckets, Charge, FailureMode, unix_micros};
 
 use self::leases::Leases;
 pub use self::{
-    leases::{LEASES_PER_CALL_MAX, PREFETCH_DIVISOR},
+    leases::{LEASES_PER_CALL_MAX, PREFETCH_DIVISOR, SavedQuotas},
     usage::{ROWS_PER_CALL_MAX, UsageCounters},
 };
 
@@ -220,6 +220,18 @@ impl Limiter {
         if let Err(status) = self.leases.return_all(call).await {
             tracing::warn!(error = status.message(), "cannot return the leased tokens of global rate limits");
         }
+    }
+
+    /// The state of quotas, for the process that follows this one. `None` if no quota is in use.
+    pub fn save_quotas(&self) -> Option<SavedQuotas> {
+        let local = self.local.lock();
+        self.leases
+            .save(|(limit, key)| local.get(limit).and_then(|buckets| buckets.get(key)).map_or(0, |bucket| bucket.used))
+    }
+
+    /// Continues from the state that another process has saved, and takes over the tokens that it owes.
+    pub fn restore_quotas(&self, quotas: SavedQuotas) {
+        self.leases.restore(quotas);
     }
 
     fn take_local(&self, charge: &Charge, share: Share) -> Outcome {

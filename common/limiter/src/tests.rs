@@ -196,6 +196,33 @@ async fn without_the_control_plane_a_proxy_uses_its_share_and_settles_it_once() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn restarts_during_an_outage_neither_renew_a_quota_nor_lose_its_debt() {
+    let quota = [Charge { rate: Rate::new(10, Period::Month, 0).unwrap(), ..charge("quota", 10, true) }];
+    let restarted = |old: &Limiter| {
+        let new = Limiter::new(10);
+        new.restore_quotas(old.save_quotas().expect("a quota"));
+        new
+    };
+    let mut limiter = Limiter::new(10);
+    for expected in [6, 4, 0] {
+        let traffic = async {
+            for request in 0..6 {
+                assert_eq!(limiter.charge(&quota).await.denial.is_none(), request < expected);
+            }
+        };
+        with_control_plane(&limiter, |_| Err(Status::unavailable("down")), traffic).await;
+        limiter = restarted(&limiter);
+    }
+    let settled = AtomicU64::new(0);
+    let control_plane = |request: LeaseTokensRequest| {
+        settled.fetch_add(request.buckets[0].owed, Relaxed);
+        Ok(grant_all(&request))
+    };
+    with_control_plane(&limiter, control_plane, sleep(Duration::from_secs(1))).await;
+    assert_eq!(settled.load(Relaxed), 10);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_debt_ends_with_its_period() {
     let limiter = Limiter::new(10);
     let is_up = AtomicBool::new(false);

@@ -43,6 +43,7 @@ mod rate_limits;
 mod reauthentication;
 mod reports;
 mod run;
+mod saved_quotas;
 mod saved_usage;
 mod snapshot;
 mod tcp;

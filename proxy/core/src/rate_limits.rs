@@ -12,7 +12,7 @@ use proto::ratelimit::{ReportUsageRequest, rate_limits_client::RateLimitsClient}
 use tasks::TaskGroup;
 use tonic::{Code, Response, Status};
 
-use crate::{saved_usage, worker::ProxyShared};
+use crate::{saved_quotas, saved_usage, worker::ProxyShared};
 
 /// How long a stopping proxy tries to store its usage.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,12 +57,21 @@ pub(crate) fn spawn(shared: Arc<ProxyShared>, connections: ServerConnections, ta
     });
 }
 
-/// Reports the usage that other processes have saved in the state directory.
-pub(crate) fn spawn_saved_usage(dir: StateDir, connections: ServerConnections, tasks: &TaskGroup) {
+/// Reports the usage and restores the quotas that other processes have saved in the state directory.
+pub(crate) fn spawn_saved_usage(
+    shared: Arc<ProxyShared>,
+    dir: StateDir,
+    connections: ServerConnections,
+    tasks: &TaskGroup,
+) {
     tasks.spawn_restarting("saved-usage", move || {
         let dir = dir.clone();
         let connections = connections.clone();
-        async move { saved_usage::run(&dir, |usage| report(connections.clone(), usage)).await }
+        let shared = shared.clone();
+        async move {
+            let usage = saved_usage::run(&dir, |usage| report(connections.clone(), usage));
+            tokio::join!(usage, saved_quotas::run(&dir, &shared.limiter));
+        }
     });
 }
 

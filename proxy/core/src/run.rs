@@ -25,7 +25,7 @@ use crate::{
     listener::Listeners,
     proxyless, rate_limits,
     reports::Reporter,
-    saved_usage,
+    saved_quotas, saved_usage,
     snapshot::SnapshotBuilder,
     upstream::ClusterBuilder,
     worker::{ProxyShared, Workers},
@@ -90,7 +90,7 @@ pub async fn run_captured(
         .map_err(cannot("open the status port"))?;
     rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);
     if config.role != Role::Sidecar {
-        rate_limits::spawn_saved_usage(usage_dir.clone(), agent.connections.clone(), &exclusive);
+        rate_limits::spawn_saved_usage(shared.clone(), usage_dir.clone(), agent.connections.clone(), &exclusive);
     }
     shared.authz_cache.clone().connect(agent.connections.clone(), &tasks);
     let stopping = stop.child_token();
@@ -159,6 +159,9 @@ pub async fn run_captured(
     exclusive.shutdown().await;
     tasks.shutdown().await;
     saved_usage::save(&usage_dir, shared.usage.unreported()).await;
+    if config.role != Role::Sidecar {
+        saved_quotas::save(&usage_dir, &shared.limiter).await;
+    }
     tracing::info!(aborted, "stopped");
     // A task may also have failed while the proxy drained.
     failure.or_else(|| agent.failure().now_or_never()).map_or(Ok(()), Err)

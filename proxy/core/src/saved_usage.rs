@@ -132,7 +132,8 @@ fn file_names(dir: &StateDir) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-async fn blocking<T: Send + 'static>(
+/// Works on the state directory, on the blocking thread pool.
+pub(crate) async fn blocking<T: Send + 'static>(
     dir: &StateDir,
     work: impl FnOnce(&StateDir) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
