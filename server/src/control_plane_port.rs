@@ -129,7 +129,7 @@ impl ControlPlanePort {
             authz_cache,
             data_dir: settings.member.data_dir.clone(),
             observed: Arc::default(),
-            limits: settings.limits.clone(),
+            limits: settings.limits.clone().within_quota(member.quota_bytes()),
         }))
     }
 

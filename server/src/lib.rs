@@ -121,6 +121,16 @@ impl ServerLimits {
         HttpServer { limits: self.ports, request_limits: Some(self.requests), ..HttpServer::new(security) }
     }
 
+    /// Lowers the totals of the mesh to their shares of a small quota, so that tenants cannot fill the store.
+    fn within_quota(mut self, quota_bytes: Option<u64>) -> Self {
+        let quota = quota_bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
+        let totals = &mut self.control;
+        totals.configuration_bytes_max = totals.configuration_bytes_max.min(quota / 4);
+        totals.change_history_bytes_max = totals.change_history_bytes_max.min(quota / 8);
+        totals.namespace_bytes_max = totals.namespace_bytes_max.min(quota / 16);
+        self
+    }
+
     /// Each set of limits, for `--limit` and for the reference.
     pub fn sets(&mut self) -> [&mut dyn types::Limits; 7] {
         [

@@ -202,12 +202,13 @@ impl Control {
         let tasks = supervisor.group(stop.clone());
         let registry = metrics.registry.clone();
         let (publish, compiled) = watch::channel(None);
+        let quota = tenant_quota::TenantQuota::new(&limits);
         let source = ConfigWatcher {
             client: client.clone(),
             cipher: cipher.clone(),
             trust_domain,
             metrics: metrics.clone(),
-            quota: tenant_quota::TenantQuota::new(&limits),
+            quota: quota.clone(),
             publish,
         };
         let config_store = ConfigStore::new(&source, txn_ops_max);
@@ -234,7 +235,7 @@ impl Control {
         tasks.spawn_restarting("history-retention", {
             let history = history.clone();
             let limits = limits.clone();
-            move || history.clone().enforce_retention(limits.clone())
+            move || history.clone().enforce_retention(limits.clone(), quota.clone())
         });
         let (settings, telemetry) = watch::channel(Arc::default());
         let watched = compiled.clone();
@@ -263,6 +264,7 @@ impl Control {
                 config_store: config_store.clone(),
                 history,
                 write_limiter: api::WriteRateLimiter::new(&limits),
+                decoded_bytes_max: limits.decoded_bytes_max,
                 admission: api::Admission::default(),
                 history_admission: api::Admission::default(),
             },

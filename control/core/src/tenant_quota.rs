@@ -61,6 +61,7 @@ struct StoredSizes {
     resources: HashMap<Box<[u8]>, usize>,
     namespaces: HashMap<String, usize>,
     total: usize,
+    replaced: usize,
 }
 
 impl TenantQuota {
@@ -82,12 +83,13 @@ impl TenantQuota {
     /// Records the value that the store has under a key; `None` if it was deleted.
     pub(crate) fn record(&self, path: &[u8], value: Option<&[u8]>) {
         let Some(key) = Key::parse(path) else { return };
-        let StoredSizes { resources, namespaces, total } = &mut *self.sizes.lock();
+        let StoredSizes { resources, namespaces, total, replaced } = &mut *self.sizes.lock();
         let bytes = value.map(|value| path.len() + value.len());
         let before = match bytes {
             Some(bytes) => resources.insert(path.into(), bytes),
             None => resources.remove(path),
         };
+        *replaced = replaced.wrapping_add(before.unwrap_or_default());
         let namespace = namespace_of(&key);
         for sum in [total, namespaces.entry(namespace.to_owned()).or_default()] {
             *sum = *sum + bytes.unwrap_or_default() - before.unwrap_or_default();
@@ -95,6 +97,11 @@ impl TenantQuota {
         if namespaces.get(namespace) == Some(&0) {
             namespaces.remove(namespace);
         }
+    }
+
+    /// The bytes of all versions that were replaced or deleted since the resources were read.
+    pub(crate) fn replaced_bytes(&self) -> usize {
+        self.sizes.lock().replaced
     }
 
     /// Decides about the writes of one commit, in their order. A refused write does not count for the later ones.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    document::{self, Code, Diagnostic, DocumentIssue, Node, SyntaxError, Value},
+    document::{self, Code, Diagnostic, DocumentIssue, NAME_BYTES_MAX, Node, SyntaxError, Value},
     kinds::{FieldError, Id, Kind, OWN_GROUP, Resource, SECURITY, other_kind, replacements, secret},
 };
 
@@ -22,6 +22,8 @@ pub struct SourceText {
 
 /// Maximum number of documents with syntax errors that [`SourceText::remove_invalid_yaml`] removes.
 const INVALID_DOCUMENTS_MAX: usize = 100;
+/// After this many errors, no further document is parsed.
+const ERRORS_MAX: usize = 10_000;
 
 impl SourceText {
     /// Replaces the documents that are not valid YAML by empty lines, so that the others can be parsed. Returns their errors.
@@ -140,9 +142,18 @@ pub struct Documents {
 impl Documents {
     /// Parses all documents of all sources.
     pub fn parse(sources: &[SourceText], default_namespace: &str) -> Self {
-        let mut parser = Parser { default_namespace, found: Self::default() };
+        Self::parse_within(sources, default_namespace, usize::MAX)
+    }
+
+    /// As [`Self::parse`], for untrusted sources. A source is an error if it takes the estimated memory of all beyond `bytes_max`.
+    pub fn parse_within(sources: &[SourceText], default_namespace: &str, bytes_max: usize) -> Self {
+        let mut parser = Parser { default_namespace, bytes_left: bytes_max, found: Self::default() };
         for source in sources {
             parser.source(source);
+        }
+        if parser.found.errors.len() >= ERRORS_MAX {
+            let message = "there are too many errors, so the remaining documents were not read".to_owned();
+            parser.found.errors.push(Diagnostic { message, ..Diagnostic::default() });
         }
         parser.reject_duplicates();
         parser.found
@@ -168,16 +179,32 @@ pub fn parse(sources: &[SourceText], default_namespace: &str) -> (Vec<ParsedReso
     (parsed, errors)
 }
 
+fn oversized_name(document: &Node) -> Option<DocumentIssue> {
+    let metadata = &document.get("metadata")?.node;
+    let mut names = ["name", "namespace"].into_iter().filter_map(|key| metadata.get(key));
+    let entry = names.find(|entry| entry.node.text().is_some_and(|text| text.len() > NAME_BYTES_MAX))?;
+    let message = format!("it has more than {NAME_BYTES_MAX} bytes");
+    Some(DocumentIssue {
+        line: entry.line,
+        field: format!("metadata.{}", entry.key),
+        message,
+        ..DocumentIssue::default()
+    })
+}
+
 struct Parser<'a> {
     default_namespace: &'a str,
+    bytes_left: usize,
     found: Documents,
 }
 
 impl Parser<'_> {
     fn source(&mut self, source: &SourceText) {
-        match Node::documents(&source.text) {
-            Ok(documents) => {
-                let source = Arc::new(source.clone());
+        match Node::documents_within(&source.text, self.bytes_left) {
+            Ok((documents, bytes)) => {
+                self.bytes_left -= bytes;
+                let name = source.name[..source.name.floor_char_boundary(NAME_BYTES_MAX)].to_owned();
+                let source = Arc::new(SourceText { name, text: source.text.clone() });
                 for document in documents {
                     self.document(&source, document);
                 }
@@ -187,7 +214,7 @@ impl Parser<'_> {
     }
 
     fn document(&mut self, source: &Arc<SourceText>, mut document: Node) {
-        if document.value == Value::Null {
+        if document.value == Value::Null || self.found.errors.len() >= ERRORS_MAX {
             return;
         }
         // The last value would replace a whole resource, which may be a policy.
@@ -204,9 +231,12 @@ impl Parser<'_> {
             );
         }
         if document.get("kind").and_then(|entry| entry.node.text()) == Some("List") {
-            return self.list(source, &document);
+            return self.list(source, document);
         }
         let duplicates = document.remove_duplicate_keys();
+        if let Some(issue) = oversized_name(&document) {
+            return self.reject(source, "", issue);
+        }
         let text = |field| document.get(field).and_then(|entry| entry.node.text()).unwrap_or_default();
         let other = other_kind(text("apiVersion"), text("kind")).or_else(|| secret::unsupported_type(&document));
         if let Some(other) = other {
@@ -227,10 +257,11 @@ impl Parser<'_> {
     }
 
     /// Parses the items of Kubernetes' `v1 List`.
-    fn list(&mut self, source: &Arc<SourceText>, list: &Node) {
-        let Some(items) = list.get("items") else { return };
-        if let Value::List(documents) = &items.node.value {
-            return documents.iter().for_each(|document| self.document(source, document.clone()));
+    fn list(&mut self, source: &Arc<SourceText>, list: Node) {
+        let Value::Map(entries) = list.value else { return };
+        let Some(items) = entries.into_iter().find(|entry| entry.key == "items") else { return };
+        if let Value::List(documents) = items.node.value {
+            return documents.into_iter().for_each(|document| self.document(source, document));
         }
         let message = format!("expected a list, found {}", items.node.describe());
         let issue = DocumentIssue { line: items.line, field: "items".to_owned(), message, ..DocumentIssue::default() };
@@ -250,7 +281,7 @@ impl Parser<'_> {
         // that were written for a more lenient parser.
         let list = if [SECURITY, OWN_GROUP].contains(&kind.group()) { &mut errors } else { &mut warnings };
         list.extend(duplicates);
-        for issue in errors {
+        for issue in errors.into_iter().take(ERRORS_MAX) {
             self.reject(source, &display_name, issue);
         }
         if let Some(resource) = resource {

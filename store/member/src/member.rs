@@ -350,6 +350,11 @@ impl Member {
         tasks.spawn_restarting("ca-log-time", move || ca_log::keep_time(Arc::clone(&core), ca_log.clone()));
     }
 
+    /// The quota of the store, in bytes. `None` if it has none.
+    pub fn quota_bytes(&self) -> Option<u64> {
+        self.core.space.quota_bytes()
+    }
+
     /// Supervises the member's tasks, and all others of its process. It decides [`Member::fatal`] and `/health`.
     pub fn supervisor(&self) -> &Supervisor {
         &self.core.supervisor

@@ -104,8 +104,7 @@ async fn a_workload_cannot_fill_the_store() {
 async fn workloads_register_while_a_tenant_writes_as_fast_as_it_can() {
     const QUOTA_BYTES: usize = 24 << 20;
     const VALUE_BYTES: usize = 200_000;
-    let limits =
-        "--limit=editor-written-bytes-max=1GiB --limit=namespace-bytes-max=1MiB --limit=change-history-bytes-max=2MiB";
+    let limits = "--limit=editor-written-bytes-max=1GiB --limit=namespace-bytes-max=1MiB";
     let flags = format!("--quota-backend-bytes={QUOTA_BYTES} {limits}");
     let mesh = Mesh::start_with(&["quiet"], &flags.split(' ').collect::<Vec<_>>()).await;
     mesh.command("cluster", &["credential", "create", "ed", "--role", "editor", "--namespaces", "shop"]).await.unwrap();
@@ -136,7 +135,8 @@ async fn workloads_register_while_a_tenant_writes_as_fast_as_it_can() {
     assert!(apply("f").await.unwrap_err().contains("namespace-bytes-max"));
     assert!(register_on(channel, "quiet", 3, 1).await.1.is_none());
     let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
-    assert_eq!(store.alarms().await.unwrap().alarms, [], "twice the quota was written");
+    // Twice the quota was written, and the change history has had every version.
+    eventually("a client of the store can write", || async { store.put(client::Put::new("a", "b")).await.ok() }).await;
 }
 
 /// Regression test: 1.2 GB of xDS resource names were kept.

@@ -39,6 +39,8 @@ pub(crate) use scope::WriteRateLimiter;
 
 /// The namespace of resources if neither they nor the caller name one.
 const DEFAULT_NAMESPACE: &str = "default";
+/// A namespace is a DNS label.
+const NAMESPACE_BYTES_MAX: usize = 63;
 
 /// The mesh API. Source: `proto/meshstore/mesh.proto`.
 #[derive(Clone, Debug)]
@@ -49,6 +51,8 @@ pub struct MeshApi {
     pub(crate) config_store: ConfigStore,
     pub(crate) history: History,
     pub(crate) write_limiter: WriteRateLimiter,
+    /// The memory of the parsed files of one request, unless an administrator sends it.
+    pub(crate) decoded_bytes_max: usize,
     pub(crate) admission: Admission,
     /// For reads of the history, which may be long and must not delay changes.
     pub(crate) history_admission: Admission,
@@ -98,7 +102,7 @@ impl MeshApi {
     async fn apply_as(self, author: SpiffeId, request: ApplyRequest) -> Result<ApplyResponse, Status> {
         let ApplyRequest { sources, dry_run, default_namespace, strict, message } = request;
         let attribution = attribution(&author, message)?;
-        let documents = read(sources, default_namespace).await?;
+        let documents = self.read(&author, sources, default_namespace).await?;
         if !documents.errors.is_empty() {
             self.metrics.validated(false);
             // Validation compiles regular expressions, which an editor may cause only within its quota.
@@ -123,7 +127,7 @@ impl MeshApi {
     async fn delete_as(self, author: SpiffeId, request: DeleteRequest) -> Result<DeleteResponse, Status> {
         let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found, message } = request;
         let attribution = attribution(&author, message)?;
-        let Documents { parsed, mut errors, .. } = read(sources, default_namespace.clone()).await?;
+        let Documents { parsed, mut errors, .. } = self.read(&author, sources, default_namespace.clone()).await?;
         // Its `spec` need not parse, or a document that `get` shows of an unreadable resource could not delete it.
         let named: HashSet<_> = parsed.iter().map(|parsed| parsed.resource.id.to_string()).collect();
         errors.retain(|diagnostic| !diagnostic.field.starts_with("spec.") || !named.contains(&diagnostic.resource));
@@ -226,11 +230,23 @@ impl MeshApi {
         }
         Ok(stored.pop().or(candidates.first()).expect("several kinds have this name").into())
     }
-}
 
-async fn read(sources: Vec<proto::mesh::Source>, default_namespace: String) -> Result<Documents, Status> {
-    let documents = blocking(move || Documents::parse(&config::sources(sources), namespace(&default_namespace))).await;
-    documents.map_err(|error| status(&error))
+    /// Parses the files of a request. An administrator may apply a whole mesh at once, so only `apply-bytes-max` bounds its files.
+    async fn read(
+        &self,
+        author: &SpiffeId,
+        sources: Vec<proto::mesh::Source>,
+        default_namespace: String,
+    ) -> Result<Documents, Status> {
+        // Each resource and each diagnostic gets a copy of it.
+        if default_namespace.len() > NAMESPACE_BYTES_MAX {
+            return Err(Status::invalid_argument(format!("a namespace has at most {NAMESPACE_BYTES_MAX} characters")));
+        }
+        let bytes_max = if author.is_administrator() { usize::MAX } else { self.decoded_bytes_max };
+        let parse =
+            move || Documents::parse_within(&config::sources(sources), namespace(&default_namespace), bytes_max);
+        blocking(parse).await.map_err(|error| status(&error))
+    }
 }
 
 fn attribution(author: &SpiffeId, message: String) -> Result<Attribution, Status> {

@@ -10,7 +10,7 @@ use resources::{Documents, Key, StoredResource};
 use tonic::Status;
 use types::SpiffeId;
 
-use super::{MeshApi, read};
+use super::MeshApi;
 use crate::{config_store::blocking, status::status};
 
 /// A valid change that was not stored.
@@ -61,17 +61,17 @@ impl MeshApi {
             if delete {
                 let request = DeleteRequest { sources, default_namespace, dry_run: true, ..DeleteRequest::default() };
                 let DeleteResponse { revision, changes, errors, warnings } =
-                    self.clone().delete_as(author, request).await?;
+                    self.clone().delete_as(author.clone(), request).await?;
                 ApplyResponse { revision, changes, errors, warnings }
             } else {
                 let request = ApplyRequest { sources, default_namespace, dry_run: true, ..ApplyRequest::default() };
-                self.clone().apply_as(author, request).await?
+                self.clone().apply_as(author.clone(), request).await?
             }
         };
         if !result.errors.is_empty() {
             return Ok((result, None));
         }
-        let documents = read(sources, default_namespace).await?;
+        let documents = self.read(&author, sources, default_namespace).await?;
         let before = self.compiled().await?;
         let preview = blocking(move || Preview::new(before, documents, delete)).await;
         let mut preview = preview.map_err(|error| status(&error))?;

@@ -8,6 +8,7 @@
 use std::time::{Duration, SystemTime};
 
 use client::{ClientError, Compare, Op, Txn};
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 use types::Revision;
 
@@ -15,17 +16,26 @@ use super::{
     History, PAGE, PRUNED,
     entry::{ENTRIES, EntryId, VERSIONS, unix_micros},
 };
-use crate::Limits;
+use crate::{Limits, tenant_quota::TenantQuota};
 
 /// Each query lists the keys of all entries, so each counts as at least this many bytes.
 const ENTRY_BYTES_MIN: usize = 512;
 const INTERVAL: Duration = Duration::from_mins(1);
+/// How often a member checks how much has been written.
+const TICK: Duration = Duration::from_secs(1);
 
 impl History {
-    /// Runs until dropped.
-    pub(crate) async fn enforce_retention(self, limits: Limits) {
+    /// Runs until dropped. `quota` counts the replaced versions of resources, which the history keeps.
+    pub(crate) async fn enforce_retention(self, limits: Limits, quota: TenantQuota) {
         loop {
-            tokio::time::sleep(limits.change_history_retention.clamp(Duration::from_secs(1), INTERVAL)).await;
+            // A fast writer could fill the store within one interval, so its writes end the wait.
+            let much_is_written = async {
+                let before = quota.replaced_bytes();
+                while quota.replaced_bytes().wrapping_sub(before) <= limits.change_history_bytes_max / 4 {
+                    sleep(TICK).await;
+                }
+            };
+            let _elapsed = timeout(limits.change_history_retention.clamp(TICK, INTERVAL), much_is_written).await;
             if let Err(error) = self.prune(&limits, SystemTime::now()).await {
                 warn!(%error, "cannot delete expired entries of the history, will try again");
             }

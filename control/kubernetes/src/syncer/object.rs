@@ -13,6 +13,8 @@ use super::{
 
 /// The annotation of a synced custom resource that has its `metadata.generation`.
 pub(super) const GENERATION_ANNOTATION: &str = "meshstore.io/generation";
+/// The memory of one decoded object, about. That is enough for several thousand routes.
+const DECODED_BYTES_MAX: usize = 32 << 20;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The fields of `spec` that say whose status an object has, also if it is invalid.
 const STATUS_FIELDS: [&str; 6] =
@@ -154,7 +156,7 @@ pub(super) fn parse(kind: Kind, object: &Value) -> ParsedObject {
         return rejection("metadata.namespace", message, "move it there, or use `meshstore mesh apply`");
     }
     let source = SourceText { name: String::new(), text: document(kind, object).to_string() };
-    let Documents { mut parsed, errors, .. } = Documents::parse(&[source], &id.namespace);
+    let Documents { mut parsed, errors, .. } = Documents::parse_within(&[source], &id.namespace, DECODED_BYTES_MAX);
     let parsed = parsed.pop();
     if let Some(label) = parsed.as_ref().and_then(|parsed| pod_label(&parsed.resource)) {
         return rejection("spec.labels", format!("only a pod has the label {label}"), "remove it");
@@ -166,8 +168,11 @@ pub(super) fn parse(kind: Kind, object: &Value) -> ParsedObject {
         }
         parsed => {
             // The substitute of a policy applies to what is left of its scope. Without a scope, that is its namespace.
-            let is_scope =
-                |error: &Diagnostic| error.field.starts_with("spec.selector") || error.field.starts_with("spec.target");
+            let is_scope = |error: &Diagnostic| {
+                error.field.is_empty()
+                    || error.field.starts_with("spec.selector")
+                    || error.field.starts_with("spec.target")
+            };
             let partial = parsed.filter(|_| !errors.iter().any(is_scope)).map(|parsed| parsed.resource);
             let empty = || {
                 let document = json!({"metadata": {"name": id.name, "namespace": id.namespace}});

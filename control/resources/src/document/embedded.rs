@@ -9,6 +9,9 @@ use super::{
     unsupported::Unsupported,
 };
 
+/// The memory of one embedded document, about. A large `MeshConfig` takes a hundredth of it.
+const DECODED_BYTES_MAX: usize = 16 << 20;
+
 /// Parses the document in `text`. Returns its value, unless a part of it has the wrong type, and all errors. An empty
 /// text has the default value.
 pub(crate) fn decode_text<T: DeserializeOwned + Default>(
@@ -17,8 +20,8 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
 ) -> (Option<T>, Vec<DocumentIssue>) {
     let mut issues = Vec::new();
     let rejected = |message| (None, vec![DocumentIssue { message, ..DocumentIssue::default() }]);
-    let mut documents = match Node::documents(text) {
-        Ok(documents) => documents,
+    let mut documents = match Node::documents_within(text, DECODED_BYTES_MAX) {
+        Ok((documents, _)) => documents,
         Err(error) => return rejected(format!("line {} of the embedded YAML {}", error.line, error.message)),
     };
     // Redaction parses this text, too, and must see all of its values.
@@ -38,8 +41,8 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
 pub(crate) fn line_of(document: &Node, path: &str, source: &str) -> u32 {
     let (node, line, rest) = document.closest(path);
     let inside = node.text().filter(|_| !rest.is_empty() && starts_block(source, line));
-    match inside.map(Node::documents) {
-        Some(Ok(documents)) => documents.first().map_or(line, |inner| line.saturating_add(inner.line_of(rest))),
+    match inside.map(|text| Node::documents_within(text, DECODED_BYTES_MAX)) {
+        Some(Ok((documents, _))) => documents.first().map_or(line, |inner| line.saturating_add(inner.line_of(rest))),
         _ => line,
     }
 }

@@ -19,5 +19,5 @@ pub(crate) use decode::{DocumentIssue, Ignored, Schema, camel_case, decode};
 pub use diagnostic::{Diagnostic, closest, did_you_mean};
 pub(crate) use embedded::{decode_text, line_of};
 pub(crate) use field::{GoDuration, Percent, StringMatch};
-pub(crate) use node::{Entry, Node, SyntaxError, Value};
+pub(crate) use node::{Entry, NAME_BYTES_MAX, Node, SyntaxError, Value};
 pub(crate) use unsupported::Unsupported;

@@ -14,12 +14,18 @@ use super::decode::{DocumentIssue, camel_case};
 const SOURCE_BYTES_MAX: usize = 32 << 20;
 /// Maximum number of documents of a source.
 const DOCUMENTS_MAX: usize = 100_000;
-/// Maximum number of keys and values of a source. Each takes about 100 bytes of memory.
+/// Maximum number of keys and values of a source.
 const NODES_MAX: usize = 4_000_000;
+/// The memory of a key or a value, about.
+const NODE_BYTES: usize = 100;
+/// The memory of a document or of a map in a list, about. It is decoded into a struct with all fields, even if it is empty.
+const ITEM_BYTES: usize = 1_000;
 /// Maximum number of anchors, and of aliases, of a source.
 const ALIASES_MAX: usize = 1_000;
 /// The deepest nesting of lists and maps. API fields need about 12 levels.
 const DEPTH_MAX: usize = 40;
+/// The longest key, and the longest name of a resource or a source. Each of thousands of diagnostics may have a copy of it.
+pub(crate) const NAME_BYTES_MAX: usize = 1024;
 /// Maximum number of duplicate keys that one document reports.
 const DUPLICATES_MAX: usize = 50;
 /// Characters of a string in an error message.
@@ -64,11 +70,22 @@ impl SyntaxError {
         Self { line: 0, message: format!("has more than {limit} {unit}: split it into several") }
     }
 
-    fn of(error: &Error) -> Self {
+    fn beyond_budget() -> Self {
+        Self {
+            line: 0,
+            message: "takes too much memory to decode: apply fewer or smaller resources at once".to_owned(),
+        }
+    }
+
+    fn of(error: &Error, nodes_max: usize) -> Self {
         match error {
             Error::Budget { breach: BudgetBreach::Documents { .. }, .. } => Self::too_large(DOCUMENTS_MAX, "documents"),
             Error::Budget { breach: BudgetBreach::Nodes { .. } | BudgetBreach::Events { .. }, .. } => {
-                Self::too_large(NODES_MAX, "keys and values")
+                if nodes_max < NODES_MAX {
+                    Self::beyond_budget()
+                } else {
+                    Self::too_large(NODES_MAX, "keys and values")
+                }
             }
             Error::Budget { breach: BudgetBreach::Aliases { .. } | BudgetBreach::Anchors { .. }, .. } => {
                 Self::too_large(ALIASES_MAX, "anchors or aliases")
@@ -84,6 +101,12 @@ impl SyntaxError {
 impl Node {
     /// Parses the documents of a source. Empty documents are omitted.
     pub(crate) fn documents(text: &str) -> Result<Vec<Self>, SyntaxError> {
+        Self::documents_within(text, usize::MAX).map(|(documents, _)| documents)
+    }
+
+    /// As [`Self::documents`], if decoding the documents takes at most `bytes_max` of memory. Also returns that estimate.
+    pub(crate) fn documents_within(text: &str, bytes_max: usize) -> Result<(Vec<Self>, usize), SyntaxError> {
+        let nodes_max = NODES_MAX.min(bytes_max / NODE_BYTES);
         if text.len() > SOURCE_BYTES_MAX {
             return Err(SyntaxError::too_large(SOURCE_BYTES_MAX >> 20, "MiB"));
         }
@@ -98,7 +121,7 @@ impl Node {
                 max_aliases: ALIASES_MAX,
                 max_anchors: ALIASES_MAX,
                 max_documents: DOCUMENTS_MAX,
-                max_nodes: NODES_MAX,
+                max_nodes: nodes_max,
                 max_events: 2 * (NODES_MAX + DOCUMENTS_MAX),
             },
             alias_limits: serde_saphyr::alias_limits! {
@@ -106,8 +129,29 @@ impl Node {
                 max_replay_stack_depth: 16,
             },
         };
-        serde_saphyr::from_multiple_with_options(text, options)
-            .map_err(|error| SyntaxError::of(error.without_snippet()))
+        let documents: Vec<Self> = serde_saphyr::from_multiple_with_options(text, options)
+            .map_err(|error| SyntaxError::of(error.without_snippet(), nodes_max))?;
+        let bytes = documents.iter().map(Self::decoded_item_bytes).sum();
+        if bytes > bytes_max {
+            return Err(SyntaxError::beyond_budget());
+        }
+        Ok((documents, bytes))
+    }
+
+    fn decoded_bytes(&self) -> usize {
+        let of_children = match &self.value {
+            Value::List(items) => items.iter().map(Self::decoded_item_bytes).sum(),
+            Value::Map(entries) => {
+                entries.iter().map(|entry| NODE_BYTES + entry.key.len() + entry.node.decoded_bytes()).sum()
+            }
+            Value::String(text) => text.len(),
+            _ => 0,
+        };
+        NODE_BYTES + of_children
+    }
+
+    fn decoded_item_bytes(&self) -> usize {
+        self.decoded_bytes() + if matches!(self.value, Value::Map(_) | Value::Null) { ITEM_BYTES } else { 0 }
     }
 
     /// Keeps the last of a map's equal keys, as kubectl does. Returns an issue for each key that it drops.
@@ -310,6 +354,9 @@ struct Key(String);
 impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match Value::deserialize(deserializer)? {
+            Value::String(text) if text.len() > NAME_BYTES_MAX => {
+                Err(de::Error::custom(format_args!("a key has more than {NAME_BYTES_MAX} bytes")))
+            }
             Value::String(text) => Ok(Self(text)),
             Value::Integer(value) => Ok(Self(value.to_string())),
             Value::Float(value) => Ok(Self(value.to_string())),

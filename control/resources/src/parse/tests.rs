@@ -261,3 +261,19 @@ fn the_last_duplicate_key_wins_except_in_a_policy() {
     assert!(documents("AuthorizationPolicy", "security.istio.io/v1").errors[0].message.contains("duplicate key"));
     assert!(documents("EditorGrant", "meshstore.io/v1").errors[0].message.contains("duplicate key"));
 }
+
+/// Regression test: 900 kB of empty routes took 850 MiB of a server.
+#[test]
+fn the_memory_of_all_sources_together_is_bounded() {
+    let routes = |name: &str, count| {
+        let spec = format!("{{hosts: [a], http: [{}]}}", "{},".repeat(count));
+        source(&format!(
+            "{{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {{name: {name}}}, spec: {spec}}}"
+        ))
+    };
+    for (counts, parsed) in [([100, 100], 2), ([600, 600], 1), ([2_000, 20_000], 0)] {
+        let found =
+            super::Documents::parse_within(&[routes("a", counts[0]), routes("b", counts[1])], "default", 1 << 20);
+        assert_eq!((found.parsed.len(), found.errors.len()), (parsed, 2 - parsed), "{counts:?}");
+    }
+}

@@ -13,12 +13,16 @@ use crate::core::Core;
 
 /// Interval between two measurements.
 const TICK: Duration = Duration::from_secs(1);
+/// After many writes, the control plane deletes the oldest part of its change history. That frees space only with a compaction.
+/// So if the store is still nearly full this long after an early compaction, one more follows.
+const FOLLOW_UP_DELAY: Duration = Duration::from_secs(10);
 
 /// Runs until it is dropped.
 pub(crate) async fn run(core: Arc<Core>) {
     let space = &core.space;
     let view = &core.view;
     let mut mesh_bytes_at_compaction = 0;
+    let mut follow_up_at = None;
     let mut is_reclaim_due = false;
     loop {
         // An early compaction keeps the history of one tick, so that a watcher which is up to date is not cancelled.
@@ -33,7 +37,10 @@ pub(crate) async fn run(core: Arc<Core>) {
         }
         // Only the mesh's own writes count. A client that fills the store with its history gets NOSPACE, as from etcd.
         let mesh_bytes = core.mesh_bytes.load(Ordering::Relaxed);
-        if mesh_bytes - mesh_bytes_at_compaction >= space.mesh_history_bytes_max() {
+        let has_written_much = mesh_bytes - mesh_bytes_at_compaction >= space.mesh_history_bytes_max();
+        let is_follow_up = follow_up_at.take_if(|at| *at <= core.clock.now()).is_some() && space.is_nearly_full();
+        if has_written_much || is_follow_up {
+            follow_up_at = has_written_much.then(|| core.clock.now() + FOLLOW_UP_DELAY);
             if core.raft.leadership().borrow().is_ready_leader {
                 compact(&core, earlier_revision.get()).await;
                 view.finished_compaction().await;
