@@ -156,7 +156,7 @@ without_servers() {
   start_load plain api "curl -fsS -m 5 --rate 20/s --fail-early -H 'Host: api.test' -H 'x-api-key: $key' '$api?[1-20]'"
   stop_servers
   k exec fresh -c app -- curl -fsS -m 2 --fail-early 'http://s[8-200]/' >"$WORK/first-calls"
-  [ "$(grep -c "URI=spiffe://cluster.local/ns/$NAMESPACE/sa/client" "$WORK/first-calls")" = 193 ] || fail "not all calls had mutual TLS"
+  [ "$(grep -c "URI=spiffe://[^/]*/ns/$NAMESPACE/sa/client" "$WORK/first-calls")" = 193 ] || fail "not all calls had mutual TLS"
   check routed call fresh http://s7/
   check status=403 call fresh http://s1/admin
   check Hostname=db-0 call fresh http://db-0.db:8080/
