@@ -14,7 +14,7 @@ use serde::{
 
 use super::{
     Node, closest, did_you_mean,
-    node::{Entry, Value},
+    node::{Entry, NAME_BYTES_MAX, Value},
     unsupported::Unsupported,
 };
 
@@ -130,7 +130,7 @@ impl fmt::Display for Path<'_> {
         match self {
             Self::Root => Ok(()),
             Self::Field(Self::Root, name) => f.write_str(name),
-            Self::Field(parent, name) => write!(f, "{parent}.{name}"),
+            Self::Field(parent, name) => write!(f, "{parent}.{name:.NAME_BYTES_MAX$}"),
             Self::Item(parent, index) => write!(f, "{parent}[{index}]"),
         }
     }

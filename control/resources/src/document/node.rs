@@ -24,7 +24,7 @@ const ITEM_BYTES: usize = 1_000;
 const ALIASES_MAX: usize = 1_000;
 /// The deepest nesting of lists and maps. API fields need about 12 levels.
 const DEPTH_MAX: usize = 40;
-/// The longest key, and the longest name of a resource or a source. Each of thousands of diagnostics may have a copy of it.
+/// The longest name of a field, a resource or a source in a diagnostic. Each of thousands of diagnostics may have a copy of it.
 pub(crate) const NAME_BYTES_MAX: usize = 1024;
 /// Maximum number of duplicate keys that one document reports.
 const DUPLICATES_MAX: usize = 50;
@@ -354,9 +354,6 @@ struct Key(String);
 impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match Value::deserialize(deserializer)? {
-            Value::String(text) if text.len() > NAME_BYTES_MAX => {
-                Err(de::Error::custom(format_args!("a key has more than {NAME_BYTES_MAX} bytes")))
-            }
             Value::String(text) => Ok(Self(text)),
             Value::Integer(value) => Ok(Self(value.to_string())),
             Value::Float(value) => Ok(Self(value.to_string())),
