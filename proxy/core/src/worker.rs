@@ -120,7 +120,7 @@ impl ProxyShared {
             if !snapshot.needs_loading(authority) {
                 return Some(snapshot);
             }
-            if !self.awaited_hosts.request(host_of_authority(authority), self.limits.loaded_hosts_max) {
+            if !self.awaited_hosts.request(host_of_authority(authority), &self.limits) {
                 return None;
             }
             let _elapsed = timeout(INTERVAL, replaced).await;

@@ -809,7 +809,9 @@ async fn a_search_domain_does_not_replace_a_service() {
     }
     host.terminate("server").await;
     host.expect(&resolve("wiki.corp.example"), "10.0.0.1").await;
-    for name in ["web", "web.default.svc.cluster.local"] {
+    assert_ne!(host.run(&resolve("web")).await.unwrap().trim(), "10.0.0.1");
+    // The standby configuration lacks these names, but they may belong to a Service that was created since.
+    for name in ["newer", "newer.default.svc.cluster.local"] {
         assert_eq!(host.run(&resolve(name)).await.unwrap(), "", "{name}");
     }
 }

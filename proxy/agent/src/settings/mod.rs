@@ -493,7 +493,7 @@ types::limits! {
         /// Hosts that a sidecar has loaded by on-demand xDS. At the limit, the least recently used one is evicted.
         pub loaded_hosts_max: usize = 1_024,
         /// How long the first request to a host waits for its routes, clusters and endpoints. Without a response of the control
-        /// plane, the request uses the standby configuration, or fails within two seconds.
+        /// plane, the request uses the standby configuration, or fails early: after 1.7 s, or after a third of this limit if that is longer.
         pub host_load_timeout: Duration = Duration::from_secs(5),
         /// Endpoints of one cluster found by DNS; more are ignored.
         pub dns_endpoints_max: usize = 1_024,

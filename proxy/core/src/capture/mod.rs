@@ -208,7 +208,7 @@ impl ApplicationState {
     pub(crate) fn sweep(&self, shared: &ProxyShared, now: Instant) {
         self.preconnected.lock().retain(|_, (opened, _)| now.duration_since(*opened) < PRECONNECTED_TIMEOUT);
         let snapshot = shared.snapshot.load();
-        let request = |host: &str| _ = shared.awaited_hosts.request(host, shared.limits.loaded_hosts_max);
+        let request = |host: &str| _ = shared.awaited_hosts.request(host, &shared.limits);
         snapshot.services().own_hosts().filter(|host| snapshot.needs_loading(host)).for_each(request);
         self.used.request_missing(&snapshot, request);
     }

@@ -20,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use agent::Limits;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::{sync::Notify, time::Instant};
@@ -37,7 +38,8 @@ const USED_HOSTS_MAX: usize = 256;
 
 /// After this silence of the control plane, hosts come from the standby configuration. A server usually takes milliseconds.
 const STANDBY_AFTER: Duration = Duration::from_millis(500);
-/// After this silence, a call fails unless the standby configuration has its host.
+/// After this silence, a call fails unless the standby configuration has its host. An operator who raises `host-load-timeout`
+/// expects a slow control plane, so a third of that limit applies if it is longer.
 const FAILURE_AFTER: Duration = Duration::from_millis(1_700);
 
 /// The host whose routes a table has, if the table belongs to on-demand xDS.
@@ -117,10 +119,10 @@ impl AwaitedHosts {
 
     /// Requests a host from the control plane, or from the standby configuration if the control plane is silent. Returns
     /// `false` if neither can be expected to have it. With too many hosts waiting, the caller's next attempt adds it.
-    pub(crate) fn request(&self, host: &str, hosts_max: usize) -> bool {
+    pub(crate) fn request(&self, host: &str, limits: &Limits) -> bool {
         let add = |hosts: &Mutex<HashSet<Arc<str>>>, added: &Notify| {
             let mut hosts = hosts.lock();
-            if hosts.len() < hosts_max {
+            if hosts.len() < limits.loaded_hosts_max {
                 hosts.insert(host.into());
             }
             added.notify_one();
@@ -131,7 +133,7 @@ impl AwaitedHosts {
             add(&self.overdue, &self.overdue_added);
             return true;
         }
-        silence < FAILURE_AFTER
+        silence < FAILURE_AFTER.max(limits.host_load_timeout / 3)
     }
 
     pub(crate) fn take(&self) -> HashSet<Arc<str>> {
