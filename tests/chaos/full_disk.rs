@@ -108,6 +108,9 @@ async fn a_workload_registers_while_the_disk_of_a_follower_is_full() {
     let _sidecar = Process::start("web", meshstore(), args, Path::new(&cluster.path("")));
     let registered = || async { admin(&["mesh", "get", "workloadentry", "web.web"]).await.ok() };
     eventually("the workload registers", registered).await;
+    // Regression test: `doctor` found nothing.
+    let findings = admin(&["doctor"]).await.unwrap_err();
+    assert!(findings.contains("the disk is nearly full"), "{findings}");
     assert_eq!(cluster.client().alarms().await.unwrap().alarms, []);
 }
 

@@ -54,10 +54,12 @@ fn summary(cluster: &ClusterStatus) -> String {
         .iter()
         .filter(|report| !report.member.is_learner && report.control_plane_port_error().is_some());
     let unusable: Vec<_> = unusable.map(|report| display_name(&report.member)).collect();
+    let has_errors = cluster.members.iter().filter_map(MemberReport::status).any(|status| !status.errors.is_empty());
     let tolerance = match healthy.checked_sub(quorum) {
         None if cluster.has_quorum() => "the cluster has a quorum, but this host cannot check the others".to_owned(),
         None => format!("NO QUORUM: {quorum} must be healthy"),
         Some(_) if !unusable.is_empty() => format!("but proxies cannot fail over to {}", unusable.join(", ")),
+        Some(_) if has_errors => "but the store reports errors".to_owned(),
         Some(0) if voters == 1 => "no fault tolerance with a single member".to_owned(),
         Some(0) => "no more may fail".to_owned(),
         Some(tolerance) => format!("{tolerance} more may fail"),

@@ -40,6 +40,7 @@ pub(super) async fn check(admin: &AdminFlags, client: &Client) -> Vec<CheckResul
             // The status omits a member that has been down for a minute.
             let total = client.member_addresses().await.map_or(0, |all| all.len());
             results.extend(members(&status.members, total));
+            results.extend(store_errors(&status.members));
             results.push(versions(&status));
             results.extend(proxies(&status.proxies));
             results.extend(endpoints(&status.proxies));
@@ -108,6 +109,20 @@ fn members(members: &[ObservedMember], total: usize) -> Vec<CheckResult> {
         problems.push(CheckResult::warning("members", message, fix));
     }
     CheckResult::ok("members", format!("{voters} voters respond")).unless(problems)
+}
+
+/// Every member reports each alarm of the cluster, so equal errors are one finding.
+fn store_errors(members: &[ObservedMember]) -> impl Iterator<Item = CheckResult> {
+    let mut reporters = BTreeMap::<_, Vec<_>>::new();
+    for member in members {
+        for error in &member.store_errors {
+            reporters.entry(error.trim().trim_start_matches("etcdserver: ")).or_default().push(member.name.clone());
+        }
+    }
+    reporters.into_iter().map(|(error, names)| {
+        let fix = "'meshstore cluster members' shows each member; docs/operations/storage.md says how to recover";
+        CheckResult::error("store", format!("{error}, as reported by {}", first_few(&names)), fix)
+    })
 }
 
 fn versions(status: &ProxiesResponse) -> CheckResult {

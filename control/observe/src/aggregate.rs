@@ -56,7 +56,13 @@ impl ObserveState {
             _ => "follower",
         };
         let database_bytes = u64::try_from(status.db_size_bytes).unwrap_or_default();
-        ObservedMember { role: role.to_owned(), applied_index: status.raft_applied_index, database_bytes, ..member }
+        ObservedMember {
+            role: role.to_owned(),
+            applied_index: status.raft_applied_index,
+            database_bytes,
+            store_errors: status.errors,
+            ..member
+        }
     }
 
     pub(crate) fn other_members(&self) -> Vec<ServerEntry> {

@@ -3768,6 +3768,9 @@ pub struct ObservedMember {
     /// The version of its binary.
     #[prost(string, tag = "9")]
     pub version: ::prost::alloc::string::String,
+    /// The errors in the status of its store: a full disk, and the alarms of the cluster.
+    #[prost(string, repeated, tag = "10")]
+    pub store_errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ObservedProxy {
