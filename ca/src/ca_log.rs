@@ -12,6 +12,7 @@
 //! - One CA issues at a time: see [`trusted_cas`].
 //! - An entry determines every byte of the certificate to be signed: see [`issuance`].
 
+mod checkpoint;
 mod command;
 mod hashes;
 mod issuance;
@@ -40,6 +41,7 @@ use engine::{Batch, Engine, EngineError, Keyspace};
 use types::{SYSTEM_NAMESPACE, SpiffeId};
 
 pub use self::{
+    checkpoint::CaLogCheckpoint,
     command::{
         AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaLogCommand, Caller, CreateMemberToken, CreateToken,
         DeleteToken, Issue, Labels, PrepareCa, Profile, RotationStep, UseMemberToken,

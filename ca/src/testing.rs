@@ -25,7 +25,10 @@ pub(crate) struct TestLog {
 
 impl TestLog {
     pub(crate) fn new() -> (Self, CaLogView) {
-        let engine = Engine::in_memory(CaLog::KEYSPACES);
+        Self::open(Engine::in_memory(CaLog::KEYSPACES))
+    }
+
+    pub(crate) fn open(engine: Engine) -> (Self, CaLogView) {
         let (ca_log, view) = CaLog::open(engine.clone()).unwrap();
         (Self { engine, applied: Mutex::new((ca_log, 0)) }, view)
     }

@@ -1,15 +1,17 @@
 //! `install` and `uninstall`: the mesh in a Kubernetes cluster.
 
 use std::{
+    fs,
     io::{self, Write},
     path::PathBuf,
     time::Duration,
 };
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use kubernetes::install::{self, Cluster, Flags, InstallError, Plan};
+use kubernetes::install::{self, Cluster, InstallError, Plan, Uninstalled, Values};
 use serde_json::json;
 use server::bootstrap::MtlsMode;
+use types::Namespace;
 
 use super::{
     bool_flags,
@@ -23,17 +25,18 @@ const PODS_SHOWN: usize = 50;
 
 /// Installs or upgrades the mesh in a Kubernetes cluster
 ///
-/// Running it again changes nothing. A flag that is left out keeps its installed value.
+/// It takes the values of the Helm chart. Running it again changes nothing, and a value that is left out stays as it was installed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore install --image registry.example.com/meshstore:1
   meshstore install --context staging --servers 3 --istio-injection --mtls permissive
+  meshstore install --namespace mesh -f values.yaml --set sidecar.resources.limits.memory=1Gi
   meshstore install --dry-run > meshstore.yaml")]
 pub(crate) struct InstallArgs {
     /// Image of the server, sidecars and gateways; 'make image' builds it [default: meshstore:VERSION]
     #[arg(long)]
     image: Option<String>,
-    /// Number of servers; three tolerate the loss of one. It cannot be reduced later [default: 1]
+    /// Number of servers; three tolerate the loss of one [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = PossibleValuesParser::new(["1", "3"]).try_map(|count| count.parse::<u8>()))]
     servers: Option<u8>,
     /// Whether the workloads of a new mesh accept plaintext [default: permissive if pods run outside kube-*, else strict]
@@ -46,6 +49,15 @@ pub(crate) struct InstallArgs {
     /// Storage class of the server's volume [default: that of the cluster]
     #[arg(long, value_name = "NAME")]
     storage_class: Option<String>,
+    /// File with values of the Helm chart; repeatable, and a later one wins
+    #[arg(short = 'f', long, value_name = "FILE")]
+    values: Vec<PathBuf>,
+    /// One value of the chart, in YAML; repeatable, and it wins over the files
+    #[arg(long, value_name = "PATH=VALUE", value_parser = Values::from_assignment)]
+    set: Vec<Values>,
+    /// Install although the mesh ignores settings of Istio that may guard access
+    #[arg(long)]
+    accept_ignored: bool,
     /// Read the cluster, and print the manifests instead of applying them
     #[arg(long)]
     dry_run: bool,
@@ -61,13 +73,13 @@ pub(crate) struct InstallArgs {
 
 /// Removes the mesh from a Kubernetes cluster
 ///
-/// Applications, the CRDs and their resources stay. So does the server's volume, with which a later installation continues.
+/// Applications, the CRDs and their resources stay. So do the servers' volumes and the CA's Secret, with which a later installation continues.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore uninstall
   meshstore uninstall --purge")]
 pub(crate) struct UninstallArgs {
-    /// Also delete the namespace meshstore-system and the server's volume, with the CA and all that 'mesh apply' has stored
+    /// Also delete the servers' volumes, the CA, all that 'mesh apply' has stored, and the namespace if it is meshstore-system
     #[arg(long)]
     purge: bool,
     #[command(flatten)]
@@ -82,11 +94,18 @@ struct KubeconfigFlags {
     /// Context of the kubeconfig [default: the current one]
     #[arg(long, value_name = "NAME", global = true)]
     context: Option<String>,
+    /// Namespace of the servers [default: that of the installed mesh, else meshstore-system]
+    #[arg(short, long, value_name = "NAME")]
+    namespace: Option<Namespace>,
 }
 
 impl KubeconfigFlags {
-    async fn open(self) -> Result<Cluster, InstallError> {
-        Cluster::open(self.kubeconfig.as_deref(), self.context).await
+    async fn open(&self) -> Result<Cluster, InstallError> {
+        Cluster::open(self.kubeconfig.as_deref(), self.context.clone()).await
+    }
+
+    fn namespace(&self) -> Option<String> {
+        self.namespace.as_ref().map(ToString::to_string)
     }
 }
 
@@ -97,42 +116,68 @@ impl From<InstallError> for Failure {
             InstallError::Kubeconfig(_) => failure
                 .hint("this command is for Kubernetes: give --kubeconfig. Without a cluster, run 'meshstore server'"),
             InstallError::Timeout(_) => {
-                failure.hint("see 'kubectl -n meshstore-system get events', then run this command again")
+                failure.hint("see 'kubectl get events' in the servers' namespace, then run this command again")
             }
+            InstallError::Ignored(_) => {
+                failure.hint("replace them (docs/migration/istio.md), or give --accept-ignored")
+            }
+            InstallError::Values(_) => failure.hint("deploy/helm/meshstore/values.yaml describes all values"),
             _ => failure,
         }
     }
 }
 
 impl InstallArgs {
+    /// The files, then `--set`, then the flags that are short for one value.
+    fn given_values(&self) -> Result<Values, Failure> {
+        let mut values = Values::default();
+        for file in &self.values {
+            let in_file = |reason: String| Failure::bad_args(format!("{}: {reason}", file.display()));
+            let yaml = fs::read_to_string(file).map_err(|error| in_file(error.to_string()))?;
+            values = values.merge(Values::from_yaml(&yaml).map_err(|error| in_file(error.to_string()))?);
+        }
+        let mut values = self.set.iter().cloned().fold(values, Values::merge);
+        values.set("image", self.image.clone());
+        values.set("servers", self.servers);
+        values.set("mtls", self.mtls.map(|mode| if mode == MtlsMode::Strict { "strict" } else { "permissive" }));
+        values.set("istioInjection", self.istio_injection);
+        values.set("storageClass", self.storage_class.clone());
+        Ok(values)
+    }
+
     pub(super) async fn run(self) -> Result<(), Failure> {
+        let values = self.given_values()?;
         let cluster = self.cluster.open().await?;
-        let flags = Flags {
-            image: self.image,
-            servers: self.servers,
-            strict_mtls: self.mtls.map(|mode| mode == MtlsMode::Strict),
-            istio_injection: self.istio_injection,
-            storage_class: self.storage_class,
-        };
-        let plan = Plan::new(&cluster, flags).await?;
+        let plan = Plan::new(&cluster, self.cluster.namespace(), values).await?;
+        let mut guarding = plan.precheck.ignored(true);
+        let mut ignored = plan.precheck.ignored(false);
+        if self.accept_ignored {
+            ignored.append(&mut guarding);
+        }
+        if !ignored.is_empty() {
+            writeln!(io::stderr(), "Warning: the mesh ignores these settings of Istio:\n{}", ignored.join("\n"))?;
+        }
+        if !guarding.is_empty() {
+            return Err(InstallError::Ignored(guarding).into());
+        }
         if self.output == Some(Output::Json) {
-            let list = json!({"apiVersion": "v1", "kind": "List", "items": plan.manifests()});
+            let list = json!({"apiVersion": "v1", "kind": "List", "items": plan.manifests});
             return document::pretty(&list, &mut io::stdout());
         }
         if self.dry_run || self.output.is_some() {
-            return document::yaml(&plan.manifests(), &mut io::stdout());
+            return document::yaml(&plan.manifests, &mut io::stdout());
         }
-        report(&format!("Installing {} in {}", plan.options.image, cluster.url));
+        report(&format!("Installing in the namespace {} of {}", plan.namespace, cluster.url));
         plan.apply(&cluster, self.timeout, &report).await?;
         let mut out = io::stdout();
         writeln!(out, "\nThe mesh is ready.")?;
-        if plan.is_new && plan.options.strict_mtls {
+        if plan.is_new && plan.values["mtls"] == "strict" {
             writeln!(out, "mTLS is STRICT: a pod with a sidecar rejects plaintext.")?;
         } else if plan.is_new {
             writeln!(out, "mTLS is PERMISSIVE. Once all callers have sidecars, apply a STRICT PeerAuthentication.")?;
         }
-        if !plan.has_gateway_api {
-            writeln!(out, "For Gateways, install the CRDs of the Gateway API, and run this command again.")?;
+        if !plan.precheck.has_gateway_api {
+            writeln!(out, "For Gateways, install the CRDs of the Gateway API.")?;
         }
         if !plan.is_new {
             return Ok(writeln!(
@@ -154,11 +199,15 @@ impl UninstallArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let cluster = self.cluster.open().await?;
         report(&format!("Uninstalling from {}", cluster.url));
-        let pods = install::uninstall(&cluster, self.purge, &report).await?;
+        let Uninstalled { namespace, pods } =
+            install::uninstall(&cluster, self.cluster.namespace(), self.purge, &report).await?;
         let mut out = io::stdout();
         writeln!(out, "\nThe mesh is removed. The CRDs and their resources stay.")?;
         if !self.purge {
-            writeln!(out, "So does the server's volume: 'meshstore uninstall --purge' deletes it.")?;
+            writeln!(
+                out,
+                "So do the volumes and the CA: 'meshstore uninstall --purge --namespace {namespace}' deletes them."
+            )?;
         }
         if !pods.is_empty() {
             writeln!(

@@ -47,12 +47,12 @@ pub(crate) enum Proxy {
       --service-account reviews --labels app=reviews,version=v1 \\
       --inbound http=127.0.0.1:19080:9080 --http-outbound 15001"
     )]
-    Sidecar(SidecarArgs),
+    Sidecar(Box<SidecarArgs>),
     /// Runs a gateway, which serves the Gateway resources that select its labels
     #[command(after_help = "Example:
   meshstore proxy gateway --trust-bundle ca.crt --token-file token --name ingress \\
       --service-account gateway --labels istio=ingressgateway")]
-    Gateway(GatewayArgs),
+    Gateway(Box<GatewayArgs>),
     Reload(reload::Args),
     /// Removes the rules that block a captured service after its sidecar was killed or has failed
     #[command(after_help = "Example: the service is then open to plaintext, without any policy
@@ -62,6 +62,10 @@ pub(crate) enum Proxy {
     #[command(after_help = "Example: in an init container with CAP_NET_ADMIN
   meshstore proxy redirect --exclude-outbound-ports 5432")]
     Redirect(Redirect),
+    /// Waits until the proxy of this Kubernetes pod is ready, for at most a minute
+    #[command(after_help = "Example: as the postStart hook of the sidecar's container
+  meshstore proxy wait")]
+    Wait,
 }
 
 #[derive(Debug, clap::Args)]
@@ -106,6 +110,12 @@ pub(crate) struct SidecarArgs {
     /// Probe of a container that the sidecar runs for the kubelet, repeatable; JSON is a Probe of Kubernetes
     #[arg(long, value_name = "NAME=JSON", requires = "pod")]
     probe: Vec<PodProbe>,
+    /// Let the pod's application see its caller's address, and not 127.0.0.6; needs 'proxy redirect --address'
+    #[arg(long, requires = "pod")]
+    original_source: bool,
+    /// URL of the metrics of the pod's application, which the status port serves after the sidecar's own
+    #[arg(long, value_name = "URL", requires = "pod")]
+    app_metrics: Option<http::Uri>,
     /// Carry no traffic, and write the bootstrap file and the certificates of the pod's proxyless gRPC to this directory
     #[arg(long, value_name = "DIR", requires = "pod",
         conflicts_with_all = ["probe", "tcp_outbound", "outbound_user", "workload_api", "metrics", "access_log"])]
@@ -230,6 +240,7 @@ impl Proxy {
             Self::Reload(reload) => reload.run().await,
             Self::Cleanup(CleanupArgs { name, namespace }) => Ok(FailClosedRules::of(&namespace, &name)?.release()?),
             Self::Redirect(redirect) => Ok(redirect.install()?),
+            Self::Wait => proxy::wait_until_ready().await.map_err(Failure::from_text),
         }
     }
 }
@@ -294,12 +305,13 @@ impl SidecarArgs {
             tcp_outbound: self.tcp_outbound,
             outbound_users: self.outbound_user,
             pod_probes: self.probe,
+            app_metrics: self.app_metrics,
             proxyless: self.proxyless,
             limits: config.limits.for_sidecar(),
             ..config
         };
         if config.is_in_pod() && config.proxyless.is_none() {
-            run::pod::prepare(&mut config)?;
+            run::pod::prepare(&mut config, self.original_source)?;
         }
         if self.capture.is_empty() && self.capture_user.is_none() {
             return serve_until_stopped(config, None, host, restarter).await;

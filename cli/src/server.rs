@@ -235,6 +235,7 @@ impl Args {
             listen_mesh: ports.mesh(),
             advertise_mesh,
             open_dashboard: ports.open_dashboard(),
+            open_alert_metrics: ports.open_alert_metrics.unwrap_or_default(),
             kubernetes: kubernetes.resolve()?,
             limits,
         })

@@ -92,7 +92,7 @@ impl ControlPlanePort {
         let issuer =
             Issuer::new(member.ca_proposer(), member.ca_log(), Arc::clone(&signer), settings.limits.issuing.clone());
         let server = ServerEntry { name: settings.member.name.clone(), address: settings.advertise_mesh.clone() };
-        let name = settings.kubernetes.is_some().then(kubernetes::server_host);
+        let name = settings.kubernetes.as_ref().map(|flags| kubernetes::server_host(&flags.controllers.namespace));
         let identity = ServerIdentity {
             issuer: Arc::new(issuer),
             addresses: Some(settings.listen_mesh.ip()).into_iter().filter(|ip| !ip.is_unspecified()).collect(),
@@ -124,6 +124,7 @@ impl ControlPlanePort {
             dashboard: DashboardAccess {
                 urls: settings.member.advertise_client_urls.clone(),
                 open_on_loopback: settings.open_dashboard,
+                open_alert_metrics: settings.open_alert_metrics,
             },
             metrics: control::Metrics::default(),
             authz_cache,
@@ -216,14 +217,26 @@ impl ControlPlanePort {
         });
         observed.get_or_init(|| observe.clone());
         site.open(observe.dashboard());
-        let proxies = all_proxies(observe.clone());
-        let acme = acme::Config { store: client.clone(), config_store: control.config_store(), cipher, proxies };
-        acme::start(acme, &tasks);
         let pods = kubernetes.as_ref().map(KubernetesCluster::pod_attestor);
         if let Some(cluster) = kubernetes {
             cluster.keep_admin_credentials_renewed(&identity.issuer, limits.issuing.admin_ttl, &credentials, &tasks);
-            cluster.start(client.clone(), &control, all_proxies(observe.clone()), credentials.clone(), &tasks);
+            let ca_log = identity.issuer.ca_log().clone();
+            let started = cluster.start(
+                client.clone(),
+                &control,
+                ca_log,
+                all_proxies(observe.clone()),
+                credentials.clone(),
+                &tasks,
+            );
+            if stop.run_until_cancelled(started).await.is_none() {
+                control.shutdown().await;
+                return Ok(());
+            }
         }
+        let proxies = all_proxies(observe.clone());
+        let acme = acme::Config { store: client.clone(), config_store: control.config_store(), cipher, proxies };
+        acme::start(acme, &tasks);
         let federation = Federation::new(federation::Config {
             store: client.clone(),
             config_store: control.config_store(),

@@ -8,14 +8,15 @@ use std::{
 };
 
 use anyhow::Context as _;
-use ca::{Issuer, PodAttestor};
+use ca::{CaLogView, Issuer, PodAttestor};
 use client::Client;
 use control::Control;
 use kubernetes::{AllProxies, ApiClient, Context, TokenReviewer};
+use member::Member;
 use tasks::TaskGroup;
 use tls::Credentials;
 
-use super::{Settings, admin_credentials, bind};
+use super::{Settings, admin_credentials, bind, stateful_set::StatefulSetPod};
 
 /// The flags of `--kubernetes`.
 #[derive(Clone, Debug)]
@@ -28,9 +29,11 @@ pub struct KubernetesSettings {
     pub pod: Option<LocalPod>,
 }
 
-/// The files of a server's pod.
+/// A server's pod.
 #[derive(Clone, Debug)]
 pub struct LocalPod {
+    /// The namespace of all servers.
+    pub namespace: String,
     /// Its service account token, for the mesh's audience.
     pub token_file: PathBuf,
     /// The administrator's credentials, for commands that `kubectl exec` runs.
@@ -41,7 +44,7 @@ pub(super) struct KubernetesCluster {
     api: ApiClient,
     webhooks: TcpListener,
     settings: kubernetes::Settings,
-    pod: Option<LocalPod>,
+    own: Option<Arc<StatefulSetPod>>,
 }
 
 impl KubernetesCluster {
@@ -52,7 +55,8 @@ impl KubernetesCluster {
         };
         let api = ApiClient::try_default().await.context("--kubernetes: this is no pod, and there is no kubeconfig")?;
         let webhooks = bind(*listen_webhooks, "--listen-webhook-addr")?;
-        Ok(Some(Self { api, webhooks, settings: controllers.clone(), pod: pod.clone() }))
+        let own = pod.as_ref().map(|pod| Arc::new(StatefulSetPod::new(api.clone(), &settings.member, pod)));
+        Ok(Some(Self { api, webhooks, settings: controllers.clone(), own }))
     }
 
     pub(super) fn pod_attestor(&self) -> Arc<dyn PodAttestor> {
@@ -61,7 +65,18 @@ impl KubernetesCluster {
 
     /// `None` outside the `StatefulSet`, where no pod may join as a member.
     pub(super) fn member_attestor(&self) -> Option<Arc<dyn PodAttestor>> {
-        self.pod.is_some().then(|| self.pod_attestor())
+        Some(Arc::new(TokenReviewer::of_servers(self.api.clone(), self.own.as_ref()?.pod.namespace.clone())))
+    }
+
+    /// Stops the server if it is a pod whose cluster cannot go on. That needs no quorum.
+    pub(super) fn supervise(&self, member: &Member, tasks: &TaskGroup) {
+        let Some(own) = self.own.clone() else { return };
+        let supervise = own.supervise(Client::in_process(member.routes()), member.ca_log());
+        let stop = tasks.stop_token().clone();
+        tasks.spawn_fallible(
+            "stateful-set",
+            async move { stop.run_until_cancelled(supervise).await.transpose().map(drop) },
+        );
     }
 
     /// Keeps the administrator's credentials valid, if this server is a pod. `own`: the server's credentials.
@@ -72,25 +87,36 @@ impl KubernetesCluster {
         own: &Credentials,
         tasks: &TaskGroup,
     ) {
-        if let Some(pod) = &self.pod {
+        if let Some(StatefulSetPod { pod, .. }) = self.own.as_deref() {
             let keep =
                 admin_credentials::keep_renewed(Arc::clone(issuer), ttl, pod.credentials_dir.clone(), own.clone());
             tasks.spawn("admin-credentials", keep);
         }
     }
 
-    pub(super) fn start(
+    /// Starts the controllers. Returns once the store has a complete configuration, which takes time only after a rebuild.
+    pub(super) async fn start(
         self,
         store: Client,
         control: &Control,
+        ca_log: CaLogView,
         proxies: AllProxies,
         credentials: Credentials,
         tasks: &TaskGroup,
     ) {
-        let Self { api, webhooks, settings, .. } = self;
+        let Self { api, webhooks, settings, own } = self;
         let config_store = control.config_store();
         let configuration = control.connected.configuration();
-        let context = Context { api, store, config_store, configuration, proxies, credentials, settings };
+        if let Some(own) = own {
+            let store = store.clone();
+            let configuration = configuration.clone();
+            tasks.spawn_restarting("checkpoints", move || {
+                own.clone().save_checkpoints(store.clone(), ca_log.clone(), configuration.clone())
+            });
+        }
+        let context =
+            Context { api, store: store.clone(), config_store, configuration, proxies, credentials, settings };
         kubernetes::start(context, webhooks, tasks);
+        kubernetes::rebuild::finished(&store).await;
     }
 }

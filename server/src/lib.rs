@@ -82,6 +82,8 @@ pub struct Settings {
     pub advertise_mesh: String,
     /// Every user of this host may use the dashboard without signing in.
     pub open_dashboard: bool,
+    /// Every client may read the metrics that the alerting rules need.
+    pub open_alert_metrics: bool,
     /// Set if this member syncs a Kubernetes cluster.
     pub kubernetes: Option<KubernetesSettings>,
     /// Resource limits for clients.
@@ -195,6 +197,9 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
     let member = raft_thread.runtime.spawn(Member::start(config)).await??;
     let listeners = member.supervisor().group(stop.clone());
     serve_peers(&member, peer_ports, &raft_thread)?;
+    if let Some(cluster) = &kubernetes {
+        cluster.supervise(&member, &listeners);
+    }
     let services = client_services(&member).await;
     let mesh =
         ControlPlanePort::open(&member, &settings, kubernetes.as_ref().and_then(KubernetesCluster::member_attestor))?;

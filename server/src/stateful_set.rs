@@ -1,23 +1,41 @@
-//! The first start of a pod in the servers' `StatefulSet`: it creates the mesh, or joins it.
+//! Keeps a pod of the servers' `StatefulSet` a member of the mesh, whichever volumes are lost and however the set is scaled.
 //!
-//! - The trust bundle in the servers' namespace records that a mesh exists. Pod 0 creates a mesh only without that record, so a lost
-//!   volume never makes a second one. No proxy or member can depend on a mesh before it is recorded, since they need those roots.
-//! - Any other pod with an empty volume joins, with its service account token. It replaces the member of its name.
-//! - A pod whose volume has a member starts without the API server.
+//! | this pod's volume | other pods with a member | what it does |
+//! |---|---|---|
+//! | empty | some | it joins them with its service account token, and replaces the member of its name |
+//! | empty | none | pod 0 rebuilds the mesh from the [checkpoint] in the CA's Secret, or creates the first mesh |
+//! | a member | some | it runs |
+//! | a member | none | it removes the other voters, as `--force-new-cluster` does |
+//!
+//! - A pod counts as having a member until it says otherwise, or until the set is scaled down and the pod is gone. So no timeout, and no
+//!   network partition, makes a second cluster.
+//! - Each new cluster takes the next epoch in the Secret. A volume of an earlier epoch is set aside, and its pod joins.
+//! - A lost Secret never makes a second mesh, because the published trust bundle records that one exists.
+//! - A pod whose volume has a member starts also without the API server.
 
-use std::{fs, path::Path, time::Duration};
+mod checkpoint;
+mod volume;
 
-use anyhow::{Context, anyhow, bail};
-use client::{Client, membership::JoinRequest};
-use kubernetes::{ApiClient, CONTROL_PLANE_PORT, published_trust_bundle, server_host, server_name};
-use member::{member_ca_keys, workload_ca_keys};
+use std::{convert::Infallible, fs, sync::Arc, time::Duration};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use ca::CaLogView;
+use client::{
+    Client,
+    membership::{JoinRequest, JoinResponse},
+};
+use kubernetes::{ApiClient, CA_SECRET, CONTROL_PLANE_PORT, CaSecret, VolumeRecord, server_host, server_name};
 use tasks::Backoff;
 use tls::{Credentials, ExpectedPeer, TrustBundle};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 use types::SpiffeId;
 
+use self::{
+    checkpoint::Checkpoint,
+    volume::{Content, Volume},
+};
 use crate::{
     LocalPod,
     bootstrap::{self, MtlsMode},
@@ -25,31 +43,13 @@ use crate::{
 
 /// After this long the server exits, so that the pod's status shows the reason.
 const JOIN_TIMEOUT: Duration = Duration::from_mins(1);
+/// After this long without the API server, a member starts. It checks its epoch later.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A request to join includes a `TokenReview` and two changes of the membership.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
-
-/// What a data directory has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Volume {
-    /// No CA, or the leftovers of an interrupted attempt to join.
-    Empty,
-    /// A store and the mesh's CA, but no CA for members: a restored backup, or an interrupted bootstrap.
-    Restored,
-    Member,
-}
-
-impl Volume {
-    fn of(data_dir: &Path) -> anyhow::Result<Self> {
-        Ok(if member::last_boot(data_dir)?.is_none() || !workload_ca_keys(data_dir).exists() {
-            Self::Empty
-        } else if member_ca_keys(data_dir).exists() {
-            Self::Member
-        } else {
-            Self::Restored
-        })
-    }
-}
+/// How often a running member checks that its cluster can go on.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns once the data directory has a member of the mesh, or `stop` is cancelled.
 pub async fn become_member(
@@ -58,24 +58,17 @@ pub async fn become_member(
     mtls: Option<MtlsMode>,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let volume = Volume::of(&member.data_dir)?;
-    if volume == Volume::Member {
-        return Ok(());
-    }
     let api = ApiClient::try_default().await.context("--kubernetes-token-file: this is no pod")?;
-    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let server = StatefulSetPod::new(api, member, pod);
+    let started = Instant::now();
     let mut backoff = RETRY;
     let mut reported = String::new();
-    loop {
-        let joined = match published_trust_bundle(api.clone()).await {
-            Ok(roots) if bootstraps(&member.name, volume, roots.is_some()) => return create(member, pod, mtls).await,
-            Ok(Some(roots)) => stop.run_until_cancelled(join(member, pod, &roots)).await.unwrap_or(Ok(())),
-            Ok(None) => Err(anyhow!("{} has not created the mesh yet", server_name(0))),
-            Err(reason) => Err(anyhow!(reason)),
-        };
-        let Err(error) = joined else { return Ok(()) };
+    while let Err(error) = Box::pin(server.try_to_become_member(mtls, stop)).await {
         let reason = format!("{error:#}");
-        if Instant::now() >= deadline {
+        if started.elapsed() >= MEMBER_TIMEOUT && server.volume.content()? == Content::Member {
+            break;
+        }
+        if started.elapsed() >= JOIN_TIMEOUT {
             bail!(reason);
         }
         if reason != reported {
@@ -83,37 +76,160 @@ pub async fn become_member(
             reported = reason;
         }
         if stop.run_until_cancelled(backoff.sleep()).await.is_none() {
-            return Ok(());
+            break;
         }
     }
-}
-
-/// Bootstrapping keeps the CA of a restored volume, so it makes no other mesh.
-fn bootstraps(name: &str, volume: Volume, is_recorded: bool) -> bool {
-    name == server_name(0) && (volume == Volume::Restored || !is_recorded)
-}
-
-async fn create(member: &member::Config, pod: &LocalPod, mtls: Option<MtlsMode>) -> anyhow::Result<()> {
-    let settings = bootstrap::Settings {
-        member: member.clone(),
-        trust_domain: None,
-        mtls,
-        credentials_dir: pod.credentials_dir.clone(),
-        join: Vec::new(),
-        new_members: Vec::new(),
-    };
-    let trust_domain = bootstrap::run(&settings).await?.trust_domain;
-    info!(%trust_domain, "bootstrapped the first member of the mesh");
+    if server.volume.take_force_request()? {
+        // Raft forces a new cluster only once, until a start without the flag. That is the start which follows.
+        member::Member::start(member::Config { force_new_cluster: true, ..member.clone() }).await?.shutdown().await?;
+    }
     Ok(())
 }
 
-async fn join(member: &member::Config, pod: &LocalPod, roots: &str) -> anyhow::Result<()> {
+/// This server, as a pod of the `StatefulSet`.
+pub(crate) struct StatefulSetPod {
+    member: member::Config,
+    pub(crate) pod: LocalPod,
+    secret: CaSecret,
+    volume: Volume,
+}
+
+impl StatefulSetPod {
+    pub(crate) fn new(api: ApiClient, member: &member::Config, pod: &LocalPod) -> Self {
+        let secret = CaSecret::new(api, pod.namespace.clone());
+        Self { member: member.clone(), pod: pod.clone(), secret, volume: Volume::new(member.data_dir.clone()) }
+    }
+
+    async fn try_to_become_member(&self, mtls: Option<MtlsMode>, stop: &CancellationToken) -> anyhow::Result<()> {
+        let is_first = self.member.name == server_name(0);
+        let mut record = self.secret.record().await?;
+        match self.volume.content()? {
+            Content::Member if self.volume.epoch()? >= record.epoch => return self.report(&mut record, false).await,
+            Content::Restored if is_first => return self.bootstrap(record, mtls).await,
+            Content::Member => self.volume.set_aside()?,
+            Content::Restored | Content::Empty => {}
+        }
+        self.report(&mut record, true).await?;
+        if is_first && record.exists() && self.secret.possible_members(&record).await?.is_empty() {
+            warn!("no volume has the mesh: rebuilding it from the Secret {CA_SECRET}");
+            self.volume.set_aside()?;
+            Checkpoint::decode(self.secret.data().await?)?.restore(&self.member, record.epoch).await?;
+            return self.bootstrap(record, None).await;
+        }
+        let roots = match self.secret.published_roots().await? {
+            Some(roots) => roots,
+            None if is_first && !record.exists() => return self.bootstrap(record, mtls).await,
+            None => bail!("no server has published the mesh's trust bundle yet"),
+        };
+        self.volume.set_epoch(record.epoch)?;
+        let Some(joined) = stop.run_until_cancelled(ask_to_join(&self.member, &self.pod, &roots)).await else {
+            return Ok(());
+        };
+        let response = joined.with_context(|| {
+            if record.exists() {
+                "the volume is empty, and waits for the other servers. If they cannot start, scale to one server".to_owned()
+            } else {
+                format!(
+                    "the volume is empty, and there is no Secret {CA_SECRET}. If all volumes are lost, restore that Secret \
+                     (docs/operations/kubernetes.md), or start over with 'meshstore uninstall --purge'"
+                )
+            }
+        })?;
+        let mut now = self.secret.record().await?;
+        // Otherwise it is unknown which of the two clusters has responded.
+        ensure!(now.epoch == record.epoch, "another server has started a new cluster meanwhile");
+        self.report(&mut now, false).await?;
+        let member::Config { data_dir, name, advertise_peer_urls, .. } = &self.member;
+        let joined = member::create_joined_member(data_dir, name, advertise_peer_urls, &response)?;
+        info!(member = %joined.member, "joined the other servers");
+        Ok(())
+    }
+
+    /// Tells the other pods whether this one's volume is empty.
+    async fn report(&self, record: &mut VolumeRecord, is_empty: bool) -> anyhow::Result<()> {
+        let name = &self.member.name;
+        let has_changed = if is_empty { record.empty.insert(name.clone()) } else { record.empty.remove(name) };
+        if has_changed {
+            self.secret.update(record).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the volumes of all pods stale, also this one's.
+    async fn start_epoch(&self, mut record: VolumeRecord) -> anyhow::Result<u32> {
+        record.epoch += u32::from(record.exists());
+        record.empty.remove(&self.member.name);
+        self.secret.update(&mut record).await?;
+        Ok(record.epoch)
+    }
+
+    /// Starts a new cluster. It keeps the CA of a restored volume, and otherwise creates a mesh.
+    async fn bootstrap(&self, record: VolumeRecord, mtls: Option<MtlsMode>) -> anyhow::Result<()> {
+        self.volume.set_epoch(self.start_epoch(record).await?)?;
+        let settings = bootstrap::Settings {
+            member: self.member.clone(),
+            trust_domain: None,
+            mtls,
+            credentials_dir: self.pod.credentials_dir.clone(),
+            join: Vec::new(),
+            new_members: Vec::new(),
+        };
+        let trust_domain = bootstrap::run(&settings).await?.trust_domain;
+        info!(%trust_domain, "bootstrapped the first member of the mesh");
+        Ok(())
+    }
+
+    /// Runs while this member's cluster can go on.
+    ///
+    /// # Errors
+    /// Why the server has to restart.
+    pub(crate) async fn supervise(self: Arc<Self>, store: Client, ca_log: CaLogView) -> anyhow::Result<Infallible> {
+        loop {
+            match self.restart_reason(&store, &ca_log).await {
+                Ok(Some(reason)) => bail!("{reason}: the server restarts"),
+                Ok(None) => {}
+                Err(error) => debug!("cannot check the other servers: {error:#}"),
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn restart_reason(&self, store: &Client, ca_log: &CaLogView) -> anyhow::Result<Option<&'static str>> {
+        let members = store.member_list_serializable().await?.members;
+        let mut record = self.secret.record().await?;
+        if self.volume.epoch()? < record.epoch {
+            return Ok(Some("another server has started a new cluster"));
+        }
+        self.report(&mut record, false).await?;
+        let own = std::slice::from_ref(&self.member.name);
+        // Without the Secret, nothing would keep the other volumes from forming a quorum later.
+        if members.len() == 1 || !record.exists() || self.secret.possible_members(&record).await? != own {
+            return Ok(None);
+        }
+        // The others may be learners that are joining. The list cannot tell, since it lacks a promotion that is not committed.
+        let has_quorum = matches!(timeout(CHECK_INTERVAL, store.member_list()).await, Ok(Ok(_)));
+        if has_quorum {
+            return Ok(None);
+        }
+        let is_behind = Checkpoint::decode(self.secret.data().await?)?.is_ahead_of(store, ca_log).await?;
+        let epoch = self.start_epoch(record).await?;
+        if is_behind {
+            // Going on with it could undo a revocation.
+            return Ok(Some("the other members are gone, and this one is older than the checkpoint"));
+        }
+        self.volume.set_epoch(epoch)?;
+        self.volume.request_force()?;
+        Ok(Some("the other members are gone, so this one goes on alone"))
+    }
+}
+
+async fn ask_to_join(member: &member::Config, pod: &LocalPod, roots: &str) -> anyhow::Result<JoinResponse> {
     let roots = TrustBundle::from_pem(roots.as_bytes()).context("the published trust bundle is invalid")?;
     let credentials = Credentials::new(roots, None)?;
     let trust_domain = credentials.trust_domain();
     let servers = ExpectedPeer::OneOf(vec![SpiffeId::server(trust_domain.clone())]);
     let client = Client::connect(&client::Config {
-        endpoints: vec![format!("{}:{CONTROL_PLANE_PORT}", server_host())],
+        endpoints: vec![format!("{}:{CONTROL_PLANE_PORT}", server_host(&pod.namespace))],
         tls: Some(tls::client_config(&credentials, servers, tls::H2)),
         request_timeout: REQUEST_TIMEOUT,
         ..client::Config::default()
@@ -126,41 +242,5 @@ async fn join(member: &member::Config, pod: &LocalPod, roots: &str) -> anyhow::R
         name: member.name.clone(),
         peer_urls: member.advertise_peer_urls.clone(),
     };
-    let response = client.join_cluster(request).await.map_err(|error| {
-        anyhow!(
-            "the volume is empty, and no server of the existing mesh {trust_domain} has let this one join: {error}. If the only \
-             volume is lost, or two of three, restore a backup (docs/operations/kubernetes.md), or start over with 'meshstore \
-             uninstall --purge'"
-        )
-    })?;
-    let joined = member::create_joined_member(&member.data_dir, &member.name, &member.advertise_peer_urls, &response)?;
-    info!(member = %joined.member, %trust_domain, "joined the other servers");
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_empty_volume_never_makes_a_second_mesh() {
-        for (name, volume, is_recorded, expected) in [
-            ("meshstore-0", Volume::Empty, false, true),
-            ("meshstore-0", Volume::Empty, true, false),
-            ("meshstore-0", Volume::Restored, true, true),
-            ("meshstore-1", Volume::Empty, false, false),
-            ("meshstore-1", Volume::Restored, true, false),
-        ] {
-            assert_eq!(bootstraps(name, volume, is_recorded), expected, "{name} {volume:?} {is_recorded}");
-        }
-    }
-
-    #[test]
-    fn an_attempt_to_join_leaves_the_volume_empty() {
-        let directory = tempfile::tempdir().unwrap();
-        let data_dir = directory.path().join("data");
-        assert_eq!(Volume::of(&data_dir).unwrap(), Volume::Empty);
-        member::join_nonce(&data_dir).unwrap();
-        assert_eq!(Volume::of(&data_dir).unwrap(), Volume::Empty);
-    }
+    client.join_cluster(request).await.map_err(|error| anyhow!("cannot join {trust_domain}: {error}"))
 }

@@ -126,7 +126,7 @@ pub(crate) fn in_lineage_of(parent: &Serial, mut random: Serial) -> Serial {
     random
 }
 
-fn lineage_id(serial: &Serial) -> LineageId {
+pub(super) fn lineage_id(serial: &Serial) -> LineageId {
     std::array::from_fn(|index| serial[index])
 }
 
@@ -164,6 +164,7 @@ impl CaLog {
             (Caller::AttestedWorkload(_), Some(lineage)) if lineage.delegators.len() >= DELEGATORS_MAX => {
                 Rejection::IdentityNotAllowed(issue.spiffe_id.clone())
             }
+            (_, None) if self.rows.get(key::FROM_CHECKPOINT)?.is_some() => Rejection::NotRenewable,
             _ => return Ok(()),
         };
         Err(rejection.into())

@@ -54,6 +54,12 @@ impl Tree {
         complete
     }
 
+    /// The perfect subtrees that the tree consists of, largest first.
+    pub(super) fn frontier(&self) -> impl Iterator<Item = (Subtree, &Hash)> {
+        let bits = (0..u64::BITS).rev().filter(|bit| (self.size >> bit) & 1 == 1);
+        bits.map(|bit| Subtree { level: level(bit), index: (self.size >> bit) - 1 }).zip(&self.frontier)
+    }
+
     pub(super) fn head(&self) -> TreeHead {
         let merged = self.frontier.iter().rev().copied().reduce(|right, left| node(&left, &right));
         TreeHead { size: self.size, root: merged.unwrap_or_else(|| Sha256::digest([]).into()) }

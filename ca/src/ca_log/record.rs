@@ -207,11 +207,15 @@ pub(super) mod key {
     /// Index of complete groups of hashes by expiry time.
     pub(in crate::ca_log) const GROUP_EXPIRY: u8 = b'w';
     pub(in crate::ca_log) const REVOKED: u8 = b'c';
+    pub(in crate::ca_log) const REVOKED_KEY: u8 = b'k';
+    pub(in crate::ca_log) const REVOCATION: u8 = b'v';
     /// The keys of certificates that have descendants, and their index by expiry time.
     pub(in crate::ca_log) const PARENT_KEY: u8 = b'p';
     pub(in crate::ca_log) const PARENT_KEY_EXPIRY: u8 = b'q';
     /// The serial numbers whose records a restore has retained.
     pub(in crate::ca_log) const RESTORED: u8 = b'R';
+    /// Marks a CA log that was restored from a checkpoint. It is one of the [`RESTORED`] rows, and is never deleted.
+    pub(in crate::ca_log) const FROM_CHECKPOINT: &[u8] = &[RESTORED];
     // b'a' is reserved.
 
     pub(in crate::ca_log) fn restored(serial: &[u8; 16]) -> Vec<u8> {
@@ -260,12 +264,12 @@ pub(super) mod key {
 
     /// A revoked public key.
     pub(in crate::ca_log) fn revoked_key(hash: &[u8; 32]) -> Vec<u8> {
-        join(b'k', &[hash])
+        join(REVOKED_KEY, &[hash])
     }
 
     /// The revocation that an entry has recorded.
     pub(in crate::ca_log) fn revocation(leaf_index: LeafIndex) -> Vec<u8> {
-        join(b'v', &[&leaf_index.get().to_be_bytes()])
+        join(REVOCATION, &[&leaf_index.get().to_be_bytes()])
     }
 
     pub(in crate::ca_log) fn request(request: &RequestId) -> Vec<u8> {

@@ -42,7 +42,7 @@ pub(crate) struct KubernetesMesh {
 impl From<ServerPodError> for Failure {
     fn from(error: ServerPodError) -> Self {
         Self::error(error).hint(
-            "you need RBAC permissions to list pods, exec and port-forward in meshstore-system; --context selects another cluster",
+            "you need RBAC permissions to list pods, exec and port-forward in the servers' namespace; --context selects another cluster",
         )
     }
 }

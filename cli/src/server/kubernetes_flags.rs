@@ -7,6 +7,7 @@ use std::{
 
 use clap::builder::BoolishValueParser;
 use server::{KubernetesSettings, LocalPod};
+use types::{ClusterDomain, Namespace, SYSTEM_NAMESPACE};
 
 use super::variable;
 use crate::{credentials::CREDENTIALS, failure::Failure};
@@ -22,7 +23,16 @@ pub(super) struct KubernetesFlags {
     /// Image of sidecars and gateways
     #[arg(long, value_name = "IMAGE", env = variable("kubernetes-image"), requires = "kubernetes")]
     kubernetes_image: Option<String>,
-    /// Address at which pods reach the control plane port [default: meshstore.meshstore-system.svc:15012]
+    /// Namespace of the servers [default: meshstore-system]
+    #[arg(long, value_name = "NAME", env = variable("kubernetes-namespace"), requires = "kubernetes")]
+    kubernetes_namespace: Option<Namespace>,
+    /// DNS domain of the cluster [default: from /etc/resolv.conf in a pod, else cluster.local]
+    #[arg(long, value_name = "DOMAIN", env = variable("kubernetes-domain"), requires = "kubernetes")]
+    kubernetes_domain: Option<ClusterDomain>,
+    /// Values of the Helm chart for sidecars and gateways, such as their resources
+    #[arg(long, value_name = "JSON", env = variable("kubernetes-proxies"), requires = "kubernetes")]
+    kubernetes_proxies: Option<kubernetes::ProxyValues>,
+    /// Address at which pods reach the control plane port [default: meshstore.NAMESPACE.svc:15012]
     #[arg(long, value_name = "HOST:PORT", env = variable("kubernetes-server"), requires = "kubernetes")]
     kubernetes_server: Option<String>,
     /// Service account token of a pod of 'meshstore install'. With an empty data directory, the server joins the other pods with it
@@ -46,14 +56,20 @@ impl KubernetesFlags {
         let image = self.kubernetes_image.ok_or_else(|| {
             Failure::bad_args("--kubernetes needs --kubernetes-image").hint("name the image of sidecars and gateways")
         })?;
+        let namespace = self.kubernetes_namespace.as_ref().map_or(SYSTEM_NAMESPACE, Namespace::as_str).to_owned();
+        let of_pod = || kubernetes::cluster_domain(&std::fs::read_to_string("/etc/resolv.conf").ok()?);
+        let domain = self.kubernetes_domain.or_else(of_pod).unwrap_or_default();
+        let proxies = self.kubernetes_proxies.unwrap_or_default();
         let server = self
             .kubernetes_server
-            .unwrap_or_else(|| format!("{}:{}", kubernetes::server_host(), kubernetes::CONTROL_PLANE_PORT));
+            .unwrap_or_else(|| format!("{}:{}", kubernetes::server_host(&namespace), kubernetes::CONTROL_PLANE_PORT));
         Ok(Some(KubernetesSettings {
-            controllers: kubernetes::Settings { image, server },
-            pod: self
-                .kubernetes_token_file
-                .map(|token_file| LocalPod { token_file, credentials_dir: CREDENTIALS.into() }),
+            controllers: kubernetes::Settings { image, server, namespace: namespace.clone(), domain, proxies },
+            pod: self.kubernetes_token_file.map(|token_file| LocalPod {
+                namespace,
+                token_file,
+                credentials_dir: CREDENTIALS.into(),
+            }),
             listen_webhooks: self
                 .listen_webhook_addr
                 .unwrap_or((Ipv4Addr::UNSPECIFIED, kubernetes::WEBHOOK_PORT).into()),

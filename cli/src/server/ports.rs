@@ -60,6 +60,10 @@ pub(super) struct PortFlags {
     #[arg(long, value_name = "BOOL", env = variable("open-dashboard"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     open_dashboard: Option<bool>,
+    /// Serve the metrics of alerts and SLOs without a token also beyond loopback; they name services [default: false]
+    #[arg(long, value_name = "BOOL", env = variable("open-alert-metrics"), value_parser = BoolishValueParser::new(),
+        num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(super) open_alert_metrics: Option<bool>,
     /// Detail of /metrics; extensive adds the latency of RPCs [default: basic]
     #[arg(long, value_enum, env = variable("metrics"))]
     metrics: Option<MetricsLevel>,

@@ -1,6 +1,9 @@
 //! What the proxy in a Kubernetes pod, the control plane and the injected pod spec agree on.
 
-use std::net::SocketAddrV4;
+use std::{
+    net::{Ipv4Addr, SocketAddrV4},
+    time::Duration,
+};
 
 use crate::names::INBOUND_SOURCE;
 
@@ -20,19 +23,32 @@ pub const REDIRECT_PROBE_ADDRESS: SocketAddrV4 = SocketAddrV4::new(INBOUND_SOURC
 pub const READY_PATH: &str = "/ready";
 /// On the [`STATUS_PORT`], followed by a name: runs that probe of the application.
 pub const PROBE_PATH: &str = "/probes/";
-/// On the [`STATUS_PORT`]: responds once no caller sends new requests to the terminating pod.
+/// On the [`STATUS_PORT`]: tells a sidecar that its pod is terminating.
 pub const PRE_STOP_PATH: &str = "/pre-stop";
+/// On the [`STATUS_PORT`]: the metrics of the proxy, followed by those of the application.
+pub const METRICS_PATH: &str = "/stats/prometheus";
+/// How long the application's SIGTERM is delayed, so that its callers learn first that the pod is terminating.
+pub const PRE_STOP_DELAY: Duration = Duration::from_secs(1);
+
+/// The source and the destination of a sidecar's connection that is to reach the application from the address `caller`.
+///
+/// A process without privileges cannot send from a foreign address, but it may use all of 127.0.0.0/8. So the source carries the
+/// caller's first octet, and the destination carries the other three. The pod's nftables rules put them together again.
+pub fn encode_caller(caller: Ipv4Addr) -> [Ipv4Addr; 2] {
+    let [first, second, third, fourth] = caller.octets();
+    [Ipv4Addr::new(127, 7, 0, first), Ipv4Addr::new(127, second, third, fourth)]
+}
 
 /// The audience of the service account token with which a pod gets its certificate.
 pub const TOKEN_AUDIENCE: &str = "meshstore.io";
-/// The service account of the servers' pods, in [`SYSTEM_NAMESPACE`](crate::SYSTEM_NAMESPACE). They join the cluster with its tokens.
-pub const SERVER_SERVICE_ACCOUNT: &str = "meshstore";
+/// A header of the response to `Workloads.Servers`: the CA log lacks the proxy's certificate, because it was restored.
+pub const UNRECORDED_CERTIFICATE_HEADER: &str = "meshstore-unrecorded-certificate";
 
 /// The label of a pod's `WorkloadEntry` and of its certificates that has its UID. Only the entry of a pod has it.
 pub const UID_LABEL: &str = "meshstore.io/pod-uid";
 /// The label of a pod's certificates that has its name.
 pub const NAME_LABEL: &str = "meshstore.io/pod-name";
-/// The label of a pod's certificates that has its node.
+/// The label of a pod's `WorkloadEntry` and of its certificates that has its node.
 pub const NODE_LABEL: &str = "meshstore.io/pod-node";
 /// The label of the `WorkloadEntry` of a pod that is not ready: [`UNREADY`] or [`TERMINATING`].
 pub const STATE_LABEL: &str = "meshstore.io/pod-state";

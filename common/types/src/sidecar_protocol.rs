@@ -17,3 +17,8 @@ pub const WORKLOAD_CLOSED_HEADER: &str = "x-meshstore-workload-closed";
 pub const WORKLOAD_CLOSED_VALUE: &str = "1";
 /// In a request from a gateway: the number of gateways that the request has passed.
 pub const HOPS_HEADER: &str = "x-meshstore-hops";
+
+/// The start of the SNI that proxies send with the mesh's mutual TLS. Source: Istio.
+pub const MESH_SNI_PREFIX: &str = "outbound_.";
+/// The application protocol that our TLS inspector gives to TLS which no proxy has started, for filter chains to match on.
+pub const APPLICATION_TLS: &str = "meshstore-application-tls";

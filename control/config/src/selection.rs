@@ -14,5 +14,5 @@ pub fn has_labels(resource: &Resource, selector: &[(String, String)]) -> bool {
 
 /// Whether the resource is in a namespace, and not cluster-scoped.
 pub fn is_namespaced(resource: &Resource) -> bool {
-    !["Namespace", "GatewayClass"].contains(&&*resource.kind)
+    !["Namespace", "GatewayClass", "NodeAddresses"].contains(&&*resource.kind)
 }

@@ -99,7 +99,8 @@ pub(crate) fn pod_of(certificate: &IssuedCertificate, snapshot: &Snapshot) -> Op
         return None;
     }
     let mut labels = entry.labels.clone();
-    labels.retain(|key, _| !is_internal_label(key) && ![pod::UID_LABEL, pod::STATE_LABEL].contains(&key.as_str()));
+    labels.retain(|key, _| !is_internal_label(key) || key == pod::NODE_LABEL);
+    labels.extend(entry.locality().labels());
     Some((labels, Pod { ports: entry.ports.clone() }))
 }
 

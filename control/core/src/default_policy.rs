@@ -1,6 +1,7 @@
 //! The `PeerAuthentication` with which a new mesh requires mutual TLS.
 //!
 //! - It is an ordinary resource. Nothing restores it after an administrator has changed or deleted it.
+//! - Its annotation lets any other mesh-wide policy take precedence, although that is newer.
 //! - It is written before the mesh has a CA. Without a CA no proxy gets a certificate, and so no configuration.
 
 use client::{Client, ClientError, Code};
@@ -15,7 +16,7 @@ use crate::{
 const DOCUMENT: &str = "
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
-metadata: {name: default}
+metadata: {name: default, annotations: {meshstore.io/default-policy: 'true'}}
 spec: {mtls: {mode: STRICT}}";
 
 /// The mesh-wide `PeerAuthentication` of a new mesh, `istio-system/default`.

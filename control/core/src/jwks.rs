@@ -28,7 +28,7 @@ use crate::Limits;
 use fetch::{FetchError, Fetcher};
 
 /// The key prefix of every fetched JWKS in the store. It begins like the configuration's, so one watch covers both.
-const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
+pub const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
 
 /// The poll interval for new URLs.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -66,6 +66,7 @@ pub use directory::{Directory, LocalServer, ServerEntry};
 use federation::FederationWatch;
 pub use history::{Attribution, Audited, History};
 pub use hosts::Hosts;
+pub use jwks::KEY_PREFIX as JWKS_PREFIX;
 pub use metrics::Metrics;
 pub use peer::{caller, require_role};
 pub use resources::CipherError;

@@ -222,6 +222,7 @@ impl workloads_server::Workloads for Workloads {
 
     async fn servers(&self, request: Request<ServersRequest>) -> Result<Response<Self::ServersStream>, Status> {
         let open = self.0.server_lists.open(&request)?;
+        let certificate = certificate_of(self.0.config.ca_log.as_ref(), &open).await?;
         let directory = &self.0.config.directory;
         let leader_lost = Box::pin(directory.clone().leader_lost());
         let redirected = Box::pin(self.0.rebalancer.redirected(&open));
@@ -238,7 +239,11 @@ impl workloads_server::Workloads for Workloads {
             let response = ServersResponse { servers: servers.values().map(wire).collect() };
             Some((Ok(response), Some((directory, servers, leader_lost, redirected, open))))
         });
-        Ok(Response::new(Box::pin(responses)))
+        let mut response = Response::<Self::ServersStream>::new(Box::pin(responses));
+        if certificate.is_some_and(|certificate| !certificate.is_recorded) {
+            response.metadata_mut().insert(types::pod::UNRECORDED_CERTIFICATE_HEADER, 1.into());
+        }
+        Ok(response)
     }
 
     async fn registration_entries(

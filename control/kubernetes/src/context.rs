@@ -10,20 +10,13 @@ use proto::mesh::ProxiesResponse;
 use tls::Credentials;
 use tokio::sync::watch;
 
+use crate::settings::Settings;
+
 /// Lists the proxies of all members.
 pub type AllProxies = Box<dyn Fn() -> BoxFuture<'static, ProxiesResponse> + Send + Sync>;
 
 /// Why the objects of Gateways cannot be applied.
 pub(crate) type DeployFailures = BTreeMap<resources::Id, String>;
-
-/// The settings of `meshstore server --kubernetes`.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// The image of sidecars and gateways.
-    pub image: String,
-    /// Where pods reach the control plane port, as `HOST:PORT`.
-    pub server: String,
-}
 
 /// A member, and its Kubernetes cluster.
 pub struct Context {

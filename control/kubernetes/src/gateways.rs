@@ -1,4 +1,5 @@
-//! Deploys the proxies of Gateways: a `Deployment`, a `Service` and a `ServiceAccount` for each.
+//! Deploys the proxies of Gateways: a `Deployment`, a `Service` and a `ServiceAccount` for each, and on request a
+//! `HorizontalPodAutoscaler` and a `PodDisruptionBudget`.
 //!
 //! - Kubernetes' garbage collector deletes them with their Gateway. While that is not accepted they stay as they are, so a typo
 //!   does not release a load balancer's address.
@@ -15,12 +16,14 @@ use k8s_openapi::{
     NamespaceResourceScope,
     api::{
         apps::v1::Deployment,
-        core::v1::{Service, ServiceAccount},
+        autoscaling::v2::HorizontalPodAutoscaler,
+        core::v1::{LimitRange, Service, ServiceAccount},
+        policy::v1::PodDisruptionBudget,
     },
 };
 use kube::{
     Api, Resource, ResourceExt,
-    api::DeleteParams,
+    api::{DeleteParams, ObjectMeta},
     runtime::{
         reflector::{ObjectRef, Store},
         watcher,
@@ -40,6 +43,8 @@ use types::pod::MANAGED_LABEL;
 use self::manifests::Manifests;
 use crate::{
     context::{Context, DeployFailures},
+    proxy_resources::container_bounds,
+    rebuild,
     watched::{RETRY_DELAY, WriteError, apply, call, watch},
 };
 
@@ -64,7 +69,14 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
     let (service_accounts, watch_service_accounts) = watch::<ServiceAccount>(&context.api, ours(), &changed);
     let (deployments, watch_deployments) = watch::<Deployment>(&context.api, ours(), &changed);
     let (services, watch_services) = watch::<Service>(&context.api, ours(), &changed);
+    let (autoscalers, watch_autoscalers) = watch::<HorizontalPodAutoscaler>(&context.api, ours(), &changed);
+    let (budgets, watch_budgets) = watch::<PodDisruptionBudget>(&context.api, ours(), &changed);
+    let (limit_ranges, watch_limit_ranges) = watch::<LimitRange>(&context.api, watcher::Config::default(), &changed);
     let deploy = async {
+        rebuild::finished(&context.store).await;
+        let _synced = limit_ranges.wait_until_ready().await;
+        let mut autoscalers = OwnedObjects::synced(context, autoscalers).await;
+        let mut budgets = OwnedObjects::synced(context, budgets).await;
         let mut service_accounts = OwnedObjects::synced(context, service_accounts).await;
         let mut deployments = OwnedObjects::synced(context, deployments).await;
         let mut services = OwnedObjects::synced(context, services).await;
@@ -83,11 +95,14 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
                     continue;
                 }
                 let applied = async {
-                    let Manifests { service_account, deployment, service } =
-                        Manifests::of(deployed, &context.settings)?;
-                    service_accounts.apply(service_account).await?;
-                    deployments.apply(deployment).await?;
-                    services.apply(service).await
+                    let manifests =
+                        Manifests::of(deployed, &context.settings, &container_bounds(&limit_ranges, &id.namespace))?;
+                    let metadata = manifests.service.metadata.clone();
+                    service_accounts.apply(manifests.service_account).await?;
+                    deployments.apply(manifests.deployment).await?;
+                    services.apply(manifests.service).await?;
+                    autoscalers.apply_or_delete(manifests.autoscaler, &metadata).await?;
+                    budgets.apply_or_delete(manifests.disruption_budget, &metadata).await
                 };
                 let Err(error) = applied.await else {
                     failed.remove(id);
@@ -103,6 +118,8 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
             service_accounts.prune_deleted();
             deployments.prune_deleted();
             services.prune_deleted();
+            autoscalers.prune_deleted();
+            budgets.prune_deleted();
             sleep(RECONCILE_INTERVAL).await;
             tokio::select! {
                 () = changed.notified() => {}
@@ -111,7 +128,16 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
             }
         }
     };
-    tokio::join!(deploy, watch_service_accounts, watch_deployments, watch_services).0
+    tokio::join!(
+        deploy,
+        watch_service_accounts,
+        watch_deployments,
+        watch_services,
+        watch_autoscalers,
+        watch_budgets,
+        watch_limit_ranges
+    )
+    .0
 }
 
 /// The objects of one kind that belong to Gateways.
@@ -136,8 +162,13 @@ impl Version {
 }
 
 /// The UID of the Gateway that an object belongs to.
-fn owner(object: &impl Resource) -> Option<&str> {
-    object.owner_references().iter().find(|owner| owner.controller == Some(true)).map(|owner| owner.uid.as_str())
+fn owner(object: &ObjectMeta) -> Option<&str> {
+    object
+        .owner_references
+        .iter()
+        .flatten()
+        .find(|owner| owner.controller == Some(true))
+        .map(|owner| owner.uid.as_str())
 }
 
 impl<'a, K> OwnedObjects<'a, K>
@@ -169,17 +200,32 @@ where
             Some(cached) => Some(cached),
             None => call(api.get_opt(&key.name)).await?.map(Arc::new),
         };
-        if existing.is_some_and(|existing| owner(&*existing) != owner(&manifest)) {
+        if existing.is_some_and(|existing| owner(existing.meta()) != owner(manifest.meta())) {
             return Err(DeployError::NameTaken(format!("{} {}", K::kind(&()), key.name)));
         }
         let version = Version::of(&apply(&api, &manifest).await?);
         // The name has that of the class, which can change.
-        // Any user can name our Gateway as the owner of an object in another namespace.
-        let is_ours = |one: &K| one.namespace() == key.namespace && owner(one) == owner(&manifest);
-        for renamed in self.cache.state_filter(|one| is_ours(one) && one.name_any() != key.name) {
-            call(api.delete_opt(&renamed.name_any(), &DeleteParams::default())).await?;
-        }
+        self.delete_others(manifest.meta(), Some(&key.name)).await?;
         self.applied.insert(key, (manifest, version));
+        Ok(())
+    }
+
+    /// `sibling`: the metadata of another object of the same Gateway.
+    async fn apply_or_delete(&mut self, manifest: Option<K>, sibling: &ObjectMeta) -> Result<(), DeployError> {
+        match manifest {
+            Some(manifest) => self.apply(manifest).await,
+            None => self.delete_others(sibling, None).await,
+        }
+    }
+
+    /// Deletes the objects with the same Gateway as `sibling`, except the one with the name `kept`.
+    async fn delete_others(&self, sibling: &ObjectMeta, kept: Option<&String>) -> Result<(), DeployError> {
+        let api = Api::<K>::namespaced(self.api.clone(), sibling.namespace.as_deref().unwrap_or_default());
+        // Any user can name our Gateway as the owner of an object in another namespace.
+        let is_ours = |one: &ObjectMeta| one.namespace == sibling.namespace && owner(one) == owner(sibling);
+        for other in self.cache.state_filter(|one| is_ours(one.meta()) && one.meta().name.as_ref() != kept) {
+            call(api.delete_opt(&other.name_any(), &DeleteParams::default())).await?;
+        }
         Ok(())
     }
 

@@ -9,12 +9,19 @@
 //! - One member syncs and writes, under a lock. Its commits are fenced. Every member serves the webhooks and reviews tokens.
 //! - An idle cluster causes no write, in either direction.
 
+mod annotations;
+mod ca_secret;
 mod context;
 mod gateways;
+mod ignored;
 pub mod install;
+mod json;
 mod names;
 mod proxy_container;
+mod proxy_resources;
+pub mod rebuild;
 mod server_pod;
+mod settings;
 mod syncer;
 mod token_review;
 mod trust_bundle;
@@ -28,11 +35,12 @@ use tasks::TaskGroup;
 pub use kube::Client as ApiClient;
 
 pub use self::{
-    context::{AllProxies, Context, Settings},
-    names::{CONTROL_PLANE_PORT, WEBHOOK_PORT, server_host, server_name},
+    ca_secret::{CaSecret, CaSecretError, VolumeRecord},
+    context::{AllProxies, Context},
+    names::{CA_SECRET, CONTROL_PLANE_PORT, WEBHOOK_PORT, server_host, server_name},
     server_pod::{KubernetesUser, ServerPod, ServerPodError},
+    settings::{ProxyValues, Settings, cluster_domain},
     token_review::TokenReviewer,
-    trust_bundle::published_trust_bundle,
 };
 
 /// The leader election lock of the member that syncs and writes, and its TTL.

@@ -5,9 +5,16 @@ pub(crate) const PROXYLESS_FLAG: &str = "--proxyless=";
 
 /// The field manager of our writes to the API server.
 pub(crate) const FIELD_MANAGER: &str = "meshstore";
-/// The name of the servers' `StatefulSet`, `Service` and `ServiceAccount` in [`types::SYSTEM_NAMESPACE`], and of both webhook configurations.
-pub(crate) const SERVER: &str = types::pod::SERVER_SERVICE_ACCOUNT;
-/// The control plane port of that Service.
+/// The name of the servers' `StatefulSet`, `Service` and `ServiceAccount`, of both webhook configurations, and of the `GatewayClass`.
+pub(crate) const SERVER: &str = "meshstore";
+/// The most servers that the chart allows.
+pub(crate) const SERVERS_MAX: u64 = 3;
+/// The Secret in the servers' namespace from which a mesh is rebuilt.
+pub const CA_SECRET: &str = "meshstore-ca";
+/// The namespaces that the chart excludes from injection, besides that of the servers.
+pub(crate) const NEVER_INJECTED: [&str; 5] =
+    [types::SYSTEM_NAMESPACE, "kube-system", "kube-public", "kube-node-lease", "local-path-storage"];
+/// The control plane port of the servers' Service.
 pub const CONTROL_PLANE_PORT: u16 = 15_012;
 /// The port on which a server serves the admission webhooks.
 pub const WEBHOOK_PORT: u16 = 15_017;
@@ -26,11 +33,11 @@ pub(crate) const INJECT_PATH: &str = "/inject";
 pub(crate) const WARN_PATH: &str = "/warn";
 
 /// The name of a server's pod, and of its member.
-pub fn server_name(ordinal: u8) -> String {
+pub fn server_name(ordinal: u64) -> String {
     format!("{SERVER}-{ordinal}")
 }
 
 /// The DNS name of the servers' Service.
-pub fn server_host() -> String {
-    format!("{SERVER}.{}.svc", types::SYSTEM_NAMESPACE)
+pub fn server_host(namespace: &str) -> String {
+    format!("{SERVER}.{namespace}.svc")
 }

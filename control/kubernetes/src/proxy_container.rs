@@ -1,11 +1,12 @@
 //! The container of our proxy and its volumes, for sidecars and gateways alike.
 
 use serde_json::{Value, json};
-use types::pod::{CONTAINER, PROXY_UID, READY_PATH, STATUS_PORT, TOKEN_AUDIENCE};
+use types::pod::{CONTAINER, METRICS_PATH, PROXY_UID, STATUS_PORT, TOKEN_AUDIENCE};
 
 use crate::{
-    context::Settings,
     names::{TRUST_BUNDLE_CONFIG_MAP, TRUST_BUNDLE_KEY},
+    proxy_resources::ProxyResources,
+    settings::Settings,
 };
 
 const DIR: &str = "/var/run/meshstore";
@@ -13,12 +14,13 @@ const DIR: &str = "/var/run/meshstore";
 const TOKEN_SECONDS: u32 = 3_600;
 
 /// The container that runs `meshstore proxy ROLE`, with more `arguments`. It meets the Pod Security Standard `restricted`.
-pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String]) -> Value {
+pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String], resources: &ProxyResources) -> Value {
     let own = [
         "proxy".to_owned(),
         role.to_owned(),
         "--pod".to_owned(),
         format!("--server={}", settings.server),
+        format!("--cluster-domain={}", settings.domain),
         format!("--trust-bundle={DIR}/identity/{TRUST_BUNDLE_KEY}"),
         format!("--token-file={DIR}/identity/token"),
         format!("--state-dir={DIR}/state/proxy"),
@@ -35,13 +37,15 @@ pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String]) -
         ("POD_IP", "status.podIP"),
     ];
     let env = env.map(|(name, path)| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}));
-    let ready = json!({"path": READY_PATH, "port": STATUS_PORT});
     json!({
         "name": CONTAINER,
         "image": settings.image,
         "args": arguments,
         "env": env,
-        "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}},
+        "imagePullPolicy": Some(&settings.proxies.image_pull_policy).filter(|policy| !policy.is_empty()),
+        "resources": resources,
+        // The chart's PodMonitor finds proxies by this name.
+        "ports": [{"name": "meshstore-stats", "containerPort": STATUS_PORT, "protocol": "TCP"}],
         "securityContext": {
             "runAsUser": PROXY_UID,
             "runAsGroup": PROXY_UID,
@@ -51,8 +55,6 @@ pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String]) -
             "capabilities": {"drop": ["ALL"]},
             "seccompProfile": {"type": "RuntimeDefault"},
         },
-        "startupProbe": {"httpGet": ready, "periodSeconds": 1, "failureThreshold": 600},
-        "readinessProbe": {"httpGet": ready, "periodSeconds": 10, "timeoutSeconds": 3},
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": [
             {"name": "meshstore-identity", "mountPath": format!("{DIR}/identity"), "readOnly": true},
@@ -61,14 +63,16 @@ pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String]) -
     })
 }
 
-/// For a projected volume: the file `token`, with the pod's service account token for the mesh.
-pub(crate) fn token_source() -> Value {
-    json!({"serviceAccountToken": {"audience": TOKEN_AUDIENCE, "expirationSeconds": TOKEN_SECONDS, "path": "token"}})
+/// The annotations of a pod that point Prometheus at its proxy.
+pub(crate) fn scrape_annotations() -> [(String, String); 4] {
+    [("scrape", "true"), ("scheme", "http"), ("port", &STATUS_PORT.to_string()), ("path", METRICS_PATH)]
+        .map(|(name, value)| (format!("prometheus.io/{name}"), value.to_owned()))
 }
 
 /// The volumes that [`container`] mounts. The private key stays in memory.
 pub(crate) fn volumes() -> [Value; 2] {
-    let sources = json!([token_source(), {"configMap": {"name": TRUST_BUNDLE_CONFIG_MAP}}]);
+    let token = json!({"audience": TOKEN_AUDIENCE, "expirationSeconds": TOKEN_SECONDS, "path": "token"});
+    let sources = json!([{"serviceAccountToken": token}, {"configMap": {"name": TRUST_BUNDLE_CONFIG_MAP}}]);
     [
         json!({"name": "meshstore-identity", "projected": {"sources": sources}}),
         json!({"name": "meshstore-state", "emptyDir": {"medium": "Memory"}}),

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use k8s_openapi::api::{authentication::v1::SelfSubjectReview, core::v1::Pod};
+use k8s_openapi::api::{authentication::v1::SelfSubjectReview, core::v1::Pod, rbac::v1::ClusterRoleBinding};
 use kube::{
     Api, Config, ResourceExt,
     api::{AttachParams, ListParams, PostParams},
@@ -24,7 +24,10 @@ use tokio::{
 };
 use types::SYSTEM_NAMESPACE;
 
-use crate::watched::{call, describe};
+use crate::{
+    names::SERVER,
+    watched::{call, describe},
+};
 
 const SELECTOR: &str = "app.kubernetes.io/name=meshstore,app.kubernetes.io/component=server";
 const CONTAINER: &str = "server";
@@ -88,12 +91,15 @@ impl ServerPod {
             Config::from_custom_kubeconfig(file, &options).await.map_err(|error| failed(types::error_chain(&error)))?;
         let url = config.cluster_url.to_string();
         let client = kube::Client::try_from(config).map_err(|error| failed(describe(&error)))?;
-        let pods = Api::<Pod>::namespaced(client, SYSTEM_NAMESPACE);
+        let no_response = |_| failed(format!("{url} does not respond within {limit:?}"));
+        // A user who may not read the binding can still reach servers in the default namespace.
+        let namespace = timeout(limit, installed_namespace(client.clone())).await.map_err(no_response)?.ok().flatten();
+        let namespace = namespace.as_deref().unwrap_or(SYSTEM_NAMESPACE);
+        let pods = Api::<Pod>::namespaced(client, namespace);
         let selector = ListParams::default().labels(SELECTOR).fields("status.phase=Running");
-        let listed = timeout(limit, pods.list(&selector)).await;
-        let listed = listed.map_err(|_| failed(format!("{url} does not respond within {limit:?}")))?;
+        let listed = timeout(limit, pods.list(&selector)).await.map_err(no_response)?;
         let pod = choose(listed.map_err(|error| failed(describe(&error)))?.items);
-        let pod = pod.ok_or_else(|| failed(format!("no server runs in the namespace {SYSTEM_NAMESPACE}")))?;
+        let pod = pod.ok_or_else(|| failed(format!("no server runs in the namespace {namespace}")))?;
         Ok(Some(Self { pods, name: pod.name_any(), context, uid: pod.uid().unwrap_or_default(), url }))
     }
 
@@ -168,6 +174,12 @@ impl ServerPod {
     fn failed(&self, action: &str, reason: &impl std::fmt::Display) -> ServerPodError {
         ServerPodError { context: self.context.clone(), reason: format!("cannot {action}: {reason}") }
     }
+}
+
+/// The namespace of the servers. `None` if no mesh is installed. Any tenant could label a pod as a server, but none can write this binding.
+pub(crate) async fn installed_namespace(client: kube::Client) -> kube::Result<Option<String>> {
+    let binding = Api::<ClusterRoleBinding>::all(client).get_opt(SERVER).await?;
+    Ok(binding.and_then(|binding| binding.subjects?.into_iter().next()?.namespace))
 }
 
 /// The first ready pod. Without a quorum none is ready, but some commands still work.

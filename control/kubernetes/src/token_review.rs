@@ -10,6 +10,8 @@ use tonic::Status;
 use tracing::warn;
 use types::{Namespace, ServiceAccount, pod::TOKEN_AUDIENCE};
 
+use crate::names::SERVER;
+
 /// Maximum number of concurrent reviews, so that unauthenticated callers cannot flood the API server. More wait.
 const REVIEWS_MAX: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,12 +21,19 @@ const TOKEN_BYTES_MAX: usize = 16 << 10;
 pub struct TokenReviewer {
     api: Api<TokenReview>,
     reviews: Semaphore,
+    /// If it is set, only the servers' service account in this namespace is accepted.
+    servers_namespace: Option<String>,
 }
 
 impl TokenReviewer {
     /// The client needs the permission to create `tokenreviews`.
     pub fn new(api: kube::Client) -> Self {
-        Self { api: Api::all(api), reviews: Semaphore::new(REVIEWS_MAX) }
+        Self { api: Api::all(api), reviews: Semaphore::new(REVIEWS_MAX), servers_namespace: None }
+    }
+
+    /// Accepts only the pods of the servers, which run in `namespace`.
+    pub fn of_servers(api: kube::Client, namespace: String) -> Self {
+        Self { servers_namespace: Some(namespace), ..Self::new(api) }
     }
 }
 
@@ -44,12 +53,15 @@ impl PodAttestor for TokenReviewer {
             warn!(%error, "cannot create a TokenReview");
             unavailable()
         })?;
-        pod(reviewed.status.unwrap_or_default())
+        pod(reviewed.status.unwrap_or_default(), self.servers_namespace.as_deref())
     }
 }
 
 /// Source: Kubernetes' "Service account token claims", and `TokenReviewStatus.audiences`, which a client has to check.
-fn pod(status: TokenReviewStatus) -> Result<(Namespace, ServiceAccount, AttestedPod), Status> {
+fn pod(
+    status: TokenReviewStatus,
+    servers_namespace: Option<&str>,
+) -> Result<(Namespace, ServiceAccount, AttestedPod), Status> {
     let denied = |reason: &str| Status::unauthenticated(format!("the service account token is rejected: {reason}"));
     if status.authenticated != Some(true) {
         return Err(denied(status.error.as_deref().unwrap_or("it is not valid in this cluster")));
@@ -61,6 +73,11 @@ fn pod(status: TokenReviewStatus) -> Result<(Namespace, ServiceAccount, Attested
     let service_account =
         user.username.as_deref().and_then(|name| name.strip_prefix("system:serviceaccount:")?.split_once(':'));
     let (namespace, service_account) = service_account.ok_or_else(|| denied("it is not that of a service account"))?;
+    if let Some(own) = servers_namespace.filter(|own| (namespace, service_account) != (*own, SERVER)) {
+        return Err(Status::permission_denied(format!(
+            "only a pod with the service account {own}/{SERVER} can join as a member"
+        )));
+    }
     let extra = |key: &str| user.extra.as_ref()?.get(&format!("authentication.kubernetes.io/{key}"))?.first().cloned();
     let (name, uid) = extra("pod-name").zip(extra("pod-uid")).ok_or_else(|| denied("it is not bound to a pod"))?;
     let invalid = |error: types::IdentityError| denied(&error.to_string());
@@ -80,7 +97,7 @@ mod tests {
             json!({"authentication.kubernetes.io/pod-name": ["web-0"], "authentication.kubernetes.io/pod-uid": ["1"]});
         let user = json!({"username": "system:serviceaccount:shop:web", "extra": extra});
         let valid = json!({"authenticated": true, "audiences": [TOKEN_AUDIENCE], "user": user});
-        let review = |status: Value| pod(serde_json::from_value(status).expect("a status"));
+        let review = |status: Value| pod(serde_json::from_value(status).expect("a status"), None);
         let (namespace, service_account, attested) = review(valid.clone()).expect("valid");
         assert_eq!((namespace.as_str(), service_account.as_str(), &*attested.name), ("shop", "web", "web-0"));
         for (field, value, reason) in [
@@ -92,6 +109,15 @@ mod tests {
             let mut status = valid.clone();
             *status.pointer_mut(field).expect("a field") = value;
             assert!(review(status).is_err_and(|denial| denial.message().contains(reason)), "{field}");
+        }
+        for (account, may_join) in [("mesh:meshstore", true), ("mesh:default", false), ("shop:meshstore", false)] {
+            let mut status = valid.clone();
+            status["user"]["username"] = json!(format!("system:serviceaccount:{account}"));
+            assert_eq!(
+                pod(serde_json::from_value(status).expect("a status"), Some("mesh")).is_ok(),
+                may_join,
+                "{account}"
+            );
         }
     }
 }

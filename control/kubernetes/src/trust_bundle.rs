@@ -30,14 +30,6 @@ use crate::{
     watched::{RETRY_DELAY, WriteError, apply, call, watch},
 };
 
-/// The roots in the servers' own namespace, PEM. They also record that the cluster has a mesh: `None` if it has none.
-pub async fn published_trust_bundle(api: kube::Client) -> Result<Option<String>, String> {
-    let api = Api::<ConfigMap>::namespaced(api, types::SYSTEM_NAMESPACE);
-    let found = call(api.get_opt(TRUST_BUNDLE_CONFIG_MAP)).await;
-    let found = found.map_err(|error| format!("cannot get the ConfigMap {TRUST_BUNDLE_CONFIG_MAP}: {error}"))?;
-    Ok(found.map(|found| found.data.unwrap_or_default().remove(TRUST_BUNDLE_KEY).unwrap_or_default()))
-}
-
 pub(crate) async fn run(context: &Context) -> Infallible {
     let api = &context.api;
     let changed = Notify::new();

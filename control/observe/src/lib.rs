@@ -56,6 +56,7 @@ pub use explain_service::ExplainService;
 pub use history::TRAFFIC_RETENTION;
 pub use objectives::StoreClients;
 pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, is_proxyless, proxy_problems};
+pub use sessions::SIGN_OUTS_PREFIX;
 
 use self::{
     api::ResponseCaches,
@@ -131,6 +132,8 @@ pub struct DashboardAccess {
     pub urls: Vec<String>,
     /// Any user of this host may use it without signing in.
     pub open_on_loopback: bool,
+    /// Every client may read the metrics that the alerting rules need.
+    pub open_alert_metrics: bool,
 }
 
 /// What a member needs to observe the mesh.

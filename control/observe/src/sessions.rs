@@ -33,7 +33,8 @@ pub(crate) const SESSION_TTL: Duration = Duration::from_hours(12);
 /// Domain separation: no other ciphertext decrypts as a session.
 const PURPOSE: &str = "dashboard session";
 const CSRF_PURPOSE: &str = "dashboard CSRF token";
-const SIGN_OUTS_PREFIX: &str = "/mesh/sign-outs/";
+/// The key prefix of the sessions that were ended before their expiry.
+pub const SIGN_OUTS_PREFIX: &str = "/mesh/sign-outs/";
 /// Unexpired sessions of one user that are recorded one by one as signed out.
 const SIGN_OUTS_MAX: usize = 100;
 /// How often a user can sign out through one member. Each time is a write to the store.

@@ -1,4 +1,3 @@
-# Generated. To update: UPDATE_DOCS=1 cargo test -p meshstore-kubernetes chart
 apiVersion: v2
 name: meshstore
 description: A service mesh with the APIs of Istio and the Gateway API

@@ -1,10 +1,72 @@
+# `helm install` and `meshstore install` take the same values.
+
 # The image of servers, sidecars and gateways. Empty for meshstore:VERSION.
 image: ""
-# 1 or 3. It cannot be reduced later.
+# Always, IfNotPresent or Never. Empty for Kubernetes' default.
+imagePullPolicy: ""
+# For a private registry, such as [{name: registry}]. Each namespace with a sidecar or a gateway needs these Secrets, too.
+imagePullSecrets: []
+
+# 1 or 3. Three servers tolerate the loss of one.
 servers: 1
 # Whether the workloads of a new mesh accept plaintext: permissive or strict. Later, apply a PeerAuthentication.
 mtls: permissive
 # Also inject sidecars by Istio's labels: istio-injection, istio.io/rev and sidecar.istio.io/inject.
 istioInjection: false
-# The class of the servers' volumes. Empty for the cluster's default.
+# The cluster's DNS domain. Empty to read it from the servers' resolv.conf.
+clusterDomain: ""
+# The class and the size of the servers' volumes. Kubernetes cannot change them later. An empty class is the cluster's default.
 storageClass: ""
+storageSize: 10Gi
+
+# Added to all objects of the chart.
+commonLabels: {}
+commonAnnotations: {}
+
+server:
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  nodeSelector: {}
+  tolerations: []
+  # Empty prefers another node for each server.
+  affinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: ""
+  podLabels: {}
+  podAnnotations: {}
+  podDisruptionBudget:
+    enabled: true
+    maxUnavailable: 1
+  # More flags of `meshstore server`.
+  extraArgs: []
+
+# The defaults of sidecars. The annotations of a namespace or a pod override them.
+sidecar:
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+    limits: {cpu: "1", memory: 512Mi}
+
+# The defaults of the pods of Gateways. A Gateway's parametersRef overrides them.
+gateway:
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+    limits: {cpu: "2", memory: 1Gi}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+
+# Which CRDs to create. Those of the Gateway API are never part of the chart.
+crds:
+  meshstore: true
+  # Turn this off if Istio's own CRDs are installed and the chart is rendered without a cluster, as by Argo CD.
+  istio: true
+
+# Objects for the Prometheus Operator. A Prometheus that follows the prometheus.io annotations needs none.
+prometheus:
+  # PodMonitors for the servers and all proxies. The servers then serve the metrics of alerts and SLOs without a token.
+  podMonitors: false
+  # A PrometheusRule with the mesh's alerts. It needs the PodMonitors.
+  rules: false
+  # The labels by which your Prometheus selects them, such as {release: kube-prometheus-stack}.
+  labels: {}

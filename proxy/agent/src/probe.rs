@@ -3,7 +3,10 @@
 use std::{io, pin::pin, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, header, uri::Scheme};
+use http::{
+    HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header,
+    uri::{Authority, PathAndQuery, Scheme},
+};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
     body::Incoming,
@@ -93,9 +96,38 @@ pub async fn run_on_workload(method: &CheckMethod, tcp: TcpStream, is_https: boo
     if !is_https {
         return run(method, tcp, Scheme::HTTP).await;
     }
+    run(method, unverified_tls(tcp).await?, Scheme::HTTPS).await
+}
+
+/// Gets `url` from the proxy's own workload, and returns the status and the body.
+///
+/// # Errors
+/// The exchange has failed, or the body has more than `bytes_max`.
+pub async fn fetch_from_workload(
+    url: &Uri,
+    headers: HeaderMap,
+    tcp: TcpStream,
+    bytes_max: usize,
+) -> Result<(StatusCode, Bytes), ProbeFailure> {
+    let mut request = Request::get(url.path_and_query().map_or("/", PathAndQuery::as_str))
+        .header(header::HOST, url.authority().map_or("", Authority::as_str))
+        .body(Full::default())?;
+    request.headers_mut().extend(headers);
+    let read = |response: Response<Incoming>| async move {
+        let status = response.status();
+        Ok((status, net::read_body(response, bytes_max).await.map_err(io::Error::other)?))
+    };
+    if url.scheme() == Some(&Scheme::HTTPS) {
+        exchange(unverified_tls(tcp).await?, request, read).await?
+    } else {
+        exchange(tcp, request, read).await?
+    }
+}
+
+async fn unverified_tls(tcp: TcpStream) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let config = tls::web::client_config(&ServerVerification::Insecure, None, &[]).map_err(io::Error::other)?;
     let name = tcp.peer_addr()?.ip().into();
-    run(method, TlsConnector::from(config).connect(name, tcp).await?, Scheme::HTTPS).await
+    TlsConnector::from(config).connect(name, tcp).await
 }
 
 async fn send_and_expect(

@@ -1,8 +1,8 @@
 //! Connections to the workload's own ports.
 //!
-//! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, an application sees the original source address
-//!   of its caller.
-//! - There, a caller outside the mesh reaches only a listener for its original destination, or a wildcard one.
+//! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace and in a pod, an application sees
+//!   the original source address of its caller.
+//! - In its own network namespace, a caller outside the mesh reaches only a listener for its original destination, or a wildcard one.
 //!   A caller in the mesh reaches the workload on any of its addresses.
 //! - With an [`InboundUpstream`], a port that the application has bound to loopback is refused, unless it is published.
 
@@ -20,7 +20,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::sleep,
 };
-use types::names::INBOUND_SOURCE;
+use types::{names::INBOUND_SOURCE, pod::encode_caller};
 
 use crate::{
     outbound_sockets,
@@ -96,7 +96,8 @@ impl WorkloadNetwork {
 
     /// The addresses of a connection from `caller` to `local`, if they can be preserved. A caller on the same host has that of the host.
     pub fn original_addresses(&self, caller: IpAddr, local: IpAddr, is_in_mesh: bool) -> Option<OriginalAddresses> {
-        let upstream = self.0.as_ref().filter(|workload| workload.sockets.is_some())?.upstream.as_ref()?;
+        let workload = self.0.as_ref()?;
+        let upstream = workload.upstream.as_ref().filter(|one| one.encodes_caller || workload.sockets.is_some())?;
         let source = match caller.to_canonical() {
             caller if caller.is_loopback() => upstream.destination,
             IpAddr::V4(caller) => caller,
@@ -151,6 +152,14 @@ impl Workload {
                 return self.socket(source, None).await?.connect(address).await;
             }
         };
+        let mut original = original;
+        if let Some(caller) = original.take_if(|_| upstream.encodes_caller) {
+            let [source, destination] = encode_caller(caller.source);
+            // After a failure, the attempts below find out whether the port is bound to loopback.
+            if let Ok(connected) = self.connect_to_any(upstream, source, &[destination.into()], port).await {
+                return Ok(connected);
+            }
+        }
         let source = original.map_or(upstream.source, |original| original.source);
         let connect_to =
             async |destinations: &[IpAddr]| self.connect_to_any(upstream, source, destinations, port).await;
@@ -267,6 +276,7 @@ mod tests {
             listeners: None,
             ipv6: None,
             mark: None,
+            encodes_caller: false,
             publishes_loopback,
             explicit_ports: Vec::new(),
         };

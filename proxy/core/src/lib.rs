@@ -51,6 +51,7 @@ mod upstream;
 mod websocket;
 mod worker;
 
+pub use admin::wait_until_ready;
 pub use agent::{
     AccessLogTarget, Application, Capture, Config, GRPC_BOOTSTRAP_FILE, HealthCheck, HotRestart, IdentityError,
     InboundPort, InboundUpstream, InboundUpstreamV6, InvalidHealthCheck, InvalidServerAddress, JoinToken, Limits,

@@ -19,7 +19,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use xds::Workload;
 
 use crate::{
-    admin::{AdminState, StatusPort},
+    admin::{AdminState, StatusPort, await_gateway_removal},
     ads::Client,
     capture::{self, ApplicationState, Egress},
     listener::Listeners,
@@ -49,7 +49,7 @@ const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(2);
 /// [`ProxyError`] if the proxy cannot start, if the control plane rejects its identity or its workload permanently, or
 /// if one of its tasks fails. Other failures are logged and counted, and the proxy tries again.
 pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyError> {
-    run_captured(config, stop, oneshot::channel().0).await
+    Box::pin(run_captured(config, stop, oneshot::channel().0)).await
 }
 
 /// As [`run`]. If the workload is captured, `egress` gets the proxy's decisions about its packets before the proxy is ready.
@@ -85,9 +85,7 @@ pub async fn run_captured(
         Agent::start(&config, &dir, identity, telemetry.proxy_stats.issuance.clone(), &tasks, &exclusive, &stop)
             .await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
-    let status = StatusPort::start(&config, &ready, Some(&shared), &agent.servers, &tasks)
-        .await
-        .map_err(cannot("open the status port"))?;
+    StatusPort::start(&config, &ready, Some(&shared), &tasks).await.map_err(cannot("open the status port"))?;
     rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);
     if config.role != Role::Sidecar {
         rate_limits::spawn_saved_usage(shared.clone(), usage_dir.clone(), agent.connections.clone(), &exclusive);
@@ -138,8 +136,8 @@ pub async fn run_captured(
         // Without the control plane, stopping takes longer than a container's grace period. The last save replaces this one.
         saved_usage::save(&usage_dir, shared.usage.unreported()).await;
         // A sidecar stops after its application, which has run the preStop hook.
-        if let Some(status) = status.filter(|_| config.role == Role::Gateway && failure.is_none()) {
-            status.pre_stop().await;
+        if config.is_in_pod() && config.role == Role::Gateway && failure.is_none() {
+            Box::pin(await_gateway_removal(&agent.servers)).await;
         }
         let signal_delay = leave_load_balancing(failure.as_ref(), &mut agent, &shared, &config).await;
         let closed = async {

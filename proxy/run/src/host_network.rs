@@ -21,6 +21,7 @@ pub fn host_upstream(candidates: impl IntoIterator<Item = IpAddr>, publishes_loo
         listeners: None,
         ipv6: None,
         mark: None,
+        encodes_caller: false,
         publishes_loopback,
         explicit_ports: Vec::new(),
     }

@@ -4,6 +4,7 @@
 //! - They cover IPv4 and IPv6. The sidecar accepts inbound connections only by IPv4, so the others are refused.
 //! - The proxy has no capabilities, and sets no marks. The rules recognize it by its user, and its connections to the application by
 //!   their source address, as Istio's do. Its other connections to the pod's own address are inbound ones, with mTLS and policies.
+//! - The application sees its caller's address, which the rules decode from the sidecar's loopback addresses: see [`encode_caller`].
 
 use std::{
     fs,
@@ -16,7 +17,7 @@ use ipnet::IpNet;
 use proxy::{Config, InboundUpstream};
 use types::{
     names::INBOUND_SOURCE,
-    pod::{DNS_PORT, INBOUND_PORT, OUTBOUND_PORT, PROXY_UID, REDIRECT_PROBE_ADDRESS, STATUS_PORT},
+    pod::{DNS_PORT, INBOUND_PORT, OUTBOUND_PORT, PROXY_UID, REDIRECT_PROBE_ADDRESS, STATUS_PORT, encode_caller},
 };
 
 use crate::{host_capture::open_sockets, host_network::host_upstream, subprocess::nft};
@@ -27,6 +28,9 @@ const VIRTUAL_IPS: &str = "240.0.0.0/4";
 /// Which connections of a pod go through its sidecar.
 #[derive(Debug, Default, clap::Args)]
 pub struct Redirect {
+    /// Address of the pod, which a sidecar with --original-source needs
+    #[arg(long, value_name = "IP")]
+    address: Option<Ipv4Addr>,
     /// Inbound ports that are redirected; empty for none [default: all]
     #[arg(long, value_name = "PORT,…", value_parser = ports)]
     include_inbound_ports: Option<List<u16>>,
@@ -105,6 +109,7 @@ impl Redirect {
             });
         }
         let [inbound, outbound] = [inbound, outbound].map(|rules| rules.join("\n"));
+        let [to_application, from_caller] = self.address.map(original_source_rules).unwrap_or_default();
         // NAT skips a packet that conntrack finds invalid. It would reach the application's port.
         format!(
             "add table inet meshstore
@@ -123,6 +128,7 @@ impl Redirect {
                }}
                chain output {{
                  type nat hook output priority -100
+                 {to_application}
                  ip daddr {} tcp dport {} redirect to :{STATUS_PORT}
                  ip daddr 127.0.0.0/8 return
                  ip6 daddr ::1 return
@@ -130,6 +136,10 @@ impl Redirect {
                  meta skuid {PROXY_UID} return
                  fib daddr type local return
                  goto outbound
+               }}
+               chain postrouting {{
+                 type nat hook postrouting priority 100
+                 {from_caller}
                }}
                chain input {{
                  type filter hook input priority 0
@@ -143,19 +153,37 @@ impl Redirect {
     }
 }
 
+/// The rules that undo [`encode_caller`]: for the destination, and for the source.
+fn original_source_rules(pod: Ipv4Addr) -> [String; 2] {
+    let [sources, _] = encode_caller(Ipv4Addr::UNSPECIFIED);
+    // Before Linux 6.13, nftables combines an address only with a constant. So each first octet has a rule.
+    let decode = |octet| {
+        let network = Ipv4Addr::new(octet, 0, 0, 0);
+        let [source, _] = encode_caller(network);
+        format!("ip saddr {source} ct status dnat snat ip to ct original ip daddr & 0.255.255.255 | {network}\n")
+    };
+    let decode: Vec<_> = (1..=u8::MAX).map(decode).collect();
+    [
+        format!("meta skuid {PROXY_UID} ip saddr {sources}/24 dnat ip to {pod}"),
+        format!("ip saddr != {sources}/24 return\n{}", decode.concat()),
+    ]
+}
+
 /// The IPv4 servers of a resolv.conf.
 fn name_servers(resolv_conf: &str) -> Vec<Ipv4Addr> {
     let server = |line: &str| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse::<Ipv4Addr>().ok();
     resolv_conf.lines().filter_map(server).collect()
 }
 
-/// Prepares the sidecar of a pod for the connections that the rules redirect.
-pub fn prepare(config: &mut Config) -> anyhow::Result<()> {
+/// Prepares the sidecar of a pod for the connections that the rules redirect. With `original_source`, the application sees
+/// its caller's address, and the rules need the address of the pod.
+pub fn prepare(config: &mut Config, original_source: bool) -> anyhow::Result<()> {
     let upstream = host_upstream(config.address, false);
     if config.address != Some(IpAddr::V4(upstream.destination)) {
         bail!("--address is not an IPv4 address of this pod: give its status.podIP");
     }
-    config.inbound_upstream = Some(InboundUpstream { source: INBOUND_SOURCE, ..upstream });
+    config.inbound_upstream =
+        Some(InboundUpstream { source: INBOUND_SOURCE, encodes_caller: original_source, ..upstream });
     config.http_outbound = Some(OUTBOUND_PORT);
     open_sockets(config, DNS_PORT).map(drop)
 }

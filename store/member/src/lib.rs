@@ -61,7 +61,7 @@ pub use join::service::MeshAddresses;
 pub use member::{CONTROL_PLANE_TXN_OPS_MAX, Member, PeerPort};
 pub use offline::{
     export::export_snapshot,
-    restore::{RestoreOptions, RestoreSummary, restore_snapshot},
+    restore::{RestoreOptions, RestoreSummary, restore_checkpoint, restore_snapshot},
     snapshot_status::{SnapshotStatus, snapshot_status},
 };
 pub use snapshot::{SnapshotError, load::RestoreProgress};
@@ -69,6 +69,7 @@ pub use storage::{
     ca_keys::{member_ca_keys, workload_ca_keys},
     simulated_disk::SimulatedDisk,
 };
+pub use store::KeyValue;
 
 /// The version of etcd's API that this member speaks, as `Status` reports it.
 pub const ETCD_API_VERSION: &str = "3.6.0";

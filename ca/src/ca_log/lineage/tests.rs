@@ -148,3 +148,32 @@ fn a_renewal_that_a_restored_backup_lacks_keeps_its_host_until_it_is_revoked() {
     wait_until(&ca.log, restored_at + 3 * 3600);
     assert!(!ca.log.rows().iter().any(|(row, _)| row[0] == key::RESTORED));
 }
+
+#[test]
+fn a_checkpoint_keeps_revocations_and_hosts_and_no_other_certificate_becomes_renewable() {
+    let old = Fixture::new();
+    let by_admin = |number| old.issue(Caller::Administrator(id("meshstore-system", "admin")), id("a", "b"), number);
+    let host = old.issue(Caller::Internal, id("meshstore-hosts", "one"), 1).unwrap();
+    let revoked = by_admin(2).unwrap();
+    old.revoke(RevocationTarget::Key(Sha256::digest(spki(2)).into())).unwrap();
+    let checkpoint = old.view.checkpoint().unwrap();
+    let unrenewable = by_admin(3).unwrap();
+    assert!(old.view.checkpoint().unwrap().has_same_content(&checkpoint));
+    let renewed_host = old.renew(&host, 4).unwrap();
+
+    let engine = engine::Engine::in_memory(CaLog::KEYSPACES);
+    let decoded = crate::CaLogCheckpoint::decode(&checkpoint.encode()).unwrap();
+    decoded.restore(&engine, crate::testing::time(START)).unwrap();
+    let (log, view) = TestLog::open(engine);
+    let new = Fixture { log, view };
+    assert!(new.is_revoked(&revoked));
+    assert!(new.issue(Caller::Internal, id("a", "b"), 2).is_err(), "the key is revoked");
+    assert_eq!(new.renew(&unrenewable, 5), Err(Rejection::NotRenewable));
+    assert!(new.view.is_lost_by_restore(&unrenewable.1).unwrap());
+    new.renew(&renewed_host, 6).unwrap();
+    let saved = checkpoint.tree_size().unwrap();
+    assert!(new.view.inclusion_proof(LeafIndex::new(saved), saved + 1).unwrap().is_some());
+    assert!(new.view.consistency_proof(saved, saved + 1).unwrap().is_some());
+    wait_until(&new.log, START + 3 * 3600);
+    assert!(!new.is_revoked(&revoked), "the CRL loses an expired certificate");
+}

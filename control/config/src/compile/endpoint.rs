@@ -15,6 +15,7 @@ use resources::{
     kinds::{
         destination_rule::{Distance, Locality},
         peer_authentication::MutualTlsMode,
+        service::Topology,
         workload_entry::{PROXYLESS_LABEL, WorkloadEntry},
     },
     selects,
@@ -74,12 +75,25 @@ pub(super) fn add_terminating(assignment: &mut ClusterLoadAssignment, destinatio
 
 /// Like [`assignment`], without the endpoints in other clusters.
 pub(super) fn local_assignment(destination: &Destination<'_>) -> ClusterLoadAssignment {
-    let Destination { policy, caller, snapshot, .. } = destination;
+    let Destination { host, policy, caller, snapshot, .. } = destination;
     let setting = policy.locality(&snapshot.mesh_config);
-    let mut priorities = BTreeMap::<Distance, BTreeMap<Locality<'_>, Vec<LbEndpoint>>>::new();
+    let mut priorities = BTreeMap::<(usize, Distance), BTreeMap<Locality<'_>, Vec<LbEndpoint>>>::new();
     for (workload, endpoint) in by_address(destination).into_values() {
+        // A caller outside Kubernetes has no node, and may call the endpoints of all nodes.
+        let is_shared = |label: &&&str| caller.labels.get(**label).is_none_or(|own| own == workload.label(label));
+        let mut tier = host.topology().labels().iter().skip_while(is_shared).count();
+        if tier > 0 && host.topology() == Topology::SameNode {
+            continue;
+        }
+        // As in Istio, the locality setting of a destination rule replaces the Service's `trafficDistribution`.
+        if policy.load_balancer.locality_lb_setting.is_some() {
+            tier = 0;
+        } else if !host.is_ready(workload) {
+            // Among the preferred endpoints, an unready one would make a share of the calls fail over.
+            tier = host.topology().labels().len();
+        }
         let distance = setting.as_ref().map(|setting| setting.distance(&caller.labels, workload)).unwrap_or_default();
-        priorities.entry(distance).or_default().entry(workload.locality()).or_default().push(endpoint);
+        priorities.entry((tier, distance)).or_default().entry(workload.locality()).or_default().push(endpoint);
     }
     let distribute = setting.as_ref().and_then(|setting| setting.weights(&caller.labels));
     let mut endpoints = Vec::new();

@@ -321,13 +321,14 @@ impl CompiledMesh {
     /// The listeners of `proxy`, compiled once for all replicas of its workload.
     fn shared_own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> Arc<OwnResources> {
         // They are compiled from the key, so they cannot depend on what it omits.
-        let replica = Proxy {
+        let mut replica = Proxy {
             id: String::new(),
             on_demand: None,
             retained_hosts: BTreeSet::new(),
             secrets_dir: None,
             ..proxy.clone()
         };
+        replica.labels.remove(types::pod::NODE_LABEL);
         let is_current = |own: &OwnResources| own.dependencies.is_current(&self.changes);
         self.caches.own.get_or_insert_with(replica.clone(), is_current, || {
             let (resources, dependencies) = self.compile(|| self.own(&replica, last));

@@ -1,7 +1,7 @@
 //! Names of generated resources. They are the same as in Istio, because its tools and dashboards expect them.
 
 use resources::Id;
-use types::names::ClusterName;
+use types::{names::ClusterName, sidecar_protocol::MESH_SNI_PREFIX};
 
 use crate::mesh::{Port, Read, record_read};
 
@@ -16,7 +16,7 @@ pub(crate) fn outbound_cluster(port: u16, subset: &str, host: &str) -> String {
 
 /// The SNI of a cluster: `outbound_.9080_.v1_.reviews.default.svc.cluster.local`
 pub(crate) fn server_name(port: &Port, subset: &str, host: &str) -> String {
-    format!("outbound_.{}_.{subset}_.{host}", port.number)
+    format!("{MESH_SNI_PREFIX}{}_.{subset}_.{host}", port.number)
 }
 
 /// `inbound|9080||`, with the port of the workload.

@@ -13,7 +13,7 @@ use types::{names::HTTP_PROXY_ROUTES, virtual_ip};
 
 use super::{
     CompiledMesh,
-    outbound::{OutboundTable, http_proxy_routes},
+    outbound::{OutboundTable, frontend_routes, http_proxy_routes},
     pod::DestinationPod,
     selection::HostSelection,
     wire,
@@ -38,11 +38,12 @@ pub(super) fn loads_addresses(proxy: &Proxy) -> bool {
     proxy.on_demand.as_ref().is_some_and(|on_demand| on_demand.loads_addresses)
 }
 
-/// The metadata of the table `http_proxy`. A pod uses on-demand xDS for the addresses of other pods even if it has all hosts.
+/// The metadata of the table `http_proxy`. A pod uses on-demand xDS for the addresses of other pods, nodes and load balancers even if it has all hosts.
 pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Option<Metadata> {
     let hosts = (!has_all_hosts).then(|| mesh.host_names.domains()).into_iter().flatten();
     let pods = proxy.pod.iter().flat_map(|_| mesh.workload_addresses.pod_ranges());
     let mut domains: Vec<_> = hosts.chain(pods).cloned().collect();
+    domains.extend(proxy.pod.iter().flat_map(|_| mesh.cluster_addresses.frontends()));
     // An application may have the address of an instance, or a virtual IP, from another application.
     if !has_all_hosts && loads_addresses(proxy) {
         domains.extend(mesh.workload_addresses.host_ranges(&proxy.namespace).into_iter().cloned());
@@ -73,6 +74,9 @@ pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> 
         let routes = http_proxy_routes(compiled, proxy, &HostSelection::Only(candidates), None);
         table.virtual_hosts.extend(routes.decoded().filter(|host| host.domains != ["*"]));
     }
+    let mut frontends = frontend_routes(compiled, proxy, name);
+    frontends.retain(|new| !table.virtual_hosts.iter().any(|known| known.domains.contains(&new.name)));
+    table.virtual_hosts.append(&mut frontends);
     let mut domains = table.virtual_hosts.iter().flat_map(|host| &host.domains);
     let is_claimed = domains.any(|domain| domain.split(':').next() == Some(name));
     match (!is_claimed).then(|| DestinationPod::find(compiled, proxy, name)).flatten() {

@@ -7,10 +7,12 @@
 //!   `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does not exist.
 //! - A host that the `Sidecar` does not import is unknown.
 
+mod frontends;
 mod listeners;
 mod routes;
 mod table;
 
+pub(super) use frontends::frontend_routes;
 pub(super) use routes::tunnel;
 
 pub(super) use table::{HostRoutes, OutboundTable};
@@ -150,12 +152,22 @@ impl<'a> Router<'a> {
         if !stored.resource.is_from_kubernetes() || stored.id().namespace == *caller {
             return true;
         }
-        let Mesh { snapshot, registry, host_names, workload_addresses, .. } = self.mesh;
+        let Mesh { snapshot, registry, host_names, cluster_addresses, .. } = self.mesh;
+        // Routes compare addresses as text, so a wildcard such as `*.1.5` matches those of pods.
+        if name.strip_prefix('*').is_some_and(|rest| rest.bytes().all(|byte| byte == b'.' || byte.is_ascii_digit())) {
+            return !self.is_untrusted(stored);
+        }
         let candidates = host_names.candidates(name, caller, &snapshot.domain);
         let services = candidates.iter().flat_map(|name| registry.named(name)).filter(|host| host.is_service());
-        let pod = workload_addresses.pod(name, snapshot).map(|pod| pod.id().namespace.as_str());
-        let mut owners = services.map(|host| host.namespace()).chain(pod).chain(snapshot.domain.namespace_of(name));
+        let of_address = cluster_addresses.owners(name).into_iter().map(|(_, owner)| owner.namespace.as_str());
+        let mut owners =
+            services.map(|host| host.namespace()).chain(of_address).chain(snapshot.domain.namespace_of(name));
         !owners.any(|owner| is_from_untrusted_namespace(snapshot, stored, owner))
+    }
+
+    /// Whether a resource is of an untrusted namespace other than the sidecar's.
+    fn is_untrusted(&self, stored: &StoredResource) -> bool {
+        is_from_untrusted_namespace(&self.mesh.snapshot, stored, &self.proxy.namespace)
     }
 
     fn context(&self, service: &BoundVirtualService<'a>, port: u16) -> RouteContext<'a> {
@@ -205,13 +217,17 @@ impl<'a> Router<'a> {
         table.other_ports.extend(names.iter().filter(|_| host.is_service()).map(|name| format!("{name}:*")));
         names.extend(addresses.iter().filter_map(|address| address.host()));
         names.retain(|name| host.is_service() || self.may_claim(&host.stored, name));
+        let mut ranges = addresses;
+        ranges.retain(|range| {
+            range.host().is_none() && !(self.is_untrusted(&host.stored) && self.mesh.cluster_addresses.overlaps(*range))
+        });
         for port in self.ports(host) {
             // As in Istio, an alias has the routes of its target, and not those of its own virtual service.
             let mut routes = self.port_routes(&target.name, target, port);
             if is_default(target, port) {
                 routes.splice(..0, self.partial_name_routes(host));
             }
-            for range in addresses.iter().filter(|address| address.host().is_none()) {
+            for range in &ranges {
                 table.add_range(*range, port.number, routes.clone());
             }
             table.add_port(&names, port.number, is_default(target, port), routes);

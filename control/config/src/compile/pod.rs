@@ -18,6 +18,7 @@ use resources::kinds::{
 use types::{
     names::{ANY_PORT, HTTP_PROXY_ROUTES, PASSTHROUGH_CLUSTER},
     pod::{INBOUND_PORT, STATUS_PORT},
+    sidecar_protocol::MESH_SNI_PREFIX,
 };
 
 use super::{
@@ -151,7 +152,8 @@ impl<'a> DestinationPod<'a> {
     pub(super) fn cluster(&self) -> Cluster {
         let Self { compiled, namespace, entry, hosts } = self;
         let identity = format!("spiffe://{}/ns/{namespace}/sa/{}", compiled.trust_domain, entry.service_account);
-        let mutual_tls = tls::upstream(&SanPolicy::OneOf(vec![identity]), String::new(), resources::Protocol::Tcp);
+        let server_name = format!("{MESH_SNI_PREFIX}pod");
+        let mutual_tls = tls::upstream(&SanPolicy::OneOf(vec![identity]), server_name, resources::Protocol::Tcp);
         Cluster {
             name: self.cluster_name(),
             metadata: Some(cluster::service_metadata(hosts, "")),

@@ -1,6 +1,7 @@
 //! Protocol detection: inbound listeners choose a filter chain by a client's first bytes.
 //!
 //! - Within mutual TLS, the caller's proxy signals HTTP by ALPN. In plaintext, the request line shows it.
+//! - A port that accepts plaintext passes the application's own TLS through. As in Istio, a port that is declared as HTTP does not.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -12,6 +13,7 @@ use proto::envoy::{
     extensions::filters::listener::http_inspector::v3::HttpInspector,
 };
 use resources::Protocol;
+use types::sidecar_protocol::APPLICATION_TLS;
 
 use super::{
     listener::{listener, listener_filter, tls_inspector},
@@ -62,6 +64,12 @@ pub(super) fn inbound(
         }
     };
     let mut filter_chains = Vec::new();
+    if accepts == AcceptedTransports::Both && (is_undeclared || !protocol.is_http()) {
+        // An HTTPS client also matches the chain for HTTP in mutual TLS. Of two such chains, the first wins.
+        let mut own_tls = chain("own-tls", "tls", Protocol::Tcp, false);
+        own_tls.filter_chain_match.get_or_insert_default().application_protocols = vec![APPLICATION_TLS.to_owned()];
+        filter_chains.push(own_tls);
+    }
     for served in if is_undeclared { vec![Protocol::Http, Protocol::Tcp] } else { vec![protocol] } {
         filter_chains.extend((accepts != AcceptedTransports::Plain).then(|| chain("tls", "tls", served, true)));
         filter_chains.extend((accepts != AcceptedTransports::Tls).then(|| chain("plain", "raw_buffer", served, false)));

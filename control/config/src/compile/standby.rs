@@ -144,11 +144,13 @@ impl CompiledMesh {
 
     /// The hosts and addresses that get an entry. If there are too many, the namespaces with most of them lose some.
     fn standby_names(&self) -> BTreeSet<Arc<str>> {
+        let frontends: Vec<_> = self.cluster_addresses.frontends().collect();
         let hosts = self.host_names.with_namespaces().filter(|(_, host)| !host.starts_with('*'));
         let workloads =
             self.snapshot.all::<WorkloadEntry>().map(|(stored, entry)| (&*stored.id().namespace, &*entry.address));
         let addresses = workloads.filter(|(_, address)| is_address(address));
-        let shared = self.host_names.shared_addresses().map(|address| ("", address));
+        let shared =
+            self.host_names.shared_addresses().chain(frontends.iter().map(String::as_str)).map(|address| ("", address));
         let mut counts = HashMap::<_, usize>::new();
         let with_position =
             |(namespace, name)| (*counts.entry(namespace).and_modify(|count| *count += 1).or_default(), name);

@@ -114,6 +114,7 @@ impl CompiledMesh {
 
     fn route_key(&self, proxy: &Proxy) -> RouteKey {
         let mut labels = proxy.labels.clone();
+        labels.remove(types::pod::NODE_LABEL);
         // Labels that no rule matches on would only keep equivalent sidecars from sharing their tables.
         if proxy.node_type == NodeType::Sidecar {
             labels.retain(|label, _| self.source_labels.contains(label));

@@ -72,7 +72,7 @@ impl CompiledHost {
         Arc::ptr_eq(&self.declared, &host.stored)
             && self.merged.iter().map(Arc::as_ptr).eq(host.merged.iter().map(Arc::as_ptr))
             && self.rules.iter().zip(rules).all(|(own, rules)| same(own, rules))
-            && same(&self.workloads, &host.workloads)
+            && self.workloads.iter().map(Arc::as_ptr).eq(host.workloads.iter().chain(&host.listed).map(Arc::as_ptr))
     }
 }
 
@@ -134,7 +134,7 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option
     let host = registry.find(name, &caller.namespace)?;
     let rules = destination_rules.effective(&host.name, host.namespace(), caller);
     // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
-    let mut relevant = MergedRules(&rules).relevant(caller, &snapshot.mesh_config);
+    let mut relevant = MergedRules(&rules).relevant(host, caller, &snapshot.mesh_config);
     let has_undeclared_port = || host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
     relevant.is_gateway = caller.is_gateway && (caller.is_envoy || has_undeclared_port());
     let differs_for_envoy =
@@ -253,7 +253,7 @@ fn compile_host(
 ) -> CompiledHost {
     let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, &caller, inputs));
     let declared = host.stored.clone();
-    let workloads = host.workloads.clone();
+    let workloads = [&host.workloads[..], &host.listed].concat();
     let dependencies = Dependencies::new(reads, &inputs.changes);
     CompiledHost {
         name: host.name.as_str().into(),
@@ -287,7 +287,7 @@ fn compile(
     let mut endpoints = Vec::new();
     for port in &host.ports {
         for (subset, version) in parts.iter().copied() {
-            let policy = merged.policy(port, subset);
+            let policy = merged.policy(host, port, subset);
             let destination = Destination {
                 host,
                 port,

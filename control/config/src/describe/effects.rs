@@ -84,6 +84,7 @@ impl<'a> DescribedService<'a> {
             Spec::WorkloadEntry(_)
             | Spec::WorkloadGroup(_)
             | Spec::InstanceName(_)
+            | Spec::NodeAddresses(_)
             | Spec::GatewayClass(_)
             | Spec::ReferenceGrant(_)
             | Spec::Namespace(_)

@@ -19,6 +19,7 @@ use resources::{
         destination_rule::{DestinationRule, Locality, LocalityLbSetting},
         gateway_api::GATEWAY_LABEL,
         health_check::HealthCheck,
+        service::Service,
     },
     more_specific, selects, visible,
 };
@@ -34,7 +35,7 @@ pub(crate) use policy::{MergedRules, Policy, is_health_checked};
 pub(crate) struct DestinationRules {
     rules: RulesByHost,
     health_checks: RulesByHost,
-    /// The client labels that rules depend on, with reference counts.
+    /// The client labels that rules and the topologies of Services depend on, with reference counts.
     labels: OrderedMap<String, usize>,
     /// The rules that name a secret with a client certificate.
     with_certificates: OrderedMap<Id, Arc<StoredResource>>,
@@ -53,6 +54,9 @@ impl DestinationRules {
             {
                 if let Some(check) = stored.spec::<HealthCheck>() {
                     self.health_checks.update(&check.host, stored, is_added, history);
+                }
+                for label in stored.spec::<Service>().into_iter().flat_map(|one| one.kube_proxy.topology.labels()) {
+                    self.labels.count((*label).to_owned(), if is_added { 1 } else { -1 });
                 }
                 let Some(rule) = stored.spec::<DestinationRule>() else { continue };
                 self.rules.update(&rule.host, stored, is_added, history);

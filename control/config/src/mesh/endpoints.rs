@@ -1,6 +1,12 @@
 //! The endpoints that `EndpointSlice`s and `Endpoints` list for a Service, as workloads.
+//!
+//! An endpoint that is a pod of the Service's namespace has that pod's identity and labels. A pod of another namespace does not.
+//! Otherwise a tenant could make a shared gateway call any pod with the gateway's identity, as in CVE-2021-25740.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use resources::{
     Id, Kind, Resource, Spec, StoredResource,
@@ -11,11 +17,15 @@ use resources::{
     },
     selects,
 };
+use types::pod::{STATE_LABEL, UID_LABEL};
 
-use super::Snapshot;
+use super::{
+    ChangedResource, Snapshot,
+    cluster_addresses::{AddressRole, ClusterAddresses},
+};
 
 /// The Service whose listed addresses depend on a resource.
-pub(crate) fn service_of(stored: &StoredResource) -> Option<Id> {
+fn service_of(stored: &StoredResource) -> Option<Id> {
     let name = match stored.id().kind {
         Kind::Service | Kind::Endpoints => &stored.id().name,
         Kind::EndpointSlice => stored.resource.labels.get(SERVICE_LABEL)?,
@@ -24,29 +34,55 @@ pub(crate) fn service_of(stored: &StoredResource) -> Option<Id> {
     Some(Id { kind: Kind::Service, namespace: stored.id().namespace.clone(), name: name.clone() })
 }
 
-pub(crate) fn without_selector<'a>(snapshot: &'a Snapshot, id: &Id) -> Option<&'a Service> {
-    snapshot
-        .get(id)?
-        .spec::<Service>()
-        .filter(|service| service.selector.is_empty() && service.external_name().is_none())
+/// The Service to which an `EndpointSlice` or `Endpoints` adds its addresses.
+pub(crate) fn listing_service<'a>(snapshot: &'a Snapshot, list: &StoredResource) -> Option<&'a Service> {
+    let stored = snapshot.get(&service_of(list)?)?;
+    let service = stored.spec::<Service>().filter(|service| service.external_name().is_none())?;
+    let are_synced = stored.resource.is_from_kubernetes() && list.resource.is_from_kubernetes();
+    (service.selector.is_empty() || are_synced).then_some(service)
 }
 
-/// The ready addresses of a Service as workloads. `None` if it finds its workloads in another way.
-pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id) -> Option<Vec<Arc<StoredResource>>> {
-    let service = without_selector(snapshot, id)?;
+/// The Services whose listed workloads a change may affect.
+pub(super) fn affected_services(snapshot: &Snapshot, changed: &[ChangedResource]) -> BTreeSet<Id> {
+    let mut affected = BTreeSet::new();
+    let mut pods = BTreeMap::<_, BTreeSet<_>>::new();
+    for stored in changed.iter().flat_map(|change| change.before.iter().chain(&change.after)) {
+        affected.extend(service_of(stored));
+        if let Some(pod) = stored.spec::<WorkloadEntry>().filter(|entry| entry.is_pod()) {
+            pods.entry(&stored.id().namespace).or_default().insert(&pod.address);
+        }
+    }
+    for (namespace, addresses) in pods {
+        let lists = snapshot.all_in::<EndpointSlice>(namespace).chain(snapshot.all_in::<Endpoints>(namespace));
+        let with_pod = lists.filter(|list| ready(list).any(|(address, _)| addresses.contains(address)));
+        affected.extend(with_pod.filter_map(|list| service_of(list)));
+    }
+    affected
+}
+
+/// The ready addresses that are listed for a Service, as workloads.
+pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id, addresses: &ClusterAddresses) -> Vec<Arc<StoredResource>> {
     let slices = snapshot
         .all_in::<EndpointSlice>(&id.namespace)
         .filter(|slice| slice.resource.labels.get(SERVICE_LABEL) == Some(&id.name));
-    let lists = slices.chain(snapshot.get(&Id { kind: Kind::Endpoints, ..id.clone() }));
-    let workloads =
-        lists.flat_map(|list| ready(list).map(move |(address, ports)| (list, entry(service, address, ports))));
-    let stored = |(index, (list, entry)): (usize, (&Arc<StoredResource>, WorkloadEntry))| {
-        let id =
-            Id { kind: Kind::WorkloadEntry, namespace: id.namespace.clone(), name: format!("{}-{index}", id.name) };
-        let resource = Resource::new(id, Spec::WorkloadEntry(entry));
-        Arc::new(StoredResource::new(resource, list.created, list.modified))
+    let pod_at = |address| {
+        let owners = addresses.owners(address).into_iter();
+        let pods = owners.filter(|(role, pod)| *role == AddressRole::Pod && pod.namespace == id.namespace);
+        pods.filter_map(|(_, pod)| snapshot.get(pod)).max_by(|left, right| left.age().cmp(&right.age()))
     };
-    Some(workloads.enumerate().map(stored).collect())
+    let mut workloads = Vec::new();
+    for list in slices.chain(snapshot.get(&Id { kind: Kind::Endpoints, ..id.clone() })) {
+        let Some(service) = listing_service(snapshot, list) else { continue };
+        for (address, ports) in ready(list) {
+            let pod = pod_at(address);
+            let name = pod.map_or_else(|| format!("{}-{}", id.name, workloads.len()), |pod| pod.id().name.clone());
+            let entry = entry(service, address, ports, pod.and_then(|pod| pod.spec()));
+            let resource =
+                Resource::new(Id::new(Kind::WorkloadEntry, &id.namespace, &name), Spec::WorkloadEntry(entry));
+            workloads.push(Arc::new(StoredResource::new(resource, list.created, list.modified)));
+        }
+    }
+    workloads
 }
 
 /// The ready addresses of a resource, with their ports.
@@ -59,12 +95,15 @@ fn ready(list: &StoredResource) -> impl Iterator<Item = (&String, &[EndpointPort
     of_slice.chain(subsets.flat_map(|subset| subset.addresses.iter().map(|address| (&address.ip, &subset.ports[..]))))
 }
 
-fn entry(service: &Service, address: &str, ports: &[EndpointPort]) -> WorkloadEntry {
+fn entry(service: &Service, address: &str, ports: &[EndpointPort], pod: Option<&WorkloadEntry>) -> WorkloadEntry {
     let ports = service.ports.iter().filter_map(|own| {
         let name = if let Some(TargetPort::Name(name)) = &own.target_port { name } else { &own.name };
         Some((name.clone(), ports.iter().find(|port| port.name == own.name)?.port))
     });
-    WorkloadEntry { address: address.to_owned(), ports: ports.collect(), ..WorkloadEntry::default() }
+    let mut base = pod.cloned().unwrap_or_default();
+    // The list decides the ports and the readiness. With these labels, the pod would.
+    base.labels.retain(|label, _| ![UID_LABEL, STATE_LABEL].contains(&label.as_str()));
+    WorkloadEntry { address: address.to_owned(), ports: ports.collect(), ..base }
 }
 
 /// A workload as selectors see it. As in Istio, the labels of its `metadata` count too, and have precedence.

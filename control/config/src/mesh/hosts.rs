@@ -42,6 +42,7 @@ fn service_host(stored: &Arc<StoredResource>, service: &Service) -> Host {
         subject_alt_names: Vec::new(),
         export_to: export_to.into_iter().flat_map(|list| list.split(',')).map(|to| to.trim().to_owned()).collect(),
         workloads: Vec::new(),
+        listed: Vec::new(),
         merged: Vec::new(),
         stored: stored.clone(),
     }
@@ -60,6 +61,7 @@ fn entry_host(name: &str, stored: &Arc<StoredResource>, entry: &ServiceEntry) ->
         subject_alt_names: entry.subject_alt_names.clone(),
         export_to: namespace_local_export_to(stored, name, &entry.export_to).unwrap_or_else(|| entry.export_to.clone()),
         workloads: Vec::new(),
+        listed: Vec::new(),
         merged: Vec::new(),
         stored: stored.clone(),
     }
@@ -150,6 +152,7 @@ pub(super) fn import_hosts(import: &ServiceImport, stored: &Arc<StoredResource>)
         subject_alt_names: Vec::new(),
         export_to: Vec::new(),
         workloads: Vec::new(),
+        listed: Vec::new(),
         merged: Vec::new(),
     };
     ServiceImport::host_name(stored.id()).map(host).into_iter().collect()

@@ -6,6 +6,7 @@ use resources::kinds::service_export::merged_host;
 
 use super::{
     Changes, Read, ServiceRegistry, Snapshot, attachments,
+    cluster_addresses::ClusterAddresses,
     destination_rules::{Caller, DestinationRules},
     gateway_service_accounts::GatewayServiceAccounts,
     host_names::HostNames,
@@ -25,6 +26,7 @@ pub struct Mesh {
     pub(crate) virtual_services: Arc<VirtualServices>,
     pub(crate) host_names: Arc<HostNames>,
     pub(crate) workload_addresses: Arc<WorkloadAddresses>,
+    pub(crate) cluster_addresses: Arc<ClusterAddresses>,
     pub(crate) gateway_service_accounts: Arc<GatewayServiceAccounts>,
     /// The generation in which each part last changed.
     pub(crate) changes: Arc<Changes>,
@@ -40,6 +42,7 @@ impl Mesh {
             virtual_services: Arc::default(),
             host_names: Arc::default(),
             workload_addresses: Arc::default(),
+            cluster_addresses: Arc::default(),
             gateway_service_accounts: Arc::default(),
             changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
         };
@@ -71,7 +74,8 @@ impl Mesh {
             instance_names::record_change(&mesh.snapshot, &change.key, history);
         }
         attachments::record_changes(&mesh.snapshot, &changed, history);
-        Arc::make_mut(&mut mesh.registry).update(&mesh.snapshot, &changed);
+        Arc::make_mut(&mut mesh.cluster_addresses).update(&changed, history);
+        Arc::make_mut(&mut mesh.registry).update(&mesh.snapshot, &changed, &mesh.cluster_addresses);
         mesh.registry.record_changes(&before.registry, history);
         Arc::make_mut(&mut mesh.host_names).update(&changed, history);
         Arc::make_mut(&mut mesh.workload_addresses).update(&changed, history);

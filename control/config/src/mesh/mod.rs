@@ -6,6 +6,7 @@
 pub(crate) mod acme;
 pub(crate) mod agents;
 mod attachments;
+pub(crate) mod cluster_addresses;
 pub(crate) mod destination_rules;
 mod endpoints;
 pub(crate) mod gateway_api;
@@ -35,7 +36,7 @@ mod workload_addresses;
 mod workload_groups;
 
 pub(crate) use attachments::{Attached, ByAge};
-pub(crate) use endpoints::{service_of, without_selector};
+pub(crate) use endpoints::listing_service;
 pub use identities::{ResolvedEntry, grant_of, host_grant_name, registration_entries_for};
 pub use indexed::Mesh;
 pub use instance_names::InstanceNameChanges;

@@ -7,7 +7,7 @@ use std::{
 
 use resources::{
     Kind, ROOT_NAMESPACE, StoredResource,
-    kinds::peer_authentication::{MutualTlsMode, PeerAuthentication},
+    kinds::peer_authentication::{DEFAULT_ANNOTATION, MutualTlsMode, PeerAuthentication},
     selects,
 };
 
@@ -27,7 +27,9 @@ pub(crate) struct PeerAuthentications {
 impl PeerAuthentications {
     pub(crate) fn new(snapshot: &Snapshot, before: Option<&Self>) -> Self {
         let mut namespaces = PoliciesByNamespace::new();
-        for (stored, _) in snapshot.oldest_first::<PeerAuthentication>() {
+        let mut all = snapshot.oldest_first::<PeerAuthentication>();
+        all.sort_by_key(|(stored, _)| is_default(stored));
+        for (stored, _) in all {
             namespaces.entry(stored.id().namespace.clone()).or_default().push(stored.clone());
         }
         Self { now: Arc::new(namespaces), before: before.map(|before| before.now.clone()) }
@@ -60,6 +62,18 @@ impl PeerAuthentications {
             found.flatten().cloned().collect()
         })
     }
+}
+
+/// Whether the mesh was created with this policy. It applies only while there is no other mesh-wide one.
+pub(crate) fn is_default(policy: &StoredResource) -> bool {
+    policy.resource.annotations.contains_key(DEFAULT_ANNOTATION)
+}
+
+/// The policy without a selector that applies in a namespace. That of the root namespace is the mesh-wide one.
+pub(crate) fn namespace_wide<'a>(snapshot: &'a Snapshot, namespace: &str) -> Option<&'a StoredResource> {
+    let all = snapshot.all_in::<PeerAuthentication>(namespace).map(|stored| &**stored);
+    all.filter(|stored| stored.spec::<PeerAuthentication>().is_some_and(|policy| policy.labels().is_none()))
+        .min_by_key(|stored| (is_default(stored), stored.age()))
 }
 
 fn read_of(namespace: &str) -> Read {

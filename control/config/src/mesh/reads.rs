@@ -62,6 +62,12 @@ pub(crate) enum Read {
     Wildcards,
     /// Which workloads with a sidecar, and which `InstanceName`s, have an address.
     WorkloadsAt(String),
+    /// Which pods, nodes and Services of Kubernetes have an address.
+    AddressOwners(std::net::Ipv4Addr),
+    /// Which /24 ranges have such addresses.
+    AddressBlocks,
+    /// The addresses of nodes and load balancers, the external IPs, and which Services have node ports.
+    Frontends,
     /// Which address ranges have pods with a sidecar.
     PodRanges,
     /// Which have other workloads with a sidecar.

@@ -10,7 +10,7 @@ use std::{
 use resources::{
     Id, Kind, Protocol, Resolution, StoredResource, Subnet,
     kinds::{
-        service::Service,
+        service::{Service, Topology},
         service_entry::ServiceEntry,
         workload_entry::{WorkloadEntry, app_ports},
     },
@@ -19,6 +19,7 @@ use resources::{
 
 use super::{
     ChangedResource, Changes, OrderedMap, Read, Snapshot,
+    cluster_addresses::ClusterAddresses,
     endpoints::{self, with_all_labels},
     hosts::{declared_hosts, merge_entries},
     record_read,
@@ -82,6 +83,8 @@ pub(crate) struct Host {
     pub(crate) export_to: Vec<String>,
     /// The workloads that the selector selects, ordered by name. Empty for inline endpoints.
     pub(crate) workloads: Vec<Arc<StoredResource>>,
+    /// The workloads that the endpoint slices of a Service list.
+    pub(crate) listed: Vec<Arc<StoredResource>>,
     /// If it is merged from several service entries, the host as each declares it. Its own comes first.
     pub(crate) merged: Vec<Arc<Host>>,
 }
@@ -113,6 +116,11 @@ impl Host {
         let mut seen = HashSet::new();
         let all = of_service.chain(entries.flat_map(|entry| &entry.addresses)).filter(|address| seen.insert(*address));
         all.filter_map(|address| address.parse().ok()).collect()
+    }
+
+    /// Which of its endpoints a pod calls.
+    pub(crate) fn topology(&self) -> Topology {
+        self.stored.spec::<Service>().map(|service| service.kube_proxy.topology).unwrap_or_default()
     }
 
     /// The target of an `ExternalName` Service.
@@ -173,7 +181,10 @@ impl Host {
     }
 
     fn selected(&self) -> impl Iterator<Item = (&Id, &WorkloadEntry)> {
-        self.workloads.iter().filter_map(|stored| Some((stored.id(), stored.spec::<WorkloadEntry>()?)))
+        self.workloads
+            .iter()
+            .chain(&self.listed)
+            .filter_map(|stored| Some((stored.id(), stored.spec::<WorkloadEntry>()?)))
     }
 }
 
@@ -227,12 +238,12 @@ impl ServiceRegistry {
     pub(crate) fn new(snapshot: &Snapshot) -> Self {
         let empty = Snapshot::empty(snapshot.revision);
         let mut registry = Self::default();
-        registry.update(snapshot, &snapshot.differences(&empty));
+        registry.update(snapshot, &snapshot.differences(&empty), &ClusterAddresses::default());
         registry
     }
 
     /// Applies a change of the configuration to `snapshot`.
-    pub(super) fn update(&mut self, snapshot: &Snapshot, changed: &[ChangedResource]) {
+    pub(super) fn update(&mut self, snapshot: &Snapshot, changed: &[ChangedResource], addresses: &ClusterAddresses) {
         let mut added = HashSet::new();
         for change in changed {
             let removed = change.before.iter().flat_map(declared_hosts);
@@ -244,18 +255,16 @@ impl ServiceRegistry {
         }
         self.select_workloads(snapshot, &added);
         self.update_workloads(changed, &added);
-        self.list_workloads(snapshot, changed);
+        self.list_workloads(snapshot, changed, addresses);
     }
 
-    /// Gives Services without a selector the addresses of their endpoint slices.
-    fn list_workloads(&mut self, snapshot: &Snapshot, changed: &[ChangedResource]) {
-        let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
-        for id in states.filter_map(|stored| endpoints::service_of(stored)).collect::<HashSet<_>>() {
-            let Some(workloads) = endpoints::listed_workloads(snapshot, &id) else { continue };
+    /// Gives Services the addresses of their endpoint slices.
+    fn list_workloads(&mut self, snapshot: &Snapshot, changed: &[ChangedResource], addresses: &ClusterAddresses) {
+        for id in endpoints::affected_services(snapshot, changed) {
             let name = snapshot.domain.fqdn(&id.name, &id.namespace);
             let mut declared = self.hosts.get(&name).cloned().unwrap_or_default();
             if let Some(host) = declared.iter_mut().find(|host| *host.stored.id() == id) {
-                Arc::make_mut(host).workloads = workloads;
+                Arc::make_mut(host).listed = endpoints::listed_workloads(snapshot, &id, addresses);
                 self.hosts.insert(name, declared);
             }
         }

@@ -9,6 +9,7 @@ use resources::{
     Diagnostic, Id, Key, Kind, ROOT_NAMESPACE, Record, SchemaSkew, StoredResource, Typed,
     kinds::{
         config_map::{self, MeshConfig},
+        namespace::{CLUSTER_DOMAIN_ANNOTATION, KUBE_SYSTEM},
         secret::Secret,
         service_export::merged_host,
         sidecar::{OutboundTrafficMode, OutboundTrafficPolicy},
@@ -47,6 +48,8 @@ pub struct Snapshot {
     pub jwks: Arc<BTreeMap<String, String>>,
     /// The cluster domain, from the `MeshConfig`.
     pub domain: ClusterDomain,
+    /// The DNS domain of the synced Kubernetes cluster. It is the cluster domain, unless the `MeshConfig` names one.
+    kubernetes_domain: ClusterDomain,
     /// The stored resources that cannot be decoded. `kinds` has their substitutes.
     unreadable: Arc<BTreeMap<Key, UnreadableEntry>>,
     /// What members of earlier releases cannot decode, by their IDs.
@@ -65,6 +68,7 @@ impl Snapshot {
             attachments: Attachments::default(),
             jwks: Arc::default(),
             domain: ClusterDomain::default(),
+            kubernetes_domain: ClusterDomain::default(),
             unreadable: Arc::default(),
             schema_skews: Arc::default(),
             mesh_config: Arc::default(),
@@ -156,6 +160,10 @@ impl Snapshot {
         if let Some(mesh_config) = config_map::mesh_config(&stored.resource) {
             self.set_mesh_config(mesh_config);
         }
+        if (stored.id().kind, &*stored.id().name) == (Kind::Namespace, KUBE_SYSTEM) {
+            let domain = stored.resource.annotations.get(CLUSTER_DOMAIN_ANNOTATION);
+            self.set_kubernetes_domain(domain.and_then(|domain| ClusterDomain::parse(domain).ok()).unwrap_or_default());
+        }
         if stored.domain != self.domain {
             Arc::make_mut(&mut stored).domain = self.domain.clone();
         }
@@ -176,8 +184,18 @@ impl Snapshot {
         }
     }
 
+    fn set_kubernetes_domain(&mut self, domain: ClusterDomain) {
+        if domain != self.kubernetes_domain {
+            self.kubernetes_domain = domain;
+            // The Namespace is about to be replaced, and would set its old domain again.
+            self.remove(&Id::new(Kind::Namespace, "", KUBE_SYSTEM));
+            self.set_mesh_config(MeshConfig::clone(&self.mesh_config));
+        }
+    }
+
     fn set_mesh_config(&mut self, mesh_config: MeshConfig) {
-        let domain = ClusterDomain::parse(&mesh_config.cluster_domain).unwrap_or_default();
+        let domain =
+            ClusterDomain::parse(&mesh_config.cluster_domain).unwrap_or_else(|_| self.kubernetes_domain.clone());
         self.mesh_config = Arc::new(mesh_config);
         if domain != self.domain {
             self.domain = domain;

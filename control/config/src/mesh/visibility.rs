@@ -34,6 +34,7 @@ impl Snapshot {
     /// Whether resources that did not change since `before` may have a different visibility now.
     pub(super) fn visibility_changed(&self, before: &Self) -> bool {
         !Arc::ptr_eq(&self.mesh_config, &before.mesh_config) && self.mesh_config != before.mesh_config
+            || self.domain != before.domain
             || !self.mesh_config.discovery_selectors.is_empty() && !self.shares(before, [Kind::Namespace])
     }
 

@@ -2,15 +2,16 @@
 //!
 //! - They are computed when they are read, so they are always those of the current revision, and cost no write.
 //! - Gateway API kinds have the status that their standard defines. An `AcmeCertificate` has `Ready`. All others have `Accepted` and `ResolvedRefs`,
-//!   and a `Rollout` also `Promoted`.
+//!   a `Rollout` also `Promoted`, and a security policy from Kubernetes also `Enforced`.
 
 use std::{cell::RefCell, collections::HashMap};
 
 use resources::{
-    FieldError, Id, Kind, Record, Spec,
+    FieldError, Id, Kind, ROOT_NAMESPACE, Record, Spec, StoredResource,
     kinds::{
         gateway_api::GROUP,
         rollout::{Phase, RolloutState},
+        workload_entry::{TLS_MODE_LABEL, WorkloadEntry},
     },
 };
 use serde_json::{Value, json};
@@ -18,7 +19,12 @@ use serde_json::{Value, json};
 use super::references::{CheckTarget, References};
 use crate::{
     compile::CompiledMesh,
-    mesh::{ReadSet, gateway_api::Resolver, recording},
+    mesh::{
+        ReadSet,
+        gateway_api::Resolver,
+        policies::{applies_to, selector_applies_to},
+        recording,
+    },
 };
 
 /// Computes the status of resources of one configuration. The cost depends on their number, not on the size of the mesh.
@@ -80,7 +86,37 @@ impl<'a> Conditions<'a> {
             condition(generation, "ResolvedRefs", "RefNotFound", &messages(&[&own.unresolved, &of_kind.unresolved])),
         ];
         conditions.extend(self.promoted(id, generation));
+        conditions.extend(self.enforced(id, generation));
         json!({"conditions": conditions})
+    }
+
+    /// The condition `Enforced` of a security policy: whether a workload that it applies to has a proxy. Only Kubernetes reports the
+    /// workloads that have none.
+    fn enforced(&self, id: &Id, generation: i64) -> Option<Value> {
+        let snapshot = &self.compiled.snapshot;
+        let is_policy =
+            matches!(id.kind, Kind::AuthorizationPolicy | Kind::RequestAuthentication | Kind::PeerAuthentication);
+        let policy = snapshot.get(id).filter(|stored| is_policy && stored.resource.is_from_kubernetes())?;
+        let enforces = |workload: &StoredResource| {
+            let Some(WorkloadEntry { labels, .. }) = workload.spec() else { return false };
+            let namespace = &workload.id().namespace;
+            labels.contains_key(TLS_MODE_LABEL)
+                && match &policy.resource.spec {
+                    Spec::AuthorizationPolicy(spec) => applies_to(spec.scope(), policy, snapshot, namespace, labels),
+                    Spec::RequestAuthentication(spec) => applies_to(spec.scope(), policy, snapshot, namespace, labels),
+                    Spec::PeerAuthentication(spec) => {
+                        selector_applies_to(policy, spec.selector.as_ref(), namespace, labels)
+                    }
+                    _ => false,
+                }
+        };
+        let is_enforced = if id.namespace == ROOT_NAMESPACE {
+            snapshot.all::<WorkloadEntry>().any(|(stored, _)| enforces(stored))
+        } else {
+            snapshot.all_in::<WorkloadEntry>(&id.namespace).any(|stored| enforces(stored))
+        };
+        let message = "no pod that it applies to has a proxy of this mesh: check its selector, and turn injection on";
+        Some(condition(generation, "Enforced", "NoProxy", (!is_enforced).then(|| message.to_owned()).as_slice()))
     }
 
     /// The condition `Promoted` of a rollout. Until then, its reason is the phase.

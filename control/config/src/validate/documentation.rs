@@ -28,12 +28,12 @@ fn blocks(document: &str) -> Vec<(&str, String)> {
     blocks
 }
 
-/// `yaml`, or `yaml` and the name of a file. Prometheus' configuration and an OpenAPI document are no resources.
+/// `yaml`, or `yaml` and the name of a file. Prometheus' configuration, an OpenAPI document and the chart's values are no resources.
 fn is_example(info: &str) -> bool {
     info == "yaml"
         || info
             .strip_prefix("yaml ")
-            .is_some_and(|rest| !["rejected", "prometheus.yml", "openapi.yaml"].contains(&rest))
+            .is_some_and(|rest| !["rejected", "prometheus.yml", "openapi.yaml", "values.yaml"].contains(&rest))
 }
 
 fn in_repository(path: &str) -> PathBuf {

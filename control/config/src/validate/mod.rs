@@ -10,6 +10,7 @@ mod dependents;
 #[cfg(test)]
 mod documentation;
 mod empty_subsets;
+mod mesh_wide_mtls;
 mod mtls_conflicts;
 mod proxyless;
 mod references;
@@ -97,6 +98,7 @@ fn run_checks(
         warnings: own_warnings
             .chain(unprotected_hosts)
             .chain(mtls_conflicts)
+            .chain(mesh_wide_mtls::warning(&before.snapshot, &after.snapshot))
             .map(|warning| located(warning, &origins))
             .collect(),
     };

@@ -66,6 +66,9 @@ fn check_resource(stored: &Arc<StoredResource>, mesh: &Mesh, references: &mut Re
         Spec::Gateway(spec) => gateway::check_secrets(spec, stored, &mesh.snapshot, references),
         Spec::DestinationRule(rule) => destination_rule::check(rule, stored, mesh, references),
         Spec::HealthCheck(check) => destination_rule::check_health_check(check, stored, mesh, references),
+        Spec::PeerAuthentication(policy) if policy.labels().is_none() => {
+            policies::check_precedence(stored, &mesh.snapshot, references);
+        }
         Spec::RequestAuthentication(policy) => {
             policies::check_targets(policy.scope(), stored.id(), &mesh.snapshot, references);
         }

@@ -9,6 +9,7 @@ use config::{
 use futures_util::{Stream, future::OptionFuture, stream};
 use prost::Message;
 use proto::envoy::config::core::v3::Node;
+use resources::{Id, Kind, kinds::workload_entry::WorkloadEntry};
 use tokio::{
     sync::watch,
     task::yield_now,
@@ -423,13 +424,30 @@ fn sync_with_pod(certificate: Option<&IssuedCertificate>, compiled: &CompiledMes
 /// Checks the labels and the role of a node.
 fn check_node(certificate: Option<&IssuedCertificate>, compiled: &CompiledMesh, proxy: &Proxy) -> Result<(), Status> {
     let Some(certificate) = certificate else { return Ok(()) };
+    // The pod would get the configuration of another kind of workload, which has no listener for its ports.
+    if !certificate.is_recorded && names_pod(proxy, compiled) {
+        return Err(Status::failed_precondition(
+            "the restored CA log lacks this pod's certificate: it needs a new one",
+        ));
+    }
     check_claims(certificate, &compiled.snapshot, &proxy.labels, proxy.node_type == NodeType::Gateway)
+}
+
+/// Whether the node has the name and the service account of a pod.
+fn names_pod(proxy: &Proxy, compiled: &CompiledMesh) -> bool {
+    let Some((name, namespace)) = name_and_namespace(proxy) else { return false };
+    let id = Id::new(Kind::WorkloadEntry, namespace, &types::pod::entry_name(name, &proxy.service_account));
+    compiled.snapshot.get(&id).and_then(|stored| stored.spec()).is_some_and(WorkloadEntry::is_pod)
+}
+
+fn name_and_namespace(proxy: &Proxy) -> Option<(&str, &str)> {
+    proxy.id.split('~').nth(2)?.rsplit_once('.')
 }
 
 /// Checks that the node's ID, by which administrators see the proxy, has the namespace of its certificate.
 fn check_name(proxy: &Proxy) -> Result<(), Status> {
     let namespace = &proxy.namespace;
-    match proxy.id.split('~').nth(2).and_then(|name| name.rsplit_once('.')) {
+    match name_and_namespace(proxy) {
         Some((_, named)) if named == namespace => Ok(()),
         _ => Err(Status::permission_denied(format!(
             "the certificate is of the namespace {namespace}, so the node ID must be TYPE~IP~NAME.{namespace}~DOMAIN"

@@ -3,7 +3,7 @@
 use resources::{
     Author, Diagnostic, Id, KUBERNETES_CONTROLLER, Key, Kind, Origin, Owner, ParsedResource, Record, Resource, Spec,
     UID_ANNOTATION,
-    kinds::{acme_certificate, editor_grant::EditorScope, workload_entry::pod_label},
+    kinds::{acme_certificate, editor_grant::EditorScope, service::KubeProxy, workload_entry::pod_label},
 };
 use types::{LeaseId, Revision};
 
@@ -115,6 +115,7 @@ impl Change {
             (Some(record), _) => record.owner(),
             (None, Some(Kind::AcmeCertificate)) => acme(),
             (None, Some(Kind::RolloutState)) => Owner::User,
+            (None, Some(Kind::NodeAddresses)) => Owner::Controller(KUBERNETES_CONTROLLER.to_owned()),
             (None, Some(kind)) if kind.is_system_managed() => Owner::Federation,
             (None, _) => author.owner(),
         };
@@ -140,9 +141,10 @@ impl Change {
     /// Checks that the resource does not impersonate a synced one, or a pod.
     fn check_not_synced(&self) -> Result<(), Box<Diagnostic>> {
         let Some(resource) = self.resource() else { return Ok(()) };
-        let Some(mark) = pod_label(resource).or(resource.is_from_kubernetes().then_some(UID_ANNOTATION)) else {
-            return Ok(());
-        };
+        let has_kube_proxy =
+            matches!(&resource.spec, Spec::Service(service) if service.kube_proxy != KubeProxy::default());
+        let mark = pod_label(resource).or(resource.is_from_kubernetes().then_some(UID_ANNOTATION));
+        let Some(mark) = mark.or(has_kube_proxy.then_some("spec.kubeProxy")) else { return Ok(()) };
         let message = format!("only what is synced from Kubernetes has {mark}");
         Err(self.diagnostic("metadata", message, "remove it").into())
     }

@@ -7,7 +7,9 @@ use k8s_openapi::{
     DeepMerge,
     api::{
         apps::v1::Deployment,
-        core::v1::{Service, ServiceAccount},
+        autoscaling::v2::HorizontalPodAutoscaler,
+        core::v1::{LimitRangeItem, Service, ServiceAccount},
+        policy::v1::PodDisruptionBudget,
     },
 };
 use kube::Resource;
@@ -18,16 +20,16 @@ use resources::{
         gateway_api::{GATEWAY_LABEL, GatewayAddress, KubernetesGateway, gateway_label},
     },
 };
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use types::pod::MANAGED_LABEL;
+use types::pod::{CONTAINER, MANAGED_LABEL, READY_PATH, STATUS_PORT};
 
-use crate::{context::Settings, names::INJECT_LABEL, proxy_container};
+use crate::{json::items, names::INJECT_LABEL, proxy_container, proxy_resources::ProxyResources, settings::Settings};
 
 /// The fields that a patch may have, each as its key and its path. The server applies a patch with its own permissions, so none may choose
 /// what runs, its security context or its service account.
-const PATCHABLE: [&str; 28] = [
+const PATCHABLE: &[&str] = &[
     "serviceAccount.metadata.labels",
     "serviceAccount.metadata.annotations",
     "serviceAccount.imagePullSecrets",
@@ -56,13 +58,24 @@ const PATCHABLE: [&str; 28] = [
     "service.spec.allocateLoadBalancerNodePorts",
     "service.spec.loadBalancerClass",
     "service.spec.loadBalancerSourceRanges",
+    "horizontalPodAutoscaler.metadata.labels",
+    "horizontalPodAutoscaler.metadata.annotations",
+    "horizontalPodAutoscaler.spec.minReplicas",
+    "horizontalPodAutoscaler.spec.maxReplicas",
+    "horizontalPodAutoscaler.spec.metrics",
+    "horizontalPodAutoscaler.spec.behavior",
+    "podDisruptionBudget.metadata.labels",
+    "podDisruptionBudget.metadata.annotations",
+    "podDisruptionBudget.spec.minAvailable",
+    "podDisruptionBudget.spec.maxUnavailable",
+    "podDisruptionBudget.spec.unhealthyPodEvictionPolicy",
 ];
 
 /// A patch in the `ConfigMap` of `infrastructure.parametersRef` is invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("the key {key} of the Gateway's parameters is no valid patch: {reason}")]
 pub(super) struct InvalidParameters {
-    key: &'static str,
+    key: String,
     reason: String,
 }
 
@@ -70,10 +83,21 @@ pub(super) struct Manifests {
     pub(super) service_account: ServiceAccount,
     pub(super) deployment: Deployment,
     pub(super) service: Service,
+    /// These two exist only if the parameters have a patch for them.
+    pub(super) autoscaler: Option<HorizontalPodAutoscaler>,
+    pub(super) disruption_budget: Option<PodDisruptionBudget>,
 }
 
 impl Manifests {
-    pub(super) fn of(deployed: &DeployedGateway, settings: &Settings) -> Result<Self, InvalidParameters> {
+    /// `bounds`: those that the Gateway's namespace sets for each container.
+    pub(super) fn of(
+        deployed: &DeployedGateway,
+        settings: &Settings,
+        bounds: &[LimitRangeItem],
+    ) -> Result<Self, InvalidParameters> {
+        let mut patches = Patches::of(deployed)?;
+        let defaults = &settings.proxies.gateway;
+        let resources = defaults.resources.within(bounds).with(&patches.take_resources()?);
         let id = deployed.gateway.id();
         let spec = deployed.gateway.spec::<KubernetesGateway>().cloned().unwrap_or_default();
         let infrastructure = spec.infrastructure.unwrap_or_default();
@@ -92,14 +116,25 @@ impl Manifests {
         });
 
         labels.insert(INJECT_LABEL.to_owned(), "disabled".to_owned());
+        let mut container = proxy_container::container(settings, "gateway", &[], &resources);
+        let ready = json!({"path": READY_PATH, "port": STATUS_PORT});
+        container["readinessProbe"] =
+            json!({"httpGet": ready, "periodSeconds": 2, "timeoutSeconds": 3, "failureThreshold": 10});
         let pod = json!({
             "serviceAccountName": name,
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "securityContext": {"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]},
-            "containers": [proxy_container::container(settings, "gateway", &[])],
+            "containers": [container],
+            "imagePullSecrets": settings.proxies.image_pull_secrets,
+            "nodeSelector": defaults.node_selector,
+            "tolerations": defaults.tolerations,
+            "affinity": defaults.affinity,
+            "priorityClassName": defaults.priority_class_name,
             "volumes": proxy_container::volumes(),
         });
+        let annotations: BTreeMap<_, _> =
+            proxy_container::scrape_annotations().into_iter().chain(annotations).collect();
         let template = json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod});
         let deployment =
             json!({"metadata": metadata, "spec": {"selector": {"matchLabels": selector}, "template": template}});
@@ -113,33 +148,87 @@ impl Manifests {
             "loadBalancerIP": spec.addresses.iter().find_map(GatewayAddress::ip),
         }});
 
-        let patches = deployed.parameters.as_ref().and_then(|stored| stored.spec::<ConfigMap>());
-        let patch = |key| (key, patches.and_then(|patches| patches.data.get(key)));
-        Ok(Self {
-            service_account: patched(json!({"metadata": metadata}), patch("serviceAccount"))?,
-            deployment: patched(deployment, patch("deployment"))?,
-            service: patched(service, patch("service"))?,
-        })
+        let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": name});
+        let autoscaler = json!({"metadata": metadata});
+        let budget = json!({"metadata": metadata, "spec": {"selector": {"matchLabels": selector}}});
+        let mut manifests = Self {
+            service_account: patches.apply("serviceAccount", json!({"metadata": metadata}))?,
+            deployment: patches.apply("deployment", deployment)?,
+            service: patches.apply("service", service)?,
+            autoscaler: patches.apply_if_given("horizontalPodAutoscaler", autoscaler)?,
+            disruption_budget: patches.apply_if_given("podDisruptionBudget", budget)?,
+        };
+        if let Some(autoscaler) = &mut manifests.autoscaler {
+            // Only now, because merging would replace its required fields by the patch's empty ones.
+            autoscaler.spec.get_or_insert_default().scale_target_ref = decode("horizontalPodAutoscaler", target)?;
+            // Each change by the autoscaler would be undone.
+            manifests.deployment.spec.get_or_insert_default().replicas = None;
+        }
+        Ok(manifests)
     }
 }
 
-/// Merges a patch in YAML into an object, as Istio does with the same keys.
-fn patched<K>(object: Value, (key, patch): (&'static str, Option<&String>)) -> Result<K, InvalidParameters>
-where
-    K: Resource + DeepMerge + DeserializeOwned,
-{
-    let invalid = |reason: String| InvalidParameters { key, reason };
-    let decode = |json| serde_json::from_value::<K>(json).map_err(|error| invalid(error.to_string()));
-    let mut object = decode(object)?;
-    let Some(patch) = patch else { return Ok(object) };
-    let own = object.meta().clone();
-    let patch = serde_saphyr::from_str(patch).map_err(|error| invalid(error.to_string()))?;
-    if let Some(field) = forbidden_field(key, &patch) {
-        return Err(invalid(format!("it cannot set {field}: see \"Gateways\" in the Kubernetes reference")));
+/// The patches in the `ConfigMap` of a Gateway's parameters, by key. The keys are those of Istio.
+struct Patches(Value);
+
+impl Patches {
+    fn of(deployed: &DeployedGateway) -> Result<Self, InvalidParameters> {
+        let mut patches = json!({});
+        for (key, yaml) in
+            deployed.parameters.iter().filter_map(|stored| stored.spec::<ConfigMap>()).flat_map(|map| &map.data)
+        {
+            let patch = serde_saphyr::from_str(yaml).map_err(|error| invalid(key, &error))?;
+            if let Some(field) = forbidden_field(key, &patch) {
+                return Err(invalid(
+                    key,
+                    &format!("it cannot set {field}: see \"Gateways\" in the Kubernetes reference"),
+                ));
+            }
+            patches[key] = patch;
+        }
+        Ok(Self(patches))
     }
-    object.merge_from(decode(patch)?);
-    object.meta_mut().labels.get_or_insert_default().extend(own.labels.into_iter().flatten());
-    Ok(object)
+
+    /// Removes the patch of the proxy's container, and returns its resources. A patch for Istio calls that container `istio-proxy`.
+    fn take_resources(&mut self) -> Result<ProxyResources, InvalidParameters> {
+        let containers = self.0.pointer_mut("/deployment/spec/template/spec/containers").map(Value::take);
+        match containers.as_ref().map(items) {
+            None => Ok(ProxyResources::default()),
+            Some([only]) if only["name"] == CONTAINER || only["name"] == "istio-proxy" => {
+                ProxyResources::deserialize(&only["resources"]).map_err(|error| invalid("deployment", &error))
+            }
+            Some(_) => Err(invalid("deployment", &format!("the pod has only the container {CONTAINER}"))),
+        }
+    }
+
+    /// Merges the patch with this key into an object.
+    fn apply<K: Resource + DeepMerge + DeserializeOwned>(
+        &self,
+        key: &str,
+        object: Value,
+    ) -> Result<K, InvalidParameters> {
+        let mut object: K = decode(key, object)?;
+        let Some(patch) = self.0.get(key) else { return Ok(object) };
+        let own = object.meta().labels.clone();
+        object.merge_from(decode(key, patch.clone())?);
+        object.meta_mut().labels.get_or_insert_default().extend(own.into_iter().flatten());
+        Ok(object)
+    }
+
+    fn apply_if_given<K>(&self, key: &str, object: Value) -> Result<Option<K>, InvalidParameters>
+    where
+        K: Resource + DeepMerge + DeserializeOwned,
+    {
+        self.0.get(key).map(|_| self.apply(key, object)).transpose()
+    }
+}
+
+fn decode<K: DeserializeOwned>(key: &str, json: Value) -> Result<K, InvalidParameters> {
+    serde_json::from_value(json).map_err(|error| invalid(key, &error))
+}
+
+fn invalid(key: &str, reason: &impl ToString) -> InvalidParameters {
+    InvalidParameters { key: key.to_owned(), reason: reason.to_string() }
 }
 
 /// The first field at or below `path` that is not [`PATCHABLE`].
@@ -190,7 +279,7 @@ mod tests {
             format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{deployment: '{patch}'}}}}");
         let deployed =
             DeployedGateway { gateway: stored(gateway), ports: [80].into(), parameters: Some(stored(parameters)) };
-        Manifests::of(&deployed, &Settings { image: "meshstore:1".to_owned(), server: "server:15012".to_owned() })
+        Manifests::of(&deployed, &Settings { image: "meshstore:1".to_owned(), ..Settings::default() }, &[])
     }
 
     #[test]

@@ -1,85 +1,180 @@
-//! Generates the Helm chart from the manifests, except its values and `templates/checks.yaml`.
-//! `UPDATE_DOCS=1 cargo test -p meshstore-kubernetes chart` writes it.
+//! Renders the Helm chart, which is the only description of an installation. The binary embeds its files.
+//!
+//! The result is that of `helm template`. The suite `servers` compares the two.
 
-use std::{fs, path::Path};
+use gotmpl::{Template, TemplateError};
+use serde_json::{Map, Value, json};
 
-use serde_json::{Value, json};
+use super::cluster::InstallError;
+use crate::json::{pick, text};
 
-use super::manifests::{self, Options};
-use crate::{names::SERVER, syncer::custom_kinds};
-
-const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p meshstore-kubernetes chart";
-
-fn yaml(objects: &[Value]) -> String {
-    let document = |object: &Value| format!("{}\n", serde_saphyr::to_string(object).unwrap().trim_end());
-    objects.iter().map(document).collect::<Vec<_>>().join("---\n")
-}
-
-fn servers() -> String {
-    let options = Options { image: "IMAGE".to_owned(), storage_class: Some("CLASS".to_owned()), ..Options::default() };
-    let mut text = yaml(&manifests::server(&options));
-    for (value, template) in [
-        ("IMAGE", r#"{{ .Values.image | default (print "meshstore:" .Chart.AppVersion) }}"#),
-        ("replicas: 1", "replicas: {{ .Values.servers }}"),
-        ("--mtls=permissive", "--mtls={{ .Values.mtls }}"),
-        ("storageClassName: CLASS", "{{ with .Values.storageClass }}storageClassName: {{ quote . }}{{ end }}"),
-    ] {
-        assert!(text.contains(value), "the manifests have no {value}");
-        text = text.replace(value, template);
-    }
-    text
-}
-
-fn webhooks() -> String {
-    let [with, without] = [true, false]
-        .map(|istio_injection| yaml(&manifests::webhooks(&Options { istio_injection, ..Options::default() })));
-    ["{{ if .Values.istioInjection -}}\n", &with, "{{ else -}}\n", &without, "{{ end -}}\n"].concat()
-}
-
-/// They are templates, since Helm 4 applies those of `crds/` also over Istio's own. The release omits those that another has created.
-fn crds() -> String {
-    let template = |mut crd: Value| {
-        crd["metadata"]["annotations"]["helm.sh/resource-policy"] = "keep".into();
-        let lookup =
-            format!(r#"lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" {}"#, crd["metadata"]["name"]);
-        let is_ours = r#"eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $known) .Release.Name"#;
-        let condition = format!("{{{{ $known := {lookup} -}}}}\n{{{{ if or (not $known) ({is_ours}) -}}}}");
-        format!("{condition}\n---\n{}{{{{ end -}}}}\n", yaml(&[crd]))
+macro_rules! chart_file {
+    ($path:literal) => {
+        include_str!(concat!("../../../../deploy/helm/meshstore/", $path))
     };
-    custom_kinds().filter_map(manifests::crd).map(template).collect()
 }
 
-fn gateway_class() -> String {
-    let condition = "{{ if .Capabilities.APIVersions.Has \"gateway.networking.k8s.io/v1/GatewayClass\" -}}\n";
-    [condition, &yaml(&[manifests::gateway_class()]), "{{ end -}}\n"].concat()
+pub(super) const DEFAULT_VALUES: &str = chart_file!("values.yaml");
+pub(super) const SCHEMA: &str = chart_file!("values.schema.json");
+/// In the order in which their objects are applied.
+const TEMPLATES: [&str; 5] = [
+    chart_file!("templates/crds.yaml"),
+    chart_file!("templates/rbac.yaml"),
+    chart_file!("templates/servers.yaml"),
+    chart_file!("templates/prometheus.yaml"),
+    chart_file!("templates/webhooks.yaml"),
+];
+
+/// The functions of Helm that the chart may use, besides those of Go's templates. `file` stands for `.Files.Get`.
+const FUNCTIONS: [&str; 11] =
+    ["dict", "fail", "file", "fromYaml", "list", "lookup", "merge", "nindent", "pick", "toJson", "toYaml"];
+
+/// The objects of an installation. `values` must be complete and valid.
+pub(super) fn render(namespace: &str, values: &Value) -> Result<Vec<Value>, InstallError> {
+    let documents = execute(namespace, values).map_err(|error| InstallError::Values(error.to_string()))?;
+    let objects = serde_saphyr::from_multiple::<Value>(&documents.join("\n---\n"));
+    let objects = objects.map_err(|error| InstallError::Values(error.to_string()))?;
+    Ok(objects.into_iter().filter(Value::is_object).collect())
 }
 
-#[test]
-fn the_chart_has_the_manifests() {
-    let version = env!("CARGO_PKG_VERSION");
-    let chart = json!({
-        "apiVersion": "v2",
-        "name": SERVER,
-        "description": "A service mesh with the APIs of Istio and the Gateway API",
-        "version": version,
-        "appVersion": version,
-        "kubeVersion": ">=1.33.0-0",
-    });
-    for (name, content) in [
-        ("Chart.yaml", yaml(&[chart])),
-        ("templates/crds.yaml", crds()),
-        ("templates/servers.yaml", servers()),
-        ("templates/webhooks.yaml", webhooks()),
-        ("templates/gateway-class.yaml", gateway_class()),
-    ] {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/helm/meshstore").join(name);
-        // Helm would send a file that has only a comment of YAML to the API server.
-        let (open, close) = if name.starts_with("templates/") { ("{{/*", " */ -}}") } else { ("#", "") };
-        let content = format!("{open} Generated. To update: {UPDATE}{close}\n{content}");
-        if std::env::var_os("UPDATE_DOCS").is_some() {
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(&path, &content).unwrap();
+fn execute(namespace: &str, values: &Value) -> Result<Vec<String>, TemplateError> {
+    let data = gotmpl::tmap! {
+        "Chart" => gotmpl::tmap! {"AppVersion" => env!("CARGO_PKG_VERSION")},
+        "Release" => gotmpl::tmap! {"Namespace" => namespace},
+        "Values" => gotmpl::to_value(values)?,
+    };
+    let execute = |source: &&str| {
+        let add = |template: Template, name| template.func(name, move |arguments| call(name, arguments));
+        let template = FUNCTIONS.into_iter().fold(Template::new("chart"), add);
+        // Values have no methods here.
+        let source = source.replace(".Files.Get ", "file ");
+        template.parse(chart_file!("templates/_helpers.tpl"))?.parse(&source)?.execute_to_string(&data)
+    };
+    TEMPLATES.iter().map(execute).collect()
+}
+
+/// Source: Helm's "Template Function List".
+fn call(function: &str, arguments: &[gotmpl::Value]) -> Result<gotmpl::Value, TemplateError> {
+    let arguments: Vec<_> = arguments.iter().map(to_json).collect();
+    let result = match (function, &arguments[..]) {
+        ("file", [path]) if path == "files/kinds.yaml" => chart_file!("files/kinds.yaml").into(),
+        ("file", [path]) if path == "files/rules.yaml" => chart_file!("files/rules.yaml").into(),
+        ("dict", all) => all.as_chunks().0.iter().map(|[key, value]| (text(key), value.clone())).collect(),
+        ("fail", [message]) => return Err(TemplateError::Exec(text(message).to_owned())),
+        ("fromYaml", [yaml]) => {
+            serde_saphyr::from_str(text(yaml)).map_err(|error| TemplateError::Exec(error.to_string()))?
         }
-        assert!(fs::read_to_string(&path).is_ok_and(|found| found == content), "{name} is outdated. Run {UPDATE}");
+        ("list", all) => all.into(),
+        ("lookup", _) => json!({}),
+        // The first value of a key wins. The chart merges no nested maps.
+        ("merge", all) => Value::Object(all.iter().rev().filter_map(Value::as_object).flat_map(Map::clone).collect()),
+        ("nindent", [width, lines]) => {
+            let indent: String = (0..width.as_u64().unwrap_or_default()).map(|_| ' ').collect();
+            format!("\n{}", text(lines)).replace('\n', &format!("\n{indent}")).into()
+        }
+        ("pick", [map, keys @ ..]) => pick(map, &keys.iter().map(text).collect::<Vec<_>>()),
+        // JSON is valid YAML.
+        ("toJson" | "toYaml", [value]) => value.to_string().into(),
+        _ => return Err(TemplateError::Exec(format!("{function} cannot take the arguments {arguments:?}"))),
+    };
+    gotmpl::to_value(&result)
+}
+
+fn to_json(value: &gotmpl::Value) -> Value {
+    match value {
+        gotmpl::Value::Bool(value) => json!(value),
+        gotmpl::Value::Int(value) => json!(value),
+        gotmpl::Value::Uint(value) => json!(value),
+        gotmpl::Value::Float(value) => json!(value),
+        gotmpl::Value::String(value) => json!(**value),
+        gotmpl::Value::List(items) => items.iter().map(to_json).collect(),
+        gotmpl::Value::Map(entries) => entries.iter().map(|(key, value)| (&**key, to_json(value))).collect(),
+        _ => Value::Null,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Write;
+
+    use k8s_openapi::{
+        api::{
+            admissionregistration::v1::{MutatingWebhookConfiguration, ValidatingWebhookConfiguration},
+            apps::v1::StatefulSet,
+            rbac::v1::ClusterRole,
+        },
+        apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
+    };
+    use resources::kinds::{UnsupportedKind, gateway_api};
+    use serde::{Serialize, de::DeserializeOwned};
+
+    use super::*;
+    use crate::{install::Values, json::items, names::NEVER_INJECTED, syncer::custom_kinds};
+
+    /// The first object of a kind. Decoding it must drop no field, as it would a misspelled one.
+    fn rendered<K: k8s_openapi::Resource + Serialize + DeserializeOwned>(values: &str) -> Value {
+        let objects = render("mesh", &Values::from_yaml(values).unwrap().complete().unwrap()).unwrap();
+        let manifest = objects.into_iter().find(|object| object["kind"] == K::KIND).unwrap();
+        let lost = json!(json_patch::diff(&manifest, &json!(K::deserialize(&manifest).unwrap())));
+        assert!(items(&lost).iter().all(|operation| operation["op"] == "add"), "{lost}");
+        manifest
+    }
+
+    #[test]
+    fn the_values_reach_the_servers() {
+        let values = "{server: {tolerations: [{operator: Exists}], podLabels: {team: a}}, storageClass: fast, \
+                      prometheus: {podMonitors: true, rules: true}}";
+        let servers = rendered::<StatefulSet>(values);
+        let pod = &servers["spec"]["template"];
+        assert_eq!(servers["metadata"]["namespace"], "mesh");
+        assert_eq!(pod["spec"]["tolerations"][0]["operator"], "Exists");
+        assert_eq!(pod["metadata"]["labels"]["team"], "a");
+        rendered::<ClusterRole>(values);
+        assert_eq!(rendered::<CustomResourceDefinition>("crds: {istio: false}")["spec"]["group"], "meshstore.io");
+        let template = |values| rendered::<StatefulSet>(values)["spec"]["template"].take();
+        assert_eq!(template("servers: 1"), template("servers: 3"), "the only server must not restart");
+    }
+
+    #[test]
+    fn only_injection_fails_closed_and_only_by_a_label() {
+        for istio_injection in [false, true] {
+            let values = format!("istioInjection: {istio_injection}");
+            let mutating = rendered::<MutatingWebhookConfiguration>(&values);
+            for webhook in items(&mutating["webhooks"]) {
+                let selectors = format!("{}{}", webhook["namespaceSelector"], webhook["objectSelector"]);
+                assert!(selectors.contains("\"In\"") || selectors.contains("\"Exists\""), "{selectors}");
+                assert!(selectors.contains(&json!([&["mesh"][..], &NEVER_INJECTED].concat()).to_string()));
+                assert_eq!(webhook["failurePolicy"], "Fail");
+            }
+            assert_eq!(mutating.to_string().contains("istio-injection"), istio_injection);
+            assert!(!rendered::<ValidatingWebhookConfiguration>(&values).to_string().contains("\"Fail\""));
+        }
+    }
+
+    #[test]
+    fn the_chart_has_the_version_and_the_kinds_of_the_binary() {
+        const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p meshstore-kubernetes chart";
+        assert_eq!(chart_file!("Chart.yaml").matches(concat!('"', env!("CARGO_PKG_VERSION"), '"')).count(), 2);
+        let mut kinds = format!("# The custom resources that the servers watch. Generated by: {UPDATE}\nkinds:\n");
+        for kind in custom_kinds() {
+            let names = kind.names();
+            write!(kinds, "- {{group: {}, plural: {}", kind.group(), names.plural).unwrap();
+            if kind.group() != gateway_api::GROUP {
+                assert!(kind.is_namespaced());
+                let crd = if kind.group() == "meshstore.io" { "meshstore" } else { "istio" };
+                let [versions, short] = [names.versions, names.short].map(|list| list.join(", "));
+                write!(kinds, ", crd: {crd}, kind: {}, versions: [{versions}], shortNames: [{short}]", kind.name())
+                    .unwrap();
+            }
+            kinds.push_str("}\n");
+        }
+        for UnsupportedKind { group, plural, .. } in UnsupportedKind::ALL {
+            writeln!(kinds, "- {{group: {group}, plural: {plural}}}").unwrap();
+        }
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/helm/meshstore/files/kinds.yaml");
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            std::fs::write(path, &kinds).unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(path).unwrap(), kinds, "run {UPDATE}");
     }
 }

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use kube::{
     Api, Config,
-    api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams},
+    api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, TypeMeta},
     config::{KubeConfigOptions, Kubeconfig},
 };
-use resources::Kind;
 use serde_json::{Value, json};
 
 use crate::{
+    json::text,
     names::FIELD_MANAGER,
     watched::{WriteError, call},
 };
@@ -39,9 +39,15 @@ pub enum InstallError {
         "--mtls applies only to a new mesh. Leave it out, and apply a PeerAuthentication in the namespace istio-system"
     )]
     MtlsChanged,
-    /// The flag has fewer servers than the mesh.
-    #[error("the mesh has {0} servers, and cannot have fewer: the rest would lose their quorum. Leave out --servers")]
-    FewerServers(u8),
+    /// The cluster has settings of Istio that may guard access, and that the mesh would ignore.
+    #[error("nothing was changed, since the mesh ignores these settings, which may guard access:\n{}", .0.join("\n"))]
+    Ignored(Vec<String>),
+    /// The values of the chart are invalid.
+    #[error("invalid values: {}", .0.trim_end())]
+    Values(String),
+    /// The cluster has a mesh in another namespace than the requested one.
+    #[error("this cluster has a mesh in the namespace {0}, and can have only one. Leave out --namespace")]
+    OtherNamespace(String),
     /// The servers belong to a Helm release.
     #[error("Helm has installed this mesh: change it with 'helm upgrade'")]
     ManagedByHelm,
@@ -52,7 +58,7 @@ pub enum InstallError {
 
 /// A Kubernetes cluster, with the permissions of the user.
 pub struct Cluster {
-    client: kube::Client,
+    pub(super) client: kube::Client,
     /// The URL of the API server.
     pub url: String,
 }
@@ -95,7 +101,7 @@ impl Cluster {
     pub(super) async fn list<T>(
         &self,
         resource: &ApiResource,
-        select: impl Fn(&Value) -> Option<T>,
+        mut select: impl FnMut(&Value) -> Option<T>,
     ) -> Result<Option<Vec<T>>, InstallError> {
         let api = Api::<DynamicObject>::all_with(self.client.clone(), resource);
         let mut parameters = ListParams::default().limit(PAGE_SIZE);
@@ -103,7 +109,10 @@ impl Cluster {
         loop {
             let page = ignore_not_found(call(api.list(&parameters)).await);
             let Some(page) = page.map_err(|error| failed("list", &resource.plural, &error))? else { return Ok(None) };
-            selected.extend(page.items.iter().filter_map(|object| select(&json!(object))));
+            // The items of a list of a built-in kind do not repeat that kind.
+            let types = TypeMeta { api_version: resource.api_version.clone(), kind: resource.kind.clone() };
+            let objects = page.items.into_iter().map(|object| DynamicObject { types: Some(types.clone()), ..object });
+            selected.extend(objects.filter_map(|object| select(&json!(object))));
             parameters.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             if parameters.continue_token.is_none() {
                 return Ok(Some(selected));
@@ -122,19 +131,11 @@ impl Cluster {
     }
 }
 
-/// The resource of each version of a kind that we read.
-pub(super) fn versions(kind: Kind) -> impl Iterator<Item = ApiResource> {
-    kind.names().versions.iter().map(move |version| {
-        ApiResource::from_gvk_with_plural(
-            &GroupVersionKind::gvk(kind.group(), version, kind.name()),
-            kind.names().plural,
-        )
-    })
-}
-
-/// A string of JSON; empty for any other value.
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+/// A manifest that only names an object. `namespace` is empty for a cluster-scoped one.
+pub(super) fn reference(api_version: &str, kind: &str, namespace: &str, name: &str) -> Value {
+    let metadata =
+        if namespace.is_empty() { json!({"name": name}) } else { json!({"name": name, "namespace": namespace}) };
+    json!({"apiVersion": api_version, "kind": kind, "metadata": metadata})
 }
 
 fn name(object: &Value) -> &str {

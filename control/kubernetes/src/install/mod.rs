@@ -1,17 +1,16 @@
-//! Installs the mesh in a cluster, and removes it.
+//! Installs the mesh in a cluster from the Helm chart, and removes it.
 //!
-//! Owns: the namespace `meshstore-system`, the servers in it, their permissions, the webhook configurations and the `GatewayClass`.
+//! Owns: the objects of the chart, and an annotation of their namespace that records the chosen values.
 //!
-//! - Installing again changes nothing. An option that is not given keeps its value.
+//! - Installing again changes nothing. A value that is not given stays as it was installed.
 //! - A CRD is only created, never changed or deleted.
 //! - The webhooks are registered last and removed first, so that they never block pods while there is no server.
 
-#[cfg(test)]
 mod chart;
 mod cluster;
-mod manifests;
+mod precheck;
 mod readiness;
-mod stateful_set;
+mod values;
 
 use std::time::Duration;
 
@@ -22,139 +21,121 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use types::{SYSTEM_NAMESPACE, pod::CONTAINER};
 
-use self::cluster::{full_name, object_ref, text, versions};
+use self::cluster::{full_name, object_ref, reference};
 pub use self::{
     cluster::{Cluster, InstallError},
-    manifests::Options,
+    precheck::Precheck,
+    values::Values,
 };
-use crate::{names::TRUST_BUNDLE_CONFIG_MAP, syncer};
+use crate::{
+    json::text,
+    names::{CA_SECRET, SERVER, SERVERS_MAX, TRUST_BUNDLE_CONFIG_MAP, server_name},
+    server_pod::installed_namespace,
+    watched::call,
+};
 
-/// The options that the user has given. Any other keeps its installed value, or gets its default.
-#[derive(Clone, Debug, Default)]
-pub struct Flags {
-    /// See [`Options::image`].
-    pub image: Option<String>,
-    /// See [`Options::servers`].
-    pub servers: Option<u8>,
-    /// See [`Options::strict_mtls`].
-    pub strict_mtls: Option<bool>,
-    /// See [`Options::istio_injection`].
-    pub istio_injection: Option<bool>,
-    /// See [`Options::storage_class`].
-    pub storage_class: Option<String>,
-}
-
-impl Flags {
-    fn over(self, installed: Options) -> Result<Options, InstallError> {
-        if self.strict_mtls.is_some_and(|strict| strict != installed.strict_mtls) {
-            return Err(InstallError::MtlsChanged);
-        }
-        if self.servers.is_some_and(|servers| servers < installed.servers) {
-            return Err(InstallError::FewerServers(installed.servers));
-        }
-        Ok(Options {
-            image: self.image.unwrap_or(installed.image),
-            servers: self.servers.unwrap_or(installed.servers),
-            strict_mtls: installed.strict_mtls,
-            istio_injection: self.istio_injection.unwrap_or(installed.istio_injection),
-            storage_class: self.storage_class.or(installed.storage_class),
-        })
-    }
-}
+/// The annotation of the servers' namespace that has the chosen [`Values`]. Like the volumes, it outlasts an uninstallation.
+const VALUES_ANNOTATION: &str = "meshstore.io/install-options";
+/// How long `--purge` waits for the deletion of the volumes.
+const PURGE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// What installing would apply to one cluster.
 #[derive(Debug)]
 pub struct Plan {
-    /// The resolved options.
-    pub options: Options,
+    /// The namespace of the servers.
+    pub namespace: String,
+    /// All values of the chart.
+    pub values: Value,
     /// Whether the cluster has no mesh yet.
     pub is_new: bool,
-    /// Whether the cluster has the CRDs of the Gateway API.
-    pub has_gateway_api: bool,
-    missing_crds: Vec<Value>,
+    /// What the cluster has already.
+    pub precheck: Precheck,
+    /// All objects, in the order in which they are applied. The webhook configurations are the last.
+    pub manifests: Vec<Value>,
 }
 
 impl Plan {
-    /// Reads the cluster, and changes nothing.
-    pub async fn new(cluster: &Cluster, flags: Flags) -> Result<Self, InstallError> {
-        // Helm keeps its options elsewhere, and our defaults would replace them.
-        let [.., servers] = manifests::server(&Options::default());
-        if cluster.get(&servers).await?["metadata"]["annotations"]["meta.helm.sh/release-name"].is_string() {
+    /// Reads the cluster, and changes nothing. `namespace`: by default that of the installed mesh, else `meshstore-system`.
+    pub async fn new(cluster: &Cluster, namespace: Option<String>, given: Values) -> Result<Self, InstallError> {
+        let namespace = choose_namespace(cluster, namespace).await?;
+        // Helm keeps its values elsewhere, and our defaults would replace them.
+        let servers = cluster.get(&reference("apps/v1", "StatefulSet", &namespace, SERVER)).await?;
+        if servers["metadata"]["annotations"]["meta.helm.sh/release-name"].is_string() {
             return Err(InstallError::ManagedByHelm);
         }
-        let namespace = cluster.get(&manifests::namespace(&Options::default())).await?;
-        let installed = text(&namespace["metadata"]["annotations"][manifests::OPTIONS_ANNOTATION]);
-        let installed = serde_json::from_str::<Options>(installed).ok();
-        let is_new = installed.is_none();
-        let options = if let Some(installed) = installed { installed } else { first_options(cluster, &flags).await? };
-        let mut plan = Self { options: flags.over(options)?, is_new, has_gateway_api: false, missing_crds: Vec::new() };
-        let mut rejected = Vec::new();
-        for kind in syncer::custom_kinds() {
-            if let Some(rejections) = rejections(cluster, kind).await? {
-                rejected.extend(rejections);
-                plan.has_gateway_api |= kind == Kind::GatewayClass;
-            } else if let Some(crd) = manifests::crd(kind)
-                // It may exist with other versions.
-                && cluster.get(&crd).await?.is_null()
-            {
-                plan.missing_crds.push(crd);
+        let mut own = reference("v1", "Namespace", "", &namespace);
+        let installed = installed_values(&cluster.get(&own).await?);
+        let mut chosen = installed.clone().unwrap_or_default().merge(given);
+        if installed.as_ref().is_some_and(|installed| installed.0["mtls"] != chosen.0["mtls"]) {
+            return Err(InstallError::MtlsChanged);
+        }
+        let precheck = Precheck::run(cluster, &namespace, chosen.complete()?["istioInjection"] == true).await?;
+        if chosen.0["mtls"].is_null() {
+            // STRICT would cut off the callers that run already, until they get sidecars.
+            chosen.0["mtls"] = json!(if precheck.has_workloads { "permissive" } else { "strict" });
+        }
+        let values = chosen.complete()?;
+        own["metadata"]["annotations"] = json!({VALUES_ANNOTATION: chosen.0.to_string()});
+        // Any other namespace may have other pods, too.
+        if namespace == SYSTEM_NAMESPACE {
+            own["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": "restricted"});
+        }
+        let mut manifests = vec![own];
+        for object in chart::render(&namespace, &values)? {
+            if object["kind"] != "CustomResourceDefinition" || cluster.get(&object).await?.is_null() {
+                manifests.push(object);
             }
         }
-        if rejected.is_empty() { Ok(plan) } else { Err(InstallError::Rejected(rejected)) }
-    }
-
-    /// All objects, in the order in which they are applied.
-    pub fn manifests(&self) -> Vec<Value> {
-        self.before_webhooks().into_iter().chain(manifests::webhooks(&self.options)).collect()
-    }
-
-    fn before_webhooks(&self) -> Vec<Value> {
-        let mut objects = vec![manifests::namespace(&self.options)];
-        objects.extend(self.missing_crds.iter().cloned());
-        objects.extend(manifests::server(&self.options));
-        objects.extend(self.has_gateway_api.then(manifests::gateway_class));
-        objects
+        let pod_monitors =
+            reference("apiextensions.k8s.io/v1", "CustomResourceDefinition", "", "podmonitors.monitoring.coreos.com");
+        if values["prometheus"]["podMonitors"] == true && cluster.get(&pod_monitors).await?.is_null() {
+            return Err(InstallError::Values(
+                "prometheus.podMonitors needs the CRDs of the Prometheus Operator".to_owned(),
+            ));
+        }
+        Ok(Self { namespace, values, is_new: installed.is_none(), precheck, manifests })
     }
 
     /// Applies the objects, and waits until the servers and their webhooks work. `report` gets lines of progress.
     pub async fn apply(&self, cluster: &Cluster, timeout: Duration, report: &dyn Fn(&str)) -> Result<(), InstallError> {
         let deadline = Instant::now() + timeout;
-        apply_all(cluster, &self.before_webhooks(), report).await?;
-        readiness::wait(deadline, report, || readiness::of_servers(cluster, self.options.servers)).await?;
-        let webhooks = manifests::webhooks(&self.options);
-        apply_all(cluster, &webhooks, report).await?;
-        readiness::wait(deadline, report, || readiness::of_webhooks(cluster, &webhooks)).await
+        let is_webhooks = |object: &Value| text(&object["kind"]).ends_with("WebhookConfiguration");
+        let (others, webhooks) = self.manifests.split_at(self.manifests.partition_point(|one| !is_webhooks(one)));
+        apply_all(cluster, others, report).await?;
+        let mut turned_off = all_objects(&self.namespace)?;
+        turned_off.retain(|object| !self.manifests.iter().any(|kept| object_ref(kept) == object_ref(object)));
+        delete_all(cluster, &turned_off, report).await?;
+        readiness::wait(deadline, report, || readiness::of_servers(cluster, &self.namespace)).await?;
+        apply_all(cluster, webhooks, report).await?;
+        readiness::wait(deadline, report, || readiness::of_webhooks(cluster, webhooks)).await
     }
 }
 
-/// The defaults of a new mesh. STRICT would cut off the callers that run already, until they get sidecars.
-async fn first_options(cluster: &Cluster, flags: &Flags) -> Result<Options, InstallError> {
-    let strict_mtls = if let Some(strict) = flags.strict_mtls {
-        strict
-    } else {
-        let workload = |pod: &Value| is_workload(pod).then_some(());
-        cluster.list(&ApiResource::erase::<Pod>(&()), workload).await?.unwrap_or_default().is_empty()
-    };
-    Ok(Options { strict_mtls, ..Options::default() })
-}
-
-fn is_workload(pod: &Value) -> bool {
-    let namespace = text(&pod["metadata"]["namespace"]);
-    !namespace.starts_with("kube-") && namespace != SYSTEM_NAMESPACE
-}
-
-/// Why the syncer would reject objects of a kind. `None` if the cluster serves no version of it that we read.
-async fn rejections(cluster: &Cluster, kind: Kind) -> Result<Option<Vec<String>>, InstallError> {
-    let rejection = |object: &Value| {
-        let errors = syncer::review(object).errors;
-        (!errors.is_empty()).then(|| format!("  {}: {}", object_ref(object), errors.join("; ")))
-    };
-    for resource in versions(kind) {
-        if let Some(rejections) = cluster.list(&resource, rejection).await? {
-            return Ok(Some(rejections));
-        }
+/// The cluster-scoped objects of the chart have fixed names, so a cluster can have only one mesh.
+async fn choose_namespace(cluster: &Cluster, given: Option<String>) -> Result<String, InstallError> {
+    let installed = call(installed_namespace(cluster.client.clone())).await;
+    let failed = |reason| InstallError::Api { action: "look for an installed mesh".to_owned(), reason };
+    let mut installed = installed.map_err(|error| failed(error.to_string()))?;
+    if let Some(other) = installed.take_if(|installed| given.as_ref().is_some_and(|given| given != installed)) {
+        return Err(InstallError::OtherNamespace(other));
     }
-    Ok(None)
+    Ok(given.or(installed).unwrap_or_else(|| SYSTEM_NAMESPACE.to_owned()))
+}
+
+fn installed_values(namespace: &Value) -> Option<Values> {
+    let mut values: Value =
+        serde_json::from_str(text(&namespace["metadata"]["annotations"][VALUES_ANNOTATION])).ok()?;
+    // Release 0.3.0 had this name for the value.
+    if let Some(is_strict) = values.as_object_mut()?.remove("strictMtls") {
+        values["mtls"] = json!(if is_strict == true { "strict" } else { "permissive" });
+    }
+    Some(Values(values))
+}
+
+/// All objects that the chart can have, except the CRDs, in the order in which they are deleted.
+fn all_objects(namespace: &str) -> Result<Vec<Value>, InstallError> {
+    let all = json!({"crds": {"istio": false, "meshstore": false}, "prometheus": {"podMonitors": true, "rules": true}});
+    Ok(chart::render(namespace, &Values(all).complete()?)?.into_iter().rev().collect())
 }
 
 async fn apply_all(cluster: &Cluster, manifests: &[Value], report: &dyn Fn(&str)) -> Result<(), InstallError> {
@@ -175,40 +156,70 @@ async fn apply_all(cluster: &Cluster, manifests: &[Value], report: &dyn Fn(&str)
     Ok(())
 }
 
-/// How long `--purge` waits for the deletion of the namespace.
-const PURGE_TIMEOUT: Duration = Duration::from_mins(3);
-
-/// Removes the control plane. With `purge` also its namespace and volume, and so the CA. Returns the pods that still run a proxy.
-pub async fn uninstall(cluster: &Cluster, purge: bool, report: &dyn Fn(&str)) -> Result<Vec<String>, InstallError> {
-    // Only the names count, which no option changes.
-    let options = Options::default();
-    let mut objects = Vec::from(manifests::webhooks(&options));
-    objects.extend(manifests::server(&options).into_iter().rev());
-    objects.push(manifests::gateway_class());
-    objects.extend(purge.then(|| manifests::namespace(&options)));
-    for object in &objects {
+async fn delete_all(cluster: &Cluster, objects: &[Value], report: &dyn Fn(&str)) -> Result<(), InstallError> {
+    for object in objects {
         if cluster.delete(object).await? {
             report(&format!("{} deleted", object_ref(object)));
         }
     }
+    Ok(())
+}
+
+/// What `uninstall` has left.
+#[derive(Debug)]
+pub struct Uninstalled {
+    /// The namespace of the servers.
+    pub namespace: String,
+    /// The pods that still run a proxy, as `NAMESPACE/NAME`.
+    pub pods: Vec<String>,
+}
+
+/// Removes the control plane. With `purge` also its volumes and its CA.
+pub async fn uninstall(
+    cluster: &Cluster,
+    namespace: Option<String>,
+    purge: bool,
+    report: &dyn Fn(&str),
+) -> Result<Uninstalled, InstallError> {
+    let namespace = choose_namespace(cluster, namespace).await?;
+    let mut objects = all_objects(&namespace)?;
+    objects.push(reference(&Kind::GatewayClass.api_version(), "GatewayClass", "", SERVER));
+    delete_all(cluster, &objects, report).await?;
     if purge {
-        let trust_bundle = |namespace: &Value| {
-            let metadata = json!({"name": TRUST_BUNDLE_CONFIG_MAP, "namespace": namespace["metadata"]["name"]});
-            Some(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}))
-        };
-        for config_map in cluster.list(&ApiResource::erase::<Namespace>(&()), trust_bundle).await?.unwrap_or_default() {
-            cluster.delete(&config_map).await?;
-        }
-        // A new installation would fail while the namespace is terminating.
-        let namespace = manifests::namespace(&options);
-        let remaining = || async {
-            Ok((!cluster.get(&namespace).await?.is_null())
-                .then(|| format!("{} is terminating", object_ref(&namespace))))
-        };
-        readiness::wait(Instant::now() + PURGE_TIMEOUT, report, remaining).await?;
+        delete_state(cluster, &namespace, report).await?;
     }
     let with_proxy = |pod: &Value| runs_proxy(pod).then(|| full_name(pod));
-    Ok(cluster.list(&ApiResource::erase::<Pod>(&()), with_proxy).await?.unwrap_or_default())
+    let pods = cluster.list(&ApiResource::erase::<Pod>(&()), with_proxy).await?.unwrap_or_default();
+    Ok(Uninstalled { namespace, pods })
+}
+
+async fn delete_state(cluster: &Cluster, namespace: &str, report: &dyn Fn(&str)) -> Result<(), InstallError> {
+    let claim = |server| reference("v1", "PersistentVolumeClaim", namespace, &format!("data-{server}"));
+    let mut state: Vec<_> = (0..SERVERS_MAX).map(server_name).map(claim).collect();
+    state.push(reference("v1", "Secret", namespace, CA_SECRET));
+    let own = reference("v1", "Namespace", "", namespace);
+    if namespace == SYSTEM_NAMESPACE {
+        state.push(own);
+    } else if installed_values(&cluster.get(&own).await?).is_some() {
+        // The namespace may have other things. This removes only our annotation.
+        cluster.apply(&own, false).await?;
+    }
+    delete_all(cluster, &state, report).await?;
+    let trust_bundle = |namespace: &Value| {
+        Some(reference("v1", "ConfigMap", text(&namespace["metadata"]["name"]), TRUST_BUNDLE_CONFIG_MAP))
+    };
+    let trust_bundles = cluster.list(&ApiResource::erase::<Namespace>(&()), trust_bundle).await?;
+    delete_all(cluster, &trust_bundles.unwrap_or_default(), &|_| ()).await?;
+    // A new installation would fail while one of them is terminating.
+    let remaining = || async {
+        for object in &state {
+            if !cluster.get(object).await?.is_null() {
+                return Ok(Some(format!("{} is terminating", object_ref(object))));
+            }
+        }
+        Ok(None)
+    };
+    readiness::wait(Instant::now() + PURGE_TIMEOUT, report, remaining).await
 }
 
 fn runs_proxy(pod: &Value) -> bool {
@@ -222,35 +233,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_option_keeps_its_value_unless_it_is_given() {
-        let installed = Options {
-            image: "registry.example/meshstore:1".to_owned(),
-            servers: 3,
-            strict_mtls: true,
-            istio_injection: true,
-            storage_class: Some("fast".to_owned()),
-        };
-        assert_eq!(Flags::default().over(installed.clone()).unwrap(), installed);
-        let flags = Flags { istio_injection: Some(false), strict_mtls: Some(true), ..Flags::default() };
-        assert_eq!(flags.over(installed.clone()).unwrap(), Options { istio_injection: false, ..installed.clone() });
-        let flipped = Flags { strict_mtls: Some(false), ..Flags::default() }.over(installed);
-        assert!(matches!(flipped, Err(InstallError::MtlsChanged)));
-    }
-
-    #[test]
-    fn servers_are_added_but_never_removed() {
-        let flags = |servers| Flags { servers: Some(servers), ..Flags::default() };
-        let grown = flags(3).over(Options::default()).unwrap();
-        assert_eq!(grown.servers, 3);
-        let template = |options: &Options| stateful_set::spec(options)["template"].clone();
-        assert_eq!(template(&grown), template(&Options::default()), "the only server must not restart");
-        assert!(matches!(flags(1).over(grown), Err(InstallError::FewerServers(3))));
-    }
-
-    #[test]
-    fn pods_of_the_system_are_no_workloads() {
-        for (namespace, expected) in [("kube-system", false), (SYSTEM_NAMESPACE, false), ("kubeflow", true)] {
-            assert_eq!(is_workload(&json!({"metadata": {"namespace": namespace}})), expected, "{namespace}");
-        }
+    fn the_options_of_release_0_3_0_are_valid_values() {
+        let options = r#"{"image":"m:1","servers":3,"strictMtls":true,"istioInjection":false,"storageClass":null}"#;
+        let installed = installed_values(&json!({"metadata": {"annotations": {VALUES_ANNOTATION: options}}}));
+        assert_eq!(installed.unwrap().complete().unwrap()["mtls"], "strict");
     }
 }

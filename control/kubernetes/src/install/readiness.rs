@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use types::SYSTEM_NAMESPACE;
 
-use super::{
-    cluster::{Cluster, InstallError, text},
-    manifests::VALIDATING_WEBHOOK,
-    stateful_set::VOLUME_SIZE,
+use super::cluster::{Cluster, InstallError, reference};
+use crate::{
+    json::text,
+    names::{SERVER, WEBHOOK_PORT, server_name},
 };
-use crate::names::{SERVER, WEBHOOK_PORT, server_name};
 
+/// The name of the webhook that validates namespaces. Unlike the other one, it needs no CRD.
+const VALIDATING_WEBHOOK: &str = "metadata.validate.meshstore.io";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Polls until `unready_reason` finds none. Reports each new one.
@@ -36,17 +36,21 @@ pub(super) async fn wait<F: Future<Output = Result<Option<String>, InstallError>
 }
 
 /// Why the servers of the current template are not all ready.
-pub(super) async fn of_servers(cluster: &Cluster, servers: u8) -> Result<Option<String>, InstallError> {
-    let set = cluster.get(&object_ref("apps/v1", "StatefulSet", SERVER)).await?;
+pub(super) async fn of_servers(cluster: &Cluster, namespace: &str) -> Result<Option<String>, InstallError> {
+    let set = cluster.get(&reference("apps/v1", "StatefulSet", namespace, SERVER)).await?;
+    let servers = set["spec"]["replicas"].as_u64().unwrap_or_default();
+    if set["status"]["replicas"].as_u64() > Some(servers) {
+        return Ok(Some("the surplus servers are stopping".to_owned()));
+    }
     let mut missing = None;
     // An update waits for the pod that it has replaced last, so a current pod is reported first.
     for name in (0..servers).map(server_name) {
-        let pod = cluster.get(&object_ref("v1", "Pod", &name)).await?;
+        let pod = cluster.get(&reference("v1", "Pod", namespace, &name)).await?;
         if !is_current(&set, &pod) {
             missing = Some(format!("the StatefulSet has not created the pod {name}"));
             continue;
         }
-        let claim = cluster.get(&object_ref("v1", "PersistentVolumeClaim", &format!("data-{name}"))).await?;
+        let claim = cluster.get(&reference("v1", "PersistentVolumeClaim", namespace, &format!("data-{name}"))).await?;
         if let Some(unready_reason) = server_unready_reason(&pod, &claim) {
             return Ok(Some(format!("{name}: {unready_reason}")));
         }
@@ -71,7 +75,8 @@ fn server_unready_reason(pod: &Value, claim: &Value) -> Option<String> {
             Some(class) => format!("the StorageClass {class} has not provided a volume"),
             None => format!(
                 "the server needs a volume, and the cluster has no default StorageClass. Create one, or a PersistentVolume of \
-                 {VOLUME_SIZE}; or run 'meshstore uninstall --purge', and install with --storage-class"
+                 {}; or run 'meshstore uninstall --purge', and install with --storage-class",
+                text(&claim["spec"]["resources"]["requests"]["storage"])
             ),
         });
     }
@@ -94,8 +99,8 @@ pub(super) async fn of_webhooks(cluster: &Cluster, configurations: &[Value]) -> 
         }
     }
     // Validation fails open, so only a denial shows that the Service, the network and the certificate work.
-    let mut invalid = object_ref("meshstore.io/v1", "RateLimit", "install-check");
-    invalid["spec"] = json!({"unknownField": true});
+    let mut invalid = reference("v1", "Namespace", "", "meshstore-install-check");
+    invalid["metadata"]["annotations"] = json!({"sidecar.istio.io/proxyCPU": "invalid"});
     match cluster.apply(&invalid, true).await {
         Err(error) if error.to_string().contains(VALIDATING_WEBHOOK) => Ok(None),
         Err(error) => Ok(Some(error.to_string())),
@@ -103,10 +108,6 @@ pub(super) async fn of_webhooks(cluster: &Cluster, configurations: &[Value]) -> 
             Ok(Some(format!("the API server has not reached the webhooks, on port {WEBHOOK_PORT} of the server's pod")))
         }
     }
-}
-
-fn object_ref(api_version: &str, kind: &str, name: &str) -> Value {
-    json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "namespace": SYSTEM_NAMESPACE}})
 }
 
 #[cfg(test)]

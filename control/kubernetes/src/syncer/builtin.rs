@@ -6,18 +6,22 @@ use resources::{
     Id, Kind, Resource, Spec,
     kinds::{
         gateway_api::{GATEWAY_LABEL, GROUP, GatewayAddress},
+        node_addresses::NodeAddresses,
         secret::is_used_key,
-        service::EXPORT_TO,
+        service::{EXPORT_TO, KubeProxy, Topology},
         workload_entry::{
             GATEWAY_TLS_MODE, GROUP_LABEL, PROXYLESS_LABEL, TLS_MODE_LABEL, WorkloadEntry, is_internal_label,
         },
     },
 };
 use serde_json::{Value, json};
-use types::pod::{CONTAINER, STATE_LABEL, TERMINATING, UID_LABEL, UNREADY, entry_name};
+use types::pod::{CONTAINER, NODE_LABEL, STATE_LABEL, TERMINATING, UID_LABEL, UNREADY, entry_name};
 
-use super::object::{ObjectDetails, id, items, pick, text};
-use crate::names::PROXYLESS_FLAG;
+use super::object::{ObjectDetails, id};
+use crate::{
+    json::{items, pick, text},
+    names::PROXYLESS_FLAG,
+};
 
 /// The labels of a node that have its region, zone and subzone. Source: Istio.
 const LOCALITY_LABELS: [&str; 3] =
@@ -30,7 +34,7 @@ pub(super) fn resource(kind: Kind, object: &Value) -> Option<Resource> {
     let mut document = match kind {
         Kind::Service => {
             metadata["annotations"] = pick(&object["metadata"]["annotations"], &[EXPORT_TO]);
-            json!({"spec": service(&object["spec"])})
+            json!({"spec": service(object)})
         }
         Kind::EndpointSlice => slice(object),
         Kind::Secret => {
@@ -44,14 +48,48 @@ pub(super) fn resource(kind: Kind, object: &Value) -> Option<Resource> {
     Resource::from_json(&id, document.to_string().as_bytes()).ok()
 }
 
-fn service(spec: &Value) -> Value {
+fn service(service: &Value) -> Value {
+    let spec = &service["spec"];
     let mut known = pick(spec, &["selector", "clusterIP", "clusterIPs", "publishNotReadyAddresses"]);
+    known["kubeProxy"] = json!(kube_proxy(spec, &service["status"]));
     if spec["type"] == "ExternalName" {
         known = pick(spec, &["type", "externalName"]);
     }
     let port = |port: &Value| pick(port, &["name", "port", "targetPort", "protocol", "appProtocol"]);
     known["ports"] = items(&spec["ports"]).iter().map(port).collect();
     known
+}
+
+/// Source: Kubernetes' "Virtual IPs and Service Proxies".
+fn kube_proxy(spec: &Value, status: &Value) -> KubeProxy {
+    // kube-proxy ignores a headless Service.
+    if spec["clusterIP"] == "None" {
+        return KubeProxy::default();
+    }
+    let tcp = items(&spec["ports"]).iter().filter(|port| is_tcp(port));
+    // With the mode Proxy, pods call the load balancer itself. Only kube-proxy enforces the source ranges.
+    let ingress = items(&status["loadBalancer"]["ingress"]).iter();
+    let direct = ingress.filter(|one| one["ipMode"] != "Proxy" && items(&spec["loadBalancerSourceRanges"]).is_empty());
+    KubeProxy {
+        node_ports: tcp.filter_map(|port| number(&port["port"]).zip(number(&port["nodePort"]))).collect(),
+        load_balancer_ips: direct.filter_map(|one| one["ip"].as_str()).map(str::to_owned).collect(),
+        external_ips: items(&spec["externalIPs"]).iter().map(|ip| text(ip).to_owned()).collect(),
+        client_ip_affinity: spec["sessionAffinity"] == "ClientIP",
+        topology: match text(&spec["trafficDistribution"]) {
+            _ if spec["internalTrafficPolicy"] == "Local" => Topology::SameNode,
+            "PreferClose" | "PreferSameZone" => Topology::PreferSameZone,
+            "PreferSameNode" => Topology::PreferSameNode,
+            _ => Topology::Any,
+        },
+    }
+}
+
+fn is_tcp(port: &Value) -> bool {
+    matches!(text(&port["protocol"]), "" | "TCP")
+}
+
+fn number(value: &Value) -> Option<u32> {
+    value.as_u64()?.try_into().ok()
 }
 
 fn slice(slice: &Value) -> Value {
@@ -84,6 +122,14 @@ pub(super) fn load_balancer(service: &Value) -> Option<ObjectDetails> {
     Some(ObjectDetails::LoadBalancer { gateway_uid: text(&owner["uid"]).to_owned(), addresses })
 }
 
+/// `None` while the node has no IP address.
+pub(super) fn node_addresses(node: &Value) -> Option<Resource> {
+    let ips = items(&node["status"]["addresses"]).iter().filter(|one| text(&one["type"]).ends_with("IP"));
+    let addresses: Vec<_> = ips.map(|one| text(&one["address"]).to_owned()).collect();
+    (!addresses.is_empty())
+        .then(|| Resource::new(id(Kind::NodeAddresses, node), Spec::NodeAddresses(NodeAddresses { addresses })))
+}
+
 /// The locality of a node, as `REGION/ZONE/SUBZONE`.
 pub(super) fn locality(node: &Value) -> String {
     let parts = LOCALITY_LABELS.map(|label| text(&node["metadata"]["labels"][label]));
@@ -108,6 +154,7 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
         (UID_LABEL, Some(text(&metadata["uid"]))),
         (TLS_MODE_LABEL, tls_mode),
         (STATE_LABEL, state),
+        (NODE_LABEL, spec["nodeName"].as_str()),
         (PROXYLESS_LABEL, is_proxyless(spec).then_some("true")),
     ];
     labels.extend(added.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned()))));
@@ -168,9 +215,8 @@ fn named_ports(spec: &Value) -> BTreeMap<String, u32> {
     let sidecars = items(&spec["initContainers"]).iter().filter(|container| container["restartPolicy"] == "Always");
     let ports = items(&spec["containers"]).iter().chain(sidecars).flat_map(|container| items(&container["ports"]));
     let mut named = BTreeMap::new();
-    for port in ports.filter(|port| matches!(text(&port["protocol"]), "" | "TCP")) {
-        let number = port["containerPort"].as_u64().and_then(|number| u32::try_from(number).ok());
-        if let (Some(name), Some(number)) = (port["name"].as_str(), number) {
+    for port in ports.filter(|port| is_tcp(port)) {
+        if let (Some(name), Some(number)) = (port["name"].as_str(), number(&port["containerPort"])) {
             named.entry(name.to_owned()).or_insert(number);
         }
     }

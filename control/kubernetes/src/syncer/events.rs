@@ -1,4 +1,4 @@
-//! The Events about rejected objects, and about resources that Kubernetes has adopted.
+//! The Events about rejected objects, about ignored settings, and about resources that Kubernetes has adopted.
 //!
 //! - The name of an Event follows from its object, its generation and its note. So a new leader repeats none that the API server still has.
 
@@ -32,7 +32,13 @@ impl Event {
     pub(super) fn all_of(name: &ObjectKey, entry: &Entry) -> Vec<Self> {
         let generation = entry.generation();
         let rejected = entry.rejection().map(|rejection| Self::new(name, entry, generation, "Rejected", &rejection));
-        rejected.into_iter().chain(entry.is_adopted.then(|| Self::new(name, entry, 0, "Adopted", ADOPTED))).collect()
+        let note = &entry.object.ignored;
+        let ignored = (!note.is_empty()).then(|| Self::new(name, entry, 0, "Ignored", note));
+        rejected
+            .into_iter()
+            .chain(ignored)
+            .chain(entry.is_adopted.then(|| Self::new(name, entry, 0, "Adopted", ADOPTED)))
+            .collect()
     }
 
     fn new(name: &ObjectKey, entry: &Entry, generation: i64, reason: &str, note: &str) -> Self {

@@ -1,32 +1,59 @@
 //! Which kinds are synced, from where, and in which order.
 
 use kube::api::ApiResource;
-use resources::Kind;
+use resources::{Kind, kinds::UnsupportedKind};
 
 /// A resource of the API server that the syncer watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Source {
+pub(crate) enum Source {
     Pod,
     Node,
     /// One that is a kind of the mesh, too.
     Kind(Kind),
+    /// One whose objects only get a status that says so.
+    Unsupported(&'static UnsupportedKind),
 }
 
 impl Source {
+    /// The built-in ones that are watched in full.
+    pub(super) const BUILTIN: [Self; 5] = [
+        Self::Pod,
+        Self::Node,
+        Self::Kind(Kind::Service),
+        Self::Kind(Kind::EndpointSlice),
+        Self::Kind(Kind::Namespace),
+    ];
+
+    /// Those that have a CRD.
+    pub(crate) fn custom() -> impl Iterator<Item = Self> {
+        custom_kinds().map(Self::Kind).chain(UnsupportedKind::ALL.iter().map(Self::Unsupported))
+    }
+
+    /// The versions that we read, in the order of preference.
+    pub(crate) fn versions(self) -> &'static [&'static str] {
+        match self {
+            Self::Pod | Self::Node => &["v1"],
+            Self::Kind(kind) => kind.names().versions,
+            Self::Unsupported(kind) => std::slice::from_ref(&kind.version),
+        }
+    }
+
     /// The `kind` of its objects.
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Pod => "Pod",
             Self::Node => "Node",
             Self::Kind(kind) => kind.name(),
+            Self::Unsupported(kind) => kind.name,
         }
     }
 
-    pub(super) fn api_resource(self, version: &str) -> ApiResource {
+    pub(crate) fn api_resource(self, version: &str) -> ApiResource {
         let (group, plural) = match self {
             Self::Pod => ("", "pods"),
             Self::Node => ("", "nodes"),
             Self::Kind(kind) => (kind.group(), kind.names().plural),
+            Self::Unsupported(kind) => (kind.group, kind.plural),
         };
         api_resource(group, version, self.name(), plural)
     }
@@ -58,7 +85,12 @@ pub(super) enum Access {
 /// A new kind does not compile until this classifies it.
 pub(super) fn access(kind: Kind) -> Access {
     match kind {
-        Kind::Service | Kind::EndpointSlice | Kind::Namespace | Kind::Secret | Kind::ConfigMap => Access::Builtin,
+        Kind::Service
+        | Kind::EndpointSlice
+        | Kind::Namespace
+        | Kind::Secret
+        | Kind::ConfigMap
+        | Kind::NodeAddresses => Access::Builtin,
         Kind::ServiceEntry
         | Kind::WorkloadEntry
         | Kind::WorkloadGroup

@@ -18,12 +18,12 @@ mod state;
 mod status;
 mod watch;
 
-use std::{convert::Infallible, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
 use client::{ClientError, Comparison};
 use config::namespace_trust::TRUSTED_LABEL;
 use control::Mode;
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use resources::{
     Author, Diagnostic, KUBERNETES_CONTROLLER, Kind, ROOT_NAMESPACE, Resource, Spec,
@@ -31,16 +31,23 @@ use resources::{
 };
 use serde_json::Value;
 use tokio::{
-    sync::{Notify, mpsc, watch::Receiver},
+    sync::{
+        Notify, mpsc,
+        watch::{Receiver, Sender},
+    },
     time::interval,
 };
+use types::{ClusterDomain, Revision};
 
-pub(crate) use self::kinds::custom_kinds;
+pub(crate) use self::kinds::{Source, custom_kinds};
 use self::{
     object::{ParsedObject, describe},
     state::{State, Update},
 };
-use crate::context::{Context, DeployFailures};
+use crate::{
+    context::{Context, DeployFailures},
+    rebuild,
+};
 
 /// Updates that wait for the next commit. When it is full, the watches wait.
 const UPDATES_MAX: usize = 1024;
@@ -60,7 +67,7 @@ pub(crate) struct ValidationResult {
 }
 
 /// Validates a custom resource, or the `ConfigMap` with the `MeshConfig`. Other objects have no errors.
-pub(crate) fn review(object: &Value) -> ValidationResult {
+pub(crate) fn review(object: &Value, domain: &ClusterDomain) -> ValidationResult {
     let api_version = object["apiVersion"].as_str().unwrap_or_default();
     let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
     let kind = Kind::of_name(group, object["kind"].as_str().unwrap_or_default());
@@ -69,8 +76,11 @@ pub(crate) fn review(object: &Value) -> ValidationResult {
     let ParsedObject { resource, errors, warnings } = object::parse(kind, object);
     // In Kubernetes a Gateway's infrastructure has an effect.
     let is_true = |warning: &&Diagnostic| warning.field != "spec.infrastructure";
-    let warnings =
-        warnings.iter().filter(is_true).map(describe).chain(resource.as_ref().and_then(cross_namespace_route));
+    let warnings = warnings
+        .iter()
+        .filter(is_true)
+        .map(describe)
+        .chain(resource.as_ref().and_then(|one| cross_namespace_route(one, domain)));
     let errors = errors.iter().map(describe);
     // The object may be another controller's, and the CRDs of the Gateway API validate it. Ours get a condition.
     if kind.group() == gateway_api::GROUP {
@@ -81,10 +91,9 @@ pub(crate) fn review(object: &Value) -> ValidationResult {
 }
 
 /// The warning for a virtual service that would route the calls of other namespaces to a Service that is not its own.
-fn cross_namespace_route(resource: &Resource) -> Option<String> {
+fn cross_namespace_route(resource: &Resource, domain: &ClusterDomain) -> Option<String> {
     let Spec::VirtualService(service) = &resource.spec else { return None };
     let own = &resource.id.namespace;
-    let domain = types::ClusterDomain::default();
     let host = service.hosts.iter().find(|host| domain.namespace_of(host).is_some_and(|owner| owner != own))?;
     (service.is_for_sidecars() && service.export_to != ["."] && own != ROOT_NAMESPACE).then(|| {
         format!("spec.hosts: the routes of {host} apply only to callers in {own}, unless {own} has the label {TRUSTED_LABEL}=true")
@@ -103,12 +112,52 @@ pub(crate) async fn run(
     let state = Mutex::new(State::new(context.config_store.owned_by(&author().owner()).await?));
     let changed = Notify::new();
     let (sender, updates) = mpsc::channel(UPDATES_MAX);
-    let named = [Kind::Secret, Kind::ConfigMap].map(|kind| referenced::run(context, kind, &sender));
+    let committed = Sender::default();
     tokio::select! {
-        failed = Box::pin(commit(context, fence, &state, updates, &changed)) => failed.map(|never| match never {}),
-        _ = join(Box::pin(watch::run(&context.api, &sender)), join_all(named)) => Ok(()),
+        failed = Box::pin(commit(context, fence, &state, updates, &changed, &committed)) => failed.map(|never| match never {}),
+        () = Box::pin(watch::run(context, &sender)) => Ok(()),
+        failed = Box::pin(sync_referenced(context, &sender, &committed)) => failed,
         never = Box::pin(status::run(context, &state, &changed, failures)) => match never {},
     }
+}
+
+/// How far the store has the objects of the cluster.
+#[derive(Default)]
+struct Committed {
+    /// The sources whose complete lists it has.
+    sources: BTreeSet<Source>,
+    /// That of the last commit.
+    revision: Option<Revision>,
+}
+
+/// Syncs the referenced Secrets and `ConfigMap` resources. They are the last that a [rebuild] waits for, because only the other
+/// resources say which are referenced.
+async fn sync_referenced(
+    context: &Context,
+    updates: &mpsc::Sender<Update>,
+    committed: &Sender<Committed>,
+) -> Result<(), ClientError> {
+    const KINDS: [Kind; 2] = [Kind::Secret, Kind::ConfigMap];
+    let mut sync = join_all(KINDS.map(|kind| referenced::run(context, kind, updates)));
+    if rebuild::is_running(&context.store).await? {
+        let others = Source::BUILTIN.into_iter().chain(custom_kinds().map(Source::Kind)).collect();
+        compiled(context, committed, others).await;
+        tokio::select! {
+            _ = &mut sync => return Ok(()),
+            () = compiled(context, committed, KINDS.map(Source::Kind).into()) => rebuild::finish(&context.store).await?,
+        }
+    }
+    sync.await;
+    Ok(())
+}
+
+/// Waits until this member has compiled all objects of `sources`.
+async fn compiled(context: &Context, committed: &Sender<Committed>, sources: BTreeSet<Source>) {
+    let mut committed = committed.subscribe();
+    let revision = committed.wait_for(|now| now.sources.is_superset(&sources)).await.ok().and_then(|now| now.revision);
+    let mut configuration = context.configuration.clone();
+    // The sender is dropped only when the server stops.
+    let _stopping = configuration.wait_for(|now| now.as_ref().map(|now| now.revision()) >= revision).await.is_err();
 }
 
 /// Applies updates, and commits what they change. Notifies `changed` if a status may differ now.
@@ -118,6 +167,7 @@ async fn commit(
     state: &Mutex<State>,
     mut updates: mpsc::Receiver<Update>,
     changed: &Notify,
+    committed: &Sender<Committed>,
 ) -> Result<Infallible, ClientError> {
     let mode = Mode::PerObject { fence: vec![fence] };
     let mut retry = interval(REJECTED_RETRY_INTERVAL);
@@ -138,7 +188,11 @@ async fn commit(
             let writes = state.lock().changes(batch);
             let outcome = context.config_store.commit(writes, author(), mode.clone()).await?;
             state.lock().record(batch, &outcome);
+            if outcome.written_bytes > 0 {
+                committed.send_modify(|committed| committed.revision = outcome.revision);
+            }
         }
+        committed.send_modify(|committed| committed.sources.clone_from(state.lock().listed()));
         if state.lock().has_status_changes() {
             changed.notify_one();
         }

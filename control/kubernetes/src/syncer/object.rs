@@ -2,13 +2,21 @@
 
 use resources::{
     CREATED_ANNOTATION, Diagnostic, Documents, Id, Kind, ROOT_NAMESPACE, Resource, SourceText, UID_ANNOTATION,
-    kinds::{endpoints::SERVICE_LABEL, workload_entry::pod_label},
+    kinds::{
+        endpoints::SERVICE_LABEL,
+        namespace::{CLUSTER_DOMAIN_ANNOTATION, KUBE_SYSTEM},
+        workload_entry::pod_label,
+    },
 };
 use serde_json::{Value, json};
 
 use super::{
     builtin,
     kinds::{Access, Source, access, is_custom},
+};
+use crate::{
+    json::{pick, text},
+    settings::Settings,
 };
 
 /// The annotation of a synced custom resource that has its `metadata.generation`.
@@ -45,6 +53,8 @@ pub(super) struct Object {
     /// What the store is to have. With `errors` it may be incomplete.
     pub(super) resource: Option<Resource>,
     pub(super) errors: Vec<Diagnostic>,
+    /// The settings of Istio in it that the mesh ignores, in one line. Empty if there are none.
+    pub(super) ignored: String,
     pub(super) details: ObjectDetails,
 }
 
@@ -82,10 +92,17 @@ pub(super) struct CustomResourceDetails {
 
 impl Object {
     /// `None` if the object means nothing to the mesh, such as a finished pod.
-    pub(super) fn new(source: Source, version: &'static str, object: &Value) -> Option<Self> {
+    pub(super) fn new(source: Source, version: &'static str, object: &Value, settings: &Settings) -> Option<Self> {
         let uid = text(&object["metadata"]["uid"]).to_owned();
         let (resource, errors, details) = match source {
-            Source::Node => (None, Vec::new(), ObjectDetails::Node { locality: builtin::locality(object) }),
+            Source::Unsupported(_) => {
+                (None, Vec::new(), ObjectDetails::Custom(Box::new(CustomResourceDetails::of(object))))
+            }
+            Source::Node => (
+                builtin::node_addresses(object),
+                Vec::new(),
+                ObjectDetails::Node { locality: builtin::locality(object) },
+            ),
             Source::Pod => {
                 let (resource, details) = builtin::pod(object)?;
                 (Some(resource), Vec::new(), details)
@@ -107,9 +124,17 @@ impl Object {
             if let ObjectDetails::Custom(custom) = &details {
                 resource.annotations.insert(GENERATION_ANNOTATION.to_owned(), custom.generation.to_string());
             }
+            if (resource.id.kind, &*resource.id.name) == (Kind::Namespace, KUBE_SYSTEM) {
+                resource.annotations.insert(CLUSTER_DOMAIN_ANNOTATION.to_owned(), settings.domain.to_string());
+            }
             resource
         });
-        Some(Self { version, uid, resource, errors, details })
+        let ignored = match source {
+            // Istio reads no settings from these. Slices have a copy of the labels of their Service.
+            Source::Node | Source::Kind(Kind::EndpointSlice | Kind::Secret | Kind::ConfigMap) => String::new(),
+            _ => settings.warnings(source.name(), &object["metadata"]).join("; "),
+        };
+        Some(Self { version, uid, resource, errors, ignored, details })
     }
 }
 
@@ -220,20 +245,4 @@ pub(super) fn id(kind: Kind, object: &Value) -> Id {
 pub(super) fn describe(Diagnostic { field, message, suggestion, .. }: &Diagnostic) -> String {
     let parts = [field, message, suggestion].map(String::as_str);
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
-}
-
-/// An object with those of `fields` that `object` has.
-pub(super) fn pick(object: &Value, fields: &[&str]) -> Value {
-    let set = fields.iter().filter(|field| !object[**field].is_null());
-    set.map(|field| (*field, object[*field].clone())).collect()
-}
-
-/// Empty unless it is a string.
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-/// Empty unless it is an array.
-pub(super) fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }

@@ -115,5 +115,5 @@ async fn get(context: &Context, name: &ObjectKey) -> Result<Option<Arc<Object>>,
     let api = Api::<DynamicObject>::namespaced_with(context.api.clone(), &name.namespace, &resource);
     let response = timeout(REQUEST_TIMEOUT, api.get_opt(&name.name)).await.map_err(|elapsed| elapsed.to_string())?;
     let object = response.map_err(|error| error.to_string())?;
-    Ok(object.and_then(|object| Object::new(name.source, "v1", &json!(object))).map(Arc::new))
+    Ok(object.and_then(|object| Object::new(name.source, "v1", &json!(object), &context.settings)).map(Arc::new))
 }

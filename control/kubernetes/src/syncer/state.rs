@@ -56,7 +56,7 @@ impl Entry {
     }
 
     fn needs_event(&self) -> bool {
-        self.rejection.is_some() || self.is_adopted
+        self.rejection.is_some() || self.is_adopted || !self.object.ignored.is_empty()
     }
 
     /// Why this version of the object is not in effect.
@@ -103,7 +103,12 @@ impl State {
         for record in stored {
             let Some(id) = record.key.id() else { continue };
             let is_pod = record.content.is_ok_and(|resource| pod_label(&resource).is_some());
-            state.inherited.entry(if is_pod { Source::Pod } else { Source::Kind(id.kind) }).or_default().push(id);
+            let source = match id.kind {
+                _ if is_pod => Source::Pod,
+                Kind::NodeAddresses => Source::Node,
+                kind => Source::Kind(kind),
+            };
+            state.inherited.entry(source).or_default().push(id);
         }
         state
     }
@@ -147,7 +152,7 @@ impl State {
                 }
             }
         }
-        if earlier.as_ref().is_some_and(Entry::needs_event) {
+        if earlier.as_ref().is_some_and(Entry::needs_event) || after.is_some_and(|one| !one.ignored.is_empty()) {
             self.status_changes.insert(name.clone());
         }
         let is_same = before.map(|one| (&one.resource, &one.errors)) == after.map(|one| (&one.resource, &one.errors));
@@ -184,6 +189,11 @@ impl State {
         let rejected =
             self.entries.values().filter(|entry| entry.rejection.is_some() && entry.object.errors.is_empty());
         self.dirty.extend(rejected.filter_map(|entry| Some(entry.object.resource.as_ref()?.id.clone())));
+    }
+
+    /// The sources whose objects are all known.
+    pub(super) fn listed(&self) -> &BTreeSet<Source> {
+        &self.listed
     }
 
     /// The resources to commit, in order.
@@ -335,10 +345,10 @@ impl State {
     }
 }
 
-/// The ports of all hosts that a resource declares.
+/// The ports of all hosts that a resource declares. Each external IP has the ports of its Service once more.
 fn ports(resource: &Resource) -> usize {
     match &resource.spec {
-        Spec::Service(service) => service.ports.len(),
+        Spec::Service(service) => service.ports.len() * (1 + service.kube_proxy.external_ips.len()),
         Spec::ServiceEntry(entry) => entry.hosts.len() * entry.ports.len().max(1),
         _ => 0,
     }

@@ -12,6 +12,7 @@ use super::{
     object::{Object, ObjectKey},
     *,
 };
+use crate::settings::Settings;
 
 /// An object of the namespace `shop`, in its first generation.
 pub(super) fn object(name: &str, spec: &Value) -> Value {
@@ -26,11 +27,11 @@ pub(super) fn pod(name: &str, spec: &Value) -> Value {
 }
 
 pub(super) fn update(source: Source, object: &Value) -> Update {
-    Update::Object(ObjectKey::of(source, object), Object::new(source, "v1", object).map(Arc::new))
+    Update::Object(ObjectKey::of(source, object), Object::new(source, "v1", object, &Settings::default()).map(Arc::new))
 }
 
 pub(super) fn resource(source: Source, object: &Value) -> Resource {
-    Object::new(source, "v1", object).unwrap().resource.unwrap()
+    Object::new(source, "v1", object, &Settings::default()).unwrap().resource.unwrap()
 }
 
 /// A state that commits, and has a view.
@@ -82,7 +83,7 @@ fn a_pod_has_an_entry_until_it_finishes() {
     pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     assert_eq!(entry(&pod).label(types::pod::STATE_LABEL), types::pod::TERMINATING);
     pod["status"]["phase"] = "Succeeded".into();
-    assert!(Object::new(Source::Pod, "v1", &pod).is_none());
+    assert!(Object::new(Source::Pod, "v1", &pod, &Settings::default()).is_none());
 }
 
 #[test]
@@ -102,7 +103,7 @@ fn a_policy_that_does_not_parse_fails_closed() {
         let mut policy = object("a", &spec);
         policy["apiVersion"] = kind.api_version().into();
         policy["kind"] = kind.name().into();
-        assert!(!review(&policy).errors.is_empty(), "{spec}");
+        assert!(!review(&policy, &ClusterDomain::default()).errors.is_empty(), "{spec}");
         let status = Status { never_valid: true, ..Status::default() };
         let substitute = record(&resource(Source::Kind(kind), &policy), &status).substitute().unwrap();
         assert!(substitute.to_json().contains("DENY"), "{spec}");

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt::Debug, future::pending, sync::Arc, time::D
 
 use futures_util::{
     StreamExt,
-    future::{join_all, join4},
+    future::{OptionFuture, join_all, join3},
     stream::BoxStream,
 };
 use kube::{
@@ -16,7 +16,7 @@ use kube::{
     runtime::watcher::{Config, Error, Event, watcher},
 };
 use resources::Kind;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use tasks::Backoff;
 use tokio::{
@@ -26,10 +26,11 @@ use tokio::{
 use tracing::warn;
 
 use super::{
-    kinds::{Source, api_resource, custom_kinds},
+    kinds::{Source, api_resource},
     object::{Object, ObjectKey},
     state::Update,
 };
+use crate::{context::Context, names::SERVER, watched::apply};
 
 /// Timeout of a request to the API server. For a list, that is one page.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,16 +47,13 @@ const OTHER_SLICES: &str = "endpointslice.kubernetes.io/managed-by!=endpointslic
 pub(super) type Versions = Option<BTreeMap<(String, String), String>>;
 
 /// Watches all sources but Secrets and `ConfigMap` resources. It never returns.
-pub(super) async fn run(client: &Client, updates: &mpsc::Sender<Update>) {
+pub(super) async fn run(context: &Context, updates: &mpsc::Sender<Update>) {
     let (crds, _) = watch::channel::<Versions>(None);
     let definitions =
         api_resource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "customresourcedefinitions");
-    let builtin =
-        [Source::Pod, Source::Kind(Kind::Service), Source::Kind(Kind::EndpointSlice), Source::Kind(Kind::Namespace)];
-    let builtin = builtin.map(|source| objects::<DynamicObject>(client, source, "v1", updates));
-    let nodes = objects::<PartialObjectMeta<DynamicObject>>(client, Source::Node, "v1", updates);
-    let custom = join_all(custom_kinds().map(|kind| custom(client, kind, crds.subscribe(), updates)));
-    join4(versions(client, &definitions, &crds), join_all(builtin), nodes, custom).await;
+    let builtin = join_all(Source::BUILTIN.map(|source| objects(context, source, "v1", updates)));
+    let custom = join_all(Source::custom().map(|source| custom(context, source, crds.subscribe(), updates)));
+    join3(versions(&context.api, &definitions, &crds), builtin, custom).await;
 }
 
 /// Publishes the versions of all objects of a resource. It never returns.
@@ -81,9 +79,14 @@ pub(super) async fn versions(client: &Client, resource: &ApiResource, all: &watc
 }
 
 /// Watches a custom kind, and starts again with each change of its CRD.
-async fn custom(client: &Client, kind: Kind, mut crds: watch::Receiver<Versions>, updates: &mpsc::Sender<Update>) {
-    let source = Source::Kind(kind);
-    let key = (String::new(), format!("{}.{}", kind.names().plural, kind.group()));
+async fn custom(
+    context: &Context,
+    source: Source,
+    mut crds: watch::Receiver<Versions>,
+    updates: &mpsc::Sender<Update>,
+) {
+    let ApiResource { plural, group, .. } = source.api_resource("");
+    let key = (String::new(), format!("{plural}.{group}"));
     let version_in = |all: &Versions| all.as_ref().map(|all| all.get(&key).cloned());
     loop {
         let known = version_in(&crds.borrow_and_update());
@@ -95,8 +98,9 @@ async fn custom(client: &Client, kind: Kind, mut crds: watch::Receiver<Versions>
                     send(updates, Update::Listed(source)).await;
                 }
                 Some(Some(_)) => {
-                    let version = served_version(client, kind, updates).await;
-                    objects::<DynamicObject>(client, source, version, updates).await;
+                    let version = served_version(&context.api, source, updates).await;
+                    let class = (source == Source::Kind(Kind::GatewayClass)).then(|| create_class(context, version));
+                    tokio::join!(OptionFuture::from(class), objects(context, source, version, updates));
                 }
             }
             pending::<()>().await;
@@ -109,10 +113,21 @@ async fn custom(client: &Client, kind: Kind, mut crds: watch::Receiver<Versions>
     }
 }
 
+/// Creates our `GatewayClass`, as istiod does. A chart that is rendered without a cluster cannot know whether its CRD exists.
+async fn create_class(context: &Context, version: &str) {
+    let resource = Source::Kind(Kind::GatewayClass).api_resource(version);
+    let class =
+        DynamicObject::new(SERVER, &resource).data(json!({"spec": {"controllerName": config::GATEWAY_CONTROLLER}}));
+    let mut backoff = RETRY;
+    while let Err(error) = apply(&Api::all_with(context.api.clone(), &resource), &class).await {
+        warn!(%error, "cannot create the GatewayClass, will try again");
+        backoff.sleep().await;
+    }
+}
+
 /// Waits until the CRD of a kind is established with a version that we read.
-async fn served_version(client: &Client, kind: Kind, updates: &mpsc::Sender<Update>) -> &'static str {
-    let source = Source::Kind(kind);
-    let versions = kind.names().versions;
+async fn served_version(client: &Client, source: Source, updates: &mpsc::Sender<Update>) -> &'static str {
+    let versions = source.versions();
     let one = ListParams::default().limit(1);
     let mut backoff = RETRY;
     let mut is_reported = false;
@@ -125,33 +140,33 @@ async fn served_version(client: &Client, kind: Kind, updates: &mpsc::Sender<Upda
                 Ok(Err(error)) => error.to_string(),
                 Err(elapsed) => elapsed.to_string(),
             };
-            warn!(kind = kind.name(), %error, "cannot list a kind in Kubernetes, will try again");
+            warn!(kind = source.name(), %error, "cannot list a kind in Kubernetes, will try again");
             backoff.sleep().await;
             continue 'retry;
         }
         if !std::mem::replace(&mut is_reported, true) {
-            warn!(kind = kind.name(), ?versions, "the CRD is not established, or serves none of these versions");
+            warn!(kind = source.name(), ?versions, "the CRD is not established, or serves none of these versions");
             send(updates, Update::Unserved(source)).await;
         }
         backoff.sleep().await;
     }
 }
 
-/// Sends the objects of a source, as far as `K` has them. It never returns.
-async fn objects<K>(client: &Client, source: Source, version: &'static str, updates: &mpsc::Sender<Update>)
-where
-    K: Resource<DynamicType = ApiResource> + Clone + Debug + DeserializeOwned + Serialize + Send + 'static,
-{
+/// Sends the objects of a source. It never returns.
+async fn objects(context: &Context, source: Source, version: &'static str, updates: &mpsc::Sender<Update>) {
     let is_slice = source == Source::Kind(Kind::EndpointSlice);
     let config = if is_slice { Config::default().labels(OTHER_SLICES) } else { Config::default() };
-    let mut watch = Watch::<K>::new(client, &source.api_resource(version), config);
+    let mut watch = Watch::<DynamicObject>::new(&context.api, &source.api_resource(version), config);
     loop {
         let update = match watch.next().await {
             Event::Init => Update::Listing(source),
             Event::InitApply(mut object) | Event::Apply(mut object) => {
                 object.meta_mut().managed_fields = None;
                 let object = json!(object);
-                Update::Object(ObjectKey::of(source, &object), Object::new(source, version, &object).map(Arc::new))
+                Update::Object(
+                    ObjectKey::of(source, &object),
+                    Object::new(source, version, &object, &context.settings).map(Arc::new),
+                )
             }
             Event::Delete(object) => Update::Object(ObjectKey::of(source, &json!({"metadata": object.meta()})), None),
             Event::InitDone => Update::Listed(source),

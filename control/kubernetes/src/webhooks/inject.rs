@@ -1,23 +1,31 @@
-//! Adds the sidecar to a pod: a pure function of the pod.
+//! Adds the sidecar to a pod: a pure function of the pod and its namespace.
 //!
 //! - The first init container redirects the pod's traffic, and the second is the sidecar. So all others are in the mesh.
 //! - Injecting again only covers the containers that other webhooks have added. Their changes to ours stay.
 //! - The pod stays JSON, which keeps the fields of a newer Kubernetes.
 
+mod prometheus;
 mod proxyless;
 
-use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::{
+    api::core::v1::{LimitRangeItem, Pod},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use types::pod::{CONTAINER, PRE_STOP_PATH, PROBE_PATH, PROXY_UID, STATUS_PORT};
+use types::pod::{CONTAINER, PRE_STOP_DELAY, PRE_STOP_PATH, PROBE_PATH, PROXY_UID, STATUS_PORT};
 
-use super::annotations::{Annotations, InvalidValue, boolean};
 use crate::{
-    context::Settings,
+    annotations::{Annotations, InvalidValue, boolean},
+    json::{add_named, entries, items, text},
     names::{INJECT_LABEL, ISTIO_INJECT_LABEL},
     proxy_container,
+    proxy_resources::ProxyResources,
+    settings::Settings,
 };
 
+/// The label of a namespace that has its Pod Security Standard.
+pub(super) const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// The init container that installs the pod's nftables rules.
 const REDIRECT: &str = "meshstore-redirect";
 
@@ -43,8 +51,10 @@ pub(super) enum InjectionError {
 /// What injection depends on besides the pod.
 pub(super) struct Injector<'a> {
     pub(super) settings: &'a Settings,
-    /// The Pod Security Standard that the namespace enforces, unless that is `privileged`.
-    pub(super) standard: Option<&'a str>,
+    /// The `metadata` of the pod's namespace.
+    pub(super) namespace: Value,
+    /// The bounds that the namespace sets for each container.
+    pub(super) bounds: Vec<LimitRangeItem>,
 }
 
 /// A pod after injection. It is unchanged if it gets no sidecar.
@@ -65,24 +75,23 @@ impl Injector<'_> {
         if pod["spec"]["hostNetwork"] == true || is_gateway || !wants_sidecar(&metadata)? {
             return Ok(InjectedPod { pod, warnings: Vec::new() });
         }
-        let mut annotations = Annotations::parse(&metadata.annotations.unwrap_or_default())?;
+        let annotations = Annotations::of_pod(&pod["metadata"]["annotations"])?;
         let is_proxyless = annotations.is_proxyless;
-        if let Some(standard) = self.standard.filter(|_| !is_proxyless) {
+        let standard = text(&self.namespace["labels"][ENFORCE_LABEL]);
+        if matches!(standard, "baseline" | "restricted") && !is_proxyless {
             return Err(InjectionError::PodSecurity(standard.to_owned()));
         }
-        annotations.sidecar_flags.extend(is_proxyless.then(proxyless::flag));
-        // They name the workload in its telemetry. For everything else, the control plane takes labels from the API server.
-        let labels = metadata.labels.into_iter().flatten();
-        let names = labels.filter(|(key, value)| ["app", "version"].contains(&key.as_str()) && !value.is_empty());
-        annotations.sidecar_flags.extend(names.map(|(key, value)| format!("--labels={key}={value}")));
+        let mut warnings = self.settings.warnings("Pod", &pod["metadata"]);
+        if !items(&pod["spec"]["initContainers"]).iter().any(|container| container["name"] == CONTAINER) {
+            self.add_sidecar(&mut pod, &annotations, &mut warnings)?;
+        }
         let spec = &mut pod["spec"];
         let mut init = items(&spec["initContainers"]).to_vec();
         let mut containers = items(&spec["containers"]).to_vec();
-        let mut sidecar = remove(&mut init, CONTAINER).unwrap_or_else(|| self.sidecar(&annotations));
+        let mut sidecar = remove(&mut init, CONTAINER).unwrap_or_default();
         let redirect =
             remove(&mut init, REDIRECT).or_else(|| (!is_proxyless).then(|| self.redirect(&annotations, &sidecar)));
 
-        let mut warnings = annotations.warnings;
         let mut flags = items(&sidecar["args"]).to_vec();
         for container in init.iter_mut().chain(&mut containers) {
             if is_proxyless {
@@ -98,46 +107,75 @@ impl Injector<'_> {
             }
         }
         sidecar["args"] = flags.into();
-        for container in containers.iter_mut().filter(|container| container["lifecycle"]["preStop"].is_null()) {
-            container["lifecycle"]["preStop"] = json!({"httpGet": {"path": PRE_STOP_PATH, "port": STATUS_PORT}});
-        }
-        let mut volumes = items(&spec["volumes"]).to_vec();
-        for ours in proxy_container::volumes().into_iter().chain(is_proxyless.then(proxyless::volume)) {
-            if !volumes.iter().any(|volume| volume["name"] == ours["name"]) {
-                volumes.push(ours);
-            }
-        }
         spec["initContainers"] = redirect.into_iter().chain([sidecar]).chain(init).collect();
         spec["containers"] = containers.into();
-        spec["volumes"] = volumes.into();
+        delay_termination(spec);
+        for volume in proxy_container::volumes().into_iter().chain(is_proxyless.then(proxyless::volume)) {
+            add_named(&mut spec["volumes"], volume);
+        }
+        for secret in &self.settings.proxies.image_pull_secrets {
+            add_named(&mut spec["imagePullSecrets"], json!(secret));
+        }
         Ok(InjectedPod { pod, warnings })
     }
 
-    fn sidecar(&self, annotations: &Annotations) -> Value {
-        let mut sidecar = proxy_container::container(self.settings, "sidecar", &annotations.sidecar_flags);
-        sidecar["restartPolicy"] = json!("Always");
+    fn add_sidecar(
+        &self,
+        pod: &mut Value,
+        annotations: &Annotations,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), InjectionError> {
+        let mut flags = annotations.sidecar_flags.clone();
+        // They name the workload in its telemetry. For everything else, the control plane takes labels from the API server.
+        let names = entries(&pod["metadata"]["labels"])
+            .filter(|(key, value)| ["app", "version"].contains(key) && !value.is_empty());
+        flags.extend(names.map(|(key, value)| format!("--labels={key}={value}")));
         if annotations.is_proxyless {
-            proxyless::mount_for_agent(&mut sidecar);
+            flags.push(proxyless::flag());
+            if !annotations.redirect_flags.is_empty() {
+                warnings.push("the traffic.sidecar.istio.io annotations have no effect with grpc-agent".to_owned());
+            }
+        } else {
+            flags.extend((!annotations.hides_callers).then(|| "--original-source".to_owned()));
+            match if annotations.keeps_scraping { Ok(None) } else { prometheus::merge_metrics(pod) } {
+                Ok(flag) => flags.extend(flag),
+                Err(warning) => warnings.push(warning),
+            }
         }
-        let resources = &mut sidecar["resources"];
-        for (resource, limit) in &annotations.limits {
-            // The default request might exceed the limit. Source: Istio.
-            resources["requests"][*resource] = json!(limit);
-            resources["limits"][*resource] = json!(limit);
+        let resources = self
+            .settings
+            .proxies
+            .sidecar
+            .resources
+            .within(&self.bounds)
+            .with(&Annotations::of_namespace(&self.namespace["annotations"])?)
+            .with(&annotations.resources)
+            .with(&take_istio_proxy(pod, warnings)?);
+        let mut sidecar = proxy_container::container(self.settings, "sidecar", &flags, &resources);
+        sidecar["restartPolicy"] = json!("Always");
+        // The kubelet starts the next container once the first hook has returned. It runs the second when the pod is deleted.
+        // A sidecar has no probes: a restarted kubelet reports a pod as unready until it has run them again
+        // (kubernetes/kubernetes#100277).
+        sidecar["lifecycle"] = json!({
+            "postStart": {"exec": {"command": ["meshstore", "proxy", "wait"]}},
+            "preStop": {"httpGet": {"path": PRE_STOP_PATH, "port": STATUS_PORT}},
+        });
+        if annotations.is_proxyless {
+            proxyless::configure_agent(&mut sidecar);
         }
-        for (resource, request) in &annotations.requests {
-            resources["requests"][*resource] = json!(request);
-        }
-        sidecar
+        add_named(&mut pod["spec"]["initContainers"], sidecar);
+        Ok(())
     }
 
     fn redirect(&self, annotations: &Annotations, sidecar: &Value) -> Value {
         let flags = annotations.redirect_flags.iter().map(String::as_str);
-        let arguments: Vec<_> = ["proxy", "redirect"].into_iter().chain(flags).collect();
+        let arguments: Vec<_> = ["proxy", "redirect", "--address=$(POD_IP)"].into_iter().chain(flags).collect();
         json!({
             "name": REDIRECT,
             "image": self.settings.image,
             "args": arguments,
+            "imagePullPolicy": sidecar["imagePullPolicy"],
+            "env": [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}],
             // A ResourceQuota requires them of every container. Equal ones add nothing to the pod's.
             "resources": sidecar["resources"],
             "securityContext": {
@@ -151,6 +189,36 @@ impl Injector<'_> {
             },
             "terminationMessagePolicy": "FallbackToLogsOnError",
         })
+    }
+}
+
+/// Removes the container `istio-proxy` with the image `auto`, by which users of Istio tune a sidecar, and returns its resources.
+/// As the only container it stays: that pod is a gateway.
+fn take_istio_proxy(pod: &mut Value, warnings: &mut Vec<String>) -> Result<ProxyResources, serde_json::Error> {
+    let is_override = |container: &mut Value| container["name"] == "istio-proxy" && container["image"] == "auto";
+    let found = [("initContainers", 1), ("containers", 2)].into_iter().find_map(|(list, length_min)| {
+        let list = pod["spec"].get_mut(list)?.as_array_mut().filter(|list| list.len() >= length_min)?;
+        list.extract_if(.., is_override).next()
+    });
+    let Some(container) = found else { return Ok(ProxyResources::default()) };
+    warnings.push("of the container istio-proxy, only the resources apply to the sidecar".to_owned());
+    Ok(Option::deserialize(&container["resources"])?.unwrap_or_default())
+}
+
+/// Gives each container without a `preStop` hook one that lets the pod's callers learn of its termination, and adds that time to the
+/// grace period.
+fn delay_termination(spec: &mut Value) {
+    let hook = json!({"sleep": {"seconds": PRE_STOP_DELAY.as_secs()}});
+    // The API server has filled in the default. Zero asks for an immediate kill.
+    let Some(grace) = spec["terminationGracePeriodSeconds"].as_u64().filter(|seconds| *seconds > 0) else { return };
+    let has_hook = |spec: &Value| items(&spec["containers"]).iter().any(|one| one["lifecycle"]["preStop"] == hook);
+    let is_extended = has_hook(spec);
+    let containers = spec["containers"].as_array_mut().into_iter().flatten();
+    for container in containers.filter(|container| container["lifecycle"]["preStop"].is_null()) {
+        container["lifecycle"]["preStop"] = hook.clone();
+    }
+    if has_hook(spec) && !is_extended {
+        spec["terminationGracePeriodSeconds"] = json!(grace + PRE_STOP_DELAY.as_secs());
     }
 }
 
@@ -181,10 +249,7 @@ fn check_user(container: &Value, of_pod: &Value) -> Result<(), InjectionError> {
 
 fn warnings_of(container: &Value) -> Vec<String> {
     let name = name(container);
-    let is_plaintext = |hook: &&str| {
-        let request = &container["lifecycle"][*hook]["httpGet"];
-        request.is_object() && request["port"] != STATUS_PORT
-    };
+    let is_plaintext = |hook: &&str| container["lifecycle"][*hook]["httpGet"].is_object();
     let hooks = ["postStart", "preStop"].into_iter().filter(is_plaintext);
     let hooks =
         hooks.map(|hook| format!("the {hook} hook of {name} uses httpGet, which fails under STRICT mTLS: use exec"));
@@ -200,10 +265,8 @@ fn rewrite_probe(container: &mut Value, kind: &str) -> Option<Value> {
     let probe = &container[&field];
     let handler = ["httpGet", "tcpSocket", "grpc"].into_iter().find(|handler| probe[*handler].is_object())?;
     let mut action = probe[handler].clone();
-    let is_named = |port: &&Value| port["name"].is_string() && port["name"] == action["port"];
-    let named = items(&container["ports"]).iter().find(is_named).map(|port| &port["containerPort"]);
     // The kubelet cannot run a probe of an unknown port either.
-    let port = named.unwrap_or(&action["port"]).as_u64()?;
+    let port = port_number(container, &action["port"])?;
     // With a host, the kubelet does not call this pod.
     if port == u64::from(STATUS_PORT) || action["host"].as_str().is_some_and(|host| !host.is_empty()) {
         return None;
@@ -219,8 +282,10 @@ fn rewrite_probe(container: &mut Value, kind: &str) -> Option<Value> {
     Some(json!(format!("--probe={name}={original}").replace('$', "$$")))
 }
 
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
+/// `port`: a number, or the name of one of the container's ports.
+fn port_number(container: &Value, port: &Value) -> Option<u64> {
+    let named = items(&container["ports"]).iter().find(|one| port.is_string() && one["name"] == *port);
+    named.map_or(port, |named| &named["containerPort"]).as_u64()
 }
 
 fn name(container: &Value) -> &str {

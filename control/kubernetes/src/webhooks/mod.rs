@@ -1,13 +1,12 @@
 //! The admission webhooks: validation of resources, and injection of sidecars.
 //!
-//! Owns: the HTTPS listener that the API server calls, and a cache of the namespaces that enforce a Pod Security Standard.
+//! Owns: the HTTPS listener that the API server calls, and caches of the namespaces and their `LimitRange` objects.
 //! In:   admission reviews.
 //! Out:  their responses.
 //!
 //! - Clients are not authenticated. So a review changes nothing, calls nothing, and reads no resource of the mesh.
 //! - The memory of a review is bounded before it is decoded. Large reviews run one at a time, and never delay the usual ones.
 
-mod annotations;
 mod inject;
 mod review;
 
@@ -18,16 +17,13 @@ use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{body::Incoming, service::Service};
-use k8s_openapi::api::core::v1::Namespace;
-use kube::{
-    ResourceExt,
-    runtime::{
-        reflector::{ObjectRef, Store},
-        watcher,
-    },
+use k8s_openapi::api::core::v1::{LimitRange, Namespace};
+use kube::runtime::{
+    reflector::{ObjectRef, Store},
+    watcher,
 };
 use net::{BodyKind, Connection, ConnectionBudget, HttpServer, RequestBody, RequestLimits, Router, Security};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tls::{ClientAuth, ExpectedPeer};
 use tokio::{
     sync::{Notify, Semaphore},
@@ -38,7 +34,9 @@ use tonic::body::Body;
 
 use crate::{
     context::Context,
+    json::text,
     names::{INJECT_PATH, VALIDATE_PATH, WARN_PATH},
+    proxy_resources::container_bounds,
     watched::watch,
 };
 
@@ -52,32 +50,37 @@ const POD_DECODED_BYTES_MAX: usize = 8 << 20;
 const LARGE_REVIEW_BYTES: usize = 1 << 20;
 /// The API server's maximum timeout for a webhook.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The label of a namespace that has its Pod Security Standard.
-const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
 
 /// Serves until `stop`, with the member's current certificate.
 pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: CancellationToken) -> io::Result<()> {
     let changed = Notify::new();
-    let selector = watcher::Config::default().labels(&format!("{ENFORCE_LABEL} in (baseline,restricted)"));
-    let (enforcing, watch_enforcing) = watch::<Namespace>(&context.api, selector, &changed);
+    let (namespaces, watch_namespaces) = watch(&context.api, watcher::Config::default(), &changed);
+    let (limit_ranges, watch_limit_ranges) = watch(&context.api, watcher::Config::default(), &changed);
     let tls =
         tls::server_config(&context.credentials, ClientAuth::None, ExpectedPeer::OwnTrustDomain, tls::H2_AND_HTTP1);
     let limits = RequestLimits { request_timeout: REQUEST_TIMEOUT, ..RequestLimits::default() };
     let server = HttpServer { request_limits: Some(limits), ..HttpServer::new(Security::Tls(tls)) };
-    let webhooks =
-        Webhooks { context: context.clone(), enforcing, budget: None, large_reviews: Arc::new(Semaphore::new(1)) };
+    let webhooks = Webhooks {
+        context: context.clone(),
+        namespaces,
+        limit_ranges,
+        budget: None,
+        large_reviews: Arc::new(Semaphore::new(1)),
+    };
     tokio::select! {
         // On threads of their own, so that a costly review does not delay the control plane.
         result = server.serve(webhooks, listener, stop) => result,
-        never = watch_enforcing => match never {},
+        never = watch_namespaces => match never {},
+        never = watch_limit_ranges => match never {},
     }
 }
 
 #[derive(Clone)]
 struct Webhooks {
     context: Arc<Context>,
-    /// If it lags, Pod Security admission still rejects an injected pod, only with its own message.
-    enforcing: Store<Namespace>,
+    /// If these caches lag, Kubernetes' own admission rejects the injected pod, and its controller tries again.
+    namespaces: Store<Namespace>,
+    limit_ranges: Store<LimitRange>,
     budget: Option<Arc<ConnectionBudget>>,
     large_reviews: Arc<Semaphore>,
 }
@@ -142,11 +145,14 @@ impl Webhooks {
         let review: Value = serde_json::from_slice(body).map_err(|_| StatusCode::BAD_REQUEST)?;
         let request = &review["request"];
         let uid = request["uid"].as_str().ok_or(StatusCode::BAD_REQUEST)?;
-        let namespace = self.enforcing.get(&ObjectRef::new(request["namespace"].as_str().unwrap_or_default()));
-        let standard = namespace.as_ref().and_then(|namespace| namespace.labels().get(ENFORCE_LABEL));
-        let injector = inject::Injector { settings: &self.context.settings, standard: standard.map(String::as_str) };
+        let namespace = text(&request["namespace"]);
+        let injector = inject::Injector {
+            settings: &self.context.settings,
+            namespace: json!(self.namespaces.get(&ObjectRef::new(namespace)).as_ref().map(|known| &known.metadata)),
+            bounds: container_bounds(&self.limit_ranges, namespace),
+        };
         let admission_response = match path {
-            VALIDATE_PATH => review::validate(request),
+            VALIDATE_PATH => review::validate(request, injector.settings),
             INJECT_PATH => review::inject(request, &injector),
             WARN_PATH => review::warn_of_template(request, &injector),
             _ => return Err(StatusCode::NOT_FOUND),

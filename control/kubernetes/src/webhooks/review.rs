@@ -4,7 +4,7 @@ use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
 use super::inject::Injector;
-use crate::syncer;
+use crate::{annotations::Annotations, json::text, settings::Settings, syncer};
 
 /// The outcome of a review.
 #[derive(Debug, Default, PartialEq)]
@@ -34,19 +34,39 @@ impl AdmissionResponse {
 }
 
 /// Denies a resource that the syncer would reject. One that exists already can still get a status, lose its finalizers and be deleted.
-pub(super) fn validate(request: &Value) -> AdmissionResponse {
+/// Warns of what the mesh ignores.
+pub(super) fn validate(request: &Value, settings: &Settings) -> AdmissionResponse {
     let object = &request["object"];
-    let is_new_spec = match request["operation"].as_str() {
-        Some("CREATE") => true,
-        Some("UPDATE") => object["spec"] != request["oldObject"]["spec"],
-        _ => false,
-    };
-    if !is_new_spec || request["subResource"].as_str().is_some_and(|name| !name.is_empty()) {
+    let old = &request["oldObject"];
+    if !text(&request["subResource"]).is_empty() {
         return AdmissionResponse::default();
     }
-    let review = syncer::review(object);
+    if request["operation"] == "DELETE" {
+        return AdmissionResponse {
+            warnings: deletion_warning(old).into_iter().collect(),
+            ..AdmissionResponse::default()
+        };
+    }
+    let is_new = |pointer| old.is_null() || object.pointer(pointer) != old.pointer(pointer);
+    let mut review =
+        if is_new("/spec") { syncer::review(object, &settings.domain) } else { syncer::ValidationResult::default() };
+    // An invalid value would keep all pods of the namespace from being created.
+    if object["kind"] == "Namespace" && is_new("/metadata/annotations") {
+        let invalid = Annotations::of_namespace(&object["metadata"]["annotations"]).err();
+        review.errors.extend(invalid.map(|error| error.to_string()));
+    }
+    review.warnings.extend(settings.warnings(text(&object["kind"]), &object["metadata"]));
     let denial = (!review.errors.is_empty()).then(|| review.errors.join("\n"));
     AdmissionResponse { denial, warnings: review.warnings, patch: None }
+}
+
+/// An object with the name of the mesh's default policy has replaced that policy for good.
+fn deletion_warning(object: &Value) -> Option<String> {
+    let is_mesh_wide =
+        object["metadata"]["namespace"] == resources::ROOT_NAMESPACE && object["spec"]["selector"].is_null();
+    (is_mesh_wide && object["spec"]["mtls"]["mode"] == "STRICT").then(|| {
+        "workloads now accept plaintext, unless another PeerAuthentication applies: see 'meshstore mesh get peerauthentication -A'".to_owned()
+    })
 }
 
 /// Adds the sidecar to a new pod.
@@ -75,15 +95,11 @@ pub(super) fn warn_of_template(request: &Value, injector: &Injector<'_>) -> Admi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::context::Settings;
+    use crate::webhooks::inject::ENFORCE_LABEL;
 
     fn route(spec: &Value) -> Value {
         let metadata = json!({"name": "web", "namespace": "shop"});
         json!({"apiVersion": "networking.istio.io/v1", "kind": "VirtualService", "metadata": metadata, "spec": spec})
-    }
-
-    fn settings() -> Settings {
-        Settings { image: "meshstore:1".to_owned(), server: "mesh:15012".to_owned() }
     }
 
     #[test]
@@ -101,7 +117,7 @@ mod tests {
             (json!({"operation": "DELETE", "oldObject": invalid}), true),
         ];
         for (request, is_allowed) in cases {
-            let response = &validate(&request).into_review("1")["response"];
+            let response = &validate(&request, &Settings::default()).into_review("1")["response"];
             assert_eq!(response["allowed"], is_allowed, "{request}");
             assert_eq!(response["status"].to_string().contains("hostz"), !is_allowed, "{response}");
         }
@@ -109,7 +125,7 @@ mod tests {
 
     #[test]
     fn the_patch_makes_the_injected_pod_and_a_reinvocation_has_none() {
-        let injector = Injector { settings: &settings(), standard: None };
+        let injector = Injector { settings: &Settings::default(), namespace: Value::Null, bounds: Vec::new() };
         let mut pod =
             json!({"spec": {"initContainers": [{"name": "migrate", "future": 1}], "containers": [{"name": "web"}]}});
         let expected = injector.inject(&pod).unwrap().pod;
@@ -122,7 +138,11 @@ mod tests {
 
     #[test]
     fn a_workload_gets_the_rejection_of_its_pods_as_a_warning() {
-        let injector = Injector { settings: &settings(), standard: Some("baseline") };
+        let injector = Injector {
+            settings: &Settings::default(),
+            namespace: json!({"labels": {ENFORCE_LABEL: "baseline"}}),
+            bounds: Vec::new(),
+        };
         let spec = json!({"template": {"spec": {"containers": [{"name": "web"}]}}});
         for spec in [json!({"jobTemplate": {"spec": spec}}), spec] {
             let response = warn_of_template(&json!({"object": {"spec": spec}}), &injector);

@@ -18,6 +18,7 @@ use tls::PeerInfo;
 use types::{SpiffeId, UserRole};
 
 use super::error::ApiError;
+use crate::metrics::{ALERT_METRICS, SLO_METRICS};
 use crate::{
     ObserveState,
     sessions::{SESSION_TTL, SignOutError},
@@ -46,7 +47,12 @@ pub(super) async fn require_loopback_or_session(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    if is_from_loopback(&request) { Ok(next.run(request).await) } else { require_session(shared, request, next).await }
+    let is_open = shared.dashboard.open_alert_metrics && [ALERT_METRICS, SLO_METRICS].contains(&request.uri().path());
+    if is_open || is_from_loopback(&request) {
+        Ok(next.run(request).await)
+    } else {
+        require_session(shared, request, next).await
+    }
 }
 
 /// Rejects requests without a session, and adds [`SignedIn`] to the others.

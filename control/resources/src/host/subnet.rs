@@ -46,6 +46,11 @@ impl Subnet {
         self.0.contains(&other.0)
     }
 
+    /// Its first and its last address.
+    pub fn bounds(self) -> [IpAddr; 2] {
+        [self.0.network(), self.0.broadcast()]
+    }
+
     /// The CIDR prefix length.
     pub fn prefix_len(self) -> u8 {
         self.0.prefix_len()

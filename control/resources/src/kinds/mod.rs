@@ -40,6 +40,7 @@ mod istio_tests;
 mod label_selector;
 mod names;
 pub mod namespace;
+pub mod node_addresses;
 mod normalize;
 pub mod objective;
 mod other_kinds;
@@ -75,6 +76,7 @@ pub use check::{FieldError, ResourceCheck, is_dns_label};
 pub(crate) use envoy_filter::replacements;
 pub use names::KindFilter;
 pub(crate) use names::{KindNames, OWN_GROUP, SECURITY};
+pub use other_kinds::UnsupportedKind;
 pub(crate) use other_kinds::other_kind;
 pub(crate) use redaction::redact_document;
 pub use redaction::redacted_url;
@@ -151,6 +153,7 @@ table::kinds! {
     gateway_api::ReferenceGrant
     gateway_api::BackendTlsPolicy
     namespace::Namespace
+    node_addresses::NodeAddresses
     secret::Secret
     acme_issuer::AcmeIssuer
     acme_certificate::AcmeCertificate

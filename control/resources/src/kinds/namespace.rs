@@ -5,6 +5,11 @@
 use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::document::{Ignored, field::message};
 
+/// The synced namespace that has the [`CLUSTER_DOMAIN_ANNOTATION`].
+pub const KUBE_SYSTEM: &str = "kube-system";
+/// The annotation in which the control plane records the DNS domain of its Kubernetes cluster.
+pub const CLUSTER_DOMAIN_ANNOTATION: &str = "meshstore.io/cluster-domain";
+
 message! {
     /// Gives a namespace labels, which Gateway listeners and `discoverySelectors` select by.
     ///

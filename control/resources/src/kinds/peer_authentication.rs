@@ -8,6 +8,9 @@ use crate::{
     host::ROOT_NAMESPACE,
 };
 
+/// The annotation of the policy that a new mesh is created with. Any other mesh-wide policy takes precedence over it.
+pub const DEFAULT_ANNOTATION: &str = "meshstore.io/default-policy";
+
 message! {
     /// Sets whether workloads require mutual TLS (mTLS) on inbound connections.
     ///

@@ -6,11 +6,12 @@ use serde::{
     Deserialize, Deserializer, Serialize,
     de::{self, Visitor},
 };
-use types::{is_dns_name, is_dns_subdomain};
+use types::{is_dns_name, is_dns_subdomain, pod::NODE_LABEL};
 
 use super::{
     ConfigKind, KindNames,
     check::{ResourceCheck, is_dns_label},
+    destination_rule::LOCALITY_LABELS,
 };
 use crate::{
     document::{
@@ -44,6 +45,54 @@ message! {
         /// Whether Kubernetes pods get traffic while they are unready or terminating. Other workloads are registered
         /// only while they are ready.
         publish_not_ready_addresses: bool,
+        /// What kube-proxy does with a Service that is synced from Kubernetes. Only the control plane sets it.
+        kube_proxy: KubeProxy,
+    }
+}
+
+message! {
+    /// The fields of a Kubernetes Service that have a meaning only in its cluster.
+    KubeProxy {
+        /// The `nodePort` of each `port` that has one.
+        node_ports: BTreeMap<u32, u32>,
+        /// The addresses of its load balancer that kube-proxy serves itself.
+        #[serde(rename = "loadBalancerIPs")]
+        load_balancer_ips: Vec<String>,
+        /// Its `externalIPs`.
+        #[serde(rename = "externalIPs")]
+        external_ips: Vec<String>,
+        /// Whether its `sessionAffinity` is `ClientIP`.
+        #[serde(rename = "clientIPAffinity")]
+        client_ip_affinity: bool,
+        /// Which endpoints a pod calls, by `internalTrafficPolicy` and `trafficDistribution`.
+        topology: Topology,
+    }
+}
+
+enumeration! {
+    /// Which endpoints of a Service a pod calls.
+    Topology {
+        /// All of them.
+        Any = "Any",
+        /// Those in its zone, if there are any.
+        PreferSameZone = "PreferSameZone",
+        /// Those on its node, else those in its zone, else all.
+        PreferSameNode = "PreferSameNode",
+        /// Only those on its node.
+        SameNode = "SameNode",
+    }
+}
+
+impl Topology {
+    /// The labels that are compared between a caller and an endpoint, from the widest to the narrowest.
+    pub fn labels(self) -> &'static [&'static str] {
+        const ZONE: &str = LOCALITY_LABELS[1];
+        match self {
+            Self::Any => &[],
+            Self::PreferSameZone => &[ZONE],
+            Self::PreferSameNode => &[ZONE, NODE_LABEL],
+            Self::SameNode => &[NODE_LABEL],
+        }
     }
 }
 
@@ -109,12 +158,12 @@ impl ConfigKind for Service {
         Unsupported::ignored(
             "Service",
             &["sessionAffinity", "sessionAffinityConfig"],
-            "Istio's sidecars ignore it, too: use consistentHash of a DestinationRule",
+            "outside Kubernetes, use consistentHash of a DestinationRule",
         ),
         Unsupported::ignored(
             "Service",
             &["internalTrafficPolicy", "trafficDistribution"],
-            "the mesh has no nodes: use localityLbSetting in a DestinationRule",
+            "outside Kubernetes, use localityLbSetting in a DestinationRule",
         ),
     ];
 

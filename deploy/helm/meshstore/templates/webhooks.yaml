@@ -1,758 +1,84 @@
-{{/* Generated. To update: UPDATE_DOCS=1 cargo test -p meshstore-kubernetes chart */ -}}
-{{ if .Values.istioInjection -}}
+{{- /*
+Each way to turn injection on, with what it requires of the labels of the namespace and of the pod. A selector has no OR, so each way
+is a webhook. A pod may match several, because injection is idempotent.
+*/}}
+{{- $enabled := "{key: meshstore.io/inject, operator: In, values: [enabled]}" }}
+{{- $notDisabled := "{key: meshstore.io/inject, operator: NotIn, values: [disabled]}" }}
+{{- $noOptOut := "{key: sidecar.istio.io/inject, operator: NotIn, values: ['false']}" }}
+{{- $ways := dict
+  "namespace" (dict "namespace" (list $enabled) "pod" (list $noOptOut) "byNamespace" true)
+  "pod" (dict "pod" (list $enabled)) }}
+{{- if .Values.istioInjection }}
+{{- $istioEnabled := "{key: istio-injection, operator: In, values: [enabled]}" }}
+{{- $istioNotDisabled := "{key: istio-injection, operator: NotIn, values: [disabled]}" }}
+{{- $optIn := "{key: sidecar.istio.io/inject, operator: In, values: ['true']}" }}
+{{- $revision := "{key: istio.io/rev, operator: Exists}" }}
+{{- $ways = merge $ways (dict
+  "istio-namespace" (dict "namespace" (list $istioEnabled) "pod" (list $noOptOut) "byNamespace" true)
+  "istio-pod" (dict "namespace" (list $istioNotDisabled) "pod" (list $optIn))
+  "revision-namespace" (dict "namespace" (list $revision $istioNotDisabled) "pod" (list $noOptOut) "byNamespace" true)
+  "revision-pod" (dict "namespace" (list $istioNotDisabled) "pod" (list $revision $noOptOut))) }}
+{{- end }}
+{{- /* A sidecar needs the servers, their volumes and the cluster's DNS. Istio skips the same namespaces. */}}
+{{- $never := list .Release.Namespace "meshstore-system" "kube-system" "kube-public" "kube-node-lease" "local-path-storage" }}
+{{- $allowed := print "{key: kubernetes.io/metadata.name, operator: NotIn, values: " (toJson $never) "}, " $notDisabled -}}
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
   name: meshstore
+  {{- template "meshstore.common" . }}
 webhooks:
-- name: namespace.inject.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /inject
-  rules:
-  - apiGroups:
-    - ""
-    apiVersions:
-    - "*"
-    resources:
-    - pods
-    operations:
-    - CREATE
-    scope: "*"
+{{- range $name, $way := $ways }}
+- name: {{ $name }}.inject.meshstore.io
+  {{- template "meshstore.webhook" (list $.Release.Namespace "/inject") }}
+  # A pod without its sidecar would accept plaintext and enforce no policy.
   failurePolicy: Fail
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-  namespaceSelector:
-    matchExpressions:
-    - key: meshstore.io/inject
-      operator: In
-      values:
-      - enabled
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  objectSelector:
-    matchExpressions:
-    - key: sidecar.istio.io/inject
-      operator: NotIn
-      values:
-      - "false"
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
   reinvocationPolicy: IfNeeded
-- name: pod.inject.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /inject
   rules:
-  - apiGroups:
-    - ""
-    apiVersions:
-    - "*"
-    resources:
-    - pods
-    operations:
-    - CREATE
-    scope: "*"
-  failurePolicy: Fail
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
+  - {apiGroups: [""], apiVersions: ["*"], resources: [pods], operations: [CREATE], scope: "*"}
   namespaceSelector:
-    matchExpressions:
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
+    matchExpressions: [{{ range $way.namespace }}{{ . }}, {{ end }}{{ $allowed }}]
   objectSelector:
-    matchExpressions:
-    - key: meshstore.io/inject
-      operator: In
-      values:
-      - enabled
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  reinvocationPolicy: IfNeeded
-- name: istio-namespace.inject.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /inject
-  rules:
-  - apiGroups:
-    - ""
-    apiVersions:
-    - "*"
-    resources:
-    - pods
-    operations:
-    - CREATE
-    scope: "*"
-  failurePolicy: Fail
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-  namespaceSelector:
-    matchExpressions:
-    - key: istio-injection
-      operator: In
-      values:
-      - enabled
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  objectSelector:
-    matchExpressions:
-    - key: sidecar.istio.io/inject
-      operator: NotIn
-      values:
-      - "false"
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  reinvocationPolicy: IfNeeded
-- name: istio-pod.inject.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /inject
-  rules:
-  - apiGroups:
-    - ""
-    apiVersions:
-    - "*"
-    resources:
-    - pods
-    operations:
-    - CREATE
-    scope: "*"
-  failurePolicy: Fail
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-  namespaceSelector:
-    matchExpressions:
-    - key: istio-injection
-      operator: NotIn
-      values:
-      - disabled
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  objectSelector:
-    matchExpressions:
-    - key: sidecar.istio.io/inject
-      operator: In
-      values:
-      - "true"
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  reinvocationPolicy: IfNeeded
-- name: revision-namespace.inject.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /inject
-  rules:
-  - apiGroups:
-    - ""
-    apiVersions:
-    - "*"
-    resources:
-    - pods
-    operations:
-    - CREATE
-    scope: "*"
-  failurePolicy: Fail
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-  namespaceSelector:
-    matchExpressions:
-    - key: istio.io/rev
-      operator: Exists
-    - key: istio-injection
-      operator: NotIn
-      values:
-      - disabled
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  objectSelector:
-    matchExpressions:
-    - key: sidecar.istio.io/inject
-      operator: NotIn
-      values:
-      - "false"
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  reinvocationPolicy: IfNeeded
-- name: revision-pod.inject.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /inject
-  rules:
-  - apiGroups:
-    - ""
-    apiVersions:
-    - "*"
-    resources:
-    - pods
-    operations:
-    - CREATE
-    scope: "*"
-  failurePolicy: Fail
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-  namespaceSelector:
-    matchExpressions:
-    - key: istio-injection
-      operator: NotIn
-      values:
-      - disabled
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  objectSelector:
-    matchExpressions:
-    - key: istio.io/rev
-      operator: Exists
-    - key: sidecar.istio.io/inject
-      operator: NotIn
-      values:
-      - "false"
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  reinvocationPolicy: IfNeeded
+    matchExpressions: [{{ range $way.pod }}{{ . }}, {{ end }}{{ $notDisabled }}]
+{{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
 metadata:
   name: meshstore
+  {{- template "meshstore.common" . }}
 webhooks:
 - name: validate.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /validate
-  rules:
-  - apiGroups:
-    - gateway.networking.k8s.io
-    apiVersions:
-    - "*"
-    resources:
-    - gatewayclasses
-    - gateways
-    - listenersets
-    - httproutes
-    - grpcroutes
-    - tlsroutes
-    - tcproutes
-    - referencegrants
-    - backendtlspolicies
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - meshstore.io
-    apiVersions:
-    - "*"
-    resources:
-    - healthchecks
-    - rollouts
-    - acmeissuers
-    - proxysettings
-    - ratelimits
-    - apiproducts
-    - apiclients
-    - apikeys
-    - telemetrybackends
-    - objectives
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - networking.istio.io
-    apiVersions:
-    - "*"
-    resources:
-    - serviceentries
-    - workloadentries
-    - workloadgroups
-    - virtualservices
-    - destinationrules
-    - gateways
-    - sidecars
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - security.istio.io
-    apiVersions:
-    - "*"
-    resources:
-    - peerauthentications
-    - requestauthentications
-    - authorizationpolicies
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - telemetry.istio.io
-    apiVersions:
-    - "*"
-    resources:
-    - telemetries
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
+  {{- template "meshstore.webhook" (list .Release.Namespace "/validate") }}
+  # The syncer validates each object again.
   failurePolicy: Ignore
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-- name: namespace.warn.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /warn
   rules:
-  - apiGroups:
-    - apps
-    apiVersions:
-    - "*"
-    resources:
-    - daemonsets
-    - deployments
-    - statefulsets
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - batch
-    apiVersions:
-    - "*"
-    resources:
-    - cronjobs
-    - jobs
-    operations:
-    - CREATE
-    scope: "*"
+  {{- range (.Files.Get "files/kinds.yaml" | fromYaml).kinds }}
+  - {apiGroups: [{{ .group }}], apiVersions: ["*"], resources: [{{ .plural }}], operations: [CREATE, UPDATE], scope: "*"}
+  {{- end }}
+  - {apiGroups: [security.istio.io], apiVersions: ["*"], resources: [peerauthentications], operations: [DELETE], scope: "*"}
+- name: metadata.validate.meshstore.io
+  {{- template "meshstore.webhook" (list .Release.Namespace "/validate") }}
   failurePolicy: Ignore
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-  namespaceSelector:
-    matchExpressions:
-    - key: meshstore.io/inject
-      operator: In
-      values:
-      - enabled
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-- name: istio-namespace.warn.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /warn
+  timeoutSeconds: 2
   rules:
-  - apiGroups:
-    - apps
-    apiVersions:
-    - "*"
-    resources:
-    - daemonsets
-    - deployments
-    - statefulsets
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - batch
-    apiVersions:
-    - "*"
-    resources:
-    - cronjobs
-    - jobs
-    operations:
-    - CREATE
-    scope: "*"
+  - {apiGroups: [""], apiVersions: ["*"], resources: [namespaces, services], operations: [CREATE, UPDATE], scope: "*"}
+  - {apiGroups: [""], apiVersions: ["*"], resources: [pods], operations: [CREATE], scope: "*"}
+  matchConditions:
+  - name: has-metadata-for-a-mesh
+    expression: >-
+      has(object.metadata.labels) && object.metadata.labels.exists(key,
+      key.contains('istio') || key == 'meshstore.io/inject' && request.kind.kind == 'Namespace') ||
+      has(object.metadata.annotations) && object.metadata.annotations.exists(key, key.contains('istio'))
+{{- range $name, $way := $ways }}
+{{- if $way.byNamespace }}
+- name: {{ $name }}.warn.meshstore.io
+  {{- template "meshstore.webhook" (list $.Release.Namespace "/warn") }}
   failurePolicy: Ignore
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-  namespaceSelector:
-    matchExpressions:
-    - key: istio-injection
-      operator: In
-      values:
-      - enabled
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-- name: revision-namespace.warn.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /warn
   rules:
-  - apiGroups:
-    - apps
-    apiVersions:
-    - "*"
-    resources:
-    - daemonsets
-    - deployments
-    - statefulsets
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - batch
-    apiVersions:
-    - "*"
-    resources:
-    - cronjobs
-    - jobs
-    operations:
-    - CREATE
-    scope: "*"
-  failurePolicy: Ignore
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
+  - {apiGroups: [apps], apiVersions: ["*"], resources: [daemonsets, deployments, statefulsets], operations: [CREATE, UPDATE], scope: "*"}
+  - {apiGroups: [batch], apiVersions: ["*"], resources: [cronjobs, jobs], operations: [CREATE], scope: "*"}
   namespaceSelector:
-    matchExpressions:
-    - key: istio.io/rev
-      operator: Exists
-    - key: istio-injection
-      operator: NotIn
-      values:
-      - disabled
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-{{ else -}}
-apiVersion: admissionregistration.k8s.io/v1
-kind: MutatingWebhookConfiguration
-metadata:
-  name: meshstore
-webhooks:
-- name: namespace.inject.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /inject
-  rules:
-  - apiGroups:
-    - ""
-    apiVersions:
-    - "*"
-    resources:
-    - pods
-    operations:
-    - CREATE
-    scope: "*"
-  failurePolicy: Fail
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-  namespaceSelector:
-    matchExpressions:
-    - key: meshstore.io/inject
-      operator: In
-      values:
-      - enabled
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  objectSelector:
-    matchExpressions:
-    - key: sidecar.istio.io/inject
-      operator: NotIn
-      values:
-      - "false"
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  reinvocationPolicy: IfNeeded
-- name: pod.inject.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /inject
-  rules:
-  - apiGroups:
-    - ""
-    apiVersions:
-    - "*"
-    resources:
-    - pods
-    operations:
-    - CREATE
-    scope: "*"
-  failurePolicy: Fail
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-  namespaceSelector:
-    matchExpressions:
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  objectSelector:
-    matchExpressions:
-    - key: meshstore.io/inject
-      operator: In
-      values:
-      - enabled
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-  reinvocationPolicy: IfNeeded
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingWebhookConfiguration
-metadata:
-  name: meshstore
-webhooks:
-- name: validate.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /validate
-  rules:
-  - apiGroups:
-    - gateway.networking.k8s.io
-    apiVersions:
-    - "*"
-    resources:
-    - gatewayclasses
-    - gateways
-    - listenersets
-    - httproutes
-    - grpcroutes
-    - tlsroutes
-    - tcproutes
-    - referencegrants
-    - backendtlspolicies
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - meshstore.io
-    apiVersions:
-    - "*"
-    resources:
-    - healthchecks
-    - rollouts
-    - acmeissuers
-    - proxysettings
-    - ratelimits
-    - apiproducts
-    - apiclients
-    - apikeys
-    - telemetrybackends
-    - objectives
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - networking.istio.io
-    apiVersions:
-    - "*"
-    resources:
-    - serviceentries
-    - workloadentries
-    - workloadgroups
-    - virtualservices
-    - destinationrules
-    - gateways
-    - sidecars
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - security.istio.io
-    apiVersions:
-    - "*"
-    resources:
-    - peerauthentications
-    - requestauthentications
-    - authorizationpolicies
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - telemetry.istio.io
-    apiVersions:
-    - "*"
-    resources:
-    - telemetries
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  failurePolicy: Ignore
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-- name: namespace.warn.meshstore.io
-  clientConfig:
-    service:
-      namespace: meshstore-system
-      name: meshstore
-      port: 443
-      path: /warn
-  rules:
-  - apiGroups:
-    - apps
-    apiVersions:
-    - "*"
-    resources:
-    - daemonsets
-    - deployments
-    - statefulsets
-    operations:
-    - CREATE
-    - UPDATE
-    scope: "*"
-  - apiGroups:
-    - batch
-    apiVersions:
-    - "*"
-    resources:
-    - cronjobs
-    - jobs
-    operations:
-    - CREATE
-    scope: "*"
-  failurePolicy: Ignore
-  sideEffects: None
-  admissionReviewVersions:
-  - v1
-  namespaceSelector:
-    matchExpressions:
-    - key: meshstore.io/inject
-      operator: In
-      values:
-      - enabled
-    - key: kubernetes.io/metadata.name
-      operator: NotIn
-      values:
-      - meshstore-system
-    - key: meshstore.io/inject
-      operator: NotIn
-      values:
-      - disabled
-{{ end -}}
+    matchExpressions: [{{ range $way.namespace }}{{ . }}, {{ end }}{{ $allowed }}]
+{{- end }}
+{{- end }}

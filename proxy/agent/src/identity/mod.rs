@@ -293,6 +293,8 @@ impl Identity {
                 }
                 () = self.until(Credentials::is_ca_removed) => {}
                 () = schedule.due() => {}
+                // Only the certificate's record tells the control plane which pod this is.
+                () = servers.certificate_unrecorded(), if self.config.pod_token.is_some() => {}
                 root = self.ca_rotated(rotated_for.as_ref()) => rotated_for = Some(root),
             }
             match self.obtain(servers, &new_key()?, counters).await {

@@ -18,6 +18,7 @@ use tasks::{Backoff, TaskGroup};
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
+use types::pod::UNRECORDED_CERTIFICATE_HEADER;
 
 use super::{Connection, Servers};
 
@@ -167,6 +168,9 @@ async fn until_redirected(servers: &Servers, connection: &Connection) -> Result<
 /// Watches the addresses of all members until the member closes the stream.
 async fn watch_members(servers: &Servers, connection: &Connection) -> Status {
     let opened = WorkloadsClient::new(connection.channel.clone()).servers(ServersRequest {}).await;
+    if opened.as_ref().is_ok_and(|response| response.metadata().contains_key(UNRECORDED_CERTIFICATE_HEADER)) {
+        servers.0.certificate_unrecorded.notify_waiters();
+    }
     let mut responses = match opened {
         Ok(response) => response.into_inner(),
         Err(status) => return status,

@@ -78,6 +78,7 @@ struct Inner {
     credentials: Credentials,
     connector: Connector,
     dir: StateDir,
+    certificate_unrecorded: tokio::sync::Notify,
 }
 
 #[derive(Default)]
@@ -133,7 +134,13 @@ impl Servers {
             credentials: credentials.clone(),
             connector: Connector::mesh(credentials, expect),
             dir,
+            certificate_unrecorded: tokio::sync::Notify::new(),
         })))
+    }
+
+    /// Waits until a member reports that its CA log lacks the certificate which the proxy has presented.
+    pub(crate) async fn certificate_unrecorded(&self) {
+        self.0.certificate_unrecorded.notified().await;
     }
 
     /// Connects to the server that accepts first.

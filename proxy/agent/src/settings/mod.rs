@@ -183,6 +183,8 @@ pub struct InboundUpstream {
     pub ipv6: Option<InboundUpstreamV6>,
     /// The packet mark by which capture rules recognize these connections.
     pub mark: Option<u32>,
+    /// The capture rules give a connection the source that [`types::pod::encode_caller`] has put into its addresses.
+    pub encodes_caller: bool,
     /// Callers also reach the ports that the application has bound to 127.0.0.1.
     pub publishes_loopback: bool,
     /// Ports that the operator has published explicitly. They are reached at 127.0.0.1, from 127.0.0.6.
@@ -252,6 +254,8 @@ pub struct Config {
     pub health: HealthCheck,
     /// In a Kubernetes pod: the probes that the proxy runs for the kubelet. Default none.
     pub pod_probes: Vec<PodProbe>,
+    /// Where the application of a pod serves its metrics. The status port appends them to the proxy's own.
+    pub app_metrics: Option<http::Uri>,
     /// Port on 127.0.0.1 for the workload's outgoing HTTP requests, sent in absolute-form or with the service's
     /// `Host`. Default none.
     pub http_outbound: Option<u16>,
@@ -324,6 +328,7 @@ impl Default for Config {
             tcp_outbound: Vec::new(),
             outbound_users: Vec::new(),
             inbound_upstream: None,
+            app_metrics: None,
             capture: None,
             application: None,
             ready: CancellationToken::new(),

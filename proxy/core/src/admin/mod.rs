@@ -5,6 +5,7 @@
 //! - Cross-origin browser requests are rejected: see [`cross_origin`].
 //! - Idle connections do not block others.
 
+mod app_metrics;
 mod cross_origin;
 mod status;
 
@@ -29,15 +30,17 @@ use tasks::TaskGroup;
 use telemetry::{SharedFlag, Telemetry};
 use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use types::{pod::STATUS_PORT, prometheus::Exposition};
+use types::{
+    pod::{METRICS_PATH, STATUS_PORT},
+    prometheus::Exposition,
+};
 
 use self::cross_origin::is_cross_origin;
 use crate::{ads::Resources, worker::ProxyShared};
 
-pub(crate) use self::status::StatusPort;
+pub use self::status::wait_until_ready;
+pub(crate) use self::status::{StatusPort, await_gateway_removal};
 
-/// Source: Envoy and Istio.
-const METRICS_PATH: &str = "/stats/prometheus";
 const CONNECTIONS_MAX: usize = 64;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Timeout for a request's head to arrive, also for the next one on a connection.

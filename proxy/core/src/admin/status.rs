@@ -1,9 +1,9 @@
-//! The status port of a proxy in a Kubernetes pod: its readiness, the application's probes, the `preStop` hook, and its metrics.
+//! The status port of a proxy in a Kubernetes pod: its readiness, the application's probes, the `preStop` hook, and metrics.
 //!
 //! The kubelet has no certificate, so the port is open to all clients.
 //!
 //! - Of probes it returns only results. At most, the hook makes plaintext HTTP clients reconnect.
-//! - Concurrent requests share one run of a probe, and one call to the control plane.
+//! - Concurrent requests share one run of a probe.
 
 use std::{
     io,
@@ -16,26 +16,31 @@ use agent::{
     Config, PodProbe, Role, Servers, WorkloadNetwork,
     probe::{self, ProbeFailure},
 };
-use futures_util::FutureExt;
-use http::{HeaderMap, Request, StatusCode, header::USER_AGENT, uri::Authority};
+use http::{HeaderMap, Request, StatusCode, Uri, header::USER_AGENT, uri::Authority};
 use hyper::body::Incoming;
 use tasks::TaskGroup;
-use telemetry::SharedFlag;
+use telemetry::{SharedFlag, Telemetry};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Mutex, Notify},
     time::{sleep, timeout},
 };
-use types::pod::{PRE_STOP_PATH, PROBE_PATH, READY_PATH, REDIRECT_PROBE_ADDRESS, STATUS_PORT};
+use types::pod::{
+    METRICS_PATH, PRE_STOP_DELAY, PRE_STOP_PATH, PROBE_PATH, READY_PATH, REDIRECT_PROBE_ADDRESS, STATUS_PORT,
+};
 
-use super::{METRICS_PATH, Reply, metrics, serve, text};
-use crate::{http::DRAIN_GRACE, worker::ProxyShared};
+use super::{Reply, app_metrics::AppMetrics, metrics, serve, text};
+use crate::worker::ProxyShared;
 
-/// The minimum duration of the `preStop` hook, in which kube-proxy and load balancers remove the pod for callers
-/// without a proxy.
-const PRE_STOP_MIN: Duration = Duration::from_secs(2);
-/// Its maximum duration. A container that fails its liveness probe runs it, too, and its pod does not terminate.
-const PRE_STOP_MAX: Duration = Duration::from_secs(10);
+/// The minimum time for which a terminating gateway accepts connections, in which kube-proxy and load balancers remove it.
+const GATEWAY_WAIT_MIN: Duration = Duration::from_secs(2);
+/// The maximum time, if some proxies do not acknowledge its termination.
+const GATEWAY_WAIT_MAX: Duration = Duration::from_secs(10);
+/// For how long after the `preStop` hook plaintext HTTP connections are drained. Source: Kubernetes' default grace period.
+const DRAIN_PERIOD: Duration = Duration::from_secs(30);
+/// The kubelet cannot stop a pod while its `postStart` hook runs, so that must end.
+const READY_TIMEOUT: Duration = Duration::from_mins(1);
+const READY_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause between two calls to the control plane.
 const CALL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the result of a probe is reused. The kubelet's shortest period is a second.
@@ -56,34 +61,29 @@ pub(crate) struct StatusPort {
     app: WorkloadNetwork,
     probes: Vec<(PodProbe, LastResult)>,
     hook_called: Notify,
-    /// Signals that no proxy sends new requests to the pod.
-    terminated: Notify,
-    /// See [`ProxyShared::app_stopping`].
-    app_stopping: Option<Arc<Notify>>,
+    /// `None` without a data plane.
+    telemetry: Option<Arc<Telemetry>>,
+    app_metrics: Option<AppMetrics>,
 }
 
 impl StatusPort {
-    /// Serves until `tasks` stop. `None` unless the proxy is in a pod. `shared` is its data plane, if it has one.
+    /// Serves until `tasks` stop. Does nothing unless the proxy is in a pod. `shared` is its data plane, if it has one.
     pub(crate) async fn start(
         config: &Config,
         ready: &Arc<SharedFlag>,
         shared: Option<&ProxyShared>,
-        servers: &Servers,
         tasks: &TaskGroup,
-    ) -> io::Result<Option<Arc<Self>>> {
-        let Some(address) = config.address.filter(|_| config.is_in_pod()) else { return Ok(None) };
+    ) -> io::Result<()> {
+        let Some(address) = config.address.filter(|_| config.is_in_pod()) else { return Ok(()) };
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STATUS_PORT)).await?;
-        let app_stopping = shared.and_then(|shared| shared.app_stopping.clone());
-        let port = Arc::new(Self { app_stopping, ..Self::new(config, address, ready.clone()) });
-        let served = port.clone();
         let telemetry = shared.map(|shared| shared.telemetry.clone());
-        let reply = move |request: Request<Incoming>, _: SocketAddr| match (request.uri().path(), &telemetry) {
-            (METRICS_PATH, Some(telemetry)) => std::future::ready(metrics(telemetry, request.headers())).left_future(),
-            _ => served.clone().reply(request.map(drop)).right_future(),
-        };
+        let port = Arc::new(Self { telemetry, ..Self::new(config, address, ready.clone()) });
+        if let Some(app_stopping) = shared.and_then(|shared| shared.app_stopping.clone()) {
+            tasks.spawn("pod-termination", port.clone().drain_after_hook(app_stopping));
+        }
+        let reply = move |request: Request<Incoming>, _: SocketAddr| port.clone().reply(request.map(drop));
         tasks.spawn_graceful("status-port", serve(listener, "status port", reply, tasks.stop_token().clone()));
-        tasks.spawn("pod-termination", port.clone().watch_termination(servers.clone()));
-        Ok(Some(port))
+        Ok(())
     }
 
     fn new(config: &Config, address: IpAddr, ready: Arc<SharedFlag>) -> Self {
@@ -95,18 +95,24 @@ impl StatusPort {
             app: WorkloadNetwork::new(config),
             probes: config.pod_probes.iter().map(|probe| (probe.clone(), Mutex::default())).collect(),
             hook_called: Notify::new(),
-            terminated: Notify::new(),
-            app_stopping: None,
+            telemetry: None,
+            app_metrics: config.app_metrics.clone().map(AppMetrics::new),
         }
     }
 
     async fn reply(self: Arc<Self>, request: Request<()>) -> Reply {
         let path = request.uri().path();
+        if let (METRICS_PATH, Some(telemetry)) = (path, &self.telemetry) {
+            return match &self.app_metrics {
+                Some(app_metrics) => app_metrics.merged(telemetry, &self.app).await,
+                None => metrics(telemetry, request.headers()),
+            };
+        }
         let probe = self.probes.iter().find(|(probe, _)| path.strip_prefix(PROBE_PATH) == Some(probe.name.as_str()));
         let failure = match (path, probe) {
             (READY_PATH, _) => self.unready().await,
             (PRE_STOP_PATH, _) => {
-                self.pre_stop().await;
+                self.hook_called.notify_one();
                 None
             }
             (_, Some((probe, last))) => {
@@ -160,33 +166,51 @@ impl StatusPort {
         probe::run_on_workload(&probe.method(authority, defaults), tcp, probe.is_https).await
     }
 
-    /// Waits until no caller sends new requests to the pod, or for [`PRE_STOP_MAX`].
-    pub(crate) async fn pre_stop(&self) {
-        let terminated = self.terminated.notified();
-        self.hook_called.notify_one();
-        let (_terminated, ()) = tokio::join!(timeout(PRE_STOP_MAX, terminated), sleep(PRE_STOP_MIN));
-        // Only now, since a new connection might have come to this pod again.
-        if let Some(app_stopping) = &self.app_stopping {
-            app_stopping.notify_waiters();
-            sleep(DRAIN_GRACE).await;
-        }
-    }
-
-    /// Calls the control plane after each hook. A hook that comes during a call causes one more, so it does not depend on that call's timeout.
-    async fn watch_termination(self: Arc<Self>, servers: Servers) {
+    /// Moves the callers without a proxy to other pods, by draining their HTTP connections. It does so repeatedly, because a
+    /// caller may reconnect to this pod until kube-proxy has removed it.
+    async fn drain_after_hook(self: Arc<Self>, app_stopping: Arc<Notify>) {
         loop {
             self.hook_called.notified().await;
-            let confirmed = async {
-                while !servers.await_termination().await {
-                    sleep(CALL_INTERVAL).await;
-                }
-            };
-            if timeout(PRE_STOP_MAX, confirmed).await.is_ok() {
-                self.terminated.notify_waiters();
-                sleep(CALL_INTERVAL).await;
+            let called = Instant::now();
+            while called.elapsed() < DRAIN_PERIOD {
+                app_stopping.notify_waiters();
+                sleep(PRE_STOP_DELAY / 10).await;
             }
         }
     }
+}
+
+/// Waits until no caller sends new requests to the terminating pod of a gateway.
+pub(crate) async fn await_gateway_removal(servers: &Servers) {
+    let confirmed = async {
+        while !servers.await_termination().await {
+            sleep(CALL_INTERVAL).await;
+        }
+    };
+    let (_confirmed, ()) = tokio::join!(timeout(GATEWAY_WAIT_MAX, confirmed), sleep(GATEWAY_WAIT_MIN));
+}
+
+/// Waits until the proxy of this pod is ready. The kubelet would run a startup probe only once a second, and again after its own restart.
+///
+/// # Errors
+/// Why it is not ready after a minute.
+pub async fn wait_until_ready() -> Result<(), String> {
+    let fetch = || async {
+        let tcp = TcpStream::connect((Ipv4Addr::LOCALHOST, STATUS_PORT)).await?;
+        probe::fetch_from_workload(&Uri::from_static(READY_PATH), HeaderMap::new(), tcp, 1 << 10).await
+    };
+    let mut reason = String::new();
+    let ready = async {
+        loop {
+            reason = match fetch().await {
+                Ok((StatusCode::OK, _)) => return,
+                Ok((_, body)) => String::from_utf8_lossy(body.trim_ascii()).into_owned(),
+                Err(failure) => format!("its status port {failure}"),
+            };
+            sleep(READY_INTERVAL).await;
+        }
+    };
+    timeout(READY_TIMEOUT, ready).await.map_err(|_| format!("the proxy is not ready after {READY_TIMEOUT:?}: {reason}"))
 }
 
 /// Whether a `User-Agent` is `kube-probe/1.34`, of any version. No other text of a client reaches the application.

@@ -41,7 +41,7 @@ use super::{
 use crate::{body::SharedSocket, poll_on_wake::PollOnWake, upstream::InterimResponses};
 
 /// How long an idle connection that drains waits for a last request.
-pub(crate) const DRAIN_GRACE: Duration = Duration::from_secs(1);
+const DRAIN_GRACE: Duration = Duration::from_secs(1);
 
 /// Serves requests until the connection closes.
 pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> io::Result<()> {

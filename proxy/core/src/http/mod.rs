@@ -33,5 +33,4 @@ mod tunnel;
 
 pub(crate) use connection::{HttpConnection, serve};
 pub(crate) use ext_authz::check_authorization;
-pub(crate) use http1_server::DRAIN_GRACE;
 pub(crate) use role::Role;

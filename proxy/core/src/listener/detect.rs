@@ -6,6 +6,7 @@ use std::{io, task::Poll, time::Duration};
 use tasks::Backoff;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::rustls::server::Acceptor;
+use types::sidecar_protocol::{APPLICATION_TLS, MESH_SNI_PREFIX};
 use xds::{InspectedConnection, ListenerConfig, TransportProtocol};
 
 use crate::tcp::request_line::{INSPECTED_BYTES_MAX, LINE_TIMEOUT, looks_like_http};
@@ -34,9 +35,21 @@ pub(super) async fn detect(
             let version = peek_until(stream, |start| Poll::Ready(inbound_http_version(start))).await?;
             Ok(plaintext(version))
         }
-        Ok(protocol) if config.needs_inspection() => inspect_as(stream, protocol?, limit).await,
+        Ok(protocol) if config.needs_inspection() => {
+            let mut hello = inspect_as(stream, protocol?, limit).await?;
+            if !is_from_proxy(&hello) {
+                hello.application_protocols.push(APPLICATION_TLS.to_owned());
+            }
+            Ok(hello)
+        }
         Ok(protocol) => Ok(InspectedConnection { protocol: protocol?, ..InspectedConnection::default() }),
     }
+}
+
+/// Whether a `ClientHello` starts the mesh's mutual TLS. A proxy that sends another SNI offers Istio's ALPN protocol.
+fn is_from_proxy(hello: &InspectedConnection) -> bool {
+    hello.server_name.as_ref().is_some_and(|name| name.starts_with(MESH_SNI_PREFIX))
+        || hello.application_protocols.iter().any(|protocol| protocol == "istio")
 }
 
 /// Waits for the client's first byte. Cancel-safe.

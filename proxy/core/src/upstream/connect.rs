@@ -17,7 +17,7 @@ use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::task::AbortOnDropHandle;
 use types::SpiffeId;
-use types::sidecar_protocol::MULTIPLEXED_HTTP1_ALPN;
+use types::sidecar_protocol::{MESH_SNI_PREFIX, MULTIPLEXED_HTTP1_ALPN};
 use xds::{Keepalive, Protocol, Transport};
 
 use super::{
@@ -212,11 +212,12 @@ impl Endpoint {
 }
 
 impl Connector {
-    /// The ALPN protocols by which an Istio sidecar in `PERMISSIVE` mode distinguishes mutual TLS from the
-    /// application's own TLS. None unless the endpoint can be such a sidecar. Source:
+    /// The ALPN protocols by which a sidecar in `PERMISSIVE` mode distinguishes mutual TLS from the application's own TLS.
+    /// Istio's sidecars always need them. Ours need them only without the usual SNI. Source:
     /// `pilot/pkg/networking/core/filterchain_options.go` of Istio.
     fn istio_alpn(&self, http: Option<HttpVersion>) -> Vec<Vec<u8>> {
-        if !matches!(self.settings.transport, Transport::Tls(_)) || !self.credentials.has_external() {
+        let Transport::Tls(tls) = &self.settings.transport else { return Vec::new() };
+        if tls.sni.as_ref().is_some_and(|sni| sni.starts_with(MESH_SNI_PREFIX)) && !self.credentials.has_external() {
             return Vec::new();
         }
         let http = http.map(|version| if matches!(version, HttpVersion::H2) { "istio-h2" } else { "istio-http/1.1" });

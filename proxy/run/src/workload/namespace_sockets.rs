@@ -95,6 +95,7 @@ impl NamespaceSockets {
     pub fn upstream(&self, publishes_loopback: bool) -> InboundUpstream {
         let NamespaceLayout { addresses, has_ipv6, .. } = &self.layout;
         InboundUpstream {
+            encodes_caller: false,
             source: CALLER,
             destination: addresses[0],
             listeners: Some(self.listeners.clone()),

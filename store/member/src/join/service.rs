@@ -8,7 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ca::{AttestedPod, IssueError, Issuer, JoinToken, KeyStore, PodAttestor, Rejection};
+use ca::{IssueError, Issuer, JoinToken, KeyStore, PodAttestor, Rejection};
 use engine::EngineDir;
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use proto::member::{self as pb, membership_server::Membership};
@@ -16,7 +16,6 @@ use raft::{Member, MemberId, MembershipChangeError, Node};
 use tls::{CaCertHash, PeerInfo};
 use tonic::{Request, Response, Status};
 use tracing::info;
-use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, pod::SERVER_SERVICE_ACCOUNT};
 
 use crate::{
     clock::unix_time,
@@ -40,7 +39,7 @@ pub type MeshAddresses = Arc<dyn Fn(MemberId) -> Option<String> + Send + Sync>;
 pub(crate) struct JoinService {
     pub(crate) core: Arc<Core>,
     pub(crate) issuer: Arc<Issuer>,
-    /// Without it, service account tokens are rejected.
+    /// It must accept only the pods of servers, since a member gets the keys of the CAs. Without it, no pod can join.
     pub(crate) pods: Option<Arc<dyn PodAttestor>>,
     pub(crate) mesh_addresses: MeshAddresses,
     pub(crate) state: EngineDir,
@@ -80,8 +79,10 @@ impl JoinService {
 
     /// Exchanges the service account token of a server's pod for a join token.
     async fn token_for_pod(&self, token: &str, name: &str) -> Result<JoinToken, Status> {
-        let (namespace, service_account, pod) = self.pods.as_ref().ok_or_else(unknown_token)?.attest(token).await?;
-        check_server_pod(&namespace, &service_account, &pod, name)?;
+        let (_, _, pod) = self.pods.as_ref().ok_or_else(unknown_token)?.attest(token).await?;
+        if pod.name != name {
+            return Err(Status::permission_denied(format!("the pod {} cannot join as the member {name:?}", pod.name)));
+        }
         self.core.wait_for_read_index().await?;
         let replaces = self.core.raft.members().iter().find(|member| member.node.name == name).map(|member| member.id);
         self.prepare_for(name, false, replaces).await?;
@@ -236,24 +237,6 @@ fn check_name(name: &str, members: &[Member], replaces: Option<MemberId>) -> Res
     Ok(())
 }
 
-/// A member gets the keys of the CAs. So only a server's pod may become one, and only that of its own name.
-fn check_server_pod(
-    namespace: &Namespace,
-    service_account: &ServiceAccount,
-    pod: &AttestedPod,
-    name: &str,
-) -> Result<(), Status> {
-    if namespace.as_str() == SYSTEM_NAMESPACE && service_account.as_str() == SERVER_SERVICE_ACCOUNT && pod.name == name
-    {
-        return Ok(());
-    }
-    Err(Status::permission_denied(format!(
-        "the pod {namespace}/{} cannot join as a member: it must have the member's name and the service account \
-         {SYSTEM_NAMESPACE}/{SERVER_SERVICE_ACCOUNT}",
-        pod.name
-    )))
-}
-
 fn unknown_token() -> Status {
     Status::permission_denied(
         "there is no such join token in this cluster: it has expired, or belongs to another cluster. Create a new one with \
@@ -277,29 +260,5 @@ fn token_error(error: &IssueError) -> Status {
         IssueError::Busy | IssueError::RateLimited { .. } => Status::resource_exhausted(error.to_string()),
         IssueError::Log(_) => Status::unavailable(error.to_string()),
         _ => Status::failed_precondition(error.to_string()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_pod_of_a_server_joins_and_only_by_its_own_name() {
-        let pod = AttestedPod { name: "meshstore-1".to_owned(), uid: "1".to_owned(), node: String::new() };
-        for (namespace, service_account, name, expected) in [
-            ("meshstore-system", "meshstore", "meshstore-1", true),
-            ("meshstore-system", "meshstore", "meshstore-0", false),
-            ("meshstore-system", "default", "meshstore-1", false),
-            ("default", "meshstore", "meshstore-1", false),
-        ] {
-            let namespace = Namespace::parse(namespace).unwrap();
-            let service_account = ServiceAccount::parse(service_account).unwrap();
-            assert_eq!(
-                check_server_pod(&namespace, &service_account, &pod, name).is_ok(),
-                expected,
-                "{namespace}/{service_account} {name}"
-            );
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! Restores a snapshot to a new data directory.
+//! Restores a snapshot, or a checkpoint of a mesh, to a new data directory.
 //!
 //! - Everything is created in a staging directory next to the data directory, and renamed once a member has started from it. An
 //!   interrupted restore leaves that directory, and the next one removes it.
@@ -12,9 +12,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ca::{CaKeys, CaLog, CaLogView, Time, UnusedTokens};
+use ca::{CaKeys, CaLog, CaLogCheckpoint, CaLogView, Time, UnusedTokens};
 use raft::{ClusterId, MemberId};
-use store::LoadStats;
+use store::{Change, KeyWrite, LoadStats, Loader};
 use types::{Release, TrustDomain};
 
 use crate::{
@@ -79,16 +79,49 @@ pub async fn restore_snapshot(
     restore: RestoreOptions,
     progress: impl FnMut(RestoreProgress) + Send + 'static,
 ) -> Result<RestoreSummary, SnapshotError> {
-    let config = restore.config.clone();
+    create_data_dir(restore.config.clone(), move |dir| load(&restore, dir, progress)).await
+}
+
+/// Creates a data directory that has only a CA and some keys. The keys keep their revisions, and must have no leases.
+/// The store continues at `revision`, which must be later than those.
+///
+/// # Errors
+/// See [`SnapshotError`]. The data directory is unchanged then.
+pub async fn restore_checkpoint(
+    config: Config,
+    (ca_keys, ca_log): (CaKeys, CaLogCheckpoint),
+    mut kvs: Vec<store::KeyValue>,
+    revision: i64,
+) -> Result<RestoreSummary, SnapshotError> {
+    kvs.sort_by_key(|kv| kv.mod_revision);
+    let load = move |dir: &Path| {
+        let state = open_state(dir.join(STATE)).map_err(member_error)?.engine();
+        ca_log.restore(&state, Time::now()).map_err(|error| member_error(error.into()))?;
+        workload_ca_keys(dir).import(&ca_keys).map_err(|error| member_error(error.into()))?;
+        let mut loader = Loader::new(&state)?;
+        for (sub_revision, kv) in (0..).zip(kvs) {
+            loader.key_write(&KeyWrite { sub_revision, change: Change::Put(kv) })?;
+        }
+        Ok(loader.finish(Some(revision), None)?)
+    };
+    create_data_dir(config, load).await
+}
+
+/// `load` creates the state of the member in the directory that it gets.
+async fn create_data_dir(
+    config: Config,
+    load: impl FnOnce(&Path) -> Result<LoadStats, SnapshotError> + Send + 'static,
+) -> Result<RestoreSummary, SnapshotError> {
+    let Config { data_dir, wal_dir, .. } = config.clone();
     let blocking = tokio::task::spawn_blocking(move || {
-        restore.config.wal_dir.as_deref().map_or(Ok(()), log_dir::check_empty).map_err(member_error)?;
-        let staging = StagingDir::start(&restore.config.data_dir)?;
-        let loaded = load(&restore, &staging.dir, progress)?;
+        wal_dir.as_deref().map_or(Ok(()), log_dir::check_empty).map_err(member_error)?;
+        let staging = StagingDir::start(&data_dir)?;
+        let loaded = load(&staging.dir)?;
         Ok::<_, SnapshotError>((staging, loaded))
     });
     let (staging, loaded) = blocking.await.map_err(|_| SnapshotError::Interrupted)??;
     let built = Config { data_dir: staging.dir.clone(), wal_dir: None, ..config.clone() };
-    let member = Member::start(built).await.map_err(member_error)?;
+    let member = Box::pin(Member::start(built)).await.map_err(member_error)?;
     let revoked = member.revoke_tokens().await.map_err(member_error)?;
     let restored = RestoreSummary {
         revision: loaded.revision.get(),

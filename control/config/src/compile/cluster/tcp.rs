@@ -64,7 +64,7 @@ fn policy_of(tcp: &TcpProxy, mesh: &Mesh, proxy: &Proxy) -> Option<Policy> {
     let port = host.ports.iter().find(|port| number.parse() == Ok(port.number))?;
     let rules = mesh.destination_rules.effective(&host.name, host.namespace(), &mesh.caller(proxy));
     let merged = MergedRules(&rules);
-    Some(merged.policy(port, merged.subsets().into_iter().find(|known| known.name == subset)))
+    Some(merged.policy(host, port, merged.subsets().into_iter().find(|known| known.name == subset)))
 }
 
 fn apply(policy: &Policy, tcp: &mut TcpProxy) {

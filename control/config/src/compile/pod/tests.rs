@@ -1,6 +1,7 @@
 use std::net::SocketAddr;
 
 use prost::{Message, Name};
+use proto::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use xds::{ConnectionInfo, InspectedConnection, ListenerConfig, TransportProtocol};
 
 use super::*;
@@ -170,5 +171,122 @@ fn a_service_entry_in_the_cluster_domain_stays_in_its_namespace() {
         let compiled = CompiledMesh::new(mesh(&synced("ServiceEntry", &spec)), &trust_domain(), None);
         let is_visible = |namespace| compiled.registry.find(host, namespace).is_some();
         assert_eq!(["evil", "shop"].map(is_visible), [true, is_shared], "{host}");
+    }
+}
+
+/// A Service that is synced from Kubernetes.
+fn synced_service(namespace: &str, spec: &str) -> String {
+    let metadata = format!("{{name: web, namespace: {namespace}, annotations: {{meshstore.io/uid: u}}}}");
+    format!(
+        "---\n{{apiVersion: v1, kind: Service, metadata: {metadata}, spec: {{ports: [{{name: http, port: 80}}], {spec}}}}}\n"
+    )
+}
+
+/// A pod of the Service `web` with a sidecar, at 10.244.NODE.7.
+fn web_pod(namespace: &str, node: u8) -> String {
+    format!(
+        "---\n{{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {{name: p{node}, namespace: {namespace}}}, \
+         spec: {{address: 10.244.{node}.7, serviceAccount: web, labels: \
+         {{app: web, meshstore.io/pod-uid: a, meshstore.io/pod-node: n{node}, security.istio.io/tlsMode: istio}}}}}}\n"
+    )
+}
+
+/// The configuration of a pod on the node n1 that calls `address`, after each of the documents in turn.
+fn config_after(documents: &[String], address: &str) -> ProxyConfig {
+    let on_demand = OnDemandState { hosts: [address.into()].into(), ..OnDemandState::new(50) };
+    let mut caller = Proxy { on_demand: Some(on_demand), ..pod() };
+    caller.labels.insert(types::pod::NODE_LABEL.to_owned(), "n1".to_owned());
+    let mut compiled = CompiledMesh::new(mesh(""), &trust_domain(), None);
+    let mut last = compiled.for_proxy(&caller, None);
+    for document in documents {
+        compiled = CompiledMesh::new(with(&compiled.snapshot, document), &trust_domain(), Some(&compiled));
+        last = compiled.for_proxy(&caller, Some(&last));
+    }
+    last
+}
+
+fn routes_of(config: &ProxyConfig, table: &str) -> String {
+    format!("{:?}", get::<RouteConfiguration>(config, ResourceType::Route, table).expect("a table").virtual_hosts)
+}
+
+const WEB: &str = "outbound|80||web.default.svc.cluster.local";
+
+#[test]
+fn node_ports_and_external_addresses_have_the_routes_of_their_own_service() {
+    let frontends = "nodePorts: {80: 30080}, loadBalancerIPs: [10.97.0.1], externalIPs: [192.0.2.1]";
+    let documents = [
+        synced_service("default", &format!("selector: {{app: web}}, kubeProxy: {{{frontends}}}")),
+        synced_service("evil", "selector: {app: web}, kubeProxy: {externalIPs: [10.97.0.1, 192.0.2.1, 10.244.1.7]}"),
+        "{apiVersion: meshstore.io/v1, kind: NodeAddresses, metadata: {name: n1}, spec: {addresses: [10.200.0.1]}}"
+            .to_owned(),
+        web_pod("evil", 2),
+        web_pod("default", 1),
+    ];
+    for (address, port, cluster) in
+        [("10.200.0.1", "30080", WEB), ("10.97.0.1", "80", WEB), ("192.0.2.1", "80", WEB), ("10.244.1.7", "*", "|0||")]
+    {
+        let routes = routes_of(&config_after(&documents, address), &format!("http_proxy/{address}"));
+        assert!(routes.contains(&format!("{address}:{port}")) && routes.contains(cluster), "{routes}");
+        assert!(!routes.contains("evil"), "{routes}");
+    }
+}
+
+#[test]
+fn the_range_of_a_tenant_does_not_apply_once_it_covers_a_pod() {
+    let spec = "hosts: [a.example], addresses: [10.0.0.0/8], ports: [{name: tcp, number: 1, protocol: TCP}]";
+    let documents = [synced("ServiceEntry", spec), web_pod("default", 1).replace("tlsMode", "other")];
+    let routes = |count| routes_of(&config_after(&documents[..count], "a"), "http_proxy").matches("|a.example").count();
+    assert_eq!([1, 2].map(routes), [2, 1]);
+}
+
+#[test]
+fn a_listed_pod_has_its_identity_only_in_the_namespace_of_the_service() {
+    let slice = "{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, endpoints: [{addresses: [10.244.1.7]}], \
+                 ports: [{name: http, port: 81}], metadata: {name: a, annotations: {meshstore.io/uid: u}, \
+                 labels: {kubernetes.io/service-name: web}}}";
+    for (selector, namespace) in [("{}", "default"), ("{app: other}", "default"), ("{}", "bank")] {
+        let service = synced_service("default", &format!("selector: {selector}"));
+        let config = config_after(&[service, slice.to_owned(), web_pod(namespace, 1)], "a");
+        let endpoints = format!("{:?}", get::<ClusterLoadAssignment>(&config, ResourceType::Endpoints, WEB));
+        assert!(endpoints.contains("PortValue(81)"), "{endpoints}");
+        assert_eq!(endpoints.contains("tlsMode"), namespace == "default", "{endpoints}");
+    }
+}
+
+#[test]
+fn the_topology_of_a_service_chooses_the_endpoints_of_a_node() {
+    for (topology, expected) in [("Any", &[2][..]), ("PreferSameNode", &[1, 1]), ("SameNode", &[1])] {
+        let service = |topology| {
+            synced_service("default", &format!("selector: {{app: web}}, kubeProxy: {{topology: {topology}}}"))
+        };
+        let config =
+            config_after(&[service("Any"), web_pod("default", 1), web_pod("default", 2), service(topology)], "a");
+        let priorities = get::<ClusterLoadAssignment>(&config, ResourceType::Endpoints, WEB).expect("some").endpoints;
+        assert_eq!(priorities.iter().map(|one| one.lb_endpoints.len()).collect::<Vec<_>>(), expected, "{topology}");
+        assert!(format!("{:?}", priorities[0]).contains("10.244.1.7"));
+    }
+}
+
+#[test]
+fn services_have_the_dns_domain_of_the_cluster() {
+    let namespace = |domain| {
+        let annotations = format!("{{meshstore.io/cluster-domain: {domain}}}");
+        format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: kube-system, annotations: {annotations}}}}}")
+    };
+    let config = config_after(&[SERVICE.to_owned(), namespace("old.example"), namespace("corp.example")], "a");
+    assert!(config.resources(ResourceType::Cluster).get("outbound|80||db.default.svc.corp.example").is_some());
+}
+
+#[test]
+fn only_a_permissive_port_passes_the_tls_of_an_application_through() {
+    let offered = ["h2", types::sidecar_protocol::APPLICATION_TLS].map(str::to_owned);
+    for (mode, count, expected) in [("PERMISSIVE", 2, true), ("PERMISSIVE", 1, false), ("STRICT", 2, false)] {
+        let policy = security("PeerAuthentication", &format!("mtls: {{mode: {mode}}}"));
+        let listener =
+            ListenerConfig::compile(inbound(&config_after(&[SERVICE.to_owned(), policy], "a"))).expect("valid");
+        let application_protocols = offered[..count].to_vec();
+        let hello = InspectedConnection { protocol: TransportProtocol::Tls, server_name: None, application_protocols };
+        let passes_through = |port| listener.for_port(port).chain(&hello).expect("a chain").tls.is_none();
+        assert_eq!([3306, 7000].map(passes_through), [expected; 2], "{mode} {count}");
     }
 }

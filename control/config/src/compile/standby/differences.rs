@@ -84,7 +84,7 @@ fn differs(compiled: &CompiledMesh, [wide, narrow]: &[Proxy; 2], name: &str) -> 
         (
             host.map(Arc::as_ptr),
             rules.iter().map(Arc::as_ptr).collect::<Vec<_>>(),
-            MergedRules(&rules).relevant(&caller, &compiled.snapshot.mesh_config),
+            host.map(|host| MergedRules(&rules).relevant(host, &caller, &compiled.snapshot.mesh_config)),
             services.iter().map(|service| std::ptr::from_ref(service.stored)).collect::<Vec<_>>(),
         )
     };

@@ -2,6 +2,7 @@
 //!
 //! - Port-level settings replace all four blocks that a port can have. Unset fields have their defaults.
 //! - A subset's policy replaces the host's policy block by block.
+//! - A Service's `sessionAffinity` applies unless a rule chooses the load balancer.
 
 use std::sync::Arc;
 
@@ -10,16 +11,17 @@ use resources::{
     kinds::{
         config_map::MeshConfig,
         destination_rule::{
-            ClientTlsSettings, ConnectionPoolSettings, DestinationRule, LOCALITY_LABELS, LoadBalancerSettings,
-            LocalityLbSetting, OutlierDetection, PortTrafficPolicy, ProxyProtocol, RetryBudget, Subset, TrafficPolicy,
-            Tunnel,
+            ClientTlsSettings, ConnectionPoolSettings, ConsistentHash, DestinationRule, LOCALITY_LABELS,
+            LoadBalancerSettings, LocalityLbSetting, OutlierDetection, PortTrafficPolicy, ProxyProtocol, RetryBudget,
+            SimpleLb, Subset, TrafficPolicy, Tunnel,
         },
         health_check::HealthCheck,
+        service::Service,
     },
 };
 
 use super::Caller;
-use crate::mesh::Port;
+use crate::mesh::{Host, Port};
 
 /// The traffic policy of a cluster. Unset blocks have their defaults.
 #[derive(Clone, Debug, Default)]
@@ -43,9 +45,9 @@ impl<'a> MergedRules<'a> {
         self.0.iter().filter_map(|stored| stored.spec::<DestinationRule>())
     }
 
-    /// The properties of a client that these rules depend on. For most hosts there are none, so all proxies share their
+    /// The properties of a client that `host` and these rules depend on. For most hosts there are none, so all proxies share their
     /// clusters.
-    pub(crate) fn relevant(self, caller: &Caller, mesh: &MeshConfig) -> Caller {
+    pub(crate) fn relevant(self, host: &Host, caller: &Caller, mesh: &MeshConfig) -> Caller {
         let of_mesh = mesh.locality_lb_setting.iter();
         let has_policy = self
             .0
@@ -61,6 +63,8 @@ impl<'a> MergedRules<'a> {
             relevant.labels.clone_from(&caller.labels);
             relevant.labels.retain(|name, _| names.contains(&name.as_str()));
         }
+        let of_topology = host.topology().labels().iter().filter_map(|name| caller.labels.get_key_value(*name));
+        relevant.labels.extend(of_topology.map(|(name, value)| (name.clone(), value.clone())));
         if self.rules().any(|rule| rule.credentials().next().is_some()) {
             relevant.namespace.clone_from(&caller.namespace);
             relevant.gets_keys = caller.gets_keys || self.rules().all(|rule| rule.selector().is_some());
@@ -80,7 +84,7 @@ impl<'a> MergedRules<'a> {
     }
 
     /// The policy for a port, of a subset or of the whole host.
-    pub(crate) fn policy(self, port: &Port, subset: Option<&Subset>) -> Policy {
+    pub(crate) fn policy(self, host: &Host, port: &Port, subset: Option<&Subset>) -> Policy {
         let mut checks = self.0.iter().filter_map(|stored| stored.spec::<HealthCheck>());
         let mut policy =
             Policy { health_check: checks.find(|check| is_health_checked(check, port)).cloned(), ..Policy::default() };
@@ -89,6 +93,11 @@ impl<'a> MergedRules<'a> {
         }
         if let Some(own) = subset.and_then(|subset| subset.traffic_policy.as_ref()) {
             policy.replace(own, port.number);
+        }
+        let has_affinity = host.stored.spec::<Service>().is_some_and(|service| service.kube_proxy.client_ip_affinity);
+        if has_affinity && policy.load_balancer.simple == SimpleLb::Unspecified {
+            let by_source = || ConsistentHash { use_source_ip: true, ..ConsistentHash::default() };
+            policy.load_balancer.consistent_hash.get_or_insert_with(by_source);
         }
         policy
     }

@@ -17,6 +17,7 @@ use crate::{
     mesh::{
         EndpointSource, Host, Mesh, ResolvedTargetPort, Snapshot,
         gateway_api::BUILT_IN_CLASSES,
+        mutual_tls::{is_default, namespace_wide},
         policies::{applies_to, service_selector},
     },
 };
@@ -172,6 +173,15 @@ pub(super) fn check_targets(scope: Scope<'_>, policy: &Id, snapshot: &Snapshot, 
             _ => continue,
         };
         references.unresolved(None, policy, field, message, "");
+    }
+}
+
+/// Of the `PeerAuthentication` policies without a selector in one namespace, only one applies.
+pub(super) fn check_precedence(policy: &StoredResource, snapshot: &Snapshot, references: &mut References) {
+    let id = policy.id();
+    if let Some(other) = namespace_wide(snapshot, &id.namespace).filter(|other| other.id() != id && !is_default(policy))
+    {
+        references.shadowed(None, id, "spec", &format!("{} has no selector either", other.id()), "keep one of them");
     }
 }
 

@@ -8,10 +8,10 @@ use resources::{
 };
 
 use super::References;
-use crate::mesh::{Mesh, Snapshot, service_of, without_selector};
+use crate::mesh::{Mesh, Snapshot, listing_service};
 
 pub(super) fn check_endpoints(stored: &StoredResource, snapshot: &Snapshot, references: &mut References) {
-    if service_of(stored).and_then(|id| without_selector(snapshot, &id)).is_none() {
+    if listing_service(snapshot, stored).is_none() {
         let message = "these addresses have no effect: they belong to no Service without a selector";
         references.unresolved(None, stored.id(), "metadata", message, "");
     }

@@ -12,11 +12,14 @@ use super::{
     acknowledgements::{DEADLINE, Progress},
     merge::{is_same, merge},
 };
-use crate::syncer::{
-    events::{Event, truncated},
-    kinds::Source,
-    object::{CustomResourceDetails, GENERATION_ANNOTATION, ObjectDetails, ObjectKey, items, text},
-    state::{Entry, StatusView},
+use crate::{
+    json::{items, text},
+    syncer::{
+        events::{Event, truncated},
+        kinds::Source,
+        object::{CustomResourceDetails, GENERATION_ANNOTATION, ObjectDetails, ObjectKey},
+        state::{Entry, StatusView},
+    },
 };
 
 const ACCEPTED: &str = "Accepted";
@@ -72,8 +75,17 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     fn plan(&self, name: &ObjectKey, entry: &Entry) -> Plan {
-        let (Source::Kind(kind), ObjectDetails::Custom(custom)) = (name.source, &entry.object.details) else {
+        let ObjectDetails::Custom(custom) = &entry.object.details else {
             return Plan { events: Event::all_of(name, entry), ..Plan::default() };
+        };
+        let ignored = truncated(&entry.object.ignored);
+        let Source::Kind(kind) = name.source else {
+            let ours = json!({"conditions": [condition(custom, ACCEPTED, "False", "Unsupported", ignored)]});
+            return Plan {
+                write: self.update(name, entry, custom, ours),
+                events: Event::all_of(name, entry),
+                ..Plan::default()
+            };
         };
         let id = Id::new(kind, &name.namespace, &name.name);
         let custom_resource = CustomResource { compiled: self.compiled, id, entry, custom };
@@ -84,7 +96,7 @@ impl Planner<'_> {
         if kind == Kind::ReferenceGrant || !(is_ours || is_route(kind)) {
             return plan;
         }
-        let ours = if let Some(rejection) = entry.rejection() {
+        let mut ours = if let Some(rejection) = entry.rejection() {
             let mut ours = custom_resource.rejected(truncated(&rejection));
             custom_resource.complete(&mut ours, self.view);
             ours
@@ -97,15 +109,28 @@ impl Planner<'_> {
             // The plan has read the resource, so it is made again once the configuration has this generation.
             return plan;
         };
+        if !ignored.is_empty() {
+            set(&mut ours, condition(custom, "Ignored", "True", "UnsupportedMetadata", ignored));
+        }
+        Plan { write: self.update(name, entry, custom, ours), ..plan }
+    }
+
+    /// `None` if the API server has our entries already.
+    fn update(
+        &self,
+        name: &ObjectKey,
+        entry: &Entry,
+        custom: &CustomResourceDetails,
+        ours: Value,
+    ) -> Option<StatusUpdate> {
         let merged = merge(&custom.status, &ours, self.now);
-        plan.write = (!is_same(&merged, &custom.status)).then(|| StatusUpdate {
+        (!is_same(&merged, &custom.status)).then(|| StatusUpdate {
             name: name.clone(),
             version: entry.object.version,
             resource_version: custom.resource_version.clone(),
             ours,
             merged,
-        });
-        plan
+        })
     }
 }
 
@@ -199,7 +224,7 @@ impl CustomResource<'_> {
             set(ours, self.failed(PROGRAMMED, "Invalid", "it is not accepted"));
             return true;
         }
-        let programmed = |message: &str| self.condition(PROGRAMMED, "True", PROGRAMMED, message);
+        let programmed = |message: &str| condition(self.custom, PROGRAMMED, "True", PROGRAMMED, message);
         let pending = |why: &str| self.failed(PROGRAMMED, PENDING, &format!("{why}: see `meshstore mesh status`"));
         let progress =
             if earlier.is_some_and(|one| text(&one["message"]).is_empty()) { Progress::Complete } else { progress() };
@@ -246,13 +271,12 @@ impl CustomResource<'_> {
     }
 
     fn failed(&self, kind: &str, reason: &str, message: &str) -> Value {
-        self.condition(kind, "False", reason, message)
+        condition(self.custom, kind, "False", reason, message)
     }
+}
 
-    fn condition(&self, kind: &str, status: &str, reason: &str, message: &str) -> Value {
-        let generation = self.custom.generation;
-        json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": generation})
-    }
+fn condition(of: &CustomResourceDetails, kind: &str, status: &str, reason: &str, message: &str) -> Value {
+    json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": of.generation})
 }
 
 /// The reason and the message of a valid Gateway that clients cannot reach.

@@ -3,11 +3,20 @@
 use config::GATEWAY_CONTROLLER;
 use serde_json::{Value, json};
 
-use crate::syncer::object::{items, text};
+use crate::json::{items, text};
 
 /// The types of conditions that we write. One that we no longer have is removed.
-const OWN_CONDITIONS: [&str; 6] =
-    ["Accepted", "Programmed", "ResolvedRefs", "Conflicted", "OverlappingTLSConfig", "InsecureFrontendValidationMode"];
+const OWN_CONDITIONS: [&str; 9] = [
+    "Accepted",
+    "Programmed",
+    "ResolvedRefs",
+    "Enforced",
+    "Ignored",
+    "Promoted",
+    "Conflicted",
+    "OverlappingTLSConfig",
+    "InsecureFrontendValidationMode",
+];
 /// The limits of the Gateway API's CRDs.
 const PARENTS_MAX: usize = 32;
 const ANCESTORS_MAX: usize = 16;

@@ -48,6 +48,7 @@ use super::{
 use crate::{
     context::{Context, DeployFailures},
     names::FIELD_MANAGER,
+    rebuild,
 };
 
 /// A reconciliation waits this long for more changes, and for the acknowledgements of proxies.
@@ -90,6 +91,7 @@ pub(super) async fn run(
     changed: &Notify,
     mut failures: Receiver<DeployFailures>,
 ) -> Infallible {
+    rebuild::finished(&context.store).await;
     let mut configuration = context.configuration.clone();
     let mut writer = StatusWriter {
         context,

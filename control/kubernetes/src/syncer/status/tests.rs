@@ -5,10 +5,8 @@ use resources::{Kind, StoredResource, kinds::gateway_api::GATEWAY_LABEL};
 use types::{Revision, TrustDomain};
 
 use super::*;
-use crate::syncer::{
-    object::items,
-    tests::{listed, object, pod, resource, update},
-};
+use crate::json::items;
+use crate::syncer::tests::{listed, object, pod, resource, update};
 
 /// The plans of all objects together.
 #[derive(Debug, Default)]

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::{items, name};
-use crate::names::PROXYLESS_FLAG;
+use super::name;
+use crate::{json::add_named, names::PROXYLESS_FLAG};
 
 const VOLUME: &str = "meshstore-grpc";
 const DIR: &str = "/var/run/meshstore/grpc";
@@ -18,15 +18,16 @@ pub(super) fn flag() -> String {
     format!("{PROXYLESS_FLAG}{DIR}")
 }
 
-/// Lets the agent write the volume.
-pub(super) fn mount_for_agent(agent: &mut Value) {
-    add(&mut agent["volumeMounts"], json!({"name": VOLUME, "mountPath": DIR}));
+/// Lets the agent write the volume. It has no metrics, so it declares no port for them.
+pub(super) fn configure_agent(agent: &mut Value) {
+    agent["ports"] = json!([]);
+    add_named(&mut agent["volumeMounts"], json!({"name": VOLUME, "mountPath": DIR}));
 }
 
 /// Points a container's gRPC library to the agent. Returns a warning about its probes.
 pub(super) fn configure(container: &mut Value) -> Option<String> {
-    add(&mut container["volumeMounts"], json!({"name": VOLUME, "mountPath": DIR, "readOnly": true}));
-    add(&mut container["env"], json!({"name": "GRPC_XDS_BOOTSTRAP", "value": format!("{DIR}/bootstrap.json")}));
+    add_named(&mut container["volumeMounts"], json!({"name": VOLUME, "mountPath": DIR, "readOnly": true}));
+    add_named(&mut container["env"], json!({"name": "GRPC_XDS_BOOTSTRAP", "value": format!("{DIR}/bootstrap.json")}));
     let probe = ["readinessProbe", "livenessProbe", "startupProbe"]
         .into_iter()
         .find(|probe| container[probe]["grpc"].is_object())?;
@@ -34,11 +35,4 @@ pub(super) fn configure(container: &mut Value) -> Option<String> {
         "the {probe} of {} uses plaintext, which an xDS-enabled gRPC server rejects: it needs a port of its own",
         name(container)
     ))
-}
-
-/// Adds an item to a list, unless that has one with the same name.
-fn add(list: &mut Value, item: Value) {
-    if !items(list).iter().any(|one| one["name"] == item["name"]) {
-        *list = items(list).iter().cloned().chain([item]).collect();
-    }
 }

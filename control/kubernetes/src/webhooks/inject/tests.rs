@@ -1,8 +1,10 @@
 use super::*;
 
 fn inject_under(standard: Option<&str>, pod: &Value) -> Result<InjectedPod, InjectionError> {
-    let settings = Settings { image: "meshstore:1".to_owned(), server: "mesh:15012".to_owned() };
-    Injector { settings: &settings, standard }.inject(pod)
+    let settings = Settings { image: "meshstore:1".to_owned(), ..Settings::default() };
+    let namespace =
+        json!({"labels": {ENFORCE_LABEL: standard}, "annotations": {"sidecar.istio.io/proxyMemory": "64Mi"}});
+    Injector { settings: &settings, namespace, bounds: Vec::new() }.inject(pod)
 }
 
 fn injected(pod: &Value) -> Value {
@@ -39,14 +41,16 @@ fn the_rules_and_the_sidecar_start_before_all_other_containers() {
         "initContainers": [{"name": "migrate"}],
         "containers": [{"name": "web"}, {"name": "worker", "lifecycle": own_hook}],
         "volumes": [{"name": "data"}],
+        "terminationGracePeriodSeconds": 5,
     }}));
     let spec = &pod["spec"];
     assert_eq!(names(&spec["initContainers"]), [REDIRECT, CONTAINER, "migrate"]);
     assert_eq!(names(&spec["volumes"]), ["data", "meshstore-identity", "meshstore-state"]);
-    assert_eq!(spec["initContainers"][0]["args"], json!(["proxy", "redirect"]));
+    assert_eq!(spec["initContainers"][0]["args"], json!(["proxy", "redirect", "--address=$(POD_IP)"]));
     assert_eq!(spec["initContainers"][1]["restartPolicy"], "Always");
     assert_eq!(spec["initContainers"][2], json!({"name": "migrate"}));
-    assert_eq!(spec["containers"][0]["lifecycle"]["preStop"]["httpGet"]["path"], PRE_STOP_PATH);
+    assert_eq!(spec["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"], 1);
+    assert_eq!(injected(&pod)["spec"]["terminationGracePeriodSeconds"], 6);
     assert_eq!(spec["containers"][1]["lifecycle"], own_hook);
     Pod::deserialize(&pod).unwrap();
 }
@@ -116,11 +120,12 @@ fn annotations_change_the_sidecar() {
         "sidecar.istio.io/proxyCPULimit": "2",
         "sidecar.istio.io/proxyMemoryLimit": "30Mi",
         "sidecar.istio.io/logLevel": "warning",
+        "sidecar.istio.io/interceptionMode": "REDIRECT",
         "sidecar.istio.io/rewriteAppHTTPProbers": "false",
         "traffic.sidecar.istio.io/excludeInboundPorts": "80",
     }})));
     let init = &pod["spec"]["initContainers"];
-    assert_eq!(init[0]["args"], json!(["proxy", "redirect", "--exclude-inbound-ports=80"]));
+    assert_eq!(init[0]["args"], json!(["proxy", "redirect", "--address=$(POD_IP)", "--exclude-inbound-ports=80"]));
     assert_eq!(items(&init[1]["args"]).last().unwrap(), "--log-level=warn");
     let resources = json!({"requests": {"cpu": "0.5", "memory": "30Mi"}, "limits": {"cpu": "2", "memory": "30Mi"}});
     assert_eq!(init[1]["resources"], resources);
@@ -170,4 +175,30 @@ fn a_proxyless_pod_gets_the_agent_and_needs_no_privileges() {
     assert_eq!(names(&web["volumeMounts"]), ["meshstore-grpc"]);
     assert_eq!(web["livenessProbe"], original["spec"]["containers"][0]["livenessProbe"]);
     assert_eq!(injected(&pod), pod);
+}
+
+#[test]
+fn the_container_istio_proxy_gives_the_sidecar_its_resources() {
+    let proxy = json!({"name": "istio-proxy", "image": "auto", "resources": {"limits": {"cpu": "3"}}});
+    let pod = injected(&json!({"spec": {"containers": [{"name": "web"}, proxy]}}));
+    assert_eq!(names(&pod["spec"]["containers"]), ["web"]);
+    let expected = json!({"requests": {"memory": "64Mi"}, "limits": {"cpu": "3"}});
+    assert_eq!(pod["spec"]["initContainers"][1]["resources"], expected);
+}
+
+#[test]
+fn prometheus_scrapes_the_application_through_the_sidecar() {
+    for (scrape, port, scraped_port, url) in [
+        ("true", "9090", "15021", Some("http://localhost:9090/metrics")),
+        ("true", "15021", "15021", None),
+        ("", "9090", "15021", None),
+        ("false", "9090", "9090", None),
+        ("true", "unknown", "unknown", None),
+    ] {
+        let annotations = json!({"prometheus.io/scrape": scrape, "prometheus.io/port": port});
+        let pod = injected(&injected(&with_metadata(&json!({"annotations": annotations}))));
+        assert_eq!(pod["metadata"]["annotations"]["prometheus.io/port"], scraped_port);
+        let mut flags = items(&pod["spec"]["initContainers"][1]["args"]).iter();
+        assert_eq!(flags.find_map(|flag| text(flag).strip_prefix("--app-metrics=")), url);
+    }
 }

@@ -393,7 +393,9 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         }
         Kind::AcmeIssuer | Kind::AcmeCertificate => Some("it makes the control plane connect to a CA"),
         Kind::HealthCheck => Some("it makes the proxies of all namespaces open connections and send its bytes"),
-        Kind::GatewayClass | Kind::Namespace | Kind::TelemetryBackend => Some("it applies to the whole mesh"),
+        Kind::GatewayClass | Kind::Namespace | Kind::NodeAddresses | Kind::TelemetryBackend => {
+            Some("it applies to the whole mesh")
+        }
         Kind::ClusterPeer | Kind::ServiceExport | Kind::ServiceImport | Kind::PeerState => {
             Some("it decides what other clusters may call")
         }

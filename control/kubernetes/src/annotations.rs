@@ -1,75 +1,109 @@
-//! Istio's annotations of a pod. Each is honoured, rejected for its value, or named in a warning.
+//! The annotations of Istio that the injector honours. An invalid value is rejected.
 
-use std::{collections::BTreeMap, num::NonZeroU16};
+use std::num::NonZeroU16;
 
 use ipnet::IpNet;
+use serde_json::Value;
 
-use crate::names::ISTIO_INJECT_LABEL;
+use crate::{
+    json::entries,
+    names::ISTIO_INJECT_LABEL,
+    proxy_resources::{ProxyResources, Quantity},
+};
+
+const CPU: &str = "sidecar.istio.io/proxyCPU";
+const MEMORY: &str = "sidecar.istio.io/proxyMemory";
+const CPU_LIMIT: &str = "sidecar.istio.io/proxyCPULimit";
+const MEMORY_LIMIT: &str = "sidecar.istio.io/proxyMemoryLimit";
 
 /// An annotation or a label has an invalid value.
 #[derive(Debug, thiserror::Error)]
 #[error("{key} has the invalid value {value:?}: write {expected}")]
-pub(super) struct InvalidValue {
-    pub(super) key: String,
-    pub(super) value: String,
-    pub(super) expected: &'static str,
+pub(crate) struct InvalidValue {
+    pub(crate) key: String,
+    pub(crate) value: String,
+    pub(crate) expected: &'static str,
 }
 
 /// What the annotations change.
 #[derive(Debug, Default)]
-pub(super) struct Annotations {
+#[expect(clippy::struct_excessive_bools, reason = "each is an annotation")]
+pub(crate) struct Annotations {
     /// Flags of `proxy redirect`.
-    pub(super) redirect_flags: Vec<String>,
+    pub(crate) redirect_flags: Vec<String>,
     /// Flags of `proxy sidecar`.
-    pub(super) sidecar_flags: Vec<String>,
-    /// The sidecar's quantities by resource.
-    pub(super) requests: BTreeMap<&'static str, String>,
-    pub(super) limits: BTreeMap<&'static str, String>,
+    pub(crate) sidecar_flags: Vec<String>,
+    pub(crate) resources: ProxyResources,
+    /// The application sees 127.0.0.6 as the address of all its callers.
+    pub(crate) hides_callers: bool,
+    /// Prometheus scrapes the application itself.
+    pub(crate) keeps_scraping: bool,
     /// The kubelet probes the application itself.
-    pub(super) keeps_probes: bool,
+    pub(crate) keeps_probes: bool,
     /// The pod gets the agent for proxyless gRPC in place of a sidecar.
-    pub(super) is_proxyless: bool,
-    pub(super) warnings: Vec<String>,
+    pub(crate) is_proxyless: bool,
 }
 
 impl Annotations {
-    pub(super) fn parse(annotations: &BTreeMap<String, String>) -> Result<Self, InvalidValue> {
+    /// Parses the `metadata.annotations` of a pod.
+    pub(crate) fn of_pod(annotations: &Value) -> Result<Self, InvalidValue> {
+        Self::parse(entries(annotations))
+    }
+
+    /// The resources that the `metadata.annotations` of a namespace give to its sidecars.
+    pub(crate) fn of_namespace(annotations: &Value) -> Result<ProxyResources, InvalidValue> {
+        Ok(Self::parse(entries(annotations).filter(|(key, _)| Self::is_honoured_on_namespace(key)))?.resources)
+    }
+
+    pub(crate) fn is_honoured_on_pod(key: &str, value: &str) -> bool {
+        Self::default().add(key, value.trim()) != Ok(false)
+    }
+
+    pub(crate) fn is_honoured_on_namespace(key: &str) -> bool {
+        [CPU, MEMORY, CPU_LIMIT, MEMORY_LIMIT].contains(&key)
+    }
+
+    fn parse<'a>(annotations: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Self, InvalidValue> {
         let mut parsed = Self::default();
         for (key, value) in annotations {
-            let invalid = |expected| InvalidValue { key: key.clone(), value: value.clone(), expected };
+            let invalid = |expected| InvalidValue { key: key.to_owned(), value: value.to_owned(), expected };
             parsed.add(key, value.trim()).map_err(invalid)?;
-        }
-        if parsed.is_proxyless && !parsed.redirect_flags.is_empty() {
-            parsed.warnings.push("the traffic.sidecar.istio.io annotations have no effect with grpc-agent".to_owned());
         }
         Ok(parsed)
     }
 
-    /// Fails with what a valid value is.
-    fn add(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+    /// Returns whether the annotation is honoured. Fails with what a valid value is.
+    fn add(&mut self, key: &str, value: &str) -> Result<bool, &'static str> {
+        let quantity = |name: &str| Quantity::parse(value).map(|quantity| [(name.to_owned(), quantity)]);
         match key {
             "traffic.sidecar.istio.io/includeInboundPorts" | "traffic.sidecar.istio.io/includeOutboundIPRanges"
                 if value == "*" => {}
             "traffic.sidecar.istio.io/includeInboundPorts" => self.redirect("include-inbound-ports", &ports(value)?),
             "traffic.sidecar.istio.io/excludeInboundPorts" => self.redirect("exclude-inbound-ports", &ports(value)?),
             "traffic.sidecar.istio.io/excludeOutboundPorts" => self.redirect("exclude-outbound-ports", &ports(value)?),
-            "traffic.sidecar.istio.io/includeOutboundIPRanges" => self.redirect("include-outbound-cidrs", &cidrs(value)?),
-            "traffic.sidecar.istio.io/excludeOutboundIPRanges" => self.redirect("exclude-outbound-cidrs", &cidrs(value)?),
-            "sidecar.istio.io/proxyCPU" => self.requests.extend([("cpu", quantity(value)?)]),
-            "sidecar.istio.io/proxyMemory" => self.requests.extend([("memory", quantity(value)?)]),
-            "sidecar.istio.io/proxyCPULimit" => self.limits.extend([("cpu", quantity(value)?)]),
-            "sidecar.istio.io/proxyMemoryLimit" => self.limits.extend([("memory", quantity(value)?)]),
+            "traffic.sidecar.istio.io/includeOutboundIPRanges" => {
+                self.redirect("include-outbound-cidrs", &cidrs(value)?);
+            }
+            "traffic.sidecar.istio.io/excludeOutboundIPRanges" => {
+                self.redirect("exclude-outbound-cidrs", &cidrs(value)?);
+            }
+            CPU => self.resources.requests.extend(quantity("cpu")?),
+            MEMORY => self.resources.requests.extend(quantity("memory")?),
+            CPU_LIMIT => self.resources.limits.extend(quantity("cpu")?),
+            MEMORY_LIMIT => self.resources.limits.extend(quantity("memory")?),
             "sidecar.istio.io/logLevel" => self.sidecar_flags.push(format!("--log-level={}", log_level(value)?)),
             "sidecar.istio.io/rewriteAppHTTPProbers" => self.keeps_probes = !boolean(value)?,
-            "inject.istio.io/templates" if value == "grpc-agent" => self.is_proxyless = true,
-            "proxy.istio.io/config" => self.warnings.push(format!(
-                "the annotation {key} has no effect: set numTrustedProxies and the like in a ProxySettings or the MeshConfig"
-            )),
-            // The injector has read the first.
-            _ if key == ISTIO_INJECT_LABEL || !is_of_istio(key) => {}
-            _ => self.warnings.push(format!("the annotation {key} has no effect: meshstore does not support it")),
+            "sidecar.istio.io/interceptionMode" if matches!(value, "REDIRECT" | "TPROXY") => {
+                self.hides_callers = value == "REDIRECT";
+            }
+            "prometheus.istio.io/merge-metrics" => self.keeps_scraping = !boolean(value)?,
+            "inject.istio.io/templates" if matches!(value, "grpc-agent" | "sidecar") => {
+                self.is_proxyless = value == "grpc-agent";
+            }
+            // The injector reads that one before all others.
+            _ => return Ok(key == ISTIO_INJECT_LABEL),
         }
-        Ok(())
+        Ok(true)
     }
 
     fn redirect(&mut self, flag: &str, list: &[&str]) {
@@ -80,11 +114,7 @@ impl Annotations {
     }
 }
 
-fn is_of_istio(key: &str) -> bool {
-    key.split_once('/').is_some_and(|(domain, _)| domain == "istio.io" || domain.ends_with(".istio.io"))
-}
-
-pub(super) fn boolean(value: &str) -> Result<bool, &'static str> {
+pub(crate) fn boolean(value: &str) -> Result<bool, &'static str> {
     value.to_ascii_lowercase().parse().map_err(|_| "true or false")
 }
 
@@ -99,13 +129,6 @@ fn cidrs(value: &str) -> Result<Vec<&str>, &'static str> {
 fn list(value: &str, is_valid: impl Fn(&str) -> bool) -> Option<Vec<&str>> {
     let items = value.split(',').map(str::trim).filter(|item| !item.is_empty());
     items.map(|item| is_valid(item).then_some(item)).collect()
-}
-
-fn quantity(value: &str) -> Result<String, &'static str> {
-    let (number, unit) = value.split_at(value.find(char::is_alphabetic).unwrap_or(value.len()));
-    let is_valid = number.parse::<f64>().is_ok_and(f64::is_sign_positive)
-        && ["", "m", "k", "M", "G", "T", "Ki", "Mi", "Gi", "Ti"].contains(&unit);
-    if is_valid { Ok(value.to_owned()) } else { Err("a quantity, such as 100m or 128Mi") }
 }
 
 /// Our name of one of Envoy's levels.
@@ -123,7 +146,7 @@ mod tests {
     use super::*;
 
     fn parse(key: &str, value: &str) -> Result<Annotations, InvalidValue> {
-        Annotations::parse(&[(key.to_owned(), value.to_owned())].into())
+        Annotations::parse([(key, value)].into_iter())
     }
 
     #[test]
@@ -141,7 +164,6 @@ mod tests {
         ] {
             let parsed = parse(&format!("traffic.sidecar.istio.io/{name}"), value).unwrap();
             assert_eq!(parsed.redirect_flags.concat(), flags, "{name}: {value}");
-            assert!(parsed.warnings.is_empty());
         }
     }
 
@@ -160,16 +182,6 @@ mod tests {
             ("sidecar.istio.io/rewriteAppHTTPProbers", "maybe"),
         ] {
             assert!(parse(key, value).unwrap_err().to_string().starts_with(key), "{key}: {value}");
-        }
-    }
-
-    #[test]
-    fn every_other_annotation_of_istio_gets_a_warning() {
-        for key in ["proxy.istio.io/config", "traffic.sidecar.istio.io/includeOutboundPorts", "istio.io/rev"] {
-            assert!(parse(key, "x").unwrap().warnings[0].contains(key));
-        }
-        for key in [ISTIO_INJECT_LABEL, "prometheus.io/scrape", "notistio.io/a", "istio.io"] {
-            assert!(parse(key, "true").unwrap().warnings.is_empty(), "{key}");
         }
     }
 }

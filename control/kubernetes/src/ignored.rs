@@ -1,0 +1,136 @@
+//! Finds the kinds, labels and annotations of Istio that the mesh does not honour. The webhooks, the syncer and `install` report them.
+//!
+//! Every key in one of Istio's domains counts as ignored, unless this module knows better. So a key that Istio adds later is reported, too.
+
+use resources::kinds::{UnsupportedKind, service::EXPORT_TO};
+use serde_json::Value;
+
+use crate::{
+    annotations::Annotations,
+    json::{entries, text},
+    names::{INJECT_LABEL, ISTIO_INJECT_LABEL, NEVER_INJECTED},
+};
+
+const ISTIO_INJECTION: &str = "istio-injection";
+const REVISION: &str = "istio.io/rev";
+/// The prefixes of the keys that describe an object, and ask for nothing. Istio writes most of them itself.
+const DESCRIPTIVE: [&str; 8] = [
+    "service.istio.io/canonical-",
+    "security.istio.io/tlsMode",
+    "sidecar.istio.io/status",
+    "gateway.istio.io/managed",
+    "gateway.istio.io/controller-version",
+    "internal.istio.io/",
+    "operator.istio.io/",
+    "install.operator.istio.io/",
+];
+
+/// Maximum number of settings that are reported for one object.
+const REPORTED_MAX: usize = 32;
+
+/// A setting without effect.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ignored {
+    pub(crate) message: String,
+    /// Whether traffic may be less protected without it.
+    pub(crate) may_guard_access: bool,
+}
+
+/// What the mesh ignores of an object of the kind `kind`. `own_namespace`: that of the servers.
+pub(crate) fn ignored_settings(
+    kind: &str,
+    metadata: &Value,
+    own_namespace: &str,
+    istio_injection: bool,
+) -> Vec<Ignored> {
+    if let Some(unsupported) = UnsupportedKind::ALL.iter().find(|one| one.name == kind) {
+        let message = format!("meshstore ignores every {kind}: {}", unsupported.reason());
+        return vec![Ignored { message, may_guard_access: unsupported.may_guard_access() }];
+    }
+    let name = text(&metadata["name"]);
+    let is_never_injected = kind == "Namespace" && (name == own_namespace || NEVER_INJECTED.contains(&name));
+    let is_injected = istio_injection || metadata["labels"].get(INJECT_LABEL).is_some();
+    let of_label = |(key, value): (&str, &str)| {
+        let ignored = |reason: &str, may_guard_access| {
+            Some(Ignored { message: format!("the label {key} has no effect: {reason}"), may_guard_access })
+        };
+        match key {
+            INJECT_LABEL | ISTIO_INJECTION | REVISION if kind != "Namespace" || value == "disabled" => None,
+            INJECT_LABEL | ISTIO_INJECTION | REVISION if is_never_injected => {
+                ignored("the pods of this namespace never get a sidecar, because sidecars depend on them", false)
+            }
+            ISTIO_INJECTION | REVISION if !is_injected => {
+                ignored(&format!("add {INJECT_LABEL}=enabled, or install with the value istioInjection"), false)
+            }
+            REVISION => None,
+            "istio.io/dataplane-mode" | "istio.io/use-waypoint" if value == "none" => None,
+            "istio.io/dataplane-mode" | "istio.io/use-waypoint" => {
+                ignored("meshstore has no ambient mode, so only pods with a sidecar have mTLS and policies", true)
+            }
+            ISTIO_INJECT_LABEL | "topology.istio.io/subzone" | "topology.istio.io/network"
+                if matches!(kind, "Pod" | "WorkloadEntry") =>
+            {
+                None
+            }
+            _ => ignored("meshstore does not support it", false).filter(|_| is_setting_of_istio(key)),
+        }
+    };
+    let of_annotation = |(key, value): (&str, &str)| {
+        let reason = match (kind, key) {
+            ("Service", EXPORT_TO) | ("AuthorizationPolicy", "istio.io/dry-run") | (_, REVISION) => return None,
+            ("Pod", _) if Annotations::is_honoured_on_pod(key, value) => return None,
+            ("Namespace", _) if Annotations::is_honoured_on_namespace(key) => return None,
+            (_, "proxy.istio.io/config") => "set numTrustedProxies and the like in a ProxySettings or the MeshConfig",
+            (_, "networking.istio.io/traffic-distribution") => "use trafficDistribution in the spec of a Service",
+            ("Gateway", "networking.istio.io/service-type") => {
+                "its Service is a LoadBalancer, unless a parametersRef says otherwise"
+            }
+            _ => "meshstore does not support it",
+        };
+        let message = format!("the annotation {key} has no effect: {reason}");
+        Some(Ignored { message, may_guard_access: key == "sidecar.istio.io/bootstrapOverride" })
+    };
+    let annotations = entries(&metadata["annotations"]).filter(|(key, _)| is_setting_of_istio(key));
+    entries(&metadata["labels"])
+        .filter_map(of_label)
+        .chain(annotations.filter_map(of_annotation))
+        .take(REPORTED_MAX)
+        .collect()
+}
+
+fn is_setting_of_istio(key: &str) -> bool {
+    key.split_once('/').is_some_and(|(domain, _)| domain == "istio.io" || domain.ends_with(".istio.io"))
+        && !DESCRIPTIVE.iter().any(|prefix| key.starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn what_is_not_honoured_is_reported_and_nothing_else() {
+        for (kind, name, field, key, value, may_guard_access) in [
+            ("EnvoyFilter", "a", "labels", "app", "a", Some(true)),
+            ("ProxyConfig", "a", "labels", "app", "a", Some(false)),
+            ("Namespace", "a", "labels", "istio.io/dataplane-mode", "ambient", Some(true)),
+            ("Namespace", "a", "labels", "istio.io/dataplane-mode", "none", None),
+            ("Namespace", "a", "labels", ISTIO_INJECTION, "enabled", Some(false)),
+            ("Namespace", "a", "labels", INJECT_LABEL, "enabled", None),
+            ("Namespace", "kube-system", "labels", INJECT_LABEL, "enabled", Some(false)),
+            ("Namespace", "a", "annotations", "sidecar.istio.io/proxyCPU", "1", None),
+            ("Namespace", "a", "annotations", "sidecar.istio.io/logLevel", "info", Some(false)),
+            ("Pod", "a", "annotations", "sidecar.istio.io/logLevel", "info", None),
+            ("Pod", "a", "annotations", "inject.istio.io/templates", "gateway", Some(false)),
+            ("Pod", "a", "annotations", "notistio.io/a", "", None),
+            ("Pod", "a", "labels", "service.istio.io/canonical-name", "a", None),
+            ("Service", "a", "labels", "istio.io/persistent-session", "a", Some(false)),
+            ("Service", "a", "annotations", EXPORT_TO, ".", None),
+            ("PeerAuthentication", "a", "annotations", "istio.io/dry-run", "true", Some(false)),
+        ] {
+            let found = ignored_settings(kind, &json!({"name": name, field: {key: value}}), "mesh", false);
+            assert_eq!(found.first().map(|one| one.may_guard_access), may_guard_access, "{kind} {name} {key}");
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Reads Kubernetes objects as JSON, in which any field may be missing.
+
+use serde_json::Value;
+
+/// An object with those of `fields` that `object` has.
+pub(crate) fn pick(object: &Value, fields: &[&str]) -> Value {
+    let set = fields.iter().filter(|field| !object[**field].is_null());
+    set.map(|field| (*field, object[*field].clone())).collect()
+}
+
+/// Empty unless it is a string.
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Empty unless it is an array.
+pub(crate) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The keys and values of a map of strings, such as labels.
+pub(crate) fn entries(value: &Value) -> impl Iterator<Item = (&str, &str)> {
+    value.as_object().into_iter().flatten().map(|(key, value)| (key.as_str(), text(value)))
+}
+
+/// Adds an item to a list, unless the list has one with the same name.
+pub(crate) fn add_named(list: &mut Value, item: Value) {
+    if !items(list).iter().any(|one| one["name"] == item["name"]) {
+        *list = items(list).iter().cloned().chain([item]).collect();
+    }
+}

@@ -1,0 +1,141 @@
+//! The requests and limits of a proxy's container.
+//!
+//! - The mesh's defaults are fitted into the `LimitRange` objects of the namespace, so that they keep no pod from being created.
+//! - What a namespace, a pod or a Gateway asks for is taken as it is. If that does not fit, Kubernetes says so.
+//! - A default never contradicts such a value: a request is at most its limit.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::{
+    api::core::v1::{LimitRange, LimitRangeItem},
+    apimachinery::pkg::api::resource,
+};
+use kube::runtime::reflector::Store;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Quantities by resource name, as the `resources` of a container.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct ProxyResources {
+    pub(crate) requests: BTreeMap<String, Quantity>,
+    pub(crate) limits: BTreeMap<String, Quantity>,
+}
+
+impl ProxyResources {
+    /// These defaults, moved into the bounds for containers.
+    pub(crate) fn within(&self, bounds: &[LimitRangeItem]) -> Self {
+        let mut fitted = self.clone();
+        for (name, own) in fitted.requests.iter_mut().chain(&mut fitted.limits) {
+            for bound in bounds {
+                let min = quantity(bound.min.as_ref(), name).filter(|min| own.amount < min.amount);
+                let max = quantity(bound.max.as_ref(), name).filter(|max| own.amount > max.amount);
+                *own = min.or(max).unwrap_or_else(|| own.clone());
+            }
+        }
+        // A lower limit would throttle or kill the proxy, so the request rises.
+        for (name, request) in &mut fitted.requests {
+            let Some(limit) = fitted.limits.get(name) else { continue };
+            for ratio in bounds.iter().filter_map(|bound| quantity(bound.max_limit_request_ratio.as_ref(), name)) {
+                let amount = limit.amount / ratio.amount;
+                if amount > request.amount {
+                    let text =
+                        if name == "cpu" { format!("{}m", (amount * 1e3).ceil()) } else { amount.ceil().to_string() };
+                    *request = Quantity { text, amount };
+                }
+            }
+        }
+        fitted
+    }
+
+    /// These values, overridden by more specific ones.
+    pub(crate) fn with(mut self, specific: &Self) -> Self {
+        for (name, limit) in &specific.limits {
+            if let Some(request) = self.requests.get_mut(name).filter(|request| request.amount > limit.amount) {
+                request.clone_from(limit);
+            }
+        }
+        for (name, request) in &specific.requests {
+            if let Some(limit) = self.limits.get_mut(name).filter(|limit| limit.amount < request.amount) {
+                limit.clone_from(request);
+            }
+        }
+        self.requests.extend(specific.requests.clone());
+        self.limits.extend(specific.limits.clone());
+        self
+    }
+}
+
+/// The bounds that a namespace sets for each container.
+pub(crate) fn container_bounds(ranges: &Store<LimitRange>, namespace: &str) -> Vec<LimitRangeItem> {
+    let own = ranges.state_filter(|range| range.metadata.namespace.as_deref() == Some(namespace));
+    let all = own.iter().flat_map(|range| &range.spec).flat_map(|spec| &spec.limits);
+    all.filter(|item| item.type_ == "Container").cloned().collect()
+}
+
+fn quantity(all: Option<&BTreeMap<String, resource::Quantity>>, name: &str) -> Option<Quantity> {
+    Quantity::parse(&all?.get(name)?.0).ok()
+}
+
+/// A quantity of Kubernetes, such as `100m` or `128Mi`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(try_from = "Value", into = "String")]
+pub(crate) struct Quantity {
+    text: String,
+    /// In cores or bytes.
+    amount: f64,
+}
+
+impl Quantity {
+    /// Fails with what a valid value is.
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+        let number = text.trim_end_matches(char::is_alphabetic);
+        let unit = &text[number.len()..];
+        let decimal = (-1..).zip(["m", "", "k", "M", "G", "T", "P"]).map(|(power, unit)| (unit, 1000_f64.powi(power)));
+        let binary = (1..).zip(["Ki", "Mi", "Gi", "Ti", "Pi"]).map(|(power, unit)| (unit, 1024_f64.powi(power)));
+        match (number.parse::<f64>(), decimal.chain(binary).find(|(known, _)| *known == unit)) {
+            (Ok(number), Some((_, factor))) if number >= 0.0 => {
+                Ok(Self { text: text.to_owned(), amount: number * factor })
+            }
+            _ => Err("a quantity, such as 100m or 128Mi"),
+        }
+    }
+}
+
+impl TryFrom<Value> for Quantity {
+    type Error = String;
+
+    fn try_from(value: Value) -> Result<Self, String> {
+        Self::parse(value.as_str().unwrap_or(&value.to_string()))
+            .map_err(|expected| format!("{value} is not {expected}"))
+    }
+}
+
+impl From<Quantity> for String {
+    fn from(quantity: Quantity) -> Self {
+        quantity.text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn defaults_fit_the_bounds_and_yield_to_specific_values() {
+        let cpu = |request, limit| json!({"requests": {"cpu": request}, "limits": {"cpu": limit}});
+        let defaults: ProxyResources = from_value(cpu("10m", "1")).unwrap();
+        for (bound, specific, expected) in [
+            (json!({"min": {"cpu": "50m"}, "max": {"cpu": "500m"}}), json!({}), cpu("50m", "500m")),
+            (json!({"min": {"cpu": "1m"}, "max": {"cpu": "4"}}), json!({}), cpu("10m", "1")),
+            (json!({"maxLimitRequestRatio": {"cpu": "3"}}), json!({}), cpu("334m", "1")),
+            (json!({"max": {"cpu": "500m"}}), json!({"requests": {"cpu": 2}}), cpu("2", "2")),
+            (json!({}), json!({"limits": {"cpu": "5m"}}), cpu("5m", "5m")),
+        ] {
+            let fitted = defaults.within(&[from_value(bound).unwrap()]).with(&from_value(specific).unwrap());
+            assert_eq!(json!(fitted), expected);
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The settings of `meshstore server --kubernetes`.
+
+use std::{collections::BTreeMap, str::FromStr};
+
+use k8s_openapi::api::core::v1::{Affinity, LocalObjectReference, Toleration};
+use serde::Deserialize;
+use serde_json::Value;
+use types::ClusterDomain;
+
+use crate::{ignored::ignored_settings, proxy_resources::ProxyResources};
+
+/// The flags of the controllers and webhooks.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// The image of sidecars and gateways.
+    pub image: String,
+    /// Where pods reach the control plane port, as `HOST:PORT`.
+    pub server: String,
+    /// The namespace of the servers.
+    pub namespace: String,
+    /// The cluster's DNS domain.
+    pub domain: ClusterDomain,
+    /// How sidecars and gateways are deployed.
+    pub proxies: ProxyValues,
+}
+
+impl Settings {
+    /// The warnings about the settings of Istio that the mesh ignores in an object.
+    pub(crate) fn warnings(&self, kind: &str, metadata: &Value) -> Vec<String> {
+        let ignored = ignored_settings(kind, metadata, &self.namespace, self.proxies.istio_injection);
+        ignored.into_iter().map(|setting| setting.message).collect()
+    }
+}
+
+/// The values of the chart that concern sidecars and gateways. They are parsed from JSON, and `values.yaml` describes them.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ProxyValues {
+    pub(crate) image_pull_policy: String,
+    pub(crate) image_pull_secrets: Vec<LocalObjectReference>,
+    istio_injection: bool,
+    pub(crate) sidecar: SidecarValues,
+    pub(crate) gateway: GatewayValues,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SidecarValues {
+    pub(crate) resources: ProxyResources,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct GatewayValues {
+    pub(crate) resources: ProxyResources,
+    pub(crate) node_selector: BTreeMap<String, String>,
+    pub(crate) tolerations: Vec<Toleration>,
+    pub(crate) affinity: Affinity,
+    pub(crate) priority_class_name: String,
+}
+
+impl FromStr for ProxyValues {
+    type Err = serde_json::Error;
+
+    fn from_str(json: &str) -> Result<Self, Self::Err> {
+        serde_json::from_str(json)
+    }
+}
+
+/// The cluster's DNS domain, from the resolv.conf of a pod. The kubelet puts `svc.DOMAIN` into its search list.
+pub fn cluster_domain(resolv_conf: &str) -> Option<ClusterDomain> {
+    let mut searched =
+        resolv_conf.lines().filter_map(|line| line.strip_prefix("search")).flat_map(str::split_whitespace);
+    searched.find_map(|domain| ClusterDomain::parse(domain.strip_prefix("svc.")?.trim_end_matches('.')).ok())
+}

@@ -1,0 +1,57 @@
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- template "meshstore.metadata" . }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: meshstore
+  {{- template "meshstore.common" . }}
+rules:
+# The syncer.
+- {apiGroups: [""], resources: [configmaps, limitranges, namespaces, nodes, pods, secrets, services], verbs: [get, list, watch]}
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch]}
+- {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], verbs: [get, list, watch]}
+- {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
+{{- range (.Files.Get "files/kinds.yaml" | fromYaml).kinds }}
+- {apiGroups: [{{ .group }}], resources: [{{ .plural }}], verbs: [get, list, watch]}
+- {apiGroups: [{{ .group }}], resources: [{{ .plural }}/status], verbs: [patch]}
+{{- end }}
+# The identities of pods.
+- {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
+# The trust bundle. Server-side apply names the object that it creates, so resourceNames applies.
+- {apiGroups: [""], resources: [configmaps], resourceNames: [meshstore-trust-bundle], verbs: [create, patch]}
+- apiGroups: [admissionregistration.k8s.io]
+  resources: [mutatingwebhookconfigurations, validatingwebhookconfigurations]
+  resourceNames: [meshstore]
+  verbs: [get, list, watch, patch]
+# Gateways.
+- {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses], resourceNames: [meshstore], verbs: [create, patch]}
+- {apiGroups: [""], resources: [serviceaccounts, services], verbs: [get, list, watch, create, patch, delete]}
+- {apiGroups: [apps], resources: [deployments], verbs: [get, list, watch, create, patch, delete]}
+- {apiGroups: [autoscaling], resources: [horizontalpodautoscalers], verbs: [get, list, watch, create, patch, delete]}
+- {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, list, watch, create, patch, delete]}
+---
+# The CLI finds the servers' namespace in this object.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: meshstore
+  {{- template "meshstore.common" . }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: meshstore}
+subjects:
+- {kind: ServiceAccount, name: meshstore, namespace: {{ toJson .Release.Namespace }} }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {{- template "meshstore.metadata" . }}
+rules:
+- {apiGroups: [""], resources: [secrets], resourceNames: [meshstore-ca], verbs: [create, patch]}
+- {apiGroups: [apps], resources: [statefulsets], resourceNames: [meshstore], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {{- template "meshstore.metadata" . }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: meshstore}
+subjects:
+- {kind: ServiceAccount, name: meshstore, namespace: {{ toJson .Release.Namespace }} }

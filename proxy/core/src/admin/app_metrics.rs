@@ -1,0 +1,83 @@
+//! Serves the metrics of a pod's application together with those of its sidecar, so that Prometheus needs no mutual TLS.
+//!
+//! - Only the URL of the pod's annotations is fetched. Nothing of a client's request reaches the application.
+//! - The sidecar's metrics are served even if the application fails. A gauge then says so.
+
+use std::{io, net::Ipv4Addr, time::Duration};
+
+use agent::{
+    WorkloadNetwork,
+    probe::{ProbeFailure, fetch_from_workload},
+};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, StatusCode, Uri, header::ACCEPT};
+use telemetry::Telemetry;
+use tokio::{
+    net::TcpStream,
+    sync::Mutex,
+    time::{Instant, timeout},
+};
+use types::prometheus::Exposition;
+
+use super::{Reply, text};
+
+/// Two documents of this format can be concatenated, unlike those of `OpenMetrics`.
+const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// Below Prometheus' default timeout of 10 s, so that the sidecar's metrics still arrive.
+const TIMEOUT: Duration = Duration::from_secs(9);
+const BYTES_MAX: usize = 32 << 20;
+/// How long a result is reused. The port is open to all clients, which must not be able to load the application.
+const RESULT_TTL: Duration = Duration::from_secs(1);
+const UP: &str = "meshstore_application_scrape_up";
+
+/// The metrics endpoint of the application.
+pub(super) struct AppMetrics {
+    url: Uri,
+    last: Mutex<Option<Scrape>>,
+}
+
+struct Scrape {
+    finished: Instant,
+    is_up: bool,
+    merged: Bytes,
+}
+
+impl AppMetrics {
+    pub(super) fn new(url: Uri) -> Self {
+        Self { url, last: Mutex::default() }
+    }
+
+    /// The metrics of the proxy, followed by those of the application.
+    pub(super) async fn merged(&self, telemetry: &Telemetry, app: &WorkloadNetwork) -> Reply {
+        let mut last = self.last.lock().await;
+        if let Some(recent) = last.as_ref().filter(|last| last.finished.elapsed() < RESULT_TTL) {
+            return text(StatusCode::OK, TEXT_FORMAT, recent.merged.clone());
+        }
+        let scraped = timeout(TIMEOUT, self.scrape(app)).await.unwrap_or(Err(ProbeFailure::Timeout(TIMEOUT)));
+        if let Err(failure) = &scraped
+            && last.as_ref().is_none_or(|last| last.is_up)
+        {
+            tracing::warn!("cannot scrape the application: {} {failure}", self.url);
+        }
+        let is_up = scraped.is_ok();
+        let mut own = Exposition::default();
+        own.gauge(UP, "Whether the sidecar has scraped its application.").set(u8::from(is_up));
+        let own = telemetry.render(own);
+        let merged = Bytes::from([own.as_bytes(), &scraped.unwrap_or_default(), b"\n"].concat());
+        *last = Some(Scrape { finished: Instant::now(), is_up, merged: merged.clone() });
+        text(StatusCode::OK, TEXT_FORMAT, merged)
+    }
+
+    async fn scrape(&self, app: &WorkloadNetwork) -> Result<Bytes, ProbeFailure> {
+        let address = (Ipv4Addr::LOCALHOST, self.url.port_u16().unwrap_or(80));
+        let tcp = match app.connect(address.into(), None).await {
+            // Istio scrapes localhost, so applications bind their metrics there.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => TcpStream::connect(address).await?,
+            connected => connected?,
+        };
+        let headers =
+            HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("text/plain; version=0.0.4, */*; q=0.1"))]);
+        let (status, body) = fetch_from_workload(&self.url, headers, tcp, BYTES_MAX).await?;
+        if status.is_success() { Ok(body) } else { Err(ProbeFailure::Status(status)) }
+    }
+}

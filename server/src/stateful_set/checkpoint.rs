@@ -1,0 +1,282 @@
+//! What Kubernetes could not give back after the loss of all volumes. One member keeps it in the CA's Secret.
+//!
+//! - It has the CA's keys, a checkpoint of the CA log, and the resources that are not synced. Without those, a rebuild would drop the
+//!   policies of `mesh apply`, and with them the default that requires mutual TLS.
+//! - A revocation or a rotation is saved at once, and any other change within [`SAVE_INTERVAL`]. An idle mesh writes nothing.
+//! - A Secret holds 1 MiB. Beyond that, resources are left out: the largest first, and security policies last.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Read},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context, ensure};
+use ca::{CaKeys, CaLogCheckpoint, CaLogView};
+use client::{Client, Get};
+use config::CompiledMesh;
+use flate2::{
+    Compression,
+    read::{GzDecoder, GzEncoder},
+};
+use kubernetes::{CA_SECRET, rebuild};
+use member::workload_ca_keys;
+use prost::Message;
+use proto::{
+    etcdserverpb::{RangeResponse, ResponseHeader},
+    mvccpb::KeyValue,
+};
+use resources::{KEY_PREFIX, Kind, StoredResource};
+use tokio::{sync::watch, task::spawn_blocking, time::timeout};
+use tracing::warn;
+use types::Revision;
+
+use super::StatefulSetPod;
+
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+/// The leader election lock of the member that saves, and its TTL.
+const LOCK: &str = "/mesh/kubernetes/checkpoint";
+const LOCK_TTL: Duration = Duration::from_secs(5);
+/// The API server's limit for the data of a Secret.
+const SECRET_BYTES_MAX: usize = 1 << 20;
+/// No more would fit after compression.
+const UNCOMPRESSED_BYTES_MAX: usize = 16 << 20;
+/// Each epoch adds this to the revision, so that no proxy sees a revision twice. Source: etcd's guide to disaster recovery.
+const REVISION_BUMP: i64 = 1_000_000_000;
+
+/// The keys of the Secret.
+const ROOT: &str = "root.der";
+const ISSUING: &str = "issuing.der";
+const ISSUING_KEY: &str = "issuing-key.der";
+const SHARED_SECRET: &str = "shared-secret";
+const CA_LOG: &str = "ca-log.gz";
+const STORE: &str = "store.gz";
+
+#[derive(Clone)]
+pub(super) struct Checkpoint {
+    keys: CaKeys,
+    ca_log: CaLogCheckpoint,
+    /// The revision of the store.
+    revision: i64,
+    kvs: Vec<KeyValue>,
+}
+
+impl Checkpoint {
+    pub(super) fn decode(mut data: BTreeMap<String, Vec<u8>>) -> anyhow::Result<Self> {
+        let mut take = |key| data.remove(key).with_context(|| format!("the Secret {CA_SECRET} lacks the key {key}"));
+        let keys = CaKeys {
+            root: take(ROOT)?.into(),
+            issuing: take(ISSUING)?.into(),
+            issuing_key: take(ISSUING_KEY)?.into(),
+            shared_secret: take(SHARED_SECRET)?.into(),
+        };
+        let mut unzip = |key| {
+            read_all(GzDecoder::new(&take(key)?[..]))
+                .with_context(|| format!("{key} in the Secret {CA_SECRET} is corrupt"))
+        };
+        let ca_log = CaLogCheckpoint::decode(&unzip(CA_LOG)?)?;
+        let RangeResponse { header, kvs, .. } = RangeResponse::decode(&unzip(STORE)?[..])?;
+        Ok(Self { keys, ca_log, revision: header.unwrap_or_default().revision, kvs })
+    }
+
+    fn encode(self) -> io::Result<BTreeMap<String, Vec<u8>>> {
+        let Self { keys, ca_log, revision, mut kvs } = self;
+        let zip = |bytes: &[u8]| read_all(GzEncoder::new(bytes, Compression::default()));
+        let mut data = BTreeMap::from([
+            (ROOT.to_owned(), keys.root.to_vec()),
+            (ISSUING.to_owned(), keys.issuing.to_vec()),
+            (ISSUING_KEY.to_owned(), keys.issuing_key.to_vec()),
+            (SHARED_SECRET.to_owned(), keys.shared_secret.to_vec()),
+            (CA_LOG.to_owned(), zip(&ca_log.encode())?),
+        ]);
+        let bytes_left = SECRET_BYTES_MAX.saturating_sub(data.values().map(Vec::len).sum());
+        let policies = format!("{KEY_PREFIX}{}/", Kind::AuthorizationPolicy.group());
+        kvs.sort_by_key(|kv| (!kv.key.starts_with(policies.as_bytes()), kv.value.len()));
+        let count = kvs.len();
+        let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+        let mut store = RangeResponse { header, kvs, ..RangeResponse::default() };
+        let mut budget = UNCOMPRESSED_BYTES_MAX;
+        let zipped = loop {
+            let mut total = 0;
+            store.kvs.retain(|kv| {
+                total += kv.encoded_len();
+                total <= budget
+            });
+            let zipped = zip(&store.encode_to_vec())?;
+            if zipped.len() <= bytes_left || store.kvs.is_empty() {
+                break zipped;
+            }
+            budget = budget.min(total) / 4 * 3;
+        };
+        if store.kvs.len() < count {
+            let left_out = count - store.kvs.len();
+            warn!(
+                left_out,
+                "the Secret {CA_SECRET} is too small for all resources that are not in Kubernetes: take backups"
+            );
+        }
+        data.insert(STORE.to_owned(), zipped);
+        Ok(data)
+    }
+
+    /// Creates a data directory for the cluster that follows `epoch`.
+    pub(super) async fn restore(self, member: &member::Config, epoch: u32) -> anyhow::Result<()> {
+        let revision = self.revision + (i64::from(epoch) + 1) * REVISION_BUMP;
+        let mark = KeyValue {
+            key: rebuild::KEY.into(),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            ..KeyValue::default()
+        };
+        let stored = |KeyValue { key, value, create_revision, mod_revision, version, .. }| {
+            let (create_revision, mod_revision) = Revision::new(create_revision).zip(Revision::new(mod_revision))?;
+            Some(member::KeyValue { key, value, create_revision, mod_revision, version, lease: None })
+        };
+        let kvs = self.kvs.into_iter().chain([mark]).filter_map(stored).collect();
+        // With new IDs, no member of an earlier cluster can be mistaken for one of this.
+        let member = member::Config { cluster_token: format!("rebuilt-{:x}", rand::random::<u64>()), ..member.clone() };
+        member::restore_checkpoint(member, (self.keys, self.ca_log), kvs, revision).await?;
+        Ok(())
+    }
+
+    /// Whether it has a change that the local member lacks.
+    pub(super) async fn is_ahead_of(&self, store: &Client, ca_log: &CaLogView) -> anyhow::Result<bool> {
+        Ok(self.revision > local_revision(store).await? || self.ca_log.tree_size()? > ca_log.tree_head()?.size)
+    }
+
+    fn has_same_content(&self, other: &Self) -> bool {
+        self.keys.issuing == other.keys.issuing && self.ca_log.has_same_content(&other.ca_log) && self.kvs == other.kvs
+    }
+}
+
+impl StatefulSetPod {
+    /// Keeps the checkpoint in the Secret current, whenever this member has the lock for that. It never returns.
+    pub(crate) async fn save_checkpoints(
+        self: Arc<Self>,
+        store: Client,
+        ca_log: CaLogView,
+        configuration: watch::Receiver<Option<Arc<CompiledMesh>>>,
+    ) {
+        let work = |_fence| async {
+            let mut trust_bundle = ca_log.trust_bundle_changes();
+            let mut saved = None;
+            loop {
+                let compiled = configuration.borrow().clone();
+                if let Some(compiled) = compiled
+                    && let Err(error) = self.save(&store, &ca_log, &compiled, &mut saved).await
+                {
+                    warn!("cannot save the checkpoint of the mesh, will try again: {error:#}");
+                }
+                let _either = timeout(SAVE_INTERVAL, trust_bundle.changed()).await;
+            }
+        };
+        store.run_as_leader(LOCK, LOCK_TTL, || async {}, work).await;
+    }
+
+    async fn save(
+        &self,
+        store: &Client,
+        ca_log: &CaLogView,
+        compiled: &CompiledMesh,
+        saved: &mut Option<Checkpoint>,
+    ) -> anyhow::Result<()> {
+        // The record first, and then linearizable reads. If another member saves a later state, the write below fails.
+        let mut record = self.secret.record().await?;
+        let epoch = self.volume.epoch()?;
+        ensure!(epoch >= record.epoch, "this member belongs to an earlier cluster");
+        saved.take_if(|_| !record.exists() || record.epoch != epoch);
+        record.epoch = epoch;
+        let kvs = read_kvs(store, compiled, saved.as_ref().map_or(&[], |saved| &saved.kvs)).await?;
+        let revision = local_revision(store).await?;
+        let tree_size = ca_log.tree_head()?.size;
+        let unchanged =
+            saved.as_ref().map(|saved| &saved.ca_log).filter(|saved| saved.tree_size() == Ok(tree_size)).cloned();
+        let key_store = workload_ca_keys(&self.member.data_dir);
+        let ca_log = ca_log.clone();
+        // The keys first: if a rotation replaces them meanwhile, the CA log has the later ones.
+        let read = move || anyhow::Ok((key_store.export()?, unchanged.map_or_else(|| ca_log.checkpoint(), Ok)?));
+        let (keys, ca_log) = spawn_blocking(read).await??;
+        let now = Checkpoint { keys, ca_log, revision, kvs };
+        if saved.as_ref().is_none_or(|saved| !saved.has_same_content(&now)) {
+            let copy = now.clone();
+            self.secret.save(&record, spawn_blocking(move || copy.encode()).await??).await?;
+        }
+        *saved = Some(now);
+        Ok(())
+    }
+}
+
+/// The keys of the store that belong into a checkpoint. Those of `known` that are unchanged are not read again.
+async fn read_kvs(store: &Client, compiled: &CompiledMesh, known: &[KeyValue]) -> anyhow::Result<Vec<KeyValue>> {
+    let wire = |kv: client::KeyValue| KeyValue {
+        key: kv.key,
+        value: kv.value,
+        create_revision: kv.create_revision.get(),
+        mod_revision: kv.mod_revision.get(),
+        version: kv.version,
+        lease: 0,
+    };
+    let mut kvs = Vec::new();
+    // Without the first, valid JWTs would be refused until their keys are fetched. Without the second, ended sessions would work again.
+    for prefix in [control::JWKS_PREFIX, observe::SIGN_OUTS_PREFIX] {
+        kvs.extend(store.get(Get::prefix(prefix)).await?.kvs.into_iter().map(wire));
+    }
+    let known: BTreeMap<_, _> = known.iter().map(|kv| ((&kv.key[..], kv.mod_revision), kv)).collect();
+    let wanted: Vec<_> =
+        compiled.snapshot.iter().filter(|one| is_saved(one)).map(|one| (one.id().key(), one.modified)).collect();
+    for (key, modified) in wanted {
+        match known.get(&(key.as_bytes(), modified.get())).copied().cloned() {
+            Some(unchanged) => kvs.push(unchanged),
+            None => {
+                kvs.extend(store.get(Get::key(key)).await?.kvs.into_iter().filter(|kv| kv.lease.is_none()).map(wire));
+            }
+        }
+    }
+    Ok(kvs)
+}
+
+fn is_saved(stored: &StoredResource) -> bool {
+    match stored.id().kind {
+        // The state of a rollout names the revision that created it. A JWKS is deleted while no policy names it.
+        Kind::Rollout | Kind::RequestAuthentication => true,
+        // A workload registers again.
+        Kind::WorkloadEntry if stored.is_by_workload => false,
+        _ => !stored.resource.is_from_kubernetes(),
+    }
+}
+
+async fn local_revision(store: &Client) -> anyhow::Result<i64> {
+    Ok(store.get(Get { serializable: true, ..Get::key(rebuild::KEY) }).await?.revision.get())
+}
+
+fn read_all(mut reader: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    reader.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_that_is_too_small_keeps_the_policies() {
+        let kv = |path: &str, bytes| KeyValue {
+            key: format!("{KEY_PREFIX}{path}").into(),
+            value: (0..bytes).map(|_| rand::random::<u8>()).collect(),
+            ..KeyValue::default()
+        };
+        let kvs = vec![kv("core/a", 500_000), kv("security.istio.io/b", 600_000), kv("core/c", 100)];
+        let keys = CaKeys {
+            root: "a".into(),
+            issuing: "b".into(),
+            issuing_key: vec![1].into(),
+            shared_secret: vec![2].into(),
+        };
+        let checkpoint = Checkpoint { keys, ca_log: CaLogCheckpoint::default(), revision: 7, kvs: kvs.clone() };
+        let decoded = Checkpoint::decode(checkpoint.encode().unwrap()).unwrap();
+        assert!(decoded.revision == 7 && decoded.kvs == kvs[1..]);
+    }
+}
