@@ -9,6 +9,8 @@ MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-behaviours T
 source "$HERE/lib.sh"
 source "$HERE/behaviours/pods.sh"
 source "$HERE/behaviours/control_plane.sh"
+source "$HERE/behaviours/applications.sh"
+source "$HERE/behaviours/services.sh"
 
 # In the order in which they run. The last ones disturb the whole cluster.
 BEHAVIOURS=(
@@ -26,6 +28,17 @@ BEHAVIOURS=(
   "15 virtual_machine"
   "18 referenced_secrets"
   "19 progressive_rollout"
+  "21 application_tls"
+  "22 redis_cluster"
+  "23 grace_period"
+  "24 system_namespaces"
+  "25 ignored_settings"
+  "26 endpoint_slices"
+  "27 frontends"
+  "28 topology"
+  "29 tenant_ranges"
+  "30 gateway_autoscaling"
+  "31 kubelet_restart"
   "11 one_owner"
   "12 outages"
   "20 without_servers"
@@ -34,16 +47,10 @@ BEHAVIOURS=(
 SKIPPED=77
 
 cli() { kubectl -n meshstore-system exec -i meshstore-0 -- meshstore "$@" <<<"${INPUT:-}"; }
-call() { k exec "$1" -c app -- curl -sS -m 5 -w '\nstatus=%{http_code}\n' "${@:2}"; } # POD CURL-ARGUMENT...; status=000 without a response
-field() { k get "$1" -o jsonpath="{$2}"; } # OBJECT PATH
-wait_for() { k wait --timeout "${TIMEOUT}s" --for "condition=$1" "${@:2}"; } # CONDITION OBJECT...
 server_address() { kubectl -n meshstore-system get pod meshstore-0 -o jsonpath='{.status.podIP}:15012'; }
 gateway_address() { field "gtw/$1" '.status.addresses[0].value'; }
 is_long() { [ "${LONG:-}" = 1 ]; }
 needs_own_cluster() { is_own_cluster || { echo "skipped: it needs the cluster of cluster.sh"; exit $SKIPPED; }; }
-
-# Runs a command when the behaviour ends, also after a failure. The last one runs first.
-defer() { DEFERRED="($(printf '%q ' "$@")) || true; $DEFERRED"; }
 
 manifest() { sed "s|TOOLS_IMAGE|$TOOLS_IMAGE|" "$HERE/behaviours/$1.yaml"; }
 
@@ -60,23 +67,6 @@ apply_certificate() { # SECRET COMMON-NAME
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$2" -keyout "$WORK/key" -out "$WORK/crt" 2>/dev/null
   k create secret tls "$1" --key "$WORK/key" --cert "$WORK/crt" --dry-run=client -o yaml >"$WORK/secret.yaml"
   apply <"$WORK/secret.yaml"
-}
-
-# Repeats a command in a pod, also while the API server is down.
-start_load() { # POD NAME COMMAND
-  defer k exec "$1" -c app -- rm -f "/tmp/$2.on"
-  k exec "$1" -c app -- sh -c "touch /tmp/$2.on
-    { while [ -e /tmp/$2.on ]; do $3 >/dev/null && echo served || echo lost; sleep 0.05; done; echo stopped; } >/tmp/$2.log 2>&1 &"
-  expect served k exec "$1" -c app -- cat "/tmp/$2.log"
-}
-
-# Fails if the command has ever failed.
-stop_load() { # POD NAME
-  k exec "$1" -c app -- rm "/tmp/$2.on"
-  expect stopped k exec "$1" -c app -- tail -n 1 "/tmp/$2.log"
-  k exec "$1" -c app -- cat "/tmp/$2.log" >"$WORK/load"
-  echo "$2 from $1: $(grep -c served "$WORK/load") rounds without a loss"
-  ! grep -vxE 'served|stopped' "$WORK/load" || fail "$2 from $1 has lost requests"
 }
 
 clean_up() {

@@ -1,12 +1,16 @@
 # shellcheck shell=bash
-# What the suites share. A suite may set NAMESPACE and TIMEOUT before it sources this file.
-NAMESPACE=${NAMESPACE:-meshstore-smoke} TIMEOUT=${TIMEOUT:-180}
+# What the suites share. A suite may set NAMESPACE, SERVERS_NAMESPACE and TIMEOUT before it sources this file.
+NAMESPACE=${NAMESPACE:-meshstore-smoke} SERVERS_NAMESPACE=${SERVERS_NAMESPACE:-meshstore-system} TIMEOUT=${TIMEOUT:-180} DEFERRED=
 export BUSYBOX_IMAGE=${BUSYBOX_IMAGE:-busybox:1.37}
 
 k() { kubectl -n "$NAMESPACE" "$@"; }
 step() { printf '\n== %s\n' "$*"; }
 fail() { echo "FAILED: $*" >&2; exit 1; }
 get() { k exec "$1" -c app -- timeout 5 wget -qO- "$2"; } # POD URL
+call() { k exec "$1" -c app -- curl -sS -m 5 -w '\nstatus=%{http_code}\n' "${@:2}"; } # POD CURL-ARGUMENT...; status=000 without a response
+field() { k get "$1" -o jsonpath="{$2}"; } # OBJECT PATH
+wait_for() { k wait --timeout "${TIMEOUT}s" --for "condition=$1" "${@:2}"; } # CONDITION OBJECT...
+system() { kubectl -n "$SERVERS_NAMESPACE" "$@"; }
 
 # Repeats a command until its output has a text.
 expect() { # TEXT COMMAND...
@@ -42,12 +46,55 @@ create_namespace() { # NAME LABEL...
   eventually kubectl -n "$1" get serviceaccount default
 }
 
+# Fails unless the command fails with this text.
+refused() { # TEXT COMMAND...
+  local output
+  output=$("${@:2}" 2>&1) && fail "${*:2} has succeeded"
+  [[ $output == *"$1"* ]] || fail "${*:2} printed no '$1', but: $output"
+}
+
+# The cluster of run.sh has no StorageClass.
+provide_volume() {
+  [ "${KUBE_DIR:-}" ] || return 0
+  local path
+  path=$(mktemp -d "$KUBE_DIR/state/volume.XXXX")
+  chown 65532:65532 "$path"
+  kubectl create -f - <<<"{apiVersion: v1, kind: PersistentVolume, metadata: {generateName: meshstore-},
+    spec: {capacity: {storage: 10Gi}, accessModes: [ReadWriteOnce], hostPath: {path: '$path'}}}"
+}
+
+lose_volume() { # ORDINAL
+  system delete persistentvolumeclaim "data-meshstore-$1" --wait=false
+  system delete pod "meshstore-$1"
+  provide_volume
+}
+
+# Runs a command when a behaviour ends, also after a failure. The last one runs first.
+defer() { DEFERRED="($(printf '%q ' "$@")) || true; $DEFERRED"; }
+
+# Repeats a command in a pod, also while the API server is down.
+start_load() { # POD NAME COMMAND
+  defer k exec "$1" -c app -- rm -f "/tmp/$2.on"
+  k exec "$1" -c app -- sh -c "touch /tmp/$2.on
+    { while [ -e /tmp/$2.on ]; do $3 >/dev/null && echo served || echo lost; sleep 0.05; done; echo stopped; } >/tmp/$2.log 2>&1 &"
+  expect served k exec "$1" -c app -- cat "/tmp/$2.log"
+}
+
+# Fails if the command has ever failed.
+stop_load() { # POD NAME
+  k exec "$1" -c app -- rm "/tmp/$2.on"
+  expect stopped k exec "$1" -c app -- tail -n 1 "/tmp/$2.log"
+  k exec "$1" -c app -- cat "/tmp/$2.log" >"$WORK/load"
+  echo "$2 from $1: $(grep -c served "$WORK/load") rounds without a loss"
+  ! grep -vxE 'served|stopped' "$WORK/load" || fail "$2 from $1 has lost requests"
+}
+
 diagnose() {
   local pod
   kubectl get pods -A -o wide
   k get events
   for pod in $(k get pods -o name); do k logs "$pod" --all-containers --prefix --ignore-errors --tail 20 || true; done
-  kubectl -n meshstore-system logs meshstore-0 --tail 50
+  system logs meshstore-0 --tail 50
 }
 
 # Whether this runs on node 1 of cluster.sh. The functions below need that.

@@ -7,7 +7,7 @@ MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-proxyless
 source "$HERE/lib.sh"
 trap '(($? == 0)) || diagnose >&2' EXIT
 
-call() { k exec shop -c app -- grpc-echo call "$1" Name; } # TARGET
+rpc() { k exec shop -c app -- grpc-echo call "$1" Name; } # TARGET
 
 step "install, and start two pods"
 "$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict
@@ -27,16 +27,16 @@ YAML
 done
 
 step "calls need mutual TLS"
-expect served-by-echo call xds:///echo:80
-check unavailable call "$(k get pod echo -o jsonpath='{.status.podIP}'):7000"
+expect served-by-echo rpc xds:///echo:80
+check unavailable rpc "$(k get pod echo -o jsonpath='{.status.podIP}'):7000"
 
 step "a policy that gRPC cannot enforce denies"
 k apply -f - <<YAML
 {apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: echo},
  spec: {selector: {matchLabels: {app: echo}}, action: DENY, rules: [{from: [{source: {remoteIpBlocks: [192.0.2.0/24]}}]}]}}
 YAML
-expect permissiondenied call xds:///echo:80
-check served-by-shop call xds:///shop:80
+expect permissiondenied rpc xds:///echo:80
+check served-by-shop rpc xds:///shop:80
 check "gRPC cannot enforce" k logs echo -c meshstore-proxy
 
 kubectl delete namespace "$NAMESPACE"

@@ -28,6 +28,11 @@ start_cluster() {
       --etcd http://127.0.0.1:2379 -- "$BINARY" server --data-dir "$KUBE_DIR/state/store" --listen-client-urls http://127.0.0.1:2379
     return
   fi
+  if [ "$SUITE" = chart ]; then
+    export KUBE_DOMAIN=corp.example PROMETHEUS=${KUBE_TOOLS:-/opt/kubernetes}/prometheus
+    # Debian's build lacks the service discovery of Kubernetes.
+    [ -d "$PROMETHEUS" ] || micromamba create -y -q -p "$PROMETHEUS" -c conda-forge prometheus
+  fi
   cluster up "$KUBE_DIR" --nodes 2
   "$HERE/../../scripts/image.sh" archive "$BINARY" "$KUBE_DIR/state/image.tar" $MESHSTORE_IMAGE
   cluster load "$KUBE_DIR/state/image.tar"
@@ -38,7 +43,7 @@ start_cluster() {
       go build -C "$HERE/../end_to_end/run/grpc_echo" -buildvcs=false -o "$KUBE_DIR/state/grpc-echo"
       cluster image $GRPC_IMAGE "$KUBE_DIR/state/grpc-echo"
       ;;
-    behaviours | scale) export TOOLS_IMAGE=tools:local; conformance tools $TOOLS_IMAGE ;;
+    behaviours | chart | scale) export TOOLS_IMAGE=tools:local; conformance tools $TOOLS_IMAGE ;;
   esac
   conformance crds
   # There is no StorageClass. The kubelet does not change the owner of a hostPath.
@@ -61,7 +66,7 @@ run_conformance() { # REPORT FLAG...
 
 [ "$SUITE" != conformance ] || conformance build
 if [ "${KUBECONFIG:-}" ]; then
-  [ "$SUITE" != store ] || skip "the suite store starts its own cluster. Unset KUBECONFIG"
+  [[ $SUITE != @(chart|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
   on_cluster() { "$@"; }
   : "${MESHSTORE_IMAGE:?name an image of the binary that the cluster can pull}"
   # The tests end with `uninstall --purge`.

@@ -5,30 +5,11 @@ MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") TIMEOUT=120
 . "$HERE/lib.sh"
 CHART=$HERE/../../deploy/helm/meshstore
 
-system() { kubectl -n meshstore-system "$@"; }
 on() { system exec "meshstore-$1" -- meshstore "${@:2}"; } # ORDINAL ARGUMENT...
 chart() { helm "$1" meshstore "$CHART" --namespace meshstore-system "${@:2}"; } # COMMAND FLAG...
 roots() { system get configmap meshstore-trust-bundle -o jsonpath='{.data.ca\.crt}'; }
 members() { on 1 store member list; }
-refused() { # TEXT COMMAND...
-  local output
-  output=$("${@:2}" 2>&1) && fail "${*:2} has succeeded"
-  [[ $output == *"$1"* ]] || fail "${*:2} printed no '$1', but: $output"
-}
-# The cluster of run.sh has no StorageClass.
-provide_volume() {
-  [ "${KUBE_DIR:-}" ] || return 0
-  local path
-  path=$(mktemp -d "$KUBE_DIR/state/volume.XXXX")
-  chown 65532:65532 "$path"
-  kubectl create -f - <<<"{apiVersion: v1, kind: PersistentVolume, metadata: {generateName: meshstore-},
-    spec: {capacity: {storage: 10Gi}, accessModes: [ReadWriteOnce], hostPath: {path: '$path'}}}"
-}
-lose_volume() { # ORDINAL
-  system delete persistentvolumeclaim "data-meshstore-$1" --wait=false
-  system delete pod "meshstore-$1"
-  provide_volume
-}
+has_three_voters() { [[ $(members | wc -l) == 3 && $(members | grep -c ', false$') == 3 ]]; }
 # Three voters have the first mesh with its data, and working credentials.
 expect_same_mesh() {
   for ordinal in 0 1 2; do
@@ -36,8 +17,12 @@ expect_same_mesh() {
     expect kept on $ordinal get marker
     expect early on $ordinal mesh status
   done
-  [[ $(members | wc -l) == 3 && $(members | grep -c ', false$') == 3 ]] || fail "these are not three voters: $(members)"
+  eventually has_three_voters
   [ "$(roots)" = "$first_roots" ] || fail "the mesh has other roots"
+}
+expect_one_member() {
+  eventually lacks meshstore-1 on 0 store member list
+  expect kept on 0 get marker
 }
 start_pod() { # NAME
   expect created kubectl -n meshstore-servers run "$1" --image "${BUSYBOX_IMAGE:-busybox:1.37}" --command -- sleep 1d
@@ -52,13 +37,13 @@ objects() {
 }
 compare() { # VALUES FLAG...
   local ours helms
-  ours=$("$MESHSTORE" install --dry-run "${@:2}" | objects)
-  helms=$(chart template --api-versions gateway.networking.k8s.io/v1/GatewayClass --set "$1" | objects)
+  ours=$("$MESHSTORE" install --dry-run -f "$HERE/chart/values.yaml" "${@:2}" | objects)
+  helms=$(chart template -f "$HERE/chart/values.yaml" --set "$1" | objects)
   diff <(echo "$ours") <(echo "$helms") || fail "the chart differs with $1"
 }
 compare mtls=permissive --mtls permissive
-compare image=example.com/m:1,servers=3,mtls=strict,istioInjection=true,storageClass=fast \
-  --image example.com/m:1 --servers 3 --mtls strict --istio-injection --storage-class fast
+compare image=example.com/m:1,servers=3,mtls=strict,istioInjection=true,storageClass=fast,sidecar.resources.limits.cpu=null \
+  --image example.com/m:1 --servers 3 --mtls strict --istio-injection --storage-class fast --set sidecar.resources.limits.cpu=null
 
 step "Helm installs one server"
 chart install --create-namespace --set "image=$MESHSTORE_IMAGE" --wait --timeout ${TIMEOUT}s
@@ -67,31 +52,62 @@ on 0 mesh status
 apply_invalid() { kubectl apply --dry-run=server -f - <<<'{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {name: a}, spec: {b: 1}}'; }
 expect validate.meshstore.io apply_invalid
 refused 'helm upgrade' "$MESHSTORE" install
-
-step "the only server does not bootstrap a second mesh on an empty volume"
 first_roots=$(roots)
-lose_volume 0
-expect 'restore a backup' system logs meshstore-0
+on 0 put marker kept
+create_namespace meshstore-servers meshstore.io/inject=enabled
+start_pod early
+
+step "a rollback from three servers to one keeps the data"
+chart upgrade --reuse-values --set servers=3 --wait --timeout ${TIMEOUT}s
+expect_same_mesh
+helm rollback meshstore 1 --namespace meshstore-system
+expect_one_member
+start_pod rolled-back
+
+step "the volumes of the two removed servers form no second cluster"
+on 0 put marker kept-alone
+chart upgrade --reuse-values --set servers=3 --wait --timeout ${TIMEOUT}s
+expect_same_mesh
+check kept-alone on 2 get marker
+
+step "the last of three volumes keeps the data"
+system delete persistentvolumeclaim data-meshstore-{0,1} --wait=false
+system delete pod meshstore-{0,1}
+provide_volume; provide_volume
+expect_same_mesh
+
+step "all three volumes are lost"
+system delete persistentvolumeclaim --all --wait=false
+system delete pod --all
+provide_volume; provide_volume; provide_volume
+eventually on 0 put marker kept
+expect_same_mesh
+
+step "without the Secret, an empty volume does not make a second mesh"
+system scale statefulset/meshstore --replicas 0
+system delete persistentvolumeclaim --all
+system delete secret meshstore-ca
+provide_volume
+system scale statefulset/meshstore --replicas 1
+expect 'there is no Secret' system logs meshstore-0
 [ "$(roots)" = "$first_roots" ] || fail "the mesh has other roots"
 
 step "after a purge, there is a new mesh"
 helm uninstall meshstore --namespace meshstore-system
 "$MESHSTORE" uninstall --purge
 kubectl wait --timeout ${TIMEOUT}s --for delete namespace/meshstore-system
-provide_volume
+kubectl -n meshstore-servers delete pod --all --now
+provide_volume; provide_volume; provide_volume
 "$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict
 expect CERTIFICATE roots
 [ "$(roots)" != "$first_roots" ] || fail "the mesh has the old roots"
 first_roots=$(roots)
 on 0 put marker kept
-kubectl create namespace meshstore-servers
-kubectl label namespace meshstore-servers meshstore.io/inject=enabled
 start_pod early
 
-step "one server scales up to three, but three never scale down to one"
+step "one server scales up to three"
 "$MESHSTORE" install --servers 3
 expect_same_mesh
-refused quorum "$MESHSTORE" install --servers 1
 first_members=$(members)
 
 step "a rolling restart"
@@ -112,7 +128,9 @@ for lost in 2 0; do
   [[ $(members) != *"$old"* ]] || fail "the lost member $old remains"
 done
 
-step "a new pod gets its certificate"
+step "three servers scale down to one, and a new pod gets its certificate"
+"$MESHSTORE" install --servers 1
+expect_one_member
 start_pod late
 
 kubectl delete namespace meshstore-servers --wait=false
