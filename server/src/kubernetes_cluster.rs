@@ -2,7 +2,6 @@
 
 use std::{
     net::{SocketAddr, TcpListener},
-    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -16,7 +15,10 @@ use member::Member;
 use tasks::TaskGroup;
 use tls::Credentials;
 
-use super::{Settings, admin_credentials, bind, stateful_set::StatefulSetPod};
+use super::{
+    Settings, admin_credentials, bind,
+    stateful_set::{LocalPod, StatefulSetPod},
+};
 
 /// The flags of `--kubernetes`.
 #[derive(Clone, Debug)]
@@ -27,17 +29,6 @@ pub struct KubernetesSettings {
     pub listen_webhooks: SocketAddr,
     /// Set if this server is a pod of the servers' `StatefulSet`.
     pub pod: Option<LocalPod>,
-}
-
-/// A server's pod.
-#[derive(Clone, Debug)]
-pub struct LocalPod {
-    /// The namespace of all servers.
-    pub namespace: String,
-    /// Its service account token, for the mesh's audience.
-    pub token_file: PathBuf,
-    /// The administrator's credentials, for commands that `kubectl exec` runs.
-    pub credentials_dir: PathBuf,
 }
 
 pub(super) struct KubernetesCluster {

@@ -43,7 +43,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub use self::kubernetes_cluster::{KubernetesSettings, LocalPod};
+pub use self::kubernetes_cluster::KubernetesSettings;
 use self::{
     client_port_certificate::MeshCertificate, control_plane_port::ControlPlanePort,
     kubernetes_cluster::KubernetesCluster, raft_thread::RaftThread,

@@ -8,15 +8,15 @@
 //! | a member | none | it removes the other voters, as `--force-new-cluster` does |
 //!
 //! - A pod counts as having a member until it says otherwise, or until the set is scaled down and the pod is gone. So no timeout, and no
-//!   network partition, makes a second cluster.
+//!   network partition, starts a new cluster.
 //! - Each new cluster takes the next epoch in the Secret. A volume of an earlier epoch is set aside, and its pod joins.
 //! - A lost Secret never makes a second mesh, because the published trust bundle records that one exists.
-//! - A pod whose volume has a member starts also without the API server.
+//! - A pod whose volume has a member starts also without the API server. If its volume is stale, it stops once it has read the Secret.
 
 mod checkpoint;
 mod volume;
 
-use std::{convert::Infallible, fs, sync::Arc, time::Duration};
+use std::{convert::Infallible, fs, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use ca::CaLogView;
@@ -36,10 +36,7 @@ use self::{
     checkpoint::Checkpoint,
     volume::{Content, Volume},
 };
-use crate::{
-    LocalPod,
-    bootstrap::{self, MtlsMode},
-};
+use crate::bootstrap::{self, MtlsMode};
 
 /// After this long the server exits, so that the pod's status shows the reason.
 const JOIN_TIMEOUT: Duration = Duration::from_mins(1);
@@ -50,6 +47,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 /// How often a running member checks that its cluster can go on.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A server's pod.
+#[derive(Clone, Debug)]
+pub struct LocalPod {
+    /// The namespace of all servers.
+    pub namespace: String,
+    /// Its service account token, for the mesh's audience.
+    pub token_file: PathBuf,
+    /// The administrator's credentials, for commands that `kubectl exec` runs.
+    pub credentials_dir: PathBuf,
+}
 
 /// Returns once the data directory has a member of the mesh, or `stop` is cancelled.
 pub async fn become_member(
@@ -104,7 +112,7 @@ impl StatefulSetPod {
         let is_first = self.member.name == server_name(0);
         let mut record = self.secret.record().await?;
         match self.volume.content()? {
-            Content::Member if self.volume.epoch()? >= record.epoch => return self.report(&mut record, false).await,
+            Content::Member if !self.is_stale(&record)? => return self.report(&mut record, false).await,
             Content::Restored if is_first => return self.bootstrap(record, mtls).await,
             Content::Member => self.volume.set_aside()?,
             Content::Restored | Content::Empty => {}
@@ -155,8 +163,18 @@ impl StatefulSetPod {
         Ok(())
     }
 
-    /// Makes the volumes of all pods stale, also this one's.
-    async fn start_epoch(&self, mut record: VolumeRecord) -> anyhow::Result<u32> {
+    /// Whether this pod's member belongs to an earlier cluster.
+    fn is_stale(&self, record: &VolumeRecord) -> anyhow::Result<bool> {
+        // This pod has started the epoch, and has then crashed or missed the API server's response.
+        if record.survivor == self.member.name && self.volume.epoch()? + 1 == record.epoch {
+            self.volume.set_epoch(record.epoch)?;
+        }
+        Ok(self.volume.epoch()? < record.epoch)
+    }
+
+    /// Makes the volumes of all pods stale, except the volume of the pod `survivor`, if one is named.
+    async fn start_epoch(&self, mut record: VolumeRecord, survivor: &str) -> anyhow::Result<u32> {
+        survivor.clone_into(&mut record.survivor);
         record.epoch += u32::from(record.exists());
         record.empty.remove(&self.member.name);
         self.secret.update(&mut record).await?;
@@ -165,7 +183,7 @@ impl StatefulSetPod {
 
     /// Starts a new cluster. It keeps the CA of a restored volume, and otherwise creates a mesh.
     async fn bootstrap(&self, record: VolumeRecord, mtls: Option<MtlsMode>) -> anyhow::Result<()> {
-        self.volume.set_epoch(self.start_epoch(record).await?)?;
+        self.volume.set_epoch(self.start_epoch(record, "").await?)?;
         let settings = bootstrap::Settings {
             member: self.member.clone(),
             trust_domain: None,
@@ -197,13 +215,12 @@ impl StatefulSetPod {
     async fn restart_reason(&self, store: &Client, ca_log: &CaLogView) -> anyhow::Result<Option<&'static str>> {
         let members = store.member_list_serializable().await?.members;
         let mut record = self.secret.record().await?;
-        if self.volume.epoch()? < record.epoch {
+        if self.is_stale(&record)? {
             return Ok(Some("another server has started a new cluster"));
         }
         self.report(&mut record, false).await?;
         let own = std::slice::from_ref(&self.member.name);
-        // Without the Secret, nothing would keep the other volumes from forming a quorum later.
-        if members.len() == 1 || !record.exists() || self.secret.possible_members(&record).await? != own {
+        if members.len() == 1 || self.secret.possible_members(&record).await? != own {
             return Ok(None);
         }
         // The others may be learners that are joining. The list cannot tell, since it lacks a promotion that is not committed.
@@ -211,13 +228,19 @@ impl StatefulSetPod {
         if has_quorum {
             return Ok(None);
         }
-        let is_behind = Checkpoint::decode(self.secret.data().await?)?.is_ahead_of(store, ca_log).await?;
-        let epoch = self.start_epoch(record).await?;
-        if is_behind {
-            // Going on with it could undo a revocation.
+        // Without the Secret, nothing would keep the other volumes from forming a quorum later.
+        if !record.exists() {
+            warn!(
+                "this server cannot go on alone without the Secret {CA_SECRET}: scale up to three, so that they write it"
+            );
+            return Ok(None);
+        }
+        // Going on with an older member could undo a revocation.
+        if Checkpoint::decode(self.secret.data().await?)?.is_ahead_of(store, ca_log).await? {
+            self.start_epoch(record, "").await?;
             return Ok(Some("the other members are gone, and this one is older than the checkpoint"));
         }
-        self.volume.set_epoch(epoch)?;
+        self.volume.set_epoch(self.start_epoch(record, &self.member.name).await?)?;
         self.volume.request_force()?;
         Ok(Some("the other members are gone, so this one goes on alone"))
     }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::builder::BoolishValueParser;
-use server::{KubernetesSettings, LocalPod};
+use server::{KubernetesSettings, stateful_set::LocalPod};
 use types::{ClusterDomain, Namespace, SYSTEM_NAMESPACE};
 
 use super::variable;

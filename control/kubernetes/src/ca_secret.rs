@@ -1,4 +1,4 @@
-//! The Secret from which a mesh is rebuilt, and by which its servers agree on who has its data.
+//! The Secret from which a mesh is rebuilt, and by which its servers agree on which pods have its data.
 //!
 //! Its data is a checkpoint, which this module does not interpret. Its annotations are a [`VolumeRecord`]. Each update names the version that
 //! it has read, so of two servers that decide at once, one fails.
@@ -24,6 +24,7 @@ use crate::{
 };
 
 const EPOCH_ANNOTATION: &str = "meshstore.io/epoch";
+const SURVIVOR_ANNOTATION: &str = "meshstore.io/survivor";
 const EMPTY_ANNOTATION: &str = "meshstore.io/empty-volumes";
 
 /// A call to the API server has failed.
@@ -42,6 +43,8 @@ impl From<WriteError> for CaSecretError {
 pub struct VolumeRecord {
     /// Counts the Raft clusters that the mesh has had. A volume of an earlier epoch must not be used.
     pub epoch: u32,
+    /// The pod whose member has continued from the previous epoch into this one. Empty if none has.
+    pub survivor: String,
     /// The pods that have reported that their volume has no member.
     pub empty: BTreeSet<String>,
     /// `None` if there is no Secret.
@@ -76,6 +79,7 @@ impl CaSecret {
         let annotation = |key| secret.annotations().get(key).map_or("", String::as_str);
         Ok(VolumeRecord {
             epoch: annotation(EPOCH_ANNOTATION).parse().unwrap_or_default(),
+            survivor: annotation(SURVIVOR_ANNOTATION).to_owned(),
             empty: annotation(EMPTY_ANNOTATION).split_whitespace().map(str::to_owned).collect(),
             version: secret.resource_version(),
         })
@@ -140,8 +144,9 @@ impl CaSecret {
     }
 }
 
-fn metadata(VolumeRecord { epoch, empty, version }: &VolumeRecord) -> Value {
+fn metadata(VolumeRecord { epoch, survivor, empty, version }: &VolumeRecord) -> Value {
     let empty = empty.iter().map(String::as_str).collect::<Vec<_>>().join(" ");
-    let annotations = json!({EPOCH_ANNOTATION: epoch.to_string(), EMPTY_ANNOTATION: empty});
+    let annotations =
+        json!({EPOCH_ANNOTATION: epoch.to_string(), SURVIVOR_ANNOTATION: survivor, EMPTY_ANNOTATION: empty});
     json!({"name": CA_SECRET, "resourceVersion": version, "annotations": annotations})
 }

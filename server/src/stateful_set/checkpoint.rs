@@ -2,8 +2,8 @@
 //!
 //! - It has the CA's keys, a checkpoint of the CA log, and the resources that are not synced. Without those, a rebuild would drop the
 //!   policies of `mesh apply`, and with them the default that requires mutual TLS.
-//! - A revocation or a rotation is saved at once, and any other change within [`SAVE_INTERVAL`]. An idle mesh writes nothing.
-//! - A Secret holds 1 MiB. Beyond that, resources are left out: the largest first, and security policies last.
+//! - A revocation or a rotation is saved at once, and any other change within seconds. An idle mesh writes nothing.
+//! - A Secret holds 1 MiB. Beyond that, resources are left out by their [`rank`], so that no tenant displaces those of administrators.
 
 use std::{
     collections::BTreeMap,
@@ -27,14 +27,19 @@ use proto::{
     etcdserverpb::{RangeResponse, ResponseHeader},
     mvccpb::KeyValue,
 };
-use resources::{KEY_PREFIX, Kind, StoredResource};
-use tokio::{sync::watch, task::spawn_blocking, time::timeout};
+use resources::{Kind, StoredResource};
+use tokio::{
+    sync::watch,
+    task::spawn_blocking,
+    time::{Instant, timeout},
+};
 use tracing::warn;
 use types::Revision;
 
 use super::StatefulSetPod;
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+const SAVE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The leader election lock of the member that saves, and its TTL.
 const LOCK: &str = "/mesh/kubernetes/checkpoint";
 const LOCK_TTL: Duration = Duration::from_secs(5);
@@ -59,6 +64,7 @@ pub(super) struct Checkpoint {
     ca_log: CaLogCheckpoint,
     /// The revision of the store.
     revision: i64,
+    /// The most important first.
     kvs: Vec<KeyValue>,
 }
 
@@ -81,7 +87,7 @@ impl Checkpoint {
     }
 
     fn encode(self) -> io::Result<BTreeMap<String, Vec<u8>>> {
-        let Self { keys, ca_log, revision, mut kvs } = self;
+        let Self { keys, ca_log, revision, kvs } = self;
         let zip = |bytes: &[u8]| read_all(GzEncoder::new(bytes, Compression::default()));
         let mut data = BTreeMap::from([
             (ROOT.to_owned(), keys.root.to_vec()),
@@ -91,8 +97,6 @@ impl Checkpoint {
             (CA_LOG.to_owned(), zip(&ca_log.encode())?),
         ]);
         let bytes_left = SECRET_BYTES_MAX.saturating_sub(data.values().map(Vec::len).sum());
-        let policies = format!("{KEY_PREFIX}{}/", Kind::AuthorizationPolicy.group());
-        kvs.sort_by_key(|kv| (!kv.key.starts_with(policies.as_bytes()), kv.value.len()));
         let count = kvs.len();
         let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
         let mut store = RangeResponse { header, kvs, ..RangeResponse::default() };
@@ -163,13 +167,16 @@ impl StatefulSetPod {
             let mut trust_bundle = ca_log.trust_bundle_changes();
             let mut saved = None;
             loop {
+                let started = Instant::now();
                 let compiled = configuration.borrow().clone();
                 if let Some(compiled) = compiled
                     && let Err(error) = self.save(&store, &ca_log, &compiled, &mut saved).await
                 {
                     warn!("cannot save the checkpoint of the mesh, will try again: {error:#}");
                 }
-                let _either = timeout(SAVE_INTERVAL, trust_bundle.changed()).await;
+                // After each new certificate, a save reads the whole CA log. That must take only a small share of the time.
+                let pause = (started.elapsed() * 20).clamp(SAVE_INTERVAL, SAVE_INTERVAL_MAX);
+                let _either = timeout(pause, trust_bundle.changed()).await;
             }
         };
         store.run_as_leader(LOCK, LOCK_TTL, || async {}, work).await;
@@ -218,33 +225,42 @@ async fn read_kvs(store: &Client, compiled: &CompiledMesh, known: &[KeyValue]) -
         version: kv.version,
         lease: 0,
     };
-    let mut kvs = Vec::new();
-    // Without the first, valid JWTs would be refused until their keys are fetched. Without the second, ended sessions would work again.
-    for prefix in [control::JWKS_PREFIX, observe::SIGN_OUTS_PREFIX] {
-        kvs.extend(store.get(Get::prefix(prefix)).await?.kvs.into_iter().map(wire));
-    }
     let known: BTreeMap<_, _> = known.iter().map(|kv| ((&kv.key[..], kv.mod_revision), kv)).collect();
-    let wanted: Vec<_> =
-        compiled.snapshot.iter().filter(|one| is_saved(one)).map(|one| (one.id().key(), one.modified)).collect();
-    for (key, modified) in wanted {
-        match known.get(&(key.as_bytes(), modified.get())).copied().cloned() {
-            Some(unchanged) => kvs.push(unchanged),
-            None => {
-                kvs.extend(store.get(Get::key(key)).await?.kvs.into_iter().filter(|kv| kv.lease.is_none()).map(wire));
-            }
-        }
+    let saved = compiled.snapshot.iter().filter(|one| is_saved(one));
+    let wanted: Vec<_> = saved.map(|one| (rank(one), one.id().key(), one.modified)).collect();
+    let mut ranked = Vec::new();
+    for (rank, key, modified) in wanted {
+        let kv = match known.get(&(key.as_bytes(), modified.get())).copied().cloned() {
+            Some(unchanged) => Some(unchanged),
+            None => store.get(Get::key(key)).await?.kvs.pop().filter(|kv| kv.lease.is_none()).map(wire),
+        };
+        ranked.extend(kv.map(|kv| (rank, kv)));
     }
-    Ok(kvs)
+    ranked.sort_by_key(|(rank, kv)| (*rank, kv.value.len()));
+    // Without the sign-outs, ended sessions would work again.
+    let sign_outs = store.get(Get::prefix(observe::SIGN_OUTS_PREFIX)).await?.kvs.into_iter().map(wire);
+    // Without the JWKS, valid JWTs would be refused until their keys are fetched again.
+    let jwks = store.get(Get::prefix(control::JWKS_PREFIX)).await?.kvs.into_iter().map(wire);
+    Ok(sign_outs.chain(ranked.into_iter().map(|(_, kv)| kv)).chain(jwks).collect())
 }
 
 fn is_saved(stored: &StoredResource) -> bool {
     match stored.id().kind {
-        // The state of a rollout names the revision that created it. A JWKS is deleted while no policy names it.
+        // These are saved even if they are synced. The state of a rollout is valid only for the revision that created the rollout,
+        // and a JWKS is deleted while no policy names it.
         Kind::Rollout | Kind::RequestAuthentication => true,
         // A workload registers again.
         Kind::WorkloadEntry if stored.is_by_workload => false,
         _ => !stored.resource.is_from_kubernetes(),
     }
+}
+
+/// A full Secret keeps the resources with the lowest rank: those of administrators, then of editors, then the rest. In each group,
+/// security policies come first.
+fn rank(stored: &StoredResource) -> [bool; 3] {
+    let kind = stored.id().kind;
+    let is_of_no_user = stored.resource.is_from_kubernetes() || stored.is_by_workload || kind.is_system_managed();
+    [is_of_no_user, stored.is_by_editor, kind.group() != Kind::AuthorizationPolicy.group()]
 }
 
 async fn local_revision(store: &Client) -> anyhow::Result<i64> {
@@ -262,13 +278,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_that_is_too_small_keeps_the_policies() {
-        let kv = |path: &str, bytes| KeyValue {
-            key: format!("{KEY_PREFIX}{path}").into(),
-            value: (0..bytes).map(|_| rand::random::<u8>()).collect(),
-            ..KeyValue::default()
-        };
-        let kvs = vec![kv("core/a", 500_000), kv("security.istio.io/b", 600_000), kv("core/c", 100)];
+    fn a_secret_that_is_too_small_keeps_the_first_keys() {
+        let kv = |bytes| KeyValue { value: (0..bytes).map(|_| rand::random::<u8>()).collect(), ..KeyValue::default() };
+        let kvs = Vec::from([600_000, 100, 500_000].map(kv));
         let keys = CaKeys {
             root: "a".into(),
             issuing: "b".into(),
@@ -277,6 +289,22 @@ mod tests {
         };
         let checkpoint = Checkpoint { keys, ca_log: CaLogCheckpoint::default(), revision: 7, kvs: kvs.clone() };
         let decoded = Checkpoint::decode(checkpoint.encode().unwrap()).unwrap();
-        assert!(decoded.revision == 7 && decoded.kvs == kvs[1..]);
+        assert!(decoded.revision == 7 && decoded.kvs == kvs[..2]);
+    }
+
+    #[test]
+    fn no_resource_of_a_tenant_ranks_before_one_of_an_administrator() {
+        let stored = |kind| {
+            let resource = resources::Resource::from_json(
+                &resources::Id::new(kind, "a", "b"),
+                br#"{"metadata":{"namespace":"a","name":"b"},"spec":{}}"#,
+            );
+            StoredResource::new(resource.unwrap(), Revision::FIRST, Revision::FIRST)
+        };
+        let of_editor = StoredResource { is_by_editor: true, ..stored(Kind::AuthorizationPolicy) };
+        let mut synced = stored(Kind::RequestAuthentication);
+        synced.resource.annotations.insert(resources::UID_ANNOTATION.to_owned(), "a".to_owned());
+        let all = [stored(Kind::AuthorizationPolicy), stored(Kind::VirtualService), of_editor, synced];
+        assert!(all.iter().map(rank).is_sorted_by(|earlier, later| earlier < later));
     }
 }
