@@ -93,8 +93,13 @@ check status=000 call_as revoked
 ! curl -sS -m 5 "http://$web:8080/" || fail "the mesh is no longer STRICT"
 for load in sidecars gateway denied; do stop_load client $load; done
 
+step "meshstore install neither overwrites this mesh nor overlooks its CA"
+refused 'another tool' "$MESHSTORE" install
+"$MESHSTORE" uninstall
+refused 'namespace platform' "$MESHSTORE" install
+
 step "a purge leaves the namespace, but not the CA"
-"$MESHSTORE" uninstall --purge
+"$MESHSTORE" uninstall --purge --namespace platform
 kubectl get namespace platform
 lacks meshstore system get secrets,persistentvolumeclaims
 step "passed"

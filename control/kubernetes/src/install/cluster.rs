@@ -48,9 +48,17 @@ pub enum InstallError {
     /// The cluster has a mesh in another namespace than the requested one.
     #[error("this cluster has a mesh in the namespace {0}, and can have only one. Leave out --namespace")]
     OtherNamespace(String),
-    /// The servers belong to a Helm release.
-    #[error("Helm has installed this mesh: change it with 'helm upgrade'")]
-    ManagedByHelm,
+    /// No namespace is given, and these have the CA of an uninstalled mesh.
+    #[error("an earlier mesh has left its CA in the namespace {}. Say by --namespace which namespace you mean", .0.join(", "))]
+    EarlierMesh(Vec<String>),
+    /// Helm or a tool such as Argo CD has installed the servers.
+    #[error(
+        "another tool has installed this mesh, and has its values: change it with that tool, such as 'helm upgrade'"
+    )]
+    OtherTool,
+    /// The servers are too old for the chart.
+    #[error("release 0.3.0 has installed this mesh. Upgrade it by --image first, with the same number of servers")]
+    UpgradeFirst,
     /// The timeout has expired.
     #[error("timed out: {0}")]
     Timeout(String),

@@ -14,8 +14,8 @@ mod values;
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Namespace, Pod};
-use kube::api::ApiResource;
+use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
+use kube::api::{Api, ApiResource, ListParams};
 use resources::Kind;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -52,19 +52,26 @@ pub struct Plan {
     pub precheck: Precheck,
     /// All objects, in the order in which they are applied. The webhook configurations are the last.
     pub manifests: Vec<Value>,
+    /// Another tool keeps its values elsewhere, and our defaults would replace them.
+    is_of_other_tool: bool,
 }
 
 impl Plan {
     /// Reads the cluster, and changes nothing. `namespace`: by default that of the installed mesh, else `meshstore-system`.
     pub async fn new(cluster: &Cluster, namespace: Option<String>, given: Values) -> Result<Self, InstallError> {
         let namespace = choose_namespace(cluster, namespace).await?;
-        // Helm keeps its values elsewhere, and our defaults would replace them.
         let servers = cluster.get(&reference("apps/v1", "StatefulSet", &namespace, SERVER)).await?;
-        if servers["metadata"]["annotations"]["meta.helm.sh/release-name"].is_string() {
-            return Err(InstallError::ManagedByHelm);
-        }
         let mut own = reference("v1", "Namespace", "", &namespace);
-        let installed = installed_values(&cluster.get(&own).await?);
+        let existing = cluster.get(&own).await?;
+        let installed = installed_values(&existing);
+        let is_of_other_tool = !servers.is_null()
+            && (installed.is_none() || servers["metadata"]["annotations"]["meta.helm.sh/release-name"].is_string());
+        // The image of that release rejects this chart's flags, and has not written the Secret that scaling down needs.
+        let is_release_0_3_0 = text(&existing["metadata"]["annotations"][VALUES_ANNOTATION]).contains("strictMtls");
+        let scales_down = given.0["servers"] == 1 && servers["spec"]["replicas"] == 3;
+        if is_release_0_3_0 && (given.0["image"].is_null() || scales_down) {
+            return Err(InstallError::UpgradeFirst);
+        }
         let mut chosen = installed.clone().unwrap_or_default().merge(given);
         if installed.as_ref().is_some_and(|installed| installed.0["mtls"] != chosen.0["mtls"]) {
             return Err(InstallError::MtlsChanged);
@@ -93,11 +100,14 @@ impl Plan {
                 "prometheus.podMonitors needs the CRDs of the Prometheus Operator".to_owned(),
             ));
         }
-        Ok(Self { namespace, values, is_new: installed.is_none(), precheck, manifests })
+        Ok(Self { namespace, values, is_new: installed.is_none(), precheck, manifests, is_of_other_tool })
     }
 
     /// Applies the objects, and waits until the servers and their webhooks work. `report` gets lines of progress.
     pub async fn apply(&self, cluster: &Cluster, timeout: Duration, report: &dyn Fn(&str)) -> Result<(), InstallError> {
+        if self.is_of_other_tool {
+            return Err(InstallError::OtherTool);
+        }
         let deadline = Instant::now() + timeout;
         let is_webhooks = |object: &Value| text(&object["kind"]).ends_with("WebhookConfiguration");
         let (others, webhooks) = self.manifests.split_at(self.manifests.partition_point(|one| !is_webhooks(one)));
@@ -119,7 +129,18 @@ async fn choose_namespace(cluster: &Cluster, given: Option<String>) -> Result<St
     if let Some(other) = installed.take_if(|installed| given.as_ref().is_some_and(|given| given != installed)) {
         return Err(InstallError::OtherNamespace(other));
     }
-    Ok(given.or(installed).unwrap_or_else(|| SYSTEM_NAMESPACE.to_owned()))
+    if let Some(namespace) = given.or(installed) {
+        return Ok(namespace);
+    }
+    // An uninstalled mesh leaves its CA behind. Any tenant can create a Secret of that name, so the user has to choose.
+    let of_ca = ListParams::default().fields(&format!("metadata.name={CA_SECRET}"));
+    let secrets = call(Api::<Secret>::all(cluster.client.clone()).list_metadata(&of_ca)).await;
+    let secrets = secrets.map_err(|error| failed(error.to_string()))?;
+    let with_ca: Vec<_> = secrets.into_iter().filter_map(|secret| secret.metadata.namespace).collect();
+    if with_ca.iter().any(|namespace| namespace != SYSTEM_NAMESPACE) {
+        return Err(InstallError::EarlierMesh(with_ca));
+    }
+    Ok(SYSTEM_NAMESPACE.to_owned())
 }
 
 fn installed_values(namespace: &Value) -> Option<Values> {
