@@ -88,7 +88,8 @@ pub(crate) fn ignored_settings(
             _ => "meshstore does not support it",
         };
         let message = format!("the annotation {key} has no effect: {reason}");
-        Some(Ignored { message, may_guard_access: key == "sidecar.istio.io/bootstrapOverride" })
+        let is_internal_gateway = key == "networking.istio.io/service-type" && value != "LoadBalancer";
+        Some(Ignored { message, may_guard_access: is_internal_gateway || key == "sidecar.istio.io/bootstrapOverride" })
     };
     let annotations = entries(&metadata["annotations"]).filter(|(key, _)| is_setting_of_istio(key));
     entries(&metadata["labels"])

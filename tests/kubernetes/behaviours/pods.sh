@@ -116,8 +116,6 @@ rolling_updates() {
     start_load $pod post "$(post $pod)"
     start_load $pod grpc "$(grpc $pod)"
   done
-  # A caller without a proxy, whose connection outlasts a pod's termination.
-  start_load plain direct "curl -fsS -m 10 --fail-early --rate 50/s 'http://rolling/rolling?[1-500]'"
   for ((; updates > 0; updates--)); do
     mapfile -t old < <(k get pods -l app=rolling -o name)
     k set env deployment/rolling UPDATE=$updates
@@ -125,6 +123,15 @@ rolling_updates() {
   done
   k wait --timeout "${TIMEOUT}s" --for delete "${old[@]}"
   for pod in client plain; do stop_load $pod post; stop_load $pod grpc; done
+
+  # A caller without a proxy, whose connection outlasts a pod's termination. kube-proxy may need more than the injected hook's second.
+  mapfile -t old < <(k get pods -l app=rolling -o name)
+  k patch deployment/rolling -p '{"spec": {"template": {"spec": {"containers": [{"name": "app", "lifecycle": {"preStop": {"sleep": {"seconds": 3}}}}]}}}}'
+  k wait --timeout "${TIMEOUT}s" --for delete "${old[@]}"
+  start_load plain direct "curl -fsS -m 10 --fail-early --rate 50/s 'http://rolling/rolling?[1-500]'"
+  mapfile -t old < <(k get pods -l app=rolling -o name)
+  k rollout restart deployment/rolling
+  k wait --timeout "${TIMEOUT}s" --for delete "${old[@]}"
   stop_load plain direct
 
   # These commands do notice a loss.

@@ -174,9 +174,10 @@ struct Patches(Value);
 impl Patches {
     fn of(deployed: &DeployedGateway) -> Result<Self, InvalidParameters> {
         let mut patches = json!({});
-        for (key, yaml) in
-            deployed.parameters.iter().filter_map(|stored| stored.spec::<ConfigMap>()).flat_map(|map| &map.data)
-        {
+        let data = deployed.parameters.iter().filter_map(|stored| stored.spec::<ConfigMap>()).flat_map(|map| &map.data);
+        // A ConfigMap may also have keys for other purposes.
+        let is_patch = |key: &str| PATCHABLE.iter().any(|path| path.split('.').next() == Some(key));
+        for (key, yaml) in data.filter(|(key, _)| is_patch(key)) {
             let patch = serde_saphyr::from_str(yaml).map_err(|error| invalid(key, &error))?;
             if let Some(field) = forbidden_field(key, &patch) {
                 return Err(invalid(
@@ -195,7 +196,9 @@ impl Patches {
         match containers.as_ref().map(items) {
             None => Ok(ProxyResources::default()),
             Some([only]) if only["name"] == CONTAINER || only["name"] == "istio-proxy" => {
-                ProxyResources::deserialize(&only["resources"]).map_err(|error| invalid("deployment", &error))
+                Option::deserialize(&only["resources"])
+                    .map(Option::unwrap_or_default)
+                    .map_err(|error| invalid("deployment", &error))
             }
             Some(_) => Err(invalid("deployment", &format!("the pod has only the container {CONTAINER}"))),
         }
@@ -275,8 +278,9 @@ mod tests {
             "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {{name: edge, annotations: {{{UID_ANNOTATION}: a}}}},
               spec: {{gatewayClassName: meshstore, addresses: [{{value: 10.0.0.1}}], listeners: [{{name: a, port: 80, protocol: HTTP}}]}}}}"
         );
-        let parameters =
-            format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{deployment: '{patch}'}}}}");
+        let parameters = format!(
+            "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{notes: a, deployment: '{patch}'}}}}"
+        );
         let deployed =
             DeployedGateway { gateway: stored(gateway), ports: [80].into(), parameters: Some(stored(parameters)) };
         Manifests::of(&deployed, &Settings { image: "meshstore:1".to_owned(), ..Settings::default() }, &[])

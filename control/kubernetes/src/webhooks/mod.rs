@@ -67,9 +67,15 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
         budget: None,
         large_reviews: Arc::new(Semaphore::new(1)),
     };
-    tokio::select! {
+    let serve = async {
+        // With empty caches, a sidecar would not get the resources of its namespace.
+        stop.run_until_cancelled(webhooks.namespaces.wait_until_ready()).await;
+        stop.run_until_cancelled(webhooks.limit_ranges.wait_until_ready()).await;
         // On threads of their own, so that a costly review does not delay the control plane.
-        result = server.serve(webhooks, listener, stop) => result,
+        server.serve(webhooks, listener, stop).await
+    };
+    tokio::select! {
+        result = serve => result,
         never = watch_namespaces => match never {},
         never = watch_limit_ranges => match never {},
     }
@@ -78,8 +84,8 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
 #[derive(Clone)]
 struct Webhooks {
     context: Arc<Context>,
-    /// If these caches lag, Kubernetes' own admission rejects the injected pod, and its controller tries again.
     namespaces: Store<Namespace>,
+    /// If this cache lags, Kubernetes' own admission rejects the injected pod, and its controller tries again.
     limit_ranges: Store<LimitRange>,
     budget: Option<Arc<ConnectionBudget>>,
     large_reviews: Arc<Semaphore>,

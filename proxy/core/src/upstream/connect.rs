@@ -216,8 +216,9 @@ impl Connector {
     /// Istio's sidecars always need them. Ours need them only without the usual SNI. Source:
     /// `pilot/pkg/networking/core/filterchain_options.go` of Istio.
     fn istio_alpn(&self, http: Option<HttpVersion>) -> Vec<Vec<u8>> {
-        let Transport::Tls(tls) = &self.settings.transport else { return Vec::new() };
-        if tls.sni.as_ref().is_some_and(|sni| sni.starts_with(MESH_SNI_PREFIX)) && !self.credentials.has_external() {
+        let (Transport::Tls(_), Ok(Some((_, name)))) = (&self.settings.transport, &self.tls) else { return Vec::new() };
+        // The configured SNI does not count, because one with a wildcard or a long subset is never sent.
+        if name.to_str().starts_with(MESH_SNI_PREFIX) && !self.credentials.has_external() {
             return Vec::new();
         }
         let http = http.map(|version| if matches!(version, HttpVersion::H2) { "istio-h2" } else { "istio-http/1.1" });

@@ -2,11 +2,15 @@
 //!
 //! - They are the routes of the Service's cluster IP. kube-proxy would deliver plaintext, which a STRICT pod refuses.
 //! - A Service whose pods have no sidecar gets none. Its calls pass through to kube-proxy, as do those to all other ports.
+//! - Neither does a Service with `internalTrafficPolicy: Local`, because that policy must not apply to these addresses.
 
 use std::collections::BTreeSet;
 
 use proto::envoy::config::route::v3::VirtualHost;
-use resources::{Id, kinds::service::Service};
+use resources::{
+    Id,
+    kinds::service::{Service, Topology},
+};
 
 use super::Router;
 use crate::{
@@ -40,8 +44,9 @@ pub(in crate::compile) fn frontend_routes(compiled: &CompiledMesh, proxy: &Proxy
         let Some((host, service)) = host.and_then(|host| Some((host, host.stored.spec::<Service>()?))) else {
             continue;
         };
-        let is_routed =
-            host.is_visible(&proxy.namespace) && host.endpoints().iter().any(|(_, workload)| supports_mtls(workload));
+        let is_routed = host.is_visible(&proxy.namespace)
+            && host.topology() != Topology::SameNode
+            && host.endpoints().iter().any(|(_, workload)| supports_mtls(workload));
         for port in &host.ports {
             let own = u32::from(port.number);
             let number = if role == AddressRole::Node { service.kube_proxy.node_ports.get(&own) } else { Some(&own) };

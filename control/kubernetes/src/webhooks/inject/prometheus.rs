@@ -19,13 +19,14 @@ pub(super) fn merge_metrics(pod: &mut Value) -> Result<Option<String>, String> {
     let flag = match boolean(own("scrape")) {
         Ok(false) => return Ok(None),
         // A copy of an injected pod has our annotations, and its sidecar must not scrape itself.
-        Ok(true) if own("port").parse() != Ok(STATUS_PORT) => {
+        _ if own("port").parse() == Ok(STATUS_PORT) => None,
+        Err(_) if own("port").is_empty() => None,
+        _ => {
             let url = url(own("scheme"), own("port"), own("path"), items(&pod["spec"]["containers"]));
             let invalid = "the prometheus.io annotations name no valid port and path, so the sidecar does not serve these metrics";
             // The kubelet expands $(VARIABLE) in arguments.
             Some(format!("--app-metrics={}", url.ok_or(invalid)?).replace('$', "$$"))
         }
-        _ => None,
     };
     for (key, value) in scrape_annotations() {
         pod["metadata"]["annotations"][key] = value.into();

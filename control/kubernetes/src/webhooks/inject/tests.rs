@@ -191,7 +191,7 @@ fn prometheus_scrapes_the_application_through_the_sidecar() {
     for (scrape, port, scraped_port, url) in [
         ("true", "9090", "15021", Some("http://localhost:9090/metrics")),
         ("true", "15021", "15021", None),
-        ("", "9090", "15021", None),
+        ("", "9090", "15021", Some("http://localhost:9090/metrics")),
         ("false", "9090", "9090", None),
         ("true", "unknown", "unknown", None),
     ] {
