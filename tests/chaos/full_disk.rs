@@ -109,7 +109,9 @@ async fn a_workload_registers_while_the_disk_of_a_follower_is_full() {
     let registered = || async { admin(&["mesh", "get", "workloadentry", "web.web"]).await.ok() };
     eventually("the workload registers", registered).await;
     // Regression test: `doctor` found nothing.
-    let findings = admin(&["doctor"]).await.unwrap_err();
+    let doctor =
+        tokio::process::Command::new(meshstore()).args(["doctor", &server, &credentials]).output().await.unwrap();
+    let findings = String::from_utf8_lossy(&doctor.stdout);
     assert!(findings.contains("the disk is nearly full"), "{findings}");
     assert_eq!(cluster.client().alarms().await.unwrap().alarms, []);
 }

@@ -39,6 +39,7 @@ BEHAVIOURS=(
   "29 tenant_ranges"
   "30 gateway_autoscaling"
   "31 kubelet_restart"
+  "32 dns_source_ports"
   "11 one_owner"
   "12 outages"
   "20 without_servers"

@@ -50,12 +50,16 @@ pub const UID_LABEL: &str = "meshstore.io/pod-uid";
 pub const NAME_LABEL: &str = "meshstore.io/pod-name";
 /// The label of a pod's `WorkloadEntry` and of its certificates that has its node.
 pub const NODE_LABEL: &str = "meshstore.io/pod-node";
-/// The label of the `WorkloadEntry` of a pod that is not ready: [`UNREADY`] or [`TERMINATING`].
+/// The label of the `WorkloadEntry` of a pod that is not ready: [`UNREADY`], [`TERMINATING`] or [`TERMINATING_UNREADY`].
 pub const STATE_LABEL: &str = "meshstore.io/pod-state";
 /// See [`STATE_LABEL`].
 pub const UNREADY: &str = "unready";
 /// See [`STATE_LABEL`].
 pub const TERMINATING: &str = "terminating";
+/// A terminating pod that no longer passes its readiness probes.
+pub const TERMINATING_UNREADY: &str = "terminating-unready";
+/// The label of the `WorkloadEntry` of a pod whose sidecar gets no inbound connections, and so enforces no policy.
+pub const OUTBOUND_ONLY_LABEL: &str = "meshstore.io/outbound-only";
 
 /// The name of the proxy's container, in a pod with a sidecar and in that of a gateway.
 pub const CONTAINER: &str = "meshstore-proxy";

@@ -95,8 +95,11 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
                     continue;
                 }
                 let applied = async {
-                    let manifests =
+                    let mut manifests =
                         Manifests::of(deployed, &context.settings, &container_bounds(&limit_ranges, &id.namespace))?;
+                    if manifests.autoscaler.is_some() {
+                        keep_replicas(&mut manifests.deployment, &deployments.cache);
+                    }
                     let metadata = manifests.service.metadata.clone();
                     service_accounts.apply(manifests.service_account).await?;
                     deployments.apply(manifests.deployment).await?;
@@ -138,6 +141,12 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
         watch_limit_ranges
     )
     .0
+}
+
+/// Takes the replicas that an autoscaler has chosen. Removing the field from a manifest that had it would scale to one replica.
+fn keep_replicas(manifest: &mut Deployment, running: &Store<Deployment>) {
+    let replicas = running.get(&ObjectRef::from_obj(manifest)).and_then(|running| running.spec.as_ref()?.replicas);
+    manifest.spec.get_or_insert_default().replicas = replicas;
 }
 
 /// The objects of one kind that belong to Gateways.

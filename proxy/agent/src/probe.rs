@@ -99,7 +99,7 @@ pub async fn run_on_workload(method: &CheckMethod, tcp: TcpStream, is_https: boo
     run(method, unverified_tls(tcp).await?, Scheme::HTTPS).await
 }
 
-/// Gets `url` from the proxy's own workload, and returns the status and the body.
+/// Gets `url` from the proxy's own workload, and returns the whole response.
 ///
 /// # Errors
 /// The exchange has failed, or the body has more than `bytes_max`.
@@ -108,14 +108,15 @@ pub async fn fetch_from_workload(
     headers: HeaderMap,
     tcp: TcpStream,
     bytes_max: usize,
-) -> Result<(StatusCode, Bytes), ProbeFailure> {
+) -> Result<Response<Bytes>, ProbeFailure> {
     let mut request = Request::get(url.path_and_query().map_or("/", PathAndQuery::as_str))
         .header(header::HOST, url.authority().map_or("", Authority::as_str))
         .body(Full::default())?;
     request.headers_mut().extend(headers);
     let read = |response: Response<Incoming>| async move {
-        let status = response.status();
-        Ok((status, net::read_body(response, bytes_max).await.map_err(io::Error::other)?))
+        let (head, body) = response.into_parts();
+        let body = net::read_body(Response::new(body), bytes_max).await.map_err(io::Error::other)?;
+        Ok(Response::from_parts(head, body))
     };
     if url.scheme() == Some(&Scheme::HTTPS) {
         exchange(unverified_tls(tcp).await?, request, read).await?

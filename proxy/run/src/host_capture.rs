@@ -74,7 +74,8 @@ impl RedirectRules {
         let inbound = ports.iter().map(|port| Ok((*port, inbound_port(config, bind, *port)?)));
         let inbound = inbound.collect::<anyhow::Result<Vec<_>>>()?;
         let outbound = uid.map(|uid| open_outbound(config, uid)).transpose()?;
-        let chains = chains(&inbound, outbound.as_ref());
+        let mut chains = chains(&inbound, outbound.as_ref());
+        chains.extend(outbound.map(|Outbound { uid, dns_udp, .. }| dns_zone_chain(&uid.to_string(), dns_udp)));
         let table = format!("inet meshstore-{}", std::process::id());
         let command = format!("table {table} {{ flags owner; {chains} }}\n");
         nft(&["--check", "-f", "-"], &command).context(REQUIREMENTS)?;
@@ -200,6 +201,16 @@ pub(crate) fn open_sockets(config: &mut Config, dns_port: u16) -> anyhow::Result
     });
     config.capture = Some(capture.clone());
     Ok((port, capture))
+}
+
+/// A chain that puts the DNS queries of `users` into a conntrack zone. Empty if the kernel has no zones.
+///
+/// Otherwise a query with the source port of an earlier query of the proxy matches that entry, and is not redirected (istio/istio#33469).
+pub(crate) fn dns_zone_chain(users: &str, zone: u16) -> String {
+    let rule = format!("meta skuid {users} meta nfproto ipv4 udp dport 53 ct original zone set {zone};");
+    let chain = format!("chain dns_zone {{ type filter hook output priority raw; {rule} }};");
+    let is_supported = nft(&["--check", "-f", "-"], &format!("table inet meshstore-check {{ {chain} }}\n")).is_ok();
+    if is_supported { chain } else { String::new() }
 }
 
 /// The chains of the table. `inbound`: each port of the service with that of the proxy.

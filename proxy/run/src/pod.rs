@@ -20,7 +20,11 @@ use types::{
     pod::{DNS_PORT, INBOUND_PORT, OUTBOUND_PORT, PROXY_UID, REDIRECT_PROBE_ADDRESS, STATUS_PORT, encode_caller},
 };
 
-use crate::{host_capture::open_sockets, host_network::host_upstream, subprocess::nft};
+use crate::{
+    host_capture::{dns_zone_chain, open_sockets},
+    host_network::host_upstream,
+    subprocess::nft,
+};
 
 /// The virtual IPs that the sidecar's DNS proxy gives to names of the mesh.
 const VIRTUAL_IPS: &str = "240.0.0.0/4";
@@ -71,7 +75,9 @@ impl Redirect {
     /// Installs the rules in this network namespace. It replaces earlier ones in the same transaction.
     pub fn install(&self) -> anyhow::Result<()> {
         let resolv_conf = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-        nft(&["-f", "-"], &self.script(&name_servers(&resolv_conf)))
+        let script = self.script(&name_servers(&resolv_conf));
+        let dns_zone = dns_zone_chain(&format!("!= {PROXY_UID}"), DNS_PORT);
+        nft(&["-f", "-"], &format!("{script}\ntable inet meshstore {{ {dns_zone} }}\n"))
             .context("cannot redirect the pod's connections, which needs nftables and CAP_NET_ADMIN")
     }
 

@@ -74,6 +74,10 @@ gateway_autoscaling() {
   expect 1 field pdb/autoscaled-meshstore .status.disruptionsAllowed
   k patch configmap/autoscaled --type merge -p '{"data": {"horizontalPodAutoscaler": null}}'
   expect NotFound k get hpa/autoscaled-meshstore
+  # The pods keep their listeners without the parameters.
+  k delete configmap/autoscaled
+  expect InvalidParameters field gateway/autoscaled .status.conditions
+  check status=404 call plain http://autoscaled-meshstore/
 }
 
 kubelet_restart() {
@@ -90,4 +94,12 @@ kubelet_restart() {
   apply <<<"{apiVersion: v1, kind: Pod, metadata: {name: later}, spec: {nodeName: node2, containers: [{name: app, image: '$TOOLS_IMAGE'}]}}"
   wait_for Ready pod/later pod/on-node2
   stop_load on-node1 kubelet
+}
+
+# The sidecar's own queries leave conntrack entries, which a later query of the application must not match.
+dns_source_ports() {
+  apply <<<"{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: only-in-mesh}, spec: {hosts: [mesh.example], resolution: STATIC,
+    endpoints: [{address: $(field pod/plain .status.podIP)}], ports: [{number: 8080, name: http, protocol: HTTP}]}}"
+  expect status=200 call client http://mesh.example:8080/
+  k exec client -c app -- sh -c 'for _ in $(seq 200); do curl -fsS -m 10 -o /dev/null http://mesh.example:8080/ || exit; done'
 }

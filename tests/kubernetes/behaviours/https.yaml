@@ -1,4 +1,4 @@
-# An application that serves TLS itself: on the port of a Service, and on another one.
+# An application that serves TLS itself: on the port of a Service, and on another one. Like Argo CD's, the Service also declares HTTP there.
 apiVersion: v1
 kind: Pod
 metadata: {name: https, labels: {app: https}}
@@ -16,7 +16,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata: {name: https}
-spec: {selector: {app: https}, ports: [{name: https, port: 443, targetPort: 8443}]}
+spec: {selector: {app: https}, ports: [{name: http, port: 80, targetPort: 8443}, {name: https, port: 443, targetPort: 8443}]}
 ---
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication

@@ -26,6 +26,11 @@ endpoint_slices() {
   expect /sa/client call client http://nodes/
   apply < <(service 'selector: {app: plain}')
   expect '[plain web]' responders client
+  apply < <(service 'internalTrafficPolicy: Local')
+  k patch endpointslice/own --type merge -p "{endpoints: [{addresses: [$(field pod/web .status.podIP)], nodeName: elsewhere}]}"
+  expect status=503 call client -m 30 http://nodes/
+  k patch endpointslice/own --type merge -p "{endpoints: [{addresses: [$(field pod/web .status.podIP)], nodeName: $(field pod/client .spec.nodeName)}]}"
+  expect '[web]' responders client
 }
 
 frontends() {

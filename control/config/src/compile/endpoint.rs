@@ -23,6 +23,7 @@ use resources::{
 use types::{
     TrustDomain,
     names::{DISCOVERY_METADATA, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
+    pod::{STATE_LABEL, TERMINATING},
 };
 
 use super::{
@@ -49,6 +50,17 @@ const PERCENT_WEIGHT: u64 = 100;
 pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment {
     let mut assignment = local_assignment(destination);
     add_endpoints(&mut assignment.endpoints, destination);
+    // As kube-proxy does, fall back to the terminating pods that still serve. Source: KEP-1669.
+    let mut all = assignment.endpoints.iter().flat_map(|locality| &locality.lb_endpoints);
+    if all.all(|endpoint| endpoint.health_status() == HealthStatus::Unhealthy) {
+        let terminating =
+            by_address(destination).into_values().filter(|(workload, _)| workload.label(STATE_LABEL) == TERMINATING);
+        let terminating: Vec<_> = terminating.map(|(_, endpoint)| endpoint).collect();
+        let all = assignment.endpoints.iter_mut().flat_map(|locality| &mut locality.lb_endpoints);
+        for endpoint in all.filter(|endpoint| terminating.contains(endpoint)) {
+            endpoint.set_health_status(HealthStatus::Unknown);
+        }
+    }
     assignment
 }
 

@@ -133,8 +133,13 @@ fn routes(cluster: &str, port: u16, proxy: &Proxy) -> proto::envoy::config::rout
 /// The protocol of a port: as the proxy declares it, else as a Service declares it.
 fn protocol(registry: &ServiceRegistry, proxy: &Proxy, inbound: &Inbound) -> Protocol {
     let own = Protocol::parse(&inbound.protocol).or_else(|| Protocol::parse(&inbound.name));
-    let declared = || serving(registry, proxy, inbound).map(|(_, port)| port.protocol);
-    own.or_else(|| declared().find(|protocol| *protocol != Protocol::Unknown)).unwrap_or(Protocol::Unknown)
+    let ports = serving(registry, proxy, inbound)
+        .flat_map(|(host, _)| &host.ports)
+        .filter(|port| targets(port, proxy, inbound));
+    let declared: Vec<_> = ports.map(|port| port.protocol).filter(|protocol| *protocol != Protocol::Unknown).collect();
+    // Argo CD's server has HTTP and HTTPS on one port. Only protocol detection serves both.
+    let first = declared.first().filter(|first| !first.is_http() || declared.iter().all(|other| other.is_http()));
+    own.or(first.copied()).unwrap_or(Protocol::Unknown)
 }
 
 /// The services whose endpoints include this port of the workload, each with its port.
@@ -143,15 +148,19 @@ fn serving<'a>(
     proxy: &'a Proxy,
     inbound: &'a Inbound,
 ) -> impl Iterator<Item = (&'a Host, &'a Port)> {
-    let serves = |port: &&Port| match (&proxy.pod, &port.target) {
+    let hosts = registry.serving(&proxy.namespace, &proxy.labels).into_iter();
+    hosts.filter_map(move |host| Some((&**host, host.ports.iter().find(|port| targets(port, proxy, inbound))?)))
+}
+
+/// Whether a port of a service targets this port of the workload.
+fn targets(port: &Port, proxy: &Proxy, inbound: &Inbound) -> bool {
+    match (&proxy.pod, &port.target) {
         (Some(pod), _) => target_port(pod, port) == Some(inbound.app_port),
         (None, ResolvedTargetPort::Name(name)) => *name == inbound.name,
         (None, ResolvedTargetPort::Number(number)) => {
             port.name == inbound.name && !port.name.is_empty() || *number == inbound.port || *number == inbound.app_port
         }
-    };
-    let hosts = registry.serving(&proxy.namespace, &proxy.labels).into_iter();
-    hosts.filter_map(move |host| Some((&**host, host.ports.iter().find(serves)?)))
+    }
 }
 
 /// The host names of the services whose endpoints include this port of the workload.

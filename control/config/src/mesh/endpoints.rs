@@ -17,7 +17,7 @@ use resources::{
     },
     selects,
 };
-use types::pod::{STATE_LABEL, UID_LABEL};
+use types::pod::{NODE_LABEL, STATE_LABEL, UID_LABEL};
 
 use super::{
     ChangedResource, Snapshot,
@@ -54,7 +54,7 @@ pub(super) fn affected_services(snapshot: &Snapshot, changed: &[ChangedResource]
     }
     for (namespace, addresses) in pods {
         let lists = snapshot.all_in::<EndpointSlice>(namespace).chain(snapshot.all_in::<Endpoints>(namespace));
-        let with_pod = lists.filter(|list| ready(list).any(|(address, _)| addresses.contains(address)));
+        let with_pod = lists.filter(|list| ready(list).any(|(address, ..)| addresses.contains(address)));
         affected.extend(with_pod.filter_map(|list| service_of(list)));
     }
     affected
@@ -73,10 +73,11 @@ pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id, addresses: &Cluster
     let mut workloads = Vec::new();
     for list in slices.chain(snapshot.get(&Id { kind: Kind::Endpoints, ..id.clone() })) {
         let Some(service) = listing_service(snapshot, list) else { continue };
-        for (address, ports) in ready(list) {
+        for (address, ports, node) in ready(list) {
             let pod = pod_at(address);
             let name = pod.map_or_else(|| format!("{}-{}", id.name, workloads.len()), |pod| pod.id().name.clone());
-            let entry = entry(service, address, ports, pod.and_then(|pod| pod.spec()));
+            let mut entry = entry(service, address, ports, pod.and_then(|pod| pod.spec()));
+            entry.labels.extend((!node.is_empty()).then(|| (NODE_LABEL.to_owned(), node.to_owned())));
             let resource =
                 Resource::new(Id::new(Kind::WorkloadEntry, &id.namespace, &name), Spec::WorkloadEntry(entry));
             workloads.push(Arc::new(StoredResource::new(resource, list.created, list.modified)));
@@ -85,14 +86,15 @@ pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id, addresses: &Cluster
     workloads
 }
 
-/// The ready addresses of a resource, with their ports.
-fn ready(list: &StoredResource) -> impl Iterator<Item = (&String, &[EndpointPort])> {
+/// The ready addresses of a resource, with their ports and their nodes.
+fn ready(list: &StoredResource) -> impl Iterator<Item = (&String, &[EndpointPort], &str)> {
     let of_slice = list.spec::<EndpointSlice>().into_iter().flat_map(|slice| {
         let ready = slice.endpoints.iter().filter(|endpoint| endpoint.conditions.ready != Some(false));
-        ready.filter_map(|endpoint| Some((endpoint.addresses.first()?, &slice.ports[..])))
+        ready.filter_map(|endpoint| Some((endpoint.addresses.first()?, &slice.ports[..], &*endpoint.node_name)))
     });
     let subsets = list.spec::<Endpoints>().into_iter().flat_map(|endpoints| &endpoints.subsets);
-    of_slice.chain(subsets.flat_map(|subset| subset.addresses.iter().map(|address| (&address.ip, &subset.ports[..]))))
+    of_slice
+        .chain(subsets.flat_map(|subset| subset.addresses.iter().map(|address| (&address.ip, &subset.ports[..], ""))))
 }
 
 fn entry(service: &Service, address: &str, ports: &[EndpointPort], pod: Option<&WorkloadEntry>) -> WorkloadEntry {

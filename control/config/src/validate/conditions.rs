@@ -9,6 +9,7 @@ use std::{cell::RefCell, collections::HashMap};
 use resources::{
     FieldError, Id, Kind, ROOT_NAMESPACE, Record, Spec, StoredResource,
     kinds::{
+        authorization_policy::is_dry_run,
         gateway_api::GROUP,
         rollout::{Phase, RolloutState},
         workload_entry::{TLS_MODE_LABEL, WorkloadEntry},
@@ -97,10 +98,14 @@ impl<'a> Conditions<'a> {
         let is_policy =
             matches!(id.kind, Kind::AuthorizationPolicy | Kind::RequestAuthentication | Kind::PeerAuthentication);
         let policy = snapshot.get(id).filter(|stored| is_policy && stored.resource.is_from_kubernetes())?;
+        if id.kind == Kind::AuthorizationPolicy && is_dry_run(policy) {
+            return Some(condition(generation, "Enforced", "DryRun", &["proxies only log its decisions".to_owned()]));
+        }
         let enforces = |workload: &StoredResource| {
             let Some(WorkloadEntry { labels, .. }) = workload.spec() else { return false };
             let namespace = &workload.id().namespace;
             labels.contains_key(TLS_MODE_LABEL)
+                && !labels.contains_key(types::pod::OUTBOUND_ONLY_LABEL)
                 && match &policy.resource.spec {
                     Spec::AuthorizationPolicy(spec) => applies_to(spec.scope(), policy, snapshot, namespace, labels),
                     Spec::RequestAuthentication(spec) => applies_to(spec.scope(), policy, snapshot, namespace, labels),
@@ -115,7 +120,8 @@ impl<'a> Conditions<'a> {
         } else {
             snapshot.all_in::<WorkloadEntry>(&id.namespace).any(|stored| enforces(stored))
         };
-        let message = "no pod that it applies to has a proxy of this mesh: check its selector, and turn injection on";
+        let message =
+            "no pod that it applies to has a proxy for inbound traffic: check its selector, and turn injection on";
         Some(condition(generation, "Enforced", "NoProxy", (!is_enforced).then(|| message.to_owned()).as_slice()))
     }
 

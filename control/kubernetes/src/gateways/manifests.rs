@@ -161,8 +161,6 @@ impl Manifests {
         if let Some(autoscaler) = &mut manifests.autoscaler {
             // Only now, because merging would replace its required fields by the patch's empty ones.
             autoscaler.spec.get_or_insert_default().scale_target_ref = decode("horizontalPodAutoscaler", target)?;
-            // Each change by the autoscaler would be undone.
-            manifests.deployment.spec.get_or_insert_default().replicas = None;
         }
         Ok(manifests)
     }

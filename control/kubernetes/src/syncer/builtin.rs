@@ -15,7 +15,10 @@ use resources::{
     },
 };
 use serde_json::{Value, json};
-use types::pod::{CONTAINER, NODE_LABEL, STATE_LABEL, TERMINATING, UID_LABEL, UNREADY, entry_name};
+use types::pod::{
+    CONTAINER, NODE_LABEL, OUTBOUND_ONLY_LABEL, STATE_LABEL, TERMINATING, TERMINATING_UNREADY, UID_LABEL, UNREADY,
+    entry_name,
+};
 
 use super::object::{ObjectDetails, id};
 use crate::{
@@ -93,8 +96,7 @@ fn number(value: &Value) -> Option<u32> {
 }
 
 fn slice(slice: &Value) -> Value {
-    let endpoint =
-        |one: &Value| json!({"addresses": one["addresses"], "conditions": pick(&one["conditions"], &["ready"])});
+    let endpoint = |one: &Value| json!({"addresses": one["addresses"], "nodeName": text(&one["nodeName"]), "conditions": pick(&one["conditions"], &["ready"])});
     let endpoints: Vec<_> = items(&slice["endpoints"]).iter().map(endpoint).collect();
     let numbered = items(&slice["ports"]).iter().filter(|port| port["port"].as_u64().is_some_and(|port| port > 0));
     let ports: Vec<_> = numbered.map(|port| pick(port, &["name", "port", "protocol"])).collect();
@@ -150,11 +152,13 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
     let mut labels: BTreeMap<_, _> = own.map(|(key, value)| (key.clone(), text(value).to_owned())).collect();
     let tls_mode = tls_mode(spec);
     let state = state(pod);
+    let is_outbound_only = metadata["annotations"]["traffic.sidecar.istio.io/includeInboundPorts"] == "";
     let added = [
         (UID_LABEL, Some(text(&metadata["uid"]))),
         (TLS_MODE_LABEL, tls_mode),
         (STATE_LABEL, state),
         (NODE_LABEL, spec["nodeName"].as_str()),
+        (OUTBOUND_ONLY_LABEL, is_outbound_only.then_some("true")),
         (PROXYLESS_LABEL, is_proxyless(spec).then_some("true")),
     ];
     labels.extend(added.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned()))));
@@ -202,12 +206,13 @@ fn is_proxyless(spec: &Value) -> bool {
 
 /// `None` if the pod is ready.
 fn state(pod: &Value) -> Option<&'static str> {
-    if !pod["metadata"]["deletionTimestamp"].is_null() {
-        return Some(TERMINATING);
-    }
     let is_ready =
         items(&pod["status"]["conditions"]).iter().any(|one| one["type"] == "Ready" && one["status"] == "True");
-    (!is_ready).then_some(UNREADY)
+    if pod["metadata"]["deletionTimestamp"].is_null() {
+        (!is_ready).then_some(UNREADY)
+    } else {
+        Some(if is_ready { TERMINATING } else { TERMINATING_UNREADY })
+    }
 }
 
 /// The named TCP ports of the containers, then of the native sidecars. The first with a name wins, as in Kubernetes.

@@ -43,6 +43,8 @@ message! {
         addresses: Vec<String>,
         /// The state of the endpoint.
         conditions: EndpointConditions,
+        /// Its Kubernetes node, for `internalTrafficPolicy` and `trafficDistribution`.
+        node_name: String,
     }
 }
 
@@ -108,7 +110,6 @@ const KUBERNETES_FIELDS: &[Ignored] = &[
     ("SliceEndpoint", "deprecatedTopology", &[]),
     ("SliceEndpoint", "hints", &[]),
     ("SliceEndpoint", "hostname", &[]),
-    ("SliceEndpoint", "nodeName", &[]),
     ("SliceEndpoint", "targetRef", &[]),
     ("SliceEndpoint", "zone", &[]),
 ];

@@ -1,6 +1,6 @@
 //! Serves the metrics of a pod's application together with those of its sidecar, so that Prometheus needs no mutual TLS.
 //!
-//! - Only the URL of the pod's annotations is fetched. Nothing of a client's request reaches the application.
+//! - Only the URL of the pod's annotations is fetched, and one redirect to the same port. Nothing of a client's request reaches the application.
 //! - The sidecar's metrics are served even if the application fails. A gauge then says so.
 
 use std::{io, net::Ipv4Addr, time::Duration};
@@ -10,7 +10,10 @@ use agent::{
     probe::{ProbeFailure, fetch_from_workload},
 };
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, StatusCode, Uri, header::ACCEPT};
+use http::{
+    HeaderMap, HeaderValue, Response, StatusCode, Uri,
+    header::{ACCEPT, LOCATION},
+};
 use telemetry::Telemetry;
 use tokio::{
     net::TcpStream,
@@ -69,6 +72,28 @@ impl AppMetrics {
     }
 
     async fn scrape(&self, app: &WorkloadNetwork) -> Result<Bytes, ProbeFailure> {
+        let mut response = self.get(&self.url, app).await?;
+        // FastAPI redirects the path of a mounted metrics application from /metrics to /metrics/.
+        if let Some(url) = self.redirect_target(&response) {
+            response = self.get(&url, app).await?;
+        }
+        if response.status().is_success() {
+            Ok(response.into_body())
+        } else {
+            Err(ProbeFailure::Status(response.status()))
+        }
+    }
+
+    fn redirect_target(&self, response: &Response<Bytes>) -> Option<Uri> {
+        let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection())?;
+        let location = Uri::try_from(location.as_bytes()).ok()?;
+        let is_local = location.authority().is_none() || location.authority() == self.url.authority();
+        let mut url = self.url.clone().into_parts();
+        url.path_and_query = location.path_and_query().cloned();
+        Uri::from_parts(url).ok().filter(|_| is_local)
+    }
+
+    async fn get(&self, url: &Uri, app: &WorkloadNetwork) -> Result<Response<Bytes>, ProbeFailure> {
         let address = (Ipv4Addr::LOCALHOST, self.url.port_u16().unwrap_or(80));
         let tcp = match app.connect(address.into(), None).await {
             // Istio scrapes localhost, so applications bind their metrics there.
@@ -77,7 +102,25 @@ impl AppMetrics {
         };
         let headers =
             HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("text/plain; version=0.0.4, */*; q=0.1"))]);
-        let (status, body) = fetch_from_workload(&self.url, headers, tcp, BYTES_MAX).await?;
-        if status.is_success() { Ok(body) } else { Err(ProbeFailure::Status(status)) }
+        fetch_from_workload(url, headers, tcp, BYTES_MAX).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_redirect_to_the_same_port_is_followed() {
+        let metrics = AppMetrics::new(Uri::from_static("http://localhost:90/m"));
+        for (location, is_followed) in
+            [("/m/", true), ("http://localhost:90/m/", true), ("http://localhost:91/m/", false)]
+        {
+            let response = Response::builder().status(307).header(LOCATION, location).body(Bytes::new()).unwrap();
+            assert_eq!(
+                metrics.redirect_target(&response),
+                is_followed.then(|| Uri::from_static("http://localhost:90/m/"))
+            );
+        }
     }
 }

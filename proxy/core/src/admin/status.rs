@@ -203,8 +203,8 @@ pub async fn wait_until_ready() -> Result<(), String> {
     let ready = async {
         loop {
             reason = match fetch().await {
-                Ok((StatusCode::OK, _)) => return,
-                Ok((_, body)) => String::from_utf8_lossy(body.trim_ascii()).into_owned(),
+                Ok(response) if response.status() == StatusCode::OK => return,
+                Ok(response) => String::from_utf8_lossy(response.body().trim_ascii()).into_owned(),
                 Err(failure) => format!("its status port {failure}"),
             };
             sleep(READY_INTERVAL).await;

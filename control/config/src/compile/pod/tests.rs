@@ -232,11 +232,28 @@ fn node_ports_and_external_addresses_have_the_routes_of_their_own_service() {
 }
 
 #[test]
-fn the_range_of_a_tenant_does_not_apply_once_it_covers_a_pod() {
+fn the_range_of_a_tenant_does_not_apply_once_it_covers_a_pod_or_an_external_ip() {
     let spec = "hosts: [a.example], addresses: [10.0.0.0/8], ports: [{name: tcp, number: 1, protocol: TCP}]";
-    let documents = [synced("ServiceEntry", spec), web_pod("default", 1).replace("tlsMode", "other")];
-    let routes = |count| routes_of(&config_after(&documents[..count], "a"), "http_proxy").matches("|a.example").count();
-    assert_eq!([1, 2].map(routes), [2, 1]);
+    for covered in [
+        web_pod("default", 1).replace("tlsMode", "other"),
+        synced_service("default", "kubeProxy: {externalIPs: [10.1.1.1]}"),
+    ] {
+        let documents = [synced("ServiceEntry", spec), covered];
+        let routes =
+            |count| routes_of(&config_after(&documents[..count], "a"), "http_proxy").matches("|a.example").count();
+        assert_eq!([1, 2].map(routes), [2, 1]);
+    }
+}
+
+#[test]
+fn a_terminating_pod_gets_calls_only_while_no_other_is_ready() {
+    for (state, count, unhealthy) in [("terminating", 2, 0), ("terminating", 3, 1), ("terminating-unready", 2, 1)] {
+        let last = web_pod("default", 1).replace("app: web", &format!("app: web, meshstore.io/pod-state: {state}"));
+        let documents = [synced_service("default", "selector: {app: web}"), last, web_pod("default", 2)];
+        let endpoints =
+            get::<ClusterLoadAssignment>(&config_after(&documents[..count], "a"), ResourceType::Endpoints, WEB);
+        assert_eq!(format!("{endpoints:?}").matches("Unhealthy").count(), unhealthy, "{state} {count}");
+    }
 }
 
 #[test]

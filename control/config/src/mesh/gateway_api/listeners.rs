@@ -57,7 +57,6 @@ impl<'a> Resolver<'a> {
         let gateway = stored.spec::<KubernetesGateway>();
         let gateway = gateway.ok_or_else(|| ConditionError::new("Invalid", format!("{id} has no listeners")))?;
         self.check_class(&gateway.gateway_class_name, stored.resource.is_from_kubernetes())?;
-        self.parameters(id, gateway)?;
         let mut kinds = gateway.addresses.iter().map(GatewayAddress::kind);
         if let Some(kind) = kinds.find(|kind| ![GatewayAddress::IP, GatewayAddress::HOSTNAME].contains(kind)) {
             return Err(ConditionError::new(
@@ -68,7 +67,7 @@ impl<'a> Resolver<'a> {
         Ok(Parent { id, listeners: &gateway.listeners, gateway_id: id, gateway })
     }
 
-    /// The `ConfigMap` of a Gateway's `infrastructure.parametersRef`.
+    /// The `ConfigMap` of a Gateway's `infrastructure.parametersRef`. Only its deployment needs it, so running proxies serve without it.
     pub(super) fn parameters(
         self,
         id: &Id,

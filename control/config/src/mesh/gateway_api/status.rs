@@ -119,7 +119,9 @@ impl<'a> StatusBuilder<'a> {
 
     /// The status of a Gateway or `ListenerSet`. `field` names what it belongs to.
     fn parent(&mut self, field: &str) -> Value {
-        let all = match self.resolver.parent(self.stored) {
+        let parameters =
+            self.stored.spec().map(|gateway| self.resolver.parameters(self.stored.id(), gateway)).transpose();
+        let all = match self.resolver.parent(self.stored).and_then(|parent| parameters.map(|_| parent)) {
             Ok(parent) => self.resolver.declared(parent),
             Err(error) => {
                 let field =
