@@ -72,6 +72,30 @@ async fn every_revision_can_be_restored_after_compaction_and_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_restores_which_route_is_the_older() {
+    let mesh = Mesh::start(&[]).await;
+    mesh.apply_examples(&["services.yaml"]).await;
+    let expect_timeout = async |timeout: &str| {
+        // The call fails for its lack of endpoints, after the step for its route.
+        let steps = String::from_utf8(mesh.mesh_output(&["explain", "shop", "ratings"]).await.stdout).unwrap();
+        assert!(steps.contains(&format!("with a timeout of {timeout}")), "{steps}");
+    };
+    apply(&mesh, &route("1s")).await;
+    let good = apply(&mesh, &route("2s").replace("name: ratings", "name: newer")).await;
+    for is_created_again in [false, true] {
+        mesh.mesh(&["delete", "vs", "ratings"]).await.unwrap();
+        if is_created_again {
+            apply(&mesh, &route("1s")).await;
+        }
+        expect_timeout("2s").await;
+        mesh.mesh(&["rollback", "--to", &good]).await.unwrap();
+        expect_timeout("1s").await;
+    }
+    apply(&mesh, &route("3s")).await;
+    expect_timeout("3s").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rollback_overwrites_no_unseen_change_and_restores_no_access() {
     let mesh = Mesh::start(&[]).await;
     mesh.command("host", &["add", "vm", "--service-accounts", "web"]).await.unwrap();

@@ -141,12 +141,15 @@ pub struct Status {
     /// No version was ever valid. The stored content is the invalid one, and is not used.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub never_valid: bool,
+    /// The revision that first created the resource, if a rollback has restored it. Of two resources that conflict, the older wins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub created: Option<i64>,
 }
 
 /// The metadata of a key in the store.
 #[derive(Clone, Copy, Debug)]
 pub struct Version {
-    /// The revision that created it.
+    /// The revision that created it. In a [`Record`], [`Status::created`] takes precedence.
     pub created: Revision,
     /// The revision that last changed it.
     pub modified: Revision,
@@ -212,7 +215,8 @@ impl Record {
         });
         let is_shown = content.is_err() && !is_encrypted_at_rest;
         let raw_json = if is_shown { serde_json::from_slice(bytes).unwrap_or_default() } else { Value::Null };
-        Self { key, version, status, content, raw_json }
+        let created = status.created.and_then(Revision::new).unwrap_or(version.created);
+        Self { key, version: Version { created, ..version }, status, content, raw_json }
     }
 
     /// The resource with its revisions, if it can be decoded.

@@ -238,10 +238,10 @@ impl RollbackPlan {
             let message = format!("it was changed meanwhile, at revision {changed}");
             return self.errors.push(diagnostic(message, "review the rollback again"));
         }
-        let change = match then.map(|record| record.content) {
+        let change = match then.map(|record| (record.content, record.version.created)) {
             None => Change::delete(key),
-            Some(Ok(resource)) => Change::put(resource),
-            Some(Err(error)) => {
+            Some((Ok(resource), created)) => Change::restore(resource, created),
+            Some((Err(error), _)) => {
                 let message = format!("its earlier version cannot be read: {error}");
                 return self.errors.push(diagnostic(message, "roll back the other resources by kind or namespace"));
             }
@@ -255,7 +255,7 @@ impl RollbackPlan {
 /// Restoring a rollout or its versions would start it again, and a deletion would give traffic to a rolled back canary.
 fn restarts_rollout(now: Option<&Record>, then: Option<&Record>) -> bool {
     let versions = |record: Option<&Record>| match &record?.content.as_ref().ok()?.spec {
-        Spec::Rollout(rollout) => Some((rollout.stable.clone(), rollout.canary.clone())),
+        Spec::Rollout(rollout) => Some((rollout.stable.clone(), rollout.canary.clone(), record?.version.created)),
         _ => None,
     };
     versions(now) != versions(then)
@@ -271,12 +271,15 @@ fn exports_audit_log(record: &Record) -> bool {
     matches!(spec, Ok(Spec::TelemetryBackend(backend)) if backend.signals.contains(&Signal::Audit))
 }
 
-/// `None` if both are the same.
+/// `None` if both are the same. A user's resource that was deleted and created again differs by its age, which decides conflicts.
 fn diff(key: &Key, before: Option<&Record>, after: Option<&Record>) -> Option<ResourceDiff> {
     let documents = [before, after].map(|record| record.map(Record::document));
     let [old, new] = [before, after].map(|record| record.and_then(|record| record.content.as_ref().ok()));
+    let is_recreated = before.zip(after).is_some_and(|(before, after)| {
+        before.owner() == Owner::User && before.version.created != after.version.created
+    });
     let [before, after] = documents.each_ref().map(Option::as_ref);
-    (old != new || before != after).then(|| config::resource_diff(key, before, after))
+    (old != new || before != after || is_recreated).then(|| config::resource_diff(key, before, after))
 }
 
 fn revision(number: i64) -> Result<Revision, Status> {

@@ -19,6 +19,8 @@ pub struct Change {
     /// The expected `mod_revision` of the resource; 0 if it must not exist.
     expected: Option<i64>,
     pub(super) lease: Option<LeaseId>,
+    /// The revision that counts as the creation of a restored resource.
+    pub(super) created: Option<Revision>,
     /// Whether the resource to delete may already be deleted.
     pub(super) ignore_not_found: bool,
 }
@@ -30,6 +32,11 @@ impl Change {
         let parsed = resource.into();
         let change = Self::delete_document(&parsed);
         Self { put: Some(parsed), ..change }
+    }
+
+    /// Puts an earlier version of a resource, with the age that it had.
+    pub(crate) fn restore(resource: Resource, created: Revision) -> Self {
+        Self { created: Some(created), ..Self::put(resource) }
     }
 
     /// Marks the resource of a per-object commit as invalid, if there are `errors`. It may then be incomplete: all that a
@@ -48,6 +55,7 @@ impl Change {
             origin: Origin::default(),
             expected: None,
             lease: None,
+            created: None,
             ignore_not_found: false,
         }
     }
@@ -103,7 +111,8 @@ impl Change {
         let is_listed_name = parsed.resource.id.kind == Kind::InstanceName && self.origin.expected_version().is_some();
         let is_copy = author.owner() == Owner::User && (current.version.lease.is_some() || is_listed_name);
         let is_own = author.owner() == current.owner() && self.lease == current.version.lease;
-        has_content && current.status.rejected.is_empty() && (is_own || is_copy)
+        let has_age = self.created.is_none_or(|created| created == current.version.created);
+        has_content && has_age && current.status.rejected.is_empty() && (is_own || is_copy)
     }
 
     /// Checks the owner. Administrators may take over what a workload has registered, or a Secret from ACME, and may delete what cannot be decoded.

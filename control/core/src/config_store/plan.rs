@@ -151,7 +151,8 @@ impl Planner {
             self.older_members
                 .diagnostic(change.put.as_ref())
                 .map_or(Ok(()), |diagnostic| Err(Box::new(diagnostic)))?;
-            let status = Status { author: Some(self.attribution.author.clone()), ..Status::default() };
+            let created = change.created.map(Revision::get).or_else(|| current?.status.created);
+            let status = Status { author: Some(self.attribution.author.clone()), created, ..Status::default() };
             plan.writes.push(self.write(
                 change,
                 change.put.as_ref().map(|parsed| &parsed.resource),
@@ -181,6 +182,7 @@ impl Planner {
             author: Some(self.attribution.author.clone()),
             rejected: errors.iter().take(STATUS_ERRORS_MAX).map(text).collect(),
             never_valid: valid.is_none(),
+            created: current.and_then(|record| record.status.created),
         };
         // A resource with an invalid name has no key.
         let has_key =
@@ -228,7 +230,11 @@ impl Planner {
             match &change.put {
                 Some(ParsedResource { resource, .. }) => {
                     let created = current.as_ref().map_or(after.revision, |record| record.version.created);
-                    after.replace(StoredResource::new(resource.clone(), created, after.revision));
+                    after.replace(StoredResource::new(
+                        resource.clone(),
+                        change.created.unwrap_or(created),
+                        after.revision,
+                    ));
                 }
                 None => after.delete(&change.key),
             }
