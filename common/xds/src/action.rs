@@ -15,7 +15,10 @@ use proto::envoy::{
     },
     r#type::matcher::v3::RegexMatchAndSubstitute,
 };
-use types::Substitution;
+use types::{
+    Substitution,
+    names::{ClusterName, VERSION_SUBSET_PREFIX},
+};
 
 use super::{
     Malformed,
@@ -81,6 +84,8 @@ enum Clusters {
     Weighted {
         clusters: Vec<(u64, ClusterEntry)>,
         total: u64,
+        /// Whether they are the two versions of a `Rollout`.
+        is_rollout: bool,
     },
 }
 
@@ -155,13 +160,21 @@ impl Forward {
         }
     }
 
-    /// A random cluster, by weight, and its index.
-    pub fn pick_cluster(&self) -> (usize, &ClusterEntry) {
+    /// The cluster of the stable version, if the route splits its requests between the two versions of a `Rollout`.
+    pub fn stable_cluster(&self) -> Option<&Arc<str>> {
+        let Clusters::Weighted { clusters, is_rollout: true, .. } = &self.clusters else { return None };
+        clusters.first().map(|(_, entry)| &entry.cluster)
+    }
+
+    /// A cluster by weight, and its index. Without a `hash` it is random.
+    ///
+    /// A hash that has chosen the last cluster keeps it when that cluster's share of the same total grows.
+    pub fn pick_cluster(&self, hash: Option<u64>) -> (usize, &ClusterEntry) {
         match &self.clusters {
             Clusters::One(entry) => (0, entry),
-            Clusters::Weighted { clusters, total } => {
-                let random_value = rand::random_range(0..*total);
-                let at = clusters.partition_point(|(sum, _)| *sum <= random_value);
+            Clusters::Weighted { clusters, total, .. } => {
+                let value = hash.unwrap_or_else(rand::random) % total;
+                let at = clusters.partition_point(|(sum, _)| *sum <= value);
                 (at, &clusters[at].1)
             }
         }
@@ -318,7 +331,15 @@ fn weighted_clusters(mut wire: WeightedCluster) -> Result<Clusters, XdsError> {
     }
     wire.runtime_key_prefix.clear();
     reject_unread_fields(&wire)?;
-    Ok(Clusters::Weighted { clusters, total })
+    let hosts: Vec<_> = clusters.iter().map(|(_, entry)| host_of_version(&entry.cluster)).collect();
+    let is_rollout = matches!(hosts[..], [Some(stable), Some(canary)] if stable == canary);
+    Ok(Clusters::Weighted { clusters, total, is_rollout })
+}
+
+/// The host and the port of a cluster, if it has one version of a `Rollout`.
+fn host_of_version(cluster: &str) -> Option<(&str, u16)> {
+    let ClusterName::Outbound { port, subset, host } = ClusterName::parse(cluster)? else { return None };
+    subset.starts_with(VERSION_SUBSET_PREFIX).then_some((host, port))
 }
 
 fn host_value(host: &str) -> Result<HeaderValue, XdsError> {

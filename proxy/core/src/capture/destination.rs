@@ -269,7 +269,7 @@ impl CapturedRoutes<'_> {
         let Some(Action::Forward(forward)) = route.as_ref().map(|route| &route.action) else {
             return Err(tcp::Failure::NoRoute);
         };
-        tcp::cluster(self.shared, destination.cluster(&forward.pick_cluster().1.cluster))
+        tcp::cluster(self.shared, destination.cluster(&forward.pick_cluster(None).1.cluster))
     }
 
     async fn route(self, method: Method, authority: &str) -> Result<Option<Arc<Route>>, HostFailure> {

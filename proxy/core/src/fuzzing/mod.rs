@@ -149,7 +149,7 @@ fn request_route(table: &RouteTable, authority: &str, path: &str) {
         }
         Action::Forward(forward) => {
             let _path = forward.path.as_ref().map(|rewrite| rewrite.apply(path));
-            forward.pick_cluster().1.request.apply(&mut headers);
+            forward.pick_cluster(None).1.request.apply(&mut headers);
         }
     }
     route.request.apply(&mut headers);

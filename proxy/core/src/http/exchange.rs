@@ -88,6 +88,8 @@ pub(super) struct Routed {
     pub(super) cluster_index: usize,
     /// The status is the response if there is no such cluster. Neither field matters if the route does not forward.
     pub(super) cluster: Result<Arc<Cluster>, StatusCode>,
+    /// The hash and the `set-cookie` header of a new affinity cookie, if that has chosen the cluster.
+    pub(super) new_session: Option<Box<(u64, http::HeaderValue)>>,
 }
 
 impl Routed {

@@ -18,7 +18,7 @@ fn outcome(text: &str, proxy: &Proxy, authority: &str) -> String {
     let connection = ConnectionInfo::plaintext(address, address);
     match table.route(&RequestView::new(&head, &connection)).map(|route| &route.action) {
         Some(xds::Action::Forward(forward)) => {
-            forward.pick_cluster().1.cluster.replace(".default.svc.cluster.local", "")
+            forward.pick_cluster(None).1.cluster.replace(".default.svc.cluster.local", "")
         }
         Some(xds::Action::DirectResponse(response)) => response.status.as_str().to_owned(),
         Some(xds::Action::Redirect(redirect)) => redirect.status.as_str().to_owned(),

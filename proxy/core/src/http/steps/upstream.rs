@@ -108,7 +108,8 @@ pub(in crate::http) async fn forward(exchange: &mut Exchange) -> Outcome {
     let cluster = routed.cluster.as_ref().map_err(|status| Failure::NoCluster(*status))?;
     let downstream = &connection.downstream;
     let client = || record.client.unwrap_or(downstream.info.peer_address.ip());
-    let (hash, cookie) = cluster.config.http.hash_policy.as_ref().and_then(|policy| policy.hash(head, client)).unzip();
+    let new_session = routed.new_session.as_deref().map(|(hash, cookie)| (*hash, Some(cookie.clone())));
+    let (hash, cookie) = new_session.or_else(|| cluster.config.http.hash_policy.as_ref()?.hash(head, client)).unzip();
     if matches!(cluster.config.http.protocol, Protocol::Http2 | Protocol::Downstream) {
         restore_cookies(&mut head.headers, &exchange.cookies);
     }
