@@ -13,9 +13,13 @@ use std::{
 
 use bytes::Bytes;
 use harness::{Cluster, Process, eventually, free_port, meshstore};
-use http_body_util::Full;
+use http::header::{COOKIE, HOST, SET_COOKIE};
+use http_body_util::{BodyExt, Empty, Full};
 use hyper::{server::conn::http1, service::service_fn};
-use hyper_util::rt::TokioIo;
+use hyper_util::{
+    client::legacy::Client,
+    rt::{TokioExecutor, TokioIo},
+};
 use serde_json::Value;
 use tokio::{net::TcpListener, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -183,4 +187,34 @@ async fn bad_rollouts_are_rolled_back_and_a_good_one_is_promoted_while_members_d
     testbed.run("mesh delete rollout web").await.unwrap();
     served_by(callers, &["v1", "v2"]).await;
     eventually("the state is deleted", || async { testbed.run("mesh get rolloutstate web").await.err() }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_stays_on_its_version_until_a_canary_that_responds_with_404_is_rolled_back() {
+    let mut testbed = Testbed { cluster: Cluster::of_three().await, proxies: Vec::new() };
+    let more = "---\n{apiVersion: meshstore.io/v1, kind: Rollout, metadata: {name: web}, spec: {stable: v1, canary: v2, \
+                steps: [{weight: 50, duration: 1h}], analysis: {maxLatencyIncrease: 100000}}}\n\
+                ---\n{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: web}, spec: {host: web, \
+                trafficPolicy: {loadBalancer: {consistentHash: {httpCookie: {name: session, ttl: 1h}}}}}}";
+    std::fs::write(testbed.cluster.path("mesh.yaml"), [SERVICES, more].concat()).unwrap();
+    testbed.run(&format!("mesh apply -f {}", testbed.cluster.path("mesh.yaml"))).await.unwrap();
+    testbed.start_app("web", "v1", 200).await;
+    let canary = testbed.start_app("web", "v2", 200).await;
+    let (caller, _calling) = testbed.start_caller("shop", None).await;
+    served_by([caller; 2], &["v1", "v2"]).await;
+
+    let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
+    let call = async |cookie: &str| {
+        let request = http::Request::get(format!("http://{caller}/")).header(HOST, "web").header(COOKIE, cookie);
+        let (head, body) = client.request(request.body(Empty::new()).unwrap()).await.unwrap().into_parts();
+        (head.headers, body.collect().await.unwrap().to_bytes())
+    };
+    for _ in 0..20 {
+        let (headers, version) = call("other=1").await;
+        assert_eq!(call(headers[SET_COOKIE].to_str().unwrap()).await.1, version);
+    }
+
+    canary.store(404, Relaxed);
+    let status = testbed.wait_for("RolledBack", 0).await;
+    assert!(status["message"].as_str().unwrap().contains("of its responses are 4xx"), "{status}");
 }

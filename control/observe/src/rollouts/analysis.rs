@@ -17,8 +17,8 @@ use crate::{
     series::number,
 };
 
-/// The tolerated difference of the 4xx rates. It is wide, since callers cause most 4xx responses.
-const CLIENT_ERROR_INCREASE: f64 = 0.1;
+/// The tolerated difference of the shares of 4xx responses, and of redirects. It is wide, since callers cause most of both.
+const STATUS_SHARE_INCREASE: f64 = 0.1;
 /// The latency percentile that is compared, besides the mean.
 const TAIL: f64 = 0.95;
 /// A smaller difference of latencies is scheduling noise, whatever its percentage.
@@ -77,8 +77,15 @@ impl Sample {
         let errors = canary.verdict(stable, thresholds.error_rate_increase, || {
             format!("its error rate is {:.1} %, against {:.1} %", canary.value * 100.0, stable.value * 100.0)
         });
-        let verdict =
-            errors.max(self.client_errors()).max(self.tail_latency(thresholds)).max(self.mean_latency(thresholds));
+        // Errors also change the latency, so they are the better reason.
+        if matches!(errors, CanaryVerdict::Worse(_)) {
+            return errors;
+        }
+        let statuses = match self.statuses() {
+            CanaryVerdict::Worse(reason) => CanaryVerdict::Inconclusive(reason),
+            other => other,
+        };
+        let verdict = errors.max(statuses).max(self.tail_latency(thresholds)).max(self.mean_latency(thresholds));
         let lacking = [(&self.canary, "it", true), (&self.stable, "the stable version", has_baseline)]
             .into_iter()
             .find(|(traffic, _, is_needed)| *is_needed && requests(traffic) < thresholds.min_requests);
@@ -90,15 +97,21 @@ impl Sample {
         }
     }
 
-    /// A canary with a wrong path or audience responds fast and without a server error. Any caller can cause such responses at the
-    /// instance of its choice, so they only keep the step from passing.
-    fn client_errors(&self) -> CanaryVerdict {
-        let [stable, canary] =
-            [&self.stable, &self.canary].map(|traffic| Proportion::new(traffic.client_errors, traffic));
-        let verdict = canary.verdict(stable, CLIENT_ERROR_INCREASE, || {
-            format!("{:.1} % of its responses are 4xx, against {:.1} %", canary.value * 100.0, stable.value * 100.0)
-        });
-        if let CanaryVerdict::Worse(reason) = verdict { CanaryVerdict::Inconclusive(reason) } else { verdict }
+    /// A canary with a wrong path or audience has no server errors: it responds with 404, or redirects to a login.
+    ///
+    /// Any caller can cause such responses at the instance of its choice. So in [`Self::verdict`] they only keep the step from passing.
+    pub(super) fn statuses(&self) -> CanaryVerdict {
+        let compare = |class: &str, count: fn(&Traffic) -> u64| {
+            let [stable, canary] = [&self.stable, &self.canary].map(|traffic| Proportion::new(count(traffic), traffic));
+            canary.verdict(stable, STATUS_SHARE_INCREASE, || {
+                format!(
+                    "{:.1} % of its responses are {class}, against {:.1} %",
+                    canary.value * 100.0,
+                    stable.value * 100.0
+                )
+            })
+        };
+        compare("4xx", |traffic| traffic.client_errors).max(compare("redirects", redirects))
     }
 
     fn tail_latency(&self, thresholds: &Thresholds) -> CanaryVerdict {
@@ -126,6 +139,10 @@ impl Sample {
         let reason = format!("its mean latency is {canary:.0?}, against {stable:.0?}");
         if is_significant { CanaryVerdict::Worse(reason) } else { CanaryVerdict::Inconclusive(reason) }
     }
+}
+
+fn redirects(traffic: &Traffic) -> u64 {
+    [301, 302, 303, 307, 308].iter().filter_map(|status| traffic.statuses.get(status)).sum()
 }
 
 fn latency_limit(stable: Duration, thresholds: &Thresholds) -> Duration {
@@ -199,9 +216,14 @@ mod tests {
     }
 
     #[test]
-    fn a_canary_that_responds_with_client_errors_does_not_pass() {
-        let canary = Traffic { succeeded: 0, client_errors: 100, ..traffic(&[(100, 0, 1)]) };
-        assert_eq!(outcome(&Sample { stable: traffic(&[(900, 0, 20)]), canary }, true), "inconclusive");
+    fn a_canary_that_responds_with_other_statuses_does_not_pass() {
+        let responding = |status| Traffic { statuses: [(status, 100)].into(), ..traffic(&[(100, 0, 1)]) };
+        let not_found = Traffic { succeeded: 0, client_errors: 100, ..responding(404) };
+        for (canary, is_worse) in [(not_found, true), (responding(302), true), (responding(304), false)] {
+            let sample = Sample { stable: traffic(&[(900, 0, 20)]), canary };
+            assert_eq!(matches!(sample.statuses(), CanaryVerdict::Worse(_)), is_worse);
+            assert_eq!(outcome(&sample, true), if is_worse { "inconclusive" } else { "good" });
+        }
     }
 
     #[test]

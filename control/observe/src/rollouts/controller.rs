@@ -99,11 +99,17 @@ impl RolloutController<'_> {
 /// `None` if the state stays. `elected` and `now`: seconds of Unix time.
 fn next_state(rollout: &RolloutDescription, verdict: CanaryVerdict, elected: u64, now: u64) -> Option<RolloutState> {
     let RolloutDescription { spec, state, .. } = rollout;
-    let step_end = state.since.saturating_add(spec.step_duration(state.weight).as_secs());
+    let step = if state.phase == Phase::Pending { Duration::ZERO } else { spec.step_duration(state.weight) };
+    let step_end = state.since.saturating_add(step.as_secs());
     // No traffic is counted during an outage of the control plane, so that must not use up the deadline.
     let deadline = step_end.max(elected).saturating_add(spec.deadline().as_secs());
     match (state.phase, verdict) {
         (Phase::Pending, _) if rollout.canary_endpoints > 0 => Some(state.advanced(spec, String::new(), now)),
+        // A new rollout has no stored state, and its deadline needs a start.
+        (Phase::Pending, _) if state.since == 0 => Some(RolloutState { since: now, ..state.clone() }),
+        (Phase::Pending, _) if now >= deadline => {
+            Some(state.rolled_back("the progress deadline has expired, and it has no ready endpoint".to_owned(), now))
+        }
         (Phase::Progressing | Phase::Paused, CanaryVerdict::Worse(reason)) => Some(state.rolled_back(reason, now)),
         (Phase::Progressing, CanaryVerdict::Good) if now >= step_end => {
             Some(state.advanced(spec, format!("it has passed the analysis at {} %", state.weight), now))
@@ -160,7 +166,14 @@ mod tests {
             let next = next_state(&rollout(before.0, before.1), verdict, elected, now);
             assert_eq!(next.map(|next| (next.phase, next.weight)), after, "{before:?} at {now}");
         }
-        let without_canary = RolloutDescription { canary_endpoints: 0, ..rollout(Pending, 0) };
-        assert_eq!(next_state(&without_canary, inconclusive(), 0, 9000), None);
+    }
+
+    #[test]
+    fn a_canary_that_never_starts_is_rolled_back_at_the_deadline() {
+        let mut waiting =
+            RolloutDescription { canary_endpoints: 0, state: RolloutState::default(), ..rollout(Pending, 0) };
+        waiting.state = next_state(&waiting, CanaryVerdict::Good, 0, 1000).expect("its start is stored");
+        let phases = [1599, 1600].map(|now| next_state(&waiting, CanaryVerdict::Good, 0, now).map(|next| next.phase));
+        assert_eq!(phases, [None, Some(RolledBack)]);
     }
 }

@@ -128,6 +128,16 @@ fn compare(
     let has_identities = confirmed.edges.iter().any(|edge| edge.inbound && edge.mutual_tls);
     let unconfirmed = |reason| CanaryVerdict::Inconclusive(format!("{reason}, but only by unconfirmed reports"));
     let (sample, verdict) = analyze_reports(confirmed);
+    // The service's own sidecars do not count here, because they also report the statuses that one caller has provoked.
+    let have_worse_statuses = |mut some: TrafficResponse| {
+        some.edges.retain(|edge| !edge.inbound);
+        matches!(Sample::of(some, rollout, is_all_split).statuses(), CanaryVerdict::Worse(_))
+    };
+    if let worse @ CanaryVerdict::Worse(_) = sample.statuses()
+        && reporters.agree(reports.clone(), have_worse_statuses)
+    {
+        return (sample, worse);
+    }
     let verdict = match verdict {
         CanaryVerdict::Worse(reason)
             if !reporters.agree(reports.clone(), |some| matches!(analyze_reports(some).1, CanaryVerdict::Worse(_))) =>

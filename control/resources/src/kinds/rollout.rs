@@ -43,7 +43,7 @@ message! {
         steps: Vec<RolloutStep>,
         /// When the canary counts as worse than the stable version.
         analysis: Option<RolloutAnalysis>,
-        /// How long a step may stay inconclusive after its duration, at most `24h`. Then the canary is rolled back. Default: `10m`.
+        /// How long the canary may take to start, and a step may stay inconclusive after its duration, at most `24h`. Then the canary is rolled back. Default: `10m`.
         progress_deadline: Option<GoDuration>,
     }
 }
@@ -145,7 +145,7 @@ impl Rollout {
         step.and_then(|step| step.duration).map_or(STEP_DURATION, |GoDuration(duration)| duration)
     }
 
-    /// How long a step may stay inconclusive after its duration.
+    /// How long the canary may take to start, and how long a step may stay inconclusive after its duration.
     pub fn deadline(&self) -> Duration {
         self.progress_deadline.map_or(PROGRESS_DEADLINE, |GoDuration(deadline)| deadline)
     }
