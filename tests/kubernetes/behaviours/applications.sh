@@ -83,17 +83,17 @@ gateway_autoscaling() {
 kubelet_restart() {
   needs_own_cluster
   start_pods_on_both_nodes
-  apply < <(service 'selector: {node: node2}')
-  expect Hostname=on-node2 call on-node1 http://nodes/
-  start_load on-node1 kubelet 'curl -fsS -m 10 http://nodes/'
-  # Not the first node: CoreDNS runs there, and the restart would interrupt it.
-  defer restart_daemon kubelet2
-  kill_daemon kubelet2
-  restart_daemon kubelet2
+  apply < <(service 'selector: {node: node1}')
+  expect Hostname=on-node1 call on-node2 http://nodes/
+  # By the address, because the restart makes CoreDNS unready for a moment.
+  start_load on-node2 kubelet "curl -fsS -m 10 http://$(field service/nodes .spec.clusterIP)/"
+  defer restart_daemon kubelet1
+  kill_daemon kubelet1
+  restart_daemon kubelet1
   # The new kubelet starts this pod after it has taken over the others.
-  apply <<<"{apiVersion: v1, kind: Pod, metadata: {name: later}, spec: {nodeName: node2, containers: [{name: app, image: '$TOOLS_IMAGE'}]}}"
-  wait_for Ready pod/later pod/on-node2
-  stop_load on-node1 kubelet
+  apply <<<"{apiVersion: v1, kind: Pod, metadata: {name: later}, spec: {nodeName: node1, containers: [{name: app, image: '$TOOLS_IMAGE'}]}}"
+  wait_for Ready pod/later pod/on-node1
+  stop_load on-node2 kubelet
 }
 
 # The sidecar's own queries leave conntrack entries, which a later query of the application must not match.

@@ -27,9 +27,9 @@ endpoint_slices() {
   apply < <(service 'selector: {app: plain}')
   expect '[plain web]' responders client
   apply < <(service 'internalTrafficPolicy: Local')
-  k patch endpointslice/own --type merge -p "{endpoints: [{addresses: [$(field pod/web .status.podIP)], nodeName: elsewhere}]}"
+  k patch endpointslice/own --type merge -p "endpoints: [{addresses: [$(field pod/web .status.podIP)], nodeName: elsewhere}]"
   expect status=503 call client -m 30 http://nodes/
-  k patch endpointslice/own --type merge -p "{endpoints: [{addresses: [$(field pod/web .status.podIP)], nodeName: $(field pod/client .spec.nodeName)}]}"
+  k patch endpointslice/own --type merge -p "endpoints: [{addresses: [$(field pod/web .status.podIP)], nodeName: $(field pod/client .spec.nodeName)}]"
   expect '[web]' responders client
 }
 
