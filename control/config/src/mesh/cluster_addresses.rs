@@ -72,13 +72,11 @@ impl ClusterAddresses {
         at_address.filter_map(|((_, owner), _)| owner.as_ref()).collect()
     }
 
-    /// Whether a range has an external IP, or overlaps a /24 in which the cluster has another address.
+    /// Whether a range overlaps a /24 in which the cluster has an address.
     pub(crate) fn overlaps(&self, range: Subnet) -> bool {
         let [IpAddr::V4(first), IpAddr::V4(last)] = range.bounds() else { return false };
         record_read(|| Read::AddressBlocks);
-        record_read(|| Read::Frontends);
-        self.external.from(&first).next().is_some_and(|(next, _)| *next <= last)
-            || self.blocks.from(&block(first)).next().is_some_and(|(next, _)| *next <= block(last))
+        self.blocks.from(&block(first)).next().is_some_and(|(next, _)| *next <= block(last))
     }
 
     /// The addresses at which kube-proxy serves Services, besides their cluster IPs.

@@ -1,20 +1,29 @@
 //! The routes of a pod to a Service's node port, load balancer address or external IP.
 //!
 //! - They are the routes of the Service's cluster IP. kube-proxy would deliver plaintext, which a STRICT pod refuses.
-//! - A Service whose pods have no sidecar gets none. Its calls pass through to kube-proxy, as do those to all other ports.
-//! - Neither does a Service with `internalTrafficPolicy: Local`, because that policy must not apply to these addresses.
+//! - The calls of a Service whose pods have no sidecar pass through to kube-proxy, as do those to all other ports.
+//! - `internalTrafficPolicy: Local` should not apply to these addresses. So such a Service's calls pass through too, unless it is STRICT.
 
 use std::collections::BTreeSet;
 
 use proto::envoy::config::route::v3::VirtualHost;
 use resources::{
     Id,
-    kinds::service::{Service, Topology},
+    kinds::{
+        service::{Service, Topology},
+        sidecar::OutboundTrafficMode,
+    },
 };
+use types::names::PASSTHROUGH_CLUSTER;
 
-use super::Router;
+use super::{Router, tunnel};
 use crate::{
-    compile::{CompiledMesh, endpoint::supports_mtls, rollouts::split_route},
+    compile::{
+        CompiledMesh,
+        endpoint::{requires_mtls, supports_mtls},
+        rollouts::split_route,
+        routes::default_route,
+    },
     mesh::cluster_addresses::AddressRole,
     proxy::Proxy,
 };
@@ -44,21 +53,33 @@ pub(in crate::compile) fn frontend_routes(compiled: &CompiledMesh, proxy: &Proxy
         let Some((host, service)) = host.and_then(|host| Some((host, host.stored.spec::<Service>()?))) else {
             continue;
         };
-        let is_routed = host.is_visible(&proxy.namespace)
-            && host.topology() != Topology::SameNode
-            && host.endpoints().iter().any(|(_, workload)| supports_mtls(workload));
+        let policies = compiled.peer_authentications.of(host.namespace());
         for port in &host.ports {
             let own = u32::from(port.number);
             let number = if role == AddressRole::Node { service.kube_proxy.node_ports.get(&own) } else { Some(&own) };
             let Some(&number) = number.filter(|number| taken.insert(**number)) else { continue };
-            if is_routed && sidecar.scope.imports(host.namespace(), &host.name, port.number) {
-                let mut routes = sidecar.port_routes(&host.name, host, port);
-                for route in &mut routes {
-                    split_route(route, compiled, &proxy.namespace);
-                }
-                let name = format!("{address}:{number}");
-                virtual_hosts.push(VirtualHost { domains: vec![name.clone()], name, routes, ..Default::default() });
+            let is_imported =
+                host.is_visible(&proxy.namespace) && sidecar.scope.imports(host.namespace(), &host.name, port.number);
+            let uses_mtls = host.endpoints_at(port).into_iter().any(|(_, workload, target)| match host.topology() {
+                Topology::SameNode => requires_mtls(&policies, port, workload, target),
+                _ => supports_mtls(workload),
+            });
+            let mut routes = if is_imported && uses_mtls {
+                sidecar.port_routes(&host.name, host, port)
+            } else if role == AddressRole::ExternalIp
+                && (is_imported || sidecar.scope.mode != OutboundTrafficMode::RegistryOnly)
+            {
+                // Without a route, the CIDR range of any tenant's ServiceEntry could take the call.
+                let requests = default_route(PASSTHROUGH_CLUSTER.to_owned(), &compiled.snapshot.mesh_config);
+                vec![requests, tunnel(vec![(PASSTHROUGH_CLUSTER.to_owned(), 1)])]
+            } else {
+                continue;
+            };
+            for route in &mut routes {
+                split_route(route, compiled, &proxy.namespace);
             }
+            let name = format!("{address}:{number}");
+            virtual_hosts.push(VirtualHost { domains: vec![name.clone()], name, routes, ..Default::default() });
         }
     }
     virtual_hosts

@@ -232,16 +232,21 @@ fn node_ports_and_external_addresses_have_the_routes_of_their_own_service() {
 }
 
 #[test]
-fn the_range_of_a_tenant_does_not_apply_once_it_covers_a_pod_or_an_external_ip() {
+fn the_range_of_a_tenant_does_not_apply_once_it_covers_a_pod() {
     let spec = "hosts: [a.example], addresses: [10.0.0.0/8], ports: [{name: tcp, number: 1, protocol: TCP}]";
-    for covered in [
-        web_pod("default", 1).replace("tlsMode", "other"),
-        synced_service("default", "kubeProxy: {externalIPs: [10.1.1.1]}"),
-    ] {
-        let documents = [synced("ServiceEntry", spec), covered];
-        let routes =
-            |count| routes_of(&config_after(&documents[..count], "a"), "http_proxy").matches("|a.example").count();
-        assert_eq!([1, 2].map(routes), [2, 1]);
+    let documents = [synced("ServiceEntry", spec), web_pod("default", 1).replace("tlsMode", "other")];
+    let routes = |count| routes_of(&config_after(&documents[..count], "a"), "http_proxy").matches("|a.example").count();
+    assert_eq!([1, 2].map(routes), [2, 1]);
+}
+
+#[test]
+fn an_external_ip_passes_through_unless_its_pods_need_mutual_tls() {
+    let service =
+        synced_service("default", "selector: {app: web}, kubeProxy: {externalIPs: [192.0.2.1], topology: SameNode}");
+    let documents = [service, web_pod("default", 1), security("PeerAuthentication", "mtls: {mode: STRICT}")];
+    for (count, cluster) in [(1, "PassthroughCluster"), (2, "PassthroughCluster"), (3, WEB)] {
+        let routes = routes_of(&config_after(&documents[..count], "192.0.2.1"), "http_proxy/192.0.2.1");
+        assert!(routes.contains(cluster), "{count}: {routes}");
     }
 }
 
