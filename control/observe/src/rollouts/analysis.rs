@@ -61,8 +61,7 @@ impl Sample {
     /// A request that finds no healthy endpoint has no version. Such failures count against a canary that has served less than half
     /// of its share, up to the shortfall. Injected faults have no version either, but take from both versions alike.
     fn add_unattributed(&mut self, failures: u64, weight: u32) {
-        let weight = u64::from(weight.min(99));
-        let expected = requests(&self.stable).saturating_mul(weight) / (100 - weight);
+        let expected = expected_share(requests(&self.stable), weight);
         let served = requests(&self.canary);
         if served < expected / 2 {
             self.canary.no_response += failures.min(expected - served);
@@ -114,6 +113,14 @@ impl Sample {
         compare("4xx", |traffic| traffic.client_errors).max(compare("redirects", redirects))
     }
 
+    /// Whether the canary has less than half of its share of the successful responses. A scanner that session affinity keeps on the
+    /// canary adds 4xx responses, but takes no successful ones away.
+    pub(super) fn lacks_successes(&self, weight: u32) -> bool {
+        let [stable, canary] =
+            [&self.stable, &self.canary].map(|traffic| traffic.succeeded.saturating_sub(redirects(traffic)));
+        canary < expected_share(stable, weight) / 2
+    }
+
     fn tail_latency(&self, thresholds: &Thresholds) -> CanaryVerdict {
         let Some(stable) = quantile(&self.stable, TAIL) else { return CanaryVerdict::Good };
         let limit = latency_limit(stable, thresholds);
@@ -139,6 +146,12 @@ impl Sample {
         let reason = format!("its mean latency is {canary:.0?}, against {stable:.0?}");
         if is_significant { CanaryVerdict::Worse(reason) } else { CanaryVerdict::Inconclusive(reason) }
     }
+}
+
+/// What a canary with this weight should have, if the stable version has `stable`.
+fn expected_share(stable: u64, weight: u32) -> u64 {
+    let weight = u64::from(weight.min(99));
+    stable.saturating_mul(weight) / (100 - weight)
 }
 
 fn redirects(traffic: &Traffic) -> u64 {
@@ -223,6 +236,14 @@ mod tests {
             let sample = Sample { stable: traffic(&[(900, 0, 20)]), canary };
             assert_eq!(matches!(sample.statuses(), CanaryVerdict::Worse(_)), is_worse);
             assert_eq!(outcome(&sample, true), if is_worse { "inconclusive" } else { "good" });
+        }
+    }
+
+    #[test]
+    fn a_scanner_takes_no_successes_from_the_canary() {
+        for (succeeded, expected) in [(100, false), (0, true)] {
+            let canary = Traffic { succeeded, client_errors: 5000, ..Traffic::default() };
+            assert_eq!(Sample { stable: traffic(&[(900, 0, 20)]), canary }.lacks_successes(10), expected);
         }
     }
 

@@ -134,6 +134,7 @@ fn compare(
         matches!(Sample::of(some, rollout, is_all_split).statuses(), CanaryVerdict::Worse(_))
     };
     if let worse @ CanaryVerdict::Worse(_) = sample.statuses()
+        && sample.lacks_successes(rollout.state.weight)
         && reporters.agree(reports.clone(), have_worse_statuses)
     {
         return (sample, worse);
