@@ -85,8 +85,13 @@ async fn a_workload_registers_while_the_disk_of_a_follower_is_full() {
     harness::commands::run("mv", &[cluster.member(follower).data_dir(), moved.to_str().unwrap()]).unwrap();
     cluster.member_mut(follower).data = moved;
     cluster.start(follower).await;
-    fill(&volume.path(), DISK_BYTES / 20);
-    has_stepped_aside(&mut cluster, follower).await;
+    // A member that has just started may still free some of its files.
+    let process = &*cluster.member_mut(follower).process().unwrap();
+    eventually("it steps aside", || async {
+        fill(&volume.path(), DISK_BYTES / 20);
+        process.log().contains("the other members go on").then_some(())
+    })
+    .await;
 
     // Everything goes through the member with the full disk.
     let server = format!("--server={}", cluster.member(follower).mesh);
