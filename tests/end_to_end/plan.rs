@@ -1,12 +1,13 @@
 //! `mesh plan`, `mesh explain` and `mesh policy suggest` agree with what real traffic then does.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use harness::{Mesh, eventually, free_port};
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
+    time::sleep,
 };
 
 use crate::envoy::headers::{start_echo, start_proxy};
@@ -116,4 +117,58 @@ async fn plan_and_explain_agree_with_real_traffic() {
         mesh.mesh(&["delete", "-f", &file]).await.unwrap();
         shop.expect_failures(&[]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plan_stops_the_deletion_of_an_api_client_and_a_timeout_that_is_too_short() {
+    const CLIENT: &str =
+        "{apiVersion: meshstore.io/v1, kind: ApiClient, metadata: {name: acme}, spec: {products: [shop]}}";
+    let mut mesh = Mesh::start(&[]).await;
+    let gateway = free_port();
+    let listener = TcpListener::bind(free_port()).await.unwrap();
+    let app = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            BufReader::new(&mut stream).fill_buf().await.unwrap();
+            sleep(Duration::from_millis(15)).await;
+            stream.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await.unwrap();
+        }
+    });
+    let istio = |kind: &str, spec: String| {
+        format!("{{apiVersion: networking.istio.io/v1, kind: {kind}, metadata: {{name: a}}, spec: {{{spec}}}}}")
+    };
+    let route = |timeout: &str| {
+        istio(
+            "VirtualService",
+            format!(
+                "hosts: [a.test], gateways: [a], http: [{{route: [{{destination: {{host: app.test}}}}], timeout: {timeout}}}]"
+            ),
+        )
+    };
+    let documents = [
+        istio("ServiceEntry", format!("hosts: [app.test], resolution: STATIC, endpoints: [{{address: 127.0.0.1}}], ports: [{{name: http, number: {app}}}]")),
+        istio("Gateway", format!("selector: {{istio: edge}}, servers: [{{port: {{number: {}, protocol: HTTP}}, hosts: ['*']}}]", gateway.port())),
+        route("2h"),
+        "{apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {name: shop}, spec: {hosts: [a.test], credentials: {query: key}}}".to_owned(),
+        CLIENT.to_owned(),
+    ];
+    mesh.apply_text("api.yaml", &documents.join("\n---\n")).await;
+    let path = format!("/?key={}", mesh.command("api", &["key", "create", "acme"]).await.unwrap().trim());
+    start_proxy(&mut mesh, "gateway", "edge", None, &["--labels=istio=edge".to_owned()]).await;
+    let file = mesh.path("change.yaml");
+    std::fs::write(&file, route("2ms")).unwrap();
+    eventually("the short timeout breaks a call", || async {
+        crate::envoy::get(gateway, "a.test", &path).await?;
+        (plan(&mesh, &file).await.1["calls"][0]["effect"] == "fails").then_some(())
+    })
+    .await;
+    std::fs::write(&file, route("1h")).unwrap();
+    assert_eq!(plan(&mesh, &file).await.1["calls"], serde_json::json!([]));
+
+    std::fs::write(&file, CLIENT).unwrap();
+    let deletion = mesh.mesh_output(&["plan", "--delete", "-f", &file]).await;
+    let text = String::from_utf8_lossy(&deletion.stdout);
+    assert!(deletion.status.code() == Some(2) && text.contains("the API key is unknown"), "{deletion:?}");
+    let steps = mesh.mesh(&["explain", "outside", "a.test", &format!("GET {path}")]).await.unwrap();
+    assert!(steps.contains("accepts the API client acme"), "{steps}");
 }

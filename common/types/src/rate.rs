@@ -94,6 +94,13 @@ impl Rate {
         self.interval_micros().map(Duration::from_micros)
     }
 
+    /// The most tokens that one bucket can give within a time.
+    pub fn tokens_within(self, seconds: u64) -> u64 {
+        let interval = self.interval_micros().unwrap_or(if self.per == Period::Day { DAY } else { 28 * DAY });
+        let refills = seconds.saturating_mul(SECOND).div_ceil(interval);
+        self.burst.saturating_add(refills.saturating_mul(self.fill()))
+    }
+
     fn interval_micros(self) -> Option<u64> {
         let micros = (u128::from(self.per.micros()?) * u128::from(self.fill())).div_ceil(self.requests.into());
         Some(u64::try_from(micros).unwrap_or(u64::MAX))

@@ -2,17 +2,17 @@
 //! and `meshstore mesh plan`.
 //!
 //! - External authorization services are not called, no token is taken from a rate limit, and no fault is injected.
-//! - The request's own headers stand for those that an authorization service, an API product or a gateway in front would set.
+//! - The request's own headers stand for those that an authorization service or a gateway in front would set.
 
 use std::sync::Arc;
 
 use message::RequestHead;
-use types::{names::API_HEADERS, rate::Charge};
+use types::rate::{ApiCall, Charge};
 
 use crate::{
     AuditedRules, ConnectionDecision, ConnectionInfo, Decision, DryRun, ExtAuthzCheck, FilterChain, FilterRequest,
-    FilterState, HttpConfig, LocalReply, RecordedAttributes, RequestView, ResponseFlags, Route, RouteTable,
-    http_filters::MatchedRules, sanitizer::WithheldHeaders,
+    FilterState, HttpConfig, LocalReply, PresentedKeys, RecordedAttributes, RequestView, ResponseFlags, Route,
+    RouteTable, Secrets, http_filters::MatchedRules, sanitizer::WithheldHeaders,
 };
 
 /// What a proxy decides about a request or a connection.
@@ -30,8 +30,10 @@ pub struct FilterChainResult {
     pub auditing: Vec<String>,
     /// Why a dry-run policy would deny it.
     pub dry_run: Option<String>,
-    /// Whether an API product checks its key.
-    pub has_api_product: bool,
+    /// Its API client and product, if the client is known.
+    pub api_call: Option<ApiCall>,
+    /// Whether an API product needs a credential of a replayed request, and none was recorded.
+    pub lacks_api_credential: bool,
     /// The rate limits that count it.
     pub charges: Vec<Charge>,
     /// Whether a filter was skipped, because its decision depends on an unrecorded attribute.
@@ -39,14 +41,18 @@ pub struct FilterChainResult {
 }
 
 /// Finds the route of a normalized request, and runs the filters on it. `authority` chooses the virtual host.
+/// `secrets` has the clients of API products.
 pub fn evaluate_request(
-    config: &HttpConfig,
+    (config, secrets): (&HttpConfig, &Secrets),
     (table, authority): (&RouteTable, &str),
     head: &mut RequestHead,
     connection: &ConnectionInfo,
     recorded: RecordedAttributes,
 ) -> FilterChainResult {
-    let api_headers = API_HEADERS.map(|name| (name, head.headers.get(name).map(<[u8]>::to_vec)));
+    let is_replayed = recorded != RecordedAttributes::All;
+    for filter in config.filters.of_route(None) {
+        filter.take_credentials(head);
+    }
     // The caller counts as a gateway, so that the headers of API products stay at a sidecar.
     config.sanitizer.sanitize(head, true);
     let find = |head: &RequestHead| table.route_to(authority, &RequestView::new(head, connection)).cloned();
@@ -60,7 +66,7 @@ pub fn evaluate_request(
             operation.apply(&mut head.headers);
         }
         let mut request = FilterRequest { head, connection, client: None };
-        if recorded != RecordedAttributes::All && filter.is_indeterminate(&request, recorded) {
+        if is_replayed && filter.is_indeterminate(&request, recorded) {
             result.is_indeterminate = true;
             continue;
         }
@@ -73,19 +79,31 @@ pub fn evaluate_request(
                 result.ext_authz.push(rule.unwrap_or_else(|| authorizer.cluster.name.clone()).to_string());
                 head.headers.extend(head.extensions.remove::<WithheldHeaders>().unwrap_or_default().0);
             }
-            Decision::ApiProducts(_) => {
-                result.has_api_product = true;
-                for (name, value) in api_headers.iter().filter_map(|(name, value)| Some((*name, value.clone()?))) {
-                    head.headers.insert(name, value);
+            Decision::ApiProducts(products) => match products.authorize(head, secrets) {
+                Ok(charges) => result.charges.extend(charges),
+                Err(_) if is_replayed && head.extensions.get::<PresentedKeys>().is_none() => {
+                    result.lacks_api_credential = true;
                 }
-            }
+                Err(reply) => {
+                    // It may have had a JWT besides its key.
+                    result.lacks_api_credential = is_replayed;
+                    result.reply = Some(*reply);
+                    break;
+                }
+            },
             Decision::RateLimits(limits) => {
-                result.charges.extend(limits.of_request(&request, route.as_ref().map_or("", |route| &route.name)));
+                let is_route_known = !table.is_indeterminate(authority, &request.view(), recorded);
+                let unknown =
+                    if is_replayed { limits.indeterminate(&request, recorded, is_route_known) } else { Vec::new() };
+                let charges = limits.of_request(&request, route.as_ref().map_or("", |route| &route.name));
+                result.charges.extend(charges.into_iter().filter(|charge| !unknown.contains(&&charge.limit)));
+                result.is_indeterminate |= !unknown.is_empty();
             }
             Decision::ClearRouteCache => result.route = find(head),
             Decision::LocalReply(_) | Decision::ExtAuthz(_) | Decision::Continue | Decision::Delay(..) => {}
         }
     }
+    result.api_call = head.extensions.remove();
     result.rules = head.extensions.remove::<MatchedRules>().unwrap_or_default().0;
     result.dry_run = head.extensions.remove().map(|DryRun(details)| details);
     let audited = head.extensions.remove::<AuditedRules>().unwrap_or_default().0;
@@ -108,6 +126,8 @@ pub fn evaluate_connection(
         }
         match filter.check_connection(connection, &mut filter_state) {
             ConnectionDecision::Allowed => {}
+            // Its bucket may depend on the client's address.
+            ConnectionDecision::Charged(_) if recorded != RecordedAttributes::All => result.is_indeterminate = true,
             ConnectionDecision::Charged(charges) => result.charges.extend(charges),
             ConnectionDecision::Denied => break,
             ConnectionDecision::ExtAuthz(authorizer) => {

@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use types::rate::{ApiCall, BucketKey, Charge, Enforcement, FailureMode, Period, Rate};
 
 use crate::{
-    ConnectionInfo, FilterRequest, claims,
+    ConnectionInfo, FilterRequest, RecordedAttributes, claims,
     rbac::{RbacInput, Rules},
     wire::{ErrorContext, XdsError, unpack},
 };
@@ -161,6 +161,29 @@ impl RateLimits {
     pub fn of_request(&self, request: &FilterRequest<'_>, route: &str) -> Vec<Charge> {
         let input = RbacInput { connection: request.connection, request: Some((request.view(), request.client())) };
         self.0.iter().filter_map(|limit| limit.charge(input, request.head.extensions.get(), route)).collect()
+    }
+
+    /// The IDs of the limits whose rule or bucket for a replayed request depends on an attribute that was not recorded.
+    pub(crate) fn indeterminate(
+        &self,
+        request: &FilterRequest<'_>,
+        recorded: RecordedAttributes,
+        is_route_known: bool,
+    ) -> Vec<&Arc<str>> {
+        let input = RbacInput { connection: request.connection, request: Some((request.view(), request.client())) };
+        let is_recorded = |attribute: &LimitAttribute| match attribute {
+            LimitAttribute::Principal => true,
+            LimitAttribute::Route => is_route_known,
+            LimitAttribute::Host => recorded >= RecordedAttributes::RequestLine,
+            LimitAttribute::ApiClient => request.head.extensions.get::<ApiCall>().is_some(),
+            LimitAttribute::ClientAddress | LimitAttribute::Header(_) | LimitAttribute::Claim(_) => false,
+        };
+        let is_unknown = |limit: &&Limit| {
+            limit.rules.is_indeterminate(input, recorded)
+                || limit.cost(input).is_some()
+                    && (!limit.by.iter().all(is_recorded) || !is_route_known && !limit.routes.is_empty())
+        };
+        self.0.iter().filter(is_unknown).map(|limit| &limit.id).collect()
     }
 
     /// What a new connection costs.

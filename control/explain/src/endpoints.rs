@@ -21,7 +21,7 @@ use xds::{ClusterConfig, Direction, Discovery, EndpointConfig, Transport};
 
 use crate::{
     proxies::{ProxyXds, display_name, identity, replica_key, workload_name},
-    walk::{Client, Walk},
+    walk::{Client, Indeterminate, Walk},
 };
 
 /// The most endpoints or proxies that a step names.
@@ -95,6 +95,7 @@ impl Walk<'_> {
             limits.iter().filter(|(max, _)| *max < u32::MAX).map(|(max, what)| format!("{max} {what}")).collect();
         if !limits.is_empty() {
             self.step(Stage::Limits, Outcome::Ok, format!("circuit breaking at {}", limits.join(", ")), rules);
+            self.explanation.indeterminate.push(Indeterminate::CircuitBreaker(limits));
         }
         if matches!(cluster.discovery, Discovery::Dns(_) | Discovery::DynamicForwardProxy(_)) {
             self.step(

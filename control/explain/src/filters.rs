@@ -10,7 +10,8 @@ use resources::{
     },
     selects,
 };
-use xds::{ConnectionInfo, FilterChainResult};
+use types::rate::{ApiCall, Charge};
+use xds::{ConnectionInfo, FilterChainResult, LocalReply};
 
 use crate::{
     proxies::{ProxyXds, display_name},
@@ -24,12 +25,20 @@ impl Walk<'_> {
     /// False if a filter has stopped the call.
     pub(crate) fn filters(&mut self, xds: &ProxyXds, result: &FilterChainResult, connection: &ConnectionInfo) -> bool {
         let name = display_name(&xds.proxy);
+        self.explanation.lacks_api_credential |= result.lacks_api_credential;
+        if !self.explanation.is_routed {
+            self.explanation.api_call.clone_from(&result.api_call);
+            self.explanation.charges.extend(result.charges.iter().filter(|one| !one.enforcement.is_dry_run).cloned());
+        }
         for rule in &result.ext_authz {
             let text = format!("{name} consults the ext_authz provider {}", provider(rule).unwrap_or(rule));
             self.step(Stage::Authorization, Outcome::Indeterminate, text, policy(rule));
         }
         if let Some(reply) = &result.reply {
             match reply.details.as_deref() {
+                Some(details) if details.starts_with("api_") => {
+                    self.denied_by_api(&name, reply, result.api_call.as_ref());
+                }
                 Some(details) => self.denied(xds, details, connection),
                 None if reply.status.is_success() => {
                     self.step(Stage::Route, Outcome::Ok, format!("{name} sends a local reply"), String::new());
@@ -59,13 +68,15 @@ impl Walk<'_> {
             let text = format!("a dry-run policy of {name} would deny it");
             self.step(Stage::Authorization, Outcome::Warning, text, policy(details));
         }
-        if result.has_api_product {
-            let text = format!("{name} checks the API key, if an ApiProduct covers the request");
-            self.step(Stage::Authentication, Outcome::Indeterminate, text, String::new());
+        if let Some(ApiCall { namespace, client, product, operation }) = &result.api_call
+            && !product.is_empty()
+        {
+            let text = format!("{name} accepts the API client {client} for the operation {operation}");
+            self.step(Stage::Authentication, Outcome::Ok, text, format!("ApiProduct {namespace}/{product}"));
         }
         for charge in &result.charges {
             let dry_run = if charge.enforcement.is_dry_run { " (dry run)" } else { "" };
-            let resource = charge.limit.replacen("ratelimit/", "RateLimit ", 1);
+            let resource = resource_of(charge);
             self.step(
                 Stage::Limits,
                 Outcome::Ok,
@@ -74,6 +85,22 @@ impl Walk<'_> {
             );
         }
         true
+    }
+
+    fn denied_by_api(&mut self, gateway: &str, reply: &LocalReply, call: Option<&ApiCall>) {
+        let text = format!(
+            "{gateway} responds with status {}: {}",
+            reply.status.as_u16(),
+            String::from_utf8_lossy(reply.body.as_ref())
+        );
+        let (resource, fix) = match call {
+            Some(call) => (
+                format!("ApiClient {}", call.qualified_client()),
+                "check the client's products, and that it is not suspended",
+            ),
+            None => (String::new(), "give a valid API key by --header, or a JWT by --token"),
+        };
+        self.fail(Stage::Authentication, gateway, text, resource, fix.to_owned());
     }
 
     /// `details`: as in the access log.
@@ -150,6 +177,12 @@ impl Walk<'_> {
         applying.dedup();
         applying.iter().map(|(_, id)| id.to_string()).collect::<Vec<_>>().join(", ")
     }
+}
+
+/// The resource that has the limit of a charge.
+pub(crate) fn resource_of(charge: &Charge) -> String {
+    let (kind, name) = charge.limit.split_once('/').unwrap_or_default();
+    format!("{} {name}", if kind == "ratelimit" { "RateLimit" } else { "ApiProduct" })
 }
 
 /// The value of `KEY[VALUE]` in a rule's name, which Istio writes as `ns[default]-policy[reviews]-rule[0]`.

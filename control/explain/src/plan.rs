@@ -1,12 +1,15 @@
 //! Replays the observed calls against the configuration before and after a change.
 
+mod limits;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::{CompiledMesh, NodeType, Proxy, ProxyConfig, ResourceType};
 use proto::mesh::{AffectedCall, ProxyCalls, ReportedCall, affected_call::Effect, explain_step::Stage};
 use types::{SpiffeId, names::ClusterName};
-use xds::{Direction, RecordedAttributes};
+use xds::{ApiProducts, Direction, RecordedAttributes};
 
+use self::limits::{Demands, timeout_effect};
 use crate::{
     endpoints::cluster_text,
     proxies::{Proxies, ProxyXds, display_name, identity},
@@ -38,20 +41,40 @@ pub fn plan(
 ) -> Impact {
     let sides = [before, after].map(|compiled| Proxies::new(compiled, reported, &[]));
     let mut impact = Impact::default();
-    let mut call_effects = Vec::new();
-    for ProxyCalls { proxy, calls, .. } in reported {
-        let proxy = Proxy::from(proxy.clone().unwrap_or_default());
+    let is_api_changed = api_differs(before, after);
+    let proxies: Vec<_> = reported.iter().map(|one| Proxy::from(one.proxy.clone().unwrap_or_default())).collect();
+    let mut demands = Demands::default();
+    let mut replays = Vec::new();
+    for (proxy, ProxyCalls { calls, .. }) in proxies.iter().zip(reported) {
         for call in calls.iter().filter(|call| !call.rejected) {
-            let call_effect = if is_deadline_exceeded() {
-                Some(not_evaluated("the time limit of the plan was reached"))
-            } else {
-                impact.replayed += 1;
-                compare(&sides, &proxy, call)
-            };
-            let caller = if call.inbound { None } else { identity(&proxy, before.trust_domain()) };
-            call_effects.extend(call_effect.map(|call_effect| (caller, call, affected(&proxy, call, call_effect))));
+            if is_deadline_exceeded() {
+                replays.push((proxy, call, None, vec![not_evaluated("the time limit of the plan was reached")]));
+                continue;
+            }
+            impact.replayed += 1;
+            let walks = sides.each_ref().map(|side| replay(side, &side.xds(proxy), call));
+            demands.add((replays.len(), call), &walks, proxy, &sides[0].connected);
+            let lacks_credential =
+                walks[1].lacks_api_credential || proxy.node_type == NodeType::Gateway && call.lacks_details();
+            let of_api = (is_api_changed && lacks_credential)
+                .then(|| not_evaluated("API products or clients change, and no API key was recorded"));
+            let effects = [compare(&sides, proxy, call, &walks), timeout_effect(&walks, call), of_api];
+            replays.push((proxy, call, walks[0].api_call.clone(), effects.into_iter().flatten().collect()));
         }
     }
+    for (index, effect) in demands.effects() {
+        let (.., effects) = &mut replays[index];
+        effects.push(effect);
+    }
+    let call_effects = replays.into_iter().filter_map(|(proxy, call, api_call, effects)| {
+        // A call that may break must not pass as one that is only rerouted.
+        let worst = effects.into_iter().min_by_key(|(effect, ..)| (*effect == Effect::Rerouted, *effect))?;
+        let mut affected = affected(proxy, call, worst);
+        if let Some(api_call) = api_call {
+            affected.from = format!("ApiClient {}", api_call.qualified_client());
+        }
+        Some((identity(proxy, before.trust_domain()).filter(|_| !call.inbound), call, affected))
+    });
     for proxy in &sides[0].connected {
         if is_deadline_exceeded() {
             impact.skipped_proxies += 1;
@@ -61,8 +84,14 @@ pub fn plan(
     }
     impact.changed_proxies.sort();
     impact.changed_proxies.dedup();
-    impact.calls = merge(call_effects);
+    impact.calls = merge(call_effects.collect());
     impact
+}
+
+fn api_differs(before: &CompiledMesh, after: &CompiledMesh) -> bool {
+    let [before, after] = [before, after].map(CompiledMesh::api);
+    before.filter != after.filter
+        || before.secrets.iter().map(|shard| &shard.body).ne(after.secrets.iter().map(|shard| &shard.body))
 }
 
 fn before_and_after(sides: &[Proxies<'_>; 2], proxy: &Proxy) -> [ProxyConfig; 2] {
@@ -86,8 +115,12 @@ fn not_evaluated(reason: &str) -> CallEffect {
 }
 
 /// `None` if the change does not affect the call.
-fn compare(sides: &[Proxies<'_>; 2], proxy: &Proxy, call: &ReportedCall) -> Option<CallEffect> {
-    let [before, after] = sides.each_ref().map(|side| replay(side, &side.xds(proxy), call));
+fn compare(
+    sides: &[Proxies<'_>; 2],
+    proxy: &Proxy,
+    call: &ReportedCall,
+    [before, after]: &[Explanation; 2],
+) -> Option<CallEffect> {
     let reason = |what: &str| {
         let missing = if call.lacks_details() { "methods, paths, headers" } else { "headers, query parameters" };
         not_evaluated(&format!("{what} on {missing}, JWT claims or IP addresses, which were not recorded"))
@@ -111,8 +144,12 @@ fn compare(sides: &[Proxies<'_>; 2], proxy: &Proxy, call: &ReportedCall) -> Opti
             ));
         }
     }
-    if changed.next().is_some() {
-        return Some(reason("a changed policy depends"));
+    match changed.next() {
+        Some(Indeterminate::CircuitBreaker(_)) => {
+            return Some(not_evaluated("its circuit breaker changes, and concurrency was not recorded"));
+        }
+        Some(_) => return Some(reason("a changed policy depends")),
+        None => {}
     }
     let is_route_unknown = !before.is_routed && before.indeterminate.is_empty()
         || proxy.node_type == NodeType::Gateway && call.lacks_details();
@@ -139,11 +176,14 @@ fn replay(proxies: &Proxies<'_>, xds: &ProxyXds, call: &ReportedCall) -> Explana
         _ => None,
     };
     let named = [&call.destination, &call.authority].into_iter().find(|name| !name.is_empty()).cloned();
-    let request = match &*call.method {
+    let mut request = match &*call.method {
         "" => walk::request("GET", of_cluster.as_deref().unwrap_or("unknown"), "/").filter(|_| call.http),
         "CONNECT" if !call.inbound => None,
         method => walk::request(method, &call.authority, if call.path.is_empty() { "/" } else { &call.path }),
     };
+    if let Some(head) = request.as_mut().filter(|_| !call.api_keys.is_empty()) {
+        ApiProducts::import_keys(head, &call.api_keys);
+    }
     let port = u16::try_from(call.port).unwrap_or_default();
     let client = Client {
         identity: SpiffeId::parse(&call.principal).ok(),

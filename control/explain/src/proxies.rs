@@ -1,6 +1,11 @@
 //! The proxies on the path of a call, each with its xDS in the form that it runs.
 
-use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc};
+use std::{
+    cell::{OnceCell, RefCell},
+    collections::HashMap,
+    rc::Rc,
+    sync::Arc,
+};
 
 use config::{CompiledMesh, EncodedResource, NodeType, Proxy, ProxyConfig, ResourceType};
 use proto::{
@@ -9,7 +14,9 @@ use proto::{
 };
 use resources::kinds::workload_entry::{TLS_MODE_LABEL, WorkloadEntry, is_internal_label};
 use types::{SpiffeId, TrustDomain};
-use xds::{ClusterConfig, Direction, Discovery, EndpointConfig, ListenerConfig, RouteTable, XdsError, unpack};
+use xds::{
+    ClusterConfig, Direction, Discovery, EndpointConfig, ListenerConfig, RouteTable, Secret, Secrets, XdsError, unpack,
+};
 
 /// Compiled proxies that are kept. Beyond that, they are compiled again.
 const CACHED_MAX: usize = 1000;
@@ -23,6 +30,7 @@ pub(crate) struct Proxies<'a> {
     by_id: RefCell<HashMap<String, Vec<Rc<ProxyXds>>>>,
     /// Many proxies share a table. Each entry keeps its resource, whose address is the key.
     tables: RefCell<HashMap<*const EncodedResource, Rc<RdsTable>>>,
+    api_clients: OnceCell<Secrets>,
 }
 
 /// A proxy and its xDS.
@@ -44,7 +52,23 @@ impl<'a> Proxies<'a> {
     pub(crate) fn new(compiled: &'a CompiledMesh, reported: &[ProxyCalls], states: &'a [ObservedProxy]) -> Self {
         let connected = reported.iter().filter(|one| one.connected).filter_map(|one| one.proxy.clone());
         let connected = connected.map(Proxy::from).collect();
-        Self { compiled, connected, states, by_id: RefCell::default(), tables: RefCell::default() }
+        Self {
+            compiled,
+            connected,
+            states,
+            by_id: RefCell::default(),
+            tables: RefCell::default(),
+            api_clients: OnceCell::new(),
+        }
+    }
+
+    /// The clients of all API products, which all gateways share.
+    pub(crate) fn api_clients(&self) -> &Secrets {
+        self.api_clients.get_or_init(|| {
+            let api = self.compiled.api();
+            let shards = api.secrets.iter().filter_map(|shard| Secret::compile(unpack(&shard.body).ok()?).ok());
+            shards.map(|Secret { name, content }| (name, content)).collect()
+        })
     }
 
     pub(crate) fn xds(&self, proxy: &Proxy) -> Rc<ProxyXds> {

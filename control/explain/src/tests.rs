@@ -372,3 +372,51 @@ fn a_rollout_decides_the_version() {
         "{steps:#?}"
     );
 }
+
+fn own_kind(kind: &str, spec: &str) -> String {
+    format!("---\n{{apiVersion: meshstore.io/v1, kind: {kind}, metadata: {{name: a}}, spec: {{{spec}}}}}\n")
+}
+
+#[test]
+fn a_plan_compares_a_timeout_with_the_slowest_call() {
+    let change = routes("{timeout: 2ms, route: [{destination: {host: orders}}]}");
+    for (slowest_micros, expected) in [(15_000, Some(Effect::Fails)), (1500, None), (0, Some(Effect::NotEvaluated))] {
+        let mut reported = reported();
+        reported[0].calls[0].slowest_micros = slowest_micros;
+        assert_eq!(effects(&change, &reported).first().map(|(effect, _)| *effect), expected, "{slowest_micros}");
+    }
+}
+
+#[test]
+fn a_plan_compares_a_rate_limit_with_the_sum_of_its_calls() {
+    let mut reported = reported();
+    reported[2].calls.truncate(2);
+    for call in &mut reported[2].calls {
+        *call = ReportedCall { count: 500, first_seen: 100, last_seen: 200, ..call.clone() };
+    }
+    let limit = |requests, by| {
+        compile(&own_kind(
+            "RateLimit",
+            &format!("selector: {{matchLabels: {{app: orders}}}}, requests: {requests}, per: second, by: [{by}]"),
+        ))
+    };
+    for (before, after, by, expected) in [
+        (5000, 7, "", Some(Effect::Denied)),
+        (5000, 7, "source.principal", Some(Effect::NotEvaluated)),
+        (5000, 1, "remote.ip", Some(Effect::NotEvaluated)),
+        (5000, 1000, "", None),
+        (20, 30, "", None),
+    ] {
+        let impact = plan(&limit(before, by), &limit(after, by), &reported[2..], &|| false);
+        assert_eq!(impact.calls.first().map(proto::mesh::AffectedCall::effect), expected, "{impact:?}");
+    }
+}
+
+#[test]
+fn a_change_of_api_clients_is_not_evaluated_for_a_call_without_a_recorded_key() {
+    let product = own_kind("ApiProduct", "hosts: [shop.example]");
+    let with_client = compile(&(own_kind("ApiClient", "products: [a]") + &product));
+    let impact = plan(&with_client, &compile(&product), &reported(), &|| false);
+    assert!(matches!(&impact.calls[..], [only] if only.effect() == Effect::NotEvaluated), "{impact:?}");
+    assert!(failure(&product, "outside shop.example GET /").contains("an API key is required"));
+}

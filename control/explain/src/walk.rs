@@ -4,6 +4,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
     rc::Rc,
     sync::Arc,
+    time::Duration,
 };
 
 use config::{EncodedResource, NodeType};
@@ -21,6 +22,7 @@ use resources::{Kind, did_you_mean, kinds::service::Service};
 use types::{
     SpiffeId,
     names::{BLOCK_ALL_ROUTE, CANNOT_LISTEN, ClusterName, HTTP_PROXY_ROUTES, OTHER_PORTS_HOST},
+    rate::{ApiCall, Charge},
 };
 use xds::{
     Action, ConnectionInfo, Direction, DownstreamTls, FilterChain, Forward, HttpConfig, InspectedConnection,
@@ -65,6 +67,16 @@ pub(crate) enum Indeterminate {
     Routes(Rc<VirtualHost>),
     /// A listener, with the identity and the request target that it sees.
     Filters(Any, Option<Arc<str>>, Option<String>),
+    /// The thresholds of a circuit breaker, as text.
+    CircuitBreaker(Vec<String>),
+}
+
+/// The timeouts of a route, and the resource that sets them.
+#[derive(Debug, Default)]
+pub(crate) struct Timeouts {
+    pub(crate) total: Option<Duration>,
+    pub(crate) per_try: Option<Duration>,
+    pub(crate) resource: String,
 }
 
 /// What happens to a call.
@@ -78,6 +90,13 @@ pub(crate) struct Explanation {
     /// Whether it has passed the routes of its first proxy.
     pub(crate) is_routed: bool,
     pub(crate) indeterminate: Vec<Indeterminate>,
+    /// Those of the route at its first proxy.
+    pub(crate) timeouts: Timeouts,
+    /// What it takes from the enforced rate limits of its first proxy.
+    pub(crate) charges: Vec<Charge>,
+    pub(crate) api_call: Option<ApiCall>,
+    /// Whether an API product needs a credential of a replayed request, and none was recorded.
+    pub(crate) lacks_api_credential: bool,
 }
 
 /// The state of one simulated call.
@@ -407,7 +426,13 @@ impl<'a> Walk<'a> {
             }
         };
         let authority = RequestView::new(&head, connection).authority.to_owned();
-        let result = xds::evaluate_request(config, (routes, &authority), &mut head, connection, self.recorded);
+        let result = xds::evaluate_request(
+            (config, self.proxies.api_clients()),
+            (routes, &authority),
+            &mut head,
+            connection,
+            self.recorded,
+        );
         if result.is_indeterminate {
             let target = Some(format!("{authority}{}", head.uri));
             let filters = Indeterminate::Filters(resource.body.clone(), connection.peer_identity.clone(), target);
@@ -456,6 +481,13 @@ impl<'a> Walk<'a> {
         let source = route.source.as_deref().map(str::to_owned);
         let resource = source.or_else(|| of_host().filter(|_| head.is_none())).unwrap_or_default();
         let label = if route.name.is_empty() { "a route".to_owned() } else { format!("the route {:?}", route.name) };
+        if let Action::Forward(forward) = &route.action
+            && !self.explanation.is_routed
+            && head.is_some()
+        {
+            let per_try = forward.retry.as_ref().and_then(|retry| retry.per_try_timeout);
+            self.explanation.timeouts = Timeouts { total: forward.timeout, per_try, resource: resource.clone() };
+        }
         if let Some((fraction, reply)) = route.filters.injected_abort().filter(|_| head.is_some()) {
             let status = reply
                 .grpc_status

@@ -22,23 +22,46 @@ const BUCKET: u64 = 5 * 60;
 /// The calls with details of one edge.
 const EDGE_CALLS_MAX: usize = 256;
 
-/// Counts by the start of their bucket.
+/// The calls of a time range.
+#[derive(Clone, Copy, Default)]
+struct Bucket {
+    first_seen: u64,
+    count: u64,
+    slowest_micros: u64,
+}
+
+impl Bucket {
+    fn end(self) -> u64 {
+        (self.first_seen + 1).next_multiple_of(BUCKET)
+    }
+
+    fn merge(self, later: Self) -> Self {
+        Self {
+            count: self.count.saturating_add(later.count),
+            slowest_micros: self.slowest_micros.max(later.slowest_micros),
+            ..self
+        }
+    }
+}
+
+/// The oldest bucket first.
 #[derive(Default)]
-struct BucketedCounter(VecDeque<(u64, u64)>);
+struct BucketedCounter(VecDeque<Bucket>);
 
 impl BucketedCounter {
-    fn add(&mut self, count: u64, now: u64) {
+    fn add(&mut self, count: u64, slowest_micros: u64, now: u64) {
+        let new = Bucket { first_seen: now, count, slowest_micros };
         match self.0.back_mut() {
-            Some((start, sum)) if now < *start + BUCKET => *sum = sum.saturating_add(count),
-            _ => self.0.push_back((now - now % BUCKET, count)),
+            Some(last) if now < last.end() => *last = last.merge(new),
+            _ => self.0.push_back(new),
         }
-        while self.0.front().is_some_and(|(start, _)| start + BUCKET + RETENTION < now) {
+        while self.0.front().is_some_and(|first| first.end() + RETENTION < now) {
             self.0.pop_front();
         }
     }
 
-    fn since(&self, from: u64) -> u64 {
-        self.0.iter().filter(|(start, _)| start + BUCKET > from).fold(0, |sum, (_, count)| sum.saturating_add(*count))
+    fn since(&self, from: u64) -> Bucket {
+        self.0.iter().copied().filter(|bucket| bucket.end() > from).reduce(Bucket::merge).unwrap_or_default()
     }
 }
 
@@ -87,7 +110,7 @@ impl CallHistory {
 
     /// Counts calls that cannot be kept.
     pub(crate) fn add_dropped(&mut self, count: u64, now: u64) {
-        self.dropped.add(count, now);
+        self.dropped.add(count, 0, now);
     }
 
     /// Adds the calls of a report, against the limits of `quota_identity`.
@@ -97,9 +120,11 @@ impl CallHistory {
         let workload = self.hasher.hash_one((&proxy.namespace, &proxy.service_account, labels));
         let service_account = self.service_accounts.entry(quota_identity.clone()).or_default();
         for mut call in calls {
-            let count = std::mem::take(&mut call.count);
-            let ReportedCall { principal, server_name, cluster, destination, method, authority, path, .. } = &call;
-            let texts = [principal, server_name, cluster, destination, method, authority, path];
+            let ReportedCall { count, slowest_micros, .. } = call;
+            let ReportedCall {
+                principal, server_name, cluster, destination, method, authority, path, api_keys, ..
+            } = &call;
+            let texts = [principal, server_name, cluster, destination, method, authority, path, api_keys];
             let is_short = texts.iter().all(|text| text.len() <= ReportedCall::TEXT_BYTES_MAX);
             // Replicas on one host listen on different ports, in front of the same port of the application.
             let port =
@@ -115,7 +140,7 @@ impl CallHistory {
                 call.rejected,
             ));
             let segments: Vec<_> = ReportedCall::segments(path).collect();
-            let mut key = self.hasher.hash_one((edge, server_name, destination, method, authority, segments));
+            let mut key = self.hasher.hash_one((edge, server_name, destination, method, authority, segments, api_keys));
             if !service_account.entries.contains_key(&key)
                 && service_account.edge_sizes.get(&edge).is_some_and(|size| *size >= EDGE_CALLS_MAX)
             {
@@ -126,6 +151,7 @@ impl CallHistory {
                     &mut call.method,
                     &mut call.authority,
                     &mut call.path,
+                    &mut call.api_keys,
                 ] {
                     *text = String::new();
                 }
@@ -134,7 +160,7 @@ impl CallHistory {
             if is_new
                 && (!is_short || self.len >= self.max || service_account.entries.len() >= self.service_account_max)
             {
-                self.dropped.add(count.max(1), now);
+                self.dropped.add(count.max(1), 0, now);
                 continue;
             }
             if is_new {
@@ -144,7 +170,7 @@ impl CallHistory {
             let new = || Entry { proxy: proxy.clone(), call, edge, last_seen: now, counts: BucketedCounter::default() };
             let entry = service_account.entries.entry(key).or_insert_with(new);
             entry.last_seen = now;
-            entry.counts.add(count, now);
+            entry.counts.add(count, slowest_micros, now);
         }
     }
 
@@ -171,13 +197,26 @@ impl CallHistory {
         let mut proxies: BTreeMap<_, _> =
             connected.iter().map(|proxy| (Arc::as_ptr(proxy), new(proxy, true))).collect();
         let entries = self.service_accounts.values().flat_map(|service_account| service_account.entries.values());
-        for Entry { proxy, call, counts, .. } in entries.filter(|entry| seconds > 0 && entry.last_seen >= from) {
+        for Entry { proxy, call, counts, last_seen, .. } in
+            entries.filter(|entry| seconds > 0 && entry.last_seen >= from)
+        {
             let calls = &mut proxies.entry(Arc::as_ptr(proxy)).or_insert_with(|| new(proxy, false)).calls;
+            let Bucket { first_seen, count, slowest_micros } = counts.since(from);
             // A connection that was opened before the time range counts, too.
-            calls.push(ReportedCall { count: counts.since(from).max(1), ..call.clone() });
+            calls.push(ReportedCall {
+                count: count.max(1),
+                slowest_micros,
+                first_seen,
+                last_seen: *last_seen,
+                ..call.clone()
+            });
         }
         let recorded_seconds = now.saturating_sub(self.started).min(RETENTION);
-        CallsResponse { proxies: proxies.into_values().collect(), dropped: self.dropped.since(from), recorded_seconds }
+        CallsResponse {
+            proxies: proxies.into_values().collect(),
+            dropped: self.dropped.since(from).count,
+            recorded_seconds,
+        }
     }
 }
 

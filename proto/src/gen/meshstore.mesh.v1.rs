@@ -3021,6 +3021,17 @@ pub struct ReportedCall {
     /// The calls that began since the last report. 0: an earlier one is still open.
     #[prost(uint64, tag = "13")]
     pub count: u64,
+    /// Where the request of a known API client had its keys, and their digests.
+    #[prost(string, tag = "14")]
+    pub api_keys: ::prost::alloc::string::String,
+    /// The duration of the slowest one that has completed without a server error; 0 if none has.
+    #[prost(uint64, tag = "15")]
+    pub slowest_micros: u64,
+    /// Not in reports: the times between which `count` was counted, in seconds of Unix time.
+    #[prost(uint64, tag = "16")]
+    pub first_seen: u64,
+    #[prost(uint64, tag = "17")]
+    pub last_seen: u64,
 }
 /// The calls of a time range.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -8,12 +8,13 @@ use std::{
     collections::HashMap,
     hash::{BuildHasher, Hash, Hasher},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
 };
 
 use foldhash::quality::RandomState;
 use parking_lot::Mutex;
 use proto::mesh::ReportedCall;
-use xds::{ConnectionInfo, Direction, RequestView};
+use xds::{ConnectionInfo, Direction, PresentedKeys, RequestView};
 
 /// The slots of one worker, and how many of them a call may use.
 const SLOTS: usize = 2048;
@@ -36,6 +37,8 @@ pub struct Call<'a> {
     pub cluster: &'a str,
     /// `None` for TCP.
     pub request: Option<RequestView<'a>>,
+    /// The keys of a known API client.
+    pub api_keys: Option<&'a PresentedKeys>,
     /// The proxy has denied it, or has no route.
     pub is_rejected: bool,
 }
@@ -50,6 +53,7 @@ struct Slot {
     key: AtomicU64,
     begun: AtomicU64,
     open: AtomicU64,
+    slowest_micros: AtomicU64,
 }
 
 struct CallDescription {
@@ -90,7 +94,7 @@ impl CallTable {
         let edge = hasher.finish() | 1;
         (&info.server_name, destination).hash(&mut hasher);
         if let Some(request) = call.request {
-            (request.method, request.authority).hash(&mut hasher);
+            (request.method, request.authority, call.api_keys).hash(&mut hasher);
             ReportedCall::segments(request.path).for_each(|segment| segment.hash(&mut hasher));
         }
         let key = hasher.finish() | 1;
@@ -103,9 +107,11 @@ impl CallTable {
         Some(OpenCall(at))
     }
 
-    /// Records that the call has completed, if there is one.
-    pub fn end(&self, call: &mut Option<OpenCall>) {
+    /// Records that the call has completed, if there is one. `duration`: `None` if it has failed, or if no route timeout applies to it.
+    pub fn end(&self, call: &mut Option<OpenCall>, duration: Option<Duration>) {
         if let Some(OpenCall(at)) = call.take() {
+            let micros = u64::try_from(duration.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
+            self.slots[at].slowest_micros.fetch_max(micros, Relaxed);
             self.slots[at].open.fetch_sub(1, Relaxed);
         }
     }
@@ -145,10 +151,11 @@ impl CallTable {
         by_slot.retain(|at, description| {
             let slot = &self.slots[*at];
             let count = slot.begun.swap(0, Relaxed);
+            let slowest_micros = slot.slowest_micros.swap(0, Relaxed);
             description.idle_reports += 1;
-            if count > 0 || slot.open.load(Relaxed) > 0 {
+            if count > 0 || slowest_micros > 0 || slot.open.load(Relaxed) > 0 {
                 description.idle_reports = 0;
-                calls.push(ReportedCall { count, ..description.call.clone() });
+                calls.push(ReportedCall { count, slowest_micros, ..description.call.clone() });
             }
             let is_kept = description.idle_reports < IDLE_REPORTS_MAX;
             if !is_kept {
@@ -179,6 +186,7 @@ fn describe(call: Call<'_>, has_details: bool) -> ReportedCall {
         info.server_name.as_deref().unwrap_or_default().clone_into(&mut described.server_name);
         destination.unwrap_or_default().clone_into(&mut described.destination);
         if let Some(request) = call.request {
+            described.api_keys = call.api_keys.and_then(PresentedKeys::export).unwrap_or_default();
             described.method = request.method.to_string();
             request.authority.clone_into(&mut described.authority);
             request.path.clone_into(&mut described.path);
@@ -202,6 +210,7 @@ mod tests {
             destination: None,
             cluster: "a",
             request,
+            api_keys: None,
             is_rejected: false,
         })
     }
@@ -217,21 +226,21 @@ mod tests {
     fn paths_that_differ_in_ids_are_one_call_and_an_open_one_is_reported_again() {
         let table = CallTable::default();
         for path in ["/a/7?x=1", "/a/8", "/a/123e4567-e89b-12d3-a456-426614174000"] {
-            table.end(&mut begin(&table, path));
+            table.end(&mut begin(&table, path), None);
         }
         let mut open = begin(&table, "/a/b");
         assert_eq!(report(&table), [("/a/7".to_owned(), 3), ("/a/b".to_owned(), 1)]);
         for _ in 0..=IDLE_REPORTS_MAX {
             assert_eq!(report(&table), [("/a/b".to_owned(), 0)]);
         }
-        table.end(&mut open);
+        table.end(&mut open, None);
         assert_eq!((report(&table).len(), table.descriptions.lock().by_slot.len()), (0, 1));
     }
 
     #[test]
     fn requests_beyond_the_limit_of_an_edge_are_counted_without_details() {
         let table = CallTable::default();
-        (0..EDGE_CALLS_MAX + 5).for_each(|index| table.end(&mut begin(&table, &format!("/x{index}"))));
+        (0..EDGE_CALLS_MAX + 5).for_each(|index| table.end(&mut begin(&table, &format!("/x{index}")), None));
         let calls = report(&table);
         assert_eq!((calls.len(), &calls[0]), (EDGE_CALLS_MAX + 1, &(String::new(), 5)));
     }

@@ -56,10 +56,10 @@ pub type Secrets = HashMap<Arc<str>, SecretContent>;
 pub struct KeyExpiry(pub SystemTime);
 
 /// Stored in the extensions of a request in place of its API keys. A product accepts only a key from one of its own locations.
-#[derive(Clone, Debug)]
-struct PresentedKeys(Vec<(KeyLocation, Credential)>);
+#[derive(Clone, Debug, Hash)]
+pub struct PresentedKeys(Vec<(KeyLocation, Credential)>);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 enum KeyLocation {
     Header(HeaderName),
     Query(String),
@@ -242,16 +242,7 @@ impl ApiProducts {
 
     /// The locations and digests of the keys that [`Self::take_key`] has found, for a later check of an Envoy's request.
     pub fn export_keys(head: &RequestHead) -> Option<String> {
-        let PresentedKeys(keys) = head.extensions.get()?;
-        let export = |(location, credential): &(KeyLocation, Credential)| {
-            let (kind, name) = match location {
-                KeyLocation::Header(name) => ("header", name.as_str()),
-                KeyLocation::Query(name) => ("query", name.as_str()),
-                KeyLocation::Cookie(name) => ("cookie", name.as_str()),
-            };
-            [kind.to_owned(), name.to_owned(), const_hex::encode(credential.digest)]
-        };
-        serde_json::to_string(&keys.iter().map(export).collect::<Vec<_>>()).ok()
+        head.extensions.get::<PresentedKeys>()?.export()
     }
 
     /// Gives a request the keys of [`Self::export_keys`]. A malformed one is skipped.
@@ -267,6 +258,21 @@ impl ApiProducts {
         };
         let keys: Vec<[String; 3]> = serde_json::from_str(exported).unwrap_or_default();
         head.extensions.insert(PresentedKeys(keys.into_iter().filter_map(import).collect()));
+    }
+}
+
+impl PresentedKeys {
+    /// The text for [`ApiProducts::import_keys`]. It reveals no key.
+    pub fn export(&self) -> Option<String> {
+        let export = |(location, credential): &(KeyLocation, Credential)| {
+            let (kind, name) = match location {
+                KeyLocation::Header(name) => ("header", name.as_str()),
+                KeyLocation::Query(name) => ("query", name.as_str()),
+                KeyLocation::Cookie(name) => ("cookie", name.as_str()),
+            };
+            [kind.to_owned(), name.to_owned(), const_hex::encode(credential.digest)]
+        };
+        serde_json::to_string(&self.0.iter().map(export).collect::<Vec<_>>()).ok()
     }
 }
 

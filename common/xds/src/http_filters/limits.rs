@@ -8,7 +8,7 @@ use types::names::API_HEADERS;
 
 use super::{Decision, FilterRequest, HttpFilter};
 use crate::{
-    ApiProducts, RateLimits, Sanitizer,
+    ApiProducts, RateLimits, RecordedAttributes, Sanitizer,
     wire::{XdsError, unpack},
 };
 
@@ -52,5 +52,9 @@ impl HttpFilter for ApiProducts {
 
     fn controls_access(&self) -> bool {
         true
+    }
+
+    fn is_indeterminate(&self, _request: &FilterRequest<'_>, recorded: RecordedAttributes) -> bool {
+        recorded < RecordedAttributes::RequestLine
     }
 }

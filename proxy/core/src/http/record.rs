@@ -247,10 +247,19 @@ impl RequestRecord {
         let HttpConnection { shared, worker, config, downstream, .. } = &*self.connection;
         let request = Some(RequestView::new(head, &downstream.info));
         let destination = downstream.destination.as_ref().map(|to| &*to.authority);
-        let call =
-            Call { direction: config.direction, info: &downstream.info, destination, cluster, request, is_rejected };
-        self.call = shared.telemetry.calls[*worker].begin(call);
         self.api_call = head.extensions.get().cloned().map(Box::new);
+        // With unknown keys, any client could make each of its requests a distinct call.
+        let api_keys = self.api_call.as_ref().and_then(|_| head.extensions.get());
+        let call = Call {
+            direction: config.direction,
+            info: &downstream.info,
+            destination,
+            cluster,
+            request,
+            api_keys,
+            is_rejected,
+        };
+        self.call = shared.telemetry.calls[*worker].begin(call);
         let audited = head.extensions.get::<AuditedRules>();
         if audited.is_some() {
             shared.telemetry.proxy_stats.audited.add();
@@ -369,7 +378,6 @@ impl RequestRecord {
 
 impl Drop for RequestRecord {
     fn drop(&mut self) {
-        self.connection.shared.telemetry.calls[self.connection.worker].end(&mut self.call);
         if let Some(call) = self.api_call.take() {
             let status = if self.status == 0 { CLIENT_CLOSED } else { usage_status(self.grpc_status) };
             self.connection.shared.usage.count(*call, status);
@@ -382,6 +390,8 @@ impl Drop for RequestRecord {
             }
         }
         let request_stats = self.request_stats();
+        let duration = (200..500).contains(&self.status).then_some(request_stats.duration);
+        self.connection.shared.telemetry.calls[self.connection.worker].end(&mut self.call, duration);
         let details = self.details.take().map(|details| self.finish(*details, &request_stats));
         let key = RequestKey {
             direction: self.connection.config.direction,

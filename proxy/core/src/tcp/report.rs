@@ -90,6 +90,7 @@ impl<'a> ConnectionReporter<'a> {
             destination: self.downstream.destination.as_ref().map(|to| &*to.authority),
             cluster: self.cluster,
             request: None,
+            api_keys: None,
             is_rejected: attempt.cluster.is_none(),
         });
     }
@@ -135,7 +136,7 @@ impl<'a> ConnectionReporter<'a> {
 impl Drop for ConnectionReporter<'_> {
     fn drop(&mut self) {
         let telemetry = &self.shared.telemetry;
-        telemetry.calls[self.worker].end(&mut self.call);
+        telemetry.calls[self.worker].end(&mut self.call, None);
         if self.is_reset {
             self.key.flags.add(ResponseFlags::UPSTREAM_CONNECTION_TERMINATION);
         }
