@@ -7,7 +7,7 @@ use std::{
     collections::HashMap,
     hash::{Hash, Hasher},
     net::SocketAddr,
-    sync::{Arc, LazyLock},
+    sync::{Arc, LazyLock, Once},
     time::Duration,
 };
 
@@ -18,7 +18,7 @@ use cel::{
 };
 use message::Headers;
 
-use super::{Direction, HttpInfo, StreamInfo, wire::XdsError};
+use super::{Direction, HttpInfo, ResponseFlags, StreamInfo, wire::XdsError};
 
 static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
 
@@ -54,6 +54,8 @@ pub(crate) struct Expression {
     program: Arc<Program>,
     /// The indexes in [`ROOTS`] that it uses.
     roots: Vec<usize>,
+    /// Limits the warning about a failed evaluation to one.
+    warning: Arc<Once>,
 }
 
 impl PartialEq for Expression {
@@ -81,12 +83,27 @@ impl Expression {
         let used = program.references();
         let roots = used.variables().into_iter().map(|name| position(name).ok_or_else(|| unknown(name)));
         let roots = roots.collect::<Result<_, _>>()?;
-        Ok(Self { source: source.to_owned(), program: Arc::new(program), roots })
+        Ok(Self { source: source.to_owned(), program: Arc::new(program), roots, warning: Arc::new(Once::new()) })
     }
 
-    /// Whether it is true. A failed expression is not.
+    /// Whether an access log with this filter gets an entry.
+    ///
+    /// Envoy drops the entry when the evaluation fails, so `response.code >= 500` hides the requests that got no response.
+    /// Here such an entry is kept if it has a response flag. The first entry that is dropped causes a warning.
     pub(crate) fn matches(&self, record: &StreamInfo) -> bool {
-        matches!(self.value(record), Some(Value::Bool(true)))
+        match self.value(record) {
+            Some(value) => matches!(value, Value::Bool(true)),
+            None if record.flags != ResponseFlags::default() => true,
+            None => {
+                self.warning.call_once(|| {
+                    tracing::warn!(
+                        filter = self.source,
+                        "an access log drops the entries for which its filter fails: test optional attributes with has() or in"
+                    );
+                });
+                false
+            }
+        }
     }
 
     /// Its value as a string. `None` if it fails, or has another type than a label can have.
@@ -255,7 +272,7 @@ fn duration(time: Duration) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ConnectionInfo, ResponseFlags};
+    use crate::ConnectionInfo;
 
     fn record() -> StreamInfo {
         let address = "10.0.0.1:4000".parse().expect("an address");
@@ -281,13 +298,21 @@ mod tests {
             ("has(response.grpc_status) || response.code == 200", false),
             ("request.headers['x-user'] == 'jason'", true),
             ("'x-other' in request.headers", false),
-            ("request.headers['x-other'] == 'jason'", false),
             ("request.url_path.startsWith('/v1/') && request.query == 'b=c'", true),
             ("destination.port == 4000 && xds.listener_direction == 1", true),
             ("request.path", false),
         ] {
             assert_eq!(Expression::compile(source).expect(source).matches(&record()), expected, "{source}");
         }
+    }
+
+    #[test]
+    fn a_missing_attribute_does_not_hide_a_failure() {
+        let filter = Expression::compile("response.code >= 500").unwrap();
+        let failed = StreamInfo { http: None, ..record() };
+        assert!(filter.matches(&failed) && !filter.warning.is_completed());
+        let succeeded = StreamInfo { flags: ResponseFlags::default(), ..failed };
+        assert!(!filter.matches(&succeeded) && filter.warning.is_completed());
     }
 
     #[test]
