@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use x509_parser::{parse_x509_certificate, pem::parse_x509_pem};
+use x509_parser::{parse_x509_certificate, pem::Pem};
 
 /// A certificate is expiring in the last quarter of its lifetime, since every automatic renewal starts earlier. A long-lived one
 /// is so only for this time.
@@ -22,9 +22,11 @@ pub(super) fn expiry(der: &[u8], now: u64) -> Option<u64> {
     is_expiring(not_after, not_after.saturating_sub(not_before), now).then_some(not_after)
 }
 
-/// Like [`expiry`], for the leaf of a chain in PEM.
-pub(super) fn leaf_expiry(chain: &[u8], now: u64) -> Option<u64> {
-    expiry(&parse_x509_pem(chain).ok()?.1.contents, now)
+/// The earliest `notAfter` among the expiring certificates of a chain in PEM, and that certificate's position. The leaf is at 0.
+/// Clients may reject a chain as soon as any of its certificates has expired.
+pub(super) fn chain_expiry(chain: &[u8], now: u64) -> Option<(u64, usize)> {
+    let certificates = Pem::iter_from_buffer(chain).map_while(Result::ok).filter(|pem| pem.label == "CERTIFICATE");
+    certificates.enumerate().filter_map(|(position, pem)| Some((expiry(&pem.contents, now)?, position))).min()
 }
 
 /// Formats seconds of Unix time.
@@ -35,6 +37,20 @@ pub(super) fn timestamp(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_chain_expires_with_any_of_its_certificates() {
+        const START_OF_2030: u64 = 1_893_456_000;
+        let valid_until = |year| {
+            let mut parameters = rcgen::CertificateParams::default();
+            parameters.not_after = rcgen::date_time_ymd(year, 1, 1);
+            parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()
+        };
+        let expiry = |years: [i32; 2]| chain_expiry(years.map(valid_until).concat().as_bytes(), START_OF_2030 - 60);
+        assert_eq!(expiry([2031, 2032]), None);
+        assert_eq!(expiry([2030, 2032]), Some((START_OF_2030, 0)));
+        assert_eq!(expiry([2031, 2030]), Some((START_OF_2030, 1)));
+    }
 
     #[test]
     fn a_certificate_is_expiring_once_its_renewal_is_overdue() {

@@ -303,19 +303,15 @@ impl ObserveState {
         let unreadable = snapshot.unreadable().map(|one| format!("{}: {}", one.resource, one.message));
         found.add_group(rules::CONFIG_UNREADABLE, "Stored resources cannot be decoded, and fail closed", unreadable);
         for (stored, secret) in snapshot.all::<Secret>() {
-            let Some(not_after) = secret.certificate().and_then(|one| certificates::leaf_expiry(&one.chain, now))
-            else {
-                continue;
-            };
+            let expiry = secret.certificate().and_then(|one| certificates::chain_expiry(&one.chain, now));
+            let Some((not_after, position)) = expiry else { continue };
             let id = stored.id();
             let subject = [("namespace", id.namespace.as_str()), ("secret", id.name.as_str())];
             let summary = format!("The certificate in the {id} is expiring.");
-            found.add(
-                rules::SECRET_CERTIFICATE,
-                &subject,
-                &summary,
-                &format!("It is valid until {}.", timestamp(not_after)),
-            );
+            let which =
+                if position == 0 { "It".to_owned() } else { format!("Certificate {} of its chain", position + 1) };
+            let description = format!("{which} is valid until {}.", timestamp(not_after));
+            found.add(rules::SECRET_CERTIFICATE, &subject, &summary, &description);
         }
     }
 
