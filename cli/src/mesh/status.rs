@@ -20,7 +20,7 @@ const OVERVIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
   meshstore mesh status
   meshstore mesh status -o wide
 
-CONFIG is 'synced', how many revisions the proxy is behind, 'rejected' after a NACK, or 'disconnected'.
+CONFIG is 'synced', how many revisions the proxy is behind, 'rejected' after a NACK, 'stopping' or 'disconnected'.
 Below the proxies, it lists failing telemetry backends, and recent plaintext calls that STRICT mTLS would reject.")]
 pub(crate) struct StatusArgs {
     /// Output format
@@ -122,7 +122,7 @@ fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -
         state.spiffe_id.rsplit_once("/sa/").map_or("-", |(_, service_account)| service_account).to_owned(),
         node.kind.to_owned(),
         proxy.member.clone(),
-        SyncStatus::of(proxy, &status.revisions).to_string(),
+        if proxy.stopping { "stopping".to_owned() } else { SyncStatus::of(proxy, &status.revisions).to_string() },
         certificate(proxy.certificate_not_after, now),
     ];
     if wide {
@@ -189,6 +189,7 @@ fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
         "revisionsBehind": behind,
         "certificateNotAfter": expiry.map(Time::rfc3339),
         "problems": problems(proxy),
+        "stopping": proxy.stopping,
         "disconnectedSeconds": proxy.disconnected_seconds,
         "spiffeId": state.spiffe_id,
         "clientVersion": state.client_version,
@@ -249,6 +250,13 @@ mod tests {
         let printed = printed(&ProxiesResponse { proxies: vec![proxy], ..ProxiesResponse::default() }, Output::Wide);
         assert_eq!(printed.lines().count(), 3, "{printed}");
         assert!(!printed.contains(|one: char| one.is_control() && one != '\n'), "{printed:?}");
+    }
+
+    #[test]
+    fn a_normal_stop_is_not_a_problem() {
+        let proxy = ObservedProxy { stopping: true, ..proxy("sidecar~1~a.default~x", Vec::new()) };
+        let printed = printed(&ProxiesResponse { proxies: vec![proxy], ..ProxiesResponse::default() }, Output::Wide);
+        assert!(printed.contains(" stopping ") && printed.trim_end().ends_with(" -"), "{printed}");
     }
 
     #[test]

@@ -91,8 +91,7 @@ pub fn proxy_problems(proxy: &ObservedProxy) -> Vec<String> {
         types.map(|one| format!("rejected {} of revision {}: {}", type_name(one), one.rejected, one.reject_reason));
     let disconnected =
         (proxy.disconnected_seconds > 0).then(|| format!("disconnected for {} s", proxy.disconnected_seconds));
-    let stopping = proxy.stopping.then(|| "is stopping".to_owned());
-    disconnected.into_iter().chain(stopping).chain(rejections).chain(proxy.problems.iter().cloned()).collect()
+    disconnected.into_iter().chain(rejections).chain(proxy.problems.iter().cloned()).collect()
 }
 
 /// The plural name of the resource type, for messages.
