@@ -20,9 +20,12 @@ pub fn quantile(traffic: &Traffic, fraction: f64) -> Option<Duration> {
     Some(Duration::from_micros(*micros))
 }
 
-/// The mean duration of the requests; `None` without any.
+/// The mean latency, within 3.2 %. `None` without requests.
 pub fn mean_latency(traffic: &Traffic) -> Option<Duration> {
-    traffic.duration_micros.checked_div(latency_sample_count(traffic)).map(Duration::from_micros)
+    // `duration_micros` would be exact, but it includes the lifetimes of streams.
+    let total =
+        traffic.latencies.iter().map(|(micros, count)| micros.saturating_mul(*count)).fold(0, u64::saturating_add);
+    total.checked_div(latency_sample_count(traffic)).map(Duration::from_micros)
 }
 
 /// The requests in the histogram.

@@ -3685,7 +3685,7 @@ pub struct Traffic {
     /// The sum of all durations.
     #[prost(uint64, tag = "12")]
     pub duration_micros: u64,
-    /// An HDR histogram of the durations: requests by microseconds, which are the middle of their bucket.
+    /// An HDR histogram of the latencies, without the lifetimes of streams: requests by microseconds, which are the middle of their bucket.
     #[prost(btree_map = "uint64, uint64", tag = "13")]
     pub latencies: ::prost::alloc::collections::BTreeMap<u64, u64>,
     /// The `connections` that reached no endpoint, or that it has reset in place of a response.

@@ -130,7 +130,8 @@ mod tests {
                 routes: [0; 2],
             };
             let duration = Duration::from_millis(3);
-            let stats = RequestStats { duration, received: 10, sent: 20, ..RequestStats::default() };
+            let stream_latency = grpc_status.map(|_| Duration::from_millis(1));
+            let stats = RequestStats { duration, stream_latency, received: 10, sent: 20, ..RequestStats::default() };
             telemetry.shard(0).request(None, key, ["", ""], &stats);
         };
         for (status, grpc_status) in [(200, None), (404, None), (503, None), (0, None), (200, Some(13)), (200, Some(0))]
@@ -150,6 +151,8 @@ mod tests {
         assert_eq!(classes, [2, 1, 2, 1]);
         assert_eq!((traffic.durations[2], traffic.request_bytes, traffic.response_bytes), (6, 60, 120));
         assert_eq!(traffic.duration_micros, 18_000);
+        let latencies = [(proto::latency_bucket(1_000), 2), (proto::latency_bucket(3_000), 4)];
+        assert_eq!(traffic.latencies, latencies.into(), "a stream's lifetime is not its latency");
         assert_eq!((traffic.request_sizes[3], traffic.response_sizes[4]), (6, 6));
 
         assert!(telemetry.traffic_since_last().is_empty(), "nothing happened since");

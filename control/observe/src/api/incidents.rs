@@ -29,6 +29,9 @@ const INCIDENTS_MAX: usize = 20;
 const ONSET_QUERIES_MAX: usize = 3;
 /// The affected services, and the callees, that a summary names.
 const NAMED_MAX: usize = 4;
+/// How far the excess of bad requests must fall for a period to count as a recovery. A period without bad requests gets there
+/// once six were expected, which has a probability of 0.25 % while the incident lasts.
+const RECOVERY_DEFICIT_MIN: f64 = 3.0;
 
 /// An unhealthy node that no callee explains.
 struct RootCause<'a> {
@@ -142,7 +145,7 @@ impl RootCause<'_> {
     fn self_time(&self, sums: &TrafficSums, limit: Duration) -> Option<Duration> {
         let received = sums.nodes.get(self.node)?;
         let calls = sums.service_edges().filter(|(from, to, _)| *from == self.node && from != to);
-        let in_calls: f64 = calls.map(|(.., traffic)| number(traffic.duration_micros)).sum();
+        let in_calls: f64 = calls.map(|(.., traffic)| time_above(traffic, Duration::ZERO)).sum();
         let own =
             time_above(received, limit) / number(slower_than(received, limit)) - in_calls / number(requests(received));
         Duration::try_from_secs_f64(own / 1e6).ok()
@@ -199,6 +202,7 @@ impl RootCause<'_> {
 }
 
 /// The start of the step from which a symptom shows. It maximizes the excess of bad requests from there on, as CUSUM does.
+/// It looks back only as far as the last recovery.
 fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     let counts = |traffic: &Traffic| match symptom {
         Symptom::Hung => (u64::from(traffic.hung_requests + connections_without_response(traffic) > 0), 1),
@@ -215,6 +219,9 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
         excess += number(bad) - tolerated * number(all);
         if excess > best.0 {
             best = (excess, *start);
+        } else if best.1 - start >= MINUTE && best.0 - excess >= RECOVERY_DEFICIT_MIN {
+            // Bad requests before this healthy period belong to an earlier incident, however many they were.
+            break;
         }
     }
     // A request counts when it completes, or once it has waited for a step.
@@ -370,6 +377,13 @@ mod tests {
         assert!(found.iter().any(|summary| summary.starts_with("web is failing")), "{found:?}");
         let found = summaries(&[edge("a", "b", failing()), edge("b", "a", failing())]);
         assert_eq!(found, ["a is failing: 50 % of the requests fail; it affects b."]);
+    }
+
+    #[test]
+    fn an_incident_does_not_begin_with_an_earlier_and_worse_one() {
+        let failed = [vec![10; 24], vec![0; 36], vec![3; 4]].concat();
+        let steps = (0..).step_by(5).zip(failed).map(|(start, failed)| (start, traffic(&[(10, failed, 1)]))).collect();
+        assert_eq!(onset(Symptom::Errors, &steps), Some(300));
     }
 
     #[test]

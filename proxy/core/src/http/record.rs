@@ -11,7 +11,7 @@ use codecs::http1::OpenRequest;
 use http::{HeaderMap, Method, StatusCode, Uri, Version, header::USER_AGENT};
 use message::{
     Headers, RequestHead,
-    known::{CONTENT_LENGTH, GRPC_STATUS, GRPC_TIMEOUT, HOST, X_REQUEST_ID},
+    known::{CONTENT_LENGTH, CONTENT_TYPE, GRPC_STATUS, GRPC_TIMEOUT, HOST, X_REQUEST_ID},
 };
 use telemetry::{
     ActiveRequest, Call, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, StreamKey, TagsId,
@@ -59,6 +59,8 @@ pub(super) struct RequestRecord {
     is_body_due: bool,
     /// Since when the proxy has waited for that.
     stalled: Option<Instant>,
+    /// The time until the head of a response that may be a stream. For gRPC, the time until its first data, if it has any.
+    stream_latency: Option<Duration>,
     _active: net::ActiveRequestGuard,
     _open: OpenRequest,
     /// Copies of the heads, and much else. Only if a log, a trace, a tap or a command operator needs them.
@@ -104,6 +106,7 @@ impl RequestRecord {
             complete: false,
             is_body_due: head.headers.contains(GRPC_TIMEOUT),
             stalled: None,
+            stream_latency: None,
             _active: connection.activity.begin(),
             _open: OpenRequest::begin(),
             details: None,
@@ -307,6 +310,8 @@ impl RequestRecord {
         self.status = status.as_u16();
         self.read_grpc_status(headers);
         self.is_body_due = if self.grpc { self.is_body_due } else { headers.contains(CONTENT_LENGTH) };
+        let may_stream = self.grpc || begins_stream(&self.summary.method, status, headers);
+        self.stream_latency = may_stream.then(|| self.started.elapsed());
         self.update_active();
         let started = self.started;
         if let Some(http) = self.http() {
@@ -329,6 +334,10 @@ impl RequestRecord {
     }
 
     pub(super) fn sent(&mut self, data: &[u8]) {
+        // A gRPC server may send the head before it begins to work on the call.
+        if self.grpc && self.bytes_sent == 0 {
+            self.stream_latency = Some(self.started.elapsed());
+        }
         self.bytes_sent += data.len() as u64;
         if self.grpc {
             self.messages_sent.read(data);
@@ -374,6 +383,13 @@ impl RequestRecord {
     pub(super) fn complete(&mut self) {
         self.complete = true;
     }
+}
+
+/// Whether a response opens a tunnel, such as a WebSocket, or a stream of server-sent events.
+fn begins_stream(method: &Method, status: StatusCode, headers: &Headers) -> bool {
+    status == StatusCode::SWITCHING_PROTOCOLS
+        || method == Method::CONNECT
+        || headers.get(CONTENT_TYPE).is_some_and(|media_type| media_type.starts_with(b"text/event-stream"))
 }
 
 impl Drop for RequestRecord {
@@ -443,6 +459,7 @@ impl RequestRecord {
     fn request_stats(&self) -> RequestStats {
         RequestStats {
             duration: self.started.elapsed(),
+            stream_latency: self.stream_latency,
             received: self.body_stats.as_ref().map_or(0, |body_stats| body_stats.bytes()) + self.bytes_tunnelled,
             sent: self.bytes_sent,
             request_messages: self.body_stats.as_ref().map_or(0, |body_stats| body_stats.messages()),
@@ -489,6 +506,24 @@ impl RequestRecord {
         telemetry.log(details, &config.logs);
         if let (Some(trace), Some(tracing)) = (&self.trace, &config.tracing) {
             telemetry.trace(tracing, details, trace, self.attempts.spans.as_ref());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tunnels_and_server_sent_events_are_streams() {
+        for (method, status, media_type, expected) in [
+            (Method::GET, StatusCode::OK, "text/html", false),
+            (Method::GET, StatusCode::OK, "text/event-stream; charset=utf-8", true),
+            (Method::GET, StatusCode::SWITCHING_PROTOCOLS, "", true),
+            (Method::CONNECT, StatusCode::OK, "", true),
+        ] {
+            let headers = [("content-type", media_type)].into_iter().collect();
+            assert_eq!(begins_stream(&method, status, &headers), expected, "{method} {status} {media_type}");
         }
     }
 }

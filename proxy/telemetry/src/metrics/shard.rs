@@ -210,9 +210,10 @@ impl Shard {
         entry.counts.duration.observe(stats.duration.as_secs_f64() * 1_000.0);
         entry.counts.received.observe(bytes(stats.received));
         entry.counts.sent.observe(bytes(stats.sent));
-        proto::add_latency(&mut entry.latencies, micros(stats.duration), 1);
-        let is_slowest = stats.duration > entry.slowest;
-        entry.slowest = entry.slowest.max(stats.duration);
+        let latency = stats.stream_latency.unwrap_or(stats.duration);
+        proto::add_latency(&mut entry.latencies, micros(latency), 1);
+        let is_slowest = latency > entry.slowest;
+        entry.slowest = entry.slowest.max(latency);
         let is_plain_success = (100..400).contains(&key.status)
             && key.grpc_status.unwrap_or_default() == 0
             && key.flags == ResponseFlags::default();
