@@ -90,9 +90,9 @@ pub(crate) struct Explanation {
     /// Whether it has passed the routes of its first proxy.
     pub(crate) is_routed: bool,
     pub(crate) indeterminate: Vec<Indeterminate>,
-    /// Those of the route at its first proxy.
+    /// The timeouts of the route at the call's first proxy.
     pub(crate) timeouts: Timeouts,
-    /// What it takes from the enforced rate limits of its first proxy.
+    /// The tokens that the call takes from the enforced rate limits of its first proxy.
     pub(crate) charges: Vec<Charge>,
     pub(crate) api_call: Option<ApiCall>,
     /// Whether an API product needs a credential of a replayed request, and none was recorded.

@@ -100,7 +100,7 @@ impl Annotations {
             "inject.istio.io/templates" if matches!(value, "grpc-agent" | "sidecar") => {
                 self.is_proxyless = value == "grpc-agent";
             }
-            // The injector reads that one before all others.
+            // The injector honours this annotation itself, when it decides whether the pod gets a sidecar.
             _ => return Ok(key == ISTIO_INJECT_LABEL),
         }
         Ok(true)

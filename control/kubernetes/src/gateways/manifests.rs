@@ -159,7 +159,7 @@ impl Manifests {
             disruption_budget: patches.apply_if_given("podDisruptionBudget", budget)?,
         };
         if let Some(autoscaler) = &mut manifests.autoscaler {
-            // Only now, because merging would replace its required fields by the patch's empty ones.
+            // The target is set after the merge, which would replace its required fields by the patch's empty ones.
             autoscaler.spec.get_or_insert_default().scale_target_ref = decode("horizontalPodAutoscaler", target)?;
         }
         Ok(manifests)

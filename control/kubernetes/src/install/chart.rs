@@ -46,7 +46,7 @@ fn execute(namespace: &str, values: &Value) -> Result<Vec<String>, TemplateError
     let execute = |source: &&str| {
         let add = |template: Template, name| template.func(name, move |arguments| call(name, arguments));
         let template = FUNCTIONS.into_iter().fold(Template::new("chart"), add);
-        // Values have no methods here.
+        // The values of `gotmpl` have no methods, so this method of Helm becomes a function.
         let source = source.replace(".Files.Get ", "file ");
         template.parse(chart_file!("templates/_helpers.tpl"))?.parse(&source)?.execute_to_string(&data)
     };

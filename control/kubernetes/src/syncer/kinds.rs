@@ -10,7 +10,7 @@ pub(crate) enum Source {
     Node,
     /// One that is a kind of the mesh, too.
     Kind(Kind),
-    /// One whose objects only get a status that says so.
+    /// A kind that the mesh ignores. Its objects are not synced, and their status says so.
     Unsupported(&'static UnsupportedKind),
 }
 

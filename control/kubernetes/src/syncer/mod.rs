@@ -126,7 +126,7 @@ pub(crate) async fn run(
 struct Committed {
     /// The sources whose complete lists it has.
     sources: BTreeSet<Source>,
-    /// That of the last commit.
+    /// The revision of the last commit.
     revision: Option<Revision>,
 }
 

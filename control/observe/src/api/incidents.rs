@@ -30,7 +30,7 @@ const ONSET_QUERIES_MAX: usize = 3;
 /// The affected services, and the callees, that a summary names.
 const NAMED_MAX: usize = 4;
 /// How far the excess of bad requests must fall for a period to count as a recovery. A period without bad requests gets there
-/// once six were expected, which has a probability of 0.25 % while the incident lasts.
+/// once six were expected, which is unlikely while the incident lasts.
 const RECOVERY_DEFICIT_MIN: f64 = 3.0;
 
 /// An unhealthy node that no callee explains.

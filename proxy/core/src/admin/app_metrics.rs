@@ -36,6 +36,7 @@ const UP: &str = "meshstore_application_scrape_up";
 /// The metrics endpoint of the application.
 pub(super) struct AppMetrics {
     url: Uri,
+    /// It stays locked during a scrape, for at most [`TIMEOUT`], so that concurrent requests share that scrape.
     last: Mutex<Option<Scrape>>,
 }
 
