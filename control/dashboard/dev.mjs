@@ -2,27 +2,31 @@
 //
 //   node dev.mjs                                    sample data: 66 services, three incidents
 //   node dev.mjs --services 500                     sample data of another size
+//   node dev.mjs --services 12 --one-namespace      a deep graph with a slow host and a failing external service
 //   node dev.mjs --member http://127.0.0.1:2379     a real member serves /v1/
 //   --port PORT                                     instead of 8090
 import { mkdtemp, readFile } from "node:fs/promises";
 import { createServer, request } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { json } from "node:stream/consumers";
 import { parseArgs } from "node:util";
 import { context } from "esbuild";
 import { options } from "./bundle.mjs";
 import { respond } from "./sample/api.mjs";
-import { shop } from "./sample/mesh.mjs";
+import { boutique, shop } from "./sample/mesh.mjs";
+import { createSilence, expireSilence } from "./sample/problems.mjs";
 import { tapped } from "./sample/requests.mjs";
 
 const { values: flags } = parseArgs({
   options: {
     member: { type: "string" },
     services: { type: "string", default: "66" },
+    "one-namespace": { type: "boolean" },
     port: { type: "string", default: "8090" },
   },
 });
-const mesh = shop(Number(flags.services));
+const mesh = (flags["one-namespace"] ? boutique : shop)(Number(flags.services));
 const types = { html: "text/html; charset=utf-8", js: "text/javascript", css: "text/css", svg: "image/svg+xml" };
 
 const bundle = await mkdtemp(join(tmpdir(), "meshstore-dashboard-"));
@@ -34,6 +38,11 @@ const server = createServer(async (incoming, response) => {
   const url = new URL(incoming.url, "http://localhost");
   if (url.pathname.startsWith("/v1/") && flags.member) return forward(incoming, response);
   if (url.pathname === "/v1/mesh/tap") return tap(url, response);
+  if (url.pathname === "/v1/mesh/silences") return sendJson(response, createSilence(await json(incoming)));
+  if (url.pathname.startsWith("/v1/mesh/silences/")) {
+    expireSilence(url.pathname.split("/").pop());
+    return response.writeHead(204).end();
+  }
   if (url.pathname.startsWith("/v1/")) return sendJson(response, respond(mesh, url));
   if (!url.pathname.startsWith("/dashboard/")) return response.writeHead(302, { location: "/dashboard/" }).end();
   await sendFile(response, url.pathname.slice("/dashboard/".length) || "index.html");

@@ -39,11 +39,19 @@ connectionsPerSecond: number, requestBytesPerSecond: number, responseBytesPerSec
  */
 export type Health = "idle" | "healthy" | "degraded" | "failing" | "down";
 
-export type MemberProblem = { name: string,
-/**
- * Why the response of this member is missing or stale.
- */
-problem: string, };
+export type Severity = "info" | "warning" | "critical";
+
+export type AlertState = "none" | "pending" | "firing" | "silenced";
+
+export type Problem = { name: string, severity: Severity, subject: { [key in string]: string }, summary: string, description: string, nextStep: string, since: number, alert: AlertState, node: string | null, };
+
+export type Alerts = { problems: Array<Problem>, silences: Array<Silence>, receivers: Array<string>, };
+
+export type Silence = { id: string, matchers: { [key in string]: string }, endsAt: number, author: string, comment: string, };
+
+export type Host = { name: string, drained: boolean, health: Health, reason: string | null, stats: TrafficStats, instances: Array<HostInstance>, };
+
+export type HostInstance = { namespace: string, name: string, service: string | null, health: Health, reason: string | null, stats: TrafficStats, };
 
 /**
  * `GET /v1/mesh/graph?until=UNIX&seconds=60&expand=NAMESPACE,…&service=NAMESPACE/NAME`
@@ -64,10 +72,7 @@ total: TrafficStats, nodes: Array<GraphNode>, edges: Array<GraphEdge>,
  * The incidents of the whole mesh, whatever is selected. The one that affects the most services is first.
  */
 incidents: Array<Incident>,
-/**
- * Proxies that are out of sync, reject configuration, or are disconnected.
- */
-proxiesWithProblems: number, proxies: number, problems: Array<MemberProblem>, };
+proxies: number, problems: Array<Problem>, };
 
 /**
  * A service that is unhealthy by itself, and those that it affects. Like all health, it is of the last minute if the
@@ -130,7 +135,7 @@ startMs: number, durationMs: number, failed: boolean, message: string, };
  * "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host outside the
  * mesh. "client": a caller without a proxy.
  */
-export type NodeKind = "client" | "gateway" | "service" | "version" | "namespace" | "external";
+export type NodeKind = "client" | "gateway" | "service" | "version" | "namespace" | "external" | "host";
 
 export type GraphNode = {
 /**
@@ -260,7 +265,7 @@ effect: string,
  */
 yaml: string, };
 
-export type Instance = { workload: string, version: string,
+export type Instance = { workload: string, version: string, host: string,
 /**
  * `IP:PORT`.
  */

@@ -1,16 +1,36 @@
 // Requests to the member that serves this page.
-import { signal } from "@preact/signals";
-import { useEffect, useState } from "preact/hooks";
+import { computed, signal } from "@preact/signals";
+import { useEffect, useId, useState } from "preact/hooks";
 import type { Session } from "./api.generated";
 
 /** Undefined until the member has responded; null when the user is not signed in. */
 export const session = signal<Session | null | undefined>(undefined);
 
-/** When the member stopped responding, in milliseconds of Unix time; null while it responds. */
-export const unreachableSince = signal<number | null>(null);
+const LIVE_POLL_MS = 2000;
+/** Data is stale when its refresh is this late. */
+const OVERDUE_MS = 10_000;
+const TIMEOUT_MS = 15_000;
+/** A poll with a longer interval may cover a long time range, so the member gets this much more time. */
+const LONG_QUERY_MS = 20_000;
+const NO_RESPONSE = "the member does not respond";
 
-/** The message of the last poll's 5xx response; null if there was none. */
-export const memberFailure = signal<string | null>(null);
+interface Staleness {
+  reason: string;
+  /** When the data was last loaded, in seconds of Unix time. */
+  loadedAt?: number;
+}
+
+/** Several polls run concurrently. Each has its own entry, so the success of one cannot hide the failure of another. */
+const staleSources = signal<Record<string, Staleness>>({});
+
+/** Why the page is not current; undefined while it is. */
+export const staleness = computed(() => Object.values(staleSources.value)[0]);
+
+export function setStaleness(source: string, next: Staleness | undefined): void {
+  const { [source]: last, ...others } = staleSources.value;
+  if (next) staleSources.value = { ...staleSources.value, [source]: next };
+  else if (last) staleSources.value = others;
+}
 
 /** A write request needs this token besides the cookie. Unlike a cookie, localStorage is scoped to the origin. */
 const CSRF_TOKEN = "x-csrf-token";
@@ -32,35 +52,45 @@ export class ApiError extends Error {
   }
 }
 
-export async function fetchJson<T>(path: string, options: RequestInit = {}): Promise<T> {
-  const response = await send(path, options);
+export const messageOf = (error: unknown) => (error instanceof ApiError ? error.message : NO_RESPONSE);
+
+export async function fetchJson<T>(path: string, options: RequestInit = {}, timeoutMs = TIMEOUT_MS): Promise<T> {
+  const timeout = AbortSignal.timeout(timeoutMs);
+  const response = await fetch(path, {
+    ...options,
+    signal: options.signal ? AbortSignal.any([options.signal, timeout]) : timeout,
+    // CSRF protection: the member accepts unsafe methods only with a custom header.
+    headers: { ...options.headers, "x-requested-with": "dashboard", [CSRF_TOKEN]: csrfToken },
+  });
+  storeCsrfToken(response.headers.get(CSRF_TOKEN));
+  // A member returns its errors as JSON. Any other 5xx is from a proxy in front of a member that has stopped.
+  const isMemberError = response.headers.get("content-type")?.startsWith("application/json");
+  if (response.status >= 500 && !isMemberError) throw new Error(response.statusText);
   if (response.status === 401) session.value = null;
   if (!response.ok) throw new ApiError(response.status, await reason(response));
   return (response.status === 204 ? undefined : await response.json()) as T;
 }
 
-async function send(path: string, options: RequestInit): Promise<Response> {
-  try {
-    // CSRF protection: the member accepts unsafe methods only with a custom header.
-    const response = await fetch(path, {
-      ...options,
-      headers: { ...options.headers, "x-requested-with": "dashboard", [CSRF_TOKEN]: csrfToken },
-    });
-    storeCsrfToken(response.headers.get(CSRF_TOKEN));
-    // A member returns its errors as JSON. Any other 5xx is from a proxy in front of a member that has stopped.
-    const isMemberError = response.headers.get("content-type")?.startsWith("application/json");
-    if (response.status >= 500 && !isMemberError) throw new Error(response.statusText);
-    unreachableSince.value = null;
-    return response;
-  } catch (error) {
-    if (!options.signal?.aborted) unreachableSince.value ??= Date.now();
-    throw error;
-  }
-}
-
 async function reason(response: Response): Promise<string> {
   const body = await response.json().catch(() => undefined);
   return body?.error ?? `the member returned ${response.status}`;
+}
+
+/** Sends write requests, and keeps the state of the last one for a form or a button. */
+export function useWrite<T>(onSuccess?: (response: T) => void) {
+  const [state, setState] = useState<{ isPending?: boolean; failure?: string }>({});
+  const write = async (method: "POST" | "DELETE", path: string, body?: object) => {
+    setState({ isPending: true });
+    try {
+      const headers = { "content-type": "application/json" };
+      const response = await fetchJson<T>(path, { method, headers, body: JSON.stringify(body) });
+      setState({});
+      onSuccess?.(response);
+    } catch (error) {
+      setState({ failure: messageOf(error) });
+    }
+  };
+  return { write, ...state };
 }
 
 export interface Polled<T> {
@@ -71,19 +101,18 @@ export interface Polled<T> {
 }
 
 /** Polls while the page is visible, unless the path is null. After a change of the path, the last response stays until the next one. */
-export function usePolled<T>(path: string | null, everyMs = 2000): Polled<T> {
+export function usePolled<T>(path: string | null, everyMs = LIVE_POLL_MS): Polled<T> {
   const [state, setState] = useState<Polled<T>>({});
-  useEffect(
-    () =>
-      path === null
-        ? undefined
-        : poll<T>(path, everyMs, (next) => setState((last) => ({ value: last.value, ...next }))),
-    [path, everyMs],
-  );
+  const source = useId();
+  useEffect(() => {
+    if (path === null) return setStaleness(source, undefined);
+    return poll<T>(source, path, everyMs, (next) => setState((last) => ({ value: last.value, ...next })));
+  }, [path, everyMs]);
+  useEffect(() => () => setStaleness(source, undefined), []);
   return state;
 }
 
-function poll<T>(path: string, everyMs: number, onResult: (result: Polled<T>) => void): () => void {
+function poll<T>(source: string, path: string, everyMs: number, onResult: (result: Polled<T>) => void): () => void {
   const stop = new AbortController();
   let timer: ReturnType<typeof setTimeout> | undefined;
   const next = async () => {
@@ -91,20 +120,25 @@ function poll<T>(path: string, everyMs: number, onResult: (result: Polled<T>) =>
     if (!document.hidden) await once();
     if (!stop.signal.aborted) timer = setTimeout(next, everyMs);
   };
-  // Several polls run concurrently. Each clears only its own failure.
-  let failure: string | null = null;
-  const setFailure = (message: string | null) => {
-    if (message !== null || memberFailure.value === failure) memberFailure.value = message;
-    failure = message;
-  };
+  const extraMs = everyMs > LIVE_POLL_MS ? LONG_QUERY_MS : 0;
+  let loadedAt: number | undefined;
   const once = async () => {
+    // A tab that was hidden has not polled, so its refresh may be overdue already.
+    const isLate = loadedAt !== undefined && Date.now() - loadedAt * 1000 > everyMs + OVERDUE_MS;
+    const graceMs = (isLate ? LIVE_POLL_MS : OVERDUE_MS) + extraMs;
+    const overdue = setTimeout(() => setStaleness(source, { reason: NO_RESPONSE, loadedAt }), graceMs);
     try {
-      onResult({ value: await fetchJson<T>(path, { signal: stop.signal }), error: undefined });
-      setFailure(null);
+      onResult({ value: await fetchJson<T>(path, { signal: stop.signal }, TIMEOUT_MS + extraMs), error: undefined });
+      loadedAt = Date.now() / 1000;
+      setStaleness(source, undefined);
     } catch (error) {
-      if (!(error instanceof ApiError)) return;
-      onResult({ error });
-      setFailure(error.status >= 500 ? error.message : null);
+      if (stop.signal.aborted) return;
+      if (error instanceof ApiError) onResult({ error });
+      // A page itself explains that something does not exist, or that the user may not read it.
+      const isExplained = error instanceof ApiError && (error.status === 404 || (error.status === 403 && !loadedAt));
+      setStaleness(source, isExplained ? undefined : { reason: messageOf(error), loadedAt });
+    } finally {
+      clearTimeout(overdue);
     }
   };
   const onVisible = () => {
@@ -116,7 +150,6 @@ function poll<T>(path: string, everyMs: number, onResult: (result: Polled<T>) =>
   void next();
   return () => {
     stop.abort();
-    setFailure(null);
     clearTimeout(timer);
     document.removeEventListener("visibilitychange", onVisible);
   };

@@ -44,7 +44,7 @@ export function MeshPage() {
 
 const memberColumns: Column<Member>[] = [
   { title: "Member", cell: (one) => one.name, order: (one) => one.name },
-  { title: "Address", cell: (one) => <code>{one.address}</code>, isMinor: true },
+  { title: "Address", cell: (one) => <code>{one.address || "–"}</code>, isMinor: true },
   {
     title: "Role",
     cell: ({ role, problem }) => (

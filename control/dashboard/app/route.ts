@@ -1,15 +1,15 @@
 // Hash routing. The fragment has the page, and as its query all that the user has chosen, so that a link shows the same.
 import { batch, signal } from "@preact/signals";
 
+const PAGES_WITHOUT_SUBJECT = ["services", "hosts", "alerts", "changes", "apis", "mesh"] as const;
+
 export type Route =
   | { page: "map" }
-  | { page: "services" }
+  | { page: (typeof PAGES_WITHOUT_SUBJECT)[number] }
   | { page: "service"; namespace: string; name: string }
   /** `id`: a request ID or a trace ID. */
   | { page: "request"; id: string }
-  | { page: "changes" }
-  | { page: "apis" }
-  | { page: "mesh" }
+  | { page: "external"; name: string }
   | { page: "unknown" };
 
 /** A parameter without a value is removed. */
@@ -64,7 +64,9 @@ export function withQuery(to: string, values: Changes): string {
 export function parse(hash: string): Route {
   const [page, first, second] = pathOf(hash).slice("#/".length).split("/").map(decode);
   if (!page) return { page: "map" };
-  if (page === "services" || page === "changes" || page === "apis" || page === "mesh") return { page };
+  const known = PAGES_WITHOUT_SUBJECT.find((name) => name === page);
+  if (known) return { page: known };
+  if (page === "external" && first) return { page, name: first };
   if (page === "service" && first && second) return { page, namespace: first, name: second };
   if (page === "request" && first) return { page, id: first };
   return { page: "unknown" };

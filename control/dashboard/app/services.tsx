@@ -1,17 +1,14 @@
 // All services in a table.
 import { useMemo, useState } from "preact/hooks";
-import type { Health, ServiceSummary, Services } from "./api.generated";
+import type { ServiceSummary, Services } from "./api.generated";
 import { usePolled } from "./client";
-import { HealthMark } from "./components/health";
+import { HealthMark, urgency } from "./components/health";
 import { LoadingState } from "./components/loading_state";
 import { statsColumns } from "./components/stats_columns";
 import { type Column, Table } from "./components/table";
 import { plural } from "./format";
 import { serviceLink, withQuery } from "./route";
 import { describe, describeHealth, pollMs, range } from "./time_range";
-
-/** What needs attention comes first. */
-const urgency: Health[] = ["down", "failing", "degraded", "healthy", "idle"];
 
 const columns: Column<ServiceSummary>[] = [
   {

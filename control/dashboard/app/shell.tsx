@@ -1,17 +1,19 @@
-// The app shell: navigation, search, the banner of an unreachable member.
-import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hooks";
+// The app shell: navigation, search, and the banner for stale data.
+import { useEffect, useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
+import { AlertsPage } from "./alerts/page";
 import { ApisPage } from "./apis";
 import { ChangesPage } from "./changes/page";
-import { fetchJson, memberFailure, session, unreachableSince } from "./client";
+import { fetchJson, session, staleness } from "./client";
 import { Icon, type IconName } from "./components/icons";
 import { RangePicker } from "./components/range_picker";
-import { time } from "./format";
+import { timeWithSeconds } from "./format";
+import { HostsPage } from "./hosts";
 import { MapPage } from "./map/page";
 import { MeshPage } from "./mesh";
 import { RequestPage } from "./requests/page";
 import { link, parameters, type Route, route } from "./route";
 import { Search } from "./search";
-import { ServicePage } from "./service/page";
+import { ExternalPage, ServicePage } from "./service/page";
 import { ServicesPage } from "./services";
 import { SignIn, signInByLink } from "./sign_in";
 import { type Theme, theme } from "./theme";
@@ -67,6 +69,8 @@ const titles = {
   request: "Request",
   map: "Graph",
   services: "Services",
+  hosts: "Hosts",
+  alerts: "Alerts",
   changes: "Changes",
   apis: "APIs",
   mesh: "Mesh",
@@ -74,7 +78,7 @@ const titles = {
 };
 
 function Page({ route }: { route: Route }) {
-  document.title = `${route.page === "service" ? route.name : titles[route.page]} – meshstore`;
+  document.title = `${"name" in route ? route.name : titles[route.page]} – meshstore`;
   switch (route.page) {
     case "map":
       return <MapPage />;
@@ -84,6 +88,12 @@ function Page({ route }: { route: Route }) {
       const instance = parameters.value.get("instance");
       return <ServicePage key={`${route.namespace}/${route.name}/${instance}`} {...route} instance={instance} />;
     }
+    case "external":
+      return <ExternalPage name={route.name} />;
+    case "hosts":
+      return <HostsPage />;
+    case "alerts":
+      return <AlertsPage />;
     case "request":
       return <RequestPage key={route.id} id={route.id} />;
     case "changes":
@@ -124,6 +134,8 @@ function Header() {
       <nav aria-label="Pages">
         {tab("#/", "Graph", page === "map")}
         {tab("#/services", "Services", page === "services" || page === "service")}
+        {tab("#/hosts", "Hosts", page === "hosts")}
+        {tab("#/alerts", "Alerts", page === "alerts")}
         {tab("#/changes", "Changes", page === "changes")}
         {tab("#/apis", "APIs", page === "apis")}
         {tab("#/mesh", "Mesh", page === "mesh")}
@@ -170,24 +182,12 @@ function ThemeSwitch() {
 
 /** Shown while the member does not respond, or fails. Each page retries by itself. */
 function ConnectionBanner() {
-  const [isLong, setLong] = useState(false);
-  const since = unreachableSince.value;
-  useEffect(() => {
-    if (since === null) return setLong(false);
-    const timer = setTimeout(() => setLong(true), 800);
-    return () => clearTimeout(timer);
-  }, [since]);
-  if (since === null && memberFailure.value !== null) {
-    return (
-      <div class="connection-banner" role="alert">
-        <b>The member reports an error: {memberFailure.value}.</b> The metrics may be stale. This page is retrying.
-      </div>
-    );
-  }
-  if (since === null || !isLong) return null;
+  if (!staleness.value) return null;
+  const { reason, loadedAt } = staleness.value;
   return (
     <div class="connection-banner" role="alert">
-      <b>The member has not responded since {time(since / 1000)}.</b> The metrics are from then. This page is retrying.
+      <b>This page is out of date: {reason}.</b> {loadedAt && `Its data is from ${timeWithSeconds(loadedAt)}.`} Retrying
+      …
     </div>
   );
 }

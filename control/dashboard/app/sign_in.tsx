@@ -1,7 +1,7 @@
 // Signing in by the link that the command line prints.
 import { signal } from "@preact/signals";
 import type { Session } from "./api.generated";
-import { ApiError, fetchJson, session } from "./client";
+import { ApiError, fetchJson, messageOf, session, setStaleness } from "./client";
 import { Command } from "./components/command";
 
 const RETRY_MS = 2000;
@@ -32,8 +32,13 @@ async function findSession(): Promise<void> {
     session.value = await fetchJson<Session>("/v1/session");
   } catch (error) {
     // A 401 means that the user is not signed in, which `fetchJson` has recorded.
-    if (!(error instanceof ApiError) || error.status >= 500) setTimeout(findSession, RETRY_MS);
+    if (!(error instanceof ApiError) || error.status >= 500) {
+      setStaleness("session", { reason: messageOf(error) });
+      setTimeout(findSession, RETRY_MS);
+      return;
+    }
   }
+  setStaleness("session", undefined);
 }
 
 export function SignIn() {

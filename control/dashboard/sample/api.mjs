@@ -2,6 +2,7 @@
 import { changes, diffs, rollback, rollouts } from "./changes.mjs";
 import { appliedResources, splits } from "./details.mjs";
 import { ONSET } from "./mesh.mjs";
+import { alerts } from "./problems.mjs";
 import { recorded, trace } from "./requests.mjs";
 import { measured, series, stats } from "./traffic.mjs";
 
@@ -20,6 +21,8 @@ export function respond(mesh, { pathname, searchParams: query }) {
         ? servicePage(mesh, rest.join("/"), until, query)
         : { services: mesh.services.filter(isService).map((one) => summary(mesh, one, until)) },
     status: () => status(mesh, until),
+    alerts: () => alerts(mesh),
+    hosts: () => hosts(mesh, until),
     requests: () => recorded(mesh, query, until),
     traces: () => trace(mesh, rest[0], until),
     changes: () => (rest.length > 0 ? diffs(Number(rest[0])) : changes(mesh.services.length)),
@@ -72,7 +75,7 @@ function graph(mesh, until, query) {
     ...measured(calls, until),
   });
   const withVersions = (one) => [
-    node(one, callsTo(mesh, one.id)),
+    { ...node(one, callsTo(mesh, one.id)), ...(one.versions.length === 0 && { health: "down" }) },
     ...(one.versions.length > 1 ? one.versions : []).map((name) => ({
       ...node({ ...one, id: `${one.id}@${name}`, kind: "version", name }),
       parent: one.id,
@@ -86,9 +89,17 @@ function graph(mesh, until, query) {
     const [from, to] = key.split(" ");
     return { from, to, mutualTls: calls[0].mutualTls, reason: null, ...measured(calls, until) };
   });
-  const incidentNode = (id) => node(services.get(id), callsTo(mesh, id));
-  const incident = ({ summary, cause, affected, revision }) => ({
-    summary: `${summary} It began within 5 s after revision ${revision}.`,
+  const hostNode = (id) => ({
+    id,
+    kind: "host",
+    name: id.split("/")[1],
+    namespace: "",
+    cluster: "",
+    health: "degraded",
+  });
+  const incidentNode = (id) => (services.has(id) ? node(services.get(id), callsTo(mesh, id)) : hostNode(id));
+  const incident = ({ summary, cause, affected, revision = null }) => ({
+    summary,
     cause: incidentNode(cause),
     affected: affected.map(incidentNode),
     since: ONSET,
@@ -102,9 +113,23 @@ function graph(mesh, until, query) {
     edges: edges.filter(({ from, to }) => from !== to),
     incidents: until >= ONSET ? mesh.incidents.map(incident) : [],
     proxies: mesh.services.length,
-    proxiesWithProblems: 1,
-    problems: [],
+    problems: alerts(mesh).problems,
   };
+}
+
+/** A host runs about four services. */
+const hostOf = ({ services }, one) => `app-${1 + (services.indexOf(one) % Math.ceil(services.length / 4))}`;
+
+function hosts(mesh, until) {
+  const instances = ({ id, namespace, name, versions }) =>
+    versions.map((version) => {
+      const calls = mesh.calls.filter(({ to }) => to === `${id}@${version}`);
+      return { namespace, name: `${name}-${version}`, service: name, ...measured(calls, until) };
+    });
+  return [...groupBy(mesh.services.filter(isService), (one) => hostOf(mesh, one))].map(([name, own]) => {
+    const calls = own.flatMap(({ id }) => callsTo(mesh, id));
+    return { name, drained: name === "app-1", instances: own.flatMap(instances), ...measured(calls, until) };
+  });
 }
 
 function servicePage(mesh, id, until, query) {
@@ -126,6 +151,7 @@ function servicePage(mesh, id, until, query) {
     workload: `${name}-${version}`,
     version,
     address: `10.0.3.${17 + at}:9080`,
+    host: hostOf(mesh, one),
     state: "serving",
     ...measured(toInstance(`${name}-${version}`), until),
   });

@@ -43,8 +43,12 @@ function core() {
     "catalog/search": { versions: ["v1", "v2"] },
     "catalog/ranking": { cluster: "west.example" },
   };
+  return { services: servicesOf(calls, special), calls };
+}
+
+function servicesOf(calls, special) {
   const ids = new Set(calls.flatMap(({ from, to }) => [from, to].map((one) => one.split("@")[0])));
-  return { services: [...ids].map((id) => service(id, special[id])), calls };
+  return [...ids].map((id) => service(id, special[id]));
 }
 
 const incidents = [
@@ -110,6 +114,55 @@ export function shop(size) {
   }
   return { services, calls, incidents };
 }
+
+/** A deep graph of 12 or more nodes in one namespace. An external service fails, a host is slow, and a Gateway has no proxy. */
+export function boutique(size) {
+  const calls = [
+    call("/clients", "shop/gateway", 42, 38, { mutualTls: null }),
+    call("shop/gateway", "shop/frontend", 42, 36),
+    call("shop/frontend", "shop/checkout", 9, 28, failing(35, "500 from the application")),
+    call("shop/frontend", "shop/recommendations", 14, 12, slow(712)),
+    call("shop/frontend", "shop/cart", 11, 6),
+    call("shop/recommendations", "shop/catalog@v1", 12, 5),
+    call("shop/recommendations", "shop/catalog@v2", 2, 5),
+    call("shop/checkout", "shop/cart", 9, 6),
+    call("shop/checkout", "shop/shipping", 9, 7, slow(707)),
+    call("shop/checkout", "shop/payments", 9, 19, failing(35, "500 from the application")),
+    call("shop/cart", "shop/redis", 0, 0, { connections: 12 }),
+    call("shop/payments", "/api.stripe.com", 9, 14, failing(35, "503 from the application")),
+  ];
+  const services = servicesOf(calls, {
+    "/clients": { kind: "client" },
+    "shop/gateway": { kind: "gateway" },
+    "/api.stripe.com": { kind: "external" },
+    "shop/catalog": { versions: ["v1", "v2"] },
+  });
+  services.push(service("shop/partners", { kind: "gateway", versions: [] }));
+  const random = generator(26);
+  const tiers = [["shop/frontend"], [], [], []];
+  for (let at = 0; services.length < size; at++) {
+    const callers = tiers[at % 3];
+    const anyCaller = () => callers[Math.floor(random() * callers.length)];
+    const id = `shop/${numbered(TIERS[at % 3][Math.floor(at / 3) % 3], Math.floor(at / 9))}`;
+    services.push(service(id));
+    tiers[(at % 3) + 1].push(id);
+    for (const caller of new Set([anyCaller(), callers.at(-1)])) calls.push(call(caller, id, 2, 9));
+  }
+  return { services, calls, incidents: boutiqueIncidents };
+}
+
+const boutiqueIncidents = [
+  {
+    summary: "api.stripe.com is failing: 35 % of the requests fail; it affects payments and checkout.",
+    cause: "/api.stripe.com",
+    affected: ["shop/payments", "shop/checkout"],
+  },
+  {
+    summary: "The network of the host app-2 is slow (700 ms for each call); it affects recommendations and shipping.",
+    cause: "host/app-2",
+    affected: ["shop/recommendations", "shop/shipping"],
+  },
+];
 
 const numbered = (name, nth) => (nth === 0 ? name : `${name}-${nth + 1}`);
 

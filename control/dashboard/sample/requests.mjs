@@ -4,7 +4,9 @@ import { at } from "./traffic.mjs";
 
 const label = (node) => node.split("/")[1].replace("@", " ");
 const callsOf = (mesh, service) =>
-  mesh.calls.filter((one) => one.rate > 0 && [one.from, one.to].some((node) => node.startsWith(`${service}@`)));
+  mesh.calls.filter(
+    (one) => one.rate > 0 && [one.from, one.to].some((node) => node.replace(/^\//, "").startsWith(`${service}@`)),
+  );
 
 /** Both IDs begin with the index of the call, so that they can be found again. */
 function request(mesh, call, time, hasFailed) {

@@ -1,27 +1,15 @@
 // A rollback in two steps: a dry run shows all that it undoes, and only that is then confirmed.
 import { useState } from "preact/hooks";
 import type { RollbackResult } from "../api.generated";
-import { fetchJson } from "../client";
+import { useWrite } from "../client";
 import { Diffs } from "./diffs";
 
 /** An empty `namespace` means the whole mesh. */
 export function Rollback({ to, namespace }: { to: number; namespace: string }) {
   const [result, setResult] = useState<RollbackResult>();
-  const [failure, setFailure] = useState("");
-  const [isPending, setPending] = useState(false);
-  const send = async (fields: { dryRun: true } | { unchangedSince: number; message: string }) => {
-    setPending(true);
-    setFailure("");
-    try {
-      const request = { method: "POST", headers: { "content-type": "application/json" } };
-      setResult(
-        await fetchJson("/v1/mesh/rollback", { ...request, body: JSON.stringify({ to, namespace, ...fields }) }),
-      );
-    } catch (error) {
-      setFailure(error instanceof Error ? error.message : String(error));
-    }
-    setPending(false);
-  };
+  const { write, isPending, failure } = useWrite<RollbackResult>(setResult);
+  const send = (fields: { dryRun: true } | { unchangedSince: number; message: string }) =>
+    write("POST", "/v1/mesh/rollback", { to, namespace, ...fields });
   const confirm = (event: SubmitEvent) => {
     event.preventDefault();
     const message = String(new FormData(event.currentTarget as HTMLFormElement).get("message"));

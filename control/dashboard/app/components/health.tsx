@@ -13,6 +13,12 @@ export const tone = ({ health, slow }: Status) => (slow && health === "degraded"
 
 export const isUnhealthy = ({ health }: Status) => health !== "healthy" && health !== "idle";
 
+/** What needs attention comes first. */
+export const urgency: Health[] = ["down", "failing", "degraded", "healthy", "idle"];
+
+export const unhealthyFirst = <Item extends Status>(items: Item[]) =>
+  items.toSorted((a, b) => urgency.indexOf(a.health) - urgency.indexOf(b.health));
+
 const words: Record<Health | "slow", string> = {
   healthy: "Healthy",
   slow: "Slow",

@@ -1,4 +1,4 @@
-// The home page: incidents with their causes, and the service graph with request rates, latencies and errors.
+// The home page: problems with their causes, and the service graph with request rates, latencies and errors.
 import { useMemo } from "preact/hooks";
 import type { Graph, Series } from "../api.generated";
 import { usePolled } from "../client";
@@ -11,8 +11,8 @@ import { MeshCharts } from "../service/charts";
 import { chartRange, describe, pollMs, range } from "../time_range";
 import { FILTERS, type Filter, select } from "./filter";
 import { GraphView } from "./graph";
-import { Incidents } from "./incidents";
 import { Panel } from "./panel";
+import { ProblemList } from "./problem_list";
 import { selection, setSelected, toggle } from "./state";
 
 export function MapPage() {
@@ -31,7 +31,7 @@ export function MapPage() {
     // biome-ignore lint/a11y/noStaticElementInteractions: handles keys that bubble up from the service graph's buttons
     <div class="map" onKeyDown={deselect}>
       <h1 class="hidden">Service graph</h1>
-      <Incidents graph={graph} isStale={error !== undefined} />
+      <ProblemList graph={graph} />
       {graph.edges.length === 0 && <Empty graph={graph} />}
       <div class="toolbar">
         <Filters graph={graph} />
@@ -76,7 +76,7 @@ function Summary({ graph: { total, nodes, edges }, time }: { graph: Graph; time:
 /** The empty state of the service graph, with the next step. */
 function Empty({ graph }: { graph: Graph }) {
   if (range.value.until !== undefined) return <p class="note">There was no traffic at that time.</p>;
-  if (graph.proxies === 0) {
+  if (graph.proxies === 0 && graph.problems.length === 0) {
     return (
       <div class="note">
         <p>No proxy is connected, so there is nothing to see yet. This starts a mesh with traffic on your machine:</p>

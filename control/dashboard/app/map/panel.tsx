@@ -61,9 +61,9 @@ function useFocus(subject: string | null) {
   return panel;
 }
 
-/** Clients, external services and the services of other clusters have no page. */
-export const hasPage = ({ kind, cluster }: Pick<GraphNode, "kind" | "cluster">) =>
-  (kind === "service" || kind === "gateway") && cluster === "";
+/** Clients, external services, gateways without a proxy and the services of other clusters have no page. */
+export const hasPage = ({ kind, cluster, health }: Pick<GraphNode, "kind" | "cluster" | "health">) =>
+  (kind === "service" || (kind === "gateway" && health !== "down")) && cluster === "";
 
 type Nodes = Map<string, GraphNode>;
 
@@ -85,6 +85,7 @@ const kinds: Record<GraphNode["kind"], string> = {
   service: "a service",
   version: "a version",
   namespace: "a namespace",
+  host: "a host",
   external: "an external service",
 };
 

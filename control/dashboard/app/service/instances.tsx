@@ -1,9 +1,9 @@
 import type { Instance, Service } from "../api.generated";
-import { HealthPill } from "../components/health";
+import { HealthPill, isUnhealthy } from "../components/health";
 import { Heading } from "../components/range_picker";
 import { statsColumns } from "../components/stats_columns";
 import { type Column, Table } from "../components/table";
-import { serviceLink } from "../route";
+import { link, serviceLink } from "../route";
 
 /** An endpoint that gets requests is as healthy as those are. */
 export function InstanceHealth({ instance }: { instance: Instance }) {
@@ -15,7 +15,24 @@ export function InstanceHealth({ instance }: { instance: Instance }) {
   );
 }
 
-export function Instances({ service: { namespace, name, instances } }: { service: Service }) {
+const hostColumn: Column<Instance> = {
+  title: "Host",
+  cell: ({ host }) => (host ? <a href={link("#/hosts", { host })}>{host}</a> : "–"),
+  order: ({ host }) => host,
+};
+
+/** More rows would push the charts off the screen. */
+const UNHEALTHY_MAX = 5;
+
+/** Repeats the unhealthy instances at the top of the page. */
+export function UnhealthyInstances({ service }: { service: Service }) {
+  const unhealthy = service.instances.filter((one) => one.state !== "serving" || isUnhealthy(one));
+  if (unhealthy.length === 0) return null;
+  const title = `Unhealthy endpoints: ${unhealthy.length} of ${service.instances.length}`;
+  return <Instances service={{ ...service, instances: unhealthy.slice(0, UNHEALTHY_MAX) }} title={title} />;
+}
+
+export function Instances({ service: { namespace, name, instances }, title }: { service: Service; title: string }) {
   const workload: Column<Instance> = {
     title: "Instance",
     cell: (one) => (
@@ -32,10 +49,10 @@ export function Instances({ service: { namespace, name, instances } }: { service
   };
   return (
     <section>
-      <Heading>Endpoints</Heading>
+      <Heading>{title}</Heading>
       <Table
-        label="Endpoints"
-        columns={[workload, ...statsColumns]}
+        label={title}
+        columns={[workload, hostColumn, ...statsColumns]}
         rows={instances}
         rowKey={(one) => one.workload + one.address}
         empty="This service has no endpoints. A workload appears here when its proxy has registered it."

@@ -7,7 +7,7 @@ import { plural } from "../format";
 import { link, serviceLink, withQuery } from "../route";
 import { describeHealth, pollMs, range } from "../time_range";
 import { Charts } from "./charts";
-import { InstanceHealth, Instances } from "./instances";
+import { InstanceHealth, Instances, UnhealthyInstances } from "./instances";
 import { Neighbours } from "./neighbours";
 import { Slos } from "./objectives";
 import { Recorder } from "./recorder";
@@ -33,6 +33,7 @@ export function ServicePage({ namespace, name, instance }: Properties) {
   return (
     <div class="page">
       {isWhole ? <Title service={service} /> : <InstanceTitle service={service} workload={instance} />}
+      {isWhole && <UnhealthyInstances service={service} />}
       <Charts series={service.series} />
       <Statuses statuses={service.statuses} />
       {service.isGateway ? (
@@ -47,9 +48,21 @@ export function ServicePage({ namespace, name, instance }: Properties) {
       <Neighbours service={service} isInstance={!isWhole} />
       <Routes service={service} />
       {isWhole && service.splits.length > 0 && <Splits splits={service.splits} routes={service.routes} />}
-      {isWhole && !service.isGateway && <Instances service={service} />}
+      {isWhole && !service.isGateway && <Instances service={service} title="Endpoints" />}
       {isWhole && (!service.isGateway || service.resources.length > 0) && <Resources resources={service.resources} />}
       {isWhole && service.objectives.length > 0 && <Slos objectives={service.objectives} />}
+    </div>
+  );
+}
+
+/** An external service has no proxy, but the proxies of its callers record their requests. */
+export function ExternalPage({ name }: { name: string }) {
+  return (
+    <div class="page">
+      <h1>
+        {name} <span class="soft">external service</span>
+      </h1>
+      <Recorder service={name} workload={null} preferred="failed" />
     </div>
   );
 }
@@ -85,7 +98,7 @@ function InstanceTitle({ service, workload }: { service: Service; workload: stri
       <p class="soft">
         {instance ? "An instance of " : "Not a current instance of "}
         <a href={serviceLink(service.namespace, service.name)}>{service.name}</a>
-        {[instance?.version, instance?.address].map((fact) => fact && ` · ${fact}`)}
+        {[instance?.version, instance?.address, instance?.host].map((fact) => fact && ` · ${fact}`)}
       </p>
     </header>
   );

@@ -11,7 +11,7 @@ const KINDS = { failed: "Last failed", slowest: "Slowest" };
 type Kind = keyof typeof KINDS;
 
 interface Properties {
-  /** As `NAMESPACE/NAME`. */
+  /** As `NAMESPACE/NAME`, or the host name of an external service. */
   service?: string;
   /** Only the requests of this instance or gateway. */
   workload: string | null;
