@@ -11,6 +11,7 @@ import { positioned, type View } from "./view";
 interface CardProperties {
   card: Card;
   at: Rectangle;
+  isCause: boolean;
   emphasis: string;
   view: View;
 }
@@ -22,12 +23,12 @@ const kinds: Partial<Record<GraphNode["kind"], { icon: IconName; text: string }>
   namespace: { icon: "namespace", text: "Namespace" },
 };
 
-export function CardView({ card, at, emphasis, view }: CardProperties) {
+export function CardView({ card, at, isCause, emphasis, view }: CardProperties) {
   const { node, versions } = card;
   const isNamespace = node.kind === "namespace";
   return (
     <div
-      class={`card ${node.kind} ${tone(node)} ${emphasis}`}
+      class={`card ${node.kind} ${tone(node)} ${emphasis} ${isCause ? "cause" : ""}`}
       style={positioned(at)}
       onFocusCapture={(event) => (event.target as Element).matches(":focus-visible") && view.reveal(at)}
     >
@@ -45,6 +46,7 @@ export function CardView({ card, at, emphasis, view }: CardProperties) {
           {node.kind !== "client" && <HealthMark of={node} />}
         </span>
         <small>{about(node)}</small>
+        {isCause && <span class="cause-tag">Cause</span>}
       </button>
       {versions.length > 0 && (
         <div class="versions">
@@ -69,7 +71,7 @@ export function CardView({ card, at, emphasis, view }: CardProperties) {
 
 /** The second line of a card: what matters most about it now. */
 function about(node: GraphNode): string {
-  if (node.health === "down") return "no healthy endpoint";
+  if (node.health === "down") return node.kind === "gateway" ? "no proxy" : "no healthy endpoint";
   const failed = failures(node.stats);
   if (node.kind === "namespace")
     return [plural(node.services ?? 0, "service"), failed ?? traffic(node.stats)].join(" · ");

@@ -5,6 +5,9 @@ import { groupBy } from "./group";
 /** The rank direction of the layout. */
 export type Direction = "right" | "down";
 
+/** What can be read without zooming: only the names, also the numbers on cards, or also the labels of edges. */
+export type Detail = "names" | "numbers" | "labels";
+
 export interface Card {
   node: GraphNode;
   /** The name of a service's only version. */
@@ -45,21 +48,32 @@ export interface Drawing {
 }
 
 // In pixels, as in the style sheet.
-export const HEAD_HEIGHT = 50;
+export const HEAD_HEIGHT = 46;
 export const ROW_HEIGHT = 28;
 export const COLUMN_WIDTH = 68;
 const COLUMNS_HEIGHT = 42;
 const CARD_WIDTH = 164;
-/** The width of a character in a wide font, in the larger size of the overview. */
-const CHAR_WIDTH = 12;
+const CARD_PADDING = 26;
+const ICON_WIDTH = 22;
+/** The width of a character in a wide font. The overview shows only names, in a larger size. */
+const CHAR_WIDTH = 10.2;
+const OVERVIEW_CHAR_WIDTH = 14.5;
 /** Longer names are truncated. */
 const CHARS_MAX = 24;
 /** The space for the label of an edge. */
-export const LABEL = { width: 116, height: 64 };
-/** More edges than this have no labels, which would double the size of the service graph. */
+export const LABEL = { width: 84, height: 36 };
+/** With more nodes than this, no screen has space for numbers. */
+const DETAILED_NODES_MAX = 50;
+/** More labels than this would hide the graph. */
 const LABELS_MAX = 24;
 
-export function draw(graph: Graph, direction: Direction): Drawing {
+/** The levels of detail that are worth a layout, the lowest first. */
+export function detailsOf({ nodes, edges }: Graph): Detail[] {
+  if (nodes.length > DETAILED_NODES_MAX) return ["names"];
+  return edges.length > LABELS_MAX ? ["names", "numbers"] : ["names", "numbers", "labels"];
+}
+
+export function draw(graph: Graph, direction: Direction, detail: Detail = "names"): Drawing {
   const versions = groupBy(
     graph.nodes.filter((node) => node.parent !== undefined),
     (node) => node.parent!,
@@ -72,8 +86,7 @@ export function draw(graph: Graph, direction: Direction): Drawing {
     const own = sorted(versions.get(node.id) ?? []);
     const rows = own.length > 1 ? own : [];
     const version = own.length === 1 ? own[0]!.name : undefined;
-    const letters = Math.min(CHARS_MAX, node.name.length + (version ? version.length + 1 : 0));
-    const width = Math.max(CARD_WIDTH, letters * CHAR_WIDTH + (node.kind === "service" ? 28 : 50));
+    const width = cardWidth(node, version, detail);
     const around = boxesAround(node, hasClusters);
     for (const box of around) boxes.set(box.id, box);
     const ids = around.map(({ id }) => id);
@@ -84,7 +97,7 @@ export function draw(graph: Graph, direction: Direction): Drawing {
     ...[...cards].map(([id, card]) => [id, card.width, card.height, ...card.boxes].join(" ")),
     ...edges.map((edge) => `${edge.id} ${edge.fromRow} ${edge.toRow}`),
   ];
-  return { cards, boxes, edges, direction, hasLabels: edges.length <= LABELS_MAX, parts: new Set(parts) };
+  return { cards, boxes, edges, direction, hasLabels: detail === "labels", parts: new Set(parts) };
 }
 
 /** Whether the layout of one drawing also fits another: that has the same cards and edges, or lacks a few. */
@@ -102,6 +115,14 @@ function boxesAround({ kind, cluster, namespace }: GraphNode, hasClusters: boole
   if (kind !== "namespace" && namespace !== "")
     boxes.push({ id: `namespace\n${cluster}\n${namespace}`, kind: "namespace", name: namespace });
   return boxes;
+}
+
+function cardWidth({ name, kind }: GraphNode, version: string | undefined, detail: Detail): number {
+  const letters = Math.min(CHARS_MAX, name.length);
+  const icons = kind === "service" ? 1 : 2;
+  const full = (letters + (version ? version.length + 1 : 0)) * CHAR_WIDTH + icons * ICON_WIDTH;
+  const overview = detail === "names" ? letters * OVERVIEW_CHAR_WIDTH : 0;
+  return Math.max(CARD_WIDTH, Math.max(full, overview) + CARD_PADDING);
 }
 
 function size(width: number, rows: number, direction: Direction): { width: number; height: number } {

@@ -47,7 +47,7 @@ export function EdgeLine({ edge, drawing, route, emphasis }: Properties & { rout
 const width = (rate: number) => Math.min(4, Math.max(1.25, 1.5 + Math.log10(Math.max(rate, 0.1)))).toFixed(1);
 
 export function EdgeLabel({ edge, drawing, at, emphasis, view }: Properties & { at: Rectangle; view: View }) {
-  const { stats, mutualTls, reason } = edge.data;
+  const { stats, mutualTls } = edge.data;
   return (
     <div class="label-space" style={positioned(at)}>
       <button
@@ -62,7 +62,7 @@ export function EdgeLabel({ edge, drawing, at, emphasis, view }: Properties & { 
         <span>
           <Lock mutualTls={mutualTls} /> {traffic(stats)}
         </span>
-        {reason ? <b>{reason}</b> : <small>{failures(stats) ?? p99(stats)}</small>}
+        <small>{failures(stats) ?? p99(stats)}</small>
       </button>
     </div>
   );

@@ -4,8 +4,9 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Graph } from "../api.generated";
 import { isUnhealthy } from "../components/health";
 import { Icon, type IconName } from "../components/icons";
+import { range } from "../time_range";
 import { CardView } from "./card";
-import { type Direction, type Drawing, draw, type Edge } from "./cards";
+import type { Direction, Drawing, Edge } from "./cards";
 import { EdgeLabel, EdgeLine } from "./edge";
 import type { Layout, Rectangle } from "./layout";
 import { selected, selection, setSelected } from "./state";
@@ -13,7 +14,7 @@ import { useLayout } from "./use_layout";
 import { positioned, useView, type View } from "./view";
 
 /** Below this scale, cards show their names alone, larger. */
-const OVERVIEW = 0.6;
+const OVERVIEW = 0.73;
 /** Below this width, the layout runs top to bottom instead of left to right. */
 const NARROW = 1000;
 
@@ -22,14 +23,14 @@ export function GraphView({ graph, selectionKey }: { graph: Graph; selectionKey:
   const box = useRef<HTMLDivElement>(null);
   const view = useView(box);
   const direction = useDirection();
-  const drawing = useMemo(() => draw(graph, direction), [graph, direction]);
-  const layout = useLayout(drawing, selectionKey)?.layout;
+  const { drawing, layout } = useLayout(graph, direction, selectionKey, view.area.value);
+  const causes = causesOf(graph);
   useEffect(() => {
     view.isUserPositioned = false;
   }, [selectionKey, direction]);
   useEffect(() => {
     if (!layout) return;
-    const subjects = [selected.value, selection.value.focus, graph.incidents[0]?.cause.id];
+    const subjects = [selected.value, selection.value.focus, ...causes];
     const first = layout.cards.values().next().value;
     view.show(
       layout,
@@ -46,7 +47,11 @@ export function GraphView({ graph, selectionKey }: { graph: Graph; selectionKey:
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions lint/a11y/useKeyWithClickEvents: Escape deselects too, see MapPage
     <div class={direction === "down" ? "canvas vertical" : "canvas"} ref={box} onClick={deselect}>
-      {layout ? <Scene drawing={drawing} layout={layout} view={view} /> : <p class="waiting">Laying out the graph …</p>}
+      {layout ? (
+        <Scene causes={causes} drawing={drawing} layout={layout} view={view} />
+      ) : (
+        <p class="waiting">Laying out the graph …</p>
+      )}
       <div class="zoom">
         <ZoomButton icon="plus" text="Zoom in" onClick={() => view.zoomBy(1.3)} />
         <ZoomButton icon="minus" text="Zoom out" onClick={() => view.zoomBy(1 / 1.3)} />
@@ -54,6 +59,12 @@ export function GraphView({ graph, selectionKey }: { graph: Graph; selectionKey:
       </div>
     </div>
   );
+}
+
+/** The IDs of the nodes that cause a problem in the time range, the most severe first. */
+function causesOf({ problems, incidents }: Graph): string[] {
+  if (range.value.until !== undefined) return incidents.map(({ cause }) => cause.id);
+  return problems.flatMap(({ node, severity }) => (node && severity !== "info" ? [node] : []));
 }
 
 function ZoomButton({ icon, text, onClick }: { icon: IconName; text: string; onClick: () => void }) {
@@ -78,6 +89,7 @@ function useDirection(): Direction {
 interface SceneProperties {
   drawing: Drawing;
   layout: Layout;
+  causes: string[];
   view: View;
 }
 
@@ -95,7 +107,7 @@ function Viewport({ view, children }: { view: View; children: ComponentChildren 
 }
 
 /** What the layout does not know yet is left out until the next one, a moment later. */
-function Scene({ drawing, layout, view }: SceneProperties) {
+function Scene({ drawing, layout, causes, view }: SceneProperties) {
   const near = neighbours(drawing, selected.value);
   // Unhealthy lines are drawn last, on top of those that they cross.
   const edges = drawing.edges
@@ -124,7 +136,7 @@ function Scene({ drawing, layout, view }: SceneProperties) {
       </svg>
       {[...drawing.cards].map(([id, card]) => {
         const at = layout.cards.get(id);
-        return at && <CardView key={id} card={card} at={at} {...shared(id)} />;
+        return at && <CardView key={id} card={card} isCause={causes.includes(id)} at={at} {...shared(id)} />;
       })}
       {drawing.edges.map((edge) => {
         const at = layout.edges.get(edge.id)?.label;

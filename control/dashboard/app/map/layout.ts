@@ -135,7 +135,7 @@ function add(box: Block, child: Block, { x, y }: Point) {
 /** Children without edges would make the first rank long, so they are packed below the others. */
 function addRows(box: Block, corner: Point, children: Block[]) {
   const area = children.reduce((sum, { width, height }) => sum + (width + NODE_GAP) * (height + NODE_GAP), 0);
-  const right = Math.max(box.width, corner.x + 1.3 * Math.sqrt(area));
+  const right = Math.max(box.width, corner.x + 1.8 * Math.sqrt(area));
   let at = { x: Infinity, y: 0 };
   for (const child of children) {
     if (at.x + child.width > right) at = { x: corner.x, y: box.height + NODE_GAP };

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { respond } from "../../sample/api.mjs";
-import { shop } from "../../sample/mesh.mjs";
-import { covers, draw, HEAD_HEIGHT, ROW_HEIGHT } from "./cards.ts";
+import { boutique, shop } from "../../sample/mesh.mjs";
+import { covers, detailsOf, draw, HEAD_HEIGHT, ROW_HEIGHT } from "./cards.ts";
+import { fill } from "./fill.ts";
 import { select } from "./filter.ts";
 import { place } from "./layout.ts";
 
@@ -70,10 +71,20 @@ for (const [size, direction] of [
     // Cycles, within a namespace and between two.
     for (const to of ["billing/payments@v1", "edge/web@v1"])
       mesh.calls.push({ from: "billing/fraud@v1", to, rate: 1, p50: 1 });
-    const drawing = draw(graphOf(mesh), direction);
-    assertValidLayout(drawing, place(drawing));
+    const drawing = draw(graphOf(mesh), direction, detailsOf(graphOf(mesh)).at(-1));
+    const layout = place(drawing);
+    assertValidLayout(drawing, layout);
+    assertValidLayout(drawing, fill(drawing, layout, { width: 4000, height: 200 }));
+    assertValidLayout(drawing, fill(drawing, layout, { width: 200, height: 4000 }));
   });
 }
+
+test("a full rank overflows into the next one", () => {
+  const drawing = draw(graphOf(boutique(60)), "right");
+  const layout = place(drawing);
+  assertValidLayout(drawing, layout);
+  assert.ok(layout.width > 2 * layout.height, `${layout.width} by ${layout.height}`);
+});
 
 test("services without traffic are packed, not put into one column", () => {
   const drawing = draw({ ...graphOf(shop(200)), edges: [] }, "right");

@@ -19,8 +19,9 @@ export interface Slot extends Rectangle {
   rank: number;
 }
 
-export const NODE_GAP = 14;
+export const NODE_GAP = 10;
 const LINK_GAP = 6;
+const RANK_CAPACITY_MIN = 12;
 
 /** By the longest path from a source, which a new link seldom changes. A link that closes a cycle gets to point left. */
 export function rank(links: Link[]): Map<string, number> {
@@ -37,11 +38,16 @@ export function rank(links: Link[]): Map<string, number> {
   };
   for (const { from } of [...entries, ...links]) visit(from);
   const done = new Set<string>();
+  // A screen is wider than it is high, so a full rank overflows into the next one.
+  const capacity = Math.max(RANK_CAPACITY_MIN, order.length / 5);
+  const counts = order.map(() => 0);
   for (const id of order.reverse()) {
     done.add(id);
-    if (id === LEFT) continue;
-    for (const { to } of outgoing.get(id) ?? [])
-      if (!done.has(to)) ranks.set(to, Math.max(ranks.get(to)!, ranks.get(id)! + 1));
+    if (id === LEFT || id === RIGHT) continue;
+    const own = counts.findIndex((count, at) => at >= ranks.get(id)! && count < capacity);
+    counts[own]! += 1;
+    ranks.set(id, own);
+    for (const { to } of outgoing.get(id) ?? []) if (!done.has(to)) ranks.set(to, Math.max(ranks.get(to)!, own + 1));
   }
   ranks.delete(LEFT);
   ranks.delete(RIGHT);
@@ -53,7 +59,7 @@ interface SlotsInput {
   nodes: Map<string, Size & { rank: number; anchor: number; previousY?: number }>;
   /** All point right. They are sorted by their ports. */
   links: Link[];
-  /** Absent in a large graph. */
+  /** Absent if edges have no labels. */
   label?: Size;
 }
 

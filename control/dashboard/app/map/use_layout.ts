@@ -1,47 +1,64 @@
 // Runs the layout in its Web Worker, because hundreds of cards take seconds.
-import { useEffect, useState } from "preact/hooks";
-import { covers, type Drawing } from "./cards";
-import type { Layout } from "./layout";
+import { useEffect, useMemo, useState } from "preact/hooks";
+import type { Graph } from "../api.generated";
+import { covers, type Direction, type Drawing, detailsOf, draw } from "./cards";
+import { fill, fittingScale } from "./fill";
+import type { Layout, place, Size } from "./layout";
+import { READABLE } from "./view";
 
-export interface CachedLayout {
+/** It has a drawing and a layout for each level of detail. */
+interface CachedLayouts {
   selectionKey: string;
-  drawing: Drawing;
-  layout: Layout;
+  drawings: Drawing[];
+  layouts: Layout[];
 }
 
 // It outlives the page, so the graph is the same when the user returns to it.
-let latest: CachedLayout | undefined;
+let latest: CachedLayouts | undefined;
 
-/** The layout of this selection. It stays while it covers the drawing. A failure goes to the error boundary. */
-export function useLayout(drawing: Drawing, selectionKey: string): CachedLayout | undefined {
+/** Draws the graph, and fills the area with the most detailed layout that can be read in it. */
+export function useLayout(graph: Graph, direction: Direction, selectionKey: string, area: Size | undefined) {
+  const drawings = useMemo(() => detailsOf(graph).map((detail) => draw(graph, direction, detail)), [graph, direction]);
+  const cached = useCachedLayouts(drawings, selectionKey);
+  const layout = useMemo(() => {
+    if (!cached || !area) return undefined;
+    const level = cached.layouts.findLastIndex((one, at) => at === 0 || fittingScale(one, area) >= READABLE);
+    return fill(cached.drawings[level]!, cached.layouts[level]!, area);
+  }, [cached, area]);
+  // The drawings differ only in what the layout reads.
+  return { drawing: drawings[0]!, layout };
+}
+
+/** The layouts of this selection. They stay while they cover the drawings. A failure goes to the error boundary. */
+function useCachedLayouts(drawings: Drawing[], selectionKey: string): CachedLayouts | undefined {
   const [state, setState] = useState<{ isBusy?: boolean; failure?: unknown }>({});
   const current = latest?.selectionKey === selectionKey ? latest : undefined;
   useEffect(() => {
-    // One layout at a time. The next one is of the newest drawing.
-    if (state.isBusy || (current && covers(current.drawing, drawing))) return;
+    // One worker runs at a time. The next one gets the newest drawings.
+    if (state.isBusy || (current && covers(current.drawings[0]!, drawings[0]!))) return;
     setState({ isBusy: true });
-    const previous = current?.drawing.direction === drawing.direction ? current.layout : undefined;
-    runLayout(drawing, previous).then(
-      (layout) => {
-        latest = { selectionKey, drawing, layout };
+    const previous = current && current.drawings[0]!.direction === drawings[0]!.direction ? current.layouts : [];
+    runLayouts(drawings.map((drawing, at) => [drawing, previous[at]])).then(
+      (layouts) => {
+        latest = { selectionKey, drawings, layouts };
         setState({});
       },
       (failure) => setState({ failure }),
     );
-  }, [drawing, selectionKey, state]);
+  }, [drawings, selectionKey, state]);
   if (state.failure) throw new Error(`cannot lay out the graph: ${(state.failure as Error).message ?? state.failure}`);
   return current;
 }
 
-function runLayout(drawing: Drawing, previous: Layout | undefined): Promise<Layout> {
-  // A worker for each layout, so that a page cannot get the result of one that the user has left.
+function runLayouts(jobs: Parameters<typeof place>[]): Promise<Layout[]> {
+  // A worker for each run, so that a page cannot get the result of one that the user has left.
   const worker = new Worker("layout.js");
-  return new Promise<Layout>((resolve, reject) => {
+  return new Promise<Layout[]>((resolve, reject) => {
     worker.onmessage = ({ data }) => resolve(data);
     worker.onerror = (event) => {
       // A script that cannot be loaded gives an event without a message.
       reject(new Error(event.message ?? "layout.js did not load"));
     };
-    worker.postMessage([drawing, previous]);
+    worker.postMessage(jobs);
   }).finally(() => worker.terminate());
 }

@@ -1,6 +1,7 @@
 // The viewport: panned and zoomed by pointer, wheel, pinch and buttons.
 import { type Signal, signal } from "@preact/signals";
 import { useEffect, useMemo } from "preact/hooks";
+import { fittingScale } from "./fill";
 import type { Rectangle, Size } from "./layout";
 
 export interface Position {
@@ -21,16 +22,17 @@ export const positioned = ({ x, y, width, height }: Rectangle) => ({
 
 const SCALE_MIN = 0.03;
 const SCALE_MAX = 2.5;
-/** A small mesh is not magnified further. */
-const FIT_MAX = 1.15;
-const READABLE = 0.75;
+/** From this scale on, the numbers on cards can be read. */
+export const READABLE = 0.78;
 /** Below this scale, not even the names can be read. */
-const LEGIBLE = 0.33;
+const LEGIBLE = 0.36;
 /** A shorter move, in pixels, is a click. */
 const DRAG_THRESHOLD = 5;
 
 export class View {
   readonly position: Signal<Position> = signal({ x: 0, y: 0, scale: 1, isAnimated: false });
+  /** The space for the graph. It includes that of the details panel, so a selection does not rearrange the graph. */
+  readonly area = signal<Size>();
   /** Whether the user has panned or zoomed. Then it stays when the window or the graph changes. */
   isUserPositioned = false;
   private element: HTMLElement | undefined;
@@ -66,6 +68,7 @@ export class View {
 
   fit(isAnimated = true): void {
     if (!this.element) return;
+    this.measure();
     const { clientWidth: width, clientHeight: height } = this.element;
     const scale = this.fittingScale();
     const x = (width - this.drawing.width * scale) / 2;
@@ -116,13 +119,22 @@ export class View {
     };
   }
 
+  private measure(): void {
+    const width = this.element!.parentElement?.clientWidth;
+    const height = this.element!.clientHeight;
+    const isSame = width === this.area.value?.width && height === this.area.value?.height;
+    if (width && height && !isSame) this.area.value = { width, height };
+  }
+
   private fittingScale(): number {
     const { clientWidth: width, clientHeight: height } = this.element!;
-    return Math.max(SCALE_MIN, Math.min(FIT_MAX, width / this.drawing.width, height / this.drawing.height));
+    return Math.max(SCALE_MIN, fittingScale(this.drawing, { width, height }));
   }
 
   /** Fits the whole graph again, unless the text would become too small for that. */
   private onResize(): void {
+    // A new area moves the cards, which would disturb a user who has zoomed in.
+    if (!this.isUserPositioned) this.measure();
     const isTooSmall = this.fittingScale() < Math.min(READABLE, this.position.value.scale);
     if (!this.isUserPositioned && !isTooSmall) this.fit();
     else if (this.revealed) this.reveal(this.revealed);
