@@ -7,7 +7,7 @@ import { execFileSync } from "node:child_process";
 import { parseArgs } from "node:util";
 import { chromium } from "playwright-core";
 import { driveSample } from "./sample.mjs";
-import { checkAccessibility, step, TIMEOUT } from "./steps.mjs";
+import { checkAccessibility, silencesAProblem, step, TIMEOUT } from "./steps.mjs";
 
 const text = { type: "string" };
 const { values, positionals } = parseArgs({ options: { dashboard: text, stop: text }, allowPositionals: true });
@@ -27,6 +27,8 @@ try {
   await showsLiveRequests(page);
   await showsTheHistory(page);
   await showsAFailure(page);
+  await listsTheHosts(page);
+  await silencesAProblem(page);
   await fitsAPhone(page);
   await driveSample(page);
   if (problems.length > 0) throw new Error(problems.join("\n"));
@@ -115,12 +117,10 @@ async function showsAFailure(page) {
   await page.getByRole("link", { name: "Graph", exact: true }).click();
   process.kill(Number(values.stop), "SIGSTOP");
   const card = page.locator(".card").filter({ hasText: "ratings" });
-  const icon = card.getByRole("img", { name: /Down|Failing/ });
-  await icon.first().waitFor(TIMEOUT);
-  const [red, green, blue] = await icon
-    .first()
-    .evaluate((one) => getComputedStyle(one).backgroundColor.match(/\d+/g).map(Number));
-  if (red < 2 * green || red < 2 * blue) throw new Error(`the status icon is not red: ${[red, green, blue]}`);
+  const failing = card.and(page.locator(".down, .failing"));
+  await failing.waitFor(TIMEOUT);
+  const [red, green, blue] = await failing.evaluate((one) => getComputedStyle(one).borderColor.match(/\d+/g).map(Number));
+  if (red < 2 * green || red < 2 * blue) throw new Error(`the card is not red: ${[red, green, blue]}`);
   step("a stopped workload turns red");
   await card.getByRole("button").first().click();
   await page
@@ -128,14 +128,23 @@ async function showsAFailure(page) {
     .getByText(/^(Down|Failing)$/)
     .waitFor(TIMEOUT);
   step("a click shows the reason");
-  await page.getByRole("region", { name: "Incidents" }).getByText(/^ratings /).waitFor(TIMEOUT);
+  await page.getByRole("region", { name: "Problems" }).getByText(/^ratings /).first().waitFor(TIMEOUT);
+  await card.getByText("Cause").waitFor(TIMEOUT);
   await checkAccessibility(page);
   step("the first page names it as the cause");
 }
 
+async function listsTheHosts(page) {
+  await page.getByRole("link", { name: "Hosts", exact: true }).click();
+  await page.getByRole("searchbox", { name: /^Filter by host/ }).fill("productpage", TIMEOUT);
+  await page.getByRole("table", { name: "Hosts" }).getByRole("link", { name: /^productpage/ }).first().waitFor(TIMEOUT);
+  await checkAccessibility(page);
+  step("the Hosts page finds the host of an instance");
+}
+
 async function fitsAPhone(page) {
   await page.setViewportSize({ width: 400, height: 800 });
-  for (const path of ["#/", "#/services", "#/service/default/reviews", "#/changes", "#/mesh"]) {
+  for (const path of ["#/", "#/services", "#/service/default/reviews", "#/hosts", "#/alerts", "#/changes", "#/mesh"]) {
     await page.evaluate((hash) => (location.hash = hash), path);
     await page.getByRole("heading", { level: 1 }).waitFor({ state: "attached", ...TIMEOUT });
     const width = await page.evaluate(() => document.documentElement.scrollWidth);

@@ -15,3 +15,17 @@ export async function checkAccessibility(page) {
   const found = violations.map(({ id, nodes: [first] }) => `${id}: ${first.html}\n${first.failureSummary}`);
   if (found.length > 0) throw new Error(`axe finds on ${page.url()}:\n${found.join("\n")}`);
 }
+
+/** Silences the first problem that can alert, and expires the silence. */
+export async function silencesAProblem(page) {
+  await page.getByRole("link", { name: "Alerts", exact: true }).click();
+  await page.getByRole("button", { name: "Silence …" }).first().click(TIMEOUT);
+  await page.getByLabel("Comment").fill("planned work");
+  await checkAccessibility(page);
+  await page.getByRole("button", { name: "Create silence" }).click();
+  await page.getByRole("cell", { name: "silenced", exact: true }).first().waitFor(TIMEOUT);
+  const silence = page.getByRole("table", { name: "Silences" }).getByRole("row", { name: /planned work/ });
+  await silence.getByRole("button", { name: "Expire now" }).click(TIMEOUT);
+  await silence.waitFor({ state: "detached", ...TIMEOUT });
+  step("the Alerts page creates and expires a silence");
+}
