@@ -1,5 +1,6 @@
 //! `mesh`: the configuration of the mesh, its proxies, and its traffic.
 
+mod alerts;
 mod analyze;
 mod conditions;
 mod diff;
@@ -25,6 +26,7 @@ mod top;
 mod wait;
 mod watch;
 
+pub(crate) use alerts::message as problem_message;
 pub(crate) use resources::kinds::CREATED_BY;
 pub(crate) use status::{document as status_document, proxy_name};
 
@@ -61,6 +63,10 @@ use types::{Revision, TrustDomain};
 const DEPRECATED_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
 /// A port-forward first connects to the API server, and that to the kubelet.
 const FORWARD_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a command looks for a member that responds.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A member waits for each unreachable member several times before it responds without them.
+const FAN_OUT_TIME: Duration = Duration::from_secs(20);
 const GET_FORMATS: [(&str, Output); 5] = [
     ("table", Output::Table),
     ("wide", Output::Wide),
@@ -282,6 +288,24 @@ impl AdminFlags {
         if is_renewed { self.client_with(&read_credentials(&directory)?) } else { Ok(client) }
     }
 
+    /// A client for a command that must also work while most members are down. It starts with the first member that responds.
+    pub(crate) async fn observer(&self) -> Result<Client, Failure> {
+        let reader = self.reader().await?;
+        let credentials = self.credentials()?;
+        let mut config = self.client_config(&credentials)?;
+        let probe = |position: usize| {
+            let endpoints = vec![config.endpoints[position].clone()];
+            let client = Client::connect(&client::Config { endpoints, ..config.clone() });
+            async move { client?.member_addresses().await.map(|_| position) }
+        };
+        let probes = Box::pin(net::happy_eyeballs((0..config.endpoints.len()).collect(), probe));
+        // If none responds, the command's own call reports the error.
+        let Ok(Ok(position)) = tokio::time::timeout(PROBE_TIMEOUT, probes).await else { return Ok(reader) };
+        config.endpoints.rotate_left(position);
+        config.request_timeout += FAN_OUT_TIME;
+        Client::connect(&config).map_err(Failure::bad_args)
+    }
+
     /// Replaces the administrator's certificate and roots by those of the active CA. Returns a client with them.
     pub(crate) async fn renewed_client(&self, client: &Client) -> Result<Client, Failure> {
         let directory = self.directory()?;
@@ -305,6 +329,10 @@ impl AdminFlags {
 
     /// A client with these credentials.
     pub(crate) fn client_with(&self, credentials: &Credentials) -> Result<Client, Failure> {
+        Client::connect(&self.client_config(credentials)?).map_err(Failure::bad_args)
+    }
+
+    fn client_config(&self, credentials: &Credentials) -> Result<client::Config, Failure> {
         let mut config = control_plane_port_config(credentials);
         if let Some(mesh) = self.kubernetes() {
             config.endpoints = vec![mesh.address.to_string()];
@@ -314,7 +342,7 @@ impl AdminFlags {
             config.endpoints = self.servers()?.iter().map(ToString::to_string).collect();
         }
         config.request_timeout += self.extra_time;
-        Client::connect(&config).map_err(Failure::bad_args)
+        Ok(config)
     }
 
     /// The file with the mesh's root certificates.
@@ -375,6 +403,7 @@ pub(crate) enum Mesh {
     #[command(subcommand)]
     Rollout(rollout::Rollout),
     Analyze(analyze::AnalyzeArgs),
+    Alerts(alerts::AlertsArgs),
     Status(status::StatusArgs),
     Graph(graph::GraphArgs),
     Top(top::TopArgs),
@@ -508,6 +537,7 @@ impl Mesh {
             Self::Tap(arguments) => arguments.run().await,
             Self::Requests(arguments) => arguments.run().await,
             Self::Trace(arguments) => arguments.run().await,
+            Self::Alerts(arguments) => arguments.run().await,
             Self::Slo(arguments) => arguments.run().await,
             Self::Explain(arguments) => arguments.run().await,
             Self::Plan(arguments) => arguments.run().await,

@@ -20,6 +20,8 @@ pub struct StatusResponse {
     pub db_size_bytes: i64,
     /// Bytes on disk that are in use.
     pub db_size_in_use_bytes: i64,
+    /// The quota of the database; 0 or less without one.
+    pub db_size_quota_bytes: i64,
     /// The leader. 0 if there is none.
     pub leader: u64,
     /// The last index of its log.
@@ -116,6 +118,7 @@ impl Client {
             raft_term: response.raft_term,
             raft_applied_index: response.raft_applied_index,
             errors: response.errors,
+            db_size_quota_bytes: response.db_size_quota,
             is_learner: response.is_learner,
         })
     }

@@ -7,15 +7,19 @@ use crate::{
     transport::{Retry, rpc},
 };
 pub use proto::mesh::{
-    AccessLogEntries, AccessLogEntry, ApplyRequest, ApplyResponse, Change, DeleteRequest, DeleteResponse, Diagnostic,
-    DiffRequest, Edge, FieldChange, GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse, Incident,
-    ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState,
-    RecordedRequestsRequest, Resource, ResourceDiff, ResourceName, RollbackRequest, RollbackResponse, RolloutStatus,
-    RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState, ServicesResponse, SignInRequest, SignInResponse,
-    Source, TapFilter, TapRequest, TraceSpan, Traffic, TrafficPeer, TrafficResponse, TypeStatus, UpdateRolloutRequest,
-    UpdateRolloutResponse, change::Action, update_rollout_request::Action as RolloutAction,
+    AccessLogEntries, AccessLogEntry, AlertsResponse, ApplyRequest, ApplyResponse, Change, CreateSilenceRequest,
+    DeleteRequest, DeleteResponse, Diagnostic, DiffRequest, Edge, FieldChange, GetRequest, GetResponse, HistoryEntry,
+    HistoryRequest, HistoryResponse, Incident, ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, Problem,
+    ProxiesResponse, ProxyState, RecordedRequestsRequest, Resource, ResourceDiff, ResourceName, RollbackRequest,
+    RollbackResponse, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState, ServicesResponse,
+    SignInRequest, SignInResponse, Silence, Source, TapFilter, TapRequest, TraceSpan, Traffic, TrafficPeer,
+    TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, change::Action,
+    update_rollout_request::Action as RolloutAction,
 };
-use proto::mesh::{ObjectivesRequest, TraceRequest, mesh_client::MeshClient, observe_client::ObserveClient};
+use proto::mesh::{
+    AlertsRequest, DeleteSilenceRequest, ObjectivesRequest, TraceRequest, mesh_client::MeshClient,
+    observe_client::ObserveClient,
+};
 use tonic::Streaming;
 
 impl Client {
@@ -93,6 +97,30 @@ impl Client {
     /// As for [`Client::mesh_proxies`].
     pub async fn mesh_services(&self, request: ObserveRequest) -> Result<ServicesResponse, ClientError> {
         rpc!(self, Retry::Always, ObserveClient::services(request))
+    }
+
+    /// The current problems of the mesh, with the state of their alerts, and the silences. It needs no quorum.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn mesh_alerts(&self) -> Result<AlertsResponse, ClientError> {
+        rpc!(self, Retry::Always, ObserveClient::alerts(AlertsRequest {}))
+    }
+
+    /// Keeps matching alerts from firing for some time.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if a matcher or the duration is invalid, or if there are too many silences.
+    pub async fn create_silence(&self, request: CreateSilenceRequest) -> Result<Silence, ClientError> {
+        rpc!(self, Retry::IfUnsent, ObserveClient::create_silence(request))
+    }
+
+    /// Ends a silence early.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if there is no silence with this ID.
+    pub async fn delete_silence(&self, id: String) -> Result<(), ClientError> {
+        rpc!(self, Retry::IfUnsent, ObserveClient::delete_silence(DeleteSilenceRequest { id })).map(drop)
     }
 
     /// A token for the dashboard of the member that responds, and its URLs.

@@ -45,6 +45,8 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let builder = builder.btree_map(".meshstore.federation.v1.ExportedInstance.labels");
     // Quantiles are read from the buckets in order.
     let builder = builder.btree_map(".meshstore.mesh.v1.Traffic");
+    // Labels are shown in order.
+    let builder = builder.btree_map("Problem.subject").btree_map("matchers");
     builder.bytes(".").boxed(offer).out_dir(generated.path()).compile_fds(descriptors)?;
     fs::write(generated.path().join("etcd.binpb"), protoc(&ETCD_FILES, &[])?)?;
 

@@ -212,6 +212,7 @@ impl ControlPlanePort {
             svid_ttl: limits.issuing.svid_ttl,
             cipher: cipher.clone(),
             dashboard,
+            supervisor: supervisor.clone(),
             limits: limits.observe,
             stop: stop.clone(),
         });

@@ -80,7 +80,7 @@ async fn a_link_signs_one_browser_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_browser_session_of_a_writer_rolls_back() {
+async fn only_a_browser_session_of_a_writer_rolls_back_or_silences() {
     let mesh = Mesh::start(&[]).await;
     let at = mesh.client_address();
     mesh.apply_examples(&["services.yaml"]).await;
@@ -104,6 +104,16 @@ async fn only_a_browser_session_of_a_writer_rolls_back() {
     mesh.mesh(&["get", "service", "details"]).await.unwrap();
     assert_eq!(roll_back(&[is_json, browser, csrf_token]).await.json()["errors"], json!([]));
     mesh.mesh(&["get", "service", "details"]).await.unwrap_err();
+
+    let body = json!({"matchers": {"member": "b"}, "seconds": 60}).to_string();
+    let silence = async |headers: &[(&str, &str)]| send(at, Method::POST, "/v1/mesh/silences", headers, &body).await;
+    assert_eq!(silence(&[is_json, browser]).await.status, 403);
+    let id = silence(&[is_json, browser, csrf_token]).await.json()["id"].take();
+    let path = format!("/v1/mesh/silences/{}", id.as_str().unwrap());
+    assert_eq!(send(at, Method::DELETE, &path, &[is_json, browser], "").await.status, 403);
+    for status in [204, 404] {
+        assert_eq!(send(at, Method::DELETE, &path, &[is_json, browser, csrf_token], "").await.status, status);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

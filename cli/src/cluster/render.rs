@@ -212,6 +212,7 @@ mod tests {
             version: "3.6.0".to_owned(),
             db_size_bytes: 20_480,
             db_size_in_use_bytes: 10_000,
+            db_size_quota_bytes: 0,
             leader: 1,
             raft_index: 50,
             raft_term: 3,

@@ -49,7 +49,7 @@ pub(crate) struct GraphArgs {
 impl GraphArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let admin = self.watch.with_timeout(self.admin);
-        let client = admin.reader().await?;
+        let client = admin.observer().await?;
         let show = async |request, out: &mut Vec<u8>| {
             let response = client.mesh_traffic(request).await.map_err(failed)?;
             print(&response, self.output, out)

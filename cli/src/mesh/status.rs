@@ -3,16 +3,13 @@
 use std::io::{self, Write};
 
 use ca::Time;
-use client::mesh::{ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TypeStatus};
+use client::mesh::{AlertsResponse, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TypeStatus};
 use observe::{ProxyNode, SyncStatus, proxy_problems as problems};
 use proto::mesh::BackendState;
 use serde_json::{Value, json};
 
-use super::{AdminFlags, failed, plaintext::PlaintextCalls};
+use super::{AdminFlags, alerts, failed, plaintext::PlaintextCalls};
 use crate::{document::Output, failure::Failure, output::table};
-
-/// Timeout for the list of unreadable resources.
-const OVERVIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Shows the proxies of all members: their configuration, certificates and problems
 #[derive(Debug, clap::Args)]
@@ -21,7 +18,7 @@ const OVERVIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
   meshstore mesh status -o wide
 
 CONFIG is 'synced', how many revisions the proxy is behind, 'rejected' after a NACK, 'stopping' or 'disconnected'.
-Below the proxies, it lists failing telemetry backends, and recent plaintext calls that STRICT mTLS would reject.")]
+Below the proxies, it lists the problems of the mesh, and recent plaintext calls that STRICT mTLS would reject.")]
 pub(crate) struct StatusArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
@@ -32,19 +29,15 @@ pub(crate) struct StatusArgs {
 
 impl StatusArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.admin.reader().await?;
-        let (response, traffic) = tokio::join!(client.mesh_proxies(), client.mesh_traffic(PlaintextCalls::request()));
+        let client = self.admin.observer().await?;
+        let (response, alerts, traffic) =
+            tokio::join!(client.mesh_proxies(), client.mesh_alerts(), client.mesh_traffic(PlaintextCalls::request()));
         let response = response.map_err(failed)?;
         if let Err(error) = &traffic {
             writeln!(io::stderr(), "warning: cannot list plaintext calls: {}", types::printable(&error.to_string()))?;
         }
         let plaintext = PlaintextCalls::of(traffic.unwrap_or_default().edges);
-        print(&response, &plaintext, self.output, Time::now(), &mut io::stdout().lock())?;
-        // The proxies are shown also without a quorum, when the store cannot be read.
-        if let Ok(Ok(overview)) = tokio::time::timeout(OVERVIEW_TIMEOUT, super::overview(&client)).await {
-            super::print_warnings(&overview.unreadable)?;
-        }
-        Ok(())
+        print(&response, &alerts::or_warn(alerts)?, &plaintext, self.output, Time::now(), &mut io::stdout().lock())
     }
 }
 
@@ -55,12 +48,14 @@ pub(crate) fn proxy_name(id: &str) -> String {
 
 fn print(
     status: &ProxiesResponse,
+    alerts: &AlertsResponse,
     plaintext: &PlaintextCalls,
     output: Output,
     now: Time,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let mut document = document(status);
+    document["problems"] = alerts::document(alerts)["problems"].take();
     document["plaintextCalls"] = plaintext.document();
     output.print(&document, out, |out| {
         if status.proxies.is_empty() {
@@ -68,11 +63,8 @@ fn print(
         } else {
             print_table(status, output == Output::Wide, now, out)?;
         }
-        for member in status.members.iter().filter(|member| !member.problem.is_empty()) {
-            writeln!(out, "{}", member_problem(member))?;
-        }
-        for backend in status.backends.iter().filter(|backend| !backend.error.is_empty() || backend.dropped > 0) {
-            writeln!(out, "{}", backend_problem(backend))?;
+        for problem in &alerts.problems {
+            writeln!(out, "{}: {}", problem.severity, alerts::message(problem))?;
         }
         plaintext.print(out)
     })
@@ -83,17 +75,10 @@ pub(super) fn member_problem(member: &ObservedMember) -> String {
     types::printable(&format!("Member {} {}", member.name, member.problem)).into_owned()
 }
 
-/// Formats `TelemetryBackend otel is failing at member a, and has dropped 7 items: connection refused`.
-fn backend_problem(BackendState { name, member, state, error, dropped, .. }: &BackendState) -> String {
-    let dropped = if *dropped > 0 { format!(", and has dropped {dropped} items") } else { String::new() };
-    let error = if error.is_empty() { String::new() } else { format!(": {error}") };
-    types::printable(&format!("TelemetryBackend {name} is {state} at member {member}{dropped}{error}")).into_owned()
-}
-
 fn print_table(status: &ProxiesResponse, wide: bool, now: Time, out: &mut dyn Write) -> io::Result<()> {
     let mut header = vec!["NAME", "SERVICE ACCOUNT", "TYPE", "MEMBER", "CONFIG", "CERTIFICATE"];
     if wide {
-        header.extend(["REVISION", "ADDRESS", "IDENTITY", "PROXY"]);
+        header.extend(["REVISION", "HOST", "ADDRESS", "IDENTITY", "PROXY"]);
     }
     header.push("PROBLEM");
     let mut rows = Vec::new();
@@ -129,6 +114,7 @@ fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -
         let revision = state.types.iter().map(|one| one.acknowledged).min().unwrap_or_default();
         row.extend([
             revision.to_string(),
+            if proxy.host.is_empty() { "-".to_owned() } else { proxy.host.clone() },
             node.address.to_owned(),
             state.spiffe_id.clone(),
             state.client_version.clone(),
@@ -185,6 +171,7 @@ fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
         "name": node.name,
         "kind": node.kind,
         "member": proxy.member,
+        "host": proxy.host,
         "config": if behind > 0 { "behind".to_owned() } else { sync.to_string() },
         "revisionsBehind": behind,
         "certificateNotAfter": expiry.map(Time::rfc3339),
@@ -219,7 +206,15 @@ mod tests {
 
     fn printed(status: &ProxiesResponse, output: Output) -> String {
         let mut out = Vec::new();
-        print(status, &PlaintextCalls::default(), output, Time::new(1_000_000).unwrap(), &mut out).unwrap();
+        print(
+            status,
+            &AlertsResponse::default(),
+            &PlaintextCalls::default(),
+            output,
+            Time::new(1_000_000).unwrap(),
+            &mut out,
+        )
+        .unwrap();
         String::from_utf8(out).unwrap()
     }
 
@@ -232,11 +227,8 @@ mod tests {
         let behind = proxy("sidecar~10.0.0.1~v1.web.prod~x", vec![one("Cluster", 42, 0), one("Listener", 40, 0)]);
         let rejecting = proxy("sidecar~1~b.default~x", vec![one("Cluster", 42, 0), one("RouteConfiguration", 40, 42)]);
         let disconnected = ObservedProxy { disconnected_seconds: 12, ..proxy("sidecar~1~c.default~x", vec![]) };
-        let lost =
-            ObservedMember { name: "b".into(), problem: "does not respond within 1s".into(), ..Default::default() };
-        let members = vec![ObservedMember { name: "a".into(), ..Default::default() }, lost];
         let proxies = vec![gateway, behind, rejecting, disconnected];
-        ProxiesResponse { revisions: vec![39, 40, 41, 42], members, proxies, ..Default::default() }
+        ProxiesResponse { revisions: vec![39, 40, 41, 42], proxies, ..Default::default() }
     }
 
     #[test]
@@ -267,7 +259,6 @@ default/ingress   -                 gateway   a        synced         23 h left 
 prod/v1.web       -                 sidecar   a        2 behind       -             -
 default/b         -                 sidecar   a        rejected       -             rejected routes of revision 42: VirtualService default/a: no
 default/c         -                 sidecar   a        disconnected   -             disconnected for 12 s
-Member b does not respond within 1s
 ";
         assert_eq!(printed(&status(), Output::Table), expected);
     }

@@ -5,13 +5,13 @@ use std::{
     time::Duration,
 };
 
-use client::mesh::{Incident, ServiceState, ServicesResponse, Traffic};
+use client::mesh::{AlertsResponse, Incident, ServiceState, ServicesResponse, Traffic};
 use serde_json::{Value, json};
 
-use super::{AdminFlags, failed, status::member_problem, watch::WatchFlags};
+use super::{AdminFlags, alerts, failed, watch::WatchFlags};
 use crate::{document::Output, failure::Failure, output::table};
 
-/// Shows the cause of each incident, and the services of the mesh, busiest first: health, rate, success and latency
+/// Shows what is wrong, and the services of the mesh, busiest first: health, rate, success and latency
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore mesh top
@@ -30,11 +30,12 @@ pub(crate) struct TopArgs {
 impl TopArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let admin = self.watch.with_timeout(self.admin);
-        let client = admin.reader().await?;
+        let client = admin.observer().await?;
         let show = async |request, out: &mut Vec<u8>| {
-            let mut response = client.mesh_services(request).await.map_err(failed)?;
+            let (response, alerts) = tokio::join!(client.mesh_services(request), client.mesh_alerts());
+            let mut response = response.map_err(failed)?;
             response.services.sort_by_key(|service| std::cmp::Reverse(observe::requests(&counts(service))));
-            print(&response, self.output, out)
+            print(&response, &alerts::or_warn(alerts)?, self.output, out)
         };
         self.watch.show(show).await
     }
@@ -44,26 +45,32 @@ fn counts(service: &ServiceState) -> Traffic {
     service.traffic.clone().unwrap_or_default()
 }
 
-fn print(response: &ServicesResponse, output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    output.print(&document(response), out, |out| print_table(response, out))
+fn print(
+    response: &ServicesResponse,
+    alerts: &AlertsResponse,
+    output: Output,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let mut document = document(response);
+    document["problems"] = alerts::document(alerts)["problems"].take();
+    output.print(&document, out, |out| {
+        for problem in &alerts.problems {
+            writeln!(out, "{}: {}", problem.severity, types::printable(&problem.summary))?;
+        }
+        if !alerts.problems.is_empty() {
+            writeln!(out)?;
+        }
+        print_table(response, out)
+    })
 }
 
 fn print_table(response: &ServicesResponse, out: &mut dyn Write) -> io::Result<()> {
-    for incident in &response.incidents {
-        writeln!(out, "{}", types::printable(&incident.summary))?;
-    }
-    if !response.incidents.is_empty() {
-        writeln!(out)?;
-    }
     if response.services.is_empty() {
         writeln!(out, "There is no service. 'meshstore mesh apply' creates some.")?;
     } else {
         let header = ["SERVICE", "HEALTH", "REQ/S", "SUCCESS", "P50", "P99", "ENDPOINTS", "REASON"];
         let rows: Vec<_> = response.services.iter().map(|service| row(service, response.seconds)).collect();
         table::columns(&header, &rows, out)?;
-    }
-    for member in response.members.iter().filter(|member| !member.problem.is_empty()) {
-        writeln!(out, "{}, so calls of its proxies are missing", member_problem(member))?;
     }
     Ok(())
 }
@@ -158,7 +165,7 @@ mod tests {
         let idle = ServiceState { name: "idle".into(), health: "idle".into(), ..ServiceState::default() };
         let response = ServicesResponse { services: vec![busy, idle], seconds: 10.0, ..ServicesResponse::default() };
         let mut out = Vec::new();
-        print(&response, Output::Table, &mut out).unwrap();
+        print(&response, &AlertsResponse::default(), Output::Table, &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         let lines: Vec<Vec<_>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines[1][..10], ["default/orders", "degraded", "10.0", "98.0", "%", "0.8", "ms", "1.0", "ms", "3"]);

@@ -71,6 +71,7 @@ pub use metrics::Metrics;
 pub use peer::{caller, require_role};
 pub use resources::CipherError;
 use source::ConfigWatcher;
+pub use status::status as store_status;
 use stream_limiter::LogLimiter;
 pub use stream_limiter::{OpenStream, StreamLimiter};
 pub use trust_bundle::TrustBundleSecret;

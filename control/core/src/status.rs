@@ -4,7 +4,7 @@ use client::ClientError;
 use tonic::{Code, Status};
 
 /// The status that a caller of the mesh API gets for an error of the store.
-pub(crate) fn status(error: &ClientError) -> Status {
+pub fn status(error: &ClientError) -> Status {
     let code = match error {
         ClientError::Unavailable { .. } => Code::Unavailable,
         ClientError::Uncertain { .. } => Code::Unknown,

@@ -39,19 +39,76 @@ connectionsPerSecond: number, requestBytesPerSecond: number, responseBytesPerSec
  */
 export type Health = "idle" | "healthy" | "degraded" | "failing" | "down";
 
-export type Severity = "info" | "warning" | "critical";
+/**
+ * `GET /v1/mesh/hosts` returns a list of them, with the traffic of the last minute.
+ */
+export type Host = {
+/**
+ * A joined host, a Kubernetes node or an IP address. Empty for the proxies whose host is unknown.
+ */
+name: string, drained: boolean,
+/**
+ * The health of its worst instance, or of the incident that it causes.
+ */
+health: Health, reason: string | null,
+/**
+ * The calls that its instances have received.
+ */
+stats: TrafficStats, instances: Array<HostInstance>, };
 
-export type AlertState = "none" | "pending" | "firing" | "silenced";
+export type HostInstance = { namespace: string, name: string,
+/**
+ * The service or gateway of its namespace that has a page.
+ */
+service: string | null, health: Health, reason: string | null, stats: TrafficStats, };
 
-export type Problem = { name: string, severity: Severity, subject: { [key in string]: string }, summary: string, description: string, nextStep: string, since: number, alert: AlertState, node: string | null, };
+/**
+ * `GET /v1/mesh/alerts`
+ */
+export type Alerts = { problems: Array<Problem>, silences: Array<Silence>,
+/**
+ * The names of the telemetry backends that are notified.
+ */
+receivers: Array<string>, };
 
-export type Alerts = { problems: Array<Problem>, silences: Array<Silence>, receivers: Array<string>, };
+/**
+ * Something that is wrong in the mesh now.
+ */
+export type Problem = {
+/**
+ * Its kind, which is the label `alertname` of its alert.
+ */
+name: string, severity: "info" | "warning" | "critical",
+/**
+ * The labels that say what has the problem, such as `namespace` and `service`.
+ */
+subject: { [key in string]: string },
+/**
+ * The cause, in a sentence.
+ */
+summary: string,
+/**
+ * Details; may be empty.
+ */
+description: string, nextStep: string, since: number,
+/**
+ * "none": this kind of problem has no alert. "pending": it has not lasted long enough yet.
+ */
+alert: "none" | "pending" | "firing" | "silenced",
+/**
+ * The ID of the node that is its cause.
+ */
+node: string | null, };
 
-export type Silence = { id: string, matchers: { [key in string]: string }, endsAt: number, author: string, comment: string, };
-
-export type Host = { name: string, drained: boolean, health: Health, reason: string | null, stats: TrafficStats, instances: Array<HostInstance>, };
-
-export type HostInstance = { namespace: string, name: string, service: string | null, health: Health, reason: string | null, stats: TrafficStats, };
+/**
+ * `POST /v1/mesh/silences` with `{ "matchers": object, "seconds": number, "comment"?: string }` creates one.
+ * `DELETE /v1/mesh/silences/ID` ends it. Both are for administrators.
+ */
+export type Silence = { id: string,
+/**
+ * It covers the alerts that have all these labels.
+ */
+matchers: { [key in string]: string }, endsAt: number, author: string, comment: string, };
 
 /**
  * `GET /v1/mesh/graph?until=UNIX&seconds=60&expand=NAMESPACE,…&service=NAMESPACE/NAME`
@@ -71,11 +128,14 @@ total: TrafficStats, nodes: Array<GraphNode>, edges: Array<GraphEdge>,
 /**
  * The incidents of the whole mesh, whatever is selected. The one that affects the most services is first.
  */
-incidents: Array<Incident>,
-proxies: number, problems: Array<Problem>, };
+incidents: Array<Incident>, proxies: number,
+/**
+ * The problems that the mesh has now, whatever the time range. The most severe is first.
+ */
+problems: Array<Problem>, };
 
 /**
- * A service that is unhealthy by itself, and those that it affects. Like all health, it is of the last minute if the
+ * A service or host that is unhealthy by itself, and the services that it affects. Like all health, it is of the last minute if the
  * time range ends now, and of the whole range otherwise.
  */
 export type Incident = {
@@ -133,7 +193,7 @@ startMs: number, durationMs: number, failed: boolean, message: string, };
 
 /**
  * "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host outside the
- * mesh. "client": a caller without a proxy.
+ * mesh. "client": a caller without a proxy. "host": a machine, which is only ever the cause of an incident.
  */
 export type NodeKind = "client" | "gateway" | "service" | "version" | "namespace" | "external" | "host";
 
@@ -265,7 +325,11 @@ effect: string,
  */
 yaml: string, };
 
-export type Instance = { workload: string, version: string, host: string,
+export type Instance = { workload: string,
+/**
+ * Where it runs; empty if that is unknown.
+ */
+host: string, version: string,
 /**
  * `IP:PORT`.
  */

@@ -26,7 +26,7 @@ export function alerts({ services, incidents }) {
 function ofIncident({ summary, cause: node }) {
   const [namespace, name] = node.split("/");
   if (namespace === "host")
-    return { name: "MeshHostDegraded", subject: { host: name }, summary, node, nextStep: "Check the host's network." };
+    return { name: "MeshHostUnhealthy", subject: { host: name }, summary, node, nextStep: "Check the host's network." };
   const nextStep = `'meshstore mesh tap ${name}' shows its callers' requests.`;
   return { name: "MeshServiceFailing", subject: { namespace, service: name }, summary, node, nextStep };
 }

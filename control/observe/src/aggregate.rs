@@ -9,8 +9,11 @@ use std::{
     time::Duration,
 };
 
-use control::ServerEntry;
-use proto::mesh::{ObserveRequest, ObservedMember, ProxiesResponse, TrafficResponse, observe_client::ObserveClient};
+use control::{ServerEntry, store_status};
+use proto::mesh::{
+    Edge, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, TrafficResponse,
+    observe_client::ObserveClient,
+};
 use tokio::time::timeout;
 use tonic::{Status, transport::Channel};
 use types::{Revision, names::workload_name};
@@ -18,12 +21,12 @@ use types::{Revision, names::workload_name};
 use crate::{
     ObserveState, edges,
     history::{Archive, RAW_RESOLUTION, TrafficQuery},
-    proxies::dedup_proxies,
+    proxies::{RECONNECT_TIME, dedup_proxies, is_lost},
     report::unix_time,
 };
 
-/// Our proxies try to reconnect every second.
-const RECONNECT_TIME: Duration = Duration::from_secs(5);
+/// The timeout of a read that needs a quorum, if a response is useful without it.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Concurrent queries for more than the last minutes. More wait, which bounds their memory.
 pub(crate) const LONG_QUERIES_MAX: usize = 4;
 
@@ -40,6 +43,7 @@ impl ObserveState {
             problem: problem.to_owned(),
             urls: self.dashboard.urls.clone(),
             starting,
+            failed_tasks: self.supervisor.down().into_iter().map(str::to_owned).collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             ..ObservedMember::default()
         }
@@ -60,6 +64,7 @@ impl ObserveState {
             role: role.to_owned(),
             applied_index: status.raft_applied_index,
             database_bytes,
+            quota_bytes: u64::try_from(status.db_size_quota_bytes).unwrap_or_default(),
             store_errors: status.errors,
             ..member
         }
@@ -82,7 +87,41 @@ impl ObserveState {
             self.limits.disconnected_proxy_retention,
         );
         let revisions = self.connected.revisions().into_iter().map(Revision::get).collect();
-        ProxiesResponse { revisions, members, proxies, backends: self.backends.states() }
+        let unserved_gateways = self.unserved_gateways(&proxies);
+        ProxiesResponse { revisions, members, proxies, backends: self.backends.states(), unserved_gateways }
+    }
+
+    /// The Gateways that no proxy of this member serves, in order.
+    fn unserved_gateways(&self, observed: &[ObservedProxy]) -> Vec<String> {
+        // The xDS stream of a frozen proxy stays open for much longer than the stream of its reports.
+        let lost = observed.iter().filter(|proxy| is_lost(proxy)).filter_map(|proxy| proxy.state.as_ref());
+        let lost: BTreeSet<_> = lost.map(|state| &state.id).collect();
+        let mut proxies = self.connected.verified();
+        proxies.retain(|proxy| !lost.contains(&proxy.id));
+        let unserved = self.description.unserved_gateways(&proxies).into_iter();
+        Vec::from_iter(unserved.map(|id| format!("{}/{}", id.namespace, id.name)).collect::<BTreeSet<_>>())
+    }
+
+    /// All members of the Raft group that have ever started, by their IDs. `listed` lacks a member that has stopped, or has
+    /// long been down.
+    pub(crate) async fn raft_members(
+        &self,
+        listed: &[ObservedMember],
+    ) -> Result<BTreeMap<u64, ObservedMember>, Status> {
+        let list =
+            Box::pin(self.clients.store.member_list_serializable()).await.map_err(|error| store_status(&error))?;
+        let observed = |name: String| {
+            // The directory may still list a replaced member beside its successor.
+            let best = listed.iter().filter(|member| member.name == name).min_by_key(|member| &member.problem);
+            best.cloned().unwrap_or(ObservedMember { name, problem: "does not respond".into(), ..Default::default() })
+        };
+        let started = list.members.into_iter().filter(|member| !member.name.is_empty());
+        Ok(started.map(|member| (member.id, observed(member.name))).collect())
+    }
+
+    /// The result of `read`, unless the store has no quorum or is slow. The rest of a response must not wait for the store.
+    pub(crate) async fn if_store_responds<T>(&self, read: impl Future<Output = T>) -> Option<T> {
+        if self.directory.has_leader() { timeout(STORE_TIMEOUT, read).await.ok() } else { None }
     }
 
     /// The proxies of all members.
@@ -99,6 +138,7 @@ impl ObserveState {
                 revisions.extend(response.revisions);
                 all.proxies.extend(response.proxies);
                 all.backends.extend(response.backends);
+                all.unserved_gateways.retain(|gateway| response.unserved_gateways.binary_search(gateway).is_ok());
             }
             all.members.push(member);
         }
@@ -157,6 +197,17 @@ impl ObserveState {
             all.edges = edges::deduplicate(all.edges, &all.reporting.iter().cloned().collect());
         }
         Ok(all)
+    }
+
+    /// The traffic of a time range as [`Self::all_traffic`] returns it, and also the edges as the callees' proxies report them.
+    pub(crate) async fn traffic_of_both_sides(
+        &self,
+        request: ObserveRequest,
+    ) -> Result<(TrafficResponse, Vec<Edge>), Status> {
+        let mut all = self.all_reports(request).await?;
+        let inbound = all.edges.iter().filter(|edge| edge.inbound).cloned().collect();
+        all.edges = edges::deduplicate(all.edges, &all.reporting.iter().cloned().collect());
+        Ok((all, inbound))
     }
 
     /// The traffic as each proxy has reported it, so that most calls are in two edges.

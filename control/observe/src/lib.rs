@@ -28,6 +28,7 @@ mod load_test;
 mod metrics;
 mod objectives;
 mod persistence;
+mod problems;
 mod proxies;
 mod report;
 mod requests;
@@ -45,12 +46,13 @@ use std::{
 use config::{MeshDescription, TelemetrySettings};
 use control::{Cipher, ConnectedProxies, Directory, LocalServer, StreamLimiter};
 use parking_lot::Mutex;
+use tasks::Supervisor;
 use tls::Credentials;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use types::TrustDomain;
 
-pub use api::{Dashboard, PeerDescription, is_dashboard_path};
+pub use api::{Alerts, Dashboard, PeerDescription, is_dashboard_path};
 pub use counts::{error_percent, mean_latency, quantile, refused_connections, requests, was_connected};
 pub use explain_service::ExplainService;
 pub use history::TRAFFIC_RETENTION;
@@ -65,6 +67,7 @@ use self::{
     cluster::MemberClients,
     history::{Archive, Capacity, History},
     objectives::SloStates,
+    problems::Evaluations,
     proxies::ProxyReports,
     requests::RequestTelemetry,
     sessions::Sessions,
@@ -170,6 +173,8 @@ pub struct Config {
     pub cipher: Cipher,
     /// The access settings of the dashboard.
     pub dashboard: DashboardAccess,
+    /// Knows which tasks of this member have failed.
+    pub supervisor: Supervisor,
     /// The limits.
     pub limits: Limits,
     /// Closes all streams.
@@ -206,6 +211,8 @@ struct ObserveState {
     archive: Arc<Archive>,
     long_queries: Arc<Semaphore>,
     calls: Mutex<CallHistory>,
+    supervisor: Supervisor,
+    evaluations: Evaluations,
     sessions: Sessions,
     response_cache: ResponseCaches,
 }
@@ -252,6 +259,8 @@ pub fn service(config: Config) -> ObserveService {
         archive: Arc::new(archive),
         long_queries: Arc::new(Semaphore::new(aggregate::LONG_QUERIES_MAX)),
         calls: Mutex::new(CallHistory::new(limits.calls_max, limits.account_calls_max, now)),
+        supervisor: config.supervisor,
+        evaluations: Evaluations::default(),
         sessions: Sessions::new(config.cipher, credentials, clients.store.clone(), limits.sessions_max),
         clients,
         response_cache: ResponseCaches::new(limits.dashboard_queries_max),

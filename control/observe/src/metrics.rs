@@ -214,7 +214,8 @@ pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<TargetGroup> {
         Some(TargetGroup { targets: [url.authority()?.to_string()], labels: labels.into() })
     };
     let members = proxies.members.iter().filter_map(|one| member(one, "/metrics", "meshstore-server"));
-    let working = proxies.members.iter().find(|member| member.problem.is_empty());
+    // Without a quorum, each member that responds has a problem.
+    let working = proxies.members.iter().filter(|member| !member.urls.is_empty()).min_by_key(|member| &member.problem);
     let objectives = working.and_then(|one| member(one, SLO_METRICS, "meshstore-objectives"));
     let mut conditions = working.and_then(|one| member(one, ALERT_METRICS, "meshstore-conditions"));
     if let Some(target) = &mut conditions {

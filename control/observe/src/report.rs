@@ -17,12 +17,13 @@ use proto::{
 use types::{
     DurationHistogram, SpiffeId, TrustDomain,
     names::{service_of_host, workload_name},
+    pod::NODE_LABEL,
 };
 
 use crate::{
     ObserveState,
     history::{EdgeKey, History, RAW_RESOLUTION, sum_of_counts},
-    proxies::ProxyKey,
+    proxies::{ProxyKey, ProxyNode},
 };
 
 /// Characters of a name in a report.
@@ -62,10 +63,10 @@ impl ReportingProxy {
         if !is_own_target(&report.metrics_address, self.address) {
             report.metrics_address.clear();
         }
-        self.shared.reports.lock().put(key, self.stream, &report);
         let now = unix_time().as_secs();
         // The last report of a proxy that exits may come after its xDS stream has closed.
         self.proxy = self.shared.connected.find(spiffe_id, &key.node).or(self.proxy.take());
+        self.shared.reports.lock().put(key, self.stream, host_of(key, self.proxy.as_deref()), &report);
         let mut calls = self.shared.calls.lock();
         match &self.proxy {
             Some(proxy) => calls.add(stream.quota_identity(), proxy, report.calls, now),
@@ -91,6 +92,14 @@ impl ReportingProxy {
             report.edges,
         );
     }
+}
+
+/// Where a proxy runs: its joined host or its Kubernetes node, which its certificate proves, or else the address that it claims.
+fn host_of<'a>(key: &'a ProxyKey, verified: Option<&'a config::Proxy>) -> &'a str {
+    let node = || Some(verified.filter(|proxy| proxy.pod.is_some())?.labels.get(NODE_LABEL)?.as_str());
+    let address = ProxyNode::parse(&key.node).address;
+    let is_routable = address.parse().is_ok_and(|ip: IpAddr| !ip.is_loopback());
+    key.quota_identity.host().or_else(node).or(is_routable.then_some(address)).unwrap_or_default()
 }
 
 impl ObserveState {

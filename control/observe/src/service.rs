@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::stream::BoxStream;
 use proto::mesh::{
-    AccessLogEntries, CallsResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest, ListSegmentsResponse,
+    AccessLogEntries, AlertsRequest, AlertsResponse, CallsResponse, CreateSilenceRequest, DeleteSilenceRequest,
+    DeleteSilenceResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest, ListSegmentsResponse,
     ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport, RecordedRequestsRequest,
-    ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig,
-    TapRequest, TraceRequest, TraceResponse, TrafficResponse,
+    ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, Silence,
+    TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse,
     observe_server::{Observe, ObserveServer},
 };
 use tasks::TaskGroup;
@@ -73,6 +74,23 @@ impl Observe for ObserveService {
 
     async fn rollouts(&self, request: Request<RolloutsRequest>) -> Result<Response<RolloutsResponse>, Status> {
         Ok(Response::new(self.0.rollouts(request.into_inner()).await?))
+    }
+
+    async fn alerts(&self, _: Request<AlertsRequest>) -> Result<Response<AlertsResponse>, Status> {
+        Ok(Response::new(self.0.alerts().await?))
+    }
+
+    async fn create_silence(&self, request: Request<CreateSilenceRequest>) -> Result<Response<Silence>, Status> {
+        let user = control::caller(&request)?;
+        Ok(Response::new(self.0.create_silence(&user, request.into_inner()).await?))
+    }
+
+    async fn delete_silence(
+        &self,
+        request: Request<DeleteSilenceRequest>,
+    ) -> Result<Response<DeleteSilenceResponse>, Status> {
+        self.0.delete_silence(&control::caller(&request)?, &request.get_ref().id).await?;
+        Ok(Response::new(DeleteSilenceResponse {}))
     }
 
     async fn report(&self, request: Request<Streaming<ProxyReport>>) -> Result<Response<ReportResponse>, Status> {
@@ -151,6 +169,8 @@ impl ObserveService {
         tasks.spawn_restarting("rollout-controller", move || rollouts::run(Arc::clone(&shared)));
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("alert-evaluator", move || alerts::run(Arc::clone(&shared)));
+        let shared = Arc::clone(&self.0);
+        tasks.spawn_restarting("problem-monitor", move || alerts::monitor(Arc::clone(&shared)));
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("audit-export", move || export_audit_log(Arc::clone(&shared)));
     }

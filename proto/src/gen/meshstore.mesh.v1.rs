@@ -3568,6 +3568,20 @@ pub struct ProxyReport {
     /// A further message of the same report.
     #[prost(bool, tag = "12")]
     pub continued: bool,
+    /// Unset unless a handshake has failed recently.
+    #[prost(message, optional, tag = "13")]
+    pub handshakes: ::core::option::Option<Handshakes>,
+}
+/// The TLS handshakes of the last 30 to 60 seconds with clients outside the mesh.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Handshakes {
+    #[prost(uint32, tag = "1")]
+    pub succeeded: u32,
+    #[prost(uint32, tag = "2")]
+    pub failed: u32,
+    /// Why the last one has failed, for example "received fatal alert: UnknownCA".
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
 }
 /// An endpoint that gets no requests from a proxy.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3782,6 +3796,12 @@ pub struct ObservedMember {
     /// The errors in the status of its store: a full disk, and the alarms of the cluster.
     #[prost(string, repeated, tag = "10")]
     pub store_errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The quota of its database; 0 without one.
+    #[prost(uint64, tag = "11")]
+    pub quota_bytes: u64,
+    /// Its tasks that have failed, and are not running again yet.
+    #[prost(string, repeated, tag = "12")]
+    pub failed_tasks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ObservedProxy {
@@ -3804,6 +3824,14 @@ pub struct ObservedProxy {
     pub metrics_address: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "8")]
     pub unhealthy: ::prost::alloc::vec::Vec<UnhealthyEndpoint>,
+    #[prost(message, optional, tag = "9")]
+    pub handshakes: ::core::option::Option<Handshakes>,
+    /// Its joined host or its Kubernetes node, or else its IP address. Empty if that is a loopback address.
+    #[prost(string, tag = "10")]
+    pub host: ::prost::alloc::string::String,
+    /// Seconds since its first report to this member.
+    #[prost(uint64, tag = "11")]
+    pub age_seconds: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxiesResponse {
@@ -3817,6 +3845,9 @@ pub struct ProxiesResponse {
     /// The telemetry backends, at each member.
     #[prost(message, repeated, tag = "4")]
     pub backends: ::prost::alloc::vec::Vec<BackendState>,
+    /// NAMESPACE/NAME of each Gateway that none of these proxies serves.
+    #[prost(string, repeated, tag = "5")]
+    pub unserved_gateways: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A telemetry backend at one member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4266,6 +4297,92 @@ pub struct RolloutVersion {
     #[prost(message, optional, tag = "3")]
     pub traffic: ::core::option::Option<Traffic>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlertsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlertsResponse {
+    /// The most severe is first.
+    #[prost(message, repeated, tag = "1")]
+    pub problems: ::prost::alloc::vec::Vec<Problem>,
+    #[prost(message, repeated, tag = "2")]
+    pub silences: ::prost::alloc::vec::Vec<Silence>,
+    /// The names of the TelemetryBackends that are notified.
+    #[prost(string, repeated, tag = "3")]
+    pub receivers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Something that is wrong in the mesh now.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Problem {
+    /// Its kind, which is the label "alertname" of its alert. For example "MeshMemberDown".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// "info", "warning" or "critical".
+    #[prost(string, tag = "2")]
+    pub severity: ::prost::alloc::string::String,
+    /// The labels that say what has the problem, such as "namespace" and "service".
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub subject: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The cause, in a sentence.
+    #[prost(string, tag = "4")]
+    pub summary: ::prost::alloc::string::String,
+    /// Details; may be empty.
+    #[prost(string, tag = "5")]
+    pub description: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub next_step: ::prost::alloc::string::String,
+    /// When it began, in seconds of Unix time.
+    #[prost(uint64, tag = "7")]
+    pub since: u64,
+    /// "pending", "firing" or "silenced"; "none" if this kind of problem has no alert.
+    #[prost(string, tag = "8")]
+    pub alert: ::prost::alloc::string::String,
+    /// The ID of its cause in the dashboard's service graph; empty without one.
+    #[prost(string, tag = "9")]
+    pub node: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Silence {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// It covers the alerts that have all these labels.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub matchers: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// In seconds of Unix time.
+    #[prost(uint64, tag = "3")]
+    pub ends_at: u64,
+    /// The SPIFFE ID of the administrator who has created it.
+    #[prost(string, tag = "4")]
+    pub author: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub comment: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateSilenceRequest {
+    /// At least one.
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub matchers: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// At most 30 days.
+    #[prost(uint64, tag = "2")]
+    pub seconds: u64,
+    #[prost(string, tag = "3")]
+    pub comment: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteSilenceRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteSilenceResponse {}
 /// Generated client implementations.
 pub mod observe_client {
     #![allow(
@@ -4688,6 +4805,75 @@ pub mod observe_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "Rollouts"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the current problems of the mesh, with the state of their alerts. It needs no quorum. Callers need the certificate of a user.
+        pub async fn alerts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AlertsRequest>,
+        ) -> std::result::Result<tonic::Response<super::AlertsResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Observe/Alerts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "Alerts"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Keeps matching alerts from firing for some time. Callers need the certificate of an administrator.
+        pub async fn create_silence(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateSilenceRequest>,
+        ) -> std::result::Result<tonic::Response<super::Silence>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Observe/CreateSilence",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "CreateSilence"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends a silence early. Callers need the certificate of an administrator.
+        pub async fn delete_silence(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteSilenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteSilenceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Observe/DeleteSilence",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "DeleteSilence"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4806,6 +4992,24 @@ pub mod observe_server {
             request: tonic::Request<super::RolloutsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RolloutsResponse>,
+            tonic::Status,
+        >;
+        /// Returns the current problems of the mesh, with the state of their alerts. It needs no quorum. Callers need the certificate of a user.
+        async fn alerts(
+            &self,
+            request: tonic::Request<super::AlertsRequest>,
+        ) -> std::result::Result<tonic::Response<super::AlertsResponse>, tonic::Status>;
+        /// Keeps matching alerts from firing for some time. Callers need the certificate of an administrator.
+        async fn create_silence(
+            &self,
+            request: tonic::Request<super::CreateSilenceRequest>,
+        ) -> std::result::Result<tonic::Response<super::Silence>, tonic::Status>;
+        /// Ends a silence early. Callers need the certificate of an administrator.
+        async fn delete_silence(
+            &self,
+            request: tonic::Request<super::DeleteSilenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteSilenceResponse>,
             tonic::Status,
         >;
     }
@@ -5490,6 +5694,139 @@ pub mod observe_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RolloutsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Observe/Alerts" => {
+                    #[allow(non_camel_case_types)]
+                    struct AlertsSvc<T: Observe>(pub Arc<T>);
+                    impl<T: Observe> tonic::server::UnaryService<super::AlertsRequest>
+                    for AlertsSvc<T> {
+                        type Response = super::AlertsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AlertsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Observe>::alerts(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AlertsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Observe/CreateSilence" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateSilenceSvc<T: Observe>(pub Arc<T>);
+                    impl<
+                        T: Observe,
+                    > tonic::server::UnaryService<super::CreateSilenceRequest>
+                    for CreateSilenceSvc<T> {
+                        type Response = super::Silence;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateSilenceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Observe>::create_silence(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateSilenceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Observe/DeleteSilence" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteSilenceSvc<T: Observe>(pub Arc<T>);
+                    impl<
+                        T: Observe,
+                    > tonic::server::UnaryService<super::DeleteSilenceRequest>
+                    for DeleteSilenceSvc<T> {
+                        type Response = super::DeleteSilenceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteSilenceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Observe>::delete_silence(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteSilenceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -150,6 +150,7 @@ impl ProxyShared {
             dropped_calls: 0,
             recorded: Vec::new(),
             continued: false,
+            handshakes: self.telemetry.edge_handshakes.recent(Instant::now()),
         };
         let edges = self.telemetry.traffic_since_last();
         let (calls, mut dropped_calls) = self.telemetry.calls_since_last();

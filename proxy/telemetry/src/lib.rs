@@ -16,6 +16,7 @@ mod calls;
 mod dns_failures;
 mod edges;
 mod export_queue;
+mod handshakes;
 mod label_table;
 mod metrics;
 mod peer_labels;
@@ -46,8 +47,8 @@ use tokio::sync::Notify;
 use xds::{LogConfig, LogSink, PeerLabels, SpanTarget, StreamInfo, Workload};
 
 use self::{
-    access_log::LogFiles, dns_failures::DnsFailures, export_queue::ExportQueue, label_table::LabelTable, tags::Tags,
-    taps::Taps,
+    access_log::LogFiles, dns_failures::DnsFailures, export_queue::ExportQueue, handshakes::EdgeHandshakes,
+    label_table::LabelTable, tags::Tags, taps::Taps,
 };
 
 pub use byte_counters::ByteCounters;
@@ -80,6 +81,8 @@ pub struct Telemetry {
 
     /// The DNS names that did not resolve at the last lookup.
     pub dns_failures: DnsFailures,
+    /// The TLS handshakes with clients outside the mesh.
+    pub edge_handshakes: EdgeHandshakes,
     /// For the flight recorder, until the next report.
     recorded: Mutex<Vec<AccessLogEntry>>,
     /// What is wrong with this proxy, for its reports.
@@ -108,6 +111,7 @@ impl Telemetry {
             log_entries: ExportQueue::new(limits.logged_requests_queue, AccessLogEntry::encoded_len),
             spans: ExportQueue::new(limits.spans_queue, |(_, span)| span.encoded_len()),
             dns_failures: DnsFailures::default(),
+            edge_handshakes: EdgeHandshakes::default(),
             recorded: Mutex::default(),
             problems: Problems::default(),
             proxy_stats: Arc::default(),

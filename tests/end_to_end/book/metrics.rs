@@ -42,7 +42,7 @@ printf '\0\n' | meshstore run --service not-http -- curl --silent --output /dev/
 scrape 127.0.0.1:15000/metrics proxy.txt istio_tcp_connections_closed_total
 scrape $server/v1/prometheus/metrics mesh.txt istio_tcp_connections_closed_total
 scrape $server/v1/prometheus/objectives slos.txt meshstore_slo_burn_rate
-scrape $server/v1/prometheus/conditions conditions.txt meshstore_member_down
+scrape $server/v1/prometheus/conditions conditions.txt meshstore_problem
 scrape $server/metrics server.txt etcd_server_has_leader
 "#;
 

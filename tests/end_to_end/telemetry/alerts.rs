@@ -139,7 +139,7 @@ fn the_rules_use_only_metrics_that_exist() {
     let reference = std::fs::read_to_string(repository().join("docs/reference/metrics.md")).unwrap();
     let metric = Regex::new(r"\b(meshstore|etcd|istio|pilot|galley|grpc|process)_\w+").unwrap();
     let names: Vec<_> = metric.find_iter(rules).map(|name| name.as_str()).collect();
-    assert!(names.len() > 20, "{names:?}");
+    assert!(names.contains(&"meshstore_problem"), "{names:?}");
     for name in names {
         assert!(reference.contains(&format!("| `{name}` |")), "{name} is not in docs/reference/metrics.md");
     }

@@ -156,7 +156,7 @@ async fn a_slow_service_three_hops_down_is_reported_as_the_root_cause_with_its_r
         })
         .collect();
 
-    let texts = ["fraud is slow (2", " s self time); it delays payments, checkout and web. It began within"];
+    let texts = ["fraud is slow to reach (2", " self time); it delays payments, checkout and web. It began within"];
     let incident = wait_for_incident(&mesh, &texts).await;
     let change = mesh.mesh(&["history", "--limit", "1"]).await.unwrap();
     assert!(change.lines().nth(1).unwrap().starts_with(&format!("{} ", incident["revision"])), "{incident}\n{change}");

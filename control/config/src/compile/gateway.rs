@@ -29,7 +29,7 @@ use proto::envoy::{
     extensions::transport_sockets::tls::v3::{DownstreamTlsContext, Secret},
 };
 use resources::{
-    Id, Protocol, covers, intersection,
+    Id, Protocol, StoredResource, covers, intersection,
     kinds::{
         gateway::{Gateway, GatewayProtocol, Server, allowed_host},
         gateway_api::ListenerProtocol,
@@ -46,7 +46,7 @@ use super::{
 };
 use crate::{
     mesh::{
-        ResolvedTargetPort, gateway_api,
+        ResolvedTargetPort, Snapshot, gateway_api,
         namespace_trust::{is_from_untrusted_namespace, is_tenant_of_other},
         virtual_services::{BoundVirtualService, bind_if_exported, bound_to},
     },
@@ -79,6 +79,14 @@ enum ExportScope {
 pub(super) struct Gateways<'a> {
     pub(super) compiled: &'a CompiledMesh,
     pub(super) proxy: &'a Proxy,
+}
+
+/// Whether a gateway proxy gets the servers of one of Istio's Gateways.
+pub(crate) fn serves(snapshot: &Snapshot, proxy: &Proxy, stored: &StoredResource, gateway: &Gateway) -> bool {
+    // Its Gateway decides which namespaces a managed gateway proxy serves. Others are shared, as in Istio.
+    let is_managed = proxy.labels.contains_key(MANAGED_LABEL);
+    selects(&gateway.selector, &proxy.labels)
+        && !(is_managed && is_from_untrusted_namespace(snapshot, stored, &proxy.namespace))
 }
 
 impl<'a> Gateways<'a> {
@@ -137,13 +145,9 @@ impl<'a> Gateways<'a> {
     /// The servers and listeners by address and port.
     fn ports(self) -> Vec<(GatewayPort<'a>, PortServers<'a>, PortListeners<'a>)> {
         let mut ports = BTreeMap::new();
-        let gateways = self.compiled.snapshot.oldest_first::<Gateway>().into_iter();
-        let selecting = gateways.filter(|(_, gateway)| selects(&gateway.selector, &self.proxy.labels));
-        // Its Gateway decides which namespaces a managed gateway proxy serves. Others are shared, as in Istio.
-        let is_managed = self.proxy.labels.contains_key(MANAGED_LABEL);
-        let is_untrusted =
-            |stored| is_managed && is_from_untrusted_namespace(&self.compiled.snapshot, stored, &self.proxy.namespace);
-        for (stored, gateway) in selecting.filter(|(stored, _)| !is_untrusted(stored)) {
+        let snapshot = &self.compiled.snapshot;
+        let gateways = snapshot.oldest_first::<Gateway>().into_iter();
+        for (stored, gateway) in gateways.filter(|(stored, gateway)| serves(snapshot, self.proxy, stored, gateway)) {
             for server in &gateway.servers {
                 let Some((number, port)) = self.port_numbers(server) else { continue };
                 let new = GatewayPort { gateways: self, bind: &server.bind, port, number };

@@ -21,7 +21,7 @@ pub(crate) mod endpoint;
 mod envoy_agent;
 mod envoy_hardening;
 mod ext_authz;
-mod gateway;
+pub(crate) mod gateway;
 mod gateway_api;
 mod gateway_trust;
 pub(crate) mod http_filters;

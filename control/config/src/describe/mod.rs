@@ -9,6 +9,7 @@
 
 mod effects;
 mod gateway_api;
+mod gateways;
 mod rollouts;
 mod routes;
 

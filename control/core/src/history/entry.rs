@@ -84,7 +84,7 @@ impl Attribution {
     }
 
     /// The operation that records an audit event.
-    pub(super) fn record_event(&self, event: String) -> Op {
+    pub fn record_event(&self, event: String) -> Op {
         let entry = HistoryEntry { event, ..self.entry() };
         Op::put(EntryId::new(&entry, 0).entry_key(), entry.encode_to_vec())
     }

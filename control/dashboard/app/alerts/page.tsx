@@ -1,6 +1,6 @@
 // The current problems with the state of their alerts, the silences, and the receivers.
 import { useState } from "preact/hooks";
-import type { AlertState, Alerts, Problem } from "../api.generated";
+import type { Alerts, Problem } from "../api.generated";
 import { session, usePolled } from "../client";
 import { Command } from "../components/command";
 import { LoadingState } from "../components/loading_state";
@@ -37,7 +37,7 @@ export function AlertsPage() {
   );
 }
 
-const states: Record<AlertState, { tone: string; meaning: string }> = {
+const states: Record<Problem["alert"], { tone: string; meaning: string }> = {
   firing: { tone: "failing", meaning: "The alert is sent to the receivers." },
   pending: { tone: "degraded", meaning: "The alert fires if the problem lasts." },
   silenced: { tone: "accent", meaning: "A silence matches the alert." },

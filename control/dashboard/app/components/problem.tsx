@@ -1,8 +1,10 @@
 // The parts of a problem that the first page and the Alerts page share.
-import type { Health, Problem, Severity } from "../api.generated";
+import type { Health, Problem } from "../api.generated";
 import { day, moment, timeWithSeconds } from "../format";
 import { link, serviceLink } from "../route";
 import { now } from "../time_range";
+
+type Severity = Problem["severity"];
 
 export const severityTones: Record<Severity, Health> = { critical: "failing", warning: "degraded", info: "idle" };
 

@@ -1,5 +1,5 @@
 import type { Instance, Service } from "../api.generated";
-import { HealthPill, isUnhealthy } from "../components/health";
+import { HealthPill } from "../components/health";
 import { Heading } from "../components/range_picker";
 import { statsColumns } from "../components/stats_columns";
 import { type Column, Table } from "../components/table";
@@ -26,7 +26,8 @@ const UNHEALTHY_MAX = 5;
 
 /** Repeats the unhealthy instances at the top of the page. */
 export function UnhealthyInstances({ service }: { service: Service }) {
-  const unhealthy = service.instances.filter((one) => one.state !== "serving" || isUnhealthy(one));
+  // An instance that has stopped cleanly is listed as disconnected, but without a reason.
+  const unhealthy = service.instances.filter((one) => one.reason);
   if (unhealthy.length === 0) return null;
   const title = `Unhealthy endpoints: ${unhealthy.length} of ${service.instances.length}`;
   return <Instances service={{ ...service, instances: unhealthy.slice(0, UNHEALTHY_MAX) }} title={title} />;

@@ -1,4 +1,4 @@
-//! The alert evaluator, which runs on one member.
+//! The loops that evaluate the problems, and send their alerts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,16 +9,21 @@ use std::{
 
 use client::{ClientError, Comparison, Get, Op};
 use config::TelemetrySettings;
-use futures_util::{StreamExt, TryFutureExt, stream::FuturesUnordered};
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use resources::kinds::telemetry_backend::{AlertProtocol, BackendTarget};
 use tokio::time::sleep;
+use tracing::warn;
 
 use super::{
-    conditions::DroppedItems,
     notification::Notification,
+    silences::is_silenced,
     tracker::{Alerts, Tracker},
 };
-use crate::{ObserveState, report::unix_time};
+use crate::{
+    ObserveState,
+    problems::{Problem, Problems, kinds},
+    report::unix_time,
+};
 
 /// The leader election lock of the evaluator.
 const LOCK: &str = "/mesh/alerts-member";
@@ -28,6 +33,8 @@ const LOCK_TTL: Duration = Duration::from_secs(10);
 const PREFIX: &str = "/mesh/alerts/";
 /// The interval of evaluations, and of retries.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which each member evaluates the problems, even if nobody asks for them.
+const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 /// How often Alertmanager gets the firing alerts again, which it loses at a restart. Source: Prometheus' `--rules.alert.resend-delay`.
 const RESEND_INTERVAL: Duration = Duration::from_mins(1);
 /// The requests to one webhook after one evaluation.
@@ -43,11 +50,64 @@ pub(crate) async fn run(observe: Arc<ObserveState>) {
             pending::<()>().await;
         }
     };
-    let work = |fence| AlertEvaluator::load(&observe, fence).and_then(AlertEvaluator::run);
+    let work = |fence| notify_as_leader(&observe, fence);
     observe.clients.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
-fn receivers(settings: &TelemetrySettings) -> BTreeMap<String, AlertProtocol> {
+/// Runs until there is no receiver, or the store does not respond.
+async fn notify_as_leader(observe: &ObserveState, fence: Comparison) -> Result<(), ClientError> {
+    let mut notifier = Notifier::new(observe, Some(fence), stored_alerts(observe, false).await?);
+    while !receivers(&observe.settings.borrow()).is_empty() {
+        if let Some(found) = evaluate(observe).await {
+            notifier.update(&found, |problem| problem.kind != kinds::NO_QUORUM).await?;
+        }
+        sleep(INTERVAL).await;
+    }
+    notifier.tracker.alerts.clear();
+    notifier.save().await
+}
+
+/// Runs on each member, so that each one knows when a problem began. It sends the alert about a lost quorum. Runs until dropped.
+pub(crate) async fn monitor(observe: Arc<ObserveState>) {
+    let mut notifier = None;
+    loop {
+        sleep(MONITOR_INTERVAL).await;
+        let Some(found) = evaluate(&observe).await else { continue };
+        if found.of_kind(kinds::NO_QUORUM).any(|problem| problem.is_due(found.now)) && is_first_survivor(&observe).await
+        {
+            notifier.get_or_insert_with(|| Notifier::new(&observe, None, Alerts::new()));
+        }
+        if let Some(notifier) = &mut notifier
+            && let Err(error) = notifier.update(&found, |problem| problem.kind == kinds::NO_QUORUM).await
+        {
+            warn!(%error, "cannot send the alert about the quorum, will try again");
+        }
+        notifier.take_if(|notifier| notifier.tracker.alerts.is_empty());
+    }
+}
+
+async fn evaluate(observe: &ObserveState) -> Option<Arc<Problems>> {
+    let found = observe.problems().await;
+    found.inspect_err(|error| warn!(error = error.message(), "cannot evaluate the problems, will try again")).ok()
+}
+
+/// Whether no member with an earlier name responds. That replaces the election, which needs a quorum.
+async fn is_first_survivor(observe: &ObserveState) -> bool {
+    let all = observe.recent_proxies().await.unwrap_or_default();
+    all.members.iter().all(|member| member.version.is_empty() || member.name >= observe.local_server.server.name)
+}
+
+/// The alerts in the store. A serializable read needs no quorum.
+pub(super) async fn stored_alerts(observe: &ObserveState, serializable: bool) -> Result<Alerts, ClientError> {
+    let found = Box::pin(observe.clients.store.get(Get { serializable, ..Get::prefix(PREFIX) })).await?;
+    let stored = found.kvs.iter().filter_map(|kv| {
+        let id = std::str::from_utf8(&kv.key).ok()?.strip_prefix(PREFIX)?;
+        Some((id.to_owned(), serde_json::from_slice(&kv.value).ok()?))
+    });
+    Ok(stored.collect())
+}
+
+pub(super) fn receivers(settings: &TelemetrySettings) -> BTreeMap<String, AlertProtocol> {
     let receivers = settings.backends.iter().filter_map(|(name, backend)| match backend.target {
         BackendTarget::Alerts { protocol, .. } => Some((name.clone(), protocol)),
         _ => None,
@@ -55,10 +115,10 @@ fn receivers(settings: &TelemetrySettings) -> BTreeMap<String, AlertProtocol> {
     receivers.collect()
 }
 
-struct AlertEvaluator<'a> {
+struct Notifier<'a> {
     observe: &'a ObserveState,
-    /// Fences all writes.
-    fence: Comparison,
+    /// Fences all writes. Without it, the alerts are not stored.
+    fence: Option<Comparison>,
     tracker: Tracker,
     /// What the store has.
     stored: Alerts,
@@ -66,42 +126,31 @@ struct AlertEvaluator<'a> {
     delivered: BTreeMap<String, Instant>,
 }
 
-impl Drop for AlertEvaluator<'_> {
+impl Drop for Notifier<'_> {
     fn drop(&mut self) {
         self.observe.backends.reset_receivers();
     }
 }
 
-impl<'a> AlertEvaluator<'a> {
-    async fn load(observe: &'a ObserveState, fence: Comparison) -> Result<Self, ClientError> {
-        let found = observe.clients.store.get(Get::prefix(PREFIX)).await?;
-        let stored = found.kvs.iter().filter_map(|kv| {
-            let id = std::str::from_utf8(&kv.key).ok()?.strip_prefix(PREFIX)?;
-            Some((id.to_owned(), serde_json::from_slice(&kv.value).ok()?))
-        });
-        let stored: Alerts = stored.collect();
-        Ok(Self { observe, fence, tracker: Tracker::new(stored.clone()), stored, delivered: BTreeMap::new() })
+impl<'a> Notifier<'a> {
+    fn new(observe: &'a ObserveState, fence: Option<Comparison>, stored: Alerts) -> Self {
+        Self { observe, fence, tracker: Tracker::new(stored.clone()), stored, delivered: BTreeMap::new() }
     }
 
-    /// Runs until there is no receiver, or the store does not respond.
-    async fn run(mut self) -> Result<(), ClientError> {
-        let mut dropped = DroppedItems::new();
-        loop {
-            let receivers = receivers(&self.observe.settings.borrow());
-            if receivers.is_empty() {
-                self.tracker.alerts.clear();
-                return self.save().await;
-            }
-            let mut found = Box::pin(self.observe.conditions()).await;
-            found.add_dropped(&dropped);
-            dropped = std::mem::take(&mut found.dropped);
-            self.tracker.update(found, unix_time().as_secs());
-            self.tracker.prune(&receivers.keys().collect());
-            self.delivered.retain(|name, _| receivers.contains_key(name));
-            self.save().await?;
-            self.notify(&receivers).await?;
-            sleep(INTERVAL).await;
-        }
+    /// Fires, resolves and sends the alerts of the problems that `is_own` selects.
+    async fn update(&mut self, found: &Problems, is_own: impl Fn(&Problem) -> bool) -> Result<(), ClientError> {
+        let receivers = receivers(&self.observe.settings.borrow());
+        let silences = self.observe.silences().await?;
+        self.tracker.update(found, |problem| is_own(problem) && !is_silenced(&silences, &problem.labels));
+        self.tracker.prune(&receivers.keys().collect());
+        self.delivered.retain(|name, _| receivers.contains_key(name));
+        self.save().await?;
+        self.notify(&receivers).await
+    }
+
+    async fn write(&self, ops: Vec<Op>) -> Result<(), ClientError> {
+        let Some(fence) = &self.fence else { return Ok(()) };
+        Box::pin(self.observe.clients.store.write_fenced(fence, ops)).await.map(drop)
     }
 
     /// Notifies all receivers concurrently. One that fails is retried after the next evaluation.
@@ -116,7 +165,7 @@ impl<'a> AlertEvaluator<'a> {
                 let next = Notification::next(&self.tracker.alerts, name, protocol, is_due, unix_time().as_secs());
                 let Some(Notification { ids, body }) = next else { continue };
                 // A deposed evaluator would repeat what its successor sends. A transaction without operations only reads.
-                observe.clients.store.write_fenced(&self.fence, Vec::new()).await?;
+                self.write(Vec::new()).await?;
                 requests.push(async move {
                     observe.backends.notify(name, body.to_string().into()).await.then_some((name, protocol, count, ids))
                 });
@@ -152,7 +201,7 @@ impl<'a> AlertEvaluator<'a> {
             });
         }
         for ops in ops.chunks(TXN_OPS_MAX) {
-            self.observe.clients.store.write_fenced(&self.fence, ops.to_vec()).await?;
+            self.write(ops.to_vec()).await?;
         }
         self.stored.clone_from(alerts);
         Ok(())

@@ -3,10 +3,8 @@
 use resources::kinds::telemetry_backend::AlertProtocol;
 use serde_json::{Value, json};
 
-use super::{
-    certificates::timestamp,
-    tracker::{Alert, Alerts},
-};
+use super::tracker::{Alert, Alerts};
+use crate::problems::timestamp;
 
 /// Alertmanager resolves an alert that is not resent within this time. A shorter outage of the control plane resolves none.
 const VALID_SECONDS: u64 = 3600;
@@ -54,7 +52,7 @@ impl Notification {
 }
 
 fn annotations(alert: &Alert) -> Value {
-    json!({"summary": alert.summary, "description": alert.description})
+    json!({"summary": alert.summary, "description": alert.description, "next_step": alert.next_step()})
 }
 
 fn status(alert: &Alert) -> &'static str {
@@ -105,10 +103,12 @@ fn slack_attachment(alert: &Alert) -> Value {
         (true, "critical") => "danger",
         (true, _) => "warning",
     };
+    let mut lines = vec![alert.summary.as_str(), &alert.description];
+    lines.extend(alert.is_firing().then(|| alert.next_step()));
     json!({
         "fallback": slack_escaped(&format!("{title}: {}", alert.summary)),
         "title": slack_escaped(&title),
-        "text": slack_escaped(&format!("{}\n{}", alert.summary, alert.description)),
+        "text": slack_escaped(&lines.join("\n")),
         "color": color,
         "mrkdwn_in": [],
     })

@@ -1,20 +1,17 @@
 //! The lifecycle of an alert: pending, firing, resolved, and deleted once all receivers are notified.
 //!
 //! - It has no clock and does no I/O. All times are seconds of Unix time.
-//! - Only [`Alert`]s are stored. After a failover `for` and `keep_firing_for` start again, which delays a notification but loses none.
+//! - Only [`Alert`]s are stored. After a failover `keep_firing_for` starts again, which delays a notification but loses none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::{
-    conditions::{Condition, Conditions, Labels},
-    rules,
-};
+use crate::problems::{Labels, Problem, Problems, kinds};
 
-/// The firing alerts of one rule. More are reported by one `MeshTooManyAlerts`.
-const FIRING_MAX: usize = 50;
+/// The firing alerts of one kind. They can outnumber its problems, since an alert resolves only after its problem.
+const FIRING_MAX: usize = 100;
 /// The resolved alerts that wait for an unavailable receiver. The oldest are dropped.
 const RESOLVED_MAX: usize = 200;
 
@@ -47,6 +44,10 @@ impl Alert {
         self.labels.get(name).map_or("", String::as_str)
     }
 
+    pub(super) fn next_step(&self) -> &'static str {
+        kinds::named(self.label("alertname")).map_or("", |kind| kind.next_step)
+    }
+
     pub(super) fn is_firing(&self) -> bool {
         self.ends_at.is_none()
     }
@@ -55,13 +56,11 @@ impl Alert {
 /// Alerts by an ID that begins with their start. So the resolution of an alert is sent before it fires again.
 pub(super) type Alerts = BTreeMap<String, Alert>;
 
-/// All alerts, and the timers of their conditions.
+/// All alerts, and their timers.
 #[derive(Debug, Default)]
 pub(super) struct Tracker {
     pub(super) alerts: Alerts,
-    /// Since when the conditions hold that have not fired.
-    pending: BTreeMap<Labels, u64>,
-    /// Since when the conditions of firing alerts are false, by the alert's ID.
+    /// Since when the problems of firing alerts are over, by the alert's ID.
     keep_firing_since: BTreeMap<String, u64>,
 }
 
@@ -70,40 +69,21 @@ impl Tracker {
         Self { alerts, ..Self::default() }
     }
 
-    /// Fires and resolves alerts by the result of an evaluation.
-    pub(super) fn update(&mut self, mut found: Conditions, now: u64) {
-        self.pending.retain(|labels, _| found.active.contains_key(labels));
-        let mut exceeded = BTreeSet::new();
-        for (labels, condition) in &found.active {
-            if !self.fire(labels, condition, now) {
-                exceeded.insert(condition.rule.name);
-            }
+    /// Fires the alerts of the problems that are due and that `may_fire` allows, and resolves the alerts whose problems are over.
+    pub(super) fn update(&mut self, found: &Problems, may_fire: impl Fn(&Problem) -> bool) {
+        for problem in found.active.iter().filter(|problem| problem.is_due(found.now) && may_fire(problem)) {
+            self.fire(problem, found.now);
         }
-        for rule in exceeded {
-            let summary = format!("More than {FIRING_MAX} alerts {rule} are active.");
-            found.add(rules::TOO_MANY_ALERTS, &[("rule", rule)], &summary, "The others are not sent.");
-        }
-        for (labels, condition) in found.active.iter().filter(|(_, condition)| condition.rule == rules::TOO_MANY_ALERTS)
-        {
-            self.fire(labels, condition, now);
-        }
-        self.resolve(&found, now);
+        self.resolve(found, found.now);
     }
 
-    /// Fires the alert of a condition, if it is due and new. Returns `false` if its rule has too many.
-    fn fire(&mut self, labels: &Labels, condition: &Condition, now: u64) -> bool {
-        let Condition { rule, summary, description } = condition;
-        let firing = self.alerts.values().filter(|alert| alert.is_firing() && alert.label("alertname") == rule.name);
-        if firing.clone().any(|alert| alert.labels == *labels)
-            || now.saturating_sub(*self.pending.entry(labels.clone()).or_insert(now)) < rule.for_seconds
-        {
-            return true;
+    fn fire(&mut self, problem: &Problem, now: u64) {
+        let Problem { kind, labels, summary, description, .. } = problem;
+        let firing = self.alerts.values().filter(|alert| alert.is_firing() && alert.label("alertname") == kind.name);
+        if firing.clone().any(|alert| alert.labels == *labels) || firing.count() >= FIRING_MAX {
+            return;
         }
-        if firing.count() >= FIRING_MAX {
-            return false;
-        }
-        warn!(alert = rule.name, %summary, "alert is firing");
-        self.pending.remove(labels);
+        warn!(alert = kind.name, %summary, "alert is firing");
         let alert = Alert {
             labels: labels.clone(),
             summary: summary.clone(),
@@ -112,17 +92,16 @@ impl Tracker {
             ..Alert::default()
         };
         self.alerts.insert(format!("{now:010}-{}", alert.fingerprint()), alert);
-        true
     }
 
-    fn resolve(&mut self, found: &Conditions, now: u64) {
+    fn resolve(&mut self, found: &Problems, now: u64) {
         let before = std::mem::take(&mut self.keep_firing_since);
         for (id, alert) in
             self.alerts.iter_mut().filter(|(_, alert)| alert.is_firing() && found.is_resolved(&alert.labels))
         {
             let since = before.get(id).copied().unwrap_or(now);
-            let rule = rules::ALL.iter().find(|rule| rule.name == alert.label("alertname"));
-            if rule.is_some_and(|rule| now.saturating_sub(since) < rule.keep_firing_seconds) {
+            let kind = kinds::named(alert.label("alertname"));
+            if kind.is_some_and(|kind| now.saturating_sub(since) < kind.keep_firing_seconds) {
                 self.keep_firing_since.insert(id.clone(), since);
             } else {
                 info!(alert = alert.label("alertname"), summary = %alert.summary, "alert is resolved");
@@ -148,18 +127,21 @@ impl Tracker {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
 
-    /// `None`: the state is unknown.
-    fn without_endpoints(services: Option<usize>) -> Conditions {
-        let mut found = Conditions::default();
-        for service in 0..services.unwrap_or_default() {
-            found.add(rules::NO_ENDPOINTS, &[("service", &service.to_string())], "", "");
-        }
+    /// Replaces `last` by an evaluation that finds these services without endpoints. `None`: the state is unknown.
+    fn update(tracker: &mut Tracker, last: &mut Problems, services: Option<Range<u64>>, now: u64) {
+        let mut found = Problems::new("", now);
         if services.is_none() {
-            found.mark_unknown(&[rules::NO_ENDPOINTS]);
+            found.mark_unknown(&[kinds::NO_ENDPOINTS]);
         }
-        found
+        for service in services.unwrap_or_default() {
+            found.add(kinds::NO_ENDPOINTS, &[("service", &service.to_string())], "");
+        }
+        *last = found.following(last);
+        tracker.update(last, |_| true);
     }
 
     fn times(tracker: &Tracker) -> Vec<(u64, Option<u64>)> {
@@ -169,6 +151,7 @@ mod tests {
     #[test]
     fn an_alert_does_not_flap_and_an_unknown_state_does_not_resolve_it() {
         let mut tracker = Tracker::default();
+        let mut last = Problems::default();
         let firing: &[(u64, Option<u64>)] = &[(35, None)];
         for (now, services, expected) in [
             (0, Some(1), &[][..]),
@@ -185,7 +168,7 @@ mod tests {
             (950, Some(1), &[(35, Some(940))]),
             (965, Some(1), &[(35, Some(940)), (965, None)]),
         ] {
-            tracker.update(without_endpoints(services), now);
+            update(&mut tracker, &mut last, services.map(|count| 0..count), now);
             assert_eq!(times(&tracker), expected, "at {now}");
         }
     }
@@ -193,16 +176,17 @@ mod tests {
     #[test]
     fn a_successor_changes_nothing_and_a_resolution_waits_for_all_receivers() {
         let mut tracker = Tracker::default();
+        let mut last = Problems::default();
         for now in [0, 15] {
-            tracker.update(without_endpoints(Some(1)), now);
+            update(&mut tracker, &mut last, Some(0..1), now);
         }
         let mut successor = Tracker::new(tracker.alerts.clone());
         for now in [20, 100] {
-            successor.update(without_endpoints(Some(1)), now);
+            update(&mut successor, &mut last, Some(0..1), now);
         }
         assert_eq!(successor.alerts, tracker.alerts);
         for now in [110, 140] {
-            successor.update(without_endpoints(Some(0)), now);
+            update(&mut successor, &mut last, Some(0..0), now);
         }
         let receivers = ["a".to_owned(), "b".to_owned()];
         for (receiver, left) in receivers.iter().zip([1, 0]) {
@@ -215,18 +199,13 @@ mod tests {
     #[test]
     fn the_number_of_alerts_is_bounded() {
         let mut tracker = Tracker::default();
-        for start in (0..1000).step_by(100) {
+        let mut last = Problems::default();
+        for start in (0..1000).step_by(15) {
             for now in [start, start + 15] {
-                tracker.update(without_endpoints(Some(300)), now);
-            }
-            let firing: Vec<_> = tracker.alerts.values().filter(|alert| alert.is_firing()).collect();
-            assert_eq!(firing.len(), FIRING_MAX + 1);
-            assert!(firing.iter().any(|alert| alert.label("rule") == rules::NO_ENDPOINTS.name));
-            for now in [start + 20, start + 50] {
-                tracker.update(without_endpoints(Some(0)), now);
+                update(&mut tracker, &mut last, Some(start * 100..start * 100 + 50), now);
             }
             tracker.prune(&[&"unavailable".to_owned()].into());
-            assert!(tracker.alerts.len() <= RESOLVED_MAX);
+            assert!(tracker.alerts.len() <= FIRING_MAX + RESOLVED_MAX);
         }
     }
 }

@@ -37,6 +37,15 @@ pub(super) struct SignedIn {
     pub(super) may_write: bool,
 }
 
+impl SignedIn {
+    /// The user, if the request may make changes.
+    pub(super) fn writer(self) -> Result<SpiffeId, ApiError> {
+        let text =
+            "this session is read-only: sign in as an editor or administrator by the link of 'meshstore dashboard'";
+        self.user.filter(|_| self.may_write).ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, text))
+    }
+}
+
 /// The header with a session's CSRF token: in the response to signing in, and in later requests.
 const CSRF_TOKEN: HeaderName = HeaderName::from_static("x-csrf-token");
 

@@ -16,7 +16,10 @@ use super::{
     health::{HealthStatus, Symptom},
     types::{Health, NodeKind},
 };
-use crate::{counts::requests, proxies::ProxyNode};
+use crate::{
+    counts::requests,
+    proxies::{ProxyNode, is_lost},
+};
 
 /// The clusters that proxies report for hosts that no resource declares.
 const FALLBACK_CLUSTERS: [&str; 2] = [types::names::PASSTHROUGH_CLUSTER, types::names::BLACK_HOLE_CLUSTER];
@@ -37,6 +40,8 @@ pub(crate) enum NodeKey {
     External(String),
     /// A service or workload in the cluster with this trust domain.
     Remote(String, NamespacedName),
+    /// A machine. It can be the cause of an incident, but it is not drawn.
+    Host(String),
     /// All services of a namespace.
     Namespace(String),
     /// The nodes that exceed the graph's size, merged into one.
@@ -51,6 +56,7 @@ impl NodeKey {
             Self::Service(_) | Self::Remote(..) => NodeKind::Service,
             Self::Version(..) => NodeKind::Version,
             Self::External(_) => NodeKind::External,
+            Self::Host(_) => NodeKind::Host,
             Self::Namespace(_) | Self::More => NodeKind::Namespace,
         }
     }
@@ -64,6 +70,7 @@ impl NodeKey {
             Self::Version((namespace, name), version) => format!("version/{namespace}/{name}/{version}"),
             Self::Remote(cluster, (namespace, name)) => format!("remote/{cluster}/{namespace}/{name}"),
             Self::External(host) => format!("external/{host}"),
+            Self::Host(host) => format!("host/{host}"),
             Self::Namespace(namespace) => format!("namespace/{namespace}"),
             Self::More => "more".to_owned(),
         }
@@ -77,10 +84,18 @@ impl NodeKey {
             | Self::Service((_, name))
             | Self::Remote(_, (_, name))
             | Self::External(name)
+            | Self::Host(name)
             | Self::Namespace(name) => name,
             Self::Version(_, version) => version,
             Self::More => "everything else",
         }
+    }
+
+    /// The name in a sentence: with its namespace unless that is `default`, and with its cluster unless that is this one.
+    pub(crate) fn qualified_name(&self) -> String {
+        let namespace = Some(self.namespace()).filter(|namespace| !["", "default"].contains(namespace));
+        let name = [self.name()].into_iter().chain(namespace).collect::<Vec<_>>().join(".");
+        if self.cluster().is_empty() { name } else { format!("{name} in {}", self.cluster()) }
     }
 
     pub(crate) fn namespace(&self) -> &str {
@@ -90,13 +105,18 @@ impl NodeKey {
             | Self::Version((namespace, _), _)
             | Self::Remote(_, (namespace, _))
             | Self::Namespace(namespace) => namespace,
-            Self::Client | Self::External(_) | Self::More => "",
+            Self::Client | Self::External(_) | Self::Host(_) | Self::More => "",
         }
     }
 
     /// Empty for the local cluster.
     pub(crate) fn cluster(&self) -> &str {
         if let Self::Remote(cluster, _) = self { cluster } else { "" }
+    }
+
+    /// The labels that name it as the subject of a problem.
+    pub(crate) fn subject(&self) -> [(&'static str, &str); 3] {
+        [("namespace", self.namespace()), ("service", self.name()), ("peer", self.cluster())]
     }
 
     /// Without the version.
@@ -124,6 +144,14 @@ pub(crate) struct KnownWorkload {
     pub(crate) problem: Option<String>,
 }
 
+/// Where the proxy of an instance runs.
+#[derive(Clone, Debug)]
+pub(crate) struct Placement {
+    /// Empty if it is unknown.
+    pub(crate) host: String,
+    pub(crate) is_lost: bool,
+}
+
 /// An index of all known services and workloads.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
@@ -137,6 +165,8 @@ pub(crate) struct Catalog {
     /// The workloads of a service, by their names.
     workloads_by_service: BTreeMap<NamespacedName, BTreeMap<String, KnownWorkload>>,
     gateways: HashSet<NamespacedName>,
+    /// The instances of each service, gateway and caller that have a proxy, by their names.
+    placements: BTreeMap<NodeKey, BTreeMap<String, Placement>>,
 }
 
 impl Catalog {
@@ -144,8 +174,7 @@ impl Catalog {
         let mut catalog = Self::default();
         let mut reporting = HashMap::new();
         for proxy in proxies {
-            let id = proxy.state.as_ref().map(|state| state.id.as_str()).unwrap_or_default();
-            let node = ProxyNode::parse(id);
+            let node = ProxyNode::of_proxy(proxy);
             let name = (node.namespace.to_owned(), node.name.to_owned());
             if node.kind == "gateway" {
                 catalog.gateways.insert((name.0.clone(), workload_name(&name.1).to_owned()));
@@ -168,7 +197,38 @@ impl Catalog {
                 catalog.add_workload(&service, namespace, workload, version, &reporting);
             }
         }
+        for proxy in proxies {
+            catalog.place(catalog.node_of(proxy), proxy);
+        }
         catalog
+    }
+
+    fn place(&mut self, node: NodeKey, proxy: &ObservedProxy) {
+        let placement = Placement { host: proxy.host.clone(), is_lost: is_lost(proxy) };
+        self.placements.entry(node).or_default().insert(ProxyNode::of_proxy(proxy).name.to_owned(), placement);
+    }
+
+    /// The gateway, or the first service, of which a proxy is an instance.
+    pub(crate) fn node_of(&self, proxy: &ObservedProxy) -> NodeKey {
+        let ProxyNode { namespace, name, .. } = ProxyNode::of_proxy(proxy);
+        let workload = workload_name(name).to_owned();
+        self.caller(&TrafficPeer { namespace: namespace.to_owned(), workload, ..TrafficPeer::default() })
+    }
+
+    /// The instances of a node that have a proxy, by their names.
+    pub(crate) fn placements(&self, node: &NodeKey) -> &BTreeMap<String, Placement> {
+        static NONE: BTreeMap<String, Placement> = BTreeMap::new();
+        self.placements.get(node).unwrap_or(&NONE)
+    }
+
+    /// The nodes that have a proxy which passes `test`.
+    pub(crate) fn nodes_with(&self, test: impl Fn(&Placement) -> bool) -> impl Iterator<Item = &NodeKey> {
+        self.placements.iter().filter(move |(_, all)| all.values().any(&test)).map(|(node, _)| node)
+    }
+
+    /// The host of an instance; empty if it is unknown.
+    pub(crate) fn host_of(&self, node: &NodeKey, instance: &str) -> &str {
+        self.placements(node).get(instance).map_or("", |placement| &placement.host)
     }
 
     fn add_workload(
@@ -181,9 +241,12 @@ impl Catalog {
     ) {
         let workload = (namespace.to_owned(), name.to_owned());
         let proxy = proxies.get(&workload);
+        if let Some(proxy) = proxy {
+            self.place(NodeKey::Service(service.clone()), proxy);
+        }
         let known = KnownWorkload {
             version: version.to_owned(),
-            disconnected: proxy.map(|proxy| proxy.disconnected_seconds).filter(|seconds| *seconds > 0),
+            disconnected: proxy.filter(|proxy| is_lost(proxy)).map(|proxy| proxy.disconnected_seconds),
             problem: proxy.and_then(|proxy| proxy.problems.first().cloned()),
         };
         self.workloads_by_service.entry(service.clone()).or_default().insert(name.to_owned(), known);

@@ -13,7 +13,6 @@ use axum::{
     },
     response::Response,
 };
-use http::StatusCode;
 use proto::mesh::{self, DiffRequest, HistoryEntry, HistoryRequest, ProxiesResponse, ResourceName, RollbackRequest};
 use serde::Deserialize;
 
@@ -107,9 +106,7 @@ pub(super) async fn roll_back(
     body: Result<Json<RollbackBody>, JsonRejection>,
 ) -> Result<Json<RollbackResult>, ApiError> {
     let Json(RollbackBody { to, namespace, unchanged_since, dry_run, message }) = body?;
-    let text = "this session is read-only: sign in as an editor or administrator by the link of 'meshstore dashboard'";
-    let user =
-        signed_in.user.filter(|_| signed_in.may_write).ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, text))?;
+    let user = signed_in.writer()?;
     let filter = Some(ResourceName { namespace, ..ResourceName::default() });
     let request = RollbackRequest { to, filter, unchanged_since, dry_run, message, strict: false };
     let response = Box::pin(shared.clients.mesh_api.roll_back_as(&user, request)).await?;

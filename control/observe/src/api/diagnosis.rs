@@ -1,9 +1,12 @@
-//! The health of each service and edge. The graph, the lists, `mesh top` and alerts all show this one result.
+//! The health of each service and edge. The graph and the lists show it, and the problems of the mesh are derived from it.
 //!
 //! - A service is as bad as the worst of: its requests, its endpoints, its SLOs, any one caller, and any one instance. So an average
 //!   hides neither a denied caller nor a bad replica.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use futures_util::future::join_all;
 use proto::mesh::{Edge, ObjectiveState, ObserveRequest, Traffic};
@@ -16,7 +19,7 @@ use super::{
 };
 use crate::{
     ObserveState,
-    counts::{failures, refused_connections},
+    counts::{failures, refused_connections, requests},
 };
 
 /// The earlier time ranges that latencies are compared with: the age of the end, the length, and the multiple that the end is rounded
@@ -24,6 +27,9 @@ use crate::{
 /// The last one starts so early that it is read from six hourly buckets, which is cheap.
 const BASELINES: [(u64, u32, u64); 5] =
     [(20, 60, 10), (60, 180, 30), (180, 480, 60), (600, 3600, 300), (3600, 21_600, 3600)];
+/// Traffic is steady if each of the first three [`BASELINES`] has this many calls: about one call a second, for some minutes.
+/// The first baseline needs only a few, because it overlaps the minute in which the traffic has stopped.
+const STEADY_CALLS_MIN: [u64; 3] = [10, 120, 60];
 /// Failures from which one caller or instance degrades its service.
 const FAILURES_MIN: u64 = 5;
 
@@ -34,8 +40,8 @@ pub(crate) struct TrafficSums {
     pub(super) nodes: BTreeMap<NodeKey, Traffic>,
     /// Between services, and between their versions.
     pub(super) edges: MergedEdges,
-    /// By host name and instance.
-    instances: BTreeMap<(String, String), Traffic>,
+    /// By service and instance.
+    pub(super) instances: BTreeMap<(NodeKey, String), Traffic>,
 }
 
 impl TrafficSums {
@@ -54,10 +60,18 @@ impl TrafficSums {
         sums.edges.extend(of_services);
         for (callee, traffic) in edges.iter().filter_map(|edge| edge.destination.as_ref().zip(edge.traffic.as_ref())) {
             if !callee.workload.is_empty() {
-                sums.instances.entry((callee.service.clone(), callee.workload.clone())).or_default().add(traffic);
+                let service = catalog.callee(callee).without_version();
+                sums.instances.entry((service, callee.workload.clone())).or_default().add(traffic);
             }
         }
         sums
+    }
+
+    /// The nodes that clients outside the mesh have called at least `calls_min` times.
+    fn entry_points(&self, calls_min: u64) -> BTreeSet<NodeKey> {
+        let is_busy = |traffic: &Traffic| requests(traffic) + traffic.connections >= calls_min;
+        let edges = self.service_edges().filter(|(from, _, traffic)| **from == NodeKey::Client && is_busy(traffic));
+        edges.map(|(_, to, _)| to.clone()).collect()
     }
 
     /// The edges between whole services.
@@ -72,9 +86,11 @@ impl TrafficSums {
 #[derive(Debug, Default)]
 pub(crate) struct Diagnosis {
     pub(crate) nodes: BTreeMap<NodeKey, HealthStatus>,
-    pub(super) edges: BTreeMap<(NodeKey, NodeKey), HealthStatus>,
-    /// By host name and instance.
-    pub(super) instances: BTreeMap<(String, String), HealthStatus>,
+    pub(crate) edges: BTreeMap<(NodeKey, NodeKey), HealthStatus>,
+    /// By service and instance.
+    pub(super) instances: BTreeMap<(NodeKey, String), HealthStatus>,
+    /// The gateways and services that clients outside the mesh have called steadily in the minutes before.
+    pub(crate) steady_entry_points: BTreeSet<NodeKey>,
     pub(crate) incidents: Vec<Incident>,
 }
 
@@ -86,7 +102,9 @@ impl Diagnosis {
         baselines: &[Arc<TrafficSums>],
         objectives: &[ObjectiveState],
     ) -> Self {
-        let mut diagnosis = Self::default();
+        let busy = baselines.iter().zip(STEADY_CALLS_MIN).map(|(sums, calls_min)| sums.entry_points(calls_min));
+        let steady_entry_points = busy.reduce(|left, right| &left & &right).unwrap_or_default();
+        let mut diagnosis = Self { steady_entry_points, ..Self::default() };
         for (key, edge) in &now.edges {
             let earlier: Vec<_> = baselines.iter().filter_map(|sums| Some(&sums.edges.get(key)?.traffic)).collect();
             diagnosis
@@ -147,9 +165,10 @@ impl Diagnosis {
                 *node = std::mem::take(node).or_worse(HealthStatus { health: Health::Degraded, ..status });
             }
         };
-        for (key @ (host, instance), status) in &self.instances {
-            let service = catalog
-                .service_at(host)
+        for (key @ (node, instance), status) in &self.instances {
+            let service = node
+                .service()
+                .cloned()
                 .filter(|_| is_significant(status, &now.instances[key]) && status.symptom != Symptom::Denials);
             let is_endpoint = |service: &NamespacedName| {
                 catalog
@@ -169,6 +188,10 @@ impl Diagnosis {
 
     pub(crate) fn node(&self, node: &NodeKey) -> HealthStatus {
         self.nodes.get(node).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn instance(&self, node: &NodeKey, name: &str) -> HealthStatus {
+        self.instances.get(&(node.clone(), name.to_owned())).cloned().unwrap_or_default()
     }
 
     pub(crate) fn edge(&self, from: &NodeKey, to: &NodeKey) -> HealthStatus {
@@ -193,7 +216,7 @@ fn explained(status: HealthStatus, why: &str) -> HealthStatus {
 }
 
 impl ObserveState {
-    /// The traffic before a time, in seconds of Unix time. A range that cannot be read is left out.
+    /// The traffic before a time, in seconds of Unix time. A range that cannot be read is empty.
     pub(super) async fn baselines(&self, catalog: &Catalog, before: u64) -> Vec<Arc<TrafficSums>> {
         let ranges = BASELINES
             .into_iter()
@@ -206,6 +229,6 @@ impl ObserveState {
             });
             self.response_cache.baselines.get((until, seconds), read)
         });
-        join_all(all).await.into_iter().flatten().flatten().collect()
+        join_all(all).await.into_iter().map(|sums| sums.flatten().unwrap_or_default()).collect()
     }
 }

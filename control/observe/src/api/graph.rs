@@ -12,7 +12,7 @@ use super::{
     catalog::{Catalog, NamespacedName, NodeKey},
     diagnosis::Diagnosis,
     health::HealthStatus,
-    types::{GraphEdge, GraphNode, Health, NodeKind, TrafficStats},
+    types::{GraphEdge, GraphNode, Health, NodeKind, Problem, TrafficStats},
 };
 use crate::counts::{requests, was_connected};
 
@@ -123,6 +123,18 @@ pub(crate) fn draw(
     }
     let drawing = Drawing::choose(catalog, &node_keys, &merged_edges, graph_filter);
     drawing.nodes_and_edges(diagnosis, &node_keys, &merged_edges, seconds)
+}
+
+/// Draws each Gateway without a proxy as down. It reports no traffic, so it would vanish from the graph.
+pub(super) fn add_unserved_gateways(nodes: &mut Vec<GraphNode>, problems: &[Problem]) {
+    for Problem { subject, summary, .. } in problems {
+        let (Some(namespace), Some(name)) = (subject.get("namespace"), subject.get("gateway")) else { continue };
+        let status = HealthStatus { health: Health::Down, reason: Some(summary.clone()), ..HealthStatus::default() };
+        let gateway =
+            node(&NodeKey::Gateway((namespace.clone(), name.clone())), status, &Traffic::default(), None, 0.0);
+        nodes.retain(|node| node.id != gateway.id);
+        nodes.push(gateway);
+    }
 }
 
 /// The drawn node of each key.

@@ -14,13 +14,14 @@ use serde::Deserialize;
 use super::{
     access::SignedIn,
     error::ApiError,
-    graph::{GraphFilter, draw},
+    graph::{GraphFilter, add_unserved_gateways, draw},
+    hosts,
     json::{ApiQuery, CachedBody},
     search::{RESULTS_MAX, search as find},
     series::{series, steps},
     service_page,
-    status::{status as describe, with_problems},
-    types::{Graph, Session, TrafficStats},
+    status::status as describe,
+    types::{Alerts, Graph, Session, TrafficStats},
 };
 use crate::{
     ObserveState, TRAFFIC_RETENTION,
@@ -54,9 +55,13 @@ pub(super) async fn graph(
         service: service.split_once('/').map(|(namespace, name)| (namespace.to_owned(), name.to_owned())),
     };
     let draw = async {
-        let view = shared.view((until, seconds)).await?;
-        let (nodes, edges) =
+        let (view, alerts) = tokio::try_join!(shared.view((until, seconds)), Box::pin(shared.alerts()))?;
+        let problems = Alerts::from(alerts).problems;
+        let (mut nodes, edges) =
             draw(&view.catalog, &view.diagnosis, &view.traffic.edges, &graph_filter, view.traffic.seconds);
+        if until == 0 && graph_filter.service.is_none() {
+            add_unserved_gateways(&mut nodes, &problems);
+        }
         let total = sum(view.traffic.edges.iter().filter_map(|edge| edge.traffic.as_ref()));
         Ok(Graph {
             until: if until == 0 { unix_time().as_secs() } else { until },
@@ -65,9 +70,8 @@ pub(super) async fn graph(
             nodes,
             edges,
             incidents: view.diagnosis.incidents.clone(),
-            proxies_with_problems: with_problems(&view.proxies),
             proxies: view.proxies.proxies.len(),
-            problems: view.problems(),
+            problems,
         })
     };
     shared.response_cache.bodies.respond(api_query, draw).await
@@ -139,8 +143,16 @@ pub(super) async fn service(
     shared.response_cache.bodies.respond(api_query, describe).await
 }
 
+pub(super) async fn hosts(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
+    let list = async {
+        let view = shared.view((0, 0)).await?;
+        Ok(hosts::list(&view, shared.clients.config_store.snapshot().as_ref()))
+    };
+    shared.response_cache.bodies.respond(api_query, list).await
+}
+
 pub(super) async fn status(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
-    let describe = async { Ok(describe(&shared, &*shared.recent_proxies().await?).await) };
+    let describe = async { Ok(describe(&shared, &*shared.recent_proxies().await?).await?) };
     shared.response_cache.bodies.respond(api_query, describe).await
 }
 
@@ -190,12 +202,12 @@ pub(super) async fn prometheus_metrics(State(shared): State<Arc<ObserveState>>, 
     shared.response_cache.bodies.respond_with(api_query, write).await
 }
 
-/// The conditions of alerts, as metrics.
+/// The problems of the mesh, as metrics.
 pub(super) async fn prometheus_conditions(
     State(shared): State<Arc<ObserveState>>,
     api_query: ApiQuery,
 ) -> HandlerResult {
-    let write = Box::pin(async { Ok(CachedBody::metrics(shared.conditions().await.exposition())?) });
+    let write = Box::pin(async { Ok(CachedBody::metrics(shared.problem_metrics().await?)?) });
     shared.response_cache.bodies.respond_with(api_query, write).await
 }
 

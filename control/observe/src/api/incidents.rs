@@ -1,203 +1,136 @@
-//! Follows failing and slow edges along the call chain, to tell an incident's root cause from the affected services.
+//! Describes each root cause as an incident: in a sentence, with its start and the change that preceded it.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use proto::mesh::{self, ObserveRequest, Traffic};
 
 use super::{
     catalog::NodeKey,
-    diagnosis::{Diagnosis, TrafficSums},
+    causes::{CauseAnalysis, RootCause, affected, time_above},
     health::{HealthStatus, Symptom, approximate},
     series::by_step,
     types::{Health, Incident, IncidentNode},
 };
 use crate::{
     ObserveState,
-    counts::{connections_without_response, failures, refused_connections, requests, slower_than},
+    counts::{connections_without_response, mean_latency, requests, slower_than},
     history::{MINUTE, RAW_RESOLUTION, RAW_RETENTION},
     series::number,
 };
 
 /// The incidents that are reported.
-const INCIDENTS_MAX: usize = 20;
+const INCIDENTS_MAX: usize = 200;
 /// The incidents whose start is looked for, which takes a query each.
 const ONSET_QUERIES_MAX: usize = 3;
-/// The affected services, and the callees, that a summary names.
+/// The items that an enumeration names.
 const NAMED_MAX: usize = 4;
 /// How far the excess of bad requests must fall for a period to count as a recovery. A period without bad requests gets there
 /// once six were expected, which is unlikely while the incident lasts.
 const RECOVERY_DEFICIT_MIN: f64 = 3.0;
 
-/// An unhealthy node that no callee explains.
-struct RootCause<'a> {
-    node: &'a NodeKey,
-    status: &'a HealthStatus,
-    /// The nearest first.
-    affected: Vec<&'a NodeKey>,
-}
-
-/// The requests and connections that show a symptom.
-fn affected(symptom: Symptom, traffic: &Traffic) -> u64 {
-    match symptom {
-        Symptom::Slow(limit) => slower_than(traffic, limit),
-        Symptom::Hung => traffic.hung_requests + traffic.no_response + connections_without_response(traffic),
-        Symptom::Denials => traffic.denied_requests + traffic.denied_connections,
-        Symptom::ClientErrors => traffic.client_errors,
-        Symptom::Retries => traffic.retried_attempts,
-        Symptom::None | Symptom::Errors | Symptom::Slo | Symptom::Endpoints => {
-            failures(traffic) + refused_connections(traffic)
-        }
-    }
-}
-
-/// The microseconds of all requests that took longer than `limit`.
-fn time_above(traffic: &Traffic, limit: Duration) -> f64 {
-    let slow = traffic.latencies.iter().filter(|(micros, _)| Duration::from_micros(**micros) > limit);
-    slow.map(|(micros, count)| number(*micros) * number(*count)).sum()
-}
-
-/// Whether an unhealthy edge can be why its source is unhealthy. It must account for a quarter of that: a callee that fails
-/// now and then does not explain a caller that fails half of the time.
-fn explains((edge, sent): (Symptom, &Traffic), (source, received): (Symptom, &Traffic)) -> bool {
-    use Symptom::{ClientErrors, Denials, Errors, Hung, Retries, Slo, Slow};
-    let times_out = received.no_response > 0 || received.statuses.contains_key(&504);
-    let is_enough = 4 * affected(edge, sent) >= affected(source, received);
-    match (source, edge) {
-        (Slow(own), Slow(limit)) => 4.0 * time_above(sent, limit) >= time_above(received, own),
-        (Errors | Retries, Slow(_)) => times_out && is_enough,
-        (Errors | Retries | Slo, Errors | Denials | Hung)
-        | (Slow(_) | Hung | Slo, Slow(_) | Hung)
-        | (ClientErrors, ClientErrors | Denials) => is_enough,
-        _ => false,
-    }
-}
-
-fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a TrafficSums) -> Vec<RootCause<'a>> {
-    let is_unhealthy = |node| diagnosis.nodes.get(node).is_some_and(HealthStatus::is_unhealthy);
-    // For each unhealthy node: its callers with an unhealthy edge, and whether that explains the caller's own health.
-    let mut callers = BTreeMap::<_, Vec<_>>::new();
-    let mut explained = BTreeSet::new();
-    for (from, to, sent) in
-        sums.service_edges().filter(|(from, to, _)| from != to && **from != NodeKey::Client && is_unhealthy(to))
-    {
-        let edge = diagnosis.edge(from, to);
-        if edge.is_unhealthy() {
-            let received = sums.nodes.get(from);
-            // A gateway only forwards.
-            let explains_caller = matches!(from, NodeKey::Gateway(_))
-                || received
-                    .is_some_and(|received| explains((edge.symptom, sent), (diagnosis.node(from).symptom, received)));
-            explained.extend(explains_caller.then_some(from));
-            callers.entry(to).or_default().push((from, explains_caller));
-        }
-    }
-    let mut unhealthy: Vec<_> = diagnosis
-        .nodes
-        .iter()
-        .filter(|(node, status)| status.is_unhealthy() && !matches!(node, NodeKey::Version(..)))
-        .collect();
-    // In a cycle each is explained by the next, so one that no cause has reached becomes a cause itself.
-    unhealthy.sort_by_key(|(node, _)| explained.contains(node));
-    let mut reached = BTreeSet::new();
-    let mut causes = Vec::new();
-    for (node, status) in unhealthy {
-        if reached.contains(node) && explained.contains(node) {
-            continue;
-        }
-        let mut seen = BTreeSet::from([node]);
-        let mut found = vec![(node, true)];
-        for at in 0.. {
-            let Some((callee, spreads)) = found.get(at).copied() else { break };
-            found.extend(
-                callers.get(callee).filter(|_| spreads).into_iter().flatten().filter(|(caller, _)| seen.insert(caller)),
-            );
-        }
-        reached.extend(seen);
-        causes.push(RootCause { node, status, affected: found[1..].iter().map(|(caller, _)| *caller).collect() });
-    }
-    causes.sort_by_key(|cause| (Reverse(cause.affected.len()), Reverse(cause.status.health)));
-    causes.truncate(INCIDENTS_MAX);
-    causes
-}
-
-/// With its namespace unless that is `default`, and with its cluster unless that is this one.
-fn name(node: &NodeKey) -> String {
-    let namespace = Some(node.namespace()).filter(|namespace| !["", "default"].contains(namespace));
-    let name = [node.name()].into_iter().chain(namespace).collect::<Vec<_>>().join(".");
-    if node.cluster().is_empty() { name } else { format!("{name} in {}", node.cluster()) }
-}
-
-/// Formats `a, b and 3 more`. `None` without nodes.
-fn enumerate(nodes: &[&NodeKey], conjunction: &str) -> Option<String> {
-    let mut names: Vec<_> = nodes.iter().take(NAMED_MAX).map(|node| name(node)).collect();
-    names.extend((nodes.len() > NAMED_MAX).then(|| format!("{} more", nodes.len() - NAMED_MAX)));
+/// Formats `a, b and 3 more`. `None` without names.
+pub(crate) fn enumerate(names: impl IntoIterator<Item = String>, conjunction: &str) -> Option<String> {
+    let mut all = names.into_iter();
+    let mut names: Vec<_> = all.by_ref().take(NAMED_MAX).collect();
+    names.extend(Some(all.count()).filter(|more| *more > 0).map(|more| format!("{more} more")));
     let last = names.pop()?;
     Some(if names.is_empty() { last } else { format!("{} {conjunction} {last}", names.join(", ")) })
 }
 
-impl RootCause<'_> {
-    /// The mean self time of its slow requests: their latency without the time in its outbound calls.
-    fn self_time(&self, sums: &TrafficSums, limit: Duration) -> Option<Duration> {
-        let received = sums.nodes.get(self.node)?;
-        let calls = sums.service_edges().filter(|(from, to, _)| *from == self.node && from != to);
-        let in_calls: f64 = calls.map(|(.., traffic)| time_above(traffic, Duration::ZERO)).sum();
-        let own =
-            time_above(received, limit) / number(slower_than(received, limit)) - in_calls / number(requests(received));
-        Duration::try_from_secs_f64(own / 1e6).ok()
+/// The mean latency of the requests that took longer than `limit`.
+fn mean_above(traffic: &Traffic, limit: Duration) -> Option<Duration> {
+    Duration::try_from_secs_f64(time_above(traffic, limit) / number(slower_than(traffic, limit)) / 1e6).ok()
+}
+
+impl<'a> CauseAnalysis<'a> {
+    fn calls_of(self, node: &NodeKey) -> impl Iterator<Item = (&'a NodeKey, &'a Traffic)> {
+        let calls = self.sums.service_edges().filter(move |(from, to, _)| *from == node && from != to);
+        calls.map(|(_, to, traffic)| (to, traffic))
     }
 
-    /// Its callees over TCP, in words. They may be the true cause, since a proxy cannot time their responses.
-    fn untimed_callees(&self, sums: &TrafficSums) -> Option<String> {
-        let calls = sums.service_edges().filter(|(from, to, _)| *from == self.node && from != to);
-        let callees: Vec<_> =
-            calls.filter(|(.., traffic)| traffic.tcp_received_bytes > 0).map(|(_, to, _)| to).collect();
-        enumerate(&callees, "or").map(|callees| format!("in itself or in {callees}, which it calls over TCP"))
+    /// The callees of a node over TCP, in words. They may be the true cause, since a proxy cannot time their responses.
+    fn untimed_callees(self, node: &NodeKey) -> Option<String> {
+        let callees = self.calls_of(node).filter(|(_, traffic)| traffic.tcp_received_bytes > 0);
+        let callees = enumerate(callees.map(|(to, _)| to.qualified_name()), "or")?;
+        Some(format!("in itself or in {callees}, which it calls over TCP"))
     }
 
-    fn summary(&self, sums: &TrafficSums) -> String {
-        let reason = self.status.reason.as_deref().unwrap_or_default();
-        let untimed = self.untimed_callees(sums);
-        let (state, effect) = match self.status.symptom {
-            Symptom::Slow(limit) => match self.self_time(sums, limit) {
-                Some(own) => {
-                    (format!("is slow ({} {})", approximate(own), untimed.as_deref().unwrap_or("self time")), "delays")
-                }
-                None => (format!("is slow: {reason}"), "delays"),
+    /// Where the slow requests of a service spend their time. `None` if the service has no proxy that tells.
+    fn slowness(self, cause: &RootCause, limit: Duration, place: &str) -> Option<String> {
+        let served = self.timings.served.get(&cause.node)?;
+        let in_calls: f64 = self.calls_of(&cause.node).map(|(_, traffic)| time_above(traffic, Duration::ZERO)).sum();
+        let in_calls = Duration::try_from_secs_f64(in_calls / number(requests(served)) / 1e6).ok()?;
+        if self.is_seen_by_callee(cause)? {
+            let own = approximate(mean_above(served, limit / 2)?.checked_sub(in_calls)?);
+            let what = self.untimed_callees(&cause.node).unwrap_or_else(|| "self time".to_owned());
+            return Some(format!("is slow{place} ({own} {what})"));
+        }
+        let in_callee = mean_latency(served)?;
+        let in_network = mean_above(self.sums.nodes.get(&cause.node)?, limit)?.checked_sub(in_callee)?;
+        let [in_network, own] = [in_network, in_callee.saturating_sub(in_calls)].map(approximate);
+        Some(format!("is slow to reach{place} ({in_network} in the network or in callers' proxies, {own} self time)"))
+    }
+
+    /// Formats ` at INSTANCE on the host HOST`, if other instances of the service are healthy.
+    fn place(self, cause: &RootCause) -> String {
+        let has_healthy = self.instances(&cause.node).any(|(_, status)| status.health == Health::Healthy);
+        let Some(instances) = enumerate(cause.instances.clone(), "and").filter(|_| has_healthy) else {
+            return String::new();
+        };
+        let host = self.host_of(cause).map(|host| format!(" on the host {host}")).unwrap_or_default();
+        format!(" at {instances}{host}")
+    }
+
+    /// Formats how much retries multiply the requests to a node, if they add a half or more.
+    fn retry_load(self, node: &NodeKey) -> Option<String> {
+        let received = self.sums.nodes.get(node).filter(|received| requests(received) > 0)?;
+        let factor = 1.0 + number(received.retried_attempts) / number(requests(received));
+        (factor >= 1.5).then(|| format!(", and retries cause {factor:.1} times its load"))
+    }
+
+    fn summary(self, cause: &RootCause) -> String {
+        let RootCause { node, status, affected, .. } = cause;
+        let name = node.qualified_name();
+        let reason = status.reason.as_deref().unwrap_or_default();
+        let place = self.place(cause);
+        let (state, effect) = match status.symptom {
+            _ if matches!(node, NodeKey::Host(_)) => (format!("The host {name} {reason}"), "affects"),
+            Symptom::Slow(limit) => match self.slowness(cause, limit, &place) {
+                Some(slowness) => (format!("{name} {slowness}"), "delays"),
+                None => (format!("{name} is slow{place}: {reason}"), "delays"),
             },
             Symptom::Hung => {
-                let suffix = untimed.map(|callees| format!(" ({callees})")).unwrap_or_default();
-                (format!("hangs{suffix}: {reason}"), "blocks")
+                let suspects = self.untimed_callees(node).map(|callees| format!(" ({callees})")).unwrap_or_default();
+                (format!("{name} hangs{place}{suspects}: {reason}"), "blocks")
             }
-            Symptom::Denials => (format!("denies calls: {reason}"), "affects"),
-            _ => (format!("is {}: {reason}", self.status.health), "affects"),
+            Symptom::Denials => (format!("{name} denies calls: {reason}"), "affects"),
+            _ => (format!("{name} is {}{place}: {reason}", status.health), "affects"),
         };
-        let cause = name(self.node);
-        match enumerate(&self.affected, "and") {
-            None => format!("{cause} {state}."),
-            Some(affected) => format!("{cause} {state}; it {effect} {affected}."),
+        let load = self.retry_load(node).unwrap_or_default();
+        match enumerate(affected.iter().map(NodeKey::qualified_name), "and") {
+            None => format!("{state}{load}."),
+            Some(affected) => format!("{state}{load}; it {effect} {affected}."),
         }
     }
 
-    fn incident(&self, diagnosis: &Diagnosis, sums: &TrafficSums) -> Incident {
-        let describe = |node: &NodeKey| {
-            let HealthStatus { health, reason, .. } = diagnosis.node(node);
-            IncidentNode {
-                id: node.id(),
-                kind: node.kind(),
-                name: node.name().to_owned(),
-                namespace: node.namespace().to_owned(),
-                cluster: node.cluster().to_owned(),
-                health: health.max(Health::Healthy),
-                reason,
-            }
+    fn incident(self, cause: &RootCause) -> Incident {
+        let describe = |node: &NodeKey, HealthStatus { health, reason, .. }| IncidentNode {
+            id: node.id(),
+            kind: node.kind(),
+            name: node.name().to_owned(),
+            namespace: node.namespace().to_owned(),
+            cluster: node.cluster().to_owned(),
+            health: health.max(Health::Healthy),
+            reason,
         };
-        let affected = self.affected.iter().map(|node| describe(node)).collect();
-        Incident { summary: self.summary(sums), cause: describe(self.node), affected, since: None, revision: None }
+        Incident {
+            summary: self.summary(cause),
+            cause: describe(&cause.node, cause.status.clone()),
+            affected: cause.affected.iter().map(|node| describe(node, self.diagnosis.node(node))).collect(),
+            since: None,
+            revision: None,
+        }
     }
 }
 
@@ -233,9 +166,9 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
 
 impl ObserveState {
     /// The incidents of a time range that ends at `until`, in seconds of Unix time.
-    pub(super) async fn incidents(&self, diagnosis: &Diagnosis, sums: &TrafficSums, until: u64) -> Vec<Incident> {
-        let described = causes(diagnosis, sums).into_iter().enumerate().map(async |(rank, cause)| {
-            let mut incident = cause.incident(diagnosis, sums);
+    pub(super) async fn incidents(&self, analysis: CauseAnalysis<'_>, until: u64) -> Vec<Incident> {
+        let described = analysis.causes().into_iter().take(INCIDENTS_MAX).enumerate().map(async |(rank, cause)| {
+            let mut incident = analysis.incident(&cause);
             if rank < ONSET_QUERIES_MAX {
                 self.add_onset(&mut incident, &cause, until).await;
             }
@@ -245,9 +178,9 @@ impl ObserveState {
     }
 
     /// Adds when it began, and after which change.
-    async fn add_onset(&self, incident: &mut Incident, cause: &RootCause<'_>, until: u64) -> Option<()> {
+    async fn add_onset(&self, incident: &mut Incident, cause: &RootCause, until: u64) -> Option<()> {
         let host =
-            if let NodeKey::External(host) = cause.node { host.clone() } else { self.host_of(cause.node.service()?) };
+            if let NodeKey::External(host) = &cause.node { host.clone() } else { self.host_of(cause.node.service()?) };
         let seconds = RAW_RETENTION - MINUTE;
         let request = ObserveRequest {
             until: i64::try_from(until).ok()?,
@@ -263,7 +196,8 @@ impl ObserveState {
         let since = onset(cause.status.symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
         incident.since = Some(since);
         let steps = if cause.status.symptom == Symptom::Hung { 2 } else { 1 };
-        let suspects = self.suspects(&host, cause.status.symptom, since..since + steps * step).await?;
+        let suspects = Box::pin(self.suspects(&host, cause.status.symptom, since..since + steps * step));
+        let suspects = self.if_store_responds(suspects).await??;
         incident.summary = format!("{} {suspects}", incident.summary);
         incident.revision = Some(suspects.revision());
         Some(())
@@ -271,12 +205,17 @@ impl ObserveState {
 }
 
 #[cfg(test)]
-impl Diagnosis {
-    /// The health of these edges without baselines, and their incidents without a start time.
-    pub(crate) fn with_incidents(catalog: &super::Catalog, edges: &[mesh::Edge]) -> Self {
-        let sums = TrafficSums::new(catalog, edges);
-        let diagnosis = Self::of_edges(catalog, edges);
-        let incidents = causes(&diagnosis, &sums).iter().map(|cause| cause.incident(&diagnosis, &sums)).collect();
+impl super::Diagnosis {
+    /// The health of `edges` against one baseline, and their incidents without a start time. Inbound edges only provide timings.
+    pub(crate) fn with_incidents(catalog: &super::Catalog, edges: &[mesh::Edge], baseline: &[mesh::Edge]) -> Self {
+        use super::{diagnosis::TrafficSums, network::Timings};
+        let (inbound, edges): (Vec<_>, Vec<_>) = edges.iter().cloned().partition(|edge| edge.inbound);
+        let sums = &TrafficSums::new(catalog, &edges);
+        let baselines = &[TrafficSums::new(catalog, baseline).into()];
+        let diagnosis = Self::new(catalog, sums, baselines, &[]);
+        let timings = &Timings::new(catalog, &edges, &inbound);
+        let analysis = CauseAnalysis { catalog, diagnosis: &diagnosis, sums, baselines, timings };
+        let incidents = analysis.causes().iter().map(|cause| analysis.incident(cause)).collect();
         Self { incidents, ..diagnosis }
     }
 }
@@ -300,10 +239,13 @@ impl From<&Incident> for mesh::Incident {
 mod tests {
     use std::sync::Arc;
 
-    use proto::mesh::{Edge, TrafficPeer};
+    use proto::mesh::{Edge, ObservedProxy, ProxyState, TrafficPeer};
 
     use super::*;
-    use crate::{api::catalog::Catalog, counts::traffic};
+    use crate::{
+        api::{Catalog, Diagnosis},
+        counts::traffic,
+    };
 
     fn edge(from: &str, to: &str, traffic: Traffic) -> Edge {
         let peer = |app: &str| TrafficPeer { namespace: "default".into(), app: app.into(), ..TrafficPeer::default() };
@@ -326,10 +268,77 @@ mod tests {
         let is_changed =
             |old: &Edge| now.iter().any(|new| (&new.source, &new.destination) == (&old.source, &old.destination));
         let now: Vec<_> = usual.iter().filter(|old| !is_changed(old)).chain(now).cloned().collect();
-        let catalog = Catalog::new(Arc::default(), &now, &[]);
-        let sums = TrafficSums::new(&catalog, &now);
-        let diagnosis = Diagnosis::new(&catalog, &sums, &[Arc::new(TrafficSums::new(&catalog, &usual))], &[]);
-        causes(&diagnosis, &sums).iter().map(|cause| cause.summary(&sums)).collect()
+        let served = now.iter().map(|edge| Edge { inbound: true, ..edge.clone() });
+        summaries_with(&served.chain(now.clone()).collect::<Vec<_>>(), &usual, &[])
+    }
+
+    fn summaries_with(now: &[Edge], usual: &[Edge], proxies: &[ObservedProxy]) -> Vec<String> {
+        let diagnosis = Diagnosis::with_incidents(&Catalog::new(Arc::default(), now, proxies), now, usual);
+        diagnosis.incidents.into_iter().map(|incident| incident.summary).collect()
+    }
+
+    /// Each row has a caller, the called instance, the failures among 100 calls, and the milliseconds at the caller and at the
+    /// callee. The last letter of an instance is its host. The baseline has 10 ms everywhere.
+    fn summaries_on_hosts(calls: &[(&str, &str, u64, u64, u64)]) -> Vec<String> {
+        let link = |from, to: &str, inbound, failed, millis| {
+            let [from, service] = [from, to].map(types::names::workload_name);
+            let mut edge = Edge { inbound, ..edge(from, service, traffic(&[(100, failed, millis)])) };
+            edge.destination.as_mut().unwrap().workload = to.into();
+            edge
+        };
+        let proxy = |name: &str| ObservedProxy {
+            state: Some(ProxyState { id: format!("sidecar~1~{name}.default~x"), ..ProxyState::default() }),
+            host: name[name.len() - 1..].into(),
+            ..ObservedProxy::default()
+        };
+        let (mut now, mut usual, mut proxies) = (Vec::new(), Vec::new(), Vec::new());
+        for &(from, to, failed, sent, served) in calls {
+            now.extend([link(from, to, false, failed, sent), link(from, to, true, failed, served)]);
+            usual.push(link(from, to, false, 0, 10));
+            proxies.extend([from, to].map(proxy));
+        }
+        summaries_with(&now, &usual, &proxies)
+    }
+
+    #[test]
+    fn packet_loss_is_blamed_on_its_host_and_not_on_the_services_that_it_calls() {
+        let found = summaries_on_hosts(&[
+            ("web-xxxxb", "cart-xxxxc", 0, 600, 300),
+            ("web-xxxxb", "ads-xxxxd", 0, 10, 10),
+            ("cart-xxxxc", "payments-xxxxd", 0, 300, 7),
+            ("web-xxxxb", "search-xxxxd", 0, 700, 700),
+        ]);
+        assert!(found[0].starts_with("The host c has a slow network, which adds 300 ms"), "{found:?}");
+        assert_eq!(found[1..], ["search is slow (700 ms self time); it delays web."]);
+    }
+
+    #[test]
+    fn a_delay_of_one_service_is_neither_its_self_time_nor_the_fault_of_a_host() {
+        let found = summaries_on_hosts(&[("web-xxxxb", "cart-xxxxc", 0, 700, 10)]);
+        assert!(found[0].starts_with("cart is slow to reach (690 ms in the network"), "{found:?}");
+    }
+
+    #[test]
+    fn a_bad_instance_is_named_and_those_of_one_host_are_one_incident() {
+        let call = |to, failed| ("web-xxxxb", to, failed, 10, 10);
+        let calls = [call("cart-xxxxd", 0), call("cart-xxxxc", 70), call("ads-xxxxc", 50), call("db-xxxxc", 0)];
+        assert_eq!(
+            summaries_on_hosts(&calls[..2]),
+            ["cart is failing at cart-xxxxc on the host c: 35 % of the requests fail; it affects web."]
+        );
+        assert_eq!(
+            summaries_on_hosts(&calls[..3]),
+            ["The host c has unhealthy instances of 2 services; it affects ads, cart and web."]
+        );
+        assert_eq!(summaries_on_hosts(&calls).len(), 2, "db is healthy on that host");
+    }
+
+    #[test]
+    fn a_retry_storm_is_the_fault_of_the_callee() {
+        let retried = Traffic { retried_attempts: 200, ..traffic(&[(100, 0, 300)]) };
+        let found = summaries(&[edge("", "web", traffic(&[(100, 0, 300)])), edge("web", "ads", retried)]);
+        let summary = "ads is degraded: 67 % of the attempts fail and are retried, and retries cause 3.0 times its load; it affects web.";
+        assert_eq!(found, [summary]);
     }
 
     fn chain(traffic: &Traffic) -> Vec<Edge> {

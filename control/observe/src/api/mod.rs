@@ -8,15 +8,19 @@
 //! - Everything but the files, and the metrics on loopback, needs a session: see [`access`].
 
 mod access;
+mod alerts;
 mod catalog;
+mod causes;
 mod changes;
 mod diagnosis;
 mod error;
 mod graph;
 mod handlers;
 mod health;
+mod hosts;
 mod incidents;
 mod json;
+mod network;
 mod pages;
 mod peer;
 mod response_cache;
@@ -36,23 +40,30 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{
     Router, middleware,
-    routing::{get, post},
+    routing::{delete, get, post},
 };
 use http::{Request, Response};
 use proto::mesh::ProxiesResponse;
 use tonic::{Status, body::Body};
 use tower::ServiceExt;
 
-use self::{diagnosis::TrafficSums, json::BodyCache, response_cache::ResponseCache, view::TimeRange};
+use self::{diagnosis::TrafficSums, json::BodyCache, view::TimeRange};
 use crate::{
     ObserveState,
     metrics::{ALERT_METRICS, SLO_METRICS},
 };
 
 pub(crate) use self::{
-    catalog::NodeKey, changes::viewer, health::Symptom, service_page::ServiceHealth, types::Health, view::MeshView,
+    catalog::NodeKey,
+    changes::viewer,
+    health::Symptom,
+    incidents::enumerate,
+    response_cache::ResponseCache,
+    service_page::ServiceHealth,
+    types::{Health, Incident, NodeKind},
+    view::{MeshView, too_many_queries},
 };
-pub use peer::PeerDescription;
+pub use self::{peer::PeerDescription, types::Alerts};
 #[cfg(test)]
 pub(crate) use {
     catalog::Catalog,
@@ -67,6 +78,8 @@ const BASELINES_MAX: usize = 50;
 #[derive(Debug)]
 pub(crate) struct ResponseCaches {
     views: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
+    /// The view of the last minute has its own cache. Alerts depend on it, so other queries must not displace it.
+    live_view: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
     proxies: ResponseCache<(), Arc<ProxiesResponse>>,
     bodies: BodyCache,
     /// The baselines that latencies are compared with.
@@ -77,7 +90,13 @@ impl ResponseCaches {
     /// `max`: distinct queries per second.
     pub(crate) fn new(max: usize) -> Self {
         let baselines = ResponseCache::new(BASELINES_MAX).with_ttl(Duration::from_secs(30));
-        Self { views: ResponseCache::new(max), proxies: ResponseCache::new(1), bodies: BodyCache::new(max), baselines }
+        Self {
+            views: ResponseCache::new(max),
+            live_view: ResponseCache::new(1),
+            proxies: ResponseCache::new(1),
+            bodies: BodyCache::new(max),
+            baselines,
+        }
     }
 }
 
@@ -98,6 +117,10 @@ impl Dashboard {
             .route("/v1/mesh/services", get(handlers::services))
             .route("/v1/mesh/services/{namespace}/{name}", get(handlers::service))
             .route("/v1/mesh/status", get(handlers::status))
+            .route("/v1/mesh/hosts", get(handlers::hosts))
+            .route("/v1/mesh/alerts", get(alerts::list))
+            .route("/v1/mesh/silences", post(alerts::create_silence))
+            .route("/v1/mesh/silences/{id}", delete(alerts::delete_silence))
             .route("/v1/mesh/search", get(handlers::search))
             .route("/v1/mesh/api-usage", get(usage::usage))
             .route("/v1/mesh/changes", get(changes::list))

@@ -131,8 +131,7 @@ impl ObserveState {
         let statuses = statuses(&received);
         let mut health = ServiceHealth::new(&view, &node, received);
         if !instance.is_empty() {
-            health.health_status =
-                view.diagnosis.instances.get(&(host.clone(), instance.to_owned())).cloned().unwrap_or_default();
+            health.health_status = view.diagnosis.instance(&node, instance);
         }
         Ok(Some(Service {
             summary: health.summary(view.traffic.seconds),
@@ -235,9 +234,8 @@ fn instances(view: &MeshView, service: &NamespacedName, host: &str) -> Vec<Insta
         let edges = view.traffic.edges.iter().filter(|edge| is_call(edge, host, workload));
         TrafficStats::new(&sum(edges.filter_map(|edge| edge.traffic.as_ref())), view.traffic.seconds)
     };
-    let health_of = |workload: &str| {
-        view.diagnosis.instances.get(&(host.to_owned(), workload.to_owned())).cloned().unwrap_or_default()
-    };
+    let node = NodeKey::Service(service.clone());
+    let health_of = |workload: &str| view.diagnosis.instance(&node, workload);
     let described = view.catalog.description(service).map(|service| service.endpoints.as_slice()).unwrap_or_default();
     let mut instances: Vec<_> = described
         .iter()
@@ -245,6 +243,7 @@ fn instances(view: &MeshView, service: &NamespacedName, host: &str) -> Vec<Insta
             let (state, reason) = endpoint_state(&view.catalog, &view.proxies, service, host, endpoint);
             Instance {
                 workload: endpoint.workload.clone(),
+                host: view.catalog.host_of(&node, &endpoint.workload).to_owned(),
                 version: endpoint.version.clone(),
                 address: endpoint.addresses.join(", "),
                 state,
@@ -261,6 +260,7 @@ fn instances(view: &MeshView, service: &NamespacedName, host: &str) -> Vec<Insta
         let disconnected = |seconds| format!("its proxy has been disconnected for {seconds} s");
         instances.push(Instance {
             workload: name.clone(),
+            host: view.catalog.host_of(&node, name).to_owned(),
             version: workload.version.clone(),
             address: String::new(),
             // Without a description, a workload that was called counts as an endpoint.

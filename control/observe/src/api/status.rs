@@ -1,6 +1,7 @@
 //! Members and proxies.
 
 use proto::mesh::{ObservedProxy, ProxiesResponse};
+use tonic::Status;
 
 use super::{
     telemetry,
@@ -11,18 +12,12 @@ use crate::{
     proxies::{ProxyNode, SyncStatus, proxy_problems},
 };
 
-/// Proxies that are out of sync, reject their configuration, report a problem, or are disconnected.
-pub(super) fn with_problems(all: &ProxiesResponse) -> usize {
-    let is_healthy = |proxy: &&ObservedProxy| {
-        proxy.stopping
-            || SyncStatus::of(proxy, &all.revisions) == SyncStatus::Synced && proxy_problems(proxy).is_empty()
-    };
-    all.proxies.iter().filter(|proxy| !is_healthy(proxy)).count()
-}
-
-pub(super) async fn status(shared: &ObserveState, all: &ProxiesResponse) -> MeshStatus {
+pub(super) async fn status(shared: &ObserveState, all: &ProxiesResponse) -> Result<MeshStatus, Status> {
     let max_applied_index = all.members.iter().map(|member| member.applied_index).max().unwrap_or_default();
-    let members = all.members.iter().map(|member| Member {
+    let mut members: Vec<_> = shared.raft_members(&all.members).await?.into_values().collect();
+    members.sort_by(|left, right| left.name.cmp(&right.name));
+    let peers = shared.if_store_responds(Box::pin(shared.peers.read())).await.and_then(Result::ok);
+    let members = members.iter().map(|member| Member {
         name: member.name.clone(),
         address: member.address.clone(),
         role: member.role.clone(),
@@ -30,15 +25,15 @@ pub(super) async fn status(shared: &ObserveState, all: &ProxiesResponse) -> Mesh
         database_bytes: (!member.role.is_empty()).then_some(member.database_bytes),
         problem: member.problem.clone(),
     });
-    MeshStatus {
+    Ok(MeshStatus {
         revision: all.revisions.last().copied().unwrap_or_default(),
         trust_domain: shared.trust_domain.to_string(),
         members: members.collect(),
-        peers: Box::pin(shared.peers.read()).await.unwrap_or_default().peers.into_iter().map(Into::into).collect(),
+        peers: peers.unwrap_or_default().peers.into_iter().map(Into::into).collect(),
         proxies: all.proxies.iter().map(|proxy| describe(proxy, &all.revisions)).collect(),
         backends: all.backends.iter().map(telemetry::backend).collect(),
         objectives: telemetry::objectives(shared, None).await,
-    }
+    })
 }
 
 fn describe(proxy: &ObservedProxy, revisions: &[i64]) -> ProxyStatus {

@@ -41,10 +41,10 @@ pub(super) async fn tap(
     Ok(Sse::new(events.map(Ok)).keep_alive(KeepAlive::default()))
 }
 
-/// The host name of `NAMESPACE/NAME`; empty for any other text.
+/// The host name of `NAMESPACE/NAME`. Any other text is already a host name, as an external service has.
 fn host(shared: &ObserveState, service: &str) -> String {
     let name = service.split_once('/').map(|(namespace, name)| (namespace.to_owned(), name.to_owned()));
-    name.map(|name| shared.host_of(&name)).unwrap_or_default()
+    name.map_or_else(|| service.to_owned(), |name| shared.host_of(&name))
 }
 
 #[derive(Debug, Default, Deserialize)]

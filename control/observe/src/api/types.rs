@@ -3,6 +3,8 @@
 //! All times are seconds of Unix time. All requests need the session cookie; without it the status is 401. An error
 //! response has the body `{ "error": string }`. Every response covers the whole cluster.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 /// The traffic in a time range, of one edge or one node.
@@ -46,12 +48,79 @@ pub(crate) enum Health {
     Down,
 }
 
+/// `GET /v1/mesh/hosts` returns a list of them, with the traffic of the last minute.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
-pub(crate) struct MemberProblem {
+pub(crate) struct Host {
+    /// A joined host, a Kubernetes node or an IP address. Empty for the proxies whose host is unknown.
     pub(crate) name: String,
-    /// Why the response of this member is missing or stale.
-    pub(crate) problem: String,
+    pub(crate) drained: bool,
+    /// The health of its worst instance, or of the incident that it causes.
+    pub(crate) health: Health,
+    pub(crate) reason: Option<String>,
+    /// The calls that its instances have received.
+    pub(crate) stats: TrafficStats,
+    pub(crate) instances: Vec<HostInstance>,
+}
+
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct HostInstance {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    /// The service or gateway of its namespace that has a page.
+    pub(crate) service: Option<String>,
+    pub(crate) health: Health,
+    pub(crate) reason: Option<String>,
+    pub(crate) stats: TrafficStats,
+}
+
+/// `GET /v1/mesh/alerts`
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub struct Alerts {
+    pub(crate) problems: Vec<Problem>,
+    pub(crate) silences: Vec<Silence>,
+    /// The names of the telemetry backends that are notified.
+    pub(crate) receivers: Vec<String>,
+}
+
+/// Something that is wrong in the mesh now.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Problem {
+    /// Its kind, which is the label `alertname` of its alert.
+    pub(crate) name: String,
+    #[cfg_attr(test, ts(type = r#""info" | "warning" | "critical""#))]
+    pub(crate) severity: String,
+    /// The labels that say what has the problem, such as `namespace` and `service`.
+    pub(crate) subject: BTreeMap<String, String>,
+    /// The cause, in a sentence.
+    pub(crate) summary: String,
+    /// Details; may be empty.
+    pub(crate) description: String,
+    pub(crate) next_step: String,
+    pub(crate) since: u64,
+    /// "none": this kind of problem has no alert. "pending": it has not lasted long enough yet.
+    #[cfg_attr(test, ts(type = r#""none" | "pending" | "firing" | "silenced""#))]
+    pub(crate) alert: String,
+    /// The ID of the node that is its cause.
+    pub(crate) node: Option<String>,
+}
+
+/// `POST /v1/mesh/silences` with `{ "matchers": object, "seconds": number, "comment"?: string }` creates one.
+/// `DELETE /v1/mesh/silences/ID` ends it. Both are for administrators.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Silence {
+    pub(crate) id: String,
+    /// It covers the alerts that have all these labels.
+    pub(crate) matchers: BTreeMap<String, String>,
+    pub(crate) ends_at: u64,
+    pub(crate) author: String,
+    pub(crate) comment: String,
 }
 
 /// `GET /v1/mesh/graph?until=UNIX&seconds=60&expand=NAMESPACE,…&service=NAMESPACE/NAME`
@@ -71,13 +140,12 @@ pub(crate) struct Graph {
     pub(crate) edges: Vec<GraphEdge>,
     /// The incidents of the whole mesh, whatever is selected. The one that affects the most services is first.
     pub(crate) incidents: Vec<Incident>,
-    /// Proxies that are out of sync, reject configuration, or are disconnected.
-    pub(crate) proxies_with_problems: usize,
     pub(crate) proxies: usize,
-    pub(crate) problems: Vec<MemberProblem>,
+    /// The problems that the mesh has now, whatever the time range. The most severe is first.
+    pub(crate) problems: Vec<Problem>,
 }
 
-/// A service that is unhealthy by itself, and those that it affects. Like all health, it is of the last minute if the
+/// A service or host that is unhealthy by itself, and the services that it affects. Like all health, it is of the last minute if the
 /// time range ends now, and of the whole range otherwise.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
@@ -108,7 +176,7 @@ pub(crate) struct IncidentNode {
 }
 
 /// "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host outside the
-/// mesh. "client": a caller without a proxy.
+/// mesh. "client": a caller without a proxy. "host": a machine, which is only ever the cause of an incident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
@@ -119,6 +187,7 @@ pub(crate) enum NodeKind {
     Version,
     Namespace,
     External,
+    Host,
 }
 
 #[derive(Debug, Serialize)]
@@ -321,6 +390,8 @@ pub(crate) struct AppliedResource {
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Instance {
     pub(crate) workload: String,
+    /// Where it runs; empty if that is unknown.
+    pub(crate) host: String,
     pub(crate) version: String,
     /// `IP:PORT`.
     pub(crate) address: String,
@@ -674,7 +745,11 @@ mod tests {
             ),
             declaration::<TrafficStats>(),
             declaration::<Health>(),
-            declaration::<MemberProblem>(),
+            declaration::<Host>(),
+            declaration::<HostInstance>(),
+            declaration::<Alerts>(),
+            declaration::<Problem>(),
+            declaration::<Silence>(),
             declaration::<Graph>(),
             declaration::<Incident>(),
             declaration::<IncidentNode>(),

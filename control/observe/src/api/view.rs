@@ -1,19 +1,20 @@
 //! The configuration and the observed traffic, joined for one time range.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
-use proto::mesh::{ObserveRequest, ProxiesResponse, TrafficResponse};
+use proto::mesh::{Edge, ObserveRequest, ObservedProxy, ProxiesResponse, TrafficResponse};
 use tonic::Status;
 
 use super::{
     catalog::Catalog,
+    causes::CauseAnalysis,
     diagnosis::{Diagnosis, TrafficSums},
-    types::MemberProblem,
+    network::Timings,
 };
 use crate::{ObserveState, history::MINUTE, report::unix_time};
 
 /// The mesh in one time range.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct MeshView {
     pub(crate) catalog: Catalog,
     pub(crate) traffic: TrafficResponse,
@@ -28,39 +29,50 @@ pub(crate) type TimeRange = (u64, u32);
 impl ObserveState {
     /// The whole mesh. All requests for the same time range within a second get the same view.
     pub(crate) async fn view(&self, (until, seconds): TimeRange) -> Result<Arc<MeshView>, Status> {
+        let seconds = if u64::from(seconds) == MINUTE { 0 } else { seconds };
         // It is large, and part of every response.
         let compute = Box::pin(async {
             let until = i64::try_from(until).unwrap_or_default();
             let request = ObserveRequest { until, seconds, ..ObserveRequest::default() };
-            let (traffic, proxies) = tokio::join!(self.all_traffic(request), self.recent_proxies());
-            let traffic = traffic?;
+            let (traffic, proxies) = tokio::join!(self.traffic_of_both_sides(request), self.recent_proxies());
+            let (traffic, inbound) = traffic?;
             let proxies = proxies?;
             let catalog = Catalog::new(self.description.services(), &traffic.edges, &proxies.proxies);
-            let diagnosis = Box::pin(self.diagnose(&catalog, &traffic, (until.unsigned_abs(), seconds))).await?;
+            let diagnosis =
+                Box::pin(self.diagnose(&catalog, &traffic.edges, &inbound, (until.unsigned_abs(), seconds))).await?;
             Ok(Arc::new(MeshView { catalog, traffic, proxies, diagnosis }))
         });
-        self.response_cache.views.get((until, seconds), compute).await.unwrap_or_else(too_many_queries)
+        let caches = &self.response_cache;
+        let cache = if (until, seconds) == (0, 0) { &caches.live_view } else { &caches.views };
+        cache.get((until, seconds), compute).await.unwrap_or_else(too_many_queries)
     }
 
     async fn diagnose(
         &self,
         catalog: &Catalog,
-        traffic: &TrafficResponse,
+        edges: &[Edge],
+        inbound: &[Edge],
         (until, seconds): TimeRange,
     ) -> Result<Diagnosis, Status> {
         let is_live = until == 0;
         let earlier = u64::from(seconds).saturating_sub(MINUTE);
-        let sums = if is_live && earlier > 0 {
-            TrafficSums::new(catalog, &self.all_traffic(ObserveRequest::default()).await?.edges)
+        let sum = |edges: &[Edge], inbound: &[Edge]| {
+            (TrafficSums::new(catalog, edges), Timings::new(catalog, edges, inbound))
+        };
+        let (sums, timings) = if is_live && earlier > 0 {
+            let (last_minute, inbound) = self.traffic_of_both_sides(ObserveRequest::default()).await?;
+            sum(&last_minute.edges, &inbound)
         } else {
-            TrafficSums::new(catalog, &traffic.edges)
+            sum(edges, inbound)
         };
         let now = unix_time().as_secs();
         let until = if is_live { now } else { until.min(now) };
         let baselines = self.baselines(catalog, if is_live { until } else { until.saturating_sub(earlier) }).await;
         let objectives = if is_live { self.objectives().await } else { Vec::new() };
         let diagnosis = Diagnosis::new(catalog, &sums, &baselines, &objectives);
-        Ok(Diagnosis { incidents: self.incidents(&diagnosis, &sums, until).await, ..diagnosis })
+        let analysis =
+            CauseAnalysis { catalog, diagnosis: &diagnosis, sums: &sums, baselines: &baselines, timings: &timings };
+        Ok(Diagnosis { incidents: self.incidents(analysis, until).await, ..diagnosis })
     }
 
     /// The proxies of all members, not older than a second.
@@ -75,9 +87,19 @@ pub(crate) fn too_many_queries<T>() -> Result<T, Status> {
 }
 
 impl MeshView {
-    /// Members whose response is missing or stale.
-    pub(crate) fn problems(&self) -> Vec<MemberProblem> {
-        let members = self.traffic.members.iter().filter(|member| !member.problem.is_empty());
-        members.map(|member| MemberProblem { name: member.name.clone(), problem: member.problem.clone() }).collect()
+    /// The proxies that should be running. That leaves out a proxy that is stopping, and a disconnected proxy whose workload has
+    /// started another one since, as a supervisor does after a crash.
+    pub(crate) fn current_proxies(&self) -> Vec<&ObservedProxy> {
+        let running = self.proxies.proxies.iter().filter(|proxy| !proxy.stopping);
+        let mut youngest = HashMap::new();
+        for proxy in running.clone().filter(|proxy| proxy.disconnected_seconds == 0) {
+            let age = youngest.entry(self.catalog.node_of(proxy)).or_insert(u64::MAX);
+            *age = proxy.age_seconds.min(*age);
+        }
+        let is_replaced = |proxy: &ObservedProxy| {
+            proxy.disconnected_seconds > 0
+                && youngest.get(&self.catalog.node_of(proxy)).is_some_and(|age| *age <= proxy.disconnected_seconds)
+        };
+        running.filter(|proxy| !is_replaced(proxy)).collect()
     }
 }

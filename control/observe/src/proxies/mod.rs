@@ -13,12 +13,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use proto::mesh::{ObservedProxy, ProxyReport, ProxyState, UnhealthyEndpoint};
+use proto::mesh::{Handshakes, ObservedProxy, ProxyReport, ProxyState, UnhealthyEndpoint};
 use types::SpiffeId;
 
 pub(crate) use dedup::dedup_proxies;
 pub use propagation::{Propagation, UnsyncedProxy};
 pub use state::{ProxyNode, SyncStatus, is_proxyless, proxy_problems};
+pub(crate) use state::{RECONNECT_TIME, is_lost};
 
 /// Problems of one proxy that are kept.
 const PROBLEMS_MAX: usize = 16;
@@ -45,6 +46,9 @@ struct LastReport {
     stopping: bool,
     metrics_address: String,
     unhealthy: Vec<UnhealthyEndpoint>,
+    handshakes: Option<Handshakes>,
+    host: String,
+    first_received: Instant,
     received: Instant,
     /// When the stream's last report was received, once the stream has closed. Members notice a lost connection after different
     /// times, so the time of that would not tell which of their records is the newest.
@@ -72,7 +76,8 @@ impl ProxyReports {
         self.last_stream
     }
 
-    pub(crate) fn put(&mut self, key: &ProxyKey, stream: u64, report: &ProxyReport) {
+    /// `host`: where the proxy runs; empty if that is unknown.
+    pub(crate) fn put(&mut self, key: &ProxyKey, stream: u64, host: &str, report: &ProxyReport) {
         if !self.proxies.contains_key(key) && !self.has_capacity(&key.quota_identity) {
             return;
         }
@@ -87,6 +92,7 @@ impl ProxyReports {
             address: truncate(&endpoint.address),
             reason: truncate(&endpoint.reason),
         });
+        let same_stream = self.proxies.get(key).filter(|last| last.stream == stream);
         let reported = LastReport {
             stream,
             certificate_not_after: report.certificate_not_after,
@@ -94,6 +100,9 @@ impl ProxyReports {
             stopping: report.stopping,
             metrics_address: truncate(&report.metrics_address),
             unhealthy: unhealthy.collect(),
+            handshakes: report.handshakes.as_ref().map(|all| Handshakes { error: truncate(&all.error), ..*all }),
+            host: host.to_owned(),
+            first_received: same_stream.map_or_else(Instant::now, |last| last.first_received),
             received: Instant::now(),
             disconnected: None,
         };
@@ -148,6 +157,9 @@ impl ProxyReports {
             stopping: reported.is_some_and(|reported| reported.stopping),
             metrics_address: reported.map(|reported| reported.metrics_address.clone()).unwrap_or_default(),
             unhealthy: reported.map(|reported| reported.unhealthy.clone()).unwrap_or_default(),
+            handshakes: reported.and_then(|reported| reported.handshakes.clone()),
+            host: reported.map(|reported| reported.host.clone()).unwrap_or_default(),
+            age_seconds: reported.map_or(0, |reported| reported.first_received.elapsed().as_secs()),
         };
         // Of the processes of one proxy, the last to connect gets the report. A hot restart has replaced the others.
         let mut current = HashSet::new();
@@ -216,8 +228,8 @@ mod tests {
         let mut reports = ProxyReports::new(10, 10);
         let crashed = reports.new_stream();
         let stops = reports.new_stream();
-        reports.put(&key("crashed"), crashed, &ProxyReport::default());
-        reports.put(&key("stops"), stops, &ProxyReport { stopping: true, ..ProxyReport::default() });
+        reports.put(&key("crashed"), crashed, "", &ProxyReport::default());
+        reports.put(&key("stops"), stops, "", &ProxyReport { stopping: true, ..ProxyReport::default() });
         assert_eq!(
             listed(&mut reports, &["crashed", "stops", "envoy"])
                 .iter()
@@ -236,8 +248,8 @@ mod tests {
         let mut reports = ProxyReports::new(10, 10);
         let old = reports.new_stream();
         let new = reports.new_stream();
-        reports.put(&key("a"), old, &ProxyReport::default());
-        reports.put(&key("a"), new, &ProxyReport::default());
+        reports.put(&key("a"), old, "", &ProxyReport::default());
+        reports.put(&key("a"), new, "", &ProxyReport::default());
         reports.end(&key("a"), old);
         assert_eq!(listed(&mut reports, &["a"]), [("a".to_owned(), false)]);
         assert_eq!(reports.service_accounts(), ["default/a"]);
@@ -247,11 +259,11 @@ mod tests {
     fn the_number_of_proxies_is_bounded() {
         let mut reports = ProxyReports::new(3, 2);
         for node in ["a", "b", "c"] {
-            reports.put(&key(node), 1, &ProxyReport::default());
+            reports.put(&key(node), 1, "", &ProxyReport::default());
         }
         assert_eq!(reports.proxies.len(), 2, "those of one service account");
         reports.end(&key("b"), 1);
-        reports.put(&key("c"), 1, &ProxyReport::default());
+        reports.put(&key("c"), 1, "", &ProxyReport::default());
         assert!(
             reports.proxies.contains_key(&key("c")) && !reports.proxies.contains_key(&key("b")),
             "it was disconnected"
@@ -259,7 +271,7 @@ mod tests {
         let other =
             |node: &str| ProxyKey { quota_identity: SpiffeId::parse("spiffe://a/b").expect("valid"), ..key(node) };
         for node in ["a", "b"] {
-            reports.put(&other(node), 1, &ProxyReport::default());
+            reports.put(&other(node), 1, "", &ProxyReport::default());
         }
         assert_eq!(reports.proxies.len(), 3);
     }

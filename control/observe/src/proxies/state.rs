@@ -1,6 +1,16 @@
 //! The sync status and the problems of a proxy, as `mesh status` shows them.
 
+use std::time::Duration;
+
 use proto::mesh::{ObservedProxy, ProxyState, TypeStatus};
+
+/// How long a proxy may take to connect to another member. Our proxies try every second.
+pub(crate) const RECONNECT_TIME: Duration = Duration::from_secs(5);
+
+/// Whether a proxy has been disconnected for longer than it takes to move to another member.
+pub(crate) fn is_lost(proxy: &ObservedProxy) -> bool {
+    proxy.disconnected_seconds >= RECONNECT_TIME.as_secs()
+}
 
 /// The xDS sync status of a proxy. It displays as `mesh status` shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
@@ -71,6 +81,11 @@ impl<'a> ProxyNode<'a> {
     pub fn of(state: &'a ProxyState) -> Self {
         let node = Self::parse(&state.id);
         if is_proxyless(state) { Self { kind: "proxyless", ..node } } else { node }
+    }
+
+    /// The node of a listed proxy.
+    pub(crate) fn of_proxy(proxy: &'a ObservedProxy) -> Self {
+        proxy.state.as_ref().map_or_else(|| Self::parse(""), Self::of)
     }
 
     /// `NAMESPACE/NAME`.

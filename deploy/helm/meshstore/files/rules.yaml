@@ -1,6 +1,7 @@
 # Alerting rules for Prometheus 2.42 or later. They need the targets of /v1/prometheus/targets: see docs/tasks/alerts.md.
 groups:
-# The control plane cannot send these itself. Keep them also if a TelemetryBackend receives the others.
+# These read the metrics of each process, so they work while the control plane does not.
+# Keep them also if a TelemetryBackend receives the others.
 - name: meshstore-control-plane
   rules:
   - alert: MeshControlPlaneDown
@@ -16,14 +17,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "The control plane has no quorum."
-      description: "It accepts no changes, issues no certificates and sends no alerts."
-  - alert: MeshStoreNearlyFull
-    expr: etcd_mvcc_db_total_size_in_bytes{job="meshstore-server"} / etcd_server_quota_backend_bytes{job="meshstore-server"} > 0.8
-    for: 5m
-    labels: {severity: warning}
-    annotations:
-      summary: "The store of {{ $labels.member }} has used more than 80 % of its quota."
-      description: "At the quota it accepts no writes."
+      description: "It accepts no changes, and issues no certificates."
   - alert: MeshTaskFailed
     expr: sum by (instance, task) (increase(meshstore_task_failures_total[10m])) > 0
     labels: {severity: warning}
@@ -39,135 +33,189 @@ groups:
     annotations:
       summary: "Proxies of {{ $labels.namespace }}/{{ $labels.workload }} drop spans or access logs."
       description: "They produce more than they can send to the control plane."
-# The same alerts as a TelemetryBackend receives. Any member may serve their metrics, so the target's labels are removed.
+# The problems that the control plane lists. Any member may serve them, so the target's labels are removed.
+# This group is generated from control/observe/src/problems/kinds.rs.
 - name: meshstore
   rules:
-  - record: slo:meshstore_slo_burn_rate:max
-    expr: |
-      max by (namespace, service, objective, window) (
-        label_replace(
-          label_replace(meshstore_slo_burn_rate, "service", "$1", "destination_service", "(.*)"),
-          "service", "$1", "destination_service", "([^.]+)[.][^.]+[.]svc[.].*"
-        )
-      )
-  - alert: MeshServiceFailing
-    expr: max by (cluster, namespace, service, peer) (meshstore_service_failing) == 1
+  - record: problem:meshstore_problem:max
+    expr: max by (problem, cluster, namespace, service, peer, gateway, host, member, alarm, secret, backend, objective, version, revision, rule) (meshstore_problem)
+  - alert: MeshGatewayWithoutProxy
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshGatewayWithoutProxy"}) == 1
+    for: 30s
+    keep_firing_for: 10s
+    labels: {severity: critical}
+    annotations: {summary: "No connected proxy serves a Gateway.", description: "Start a gateway proxy with the labels that the Gateway selects, or delete the Gateway."}
+  - alert: MeshSecretCertificateExpired
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshSecretCertificateExpired"}) == 1
+    for: 0s
+    keep_firing_for: 0s
+    labels: {severity: critical}
+    annotations: {summary: "A certificate of the chain in a Secret has expired.", description: "Apply the Secret with a new certificate, or check its ACME issuer."}
+  - alert: MeshTrafficStopped
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshTrafficStopped"}) == 1
+    for: 60s
+    keep_firing_for: 10s
+    labels: {severity: critical}
+    annotations: {summary: "Clients outside the mesh have called a gateway or service steadily for minutes, but not in the last minute. It ends after an hour.", description: "Check the DNS records, load balancers and firewalls between the clients and the mesh."}
+  - alert: MeshHostUnhealthy
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshHostUnhealthy"}) == 1
     for: 75s
     keep_firing_for: 30s
     labels: {severity: critical}
-    annotations:
-      summary: "{{ $labels.namespace }}/{{ $labels.service }} is failing."
-      description: "It is the cause of an incident. 'meshstore mesh top' names the affected services."
-  - alert: MeshServiceDegraded
-    expr: max by (cluster, namespace, service, peer) (meshstore_service_degraded) == 1
-    for: 2m
-    keep_firing_for: 30s
-    labels: {severity: warning}
-    annotations:
-      summary: "{{ $labels.namespace }}/{{ $labels.service }} is degraded."
-      description: "It is the cause of an incident. 'meshstore mesh top' names the affected services."
+    annotations: {summary: "The network of a host is slow, or several services are unhealthy only on that host.", description: "Check the host for packet loss and overload. Move its traffic away with 'meshstore host drain', or 'kubectl drain' for a node."}
   - alert: MeshServiceWithoutEndpoints
-    expr: max by (cluster, namespace, service) (meshstore_service_without_endpoints) == 1
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshServiceWithoutEndpoints"}) == 1
     for: 15s
     keep_firing_for: 30s
     labels: {severity: critical}
-    annotations:
-      summary: "The service {{ $labels.namespace }}/{{ $labels.service }} has no endpoints."
-      description: "'meshstore mesh status' says why its workloads get no requests."
-  - alert: MeshSLOFastBurn
-    expr: |
-      max without (window) (
-        (slo:meshstore_slo_burn_rate:max{window="1h"} >= 14.4 and ignoring (window) slo:meshstore_slo_burn_rate:max{window="5m"} >= 14.4)
-        or
-        (slo:meshstore_slo_burn_rate:max{window="6h"} >= 6 and ignoring (window) slo:meshstore_slo_burn_rate:max{window="30m"} >= 6)
-      )
+    annotations: {summary: "A service is called but has no endpoints, or all its proxies are disconnected.", description: "Start an instance. 'meshstore mesh status' says why a running one gets no requests."}
+  - alert: MeshServiceFailing
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshServiceFailing"}) == 1
+    for: 75s
     keep_firing_for: 30s
     labels: {severity: critical}
-    annotations:
-      summary: "The error budget of the SLO {{ $labels.namespace }}/{{ $labels.objective }} is in a fast burn."
-      description: "'meshstore mesh slo' shows how much is left."
-  - alert: MeshSLOSlowBurn
-    expr: max without (window) (slo:meshstore_slo_burn_rate:max{window="3d"} >= 1 and ignoring (window) slo:meshstore_slo_burn_rate:max{window="6h"} >= 1)
-    keep_firing_for: 30s
-    labels: {severity: warning}
-    annotations:
-      summary: "The error budget of the SLO {{ $labels.namespace }}/{{ $labels.objective }} is in a slow burn."
-      description: "'meshstore mesh slo' shows how much is left."
-  - alert: MeshRolloutRolledBack
-    expr: max by (cluster, namespace, service, version) (meshstore_rollout_rolled_back) == 1
-    labels: {severity: warning}
-    annotations:
-      summary: "The rollout of {{ $labels.namespace }}/{{ $labels.service }} to {{ $labels.version }} is rolled back."
-      description: "'meshstore mesh rollout status' says why."
-  - alert: MeshConfigRolledBack
-    expr: max by (cluster, revision) (meshstore_config_rolled_back) == 1
-    labels: {severity: info}
-    annotations:
-      summary: "The configuration was rolled back, in revision {{ $labels.revision }}."
-      description: "'meshstore mesh history' has the author and the reason."
-  - alert: MeshConfigRejected
-    expr: max by (cluster) (meshstore_config_rejected) == 1
-    for: 15s
-    keep_firing_for: 30s
-    labels: {severity: warning}
-    annotations:
-      summary: "Proxies reject their configuration."
-      description: "'meshstore mesh status' names them, and the reason."
-  - alert: MeshConfigUnreadable
-    expr: max(meshstore_config_unreadable_resources) > 0
-    for: 15s
-    labels: {severity: critical}
-    annotations:
-      summary: "Stored resources cannot be decoded, and fail closed."
-      description: "'meshstore mesh status' names them."
-  - alert: MeshProxyCertificateExpiring
-    expr: max by (cluster) (meshstore_proxy_certificate_expiring) == 1
-    for: 15s
-    keep_firing_for: 30s
-    labels: {severity: critical}
-    annotations:
-      summary: "Proxies do not renew their certificates."
-      description: "'meshstore mesh status' shows the time that each has left."
-  - alert: MeshCACertificateExpiring
-    expr: max by (cluster) (meshstore_ca_certificate_expiring) == 1
-    keep_firing_for: 30s
-    labels: {severity: critical}
-    annotations:
-      summary: "The certificate of the CA or of its root is expiring."
-      description: "Replace it with 'meshstore identity rotate': a plugged-in CA is not rotated automatically."
-  - alert: MeshSecretCertificateExpiring
-    expr: max by (cluster, namespace, secret) (meshstore_secret_certificate_expiring) == 1
-    labels: {severity: warning}
-    annotations:
-      summary: "The certificate in the Secret {{ $labels.namespace }}/{{ $labels.secret }} is expiring."
-      description: "Replace it, or check its ACME issuer."
+    annotations: {summary: "A service is the cause of an incident, and more than 10 % of its requests fail, hang or are denied.", description: "See the calls with 'meshstore mesh requests --failed', and recent changes with 'meshstore mesh history'."}
   - alert: MeshMemberDown
-    expr: max by (cluster, member) (meshstore_member_down) == 1
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshMemberDown"}) == 1
     for: 30s
     keep_firing_for: 10s
     labels: {severity: critical}
-    annotations:
-      summary: "The member {{ $labels.member }} is down."
-      description: "It does not respond, or has no leader."
+    annotations: {summary: "A member of the Raft group does not respond, or has no leader.", description: "Start it, and check its ports 2380 and 15012. If it is lost, run 'meshstore cluster replace' with its name."}
+  - alert: MeshStoreAlarm
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshStoreAlarm"}) == 1
+    for: 0s
+    keep_firing_for: 10s
+    labels: {severity: critical}
+    annotations: {summary: "The store has the alarm NOSPACE or CORRUPT.", description: "'meshstore cluster members' shows each member, and docs/operations/storage.md says how to recover."}
+  - alert: MeshDiskNearlyFull
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshDiskNearlyFull"}) == 1
+    for: 0s
+    keep_firing_for: 10s
+    labels: {severity: critical}
+    annotations: {summary: "Only the reserve is left on the disk of a member.", description: "Free space on that disk. The member stops once its reserve is used up."}
+  - alert: MeshSLOFastBurn
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshSLOFastBurn"}) == 1
+    for: 0s
+    keep_firing_for: 30s
+    labels: {severity: critical}
+    annotations: {summary: "An SLO is in a fast burn.", description: "'meshstore mesh slo' shows the burn rates, and 'meshstore mesh requests' the bad requests."}
+  - alert: MeshConfigUnreadable
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshConfigUnreadable"}) == 1
+    for: 15s
+    keep_firing_for: 0s
+    labels: {severity: critical}
+    annotations: {summary: "A stored resource cannot be decoded.", description: "Apply each such resource again, or delete it."}
+  - alert: MeshProxyCertificateExpiring
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshProxyCertificateExpiring"}) == 1
+    for: 15s
+    keep_firing_for: 30s
+    labels: {severity: critical}
+    annotations: {summary: "Proxies have not renewed an expiring certificate. Envoys are not checked.", description: "Read the log of such a proxy, and run 'meshstore doctor' on its host."}
+  - alert: MeshCACertificateExpiring
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshCACertificateExpiring"}) == 1
+    for: 0s
+    keep_firing_for: 30s
+    labels: {severity: critical}
+    annotations: {summary: "The certificate of the active CA or its root is expiring.", description: "Replace it with 'meshstore identity rotate'. A plugged-in CA is not rotated automatically."}
   - alert: MeshPeerUnreachable
-    expr: max by (cluster, peer) (meshstore_peer_unreachable) == 1
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshPeerUnreachable"}) == 1
     for: 30s
     keep_firing_for: 10s
     labels: {severity: critical}
-    annotations:
-      summary: "The peer {{ $labels.peer }} is unreachable."
-      description: "Its services keep their last known endpoints."
-  - alert: MeshTelemetryBackendFailing
-    expr: min by (backend) (meshstore_telemetry_backend_up) == 0
-    for: 1m
+    annotations: {summary: "The peering stream to a federated cluster is down.", description: "Check that cluster, and the network path to its control plane port."}
+  - alert: MeshServiceDegraded
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshServiceDegraded"}) == 1
+    for: 120s
     keep_firing_for: 30s
     labels: {severity: warning}
-    annotations:
-      summary: "Deliveries to the backend {{ $labels.backend }} fail."
-      description: "'meshstore mesh status' has the error."
-  - alert: MeshTelemetryDropped
-    expr: sum by (backend) (increase(meshstore_telemetry_backend_dropped_total[5m])) > 0
+    annotations: {summary: "A service is the cause of an incident, and is slow, has fewer errors, or responds with 4xx.", description: "See the calls with 'meshstore mesh requests', and recent changes with 'meshstore mesh history'."}
+  - alert: MeshHandshakesFailing
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshHandshakesFailing"}) == 1
+    for: 120s
+    keep_firing_for: 30s
     labels: {severity: warning}
-    annotations:
-      summary: "Telemetry for the backend {{ $labels.backend }} is being dropped."
-      description: "Its queue is full, or it rejects data."
+    annotations: {summary: "Most TLS handshakes of a gateway fail, and at least 10 in a minute.", description: "Check the names, the chain and the dates of its certificate, and whether it requires client certificates."}
+  - alert: MeshProxyDisconnected
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshProxyDisconnected"}) == 1
+    for: 120s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "Proxies of a host have vanished without stopping, and nothing has replaced them. It ends after ten minutes.", description: "Restart them, or check that their host reaches the servers with 'meshstore doctor'."}
+  - alert: MeshProxyUnhealthy
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshProxyUnhealthy"}) == 1
+    for: 300s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "Proxies report a problem, such as a port in use or a failing health check. A sidecar has a minute to start.", description: "'meshstore mesh status' shows each proxy, and docs/troubleshooting/proxies.md explains the messages."}
+  - alert: MeshEndpointUnhealthy
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshEndpointUnhealthy"}) == 1
+    for: 300s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "Callers cannot reach an endpoint of a service, or have ejected it.", description: "Check that instance, and that the firewall lets its callers reach its address."}
+  - alert: MeshConfigRejected
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshConfigRejected"}) == 1
+    for: 15s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "Proxies reject (NACK) their configuration.", description: "Correct the resource, or undo the change with 'meshstore mesh rollback'."}
+  - alert: MeshSecretCertificateExpiring
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshSecretCertificateExpiring"}) == 1
+    for: 0s
+    keep_firing_for: 0s
+    labels: {severity: warning}
+    annotations: {summary: "A certificate of the chain in a Secret is expiring.", description: "Apply the Secret with a new certificate, or check its ACME issuer."}
+  - alert: MeshSLOSlowBurn
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshSLOSlowBurn"}) == 1
+    for: 0s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "An SLO is in a slow burn.", description: "'meshstore mesh slo' shows the burn rates, and 'meshstore mesh requests' the bad requests."}
+  - alert: MeshRolloutRolledBack
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshRolloutRolledBack"}) == 1
+    for: 0s
+    keep_firing_for: 0s
+    labels: {severity: warning}
+    annotations: {summary: "A rollout is rolled back.", description: "Fix the new version and run 'meshstore mesh rollout retry', or delete the Rollout."}
+  - alert: MeshStoreNearlyFull
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshStoreNearlyFull"}) == 1
+    for: 300s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "The database of a member has used 80 % of its quota.", description: "Compact the store, or raise --quota-backend-bytes. See docs/operations/storage.md."}
+  - alert: MeshTaskDown
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshTaskDown"}) == 1
+    for: 30s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "A task of a member has crashed, and is not running again.", description: "Read the log of that member, and report the bug with 'meshstore doctor --bundle'."}
+  - alert: MeshPeerUnhealthy
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshPeerUnhealthy"}) == 1
+    for: 120s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "A federated cluster has another problem, such as an unreachable east-west gateway.", description: "'meshstore federation status' shows its state and its gateways."}
+  - alert: MeshTelemetryBackendFailing
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshTelemetryBackendFailing"}) == 1
+    for: 60s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "Deliveries to a telemetry backend or to a receiver of alerts fail.", description: "Check the backend, and the address and credentials in its resource."}
+  - alert: MeshTelemetryDropped
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshTelemetryDropped"}) == 1
+    for: 0s
+    keep_firing_for: 240s
+    labels: {severity: warning}
+    annotations: {summary: "In the last minute, the queue of a backend has overflowed, or the backend has rejected data.", description: "Check the backend, or lower the sampling rate."}
+  - alert: MeshTooManyAlerts
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshTooManyAlerts"}) == 1
+    for: 0s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "There are more than 50 problems of one kind. The others are not listed or sent.", description: "Look for what the listed ones have in common."}
+  - alert: MeshConfigRolledBack
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshConfigRolledBack"}) == 1
+    for: 0s
+    keep_firing_for: 0s
+    labels: {severity: info}
+    annotations: {summary: "A user has rolled the configuration back in the last ten minutes.", description: "Make the same change in your manifests, so that the next apply does not undo it."}

@@ -19,7 +19,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
 };
-use tokio_rustls::rustls::pki_types::UnixTime;
+use tokio_rustls::rustls::{self, pki_types::UnixTime};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::{SpiffeId, sidecar_protocol::MULTIPLEXED_HTTP1_ALPN};
 use xds::{
@@ -341,10 +341,14 @@ impl AcceptLoop {
         let ProxyShared { credentials, bindings, parents, limits, .. } = &*self.shared;
         let server = generation.tls.get(context).ok_or(CloseReason::NoChain)?;
         let handshake = timeout(limits.tls_handshake_timeout, server.accept(stream, &self.shared)).await;
-        let mut stream = handshake.map_err(|_| CloseReason::TlsTimeout)??;
-        let (_, session) = stream.get_ref();
+        let handshake = handshake.map_err(|_| CloseReason::TlsTimeout)?;
         // Certificates of other CAs prove no identity in the mesh.
         let is_in_mesh = context.peers().is_some();
+        if !is_in_mesh {
+            self.count_edge_handshake(handshake.as_ref().err());
+        }
+        let mut stream = handshake?;
+        let (_, session) = stream.get_ref();
         let presented = session.peer_certificates();
         let svid = presented.filter(|_| is_in_mesh).map(tls::PeerSvid::of_handshake).transpose()?;
         let identity = svid.as_ref().map(|svid| svid.id.clone());
@@ -370,6 +374,16 @@ impl AcceptLoop {
         };
         let io = Io::Tls(Box::new(Revocable::new(stream.into(), None)));
         Ok(Some(SecuredConnection { io, identity, certificate, binding, server_name, metadata }))
+    }
+
+    fn count_edge_handshake(&self, failure: Option<&io::Error>) {
+        let handshakes = &self.shared.telemetry.edge_handshakes;
+        let Some(failure) = failure else { return handshakes.succeeded() };
+        match failure.get_ref().and_then(|inner| inner.downcast_ref()) {
+            // The health checks of load balancers and port scans close the connection, or send no TLS at all.
+            None | Some(rustls::Error::InvalidMessage(_)) => {}
+            Some(error) => handshakes.failed(error.to_string()),
+        }
     }
 
     /// Lets policies match the client certificate that a gateway has verified. An ID of the mesh's own trust domain counts only

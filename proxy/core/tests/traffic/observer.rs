@@ -5,10 +5,12 @@ use std::{pin::Pin, sync::Mutex};
 use futures_util::{Stream, StreamExt};
 use proto::{
     mesh::{
-        AccessLogEntries, AccessLogEntry, CallsResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest,
+        AccessLogEntries, AccessLogEntry, AlertsRequest, AlertsResponse, CallsResponse, CreateSilenceRequest,
+        DeleteSilenceRequest, DeleteSilenceResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest,
         ListSegmentsResponse, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
         RecordedRequestsRequest, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest,
-        SignInResponse, TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse, observe_server::Observe,
+        SignInResponse, Silence, TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse,
+        observe_server::Observe,
     },
     opentelemetry::{
         collector::trace::v1::{
@@ -135,6 +137,21 @@ impl Observe for FakeControlPlane {
     }
 
     async fn objectives(&self, _: Request<ObjectivesRequest>) -> Result<Response<ObjectivesResponse>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn alerts(&self, _: Request<AlertsRequest>) -> Result<Response<AlertsResponse>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn create_silence(&self, _: Request<CreateSilenceRequest>) -> Result<Response<Silence>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn delete_silence(
+        &self,
+        _: Request<DeleteSilenceRequest>,
+    ) -> Result<Response<DeleteSilenceResponse>, Status> {
         Err(Status::unimplemented("no proxy calls this"))
     }
 

@@ -55,6 +55,11 @@ impl Telemetry {
                 proxy_stats.issuance.failures.load(Relaxed),
             ),
             (
+                "meshstore_tls_handshake_failures_total",
+                "TLS handshakes with clients outside the mesh that failed.",
+                self.edge_handshakes.failed_total(),
+            ),
+            (
                 "meshstore_tokens_issued_total",
                 "JWT-SVIDs obtained for Workload API clients.",
                 proxy_stats.issuance.jwt_svids.load(Relaxed),

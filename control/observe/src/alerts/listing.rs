@@ -1,0 +1,63 @@
+//! The problems with the state of their alerts: for the dashboard, the commands and Prometheus.
+
+use control::store_status;
+use proto::mesh::{self, AlertsResponse};
+use tonic::Status;
+use types::prometheus::Exposition;
+
+use super::{
+    evaluator::{receivers, stored_alerts},
+    silences::is_silenced,
+};
+use crate::{
+    ObserveState,
+    problems::{Problem, kinds::SUBJECT_LABELS},
+};
+
+impl ObserveState {
+    /// All problems and silences. It needs no quorum.
+    pub(crate) async fn alerts(&self) -> Result<AlertsResponse, Status> {
+        let found = self.problems().await?;
+        let (silences, stored) =
+            tokio::try_join!(self.silences(), stored_alerts(self, true)).map_err(|error| store_status(&error))?;
+        let describe = |problem: &Problem| {
+            let Problem { kind, labels, first_seen, .. } = problem;
+            // A member that has restarted has not seen the problem begin, but its alert may have fired before.
+            let firing = stored.values().find(|alert| alert.is_firing() && alert.labels == *labels);
+            let alert = match kind.for_seconds {
+                None => "none",
+                _ if is_silenced(&silences, labels) => "silenced",
+                _ if firing.is_some() || problem.is_due(found.now) => "firing",
+                _ => "pending",
+            };
+            mesh::Problem {
+                name: kind.name.to_owned(),
+                severity: kind.severity.to_string(),
+                subject: labels.clone().into_iter().filter(|(name, _)| SUBJECT_LABELS.contains(&&**name)).collect(),
+                summary: problem.summary.clone(),
+                description: problem.description.clone(),
+                next_step: kind.next_step.to_owned(),
+                since: problem.onset.unwrap_or(firing.map_or(*first_seen, |alert| alert.starts_at.min(*first_seen))),
+                alert: alert.to_owned(),
+                node: problem.node.clone(),
+            }
+        };
+        let problems = found.active.iter().map(describe).collect();
+        Ok(AlertsResponse { problems, silences, receivers: receivers(&self.settings.borrow()).into_keys().collect() })
+    }
+
+    /// The problems that have alerts, in Prometheus' text format.
+    pub(crate) async fn problem_metrics(&self) -> Result<String, Status> {
+        let problems = self.alerts().await?.problems;
+        let mut exposition = Exposition::default();
+        let help =
+            "1 for each problem of the mesh, or 0 while its alert is silenced. The label `problem` has its kind.";
+        let mut gauge = exposition.gauge("meshstore_problem", help);
+        for problem in problems.iter().filter(|problem| problem.alert != "none") {
+            let mut labels = vec![("problem", problem.name.as_str()), ("cluster", self.trust_domain.as_str())];
+            labels.extend(problem.subject.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+            gauge.with(&labels, u8::from(problem.alert != "silenced"));
+        }
+        Ok(exposition.into_text())
+    }
+}

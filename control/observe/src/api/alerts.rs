@@ -1,0 +1,72 @@
+//! Problems, their alerts, and silences.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use axum::{
+    Extension, Json,
+    extract::{Path, State, rejection::JsonRejection},
+};
+use http::StatusCode;
+use proto::mesh::{self, AlertsResponse, CreateSilenceRequest};
+use serde::Deserialize;
+
+use super::{
+    access::SignedIn,
+    error::ApiError,
+    types::{Alerts, Problem, Silence},
+};
+use crate::ObserveState;
+
+/// The response is not cached, so that it has a silence that was just created.
+pub(super) async fn list(State(shared): State<Arc<ObserveState>>) -> Result<Json<Alerts>, ApiError> {
+    Ok(Json(Box::pin(shared.alerts()).await?.into()))
+}
+
+/// The fields of `CreateSilenceRequest`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct SilenceBody {
+    matchers: BTreeMap<String, String>,
+    seconds: u64,
+    comment: String,
+}
+
+pub(super) async fn create_silence(
+    State(shared): State<Arc<ObserveState>>,
+    Extension(signed_in): Extension<SignedIn>,
+    body: Result<Json<SilenceBody>, JsonRejection>,
+) -> Result<Json<Silence>, ApiError> {
+    let Json(SilenceBody { matchers, seconds, comment }) = body?;
+    let request = CreateSilenceRequest { matchers, seconds, comment };
+    Ok(Json(Box::pin(shared.create_silence(&signed_in.writer()?, request)).await?.into()))
+}
+
+pub(super) async fn delete_silence(
+    State(shared): State<Arc<ObserveState>>,
+    Extension(signed_in): Extension<SignedIn>,
+    Path(id): Path<String>,
+) -> Result<StatusCode, ApiError> {
+    Box::pin(shared.delete_silence(&signed_in.writer()?, &id)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+impl From<AlertsResponse> for Alerts {
+    fn from(AlertsResponse { problems, silences, receivers }: AlertsResponse) -> Self {
+        let problems = problems.into_iter().map(Into::into).collect();
+        Self { problems, silences: silences.into_iter().map(Into::into).collect(), receivers }
+    }
+}
+
+impl From<mesh::Problem> for Problem {
+    fn from(problem: mesh::Problem) -> Self {
+        let mesh::Problem { name, severity, subject, summary, description, next_step, since, alert, node } = problem;
+        let node = Some(node).filter(|node| !node.is_empty());
+        Self { name, severity, subject, summary, description, next_step, since, alert, node }
+    }
+}
+
+impl From<mesh::Silence> for Silence {
+    fn from(mesh::Silence { id, matchers, ends_at, author, comment }: mesh::Silence) -> Self {
+        Self { id, matchers, ends_at, author, comment }
+    }
+}

@@ -1,0 +1,216 @@
+//! The kinds of problems. The table in the book and the alerting rules for Prometheus are generated from this one.
+
+/// How urgent a problem is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
+pub(crate) enum Severity {
+    Info,
+    Warning,
+    Critical,
+}
+
+/// A kind of problem, and the timing of its alert.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Kind {
+    /// The label `alertname`.
+    pub(crate) name: &'static str,
+    pub(crate) severity: Severity,
+    /// How long the problem must last before its alert fires, as Prometheus' `for`. `None` if it has no alert.
+    pub(crate) for_seconds: Option<u64>,
+    /// How long it must be known to be over before the alert resolves, as Prometheus' `keep_firing_for`.
+    pub(crate) keep_firing_seconds: u64,
+    /// When the mesh has this problem.
+    condition: &'static str,
+    pub(crate) next_step: &'static str,
+}
+
+/// The labels that may name the subject of a problem.
+pub(crate) const SUBJECT_LABELS: [&str; 13] = [
+    "namespace",
+    "service",
+    "peer",
+    "gateway",
+    "host",
+    "member",
+    "alarm",
+    "secret",
+    "backend",
+    "objective",
+    "version",
+    "revision",
+    "rule",
+];
+
+macro_rules! kinds {
+    ($($kind:ident: $name:literal, $severity:ident, $for:expr, $keep:literal, $condition:literal, $next_step:literal;)*) => {
+        $(pub(crate) const $kind: &Kind = &Kind {
+            name: $name,
+            severity: Severity::$severity,
+            for_seconds: $for,
+            keep_firing_seconds: $keep,
+            condition: $condition,
+            next_step: $next_step,
+        };)*
+        /// In the order in which problems are listed.
+        pub(crate) const ALL: &[&Kind] = &[$($kind),*];
+    };
+}
+
+// Health covers the last minute, so the `for` of errors and latency is longer than that. One burst of errors then fires no alert.
+kinds! {
+    NO_QUORUM: "MeshNoQuorum", Critical, Some(15), 10,
+        "No member that responds has a leader.",
+        "Start the other members, and check that they reach each other on port 2380. Proxies keep their configuration meanwhile.";
+    GATEWAY_WITHOUT_PROXY: "MeshGatewayWithoutProxy", Critical, Some(30), 10,
+        "No connected proxy serves a Gateway.",
+        "Start a gateway proxy with the labels that the Gateway selects, or delete the Gateway.";
+    SECRET_EXPIRED: "MeshSecretCertificateExpired", Critical, Some(0), 0,
+        "A certificate of the chain in a Secret has expired.",
+        "Apply the Secret with a new certificate, or check its ACME issuer.";
+    TRAFFIC_STOPPED: "MeshTrafficStopped", Critical, Some(60), 10,
+        "Clients outside the mesh have called a gateway or service steadily for minutes, but not in the last minute. It ends after an hour.",
+        "Check the DNS records, load balancers and firewalls between the clients and the mesh.";
+    HOST_UNHEALTHY: "MeshHostUnhealthy", Critical, Some(75), 30,
+        "The network of a host is slow, or several services are unhealthy only on that host.",
+        "Check the host for packet loss and overload. Move its traffic away with 'meshstore host drain', or 'kubectl drain' for a node.";
+    NO_ENDPOINTS: "MeshServiceWithoutEndpoints", Critical, Some(15), 30,
+        "A service is called but has no endpoints, or all its proxies are disconnected.",
+        "Start an instance. 'meshstore mesh status' says why a running one gets no requests.";
+    SERVICE_FAILING: "MeshServiceFailing", Critical, Some(75), 30,
+        "A service is the cause of an incident, and more than 10 % of its requests fail, hang or are denied.",
+        "See the calls with 'meshstore mesh requests --failed', and recent changes with 'meshstore mesh history'.";
+    MEMBER_DOWN: "MeshMemberDown", Critical, Some(30), 10,
+        "A member of the Raft group does not respond, or has no leader.",
+        "Start it, and check its ports 2380 and 15012. If it is lost, run 'meshstore cluster replace' with its name.";
+    STORE_ALARM: "MeshStoreAlarm", Critical, Some(0), 10,
+        "The store has the alarm NOSPACE or CORRUPT.",
+        "'meshstore cluster members' shows each member, and docs/operations/storage.md says how to recover.";
+    DISK_FULL: "MeshDiskNearlyFull", Critical, Some(0), 10,
+        "Only the reserve is left on the disk of a member.",
+        "Free space on that disk. The member stops once its reserve is used up.";
+    SLO_FAST_BURN: "MeshSLOFastBurn", Critical, Some(0), 30,
+        "An SLO is in a fast burn.",
+        "'meshstore mesh slo' shows the burn rates, and 'meshstore mesh requests' the bad requests.";
+    CONFIG_UNREADABLE: "MeshConfigUnreadable", Critical, Some(15), 0,
+        "A stored resource cannot be decoded.",
+        "Apply each such resource again, or delete it.";
+    PROXY_CERTIFICATE: "MeshProxyCertificateExpiring", Critical, Some(15), 30,
+        "Proxies have not renewed an expiring certificate. Envoys are not checked.",
+        "Read the log of such a proxy, and run 'meshstore doctor' on its host.";
+    CA_CERTIFICATE: "MeshCACertificateExpiring", Critical, Some(0), 30,
+        "The certificate of the active CA or its root is expiring.",
+        "Replace it with 'meshstore identity rotate'. A plugged-in CA is not rotated automatically.";
+    PEER_UNREACHABLE: "MeshPeerUnreachable", Critical, Some(30), 10,
+        "The peering stream to a federated cluster is down.",
+        "Check that cluster, and the network path to its control plane port.";
+    SERVICE_DEGRADED: "MeshServiceDegraded", Warning, Some(120), 30,
+        "A service is the cause of an incident, and is slow, has fewer errors, or responds with 4xx.",
+        "See the calls with 'meshstore mesh requests', and recent changes with 'meshstore mesh history'.";
+    HANDSHAKES_FAILING: "MeshHandshakesFailing", Warning, Some(120), 30,
+        "Most TLS handshakes of a gateway fail, and at least 10 in a minute.",
+        "Check the names, the chain and the dates of its certificate, and whether it requires client certificates.";
+    PROXY_DISCONNECTED: "MeshProxyDisconnected", Warning, Some(120), 30,
+        "Proxies of a host have vanished without stopping, and nothing has replaced them. It ends after ten minutes.",
+        "Restart them, or check that their host reaches the servers with 'meshstore doctor'.";
+    PROXY_UNHEALTHY: "MeshProxyUnhealthy", Warning, Some(300), 30,
+        "Proxies report a problem, such as a port in use or a failing health check. A sidecar has a minute to start.",
+        "'meshstore mesh status' shows each proxy, and docs/troubleshooting/proxies.md explains the messages.";
+    ENDPOINT_UNHEALTHY: "MeshEndpointUnhealthy", Warning, Some(300), 30,
+        "Callers cannot reach an endpoint of a service, or have ejected it.",
+        "Check that instance, and that the firewall lets its callers reach its address.";
+    CONFIG_REJECTED: "MeshConfigRejected", Warning, Some(15), 30,
+        "Proxies reject (NACK) their configuration.",
+        "Correct the resource, or undo the change with 'meshstore mesh rollback'.";
+    SECRET_EXPIRING: "MeshSecretCertificateExpiring", Warning, Some(0), 0,
+        "A certificate of the chain in a Secret is expiring.",
+        "Apply the Secret with a new certificate, or check its ACME issuer.";
+    SLO_SLOW_BURN: "MeshSLOSlowBurn", Warning, Some(0), 30,
+        "An SLO is in a slow burn.",
+        "'meshstore mesh slo' shows the burn rates, and 'meshstore mesh requests' the bad requests.";
+    ROLLOUT_ROLLED_BACK: "MeshRolloutRolledBack", Warning, Some(0), 0,
+        "A rollout is rolled back.",
+        "Fix the new version and run 'meshstore mesh rollout retry', or delete the Rollout.";
+    STORE_NEARLY_FULL: "MeshStoreNearlyFull", Warning, Some(300), 30,
+        "The database of a member has used 80 % of its quota.",
+        "Compact the store, or raise --quota-backend-bytes. See docs/operations/storage.md.";
+    TASK_DOWN: "MeshTaskDown", Warning, Some(30), 30,
+        "A task of a member has crashed, and is not running again.",
+        "Read the log of that member, and report the bug with 'meshstore doctor --bundle'.";
+    PEER_UNHEALTHY: "MeshPeerUnhealthy", Warning, Some(120), 30,
+        "A federated cluster has another problem, such as an unreachable east-west gateway.",
+        "'meshstore federation status' shows its state and its gateways.";
+    BACKEND_FAILING: "MeshTelemetryBackendFailing", Warning, Some(60), 30,
+        "Deliveries to a telemetry backend or to a receiver of alerts fail.",
+        "Check the backend, and the address and credentials in its resource.";
+    TELEMETRY_DROPPED: "MeshTelemetryDropped", Warning, Some(0), 240,
+        "In the last minute, the queue of a backend has overflowed, or the backend has rejected data.",
+        "Check the backend, or lower the sampling rate.";
+    CALLS_UNHEALTHY: "MeshCallsUnhealthy", Warning, None, 0,
+        "Some calls fail or are slow, but no declared service is unhealthy. Any workload can cause this, so it has no alert.",
+        "See the calls with 'meshstore mesh graph' and 'meshstore mesh requests'.";
+    TOO_MANY: "MeshTooManyAlerts", Warning, Some(0), 30,
+        "There are more than 50 problems of one kind. The others are not listed or sent.",
+        "Look for what the listed ones have in common.";
+    CONFIG_ROLLED_BACK: "MeshConfigRolledBack", Info, Some(0), 0,
+        "A user has rolled the configuration back in the last ten minutes.",
+        "Make the same change in your manifests, so that the next apply does not undo it.";
+}
+
+/// The kind with this `alertname`.
+pub(crate) fn named(name: &str) -> Option<&'static Kind> {
+    ALL.iter().copied().find(|kind| kind.name == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, fs};
+
+    use super::*;
+
+    /// Compares the lines of a file from `start` to the next empty line with `expected`.
+    fn assert_generated(path: &str, start: &str, expected: &[String]) {
+        let path = format!("{}/../../{path}", env!("CARGO_MANIFEST_DIR"));
+        let committed = fs::read_to_string(&path).unwrap();
+        let (head, rest) = committed.split_once(start).unwrap();
+        let tail = rest.find("\n\n").map_or("\n", |end| &rest[end..]);
+        let generated = format!("{head}{start}{}{tail}", expected.join("\n"));
+        if env::var_os("UPDATE_DOCS").is_some() {
+            return fs::write(path, generated).unwrap();
+        }
+        assert!(committed == generated, "{path} is out of date. Run: UPDATE_DOCS=1 make test TEST=problems::kinds");
+    }
+
+    #[test]
+    fn the_book_has_each_kind() {
+        let row = |Kind { name, severity, for_seconds, keep_firing_seconds, condition, .. }: &Kind| match for_seconds {
+            Some(seconds) => format!("| `{name}` | {severity} | {condition} | {seconds} s | {keep_firing_seconds} s |"),
+            None => format!("| `{name}` | {severity} | {condition} | – | – |"),
+        };
+        let rows: Vec<_> = ALL.iter().copied().map(row).collect();
+        assert_generated("docs/tasks/alerts.md", "|---|---|---|---|---|\n", &rows);
+    }
+
+    #[test]
+    fn prometheus_has_a_rule_for_each_alert() {
+        let labels = SUBJECT_LABELS.join(", ");
+        let mut lines = vec![
+            "  - record: problem:meshstore_problem:max".to_owned(),
+            format!("    expr: max by (problem, cluster, {labels}) (meshstore_problem)"),
+        ];
+        // Without a quorum, a Kubernetes Service may have no ready member to scrape. So that rule reads each member's own metrics.
+        for kind in ALL.iter().filter(|kind| **kind != NO_QUORUM) {
+            let Kind { name, severity, for_seconds: Some(for_seconds), condition, next_step, .. } = kind else {
+                continue;
+            };
+            lines.extend([
+                format!("  - alert: {name}"),
+                format!("    expr: max without (problem) (problem:meshstore_problem:max{{problem={name:?}}}) == 1"),
+                format!("    for: {for_seconds}s"),
+                format!("    keep_firing_for: {}s", kind.keep_firing_seconds),
+                format!("    labels: {{severity: {severity}}}"),
+                format!("    annotations: {{summary: {condition:?}, description: {next_step:?}}}"),
+            ]);
+        }
+        assert_generated("deploy/prometheus/rules.yaml", "- name: meshstore\n  rules:\n", &lines);
+    }
+}

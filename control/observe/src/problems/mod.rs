@@ -1,0 +1,74 @@
+//! The one model of health: compares what should exist with what is observed, and lists the problems.
+//!
+//! Owns: the kinds of problems, and since when this member has seen each problem.
+//! In:   [`Observations`] of the configuration, the members, the proxies and the traffic.
+//! Out:  [`Problems`]. The dashboard, the commands, the alerts and the metrics show that list, and have no rules of their own.
+//!
+//! - [`evaluate`] is a pure function. Its input needs no quorum.
+//! - One fault is one problem. What follows from a listed problem is left out.
+//! - Any workload can report any service and any text. So texts are truncated, and the problems of each kind are bounded.
+//!
+//! **A new problem** is a row in [`kinds`], and a check in one of the other modules.
+
+mod certificates;
+mod control_plane;
+pub(crate) mod kinds;
+mod list;
+mod observations;
+mod proxies;
+mod traffic;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tonic::Status;
+
+use self::observations::Observations;
+pub(crate) use self::{
+    certificates::timestamp,
+    list::{Labels, Problem, Problems},
+};
+use crate::{
+    ObserveState,
+    api::{ResponseCache, too_many_queries},
+};
+
+/// The evaluations of one member.
+pub(crate) struct Evaluations {
+    last: Mutex<Arc<Problems>>,
+    recent: ResponseCache<(), Result<Arc<Problems>, Status>>,
+}
+
+impl Default for Evaluations {
+    fn default() -> Self {
+        Self { last: Mutex::default(), recent: ResponseCache::new(1) }
+    }
+}
+
+/// What is wrong in the mesh. `previous` is the result of the last evaluation, which tells when each problem began.
+fn evaluate(observed: &Observations, previous: &Problems) -> Problems {
+    let mut found = Problems::new(&observed.cluster, observed.now);
+    // Causes come before their effects, because each check leaves out what an earlier one explains.
+    control_plane::check(observed, previous, &mut found);
+    certificates::check(observed, &mut found);
+    proxies::check_gateways(observed, previous, &mut found);
+    traffic::check(observed, previous, &mut found);
+    proxies::check(observed, previous, &mut found);
+    found.following(previous)
+}
+
+impl ObserveState {
+    /// The problems of the whole mesh, not older than a second.
+    pub(crate) async fn problems(&self) -> Result<Arc<Problems>, Status> {
+        let compute = Box::pin(async {
+            let observed = self.observations().await?;
+            let mut last = self.evaluations.last.lock();
+            *last = Arc::new(evaluate(&observed, &last));
+            Ok(Arc::clone(&last))
+        });
+        self.evaluations.recent.get((), compute).await.unwrap_or_else(too_many_queries)
+    }
+}
+
+#[cfg(test)]
+mod tests;

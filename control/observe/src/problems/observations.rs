@@ -1,0 +1,76 @@
+//! Collects the input of an evaluation. What cannot be read now is `None`.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use config::{RolloutDescription, Snapshot};
+use proto::mesh::{HistoryEntry, HistoryRequest, ObjectiveState, ObservedMember};
+use tonic::Status;
+
+use crate::{
+    ObserveState, PeerDescription,
+    api::{MeshView, viewer},
+    report::unix_time,
+};
+
+/// How long a rollback of the configuration is listed.
+const ROLLBACK_SECONDS: u64 = 600;
+
+/// What should exist, and what is observed.
+#[derive(Default)]
+pub(super) struct Observations {
+    /// In seconds of Unix time.
+    pub(super) now: u64,
+    /// The trust domain.
+    pub(super) cluster: String,
+    /// The proxies, and the traffic of the last minute.
+    pub(super) view: Arc<MeshView>,
+    /// All members of the Raft group, by their IDs.
+    pub(super) members: BTreeMap<u64, ObservedMember>,
+    pub(super) configuration: Option<Snapshot>,
+    pub(super) rollouts: Vec<RolloutDescription>,
+    pub(super) objectives: Option<Vec<ObjectiveState>>,
+    pub(super) peers: Option<Vec<PeerDescription>>,
+    pub(super) recent_changes: Option<Vec<HistoryEntry>>,
+    /// The certificates of the active CA and of its issuers, in DER.
+    pub(super) ca_chain: Option<Vec<Vec<u8>>>,
+    /// The lifetime of workload certificates, in seconds.
+    pub(super) svid_ttl: u64,
+}
+
+impl ObserveState {
+    pub(super) async fn observations(&self) -> Result<Observations, Status> {
+        let since = unix_time().as_secs().saturating_sub(ROLLBACK_SECONDS) * 1_000_000;
+        let recent = HistoryRequest { since: since.cast_signed(), limit: 200, ..HistoryRequest::default() };
+        let viewer = viewer(self);
+        let (view, objectives, peers, history) = tokio::join!(
+            self.view((0, 0)),
+            Box::pin(self.objectives()),
+            self.if_store_responds(Box::pin(self.peers.read())),
+            self.if_store_responds(Box::pin(self.clients.mesh_api.history_for(&viewer, recent))),
+        );
+        let view = view?;
+        let members = self.raft_members(&view.proxies.members).await?;
+        Ok(Observations {
+            now: unix_time().as_secs(),
+            cluster: self.trust_domain.to_string(),
+            view,
+            members,
+            configuration: self.clients.config_store.snapshot(),
+            rollouts: self.description.rollouts(),
+            // While another member takes over the SLOs, there are no states.
+            objectives: Some(objectives).filter(|states| states.len() >= self.settings.borrow().objectives.len()),
+            peers: peers.and_then(Result::ok).map(|list| list.peers.into_iter().map(Into::into).collect()),
+            recent_changes: history.and_then(Result::ok).map(|history| history.entries),
+            ca_chain: self.ca_chain(),
+            svid_ttl: self.svid_ttl.as_secs(),
+        })
+    }
+
+    /// This member's own certificate is from the active CA.
+    fn ca_chain(&self) -> Option<Vec<Vec<u8>>> {
+        let svid = self.credentials.svid()?;
+        let bundle = self.credentials.bundle();
+        let roots = bundle.roots().iter().filter(|root| svid.is_issued_under(root));
+        Some(svid.chain().iter().skip(1).chain(roots).map(|certificate| certificate.to_vec()).collect())
+    }
+}
