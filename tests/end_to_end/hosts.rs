@@ -2,6 +2,7 @@
 //! processes and hosts under load.
 
 mod failures;
+mod game_day;
 mod guide;
 mod load;
 mod operations;

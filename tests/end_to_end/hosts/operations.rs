@@ -27,7 +27,7 @@ fn commands<const COUNT: usize>(name: &str, heading: &str) -> [String; COUNT] {
 }
 
 impl Testbed {
-    async fn succeeds(&self, host: Ipv4Addr, command: &str) -> String {
+    pub(super) async fn succeeds(&self, host: Ipv4Addr, command: &str) -> String {
         self.run(host, command).await.unwrap_or_else(|error| panic!("{command}: {error}"))
     }
 
@@ -36,7 +36,7 @@ impl Testbed {
         assert!(error.contains(expected), "{command}: {error}");
     }
 
-    async fn prints(&self, host: Ipv4Addr, command: &str, expected: &str) -> String {
+    pub(super) async fn prints(&self, host: Ipv4Addr, command: &str, expected: &str) -> String {
         self.retry(host, command, |printed| printed.contains(expected)).await
     }
 
@@ -48,7 +48,7 @@ impl Testbed {
     }
 
     /// Runs `bootstrap` or `restore`, and the printed join commands on `others`. Each server is named by its address.
-    async fn form_cluster(&mut self, command: &str, others: &[Ipv4Addr]) {
+    pub(super) async fn form_cluster(&mut self, command: &str, others: &[Ipv4Addr]) {
         let joins = self.succeeds(FIRST, command).await;
         self.start("10.0.0.1", FIRST, SERVER);
         self.prints(FIRST, MEMBERS, "1 of 1").await;

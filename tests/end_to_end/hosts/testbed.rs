@@ -80,11 +80,23 @@ impl Testbed {
         self.processes.get_mut(name).unwrap_or_else(|| panic!("{name} was not started")).process.kill();
     }
 
+    /// Sends SIGTERM to a process, and waits until it has exited.
+    pub(super) fn terminate(&mut self, name: &str) {
+        let process = &mut self.processes.get_mut(name).unwrap_or_else(|| panic!("{name} was not started")).process;
+        process.terminate();
+        process.wait();
+    }
+
     /// Restarts a process, by the same command.
     pub(super) fn restart(&mut self, name: &str) {
         let HostProcess { host, command, .. } =
             self.processes.remove(name).unwrap_or_else(|| panic!("{name} never ran"));
         self.start(name, host, &command);
+    }
+
+    /// The PID of a process.
+    pub(super) fn pid(&self, name: &str) -> u32 {
+        self.processes[name].process.id()
     }
 
     /// What a process has printed so far.
