@@ -1,8 +1,12 @@
 //! Replays the observed calls against the configuration before and after a change.
 
 mod limits;
+mod unevaluated;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use config::{CompiledMesh, NodeType, Proxy, ProxyConfig, ResourceType};
 use proto::mesh::{AffectedCall, ProxyCalls, ReportedCall, affected_call::Effect, explain_step::Stage};
@@ -43,9 +47,12 @@ pub fn plan(
     let mut impact = Impact::default();
     let is_api_changed = api_differs(before, after);
     let proxies: Vec<_> = reported.iter().map(|one| Proxy::from(one.proxy.clone().unwrap_or_default())).collect();
+    let unevaluated = unevaluated::changes(&before.snapshot, &after.snapshot);
     let mut demands = Demands::default();
     let mut replays = Vec::new();
     for (proxy, ProxyCalls { calls, .. }) in proxies.iter().zip(reported) {
+        let is_changed = |xds_type: &ResourceType| differs_in(&before_and_after(&sides, proxy), *xds_type);
+        let of_proxy = LazyCell::new(|| unevaluated.iter().find(|change| change.xds_types.iter().any(is_changed)));
         for call in calls.iter().filter(|call| !call.rejected) {
             if is_deadline_exceeded() {
                 replays.push((proxy, call, None, vec![not_evaluated("the time limit of the plan was reached")]));
@@ -58,7 +65,11 @@ pub fn plan(
                 walks[1].lacks_api_credential || proxy.node_type == NodeType::Gateway && call.lacks_details();
             let of_api = (is_api_changed && lacks_credential)
                 .then(|| not_evaluated("API products or clients change, and no API key was recorded"));
-            let effects = [compare(&sides, proxy, call, &walks), timeout_effect(&walks, call), of_api];
+            let of_field = unevaluated.iter().find(|change| change.is_named_in(&walks)).or(*of_proxy).map(|change| {
+                let reason = format!("a replay does not show the effect of {}", change.field);
+                (Effect::NotEvaluated, reason, change.resource.clone())
+            });
+            let effects = [compare(&sides, proxy, call, &walks), timeout_effect(&walks, call), of_api, of_field];
             replays.push((proxy, call, walks[0].api_call.clone(), effects.into_iter().flatten().collect()));
         }
     }

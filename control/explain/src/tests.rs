@@ -420,3 +420,27 @@ fn a_change_of_api_clients_is_not_evaluated_for_a_call_without_a_recorded_key() 
     assert!(matches!(&impact.calls[..], [only] if only.effect() == Effect::NotEvaluated), "{impact:?}");
     assert!(failure(&product, "outside shop.example GET /").contains("an API key is required"));
 }
+
+#[test]
+fn a_change_that_a_replay_does_not_show_is_not_evaluated() {
+    let route = |more: &str| routes(&format!("{{{more}, route: [{{destination: {{host: orders}}}}]}}"));
+    let settings =
+        "{apiVersion: meshstore.io/v1, kind: ProxySettings, metadata: {name: a}, spec: {maxRequestBodyBytes: 10}}";
+    let pool = "host: orders, trafficPolicy: {connectionPool: {tcp: {connectTimeout: 1ms}}}";
+    for (change, field) in [
+        (route("rewrite: {uri: /nope}"), "rewrite.uri"),
+        (route("fault: {delay: {fixedDelay: 600s, percentage: {value: 100}}}"), "fault.delay"),
+        (istio("DestinationRule", "orders", pool), "connectTimeout"),
+        (settings.to_owned(), "maxRequestBodyBytes"),
+    ] {
+        let calls = plan(&compile(""), &compile(&change), &reported(), &|| false).calls;
+        assert!(
+            calls.iter().any(|call| call.effect() == Effect::NotEvaluated && call.reason.contains(field)),
+            "{field}: {calls:?}"
+        );
+    }
+    let [narrow, wide] = ["/x", "/"]
+        .map(|prefix| compile(&route(&format!("match: [{{uri: {{prefix: {prefix}}}}}], rewrite: {{uri: /nope}}"))));
+    let calls = plan(&narrow, &wide, &reported(), &|| false).calls;
+    assert!(calls.iter().any(|call| call.reason.contains("rewrite.uri")), "{calls:?}");
+}
