@@ -14,11 +14,14 @@ use resources::kinds::rollout::Thresholds;
 use crate::{
     counts::{Proportion, Z, failures, latency_sample_count, mean_latency, quantile, requests, slower_than, sum},
     edges::deduplicate,
+    report::unix_time,
     series::number,
 };
 
 /// The tolerated difference of the shares of 4xx responses, and of redirects. It is wide, since callers cause most of both.
 const STATUS_SHARE_INCREASE: f64 = 0.1;
+/// Fewer active requests are normal at any rate.
+const UNFINISHED_MIN: u64 = 10;
 /// The latency percentile that is compared, besides the mean.
 const TAIL: f64 = 0.95;
 /// A smaller difference of latencies is scheduling noise, whatever its percentage.
@@ -42,6 +45,15 @@ pub(super) struct Sample {
 }
 
 impl Sample {
+    /// A hung request may never complete. It counts as failed, unless waiting is normal for the service, as in long polling.
+    /// `step_age`: how long the step has lasted. Older requests may be left from an earlier attempt of a canary that has recovered.
+    fn new(stable: Traffic, mut canary: Traffic, step_age: Duration) -> Self {
+        if stable.hung_requests == 0 && Duration::from_micros(canary.longest_wait_micros) <= step_age {
+            canary.no_response += canary.hung_requests;
+        }
+        Self { stable, canary }
+    }
+
     /// `is_all_split`: no route names a subset, so the weight says how many requests the canary should have.
     pub(super) fn of(reports: TrafficResponse, rollout: &RolloutDescription, is_all_split: bool) -> Self {
         let edges = deduplicate(reports.edges, &reports.reporting.into_iter().collect());
@@ -51,7 +63,8 @@ impl Sample {
                 edge.traffic.as_ref().filter(|_| callee.service == rollout.host && callee.version == version)
             }))
         };
-        let mut sample = Self { stable: of_version(&rollout.spec.stable), canary: of_version(&rollout.spec.canary) };
+        let step_age = unix_time().saturating_sub(Duration::from_secs(rollout.state.since));
+        let mut sample = Self::new(of_version(&rollout.spec.stable), of_version(&rollout.spec.canary), step_age);
         if is_all_split {
             sample.add_unattributed(failures(&of_version("")), rollout.state.weight);
         }
@@ -110,7 +123,22 @@ impl Sample {
                 )
             })
         };
-        compare("4xx", |traffic| traffic.client_errors).max(compare("redirects", redirects))
+        compare("4xx", |traffic| traffic.client_errors).max(compare("redirects", redirects)).max(self.unfinished())
+    }
+
+    /// A chunked response that stalls has the status 200, and is not hung, since it may be an idle stream. But such responses pile up.
+    fn unfinished(&self) -> CanaryVerdict {
+        if self.canary.active_requests < UNFINISHED_MIN {
+            return CanaryVerdict::Good;
+        }
+        let [stable, canary] =
+            [&self.stable, &self.canary].map(|traffic| Proportion::new(traffic.active_requests, traffic));
+        canary.verdict(stable, STATUS_SHARE_INCREASE, || {
+            format!(
+                "{} of its responses are unfinished, against {}",
+                self.canary.active_requests, self.stable.active_requests
+            )
+        })
     }
 
     /// Whether the canary has less than half of its share of the successful responses. A scanner that session affinity keeps on the
@@ -191,6 +219,21 @@ mod tests {
 
     use super::*;
     use crate::counts::traffic;
+
+    #[test]
+    fn requests_that_never_complete_count_against_the_canary() {
+        let healthy = traffic(&[(900, 0, 10)]);
+        let stalled = Traffic { active_requests: 450, ..traffic(&[(450, 0, 10)]) };
+        let hung = Traffic { hung_requests: 400, ..stalled.clone() };
+        let compare = |stable: &Traffic, canary: &Traffic| {
+            outcome(&Sample::new(stable.clone(), canary.clone(), Duration::from_secs(30)), true)
+        };
+        assert_eq!(compare(&healthy, &hung), "worse");
+        assert_eq!(compare(&healthy, &stalled), "inconclusive");
+        assert_eq!(compare(&hung, &hung), "good", "long polling");
+        let left_over = Traffic { hung_requests: 50, longest_wait_micros: 90_000_000, ..healthy.clone() };
+        assert_eq!(compare(&healthy, &left_over), "good");
+    }
 
     fn outcome(sample: &Sample, has_baseline: bool) -> &'static str {
         match sample.verdict(&Rollout::default().thresholds(), has_baseline) {
