@@ -7,7 +7,7 @@ import { execFileSync } from "node:child_process";
 import { parseArgs } from "node:util";
 import { chromium } from "playwright-core";
 import { driveSample } from "./sample.mjs";
-import { checkAccessibility, silencesAProblem, step, TIMEOUT } from "./steps.mjs";
+import { checkAccessibility, step, TIMEOUT } from "./steps.mjs";
 
 const text = { type: "string" };
 const { values, positionals } = parseArgs({ options: { dashboard: text, stop: text }, allowPositionals: true });
@@ -28,13 +28,21 @@ try {
   await showsTheHistory(page);
   await showsAFailure(page);
   await listsTheHosts(page);
-  await silencesAProblem(page);
+  await listsTheAlert(page);
   await fitsAPhone(page);
   await driveSample(page);
   if (problems.length > 0) throw new Error(problems.join("\n"));
   step("no error in the console, and no request to another host");
 } finally {
   await browser.close();
+}
+
+/** The demo's dashboard is anonymous, so only the sample can silence an alert. */
+async function listsTheAlert(page) {
+  await page.getByRole("link", { name: "Alerts", exact: true }).click();
+  const problems = page.getByRole("table", { name: "Problems" });
+  await problems.getByText(/^MeshService/).first().waitFor(TIMEOUT);
+  step("the Alerts page lists the problem");
 }
 
 function onPath(program) {

@@ -2,16 +2,37 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use resources::{Id, Kind, kinds::gateway::Gateway};
+use resources::{
+    Id, Kind,
+    kinds::{gateway::Gateway, gateway_api::KubernetesGateway, workload_entry::WorkloadEntry},
+    selects,
+};
 
 use super::MeshDescription;
 use crate::{
-    NodeType, Proxy,
+    NodeType, Proxy, Snapshot,
     compile::gateway::serves,
-    mesh::gateway_api::{gateway_of, is_served},
+    mesh::gateway_api::{gateway_of, is_served, listener_error},
 };
 
 impl MeshDescription {
+    /// The Gateways that have a listener which accepts no connections, each with the reason. `namespaces`: where gateway proxies
+    /// run. A Gateway of Istio takes its Secrets from there.
+    pub fn broken_gateways(&self, namespaces: &BTreeSet<&str>) -> Vec<(Id, String)> {
+        let Some(compiled) = self.compiled() else { return Vec::new() };
+        let snapshot = &compiled.snapshot;
+        let of_istio = snapshot.all::<Gateway>().filter_map(|(stored, gateway)| {
+            let missing = missing_secret(snapshot, gateway, namespaces)?;
+            let reason =
+                format!("the namespace of its proxy has no Secret {missing} with the certificates that it needs");
+            Some((stored.id().clone(), reason))
+        });
+        let served = snapshot.all::<KubernetesGateway>().filter(|(stored, _)| is_served(&compiled, stored.id()));
+        of_istio
+            .chain(served.filter_map(|(stored, _)| Some((stored.id().clone(), listener_error(&compiled, stored)?))))
+            .collect()
+    }
+
     /// The Gateways of both APIs that none of `proxies` serves. Gateways of another controller's class are left out.
     pub fn unserved_gateways(&self, proxies: &[Arc<Proxy>]) -> Vec<Id> {
         let Some(compiled) = self.compiled() else { return Vec::new() };
@@ -27,4 +48,25 @@ impl MeshDescription {
             snapshot.stored_ids(Kind::KubernetesGateway).filter(|id| is_served(&compiled, id) && !served.contains(id));
         of_istio.chain(of_gateway_api).collect()
     }
+}
+
+/// The first Secret that a server of the Gateway needs and that none of its proxies has.
+fn missing_secret<'a>(snapshot: &Snapshot, gateway: &'a Gateway, namespaces: &BTreeSet<&str>) -> Option<&'a str> {
+    let has_selected_workload = |namespace: &&str| {
+        let mut workloads =
+            snapshot.all_in::<WorkloadEntry>(namespace).filter_map(|stored| stored.spec::<WorkloadEntry>());
+        workloads.any(|workload| selects(&gateway.selector, &workload.labels))
+    };
+    let selected: BTreeSet<_> = namespaces.iter().copied().filter(has_selected_workload).collect();
+    // A gateway proxy need not be registered as a workload. Then it may be in any of the namespaces.
+    let namespaces = if selected.is_empty() { namespaces } else { &selected };
+    let secrets =
+        |name: &str| namespaces.iter().filter_map(|namespace| snapshot.secret(namespace, name)).collect::<Vec<_>>();
+    let has_certificate = |name: &str| secrets(name).iter().any(|secret| secret.certificate().is_some());
+    let has_ca = |name: &str| secrets(name).iter().any(|secret| secret.ca_certificates().is_some());
+    gateway.servers.iter().find_map(|server| {
+        let tls = server.tls()?;
+        let ca = tls.ca_secret().filter(|name| !has_ca(name) && !has_ca(&format!("{name}-cacert")));
+        tls.certificate_secrets().into_iter().find(|name| !has_certificate(name)).or(ca)
+    })
 }

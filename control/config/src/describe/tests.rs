@@ -128,3 +128,16 @@ fn a_deleted_resource_is_attributed_to_the_services_that_it_named() {
         }
     }
 }
+
+#[test]
+fn gateways_of_both_apis_need_a_proxy_and_their_secrets() {
+    let mesh = described(
+        "{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {name: a}, spec: {selector: {istio: ingress}, servers: \
+         [{port: {number: 443, name: https, protocol: HTTPS}, hosts: ['*'], tls: {mode: SIMPLE, credentialName: site}}]}}\n---\n\
+         {apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: b}, spec: {gatewayClassName: meshstore, \
+         listeners: [{name: https, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: site}]}}]}}",
+    );
+    assert_eq!(mesh.unserved_gateways(&[]).len(), 2);
+    let broken = mesh.broken_gateways(&["default"].into());
+    assert!(broken.len() == 2 && broken.iter().all(|(_, reason)| reason.contains("site")), "{broken:?}");
+}

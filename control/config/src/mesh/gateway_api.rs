@@ -23,6 +23,7 @@ use super::{Mesh, ServiceRegistry, Snapshot, visibility};
 
 pub(crate) use attachment::NO_BACKEND;
 pub(crate) use backend_tls::{BackendTls, backend_tls, client_certificate};
+pub(crate) use deployment::listener_error;
 pub use deployment::{DeployedGateway, deployed_gateways, is_served};
 pub use listeners::CONTROLLER;
 pub(crate) use listeners::{BUILT_IN as BUILT_IN_CLASSES, Listener};

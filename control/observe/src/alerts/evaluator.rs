@@ -76,6 +76,9 @@ pub(crate) async fn monitor(observe: Arc<ObserveState>) {
         if found.of_kind(kinds::NO_QUORUM).any(|problem| problem.is_due(found.now)) && is_first_survivor(&observe).await
         {
             notifier.get_or_insert_with(|| Notifier::new(&observe, None, Alerts::new()));
+        } else if let Some(notifier) = &mut notifier {
+            // A member that was cut off from the receivers too must not report that as a new outage when it is back.
+            notifier.tracker.alerts.retain(|_, alert| !alert.is_firing() || !alert.notified.is_empty());
         }
         if let Some(notifier) = &mut notifier
             && let Err(error) = notifier.update(&found, |problem| problem.kind == kinds::NO_QUORUM).await

@@ -170,7 +170,11 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    pub(crate) fn new(services: Arc<Vec<ServiceDescription>>, edges: &[Edge], proxies: &[ObservedProxy]) -> Self {
+    pub(crate) fn new<'a>(
+        services: Arc<Vec<ServiceDescription>>,
+        edges: &[Edge],
+        proxies: impl IntoIterator<Item = &'a ObservedProxy>,
+    ) -> Self {
         let mut catalog = Self::default();
         let mut reporting = HashMap::new();
         for proxy in proxies {
@@ -197,7 +201,7 @@ impl Catalog {
                 catalog.add_workload(&service, namespace, workload, version, &reporting);
             }
         }
-        for proxy in proxies {
+        for proxy in reporting.into_values() {
             catalog.place(catalog.node_of(proxy), proxy);
         }
         catalog

@@ -127,7 +127,8 @@ pub(crate) fn draw(
 
 /// Draws each Gateway without a proxy as down. It reports no traffic, so it would vanish from the graph.
 pub(super) fn add_unserved_gateways(nodes: &mut Vec<GraphNode>, problems: &[Problem]) {
-    for Problem { subject, summary, .. } in problems {
+    for Problem { subject, summary, .. } in problems.iter().filter(|problem| problem.name == "MeshGatewayWithoutProxy")
+    {
         let (Some(namespace), Some(name)) = (subject.get("namespace"), subject.get("gateway")) else { continue };
         let status = HealthStatus { health: Health::Down, reason: Some(summary.clone()), ..HealthStatus::default() };
         let gateway =

@@ -24,6 +24,8 @@ const CLIENT_ERRORS: [f64; 2] = [10.0, 20.0];
 const RETRIES: [f64; 2] = [10.0, 100.0];
 /// Fewer retries are those of an instance that has stopped, and fewer denied connections those of a port scan.
 const REPEATED_MIN: u64 = 5;
+/// Active requests pile up if there are this many more than in the latest baseline.
+const PILED_UP_MIN: u64 = 10;
 
 /// The quantiles of latency that are compared with a baseline: each with its name, the baseline's minimum number of
 /// requests, and the share by which the slow requests must have grown. The median shows a slowdown for longest, since
@@ -133,7 +135,7 @@ impl HealthStatus {
     /// Like [`Self::of`], and compares the latency with that of several earlier time ranges.
     pub(crate) fn against(traffic: &Traffic, baselines: &[&Traffic]) -> Self {
         let slow = baselines.iter().find_map(|baseline| slowdown(traffic, baseline));
-        [hang(traffic, baselines), unresponsive_server(traffic, baselines), slow]
+        [hang(traffic, baselines), pile_up(traffic, baselines), unresponsive_server(traffic, baselines), slow]
             .into_iter()
             .flatten()
             .fold(Self::of(traffic), Self::or_worse)
@@ -202,6 +204,16 @@ fn hang(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
         Symptom::Hung,
         format!("{} {requests} for a response, for up to {longest}", now.hung_requests),
     ))
+}
+
+/// A stalled chunked response looks like an idle stream. But if requests keep arriving and none completes any more, they are stalled.
+fn pile_up(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
+    let is_growing = now.active_requests >= baselines.first()?.active_requests + PILED_UP_MIN;
+    let used_to_complete = baselines.iter().any(|baseline| requests(baseline) >= PILED_UP_MIN);
+    (requests(now) == 0 && is_growing && used_to_complete).then(|| {
+        let reason = format!("{} responses are unfinished, and none completes", now.active_requests);
+        HealthStatus::new(Health::Failing, Symptom::Hung, reason)
+    })
 }
 
 /// A TCP server that used to respond, and does not although clients keep connecting. That of a one-way protocol, such as syslog, never did.
@@ -277,6 +289,15 @@ mod tests {
         for (name, baseline, now, is_slow) in cases {
             assert_eq!(HealthStatus::against(&traffic(now), &[&traffic(baseline)]).is_slow(), *is_slow, "{name}");
         }
+    }
+
+    #[test]
+    fn responses_that_pile_up_are_unhealthy_and_idle_streams_are_not() {
+        let active = |active_requests| Traffic { active_requests, ..Traffic::default() };
+        let earlier = Traffic { succeeded: 500, ..active(1) };
+        assert!(HealthStatus::against(&active(200), &[&active(140), &earlier]).is_unhealthy());
+        assert!(!HealthStatus::against(&active(200), &[&active(198), &earlier]).is_unhealthy());
+        assert!(!HealthStatus::against(&active(200), &[&active(140)]).is_unhealthy(), "it has only streams");
     }
 
     #[test]

@@ -193,6 +193,10 @@ impl ObserveState {
         let edges = self.all_traffic(request).await.ok()?.edges;
         let steps =
             by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
+        // A disconnected proxy need not fail any call. Then the last failures belong to an earlier incident.
+        if cause.status.symptom == Symptom::Endpoints {
+            steps.range(until.saturating_sub(MINUTE)..).find(|(_, traffic)| affected(Symptom::Errors, traffic) > 0)?;
+        }
         let since = onset(cause.status.symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
         incident.since = Some(since);
         let steps = if cause.status.symptom == Symptom::Hung { 2 } else { 1 };

@@ -37,7 +37,10 @@ impl ObserveState {
             let (traffic, proxies) = tokio::join!(self.traffic_of_both_sides(request), self.recent_proxies());
             let (traffic, inbound) = traffic?;
             let proxies = proxies?;
-            let catalog = Catalog::new(self.description.services(), &traffic.edges, &proxies.proxies);
+            // A member without a leader has sent its proxies away. They may be with members that it cannot reach.
+            let known =
+                proxies.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0 || self.directory.has_leader());
+            let catalog = Catalog::new(self.description.services(), &traffic.edges, known);
             let diagnosis =
                 Box::pin(self.diagnose(&catalog, &traffic.edges, &inbound, (until.unsigned_abs(), seconds))).await?;
             Ok(Arc::new(MeshView { catalog, traffic, proxies, diagnosis }))

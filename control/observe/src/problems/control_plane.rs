@@ -80,7 +80,7 @@ fn check_quorum(observed: &Observations, found: &mut Problems) {
     };
     found
         .add(kinds::NO_QUORUM, &[], &format!("The control plane has no quorum: {cause}."))
-        .describe("The members that respond accept no changes, register no workloads and issue no certificates.");
+        .describe("The members that respond accept no changes, and issue no certificates. In a network partition, the others may still work.");
     found.mark_unknown(&[kinds::MEMBER_DOWN]);
 }
 
@@ -118,7 +118,7 @@ fn check_configuration(observed: &Observations, found: &mut Problems) {
         let [namespace, name, canary] = [&rollout.id.namespace, &rollout.id.name, &rollout.state.canary];
         let summary = format!("The rollout of {namespace}/{name} to {canary} is rolled back.");
         let subject = [("namespace", namespace.as_str()), ("service", name), ("version", canary)];
-        let problem = found.add(kinds::ROLLOUT_ROLLED_BACK, &subject, &summary).describe(&rollout.state.summary());
+        let problem = found.add(kinds::ROLLOUT_ROLLED_BACK, &subject, &summary).describe(&rollout.state.reason);
         problem.onset = Some(rollout.state.since);
     }
 }

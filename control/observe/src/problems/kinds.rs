@@ -64,6 +64,9 @@ kinds! {
     GATEWAY_WITHOUT_PROXY: "MeshGatewayWithoutProxy", Critical, Some(30), 10,
         "No connected proxy serves a Gateway.",
         "Start a gateway proxy with the labels that the Gateway selects, or delete the Gateway.";
+    LISTENER_DOWN: "MeshGatewayListenerDown", Critical, Some(60), 10,
+        "A listener of a Gateway accepts no connections, for example because its Secret is missing.",
+        "'meshstore mesh analyze' names the field. For an ACME certificate, see 'meshstore mesh get acmecertificates'.";
     SECRET_EXPIRED: "MeshSecretCertificateExpired", Critical, Some(0), 0,
         "A certificate of the chain in a Secret has expired.",
         "Apply the Secret with a new certificate, or check its ACME issuer.";

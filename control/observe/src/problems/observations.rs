@@ -4,10 +4,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use config::{RolloutDescription, Snapshot};
 use proto::mesh::{HistoryEntry, HistoryRequest, ObjectiveState, ObservedMember};
+use resources::Id;
 use tonic::Status;
 
 use crate::{
-    ObserveState, PeerDescription,
+    ObserveState, PeerDescription, ProxyNode,
     api::{MeshView, viewer},
     report::unix_time,
 };
@@ -27,6 +28,8 @@ pub(super) struct Observations {
     /// All members of the Raft group, by their IDs.
     pub(super) members: BTreeMap<u64, ObservedMember>,
     pub(super) configuration: Option<Snapshot>,
+    /// The Gateways that have a listener which accepts no connections, each with the reason.
+    pub(super) broken_gateways: Vec<(Id, String)>,
     pub(super) rollouts: Vec<RolloutDescription>,
     pub(super) objectives: Option<Vec<ObjectiveState>>,
     pub(super) peers: Option<Vec<PeerDescription>>,
@@ -50,11 +53,14 @@ impl ObserveState {
         );
         let view = view?;
         let members = self.raft_members(&view.proxies.members).await?;
+        let gateways = view.proxies.proxies.iter().map(ProxyNode::of_proxy).filter(|node| node.kind == "gateway");
+        let broken_gateways = self.description.broken_gateways(&gateways.map(|node| node.namespace).collect());
         Ok(Observations {
             now: unix_time().as_secs(),
             cluster: self.trust_domain.to_string(),
             view,
             members,
+            broken_gateways,
             configuration: self.clients.config_store.snapshot(),
             rollouts: self.description.rollouts(),
             // While another member takes over the SLOs, there are no states.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::mesh::{Handshakes, ObservedProxy, UnhealthyEndpoint};
+use resources::Id;
 
 use super::{kinds, list::Problems, observations::Observations};
 use crate::{
@@ -28,7 +29,7 @@ fn is_gateway(proxy: &ObservedProxy) -> bool {
 }
 
 pub(super) fn check_gateways(observed: &Observations, previous: &Problems, found: &mut Problems) {
-    let MeshView { catalog, proxies, .. } = &*observed.view;
+    let proxies = &observed.view.proxies;
     let is_moving = |proxy: &ObservedProxy| is_gateway(proxy) && proxy.disconnected_seconds > 0 && !is_lost(proxy);
     // The proxy of a Gateway may only be changing its member. Without a quorum, it may be with a member that this one cannot reach.
     let wait_seconds = if found.of_kind(kinds::NO_QUORUM).next().is_some() {
@@ -49,6 +50,19 @@ pub(super) fn check_gateways(observed: &Observations, previous: &Problems, found
             found.add(kinds::GATEWAY_WITHOUT_PROXY, &subject, &format!("The Gateway {namespace}/{name} has no proxy."));
         problem.node = NodeKey::Gateway((namespace.to_owned(), name.to_owned())).id();
     }
+    for (Id { namespace, name, .. }, reason) in &observed.broken_gateways {
+        let subject = [("namespace", namespace.as_str()), ("gateway", name)];
+        if proxies.unserved_gateways.binary_search(&format!("{namespace}/{name}")).is_ok() {
+            found.supersede(kinds::LISTENER_DOWN, &subject);
+        } else {
+            let summary = format!("A listener of the Gateway {namespace}/{name} is down: {reason}.");
+            found.add(kinds::LISTENER_DOWN, &subject, &summary);
+        }
+    }
+    check_handshakes(&observed.view, found);
+}
+
+fn check_handshakes(MeshView { catalog, proxies, .. }: &MeshView, found: &mut Problems) {
     for proxy in proxies.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0) {
         let Some(Handshakes { succeeded, failed, error }) = &proxy.handshakes else { continue };
         if *failed < FAILED_HANDSHAKES_MIN || failed <= succeeded {

@@ -45,6 +45,12 @@ groups:
     keep_firing_for: 10s
     labels: {severity: critical}
     annotations: {summary: "No connected proxy serves a Gateway.", description: "Start a gateway proxy with the labels that the Gateway selects, or delete the Gateway."}
+  - alert: MeshGatewayListenerDown
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshGatewayListenerDown"}) == 1
+    for: 60s
+    keep_firing_for: 10s
+    labels: {severity: critical}
+    annotations: {summary: "A listener of a Gateway accepts no connections, for example because its Secret is missing.", description: "'meshstore mesh analyze' names the field. For an ACME certificate, see 'meshstore mesh get acmecertificates'."}
   - alert: MeshSecretCertificateExpired
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshSecretCertificateExpired"}) == 1
     for: 0s

@@ -37,6 +37,16 @@ pub fn deployed_gateways(mesh: &Mesh) -> Vec<DeployedGateway> {
     deployed.filter(|gateway| !gateway.ports.is_empty()).collect()
 }
 
+/// Why a Gateway, or the first of its listeners that has a fault, is not served.
+pub(crate) fn listener_error(mesh: &Mesh, gateway: &StoredResource) -> Option<String> {
+    let resolver = Resolver::of(mesh);
+    match resolver.parent(gateway) {
+        Ok(parent) => resolver.declared(parent).iter().find_map(|one| resolver.programmed(one).err()),
+        Err(error) => Some(error),
+    }
+    .map(|error| error.message)
+}
+
 /// Whether this mesh is the controller of a class, or of a parent of routes, in Kubernetes.
 pub fn is_served(mesh: &Mesh, id: &Id) -> bool {
     let resolver = Resolver::of(mesh);
