@@ -36,7 +36,9 @@ pub(crate) struct Problem {
 
 impl Problem {
     pub(super) fn describe(&mut self, description: &str) -> &mut Self {
-        self.description = truncated(description.trim());
+        let text = description.trim().trim_end_matches('.');
+        // The next step is shown right after it, so it must end as a sentence does.
+        self.description = if text.is_empty() { String::new() } else { truncated(&format!("{text}.")) };
         self
     }
 

@@ -53,11 +53,12 @@ fn check_incidents(MeshView { catalog, diagnosis, .. }: &MeshView, found: &mut P
         } else {
             continue;
         };
-        let reasons = [cause].into_iter().chain(affected).filter_map(|node| {
+        // The nearest symptom that the summary does not already have.
+        let symptom = [cause].into_iter().chain(affected).find_map(|node| {
             let reason = node.reason.as_ref().filter(|reason| !summary.contains(*reason))?;
-            Some(format!("{}: {reason}", node.name))
+            Some(format!("At {}, {reason}", node.name))
         });
-        problem.describe(&reasons.collect::<Vec<_>>().join("; "));
+        problem.describe(&symptom.unwrap_or_default());
         problem.node.clone_from(&cause.id);
         problem.onset = *since;
     }
