@@ -15,6 +15,8 @@ use harness::{Namespaces, Process, eventually, search_path};
 use tempfile::TempDir;
 use tokio::process::Command;
 
+use crate::run::host::kill_all_in;
+
 /// Timeout for a command to succeed.
 const TIMEOUT: Duration = Duration::from_secs(50);
 
@@ -32,6 +34,14 @@ pub(super) struct Testbed {
     hosts: Vec<Ipv4Addr>,
     network: Arc<Namespaces>,
     dir: TempDir,
+}
+
+impl Drop for Testbed {
+    /// Also kills a proxy that a hot restart has started, which is no child of the test.
+    fn drop(&mut self) {
+        self.processes.clear();
+        kill_all_in(self.dir.path());
+    }
 }
 
 impl Testbed {

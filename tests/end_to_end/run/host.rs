@@ -222,9 +222,14 @@ impl Drop for Host {
     /// Also kills the children of proxies, which are orphans.
     fn drop(&mut self) {
         self.processes.clear();
-        for process in running(self.dir.path()).into_iter().filter_map(|id| Pid::from_raw(id.try_into().ok()?)) {
-            let _exited = kill_process(process, Signal::KILL);
-        }
+        kill_all_in(self.dir.path());
+    }
+}
+
+/// Kills the processes whose working directory is this one, or is below it.
+pub(crate) fn kill_all_in(dir: &Path) {
+    for process in running(dir).into_iter().filter_map(|id| Pid::from_raw(id.try_into().ok()?)) {
+        let _exited = kill_process(process, Signal::KILL);
     }
 }
 
