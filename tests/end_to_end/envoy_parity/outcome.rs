@@ -58,6 +58,10 @@ pub(super) struct Expected {
 pub(super) fn headers(all: &HeaderMap) -> BTreeMap<String, String> {
     let mut headers = BTreeMap::<String, String>::new();
     for (name, value) in all.iter().filter(|(name, _)| !IGNORED.contains(&name.as_str())) {
+        // Only our CORS filter adds it.
+        if name == "vary" && value == "Origin" {
+            continue;
+        }
         let value =
             if PRESENT.contains(&name.as_str()) { "*".into() } else { String::from_utf8_lossy(value.as_bytes()) };
         let entry = headers.entry(name.to_string()).or_default();

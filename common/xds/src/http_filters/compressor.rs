@@ -8,7 +8,7 @@ use std::{mem, sync::Arc};
 
 use http::{
     StatusCode,
-    header::{ACCEPT_ENCODING, CACHE_CONTROL, ETAG, VARY},
+    header::{ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_RANGE, ETAG},
 };
 use message::{
     Headers,
@@ -23,7 +23,7 @@ use proto::{
     google::protobuf::Any,
 };
 
-use super::{Decision, FilterRequest, HttpFilter, HttpFilters};
+use super::{Decision, FilterRequest, HttpFilter, HttpFilters, vary};
 use crate::{
     matcher::StringMatcher,
     wire::{XdsError, number, reject_unread_fields, take_all, unpack},
@@ -64,6 +64,8 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
         content_types: take_all(&mut common.content_type_matcher, StringMatcher::compile)?,
         uncompressible_statuses: mem::take(&mut responses.uncompressible_response_codes),
     };
+    // This proxy always does so.
+    responses.weaken_etag_on_compress = false;
     reject_unread_fields(&common)?;
     reject_unread_fields(&responses)?;
     reject_unread_fields(&wire)?;
@@ -95,9 +97,11 @@ impl ContentCoding {
     pub fn declare(self, headers: &mut Headers) {
         headers.insert(CONTENT_ENCODING, self.name());
         headers.remove(CONTENT_LENGTH);
-        // A strong validator identifies the exact bytes of the uncompressed body.
-        if headers.get(ETAG).is_some_and(|tag| !matches!(tag, [b'W' | b'w', b'/', ..])) {
-            headers.remove(ETAG);
+        // Ranges and a strong validator refer to the bytes of the uncompressed body. Source: nginx's gzip filter.
+        headers.remove(ACCEPT_RANGES);
+        if let Some(tag) = headers.get(ETAG).filter(|tag| !matches!(tag, [b'W' | b'w', b'/', ..])) {
+            let weak = [b"W/".as_slice(), tag].concat();
+            headers.insert(ETAG, weak);
         }
     }
 }
@@ -115,7 +119,9 @@ impl HttpFilter for Compressor {
 impl Compressor {
     /// As in Envoy, a response without a content type or a length counts as compressible.
     fn can_compress(&self, status: StatusCode, headers: &Headers, body_bytes: Option<u64>) -> bool {
-        let declared = headers.get_number(CONTENT_LENGTH);
+        // Some servers give a 304 the length 0, which is not that of the response that it validates.
+        let declared =
+            headers.get_number(CONTENT_LENGTH).filter(|bytes: &u64| *bytes > 0 || status != StatusCode::NOT_MODIFIED);
         let is_listed = |content_type: &[u8]| {
             let media_type = content_type.split(|byte| *byte == b';').next().unwrap_or_default();
             self.content_types.iter().any(|listed| listed.matches(media_type.trim_ascii()))
@@ -125,6 +131,7 @@ impl Compressor {
             && declared.or(body_bytes).is_none_or(|bytes| bytes >= self.min_bytes)
             && headers.get(CONTENT_TYPE).is_none_or(is_listed)
             && !headers.contains(CONTENT_ENCODING)
+            && !headers.contains(CONTENT_RANGE)
             && !headers.has_token(CACHE_CONTROL, "no-transform")
     }
 }
@@ -163,8 +170,8 @@ impl HttpFilters {
     ) -> Option<ContentCoding> {
         self.compressors().next()?;
         let eligible: Vec<_> = self.compressors().filter(|one| one.can_compress(status, headers, body_bytes)).collect();
-        if !eligible.is_empty() && !headers.has_token(VARY, ACCEPT_ENCODING.as_str()) {
-            headers.append(VARY, "Accept-Encoding");
+        if !eligible.is_empty() {
+            vary::add(headers, "Accept-Encoding");
         }
         accepted.filter(|coding| eligible.iter().any(|compressor| compressor.coding == *coding))
     }
@@ -185,6 +192,8 @@ fn q_values(request: &Headers) -> impl Iterator<Item = (&str, f32)> {
 
 #[cfg(test)]
 mod tests {
+    use http::header::VARY;
+
     use super::{
         ContentCoding::{Brotli as Br, Gzip as Gz},
         *,
@@ -236,12 +245,24 @@ mod tests {
             (200, "content-encoding", "br", false),
             (200, "cache-control", "public, No-Transform", false),
             (206, "content-type", "text/html", false),
+            (416, "content-range", "bytes */99", false),
+            (304, "content-length", "0", true),
             (101, "upgrade", "websocket", false),
         ] {
             let mut headers = header(name, value);
             let status = StatusCode::from_u16(status).unwrap();
             let coding = filters().negotiate_coding(Some(Gz), status, &mut headers, None);
             assert_eq!([coding.is_some(), headers.contains(VARY)], [is_compressed; 2], "{status} {name}: {value}");
+        }
+    }
+
+    #[test]
+    fn a_compressed_response_has_a_weak_etag_and_no_ranges() {
+        for tag in ["\"7\"", "W/\"7\""] {
+            let mut headers = Headers::from_iter([("etag", tag), ("accept-ranges", "bytes")]);
+            Gz.declare(&mut headers);
+            assert_eq!(headers.get_str(ETAG), Some("W/\"7\""));
+            assert!(!headers.contains(ACCEPT_RANGES));
         }
     }
 }

@@ -17,7 +17,7 @@ use http::{
 use message::{Headers, RequestHead};
 use proto::{envoy::extensions::filters::http::cors::v3::CorsPolicy, google::protobuf::Any};
 
-use super::{Decision, FilterRequest, HttpFilter, LocalReply};
+use super::{Decision, FilterRequest, HttpFilter, LocalReply, vary};
 use crate::{
     matcher::{Fraction, StringMatcher},
     wire::{XdsError, enabled, flag, optional_header_value, reject_unread_fields, unpack},
@@ -98,6 +98,8 @@ impl HttpFilter for Policy {
     }
 
     fn response(&self, filter_state: &Extensions, headers: &mut Headers) {
+        // Also without an allowed origin, or a cache would serve this response to one. Source: the Fetch Standard.
+        vary::add(headers, "Origin");
         let Some(AllowedOrigin(origin)) = filter_state.get() else { return };
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         if self.allows_credentials {

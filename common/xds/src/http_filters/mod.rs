@@ -19,6 +19,7 @@ mod header_mutation;
 mod jwt_authn;
 mod limits;
 mod rbac;
+mod vary;
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -10,6 +10,8 @@ requests:
 - GET cors.test/ origin:https://www.b.test.evil.test => 200 v1 <access-control-allow-origin
 - GET cors.test/ origin:https://A.test => 200 <access-control-allow-origin
 - GET cors.test/ => 200 <access-control-allow-origin
+- request: GET cors.test/ x-do:vary=cookie@v1 => 200 "vary:cookie, Origin"
+  difference: Envoy does not tell caches that the response depends on the origin.
 - GET cors.test/ origin:https://a.test x-do:access-control-allow-origin=*@v1 => 200 access-control-allow-origin:https://a.test
 - GET cors.test/ origin:https://evil.test x-do:access-control-allow-origin=*@v1 => 200 access-control-allow-origin:*
 - POST cors.test/ body:1 origin:https://a.test x-do:close@v1 => 503 access-control-allow-origin:https://a.test

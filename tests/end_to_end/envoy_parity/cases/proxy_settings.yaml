@@ -26,7 +26,7 @@ requests:
 - gateway GET settings.test/ accept-encoding:br;q=0,* => 200 content-encoding:gzip
 - gateway GET settings.test/ accept-encoding:gzip;q=0.5,identity => 200 <content-encoding
 - gateway GET settings.test/ accept-encoding:gzip;q=nan,br;q=x,;=, => 200 <content-encoding
-- gateway GET settings.test/ accept-encoding:gzip x-do:etag=strong@v1,vary=origin@v1 => 200 <etag "vary:origin, Accept-Encoding"
+- gateway GET settings.test/ accept-encoding:gzip x-do:etag=strong@v1,vary=origin@v1 => 200 etag:W/strong "vary:origin, Accept-Encoding"
 - gateway GET settings.test/ accept-encoding:gzip x-do:etag=W/weak@v1 => 200 etag:W/weak content-encoding:gzip
 - gateway GET settings.test/ accept-encoding:gzip x-do:cache-control=no-transform@v1 => 200 <content-encoding <vary
 - gateway GET settings.test/ accept-encoding:gzip x-do:content-encoding=zstd@v1 => 200 content-encoding:zstd text:v1
