@@ -315,6 +315,14 @@ impl Leases {
         Ok(outcome.unwrap_or(Outcome::Unavailable))
     }
 
+    /// What the coordinator has last reported of a bucket, unless it was refilled since.
+    pub(crate) fn status(&self, charge: &Charge) -> Option<BucketStatus> {
+        let now = Instant::now();
+        let table = self.state.lock();
+        let lease = table.leases.get(&(charge.limit.clone(), charge.key))?;
+        (now < lease.expires && lease.rate == charge.rate).then(|| lease.bucket_status(now))
+    }
+
     /// This proxy's share of a bucket, by what the coordinator has last reported. Without any report, that is the whole bucket.
     pub(crate) fn share(&self, charge: &Charge) -> Share {
         let now = Instant::now();

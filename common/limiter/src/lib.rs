@@ -42,8 +42,16 @@ pub struct BucketStatus {
     pub limit: u64,
     /// Tokens. For a global bucket this is an estimate.
     pub remaining: u64,
-    /// The time until the next refill.
+    /// The time until the next refill. In a denial, until the refill that covers the request.
     pub reset: Duration,
+}
+
+impl BucketStatus {
+    /// A request may cost more than one refill adds.
+    fn until_covered(self, charge: &Charge) -> Self {
+        let later = charge.rate.later_refills_micros(charge.cost.saturating_sub(self.remaining));
+        Self { reset: self.reset.saturating_add(Duration::from_micros(later)), ..self }
+    }
 }
 
 /// The result of a charge against one bucket.
@@ -110,7 +118,7 @@ pub struct RateLimitDecision {
     pub denial: Option<Denial>,
     /// What a limit in dry run would have decided.
     pub dry_run: Option<Denial>,
-    /// The status of the bucket which denies it, else of the one with the fewest tokens.
+    /// The status of the bucket which denies it for the longest time, else of the one with the fewest tokens.
     pub bucket_status: Option<BucketStatus>,
 }
 
@@ -152,7 +160,7 @@ impl Limiter {
         let mut decision = RateLimitDecision::default();
         let mut taken = Vec::new();
         let began = Instant::now();
-        for charge in charges {
+        for (index, &charge) in charges.iter().enumerate() {
             let enforcement = charge.enforcement;
             let mut outcome = if enforcement.is_global {
                 self.leases.take(charge).await
@@ -177,7 +185,9 @@ impl Limiter {
                 Outcome::Exhausted(status) => (Denial::Exceeded(charge.limit.clone()), Some(status)),
             };
             if !enforcement.is_dry_run {
-                decision = RateLimitDecision { denial: Some(denial), bucket_status: status, ..decision };
+                let bucket_status =
+                    status.map(|status| self.longest_wait(status.until_covered(charge), &charges[index + 1..]));
+                decision = RateLimitDecision { denial: Some(denial), bucket_status, ..decision };
                 break;
             }
             decision.dry_run = Some(denial);
@@ -232,6 +242,24 @@ impl Limiter {
     /// Continues from the state that another process has saved, and takes over the tokens that it owes.
     pub fn restore_quotas(&self, quotas: SavedQuotas) {
         self.leases.restore(quotas);
+    }
+
+    /// Of the bucket that has denied a request and the others that would, the last to allow it. Takes and leases no tokens.
+    fn longest_wait(&self, denying: BucketStatus, others: &[&Charge]) -> BucketStatus {
+        let exhausted = others.iter().filter(|charge| !charge.enforcement.is_dry_run).filter_map(|charge| {
+            let status =
+                if charge.enforcement.is_global { self.leases.status(charge) } else { self.local_status(charge) };
+            status.filter(|status| status.remaining < charge.cost).map(|status| status.until_covered(charge))
+        });
+        exhausted.chain([denying]).max_by_key(|status| status.reset).unwrap_or(denying)
+    }
+
+    fn local_status(&self, charge: &Charge) -> Option<BucketStatus> {
+        let stored = self.local.lock().get(&charge.limit)?.get(&charge.key)?;
+        let now = unix_micros(SystemTime::now());
+        let bucket = stored.at(charge.rate, now);
+        let reset = Duration::from_micros(bucket.refill_at.saturating_sub(now));
+        Some(BucketStatus { limit: charge.rate.burst(), remaining: bucket.available(charge.rate), reset })
     }
 
     fn take_local(&self, charge: &Charge, share: Share) -> Outcome {

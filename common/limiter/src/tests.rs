@@ -261,3 +261,20 @@ async fn usage_is_reported_as_totals_until_it_is_stored() {
     counters.flush(control_plane, Duration::from_mins(1)).await;
     assert_eq!(*reports.lock(), [2, 2, 3]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn retry_after_is_the_longest_wait() {
+    let short = Charge { rate: Rate::new(1, Period::Minute, 0).unwrap(), ..charge("short", 1, false) };
+    let costly = Charge { rate: Rate::new(1, Period::Minute, 60).unwrap(), cost: 60, ..charge("costly", 1, false) };
+    for long in [charge("local", 1, false), charge("global", 1, true), costly] {
+        let limiter = Limiter::new(10);
+        let last_token = TokenLease { tokens: 1, ttl_micros: 1 << 40, ..TokenLease::default() };
+        let both = [short.clone(), long];
+        let traffic = async {
+            assert_eq!(limiter.charge(&both).await.denial, None);
+            let decision = limiter.charge(&both).await;
+            assert!(decision.headers().any(|(name, seconds)| name == "retry-after" && seconds > 3_000), "{both:?}");
+        };
+        with_control_plane(&limiter, |_| Ok(LeaseTokensResponse { leases: vec![last_token.clone()] }), traffic).await;
+    }
+}

@@ -101,6 +101,12 @@ impl Rate {
         self.burst.saturating_add(refills.saturating_mul(self.fill()))
     }
 
+    /// How long after its next refill a bucket has regained this many tokens.
+    pub fn later_refills_micros(self, tokens: u64) -> u64 {
+        let refills = tokens.min(self.burst).div_ceil(self.fill()).saturating_sub(1);
+        refills.saturating_mul(self.interval_micros().unwrap_or_default())
+    }
+
     fn interval_micros(self) -> Option<u64> {
         let micros = (u128::from(self.per.micros()?) * u128::from(self.fill())).div_ceil(self.requests.into());
         Some(u64::try_from(micros).unwrap_or(u64::MAX))
@@ -171,8 +177,7 @@ impl Bucket {
     #[must_use]
     pub fn without(self, tokens: u64, rate: Rate) -> Self {
         let used = self.used.saturating_add(tokens);
-        let later_refills = used.min(rate.burst).div_ceil(rate.fill()).saturating_sub(1);
-        let later = later_refills.saturating_mul(rate.interval_micros().unwrap_or_default());
+        let later = rate.later_refills_micros(used);
         Self { used, refill_at: self.refill_at, full_at: self.refill_at.saturating_add(later) }
     }
 }

@@ -2,6 +2,7 @@
 //! filter precedes them. Source: Istio's `pilot/pkg/security/authz`.
 
 mod condition;
+mod path_spellings;
 mod rule;
 
 use std::collections::{BTreeMap, HashMap};

@@ -205,7 +205,9 @@ impl<'a> PortLimit<'a> {
         let rules = if spec.rules.is_empty() { &everything[..] } else { &spec.rules };
         let compile = |(index, rule): (usize, &LimitRule)| {
             // An exemption is as narrow as an ALLOW rule, which no client of a federated cluster matches by accident.
-            let conditions = rule_conditions(&rule.rule(), &id.namespace, port, rule.cost == Some(0))?;
+            let is_exemption = rule.cost == Some(0);
+            let mut conditions = rule_conditions(&rule.rule(), &id.namespace, port, is_exemption)?;
+            conditions.request = conditions.request.with_path_spellings(!is_exemption);
             Some((format!("{index:03}"), policy(conditions)))
         };
         let policies: HashMap<_, _> = rules.iter().enumerate().filter_map(compile).collect();
