@@ -19,7 +19,7 @@ use types::Revision;
 use crate::{
     Leader, author,
     error::OrderError,
-    schedule::{self, Lifetime, rfc3339},
+    schedule::{self, Lifetime, ServedCertificate, rfc3339},
     state_id,
 };
 
@@ -47,6 +47,7 @@ impl Leader<'_> {
             return self.put_state(request, AcmeCertificate { challenges: BTreeMap::new(), ..earlier }).await.map(drop);
         }
         let current = secret.as_ref().and_then(lifetime_of);
+        let served = secret.as_ref().and_then(|secret| served_certificate(secret, request));
         let is_ordered = foreign_owner.is_none() && secret.is_some_and(|secret| is_ordered_for(&secret, request));
         let lifetime = current.filter(|_| is_ordered);
         if let Some(lifetime) = lifetime.filter(|lifetime| now < lifetime.renew_at) {
@@ -58,7 +59,7 @@ impl Leader<'_> {
             hosts: request.hosts.iter().cloned().collect(),
             // An expiry without an error means `Ready`, which a certificate for other hosts is not.
             not_after: if is_ordered || !earlier.error.is_empty() { not_after.clone() } else { String::new() },
-            next_order: rfc3339(now + schedule::backoff_seconds(attempts)),
+            next_order: rfc3339(schedule::retry_at(attempts, current, now)),
             attempts,
             error: earlier.error,
             challenges: BTreeMap::new(),
@@ -67,7 +68,7 @@ impl Leader<'_> {
         self.put_state(request, pending.clone()).await?;
         let outcome = match foreign_owner {
             Some(owner) => Err(OrderError::ForeignSecret(request.secret.clone(), owner)),
-            None => self.issue(request, &pending, account_lock).await,
+            None => self.issue_for_valid_hosts(request, served.as_ref(), &pending, account_lock).await,
         };
         let state = outcome.unwrap_or_else(|error| {
             let error = error.excerpt();
@@ -77,13 +78,48 @@ impl Leader<'_> {
         self.put_state(request, state).await.map(drop)
     }
 
-    /// Orders a certificate and stores it in the Secret. Returns the new state.
+    /// Orders a certificate for all hosts, and then without those whose authorization fails. Returns the new state.
+    async fn issue_for_valid_hosts(
+        &self,
+        request: &AcmeRequest,
+        served: Option<&ServedCertificate>,
+        pending: &AcmeCertificate,
+        account_lock: &Mutex<()>,
+    ) -> Result<AcmeCertificate, OrderError> {
+        let mut narrowed = request.clone();
+        let mut failed = BTreeMap::<String, String>::new();
+        let (lifetime, revision) = loop {
+            match self.issue(&narrowed, pending, account_lock).await {
+                Err(OrderError::Hosts(reasons)) if reasons.keys().any(|host| narrowed.hosts.contains(host)) => {
+                    failed.extend(reasons)
+                }
+                outcome => break outcome?,
+            }
+            narrowed.hosts.retain(|host| !failed.contains_key(host));
+            let is_needed =
+                served.is_none_or(|served| served.is_replaced_by(&narrowed.hosts, pending.attempts, schedule::now()));
+            if narrowed.hosts.is_empty() || !is_needed {
+                return Err(OrderError::Hosts(failed));
+            }
+        };
+        let mut state = issued(request, lifetime, schedule::revisions(request, revision));
+        info!(secret = %request.secret, hosts = ?narrowed.hosts, not_after = %state.not_after, "got an ACME certificate");
+        if !failed.is_empty() {
+            state.error = OrderError::Hosts(failed).excerpt();
+            state.attempts = pending.attempts;
+            state.next_order = rfc3339(schedule::retry_at(pending.attempts, Some(lifetime), schedule::now()));
+            warn!(secret = %request.secret, error = %state.error, retry_at = %state.next_order, "an ACME certificate lacks hosts");
+        }
+        Ok(state)
+    }
+
+    /// Orders a certificate and stores it in the Secret. Returns its lifetime, and the Secret's revision.
     async fn issue(
         &self,
         request: &AcmeRequest,
         pending: &AcmeCertificate,
         account_lock: &Mutex<()>,
-    ) -> Result<AcmeCertificate, OrderError> {
+    ) -> Result<(Lifetime, Option<Revision>), OrderError> {
         let namespace = &request.secret.namespace;
         let taken = self.rate_limiter.lock().await.take(namespace, 1, Instant::now());
         taken.map_err(|_| OrderError::RateLimited(namespace.clone()))?;
@@ -95,10 +131,7 @@ impl Leader<'_> {
         let lifetime = lifetime.ok_or(OrderError::Protocol("sent a certificate that is already due for renewal"))?;
         let mut secret = Resource::new(request.secret.clone(), Spec::Secret(Secret::tls(chain, key)));
         secret.annotations.insert(ORDER_ANNOTATION.to_owned(), order_annotation(request));
-        let revision = self.commit(Change::put(secret)).await?;
-        let state = issued(request, lifetime, schedule::revisions(request, revision));
-        info!(secret = %request.secret, hosts = ?state.hosts, not_after = %state.not_after, "got an ACME certificate");
-        Ok(state)
+        Ok((lifetime, self.commit(Change::put(secret)).await?))
     }
 
     /// Stores the `AcmeCertificate` of a request. Returns the revision, or `None` if it is unchanged.
@@ -124,6 +157,15 @@ fn order_annotation(request: &AcmeRequest) -> String {
 /// Whether the Secret's certificate has the requested hosts and is from the requested server.
 fn is_ordered_for(secret: &StoredResource, request: &AcmeRequest) -> bool {
     secret.resource.annotations.get(ORDER_ANNOTATION) == Some(&order_annotation(request))
+}
+
+fn served_certificate(secret: &StoredResource, request: &AcmeRequest) -> Option<ServedCertificate> {
+    let (directory, hosts) = secret.resource.annotations.get(ORDER_ANNOTATION)?.rsplit_once(' ')?;
+    Some(ServedCertificate {
+        lifetime: lifetime_of(secret)?,
+        hosts: hosts.split(',').filter(|host| request.hosts.contains(*host)).map(str::to_owned).collect(),
+        is_from_issuer: directory == issuer(request).directory(),
+    })
 }
 
 fn lifetime_of(secret: &StoredResource) -> Option<Lifetime> {

@@ -1,6 +1,6 @@
 //! Why a certificate was not issued.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use client::ClientError;
 use resources::{CipherError, Id, Owner};
@@ -20,6 +20,9 @@ pub(crate) enum OrderError {
     RateLimited(String),
     #[error("the order did not finish within {0:?}")]
     Timeout(Duration),
+    /// The CA's reason for each host.
+    #[error("{}", describe_hosts(.0))]
+    Hosts(BTreeMap<String, String>),
     #[error("the ACME server {0}")]
     Protocol(&'static str),
     #[error(transparent)]
@@ -32,7 +35,19 @@ pub(crate) enum OrderError {
     Store(#[from] ClientError),
 }
 
+/// All names come first, since the text may be truncated.
+fn describe_hosts(reasons: &BTreeMap<String, String>) -> String {
+    let hosts: Vec<_> = reasons.keys().map(String::as_str).collect();
+    let reasons: Vec<_> = reasons.values().map(String::as_str).collect();
+    format!("authorization failed for {}: {}", hosts.join(", "), reasons.join("; "))
+}
+
 impl OrderError {
+    /// Whether the ACME server has responded with this type of problem.
+    pub(crate) fn is_problem(&self, urn: &str) -> bool {
+        matches!(self, Self::Acme(instant_acme::Error::Api(problem)) if problem.r#type.as_deref() == Some(urn))
+    }
+
     /// The text for the store and for terminals. It is truncated and escaped, since it quotes the ACME server.
     pub(crate) fn excerpt(&self) -> String {
         const CHARS_MAX: usize = 600;

@@ -7,7 +7,7 @@
 //! - Only one member orders certificates, once for the whole mesh. Its writes are fenced.
 //! - The backoff is stored before an order starts. So a crash or a new leader does not repeat the order early.
 //! - A Secret of another owner is never overwritten.
-//! - Each order has a deadline, and each response a size limit. A failing certificate does not block the others.
+//! - Each order has a deadline, and each response a size limit. A failing certificate or host does not block the others.
 //! - Each namespace has a rate limit for orders, and few run concurrently. So it cannot stop the renewals of another.
 
 mod account;

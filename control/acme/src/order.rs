@@ -1,9 +1,14 @@
 //! One ACME order, from its challenges to its certificate. Source: RFC 8555, section 7.4.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use config::AcmeRequest;
-use instant_acme::{AuthorizationStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus, RetryPolicy};
+use instant_acme::{
+    AuthorizationStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
+};
 use proto::mesh::ProxiesResponse;
 use resources::kinds::acme_certificate::AcmeCertificate;
 use tokio::{
@@ -24,6 +29,22 @@ const ACK_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest challenge token. Let's Encrypt's have 43 bytes.
 const TOKEN_BYTES_MAX: usize = 256;
 const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
+const BAD_NONCE: &str = "urn:ietf:params:acme:error:badNonce";
+const NONCE_ATTEMPTS_MAX: u32 = 20;
+
+/// Awaits a call, and repeats it while the server rejects its nonce (RFC 8555, section 6.5). `instant-acme` gives up after
+/// three nonces. It is a macro because the future of an async closure cannot be required to be `Send`.
+macro_rules! retry_bad_nonce {
+    ($call:expr) => {{
+        let mut attempts = 1;
+        loop {
+            match $call.await.map_err(OrderError::from) {
+                Err(error) if error.is_problem(BAD_NONCE) && attempts < NONCE_ATTEMPTS_MAX => attempts += 1,
+                result => break result,
+            }
+        }
+    }};
+}
 
 impl Leader<'_> {
     /// Returns the certificate chain and its new private key, both PEM. Adds the challenges to the stored state `pending`.
@@ -35,25 +56,40 @@ impl Leader<'_> {
     ) -> Result<(String, String), OrderError> {
         let account = {
             let _registering = account_lock.lock().await;
-            self.account(request).await?
+            retry_bad_nonce!(self.account(request))?
         };
         let identifiers: Vec<_> = request.hosts.iter().cloned().map(Identifier::Dns).collect();
-        let created = account.new_order(&NewOrder::new(&identifiers)).await;
-        if matches!(&created, Err(Error::Api(problem)) if problem.r#type.as_deref() == Some(NO_ACCOUNT)) {
+        let new_order = NewOrder::new(&identifiers);
+        let created = retry_bad_nonce!(account.new_order(&new_order));
+        if created.as_ref().is_err_and(|error| error.is_problem(NO_ACCOUNT)) {
             self.delete_account(request).await?;
         }
-        let mut order = created?;
-        let challenges = pending_challenges(&mut order, request).await?;
+        let mut order = created.map_err(|error| blame_hosts(error, &request.hosts))?;
+        if let Err(error) = self.authorize(&mut order, request, pending).await {
+            let failed = failed_authorizations(&mut order).await;
+            return Err(if failed.is_empty() { error } else { OrderError::Hosts(failed) });
+        }
+        let key = retry_bad_nonce!(order.finalize()).map_err(|error| blame_hosts(error, &request.hosts))?;
+        Ok((retry_bad_nonce!(order.poll_certificate(&POLLING))?, key))
+    }
+
+    /// Serves the challenges, and waits until the CA has validated all hosts.
+    async fn authorize(
+        &self,
+        order: &mut Order,
+        request: &AcmeRequest,
+        pending: &AcmeCertificate,
+    ) -> Result<(), OrderError> {
+        let challenges = retry_bad_nonce!(pending_challenges(order, request))?;
         // The CA may reuse earlier authorizations. Then there is no challenge.
         if let Some(revision) = self.put_state(request, AcmeCertificate { challenges, ..pending.clone() }).await? {
             self.wait_for_gateways(&request.secret.namespace, revision).await?;
-            start_validation(&mut order).await?;
+            start_validation(order).await?;
         }
-        if order.poll_ready(&POLLING).await? != OrderStatus::Ready {
-            return Err(validation_error(&mut order).await);
+        if retry_bad_nonce!(order.poll_ready(&POLLING))? != OrderStatus::Ready {
+            return Err(OrderError::Protocol("rejected the order without a reason"));
         }
-        let key = order.finalize().await?;
-        Ok((order.poll_certificate(&POLLING).await?, key))
+        Ok(())
     }
 
     /// Waits until the gateway proxies of a namespace have the routes of `revision`. The CA may connect to any of them.
@@ -113,7 +149,7 @@ fn is_token(text: &str) -> bool {
 }
 
 /// Notifies the CA that the challenges are served.
-async fn start_validation(order: &mut Order) -> Result<(), Error> {
+async fn start_validation(order: &mut Order) -> Result<(), OrderError> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
@@ -121,20 +157,39 @@ async fn start_validation(order: &mut Order) -> Result<(), Error> {
             continue;
         }
         let mut challenge = authorization.challenge(ChallengeType::Http01).ok_or(Error::Str("HTTP-01 challenge"))?;
-        challenge.set_ready().await?;
+        retry_bad_nonce!(challenge.set_ready())?;
     }
     Ok(())
 }
 
-/// Why an order is invalid. Some CAs give the reason only in the failed challenge.
-async fn validation_error(order: &mut Order) -> OrderError {
+/// The hosts whose challenge has failed, each with the CA's reason.
+async fn failed_authorizations(order: &mut Order) -> BTreeMap<String, String> {
+    let mut failed = BTreeMap::new();
     let mut authorizations = order.authorizations();
-    while let Some(Ok(authorization)) = authorizations.next().await {
-        if let Some(problem) = authorization.challenges.iter().find_map(|challenge| challenge.error.clone()) {
-            return Error::Api(problem).into();
+    while let Some(Ok(mut authorization)) = authorizations.next().await {
+        if retry_bad_nonce!(authorization.refresh()).is_err() {
+            break;
+        }
+        let problem = authorization.challenges.iter().find_map(|challenge| challenge.error.as_ref());
+        if let Some(problem) = problem.filter(|_| authorization.status != AuthorizationStatus::Valid) {
+            failed.insert(authorization.identifier().to_string(), problem.to_string());
         }
     }
-    OrderError::Protocol("rejected the order without a reason")
+    failed
+}
+
+/// Attributes a rejection to the hosts that it names, if any.
+fn blame_hosts(error: OrderError, hosts: &BTreeSet<String>) -> OrderError {
+    let OrderError::Acme(Error::Api(problem)) = &error else { return error };
+    let named = hosts.iter().filter(|host| names_host(problem, host));
+    let failed: BTreeMap<_, _> = named.map(|host| (host.clone(), problem.to_string())).collect();
+    if failed.is_empty() { error } else { OrderError::Hosts(failed) }
+}
+
+/// Subproblems are optional (RFC 8555, section 6.7.1), so a host in quotes in the detail counts, too.
+fn names_host(problem: &Problem, host: &str) -> bool {
+    problem.subproblems.iter().any(|one| matches!(&one.identifier, Some(Identifier::Dns(name)) if name == host))
+        || problem.detail.as_ref().is_some_and(|detail| detail.contains(&format!("{host:?}")))
 }
 
 #[cfg(test)]
@@ -175,6 +230,20 @@ mod tests {
         assert!(is_token("LoqXcYV8q5ONbJQx-mR7_CTNo3"));
         for token in ["", "../a", "a.b", "a?b", &"a".repeat(257)] {
             assert!(!is_token(token), "{token}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_bad_nonce_is_retried() {
+        for (urn, expected) in [(BAD_NONCE, NONCE_ATTEMPTS_MAX), (NO_ACCOUNT, 1)] {
+            let problem: Problem = serde_json::from_value(serde_json::json!({"type": urn})).unwrap();
+            let mut calls = 0;
+            let mut reject = || {
+                calls += 1;
+                std::future::ready(Err::<(), _>(Error::Api(problem.clone())))
+            };
+            assert!(retry_bad_nonce!(reject()).is_err());
+            assert_eq!(calls, expected);
         }
     }
 }
