@@ -12,7 +12,10 @@ use std::{
 
 use http::Uri;
 use hyper_util::{
-    client::legacy::connect::{Connected, Connection},
+    client::{
+        legacy::connect::{Connected, Connection},
+        proxy::matcher::{Intercept, Matcher},
+    },
     rt::TokioIo,
 };
 use rustls::{ClientConfig, pki_types::ServerName};
@@ -30,10 +33,12 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::{Code, Status};
 use tower::Service;
 
-use crate::{address::AddressFilter, forward_write, revocable::Revocable, stream::Stream};
+use crate::{address::AddressFilter, forward_proxy, forward_write, revocable::Revocable, stream::Stream};
 
 /// Timeout of the TCP connection, with the DNS lookup, and again of the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of the DNS lookup that checks a proxied host. A network with a forward proxy may drop such queries.
+const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why there is no connection. No request was sent; it is safe to retry.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +56,14 @@ pub enum ConnectorError {
         endpoint: String,
         /// The system's error.
         source: io::Error,
+    },
+    /// The forward proxy is unreachable, or refuses the tunnel.
+    #[error("cannot connect to {endpoint} through the proxy of HTTPS_PROXY or HTTP_PROXY: {reason}")]
+    Proxy {
+        /// HOST:PORT of the server.
+        endpoint: String,
+        /// The root cause.
+        reason: String,
     },
     /// TLS failed: we do not accept the server's certificate, or the server does not accept ours.
     #[error("TLS handshake with {endpoint} failed: {}", explain(source))]
@@ -116,12 +129,13 @@ pub struct Connector {
     /// Closes connections to servers whose certificates are revoked.
     credentials: Option<Credentials>,
     filter: AddressFilter,
+    proxies: Option<Arc<Matcher>>,
 }
 
 impl Connector {
     /// Without TLS.
     pub fn plain() -> Self {
-        Self { tls: None, credentials: None, filter: AddressFilter::Any }
+        Self { tls: None, credentials: None, filter: AddressFilter::Any, proxies: None }
     }
 
     /// With TLS. `config` decides which servers are accepted. The URI's host is sent as SNI.
@@ -151,6 +165,44 @@ impl Connector {
         Self { filter, ..self }
     }
 
+    /// Connects through the forward proxy that `proxies` selects.
+    pub(crate) fn proxied(self, proxies: Arc<Matcher>) -> Self {
+        Self { proxies: Some(proxies), ..self }
+    }
+
+    pub(crate) fn is_plaintext(&self) -> bool {
+        self.tls.is_none()
+    }
+
+    /// A forward proxy may choose any address of a host, so the filter has to allow all.
+    async fn check_proxied_host(&self, host: &str, port: u16, endpoint: &str) -> Result<(), ConnectorError> {
+        if self.filter == AddressFilter::Any {
+            return Ok(());
+        }
+        match timeout(PROXIED_LOOKUP_TIMEOUT, lookup_host((host, port)))
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
+        {
+            Ok(mut found) => {
+                let forbidden = found.find(|address| !self.filter.allows(*address));
+                forbidden.map_or(Ok(()), |address| Err(ConnectorError::Forbidden(address.ip())))
+            }
+            // A name that only the proxy can resolve may be private.
+            Err(source) if self.filter == AddressFilter::Public => {
+                Err(ConnectorError::Connect { endpoint: endpoint.to_owned(), source })
+            }
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Only TLS is tunneled, since proxies commonly refuse `CONNECT` to port 80.
+    async fn connect_proxy(&self, proxy: &Intercept, uri: &Uri, endpoint: &str) -> Result<TcpStream, ConnectorError> {
+        let tunnel_to = self.tls.is_some().then(|| uri.clone());
+        let connected = forward_proxy::connect(proxy, tunnel_to).await;
+        connected
+            .map_err(|error| ConnectorError::Proxy { endpoint: endpoint.to_owned(), reason: connect_error(&*error) })
+    }
+
     /// The name is resolved once, which prevents DNS rebinding between the check and the connection.
     async fn connect_tcp(&self, host: &str, port: u16, endpoint: &str) -> Result<TcpStream, ConnectorError> {
         let failed = |source| ConnectorError::Connect { endpoint: endpoint.to_owned(), source };
@@ -170,10 +222,20 @@ impl Connector {
         let endpoint = uri.authority().map_or_else(String::new, |authority| authority.as_str().to_owned());
 
         let timed_out = || ConnectorError::Timeout { endpoint: endpoint.clone() };
-        let tcp =
-            timeout(CONNECT_TIMEOUT, self.connect_tcp(&host, port, &endpoint)).await.map_err(|_| timed_out())??;
+        let proxy = self.proxies.as_deref().and_then(|proxies| forward_proxy::select(proxies, &uri));
+        let tcp = if let Some(proxy) = &proxy {
+            self.check_proxied_host(&host, port, &endpoint).await?;
+            timeout(CONNECT_TIMEOUT, self.connect_proxy(proxy, &uri, &endpoint)).await
+        } else {
+            timeout(CONNECT_TIMEOUT, self.connect_tcp(&host, port, &endpoint)).await
+        };
+        let tcp = tcp.map_err(|_| timed_out())??;
         let Some(tls) = self.tls else {
-            return Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Left(tcp), None), own: None }));
+            return Ok(TokioIo::new(ClientStream {
+                stream: Revocable::new(Stream::Left(tcp), None),
+                own: None,
+                is_proxied: proxy.is_some(),
+            }));
         };
         let own = self.credentials.as_ref().and_then(Credentials::svid);
         let name = ServerName::try_from(host).map_err(|_| ConnectorError::Address(uri.clone()))?;
@@ -186,7 +248,11 @@ impl Connector {
         let server = tls::peer_id(presented).ok();
         let own = own.filter(|own| server.is_some_and(|server| server.trust_domain() == own.id().trust_domain()));
         let own = self.credentials.zip(own);
-        Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Right(Box::new(stream)), peer), own }))
+        Ok(TokioIo::new(ClientStream {
+            stream: Revocable::new(Stream::Right(Box::new(stream)), peer),
+            own,
+            is_proxied: false,
+        }))
     }
 }
 
@@ -216,13 +282,15 @@ pub struct ClientStream {
     stream: Revocable<Stream<TlsStream<TcpStream>>>,
     /// Towards a server of the mesh: where to record that it rejects our certificate, and that certificate.
     own: Option<(Credentials, Svid)>,
+    /// Whether a forward proxy reads the requests, which then need an absolute URI.
+    is_proxied: bool,
 }
 
 impl Connection for ClientStream {
     fn connected(&self) -> Connected {
         match self.stream.get_ref() {
             Stream::Right(tls) if tls.get_ref().1.alpn_protocol() == Some(b"h2") => Connected::new().negotiated_h2(),
-            _ => Connected::new(),
+            _ => Connected::new().proxy(self.is_proxied),
         }
     }
 }

@@ -13,6 +13,7 @@ mod address;
 mod balance;
 mod connection_table;
 mod connector;
+mod forward_proxy;
 mod free_ports;
 mod grpc_messages;
 mod happy_eyeballs;

@@ -29,7 +29,7 @@ impl Transport {
         } else {
             ServerVerification::Pem { ca_certificates: issuer.ca_bundle.clone().into_bytes(), crls: Vec::new() }
         };
-        Ok(Self(HttpClient::new(Connector::tls(web::client_config(&verification, None, &[b"http/1.1"])?))))
+        Ok(Self(HttpClient::external(Connector::tls(web::client_config(&verification, None, &[b"http/1.1"])?))))
     }
 }
 

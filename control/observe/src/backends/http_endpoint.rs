@@ -34,7 +34,7 @@ impl HttpEndpoint {
         {
             all.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
         }
-        Ok(Self { uri, headers: all, client: HttpClient::new(connector) })
+        Ok(Self { uri, headers: all, client: HttpClient::external(connector) })
     }
 
     pub(super) async fn post(&self, body: Bytes) -> Result<ExportAck, ExportError> {
