@@ -1,15 +1,20 @@
 //! `api import`: an `ApiProduct` from an OpenAPI 3 document.
 //!
 //! - An operation is anonymous only if the document says so. Without any `security`, it needs a key.
-//! - What a product cannot express is an error, so that it offers no more than the document.
+//! - What a product cannot express is skipped with a warning. No anonymous operation exposes a skipped one that needs a key.
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    fs,
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
 use http::Uri;
+use resources::{
+    Documents, SourceText,
+    kinds::api::{OPERATION_NAME_BYTES_MAX, OPERATIONS_MAX},
+};
 use serde_json::{Map, Value, json};
 use types::rate::Period;
 use xds::PathTemplate;
@@ -52,30 +57,52 @@ impl ImportArgs {
             if self.file == Path::new("-") { io::read_to_string(io::stdin()) } else { fs::read_to_string(&self.file) };
         let text = text.map_err(|error| unreadable("OPENAPI_FILE", &self.file, &error))?;
         let invalid = |error: String| Failure::new(Exit::InvalidInput, format!("{}: {error}", self.file.display()));
-        document::yaml(&[self.product(&text).map_err(invalid)?], &mut io::stdout().lock())
+        let mut warnings = Vec::new();
+        let product = self.product(&text, &mut warnings).map_err(invalid)?;
+        for warning in warnings {
+            writeln!(io::stderr(), "warning: {}", types::printable(&warning))?;
+        }
+        document::yaml(&[product], &mut io::stdout().lock())
     }
 
-    fn product(&self, text: &str) -> Result<Value, String> {
+    fn product(&self, text: &str, warnings: &mut Vec<String>) -> Result<Value, String> {
         let parsed = serde_json::from_str::<Value>(text).or_else(|_| serde_saphyr::from_str::<Value>(text));
         let openapi = parsed.map_err(|error| error.to_string())?;
         // In YAML, a version without quotes may be a number.
         if !openapi["openapi"].to_string().trim_start_matches('"').starts_with("3.") {
             return Err("openapi: version 3 is required; convert a Swagger 2 document first".to_owned());
         }
-        let name = self.name.clone().or_else(|| name_of(openapi["info"]["title"].as_str()?));
+        let urls = if self.urls.is_empty() { server_urls(&openapi) } else { self.urls.clone() };
+        let (hosts, base_path) = hosts_and_base_path(&urls, warnings)?;
+        let name = self
+            .name
+            .clone()
+            .or_else(|| name_of(openapi["info"]["title"].as_str()?))
+            .or_else(|| name_of(hosts.first()?));
         let name = name.ok_or("info.title: no name can be made of it; give --name")?;
-        let urls = if self.urls.is_empty() { server_urls(&openapi)? } else { self.urls.clone() };
-        let (hosts, base_path) = hosts_and_base_path(&urls)?;
-        let mut spec = json!({"hosts": hosts, "operations": operations(&openapi, &base_path)?});
-        let optional =
-            [("credentials", credentials(&openapi)?), ("limit", self.limit.clone()), ("quota", self.quota.clone())];
+        let (credentials, skipped_schemes) = credentials(&openapi, warnings);
+        let api = Api { openapi: &openapi, hosts, base_path, has_url_flag: !self.urls.is_empty(), skipped_schemes };
+        let mut spec = json!({"hosts": api.hosts, "operations": api.operations(warnings)});
+        let optional = [("credentials", credentials), ("limit", self.limit.clone()), ("quota", self.quota.clone())];
         for (field, value) in optional {
             if let Some(value) = value {
                 spec[field] = value;
             }
         }
-        Ok(json!({"apiVersion": "meshstore.io/v1", "kind": "ApiProduct", "metadata": {"name": name}, "spec": spec}))
+        Ok(resource(&name, &spec))
     }
+}
+
+fn resource(name: &str, spec: &Value) -> Value {
+    json!({"apiVersion": "meshstore.io/v1", "kind": "ApiProduct", "metadata": {"name": name}, "spec": spec})
+}
+
+/// Why `mesh apply` would reject a product with this field.
+fn rejection(field: &str, value: Value) -> Option<String> {
+    let mut spec = json!({"hosts": ["example.com"]});
+    spec[field] = value;
+    let source = SourceText { name: String::new(), text: resource("api", &spec).to_string() };
+    Documents::parse(&[source], "default").all_errors().pop().map(|error| error.message)
 }
 
 /// Parses `100/minute`.
@@ -95,13 +122,17 @@ fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flatten()
 }
 
-/// The URLs of the servers, with the defaults of their variables.
-fn server_urls(openapi: &Value) -> Result<Vec<String>, String> {
-    let has_servers = |object: &Value| object["servers"].is_array();
-    let overrides = |item: &Value| has_servers(item) || METHODS.iter().any(|method| has_servers(&item[*method]));
-    if let Some((path, _)) = entries(&openapi["paths"]).find(|(_, item)| overrides(item)) {
-        return Err(format!("paths.{path}: it has servers of its own; give --url for all paths"));
-    }
+fn elements(array: &Value) -> &[Value] {
+    array.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// Follows a `$ref` within the document.
+fn resolve<'a>(openapi: &'a Value, object: &'a Value) -> &'a Value {
+    object["$ref"].as_str().and_then(|target| openapi.pointer(target.strip_prefix('#')?)).unwrap_or(object)
+}
+
+/// The URLs of the servers of a document, path or operation, with the defaults of their variables.
+fn server_urls(object: &Value) -> Vec<String> {
     let url = |server: &Value| {
         let template = server["url"].as_str().unwrap_or_default().to_owned();
         entries(&server["variables"]).fold(template, |url, (name, variable)| {
@@ -109,67 +140,168 @@ fn server_urls(openapi: &Value) -> Result<Vec<String>, String> {
             url.replace(&format!("{{{name}}}"), &default.as_str().map_or_else(|| default.to_string(), str::to_owned))
         })
     };
-    Ok(openapi["servers"].as_array().into_iter().flatten().map(url).collect())
+    elements(&object["servers"]).iter().map(url).collect()
 }
 
-fn hosts_and_base_path(urls: &[String]) -> Result<(BTreeSet<String>, String), String> {
+/// The host and the base path. The scheme may be missing.
+fn split_url(url: &str) -> Option<(String, String)> {
+    let rest = url.split_once("//").map(|(_, rest)| rest).or_else(|| url.contains('.').then_some(url))?;
+    let uri: Uri = format!("https://{rest}").parse().ok()?;
+    let host = uri.host()?.to_lowercase();
+    rejection("hosts", json!([host])).is_none().then(|| (host, uri.path().trim_end_matches('/').to_owned()))
+}
+
+/// A host with another base path than the first stays in the product, since it would be open otherwise.
+fn hosts_and_base_path(urls: &[String], warnings: &mut Vec<String>) -> Result<(BTreeSet<String>, String), String> {
     let mut hosts = BTreeSet::new();
-    let mut base_paths = BTreeSet::new();
+    let mut base_path = None;
     for url in urls {
-        let uri = url.parse::<Uri>().ok().filter(|uri| uri.scheme().is_some());
-        let uri =
-            uri.ok_or_else(|| format!("servers: {url:?} is not an absolute URL; give --url https://HOST/BASE_PATH"))?;
-        hosts.extend(uri.host().map(str::to_lowercase));
-        base_paths.insert(uri.path().trim_end_matches('/').to_owned());
-    }
-    if base_paths.len() > 1 {
-        return Err(format!("servers: a product has one base path, not {base_paths:?}; choose one by --url"));
-    }
-    Ok((hosts, base_paths.pop_first().ok_or("servers: there is none; give --url https://HOST/BASE_PATH")?))
-}
-
-fn operations(openapi: &Value, base_path: &str) -> Result<Vec<Value>, String> {
-    let mut operations = Vec::new();
-    for (path, item) in entries(&openapi["paths"]).filter(|(path, _)| !path.starts_with("x-")) {
-        if item.get("$ref").is_some() {
-            return Err(format!("paths.{path}: $ref is not supported here; write the path item in its place"));
-        }
-        PathTemplate::parse(path).map_err(|error| format!("paths.{path}: {error}"))?;
-        for (method, operation) in entries(item).filter(|(key, _)| METHODS.contains(&key.as_str())) {
-            let mut imported = json!({"methods": [method.to_uppercase()], "path": format!("{base_path}{path}")});
-            if let Some(name) = operation["operationId"].as_str() {
-                imported["name"] = name.into();
-            }
-            // An empty requirement makes the others optional.
-            let security = operation.get("security").unwrap_or(&openapi["security"]).as_array();
-            if security.is_some_and(|requirements| requirements.is_empty() || requirements.contains(&json!({}))) {
-                imported["anonymous"] = true.into();
-            }
-            operations.push(imported);
-        }
-    }
-    if operations.is_empty() { Err("paths: there is no operation".to_owned()) } else { Ok(operations) }
-}
-
-/// `None` if the document has no scheme for API keys.
-fn credentials(openapi: &Value) -> Result<Option<Value>, String> {
-    let mut locations = Map::new();
-    for (id, scheme) in
-        entries(&openapi["components"]["securitySchemes"]).filter(|(_, scheme)| scheme["type"] == "apiKey")
-    {
-        let field = format!("components.securitySchemes.{id}");
-        let (Some(location @ ("header" | "query" | "cookie")), Some(name)) =
-            (scheme["in"].as_str(), scheme["name"].as_str())
-        else {
-            return Err(format!("{field}: 'name' is required, and 'in' with header, query or cookie"));
+        let Some((host, path)) = split_url(url) else {
+            warnings.push(format!("servers: skipped {url:?}: it has no valid host"));
+            continue;
         };
-        if locations.insert(location.to_owned(), name.into()).is_some_and(|earlier| earlier != name) {
-            return Err(format!(
-                "{field}: a product takes its key from one {location}, and an earlier scheme names another"
-            ));
+        hosts.insert(host);
+        if *base_path.get_or_insert_with(|| path.clone()) != path {
+            warnings.push(format!("servers: skipped the base path of {url:?}: a product has one; choose it by --url"));
         }
     }
-    Ok((!locations.is_empty()).then_some(Value::Object(locations)))
+    Ok((hosts, base_path.ok_or("servers: none has a host; give --url https://HOST/BASE_PATH")?))
+}
+
+/// A document, and what its operations depend on.
+struct Api<'a> {
+    openapi: &'a Value,
+    hosts: BTreeSet<String>,
+    base_path: String,
+    /// `--url` also replaces the servers of paths and operations.
+    has_url_flag: bool,
+    skipped_schemes: BTreeSet<String>,
+}
+
+impl Api<'_> {
+    fn operations(&self, warnings: &mut Vec<String>) -> Vec<Value> {
+        let mut operations = Vec::<Value>::new();
+        // The paths of the skipped operations that need a key.
+        let mut protected = Vec::new();
+        for (key, item) in entries(&self.openapi["paths"]).filter(|(key, _)| !key.starts_with("x-")) {
+            let item = resolve(self.openapi, item);
+            if item.get("$ref").is_some() {
+                warnings.push(format!("paths.{key}: skipped its $ref: write the path item in its place"));
+                protected.extend(covering_template(&format!("{}{key}", self.base_path)));
+            }
+            for (method, operation) in entries(item).filter(|(key, _)| METHODS.contains(&key.as_str())) {
+                let method = method.to_uppercase();
+                let base_path = self.base_path_of(item, operation);
+                let path = format!("{}{}", base_path.as_ref().unwrap_or(&self.base_path), request_path(key));
+                let security = operation.get("security").unwrap_or(&self.openapi["security"]);
+                // An empty requirement makes the others optional.
+                let is_anonymous = security.as_array().is_some_and(|all| all.is_empty() || all.contains(&json!({})));
+                let problem = if base_path.is_none() {
+                    Some("the product does not protect its servers; give --url for all paths".to_owned())
+                } else if self.needs_skipped_scheme(elements(security)) {
+                    Some("its security schemes were skipped".to_owned())
+                } else if operations.len() == OPERATIONS_MAX {
+                    Some(format!("a product has at most {OPERATIONS_MAX} operations"))
+                } else if operations.iter().any(|one| one["path"] == path && one["methods"][0] == method) {
+                    Some("an earlier operation has the same method and path".to_owned())
+                } else {
+                    PathTemplate::parse(&path).err().as_ref().map(ToString::to_string)
+                };
+                if let Some(problem) = problem {
+                    warnings.push(format!("paths.{key}: skipped {method}: {problem}"));
+                    protected.extend(covering_template(&path).filter(|_| !is_anonymous));
+                } else {
+                    operations.push(api_operation(&method, &path, operation["operationId"].as_str(), is_anonymous));
+                }
+            }
+        }
+        require_keys(&mut operations, &protected, warnings);
+        if operations.is_empty() {
+            warnings.push("paths: there is no operation, so the product denies all requests".to_owned());
+        }
+        operations
+    }
+
+    /// `None` if the operation has servers of its own, and none is a host of the product.
+    fn base_path_of(&self, item: &Value, operation: &Value) -> Option<String> {
+        let own = [operation, item].into_iter().map(server_urls).find(|urls| !urls.is_empty() && !self.has_url_flag);
+        let Some(urls) = own else { return Some(self.base_path.clone()) };
+        urls.iter().find_map(|url| match split_url(url) {
+            Some((host, path)) => self.hosts.contains(&host).then_some(path),
+            None => url.starts_with('/').then(|| url.trim_end_matches('/').to_owned()),
+        })
+    }
+
+    /// Whether the alternatives name skipped schemes only. The product's key must not replace, say, an administrator's.
+    fn needs_skipped_scheme(&self, alternatives: &[Value]) -> bool {
+        let is_skipped =
+            |one: &Value| *one != json!({}) && entries(one).all(|(id, _)| self.skipped_schemes.contains(id));
+        !alternatives.is_empty() && alternatives.iter().all(is_skipped)
+    }
+}
+
+fn api_operation(method: &str, path: &str, id: Option<&str>, is_anonymous: bool) -> Value {
+    let mut operation = json!({"methods": [method], "path": path});
+    let name = id.map_or_else(|| format!("{method} {path}"), |id| id.replace(char::is_control, " "));
+    if id.is_some() || name.len() > OPERATION_NAME_BYTES_MAX {
+        operation["name"] = name[..name.floor_char_boundary(OPERATION_NAME_BYTES_MAX)].into();
+    }
+    if is_anonymous {
+        operation["anonymous"] = true.into();
+    }
+    operation
+}
+
+/// Without a fragment, and without a query that only lists parameters. A query with a fixed value selects an operation, and stays.
+fn request_path(key: &str) -> &str {
+    let target = key.split_once('#').map_or(key, |(target, _)| target);
+    let parts = target.split_once('?').filter(|(_, query)| query.split('&').all(|pair| pair.contains("={")));
+    parts.map_or(target, |(path, _)| path)
+}
+
+/// A template for at least the requests to `path`. It has `**` from the first segment that is invalid.
+fn covering_template(path: &str) -> Option<PathTemplate> {
+    let path = path.split(['?', '#']).next()?;
+    let below = |(end, _): (usize, &str)| PathTemplate::parse(&format!("{}/**", &path[..end])).ok();
+    PathTemplate::parse(path).ok().or_else(|| path.rmatch_indices('/').find_map(below))
+}
+
+/// Requires a key for each anonymous operation that may match a `protected` path.
+fn require_keys(operations: &mut [Value], protected: &[PathTemplate], warnings: &mut Vec<String>) {
+    for operation in operations.iter_mut().filter(|one| one.get("anonymous").is_some()) {
+        let path = operation["path"].as_str().unwrap_or_default();
+        if PathTemplate::parse(path).is_ok_and(|own| protected.iter().any(|other| own.may_overlap(other))) {
+            warnings.push(format!("paths: {path} needs a key, since it may match a skipped operation that does"));
+            operation["anonymous"] = false.into();
+        }
+    }
+}
+
+/// The locations of the key, if the document has a usable scheme for API keys, and the IDs of the skipped schemes.
+fn credentials(openapi: &Value, warnings: &mut Vec<String>) -> (Option<Value>, BTreeSet<String>) {
+    let schemes = entries(&openapi["components"]["securitySchemes"]).map(|(id, one)| (id, resolve(openapi, one)));
+    let mut schemes: Vec<_> = schemes.filter(|(_, scheme)| scheme["type"] == "apiKey").collect();
+    let defaults = elements(&openapi["security"]);
+    schemes.sort_by_key(|(id, _)| defaults.iter().position(|one| one.get(id.as_str()).is_some()).unwrap_or(usize::MAX));
+    let mut locations = Map::new();
+    let mut skipped = BTreeSet::new();
+    for (id, scheme) in schemes {
+        let problem = match (scheme["in"].as_str(), scheme["name"].as_str()) {
+            (Some(location @ ("header" | "query" | "cookie")), Some(name)) => {
+                rejection("credentials", json!({location: name})).or_else(|| {
+                    let first = locations.entry(location).or_insert_with(|| name.into());
+                    (first.as_str() != Some(name))
+                        .then(|| format!("a product takes its key from one {location}, {first}"))
+                })
+            }
+            _ => Some("'name' is required, and 'in' with header, query or cookie".to_owned()),
+        };
+        if let Some(problem) = problem {
+            warnings.push(format!("components.securitySchemes.{id}: skipped: {problem}"));
+            skipped.insert(id.clone());
+        }
+    }
+    ((!locations.is_empty()).then_some(Value::Object(locations)), skipped)
 }
 
 #[cfg(test)]
@@ -193,7 +325,9 @@ paths:
 
     #[test]
     fn a_document_becomes_a_product() {
-        let product = ImportArgs { limit: rate("5/minute").ok(), ..ImportArgs::default() }.product(OPENAPI).unwrap();
+        let product = ImportArgs { limit: rate("5/minute").ok(), ..ImportArgs::default() }
+            .product(OPENAPI, &mut Vec::new())
+            .unwrap();
         let expected = json!({
             "hosts": ["eu.example.com"],
             "operations": [
@@ -211,15 +345,27 @@ paths:
     fn an_error_names_its_field() {
         for (old, new, expected) in [
             ("openapi: 3.0.3", "swagger: '2.0'", "openapi: "),
-            ("https://{region}.example.com:8443", "", "servers: \"/v1/\" is not"),
-            ("servers:", "servers:\n- url: https://a.example/v2", "servers: a product has one base path"),
-            ("/pets/{id}", "/pets/{id}.{format}", "paths./pets/{id}.{format}: "),
-            ("parameters: []", "servers: []", "paths./pets/{id}: it has servers"),
-            ("parameters: []", "$ref: other.yaml", "paths./pets/{id}: $ref"),
-            ("type: http, scheme: basic", "type: apiKey, in: query, name: other", "components.securitySchemes.user: "),
+            ("https://{region}.example.com:8443", "", "servers: none has a host"),
         ] {
-            let error = ImportArgs::default().product(&OPENAPI.replace(old, new)).unwrap_err();
+            let error = ImportArgs::default().product(&OPENAPI.replace(old, new), &mut Vec::new()).unwrap_err();
             assert!(error.starts_with(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn what_a_product_cannot_express_is_skipped() {
+        for (old, new, operations, expected) in [
+            ("servers:", "servers:\n- url: //a.example/v2", 2, "servers: skipped the base path"),
+            ("parameters: []", "servers: [{url: a.example}]", 1, "paths./pets/{id}: skipped GET"),
+            ("parameters: []", "$ref: other.yaml", 2, "paths./pets/{id}: skipped its $ref"),
+            ("http, scheme: basic", "apiKey, in: query, name: other", 2, "components.securitySchemes.user: "),
+            ("http, scheme: basic", "apiKey, in: header, name: Cookie", 2, "components.securitySchemes.user: "),
+            ("/pets/{id}", "/health?view=secrets", 1, "paths: /v1/health needs a key"),
+        ] {
+            let mut warnings = Vec::new();
+            let product = ImportArgs::default().product(&OPENAPI.replace(old, new), &mut warnings).unwrap();
+            assert_eq!(elements(&product["spec"]["operations"]).len(), operations, "{new}");
+            assert!(warnings.last().unwrap().starts_with(expected), "{warnings:?}");
         }
     }
 }

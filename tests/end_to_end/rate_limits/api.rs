@@ -100,6 +100,11 @@ async fn only_a_client_with_a_product_reaches_an_operation() {
         for line in ["GET api.test/docs", "GET other.test/"] {
             assert!(!send(to, line, &[forged]).await.body.contains("bob"), "{to} {line}");
         }
+        for (key, is_named) in [("annann", true), ("eveeve", false), ("made up", false)] {
+            let response = send(to, "GET api.test/docs", &[("x-api-key", key)]).await;
+            assert_eq!(response.status, 200, "{to} {key}");
+            assert_eq!(response.body.contains("x-api-client"), is_named, "{to} {key}");
+        }
         for host in ["api.test:x", "api%2etest", "api.test,x", "x@api.test"] {
             let response = try_send(to, &format!("GET {host}/v1/orders/7"), &[]).await;
             assert!(response.is_none_or(|response| response.status >= 400), "{to} {host}");

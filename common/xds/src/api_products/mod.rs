@@ -324,13 +324,29 @@ fn decide(products: &[&Product], head: &mut RequestHead, secrets: &Secrets) -> R
             }) => {}
         _ => matched.fill(None),
     }
-    if is_anonymous(products, &matched) {
-        return Ok(Vec::new());
+    if !is_anonymous(products, &matched) {
+        return identify(products, &matched, head, secrets, false);
     }
+    // The credential is optional. A valid one names its client, and any other is ignored.
+    if identify(products, &matched, head, secrets, true).is_err() {
+        head.extensions.remove::<ApiCall>();
+    }
+    Ok(Vec::new())
+}
+
+/// Finds the client that has one of the `matched` operations, and names it in the request. Returns what the operation costs.
+fn identify(
+    products: &[&Product],
+    matched: &[Option<&Operation>],
+    head: &mut RequestHead,
+    secrets: &Secrets,
+    allows_anonymous: bool,
+) -> Result<Vec<Charge>, Denial> {
+    let path = head.uri.path();
     let mut denial = Denial::NoCredential;
     let mut known = None;
     let mut subscribed = Vec::new();
-    for (product, operation) in products.iter().zip(&matched) {
+    for (product, operation) in products.iter().zip(matched) {
         let key = head.extensions.get().and_then(|keys| product.key_among(keys));
         let mut credentials = key.into_iter().chain(product.jwt_of(head)).peekable();
         if credentials.peek().is_some() {
@@ -347,13 +363,13 @@ fn decide(products: &[&Product], head: &mut RequestHead, secrets: &Secrets) -> R
         known = Some((product, client));
         let position = client.products.iter().position(|name| **name == *product.name);
         let Some((position, operation)) = position.zip(*operation) else { continue };
-        let best = most_specific(products, &matched, &product.namespace).filter(|best| !best.is_anonymous);
+        let best = most_specific(products, matched, &product.namespace).filter(|best| !best.is_anonymous);
         let is_offered = |one: &&Operation| best.is_none_or(|best| !one.path.is_shadowed_by(&best.path));
         // The product may still have the path by `**`.
         let operation =
             Some(operation).filter(is_offered).or_else(|| product.operations(&head.method, path).find(is_offered));
-        subscribed
-            .extend(operation.filter(|one| !one.is_anonymous).map(|one| (position, one, product, client, expiry)));
+        let operation = operation.filter(|one| allows_anonymous || !one.is_anonymous);
+        subscribed.extend(operation.map(|one| (position, one, product, client, expiry)));
     }
     // The client's own order decides among its products.
     let Some((_, operation, product, client, expiry)) = subscribed.into_iter().min_by_key(|(position, ..)| *position)

@@ -19,8 +19,8 @@ pub struct PathTemplate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Segment {
     Literal(String),
-    /// The text before and after a parameter.
-    Parameter(String, String),
+    /// The text before, between and after parameters.
+    Parameter(String, Vec<String>, String),
 }
 
 /// Why a template is rejected.
@@ -67,7 +67,7 @@ impl PathTemplate {
     }
 
     /// `false` only if no path matches both templates.
-    pub(super) fn may_overlap(&self, other: &Self) -> bool {
+    pub fn may_overlap(&self, other: &Self) -> bool {
         let reaches = |one: &Self, other: &Self| one.has_catch_all || one.segments.len() >= other.segments.len();
         let may_match_both = |pair: (&Segment, &Segment)| match pair {
             (Segment::Literal(text), segment) | (segment, Segment::Literal(text)) => segment.matches(text, false),
@@ -83,8 +83,10 @@ impl PathTemplate {
         for segment in &self.segments {
             parts.push(match segment {
                 Segment::Literal(text) => format!("/{}", regex::escape(text)),
-                Segment::Parameter(before, after) => {
-                    format!("/{}{PLAIN}{}", regex::escape(before), regex::escape(after))
+                Segment::Parameter(before, between, after) => {
+                    let texts: Vec<_> =
+                        [before].into_iter().chain(between).chain([after]).map(|text| regex::escape(text)).collect();
+                    format!("/{}", texts.join(PLAIN))
                 }
             });
         }
@@ -95,22 +97,32 @@ impl PathTemplate {
 
 impl Segment {
     fn parse(text: &str) -> Result<Self, TemplateError> {
-        let is_plain = |text: &str| !text.contains(['{', '}', '*']);
-        let parameter = text.split_once('{').and_then(|(before, rest)| Some((before, rest.split_once('}')?)));
-        match parameter {
-            _ if text == "*" || text == "{*}" => Ok(Self::Parameter(String::new(), String::new())),
-            None if is_plain(text) => Ok(Self::Literal(text.to_owned())),
-            Some((before, (name, after))) if !name.is_empty() && [before, name, after].into_iter().all(is_plain) => {
-                Ok(Self::Parameter(before.to_owned(), after.to_owned()))
-            }
-            _ => Err(TemplateError("a segment has at most one {NAME}, or is *; only the last one may be **")),
+        const MALFORMED: TemplateError =
+            TemplateError("a segment has text and {NAME}, or is *; only the last one may be **");
+        if text == "*" || text == "{*}" {
+            return Ok(Self::Parameter(String::new(), Vec::new(), String::new()));
         }
+        let is_plain = |text: &str| !text.contains(['}', '*']);
+        let mut parts = text.split('{');
+        let before = parts.next().filter(|before| is_plain(before)).ok_or(MALFORMED)?.to_owned();
+        let mut between = Vec::new();
+        for part in parts {
+            let parameter =
+                part.split_once('}').filter(|(name, after)| !name.is_empty() && is_plain(name) && is_plain(after));
+            between.push(parameter.ok_or(MALFORMED)?.1.to_owned());
+        }
+        Ok(match between.pop() {
+            Some(after) => Self::Parameter(before, between, after),
+            None => Self::Literal(before),
+        })
     }
 
     fn specificity(&self) -> usize {
         match self {
             Self::Literal(_) => usize::MAX,
-            Self::Parameter(before, after) => 2 + before.len() + after.len(),
+            Self::Parameter(before, between, after) => {
+                2 + before.len() + between.iter().map(String::len).sum::<usize>() + after.len()
+            }
         }
     }
 
@@ -121,8 +133,12 @@ impl Segment {
         };
         match self {
             Self::Literal(text) => equal(bytes, text),
-            Self::Parameter(before, after) => {
-                bytes.len() > before.len() + after.len()
+            Self::Parameter(before, between, after) => {
+                // A parameter has at least one byte. The leftmost match of each text leaves the most for the others.
+                let last_start = between.iter().try_fold(before.len(), |start, text| {
+                    (start + 1 + text.len()..bytes.len()).find(|&end| equal(&bytes[end - text.len()..end], text))
+                });
+                last_start.is_some_and(|start| bytes.len() > start + after.len())
                     && equal(&bytes[..before.len()], before)
                     && equal(&bytes[bytes.len() - after.len()..], after)
             }
@@ -161,6 +177,11 @@ mod tests {
             ("/v1/{id}", "/v1/7/items", false),
             ("/v1/{id}.json", "/v1/7.json", true),
             ("/v1/{id}.json", "/v1/.json", false),
+            ("/{id}.{format}", "/7.tar.gz", true),
+            ("/{id}.{format}", "/7.", false),
+            ("/{id}.{format}", "/.csv", false),
+            ("/a{b}{c}d", "/a12d", true),
+            ("/a{b}{c}d", "/a1d", false),
             ("/v1/orders", "//V1;a=b/orders/", true),
         ] {
             assert_eq!(template(text).matches(path, false), expected, "{text} {path}");
@@ -168,7 +189,7 @@ mod tests {
         let exact = ["/docs/a", "/docs/", "/DOCS/a", "/;x/docs/a", "//docs/a"]
             .map(|path| template("/docs/**").matches(path, true));
         assert_eq!(exact, [true, true, false, false, false]);
-        for text in ["", "v1", "/a/**/b", "/a*", "/{a}{b}", "/{}", "/a?b", "/a b"] {
+        for text in ["", "v1", "/a/**/b", "/a*", "/{a}{b", "/{}", "/a?b", "/a b"] {
             assert!(PathTemplate::parse(text).is_err(), "{text}");
         }
     }

@@ -14,7 +14,7 @@ use super::{
 use crate::document::field::message;
 
 /// Maximum number of operations of one product. A request is compared with each.
-const OPERATIONS_MAX: usize = 1_000;
+pub const OPERATIONS_MAX: usize = 1_000;
 /// Maximum number of hosts, products and JWT identities.
 const LIST_MAX: usize = 64;
 /// The name of an operation is a part of keys in the store.
@@ -59,7 +59,7 @@ message! {
         /// Required. A template: `*` matches one segment, `{NAME}` one or a part of one, and a final `**` any number. Unless the operation is
         /// anonymous, case, empty segments and parameters after `;` are ignored.
         path: String,
-        /// Needs no credential, and is neither limited nor counted.
+        /// Needs no credential, and uses no limit or quota. A valid credential still names its client, and any other is ignored.
         anonymous: bool,
         /// What one request counts as, against the limit and the quota. Default: 1.
         cost: Option<u32>,
