@@ -1,7 +1,7 @@
 //! Decides which checks share a cached response, and for how long a response may be cached.
 //!
 //! - The key is computed from the check request itself, so it covers all that the service can have read. Istio's Mixer
-//!   relied on the service to declare that, and served wrong allows when it declared too little.
+//!   relied on the service to declare that, and served wrong allows when it declared too little. Only the operator can exclude the path.
 //! - Attributes that differ for each request are not sent, since they would make each key unique.
 //! - The service's `Cache-Control` and the request's JWT only shorten a lifetime, also that of a stale entry.
 
@@ -15,7 +15,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use http::{
     HeaderName, HeaderValue, Request, StatusCode,
-    header::{AUTHORIZATION, CACHE_CONTROL, SET_COOKIE},
+    header::{AUTHORIZATION, CACHE_CONTROL, LOCATION, SET_COOKIE},
 };
 use message::Headers;
 use prost::Message;
@@ -55,6 +55,8 @@ pub(crate) struct CachePolicy {
     /// Zero means that no stale entry is served.
     stale_if_error: Duration,
     max_uses: Option<u32>,
+    /// Whether the key lacks the path and the query.
+    ignores_path: bool,
     /// The digest of all settings of the filter. No entry is used after a change.
     settings: [u8; 32],
 }
@@ -65,6 +67,7 @@ impl CachePolicy {
             ttl: Duration::from_millis(wire.ttl_millis.into()),
             stale_if_error: Duration::from_millis(wire.stale_if_error_millis.into()),
             max_uses: wire.max_uses,
+            ignores_path: wire.ignore_path,
             settings: Sha256::digest(wire.encode_to_vec()).into(),
         }
     }
@@ -84,6 +87,11 @@ impl CachePolicy {
         if is_grpc {
             let mut message: CheckRequest = grpc::message(check.body())?;
             let http = message.attributes.as_mut()?.request.as_mut()?.http.as_mut()?;
+            if self.ignores_path {
+                http.path.clear();
+                http.query.clear();
+                http.headers.remove(":path");
+            }
             // Protobuf encodes a map in any order, and this is the only one that has entries.
             let headers: BTreeMap<_, _> = mem::take(&mut http.headers).into_iter().collect();
             add(&message.encode_to_vec());
@@ -93,7 +101,9 @@ impl CachePolicy {
             }
         } else {
             add(check.method().as_str().as_bytes());
-            add(check.uri().to_string().as_bytes());
+            if !self.ignores_path {
+                add(check.uri().to_string().as_bytes());
+            }
             add(check.body());
             let mut headers: Vec<_> = check.headers().iter().collect();
             headers.sort_by_key(|&(name, _)| name.as_str());
@@ -117,6 +127,10 @@ impl CachePolicy {
         match result {
             CheckResult::Allowed(mutations) => headers.extend(mutations.response.literals()),
             CheckResult::Denied { status, .. } if is_transient(*status) => return CacheEntry::tombstone(sent),
+            // A redirect to a login names the path to return to.
+            CheckResult::Denied { headers, .. } if self.ignores_path && headers.contains_key(LOCATION) => {
+                return CacheEntry::tombstone(sent);
+            }
             CheckResult::Denied { headers: for_client, .. } => headers.extend(for_client),
         }
         let of_response = headers.into_iter().filter_map(|(name, value)| self.lifetime_by_header(name, value));

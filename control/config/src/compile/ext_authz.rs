@@ -149,6 +149,7 @@ impl GatedProvider<'_> {
             ttl_millis: cache.ttl.map_or(0, millis),
             stale_if_error_millis: cache.stale_if_error.map_or(0, millis),
             max_uses: cache.max_uses,
+            ignore_path: cache.ignore_path,
         })
     }
 

@@ -149,3 +149,13 @@ fn a_cached_allow_never_outlives_its_jwt() {
     assert!(matches!(until(now + 300), (60, ..=300)));
     assert_eq!(until(now + 86_400), (60, 660));
 }
+
+#[test]
+fn the_operator_can_leave_the_path_out_of_the_key() {
+    for mut authorizer in [over_http(0), over_grpc(0)] {
+        authorizer.cache = Some(CachePolicy::new(&CachingExtAuthz { ignore_path: true, ..CachingExtAuthz::default() }));
+        let usual = key_of(&authorizer, LOCAL_ID, "body", |_, _| ());
+        assert_eq!(key_of(&authorizer, LOCAL_ID, "body", |head, _| head.uri = http::Uri::from_static("/x?y")), usual);
+        assert_ne!(key_of(&authorizer, LOCAL_ID, "body", |head, _| head.headers.insert("cookie", "session=8")), usual);
+    }
+}

@@ -115,6 +115,9 @@ message! {
         /// How long after its TTL a response is still used if the service fails, even beyond `maxUses`; up to `24h`.
         /// Default: not at all.
         stale_if_error: Option<GoDuration>,
+        /// Leaves the path and the query out of the cache key, so that an allow for one path allows all. Only for a service
+        /// that decides by neither.
+        ignore_path: bool,
     }
 }
 
