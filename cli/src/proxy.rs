@@ -157,12 +157,14 @@ impl GatewayArgs {
             app_port: bind.port(),
         };
         let inbound = east_west.map(port).into_iter().collect();
+        let config = proxy.resolve(join_config)?;
         Ok(Config {
             role: Role::Gateway,
             trusted_proxies,
             inbound,
             health: HealthCheck::None,
-            ..proxy.resolve(join_config)?
+            limits: config.limits.for_gateway(),
+            ..config
         })
     }
 }

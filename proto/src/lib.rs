@@ -86,6 +86,10 @@ mod generated {
     pub mod authz {
         include!("gen/meshstore.authz.v1.rs");
     }
+    /// The filters and the session persistence of one route.
+    pub mod route {
+        include!("gen/meshstore.route.v1.rs");
+    }
     /// Raft between members.
     pub mod peer {
         include!("gen/meshstore.peer.v1.rs");

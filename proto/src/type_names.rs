@@ -3,6 +3,7 @@
 use crate::{
     authz::CachingExtAuthz,
     ratelimit::{ApiProductsFilter, RateLimitFilter},
+    route::{RouteFilters, SessionPersistence},
 };
 
 macro_rules! named {
@@ -20,3 +21,4 @@ macro_rules! named {
 
 named!("meshstore.authz.v1": CachingExtAuthz);
 named!("meshstore.ratelimit.v1": ApiProductsFilter, RateLimitFilter);
+named!("meshstore.route.v1": RouteFilters, SessionPersistence);

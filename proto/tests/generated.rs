@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, error::Error, fs, path::Path, process::Command}
 use prost::Message;
 use prost_types::FileDescriptorSet;
 
-const FILES: [&str; 18] = [
+const FILES: [&str; 19] = [
     "etcd/auth.proto",
     "etcd/election.proto",
     "etcd/kv.proto",
@@ -22,6 +22,7 @@ const FILES: [&str; 18] = [
     "meshstore/observe.proto",
     "meshstore/peer.proto",
     "meshstore/ratelimit.proto",
+    "meshstore/route.proto",
     "meshstore/upgrade.proto",
     "prometheus/remote_write.proto",
     "spiffe/workload.proto",

@@ -5,7 +5,15 @@
 //! - Of several such connections, unauthenticated ones are evicted first, then those of the client with most, then the longest idle.
 //! - Only [`CANDIDATES_MAX`] connections are compared, so that a flood of new ones costs little.
 
-use std::{cmp::Reverse, collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
+mod budget;
+
+use std::{
+    cmp::Reverse,
+    collections::HashMap,
+    net::IpAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use slab::Slab;
@@ -13,6 +21,8 @@ use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
 use types::host_prefix;
 
+use self::budget::Totals;
+pub use self::budget::{Account, Load, Reservation, Resource, Usage};
 use crate::activity::Activity;
 
 /// Connections that are compared for an eviction.
@@ -30,6 +40,8 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 pub struct ConnectionTable {
     limit: &'static str,
     max: usize,
+    budget: Option<Usage>,
+    totals: Totals,
     table: Mutex<Table>,
 }
 
@@ -53,6 +65,8 @@ struct Table {
     open: Slab<Connection>,
     /// The number of connections of each client.
     clients: HashMap<ClientKey, usize>,
+    /// The connections that were evicted or refused, by [`Resource`].
+    shed: [u64; 3],
     warned: Option<Instant>,
 }
 
@@ -60,6 +74,7 @@ struct Table {
 struct Connection {
     client: ClientKey,
     activity: Arc<Activity>,
+    account: Account,
     has_identity: bool,
     /// Dropping it makes the connection's task close the connection.
     _open: oneshot::Sender<()>,
@@ -81,6 +96,7 @@ pub struct Slot {
     all: Arc<ConnectionTable>,
     key: usize,
     activity: Arc<Activity>,
+    account: Account,
 }
 
 /// Ready when a connection is evicted. Close the connection then.
@@ -89,7 +105,12 @@ pub type Evicted = oneshot::Receiver<()>;
 impl ConnectionTable {
     /// A table for `max` connections. `limit`: the name of that limit, for the log.
     pub fn new(limit: &'static str, max: usize) -> Arc<Self> {
-        Arc::new(Self { limit, max, table: Mutex::default() })
+        Self::with_budget(limit, max, None)
+    }
+
+    /// As [`Self::new`], and the table sheds connections when their [`Account`]s together exceed `budget`.
+    pub fn with_budget(limit: &'static str, max: usize, budget: Option<Usage>) -> Arc<Self> {
+        Arc::new(Self { limit, max, budget, totals: Totals::default(), table: Mutex::default() })
     }
 
     /// A slot for a new connection. `None` if the table is full, and no connection may be evicted.
@@ -97,26 +118,40 @@ impl ConnectionTable {
         let client = client.into();
         let mut table = self.table.lock();
         if table.open.len() >= self.max {
-            let evicted = table.eviction_candidate(&client);
-            if table.warned.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
-                table.warned = Some(Instant::now());
-                let victim = evicted.map_or(&client, |key| &table.open[key].client);
-                warn!(client = ?victim, limit = self.limit, "too many connections, evicting one");
+            let candidate = table.eviction_candidate(&client);
+            if self.budget.is_some() && !matches!(candidate, Some((EvictionRank::Idle, _))) {
+                // Behind a load balancer all clients have one address, and stalled requests must not keep new ones out.
+                self.shed(&mut table, Resource::Connections);
+            } else {
+                let evicted = candidate.map(|(_, key)| key);
+                let victim = evicted.map_or(&client, |key| &table.open[key].client).clone();
+                table.count_shed(Resource::Connections, &victim, self.limit);
+                self.evict(&mut table, evicted?);
             }
-            table.remove(evicted?);
         }
+        let account = Account::open(self);
         let activity = Arc::<Activity>::default();
         let (open, evicted) = oneshot::channel();
         *table.clients.entry(client.clone()).or_default() += 1;
-        let key =
-            table.open.insert(Connection { client, activity: activity.clone(), has_identity: false, _open: open });
-        Some((Slot { all: self.clone(), key, activity }, evicted))
+        let key = table.open.insert(Connection {
+            client,
+            activity: activity.clone(),
+            account: account.clone(),
+            has_identity: false,
+            _open: open,
+        });
+        Some((Slot { all: self.clone(), key, activity, account }, evicted))
+    }
+
+    fn evict(&self, table: &mut Table, key: usize) {
+        self.totals.closing.fetch_add(1, Relaxed);
+        table.remove(key);
     }
 }
 
 impl Table {
     /// The connection that a new one of `client` evicts.
-    fn eviction_candidate(&self, client: &ClientKey) -> Option<usize> {
+    fn eviction_candidate(&self, client: &ClientKey) -> Option<(EvictionRank, usize)> {
         let count = |client| self.clients.get(client).copied().unwrap_or_default();
         let own = count(client);
         let now = Instant::now();
@@ -138,11 +173,20 @@ impl Table {
             let order = (rank, connection.has_identity, Reverse(others), idle_since);
             Some((order, key))
         });
-        evictable.min().map(|(_, key)| key)
+        evictable.min().map(|((rank, ..), key)| (rank, key))
+    }
+
+    fn count_shed(&mut self, resource: Resource, client: &ClientKey, limit: &str) {
+        self.shed[resource as usize] += 1;
+        if self.warned.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
+            self.warned = Some(Instant::now());
+            warn!(?client, limit, "too many connections, evicting one");
+        }
     }
 
     fn remove(&mut self, key: usize) {
-        let client = self.open.remove(key).client;
+        let Connection { client, account, .. } = self.open.remove(key);
+        account.close();
         if let Some(count) = self.clients.get_mut(&client) {
             *count -= 1;
             if *count == 0 {
@@ -163,6 +207,11 @@ impl Slot {
         &self.activity
     }
 
+    /// What the connection holds of the table's budget.
+    pub fn account(&self) -> &Account {
+        &self.account
+    }
+
     /// Records that the client has a certificate of the mesh.
     pub fn mark_authenticated(&self) {
         if let Some(connection) = self.all.table.lock().find(self) {
@@ -176,6 +225,8 @@ impl Drop for Slot {
         let mut table = self.all.table.lock();
         if table.find(self).is_some() {
             table.remove(self.key);
+        } else {
+            self.all.totals.closing.fetch_sub(1, Relaxed);
         }
     }
 }

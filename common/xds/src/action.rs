@@ -49,6 +49,8 @@ pub struct Forward {
     clusters: Clusters,
     /// The route timeout: it covers all retries, and the whole response.
     pub timeout: Option<Duration>,
+    /// How long the request and its response may both make no progress.
+    pub idle_timeout: Option<Duration>,
     /// `None` if requests are not retried.
     pub retry: Option<Arc<RetryPolicy>>,
     /// How the path is rewritten.
@@ -139,7 +141,7 @@ impl Action {
     }
 
     /// Every cluster that the action may choose.
-    pub(super) fn cluster_entries(&self) -> impl Iterator<Item = &ClusterEntry> {
+    pub fn cluster_entries(&self) -> impl Iterator<Item = &ClusterEntry> {
         let (one, many) = match self {
             Self::Forward(forward) => match &forward.clusters {
                 Clusters::One(entry) => (Some(entry), &[][..]),
@@ -283,6 +285,7 @@ pub(crate) fn forward(
     let forward = Forward {
         clusters,
         timeout: route_timeout(wire.timeout.take())?,
+        idle_timeout: crate::wire::optional_duration("idle_timeout", wire.idle_timeout.take())?,
         retry: retry.map(RetryPolicy::compile).transpose()?.filter(|policy| policy.retries > 0).map(Arc::new),
         path: path_rewrite(mem::take(&mut wire.prefix_rewrite), wire.regex_rewrite.take(), matched)?,
         host,

@@ -60,6 +60,7 @@ pub use self::{
     limits::{OutlierDetection, RetryBudget, Thresholds},
     options::{Protocol, TcpTimeouts},
 };
+pub(crate) use hash_policy::cookie;
 
 /// Envoy's default connect timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

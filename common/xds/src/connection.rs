@@ -29,6 +29,8 @@ pub enum RecordedAttributes {
 pub struct ConnectionInfo {
     /// The client's address, or the one that the PROXY protocol names.
     pub peer_address: SocketAddr,
+    /// Who has named that address by the PROXY protocol.
+    pub load_balancer: Option<std::net::IpAddr>,
     /// The proxy's own address, to which the peer connected.
     pub local_address: SocketAddr,
     /// The SPIFFE ID of the peer, verified by mutual TLS.
@@ -44,6 +46,14 @@ pub struct ConnectionInfo {
 impl ConnectionInfo {
     /// A connection without TLS.
     pub fn plaintext(peer_address: SocketAddr, local_address: SocketAddr) -> Self {
-        Self { peer_address, local_address, peer_identity: None, certificate: None, tls: false, server_name: None }
+        Self {
+            peer_address,
+            load_balancer: None,
+            local_address,
+            peer_identity: None,
+            certificate: None,
+            tls: false,
+            server_name: None,
+        }
     }
 }

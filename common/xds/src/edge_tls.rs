@@ -38,6 +38,13 @@ pub enum SecretSource {
     Sds(Arc<str>),
     /// From the proxy's machine.
     Files(SecretFiles),
+    /// A certificate that the proxy makes itself.
+    SelfSigned,
+}
+
+impl SecretSource {
+    /// The name by which a listener asks for [`Self::SelfSigned`], after `kubernetes://`. No Secret can have this name.
+    pub const SELF_SIGNED: &str = "(self-signed)";
 }
 
 /// PEM files on the proxy's machine.
@@ -168,6 +175,7 @@ fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, Certifi
 
 fn sds_source(secret: SdsSecretConfig) -> Result<SecretSource, XdsError> {
     match secret.sds_config.and_then(|source| source.config_source_specifier) {
+        _ if secret.name.ends_with(SecretSource::SELF_SIGNED) => Ok(SecretSource::SelfSigned),
         Some(ConfigSourceSpecifier::Ads(_)) => Ok(SecretSource::Sds(secret.name.into())),
         _ => Err(XdsError::Unsupported(format!("secret {:?} from a source other than ADS", secret.name))),
     }

@@ -2,6 +2,7 @@
 //! and `meshstore mesh plan`.
 //!
 //! - External authorization services are not called, no token is taken from a rate limit, and no fault is injected.
+//! - Any password counts as right. Otherwise a viewer could guess passwords without any limit.
 //! - The request's own headers stand for those that an authorization service or a gateway in front would set.
 
 use std::sync::Arc;
@@ -99,8 +100,14 @@ pub fn evaluate_request(
                 result.charges.extend(charges.into_iter().filter(|charge| !unknown.contains(&&charge.limit)));
                 result.is_indeterminate |= !unknown.is_empty();
             }
+            Decision::ClientLimits(_) if is_replayed => result.is_indeterminate = true,
+            Decision::ClientLimits(limits) => result.charges.extend(limits.charges(request.client())),
             Decision::ClearRouteCache => result.route = find(head),
-            Decision::LocalReply(_) | Decision::ExtAuthz(_) | Decision::Continue | Decision::Delay(..) => {}
+            Decision::LocalReply(_)
+            | Decision::ExtAuthz(_)
+            | Decision::Password(_)
+            | Decision::Continue
+            | Decision::Delay(..) => {}
         }
     }
     result.api_call = head.extensions.remove();

@@ -277,6 +277,7 @@ mod tests {
     fn record() -> StreamInfo {
         let address = "10.0.0.1:4000".parse().expect("an address");
         let connection = ConnectionInfo {
+            load_balancer: None,
             peer_address: address,
             local_address: address,
             peer_identity: Some("spiffe://cluster.local/ns/a/sa/b".into()),

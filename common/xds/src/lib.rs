@@ -28,6 +28,7 @@ mod flags;
 mod format;
 pub mod grpc;
 mod hosts;
+mod htpasswd;
 mod http_filters;
 mod listener;
 mod matcher;
@@ -50,6 +51,7 @@ mod retry;
 mod route;
 mod sanitizer;
 mod secret;
+mod session;
 mod standby;
 mod stream_info;
 mod tls_context;
@@ -82,9 +84,10 @@ pub use flags::ResponseFlags;
 pub use format::EXPANDED_BYTES_MAX;
 pub use grpc::is_grpc;
 pub use hosts::without_port;
+pub use htpasswd::{Htpasswd, HtpasswdError};
 pub use http_filters::{
-    AuditedRules, Compressor, ContentCoding, Decision, ExtAuthzCheck, GrpcWebCall, HeaderMutation, RequestAge,
-    RequestBodyLimit, WebEncoding,
+    AuditedRules, ClientLimits, Compressor, ContentCoding, Decision, ExtAuthzCheck, GrpcWebCall, HeaderMutation,
+    OwnFilters, PasswordCheck, RequestAge, RequestBodyLimit, WebEncoding, parse_range,
 };
 pub use listener::{
     Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, TcpConfig, TerminalFilter,
@@ -100,11 +103,12 @@ pub use peer::{PeerLabels, Service, Workload};
 pub use proxy_headers::GatewayHeaders;
 pub use proxy_protocol::ProxyProtocol;
 pub use rate_limits::{LimitAttribute, RateLimits, bucket_key, is_route};
-pub use request::{DryRun, FilterRequest, LocalReply};
+pub use request::{DryRun, FilterRequest, LocalReply, forwarded_address};
 pub use retry::RetryPolicy;
 pub use route::{Route, RouteTable};
 pub use sanitizer::Sanitizer;
 pub use secret::{EXTERNAL_CAS_SECRET, MeshRoots, Secret, SecretContent};
+pub use session::SessionPersistence;
 pub use standby::{StandbyCompressor, StandbyEntries};
 pub use stream_info::{HttpInfo, StreamInfo};
 pub use tls_context::{DownstreamTls, TlsOrigination, Transport};

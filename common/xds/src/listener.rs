@@ -539,6 +539,14 @@ impl HttpConfig {
         self.normalizes_internally && !route.depends_on_path && !self.filters_read_path(route)
     }
 
+    /// Whether the endpoint gets the original path because the route asks for that, as GitLab and `RabbitMQ` need for `%2F`. A path
+    /// with a `..` segment stays normalized, and so does every path that a policy reads.
+    pub fn keeps_spelling(&self, route: &Route, original: &OriginalPath) -> bool {
+        route.filters.own.as_ref().is_some_and(|own| own.keeps_path_spelling)
+            && !original.has_traversal()
+            && !self.filters.of_route(None).any(HttpFilter::reads_path)
+    }
+
     /// Checks the path of a normalized request that has passed the filters.
     ///
     /// # Errors

@@ -11,7 +11,7 @@ use http::{Method, Uri, uri::PathAndQuery};
 use message::{RequestHead, known::HOST};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use crate::ambiguous_path::{AmbiguousPath, resolves_unambiguously};
+use crate::ambiguous_path::{AmbiguousPath, has_traversal, resolves_unambiguously};
 
 /// The default limit of a request target, bytes.
 pub const URI_BYTES_MAX: usize = 32 << 10;
@@ -86,6 +86,10 @@ impl OriginalPath {
     /// Whether a reverse proxy may have resolved it to another path than the normalized one.
     pub(crate) fn is_ambiguous(&self) -> bool {
         !resolves_unambiguously(self.0.path())
+    }
+
+    pub(crate) fn has_traversal(&self) -> bool {
+        has_traversal(self.0.path())
     }
 
     /// `current` with the original path. It keeps its query, which a filter may have changed.

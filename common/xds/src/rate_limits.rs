@@ -103,7 +103,7 @@ impl LimitAttribute {
     }
 }
 
-fn network_of(address: IpAddr) -> Cow<'static, [u8]> {
+pub(crate) fn network_of(address: IpAddr) -> Cow<'static, [u8]> {
     match types::host_prefix(address) {
         IpAddr::V4(address) => address.octets().to_vec().into(),
         IpAddr::V6(address) => address.octets().to_vec().into(),

@@ -18,10 +18,23 @@ pub struct FilterRequest<'a> {
     pub client: Option<IpAddr>,
 }
 
+/// Stored in a request's extensions: the client's address by the trusted proxies of its route.
+#[derive(Clone)]
+pub(crate) struct RealClient(pub(crate) IpAddr);
+
+/// Parses an entry of `x-forwarded-for`. Azure's Application Gateway writes it with the client's port (traefik/traefik#11508). Anything
+/// else is `0.0.0.0`.
+pub fn forwarded_address(entry: &[u8]) -> IpAddr {
+    let entry = str::from_utf8(entry.trim_ascii()).unwrap_or_default();
+    let with_port = |_| entry.parse().map(|address: std::net::SocketAddr| address.ip());
+    entry.trim_matches(['[', ']']).parse().or_else(with_port).unwrap_or([0; 4].into())
+}
+
 impl FilterRequest<'_> {
     /// The original client's address, or the peer's if no proxy forwarded the request.
-    pub(crate) fn client(&self) -> IpAddr {
-        self.client.unwrap_or(self.connection.peer_address.ip())
+    pub fn client(&self) -> IpAddr {
+        let of_route = self.head.extensions.get().map(|RealClient(address)| *address);
+        of_route.or(self.client).unwrap_or(self.connection.peer_address.ip())
     }
 
     /// The request as command operators see it. It has no upstream and no response yet.
@@ -31,11 +44,22 @@ impl FilterRequest<'_> {
             path: self.head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
             authority: self.view().authority.to_owned(),
             version: self.head.version,
-            client: self.client,
+            client: self.head.extensions.get().map(|RealClient(address)| *address).or(self.client),
             headers: self.head.headers.clone(),
             ..HttpInfo::default()
         };
         StreamInfo::begin(Direction::Inbound, self.connection.clone(), Some(http))
+    }
+
+    /// As [`Self::stream_info`], with the path as the client has spelled it, unless that has a `..` segment.
+    pub(crate) fn stream_info_as_sent(&self) -> StreamInfo {
+        let mut record = self.stream_info();
+        let original = self.head.extensions.get::<crate::OriginalPath>().filter(|path| !path.has_traversal());
+        if let Some((http, uri)) = record.http.as_mut().zip(original.and_then(|path| path.in_place_of(&self.head.uri)))
+        {
+            http.path = uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+        }
+        record
     }
 
     /// The request as matchers see it.

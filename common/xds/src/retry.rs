@@ -63,6 +63,7 @@ pub struct RetryOn {
     pub any_5xx: bool,
     /// `gateway-error`.
     pub gateway_error: bool,
+    reset_if_idempotent: bool,
     pub(crate) retriable_4xx: bool,
     pub(crate) retriable_status_codes: bool,
     pub(crate) retriable_headers: bool,
@@ -72,6 +73,15 @@ pub struct RetryOn {
 }
 
 impl RetryPolicy {
+    /// A condition that Envoy lacks: `reset`, but only for idempotent methods. Source: nginx's `proxy_next_upstream`.
+    pub const RESET_IF_IDEMPOTENT: &str = "reset-if-idempotent";
+
+    /// Whether a request with this method is sent again after a reset or a timeout, by [`Self::RESET_IF_IDEMPOTENT`].
+    #[inline]
+    pub fn retries_idempotent(&self, method: &http::Method) -> bool {
+        self.on.reset_if_idempotent && method.is_idempotent()
+    }
+
     pub(crate) fn compile(mut wire: WireRetry) -> Result<Self, XdsError> {
         let (on, mut statuses) = RetryOn::parse(&mem::take(&mut wire.retry_on))?;
         for code in mem::take(&mut wire.retriable_status_codes) {
@@ -110,6 +120,7 @@ impl RetryPolicy {
             reset_before_request: self.on.reset_before_request && is_http1,
             // HTTP/1.1 has no streams that could be refused.
             refused_stream: self.on.refused_stream && is_http1,
+            reset_if_idempotent: self.on.reset_if_idempotent,
             ..RetryOn::default()
         };
         self.on != only_unsent
@@ -141,6 +152,7 @@ impl RetryOn {
                 "refused-stream" => on.refused_stream = true,
                 "reset" => on.reset = true,
                 "reset-before-request" => on.reset_before_request = true,
+                RetryPolicy::RESET_IF_IDEMPOTENT => on.reset_if_idempotent = true,
                 "5xx" => on.any_5xx = true,
                 "gateway-error" => on.gateway_error = true,
                 "retriable-4xx" => on.retriable_4xx = true,

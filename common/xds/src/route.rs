@@ -39,7 +39,7 @@ use super::{
     mutation::{Mutations, take_mutations},
     wire::{ErrorContext, XdsError, check_type, flag, metadata_strings, number, reject_unread_fields, undecodable},
 };
-use crate::{AmbiguousPath, RecordedAttributes, rbac::all_of, wire::take_all};
+use crate::{AmbiguousPath, RecordedAttributes, SessionPersistence, rbac::all_of, wire::take_all};
 
 /// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
 const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
@@ -49,6 +49,11 @@ static TOO_EXPENSIVE: LazyLock<Arc<Route>> = LazyLock::new(|| {
     let body =
         "the URL or a header is too long for the number of regular expressions and query matches in this host's routes";
     Route::direct_response(StatusCode::BAD_REQUEST, body)
+});
+
+/// The route of a request such as `/admin;x/users`, which would evade the password of `/admin/` through a later route.
+static AMBIGUOUS: LazyLock<Arc<Route>> = LazyLock::new(|| {
+    Route::direct_response(StatusCode::BAD_REQUEST, "a server could read this path as a protected one")
 });
 
 /// One route configuration.
@@ -93,8 +98,10 @@ pub struct Route {
     pub request: Mutations,
     /// Response header mutations.
     pub response: Mutations,
-    /// Replace the listener's configuration of these filters.
+    /// What it changes and adds to the listener's filters.
     pub filters: RouteFilters,
+    /// `None` if each request is balanced by itself.
+    pub session: Option<Box<SessionPersistence>>,
     /// Each attempt carries its number in the `x-envoy-attempt-count` header.
     pub attempt_count: bool,
     /// The hosts of backends that its rule may no longer use.
@@ -187,7 +194,7 @@ impl RouteTable {
                 last.cloned().unwrap_or_else(|| Arc::new(VirtualHost::unavailable(name)))
             }
         };
-        self.clusters.extend(host.routes.iter().flat_map(|(_, route)| route.action.clusters()).cloned());
+        self.clusters.extend(host.routes.iter().flat_map(|(_, route)| route.clusters()).cloned());
         self.virtual_hosts.push(host);
         Ok(())
     }
@@ -210,10 +217,15 @@ impl RouteTable {
         let mut random_value = None;
         let mut steps = 0;
         for (matcher, route) in &host.routes {
-            if matcher.matches(request, request.ambiguous_path.filter(|_| route.denies()), &mut steps)
-                && matcher.fraction.is_none_or(|fraction| fraction.includes(&mut random_value))
+            if matcher.matches(request, request.ambiguous_path.filter(|_| route.denies()), &mut steps) {
+                if matcher.fraction.is_none_or(|fraction| fraction.includes(&mut random_value)) {
+                    return Some(route);
+                }
+            } else if request.ambiguous_path.is_some()
+                && route.restricts_access()
+                && matcher.matches(request, request.ambiguous_path, &mut steps)
             {
-                return Some(route);
+                return Some(&AMBIGUOUS);
             }
             // A later route must not get a request that this one might have matched.
             if steps > MATCH_STEPS_MAX {
@@ -383,10 +395,20 @@ struct InheritedSettings {
 }
 
 impl Route {
+    /// The clusters of its action and of its filters.
+    fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.action.clusters().chain(self.filters.own.iter().flat_map(|own| own.clusters()))
+    }
+
     /// Whether a header that it sets has a command operator, which needs the request's `StreamInfo`.
     pub fn has_operators(&self) -> bool {
         let of_clusters = self.action.cluster_entries().flat_map(|entry| [&entry.request, &entry.response]);
         of_clusters.chain([&self.request, &self.response]).any(Mutations::has_operators)
+    }
+
+    /// Whether it keeps some clients out, or all of them because it is closed.
+    fn restricts_access(&self) -> bool {
+        !self.revoked_hosts.is_empty() || self.filters.own.as_ref().is_some_and(|own| own.restricts_access)
     }
 
     /// Whether it always responds with a client error, which is how a `VirtualService` blocks a path.
@@ -414,6 +436,7 @@ impl Route {
             filters: RouteFilters::default(),
             attempt_count: false,
             revoked_hosts: Vec::new(),
+            session: None,
             depends_on_path: false,
         }
     }
@@ -443,7 +466,10 @@ fn compile_route(
         (Some(_), None) => wire.name.clone(),
         (None, _) => String::new(),
     };
+    let session =
+        wire.metadata.as_ref().and_then(|metadata| metadata.typed_filter_metadata.get(SessionPersistence::NAME));
     let route = Route {
+        session: session.map(SessionPersistence::compile).transpose()?,
         revoked_hosts: revoked.iter().flat_map(|all| all.split(',')).map(str::to_owned).collect(),
         name: mem::take(&mut wire.name).into(),
         source: source.map(Into::into),

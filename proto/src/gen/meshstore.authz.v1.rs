@@ -77,6 +77,9 @@ pub struct CachingExtAuthz {
     /// Not set for no limit.
     #[prost(uint32, optional, tag = "4")]
     pub max_uses: ::core::option::Option<u32>,
+    /// The cache key leaves out the path and the query.
+    #[prost(bool, tag = "5")]
+    pub ignore_path: bool,
 }
 /// Generated client implementations.
 pub mod authz_cache_client {

@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 pub enum ProblemSource {
     /// A port cannot be bound.
     Listeners,
+    /// A gateway sheds load.
+    Overload,
     /// The application's ports or health checks.
     Application,
     /// The workload is not ready.

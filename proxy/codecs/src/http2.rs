@@ -10,6 +10,7 @@
 
 mod cork;
 mod flow_control;
+mod frame_meter;
 mod incoming;
 mod outgoing;
 mod ping;
@@ -24,6 +25,7 @@ use message::{
 pub use self::{
     cork::Cork,
     flow_control::FlowControl,
+    frame_meter::FrameMeter,
     incoming::Incoming,
     outgoing::{Outgoing, SendBodyError},
     ping::Pinger,

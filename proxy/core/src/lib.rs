@@ -31,12 +31,15 @@ mod ads;
 mod authz_cache;
 mod body;
 mod capture;
+mod concurrency;
 mod downstream;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod http;
 mod instance_check;
 mod listener;
+mod overload;
+mod password_checks;
 mod poll_on_wake;
 mod proxyless;
 mod rate_limits;

@@ -23,6 +23,7 @@ use crate::{
     ads::Client,
     capture::{self, ApplicationState, Egress},
     listener::Listeners,
+    overload::{self, UpstreamBudget},
     proxyless, rate_limits,
     reports::Reporter,
     saved_quotas, saved_usage,
@@ -236,7 +237,13 @@ impl DataPlane {
             exclusive.spawn_fallible("dns-server", served.map(|served| served.unwrap_or(Ok(()))));
         }
         let swept = shared.clone();
-        tasks.spawn_restarting("idle-connections", move || sweep(swept.clone(), captured.clone()));
+        let budget = clusters.upstream_budget.clone();
+        if budget.is_some() {
+            let connections = shared.telemetry.proxy_stats.budgets.get_or_init(|| shared.connections.clone()).clone();
+            let problems = shared.telemetry.problems.clone();
+            tasks.spawn_restarting("overload", move || overload::report(connections.clone(), problems.clone()));
+        }
+        tasks.spawn_restarting("idle-connections", move || sweep(swept.clone(), captured.clone(), budget.clone()));
         let builder = SnapshotBuilder::new(clusters, dns_clusters, limits.warming_timeout);
         let listeners = Listeners::new(shared.clone(), outbound, config);
         let ready = Arc::<SharedFlag>::default();
@@ -333,15 +340,21 @@ fn own_workload(config: &Config) -> Workload {
     }
 }
 
-/// Closes upstream connections that have been idle for too long.
-async fn sweep(shared: Arc<ProxyShared>, captured: Option<Arc<ApplicationState>>) {
+/// Closes upstream connections that have been idle for too long, and all idle ones when there are more than `budget` allows.
+async fn sweep(shared: Arc<ProxyShared>, captured: Option<Arc<ApplicationState>>, budget: Option<Arc<UpstreamBudget>>) {
+    /// No idle timeout is longer.
+    const IDLE_TIMEOUT_MAX: Duration = Duration::from_hours(24);
     loop {
-        tasks::next_tick(SWEEP_INTERVAL).await;
+        let exceeded = OptionFuture::from(budget.as_ref().map(|budget| budget.exceeded.notified()));
+        let ahead = tokio::select! {
+            () = tasks::next_tick(SWEEP_INTERVAL) => Duration::ZERO,
+            Some(()) = exceeded => IDLE_TIMEOUT_MAX,
+        };
         let now = Instant::now();
         for cluster in shared.snapshot.load().clusters.values() {
-            cluster.sweep(now);
+            cluster.sweep(now + ahead);
         }
-        shared.dynamic_forward_proxy.sweep(now);
+        shared.dynamic_forward_proxy.sweep(now + ahead);
         if let Some(captured) = &captured {
             captured.sweep(&shared, now);
         }

@@ -87,7 +87,7 @@ impl HashPolicy {
 }
 
 /// The value of a cookie without its quotes, unless it is empty.
-fn cookie<'a>(request: &'a RequestHead, name: &str) -> Option<&'a [u8]> {
+pub(crate) fn cookie<'a>(request: &'a RequestHead, name: &str) -> Option<&'a [u8]> {
     let mut pairs = request.headers.get_all(COOKIE).flat_map(|all| all.split(|byte| *byte == b';'));
     let value = pairs.find_map(|pair| pair.trim_ascii_start().strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
     let value = if let [b'"', inner @ .., b'"'] = value { inner } else { value };

@@ -46,7 +46,7 @@ pub struct BufferedBody {
 #[derive(Debug, Default)]
 pub(super) struct AllowedHeaders {
     /// `None` means all.
-    allowed: Option<Vec<StringMatcher>>,
+    pub(super) allowed: Option<Vec<StringMatcher>>,
     disallowed: Vec<StringMatcher>,
 }
 

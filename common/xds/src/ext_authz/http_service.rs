@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     FilterRequest,
+    format::Format,
     matcher::StringMatcher,
     mutation::Mutations,
     wire::{ErrorContext, XdsError, optional_duration, reject_unread_fields},
@@ -32,6 +33,8 @@ use crate::{
 pub(super) const ALWAYS_ALLOWED: [&str; 4] = ["authorization", ":authority", ":method", ":path"];
 /// Lists, in a check response, the headers to remove from the request.
 const HEADERS_TO_REMOVE: &str = "x-envoy-auth-headers-to-remove";
+/// The headers that describe the check response itself, or would change where the request goes.
+const OF_CHECK_RESPONSE: [&str; 6] = ["content-encoding", "content-length", "content-type", "date", "host", "server"];
 
 #[derive(Debug)]
 pub(super) struct HttpService {
@@ -46,6 +49,10 @@ pub(super) struct HttpService {
     to_client: Vec<StringMatcher>,
     /// Headers of the check response that are added to the response of an allowed request.
     to_client_on_success: Vec<StringMatcher>,
+    /// Whether all headers of the check response replace those of the request, except for [`OF_CHECK_RESPONSE`].
+    pub(super) copies_all_headers: bool,
+    /// Only if checks go to a fixed URL, as in nginx. It has the compiled target.
+    pub(super) subrequest: Option<Box<(proto::route::Subrequest, Format)>>,
 }
 
 impl HttpService {
@@ -76,6 +83,8 @@ impl HttpService {
             added_upstream: list(response.allowed_upstream_headers_to_append.take())?,
             to_client: list(response.allowed_client_headers.take())?,
             to_client_on_success: list(response.allowed_client_headers_on_success.take())?,
+            copies_all_headers: false,
+            subrequest: None,
         };
         reject_unread_fields(&response)?;
         reject_unread_fields(&wire)?;
@@ -97,12 +106,19 @@ impl HttpService {
         }
         headers.insert(HOST, &original.host);
         headers.insert_number(CONTENT_LENGTH, body.len());
-        let record = self.added.has_operators().then(|| unfiltered.stream_info());
+        let record = self.added.has_operators().then(|| {
+            if self.subrequest.is_some() { unfiltered.stream_info_as_sent() } else { unfiltered.stream_info() }
+        });
         self.added.apply_with(&mut headers, |_| record.as_ref());
-        let mut request = Request::builder()
-            .method(original.method.as_str())
-            .uri(format!("{}{target}", self.path_prefix))
-            .body(body)?;
+        let (method, target) = match self.subrequest.as_deref() {
+            None => (&original.method, format!("{}{target}", self.path_prefix)),
+            Some((subrequest, target)) => {
+                headers.insert(HOST, &subrequest.authority);
+                headers.remove(http::header::EXPECT);
+                (&subrequest.method, target.url(&unfiltered.stream_info_as_sent()))
+            }
+        };
+        let mut request = Request::builder().method(method.as_str()).uri(target).body(body)?;
         *request.headers_mut() = headers.to_map(KnownHeaders::default())?;
         Ok(request)
     }
@@ -110,10 +126,15 @@ impl HttpService {
     /// Parses a check response.
     pub(super) fn check_result(&self, check_response: AuthzResponse) -> Result<CheckResult, AuthzError> {
         let AuthzResponse { status, mut headers, body, .. } = check_response;
-        if status.is_server_error() {
+        let (is_allowed, is_denied) = match self.subrequest {
+            None => (status == StatusCode::OK, !status.is_server_error()),
+            Some(_) => (status.is_success(), [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&status)),
+        };
+        if !is_allowed && !is_denied {
             return Err(AuthzError::Unavailable(format!("the authorization service responded with status {status}")));
         }
-        if status != StatusCode::OK {
+        if !is_allowed {
+            let body = if self.subrequest.is_some() { Bytes::new() } else { body };
             headers.remove(CONTENT_LENGTH);
             headers.remove(HEADERS_TO_REMOVE);
             let is_allowed = |name: &HeaderName| {
@@ -133,7 +154,9 @@ impl HttpService {
         for (name, value) in &headers {
             let overwrite = HeaderAppendAction::OverwriteIfExistsOrAdd;
             let add = HeaderAppendAction::AppendIfExistsOrAdd;
-            if any_matches(&self.to_upstream, name) {
+            if any_matches(&self.to_upstream, name)
+                || (self.copies_all_headers && !OF_CHECK_RESPONSE.contains(&name.as_str()))
+            {
                 mutations.set(name.as_str(), value.as_bytes(), overwrite)?;
             }
             if any_matches(&self.added_upstream, name) {

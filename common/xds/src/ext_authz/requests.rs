@@ -5,10 +5,12 @@ use std::{mem, time::Instant};
 use bytes::Bytes;
 use http::{Extensions, Request, StatusCode};
 use message::Headers;
+use prost::Message;
 use proto::envoy::{
     extensions::filters::http::ext_authz::v3::{BufferSettings, ExtAuthz, ext_authz::Services},
     r#type::v3::HttpStatus,
 };
+use proto::route::ExternalAuth;
 
 use super::{
     AuthzCluster, AuthzError, AuthzResponse, api_version,
@@ -21,6 +23,7 @@ use super::{
 };
 use crate::{
     DryRun, FilterRequest, LocalReply, ResponseFlags, Sanitizer,
+    format::Format,
     mutation::Mutations,
     wire::{ErrorContext, XdsError, reject_unread_fields},
 };
@@ -41,8 +44,10 @@ pub struct Authorizer {
     pub(crate) is_dry_run: bool,
     /// `None` if its responses are not cached.
     pub(crate) cache: Option<CachePolicy>,
+    /// Where a client is redirected that the service denies with status 401.
+    sign_in_url: Option<Format>,
     /// What it was compiled from.
-    settings: Box<ExtAuthz>,
+    settings: Box<(ExtAuthz, Option<ExternalAuth>)>,
 }
 
 impl PartialEq for Authorizer {
@@ -54,7 +59,7 @@ impl PartialEq for Authorizer {
 #[derive(Debug)]
 enum Service {
     Grpc(GrpcService),
-    Http(HttpService),
+    Http(Box<HttpService>),
 }
 
 /// How much of a request's body a service gets.
@@ -74,7 +79,7 @@ pub(crate) struct ResponseMutations(pub(crate) Mutations);
 impl Authorizer {
     /// Parses the settings of the filter, without `filter_enabled_metadata`.
     pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, XdsError> {
-        let settings = Box::new(wire.clone());
+        let settings = Box::new((wire.clone(), None));
         api_version(mem::take(&mut wire.transport_api_version))?;
         let status = status_on_error(wire.status_on_error.take())?;
         let allowed = wire.allowed_headers.take();
@@ -86,7 +91,7 @@ impl Authorizer {
             }
             Services::HttpService(http) => {
                 let (service, target) = HttpService::compile(http).within(|| "http_service".to_owned())?;
-                (Service::Http(service), target, &http_service::ALWAYS_ALLOWED[..])
+                (Service::Http(Box::new(service)), target, &http_service::ALWAYS_ALLOWED[..])
             }
         };
         let authorizer = Self {
@@ -98,12 +103,30 @@ impl Authorizer {
             clears_route_cache: mem::take(&mut wire.clear_route_cache),
             is_dry_run: mem::take(&mut wire.shadow_mode),
             cache: None,
+            sign_in_url: None,
             settings,
         };
         // The names of Envoy's statistics, which this proxy does not have. It always validates the mutations.
         wire.stat_prefix.clear();
         wire.validate_mutations = false;
         reject_unread_fields(&wire)?;
+        Ok(authorizer)
+    }
+
+    /// Parses the external authorization of one route.
+    pub(crate) fn for_route(wire: &ExternalAuth) -> Result<Self, XdsError> {
+        let settings = ExtAuthz::decode(&*wire.ext_authz).map_err(|error| XdsError::invalid("ext_authz", error))?;
+        let mut authorizer = Self::compile(settings)?;
+        authorizer.settings.1 = Some(wire.clone());
+        authorizer.sign_in_url =
+            (!wire.sign_in_url.is_empty()).then(|| Format::compile(&wire.sign_in_url)).transpose()?;
+        if let Service::Http(service) = &mut authorizer.service {
+            service.copies_all_headers = wire.copies_all_headers;
+            if let Some(subrequest) = &wire.subrequest {
+                service.subrequest = Some(Box::new((subrequest.clone(), Format::compile(&subrequest.target)?)));
+                authorizer.allowed_headers.allowed = None;
+            }
+        }
         Ok(authorizer)
     }
 
@@ -200,7 +223,12 @@ impl Authorizer {
                 }
                 Err(error) => self.failure(rule, &error.into()),
             },
-            Ok(CheckResult::Denied { status, headers, body }) => {
+            Ok(CheckResult::Denied { mut status, mut headers, body }) => {
+                let sign_in_url = self.sign_in_url.as_ref().filter(|_| status == StatusCode::UNAUTHORIZED);
+                if let Some(Ok(location)) = sign_in_url.map(|url| url.url(&request.stream_info_as_sent()).try_into()) {
+                    status = StatusCode::FOUND;
+                    headers.insert(http::header::LOCATION, location);
+                }
                 Some(LocalReply { headers, ..denial(status, body.into(), format!("ext_authz_denied[{rule}]")) })
             }
             Err(failed) => self.failure(rule, &failed),

@@ -72,6 +72,7 @@ fn with_request<T>(test: impl FnOnce(&mut FilterRequest<'_>) -> T) -> (T, Reques
         .header("authorization", "Bearer t");
     let mut head = RequestHead::from(request.body(()).expect("a request").into_parts().0);
     let connection = ConnectionInfo {
+        load_balancer: None,
         peer_address: ([10, 0, 0, 7], 1234).into(),
         local_address: ([10, 0, 0, 8], 80).into(),
         peer_identity: Some("spiffe://cluster.local/ns/default/sa/caller".into()),

@@ -5,6 +5,7 @@
 mod operators;
 mod time;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::{
     envoy::config::core::v3::{SubstitutionFormatString, substitution_format_string},
     google::protobuf::{Struct, Value as WireValue, value::Kind},
@@ -110,6 +111,22 @@ impl Format {
             }
         }
         text
+    }
+
+    /// The text for a record, as a URL. Within the query, values are percent-encoded, so that a client cannot add a parameter.
+    pub(crate) fn url(&self, record: &StreamInfo) -> String {
+        const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+        let mut budget = EXPANDED_BYTES_MAX;
+        let mut url = String::new();
+        for part in &self.0 {
+            let text = Self(vec![part.clone()]).text_within(record, "", &mut budget);
+            if matches!(part, FormatSegment::Operator(..)) && url.contains('?') {
+                url.extend(utf8_percent_encode(&text, ESCAPED));
+            } else {
+                url.push_str(&text);
+            }
+        }
+        url
     }
 
     /// A single operator keeps its type.

@@ -39,7 +39,9 @@ impl HttpFilter for RequestBodyLimit {
                 ..LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large")
             });
         }
-        head.extensions.insert(*self);
+        // Both the listener and the route may have a limit.
+        let Self(lowest) = head.extensions.get_or_insert(*self);
+        *lowest = self.0.min(*lowest);
         Decision::Continue
     }
 }

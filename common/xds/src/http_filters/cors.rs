@@ -42,6 +42,9 @@ struct Policy {
     allows_credentials: bool,
     /// Whether preflight requests from origins that do not match are forwarded upstream.
     forwards_unmatched: bool,
+    /// Whether responses allow the origin `*`, in place of the request's origin.
+    sends_wildcard: bool,
+    preflight_status: StatusCode,
 }
 
 /// The origin of a request, if the policy allows it.
@@ -49,7 +52,17 @@ struct Policy {
 struct AllowedOrigin(Vec<u8>);
 
 pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
-    let mut wire: CorsPolicy = unpack(config)?;
+    Ok(Arc::new(policy(unpack(config)?)?))
+}
+
+/// A policy with the responses of ingress-nginx, whose default allows all origins and credentials. That default is safe only with a
+/// literal `*`, for which browsers send no credentials. Echoing the origin would let every site read a user's data.
+pub(super) fn compile_for_route(encoded: &[u8]) -> Result<Arc<dyn HttpFilter>, XdsError> {
+    let policy = policy(prost::Message::decode(encoded).map_err(|error| XdsError::invalid("cors", error))?)?;
+    Ok(Arc::new(Policy { sends_wildcard: policy.allows(b"*"), preflight_status: StatusCode::NO_CONTENT, ..policy }))
+}
+
+fn policy(mut wire: CorsPolicy) -> Result<Policy, XdsError> {
     let origins = mem::take(&mut wire.allow_origin_string_match);
     let policy = Policy {
         fraction: Fraction::or_all(wire.filter_enabled.take())?,
@@ -60,9 +73,11 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
         max_age: optional_header_value("max_age", &mut wire.max_age)?,
         allows_credentials: flag(wire.allow_credentials.take()),
         forwards_unmatched: enabled(wire.forward_not_matching_preflights.take()),
+        sends_wildcard: false,
+        preflight_status: StatusCode::OK,
     };
     reject_unread_fields(&wire)?;
-    Ok(Arc::new(policy))
+    Ok(policy)
 }
 
 /// Whether this is a CORS preflight request.
@@ -84,7 +99,7 @@ impl HttpFilter for Policy {
         let Some(origin) = origin else { return Decision::Continue };
         let is_allowed = self.allows(origin);
         if is_allowed {
-            head.extensions.insert(AllowedOrigin(origin.to_vec()));
+            head.extensions.insert(AllowedOrigin(if self.sends_wildcard { b"*" } else { origin }.to_vec()));
         }
         if !is_preflight(head) || (!is_allowed && self.forwards_unmatched) {
             return Decision::Continue;
@@ -93,7 +108,7 @@ impl HttpFilter for Policy {
         Decision::LocalReply(LocalReply {
             headers,
             details: Some("cors_response".into()),
-            ..LocalReply::new(StatusCode::OK, "")
+            ..LocalReply::new(self.preflight_status, "")
         })
     }
 

@@ -33,6 +33,10 @@ pub(super) fn compile_caching(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsEr
     filter(ExtAuthz::decode(wire.ext_authz).map_err(|error| XdsError::invalid("ext_authz", error))?, Some(cache))
 }
 
+pub(super) fn compile_for_route(wire: &proto::route::ExternalAuth) -> Result<Arc<dyn HttpFilter>, XdsError> {
+    Ok(Arc::new(ExternalAuthorization { enabled_by: None, authorizer: Arc::new(Authorizer::for_route(wire)?) }))
+}
+
 fn filter(mut wire: ExtAuthz, cache: Option<CachePolicy>) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let enabled_by = wire.filter_enabled_metadata.take().map(|matcher| MetadataMatcher::compile(matcher, RBAC_FILTER));
     let enabled_by = enabled_by.transpose().within(|| "filter_enabled_metadata".to_owned())?;

@@ -3,7 +3,7 @@
 //! - Filters run in the order of the listener's `http_filters`. They see every request, whatever its route's action,
 //!   and also when no route matches.
 //! - A route's `typed_per_filter_config` replaces the listener's configuration of the filter with the same name,
-//!   or disables it.
+//!   or disables it. A route may also have filters of its own, which come last: see [`of_route`].
 //! - A filter decides and does no I/O. The proxy enforces the decision.
 //!
 //! To add a filter, write a module that parses its configuration and implements [`HttpFilter`], and add one line to
@@ -18,6 +18,7 @@ mod grpc_web;
 mod header_mutation;
 mod jwt_authn;
 mod limits;
+mod of_route;
 mod rbac;
 mod vary;
 
@@ -54,6 +55,7 @@ pub use compressor::{Compressor, ContentCoding};
 pub use grpc_web::{GrpcWebCall, WebEncoding};
 pub use header_mutation::HeaderMutation;
 pub use jwt_authn::RequestAge;
+pub use of_route::{ClientLimits, OwnFilters, PasswordCheck, parse_range};
 pub use rbac::AuditedRules;
 pub(crate) use rbac::MatchedRules;
 
@@ -148,6 +150,10 @@ pub enum Decision {
     ApiProducts(crate::ApiProducts),
     /// The request is charged to these limits, once it has passed all filters.
     RateLimits(crate::RateLimits),
+    /// The request continues if its password is right.
+    Password(PasswordCheck),
+    /// The request continues if its client is within these limits.
+    ClientLimits(Arc<ClientLimits>),
     /// The route cache is cleared, since the filter has changed the request. Then the next filter sees it.
     ClearRouteCache,
 }
@@ -181,9 +187,14 @@ pub struct HttpFilters {
     pub envoy_headers: bool,
 }
 
-/// The filter configurations of one route, by filter name.
+/// The filters of one route.
 #[derive(Clone, Debug, Default)]
-pub struct RouteFilters(BTreeMap<String, Arc<dyn HttpFilter>>);
+pub struct RouteFilters {
+    /// They replace the listener's filters of the same names.
+    overrides: BTreeMap<String, Arc<dyn HttpFilter>>,
+    /// They follow the listener's filters.
+    pub own: Option<Arc<OwnFilters>>,
+}
 
 impl HttpFilters {
     /// Parses `http_filters`, which must end with the router.
@@ -209,11 +220,17 @@ impl HttpFilters {
     }
 
     /// The filters that a request passes. `route`: the overrides of its route.
+    #[inline]
     pub fn of_route<'a>(
         &'a self,
         route: Option<&'a RouteFilters>,
     ) -> impl DoubleEndedIterator<Item = &'a dyn HttpFilter> {
-        self.filters.iter().map(move |(name, filter)| &**route.and_then(|route| route.0.get(name)).unwrap_or(filter))
+        let of_listener = self
+            .filters
+            .iter()
+            .map(move |(name, filter)| route.and_then(|route| route.overrides.get(name)).unwrap_or(filter));
+        let own = route.and_then(|route| route.own.as_ref()).map_or(&[][..], |own| &own.filters);
+        of_listener.chain(own).map(Arc::as_ref)
     }
 
     /// The clusters that filters call.
@@ -225,16 +242,19 @@ impl HttpFilters {
 impl RouteFilters {
     /// The fraction of the route's requests that a fault aborts, and their response.
     pub fn injected_abort(&self) -> Option<&(Fraction, LocalReply)> {
-        self.0.values().find_map(|filter| filter.injected_abort())
+        self.overrides.values().find_map(|filter| filter.injected_abort())
     }
 
     /// Parses `typed_per_filter_config`; filters that it does not name keep the configuration of `outer`.
-    pub(crate) fn compile(wire: HashMap<String, Any>, outer: &Self) -> Result<Self, XdsError> {
+    pub(crate) fn compile(mut wire: HashMap<String, Any>, outer: &Self) -> Result<Self, XdsError> {
         let mut filters = outer.clone();
+        if let Some(config) = wire.remove(OwnFilters::NAME) {
+            filters.own = Some(Arc::new(OwnFilters::compile(&config).within(|| OwnFilters::NAME.to_owned())?));
+        }
         for (name, config) in wire {
             let filter = if config.type_url == FilterConfig::type_url() { disabled(&config) } else { compile(&config) };
             let filter = filter.within(|| format!("typed_per_filter_config {name:?}"))?;
-            filters.0.insert(name, filter);
+            filters.overrides.insert(name, filter);
         }
         Ok(filters)
     }

@@ -1,6 +1,7 @@
 //! The settings of a proxy. `Default` is the only place that holds default values.
 
 mod health_check;
+mod memory_limit;
 mod pod_probe;
 mod server_address;
 
@@ -419,9 +420,12 @@ types::limits! {
     pub struct Limits {
         /// Worker threads; 0 starts one for each core, but at most two in a sidecar.
         pub workers: usize = 0,
-        /// Concurrent client connections for each worker, and in total at most half the open file limit. At the limit,
+        /// Concurrent client connections for each worker, and in total at most 7/16 of the open file limit. At the limit,
         /// an idle connection is evicted, or one of a client with far more connections than others.
         pub connections_max: usize = 8_192,
+        /// The memory of a gateway; 0 for the limit of its cgroup, its process or its machine. It sheds load when its clients
+        /// together hold about half of this.
+        pub gateway_memory_bytes: usize = 0,
         /// Maximum number of headers in one message, at most 512.
         pub headers_max: usize = 100,
         /// Maximum size of an HTTP/1.1 start line and headers.
@@ -430,7 +434,9 @@ types::limits! {
         pub h2_header_bytes_max: u32 = 60 << 10,
         /// Maximum size of a request URI.
         pub uri_bytes_max: usize = xds::URI_BYTES_MAX,
-        /// Concurrent streams of a client's HTTP/2 connection to a gateway or an inbound port. Each may buffer a flow control window.
+        /// Concurrent streams of a client's HTTP/2 connection to a gateway.
+        pub gateway_h2_streams_max: u32 = 100,
+        /// Concurrent streams of a client's HTTP/2 connection to an inbound port. Each may buffer a flow control window.
         pub h2_streams_max: u32 = 1_024,
         /// Concurrent streams of an HTTP/2 connection from a sidecar's own workload. A gRPC client opens no second
         /// connection.
@@ -537,18 +543,42 @@ types::limits! {
 }
 
 impl Limits {
-    /// Concurrent client connections of the whole proxy. Upstream connections need as many file descriptors again.
-    pub fn client_connections(&self) -> usize {
+    /// The sockets that the proxy may have towards its clients, and again towards endpoints. An eighth of the open file limit
+    /// remains for its other work.
+    pub fn sockets_per_side() -> usize {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-        let files = files.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX);
-        self.connections_max.saturating_mul(self.worker_count()).min(files / 2)
+        files.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX) / 16 * 7
+    }
+
+    /// Concurrent client connections of the whole proxy.
+    pub fn client_connections(&self) -> usize {
+        self.connections_max.saturating_mul(self.worker_count()).min(Self::sockets_per_side())
+    }
+
+    /// These limits with a gateway's memory. Each kind of optional buffer gets at most a sixteenth of it.
+    #[must_use]
+    pub fn for_gateway(self) -> Self {
+        /// About what the state of a compressor takes.
+        const COMPRESSOR_BYTES: usize = 512 << 10;
+        let memory =
+            if self.gateway_memory_bytes == 0 { memory_limit::of_process() } else { self.gateway_memory_bytes };
+        let share = memory / 16;
+        Self {
+            gateway_memory_bytes: memory,
+            h2_window_growth_bytes_max: self.h2_window_growth_bytes_max.min(share),
+            retry_buffer_total_bytes_max: self.retry_buffer_total_bytes_max.min(share),
+            mirrored_bytes_max: self.mirrored_bytes_max.min(share),
+            compressed_responses_max: self.compressed_responses_max.min(share / COMPRESSOR_BYTES),
+            ..self
+        }
     }
 
     /// These limits with a sidecar's default number of workers, which does not grow with the host. Source: Istio's
     /// `concurrency`.
     #[must_use]
     pub fn for_sidecar(self) -> Self {
-        if self.workers == 0 { Self { workers: self.worker_count().min(2), ..self } } else { self }
+        let workers = if self.workers == 0 { self.worker_count().min(2) } else { self.workers };
+        Self { workers, gateway_memory_bytes: 0, ..self }
     }
 
     /// The number of worker threads to start.

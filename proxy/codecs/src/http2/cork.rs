@@ -64,6 +64,16 @@ impl<S: AsyncWrite + Unpin> Cork<S> {
         self.0.lock().read_bytes
     }
 
+    /// Gives access to the wrapped stream, which `h2` does not.
+    pub fn with_stream<T>(&self, access: impl FnOnce(&mut S) -> T) -> T {
+        access(&mut self.0.lock().io)
+    }
+
+    /// The memory of the bytes that wait for a slow peer.
+    pub fn buffered_bytes(&self) -> usize {
+        self.0.lock().unwritten.capacity()
+    }
+
     /// Calls `poll`, and then flushes what it has written. Under backpressure, the task is woken to call this again.
     pub fn batch<T>(&self, cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> T) -> T {
         let mut state = self.0.lock();

@@ -39,22 +39,35 @@ impl FlowControl {
     /// number of open streams. If the windows should grow, `set_windows` gets the connection's window, and the streams' window if
     /// that has changed. `set_windows` returns whether `h2` has applied them.
     pub fn begin_poll(&self, read_bytes: usize, streams: usize, set_windows: impl FnOnce(u32, Option<u32>) -> bool) {
-        let State { windows, pinger, bodies, bytes_since_coalescing } = &mut *self.0.lock();
+        let mut state = self.0.lock();
+        let State { windows, pinger, bodies, bytes_since_coalescing } = &mut *state;
         let read_by_body = bodies.iter().filter_map(Weak::upgrade).map(|body| body.lock().read_bytes);
         windows.received(read_bytes);
         windows.update(streams, || read_by_body.max().unwrap_or(0), || pinger.round_trip());
         windows.apply(set_windows);
         *bytes_since_coalescing += read_bytes;
         if *bytes_since_coalescing >= COALESCING_INTERVAL_BYTES {
-            *bytes_since_coalescing = 0;
-            bodies.retain(|body| body.upgrade().map(|body| body.lock().coalesce_frames()).is_some());
+            drop(state);
+            self.coalesce();
         }
+    }
+
+    /// Moves the waiting frames of each body into one buffer.
+    pub fn coalesce(&self) {
+        let mut state = self.0.lock();
+        state.bytes_since_coalescing = 0;
+        state.bodies.retain(|body| body.upgrade().map(|body| body.lock().coalesce_frames()).is_some());
     }
 
     /// Grows the connection's receive window, so that this many streams can stall without blocking each other. Returns false if it
     /// cannot grow that far.
     pub fn cover_streams(&self, streams: usize) -> bool {
         self.0.lock().windows.cover(streams)
+    }
+
+    /// The memory of the payloads that wait for slow readers.
+    pub fn buffered_bytes(&self) -> usize {
+        self.0.lock().bodies.iter().filter_map(Weak::upgrade).map(|body| body.lock().buffered_bytes()).sum()
     }
 
     pub(super) fn add(&self, body: &Arc<Mutex<ReceiveBuffer>>) {

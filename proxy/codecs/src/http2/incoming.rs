@@ -48,6 +48,10 @@ impl Incoming {
 }
 
 impl ReceiveBuffer {
+    pub(super) fn buffered_bytes(&mut self) -> usize {
+        self.coalesced.capacity().max(self.stream.flow_control().used_capacity())
+    }
+
     /// Coalesces the frames that wait in `h2`, where each takes some hundred bytes whatever its size.
     pub(super) fn coalesce_frames(&mut self) {
         // `h2` keeps one waker, which has to stay the reader's. It repeats an error or the end of stream for the reader.

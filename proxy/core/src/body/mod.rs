@@ -7,6 +7,7 @@
 mod base64_decoder;
 mod client_stream;
 mod grpc_messages;
+mod idle_timer;
 mod replay;
 mod tee;
 
@@ -36,10 +37,12 @@ use self::{
     client_stream::ClientStream,
     tee::{MirroredBody, Tee},
 };
+use crate::overload;
 
 pub(crate) use self::{
     client_stream::SharedSocket,
     grpc_messages::GrpcMessages,
+    idle_timer::IdleTimer,
     replay::{Replay, RetryBuffer, RetryBufferBudget},
     tee::{MirrorBudget, tee},
 };
@@ -116,6 +119,7 @@ pub(crate) struct BodyStats {
     responded: AtomicBool,
     /// Whether the last poll of the body was pending, or failed.
     awaits_client: AtomicBool,
+    last_frame: parking_lot::Mutex<Option<Instant>>,
 }
 
 impl UploadProgress for BodyStats {
@@ -153,6 +157,7 @@ impl BodyStats {
             Some(Ok(frame)) => {
                 let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
                 self.bytes.fetch_add(bytes, Relaxed);
+                *self.last_frame.lock() = Some(Instant::now());
             }
             Some(Err(BodyError::Malformed(_))) => self.set_client_error(ClientBodyError::Malformed),
             Some(Err(BodyError::Stalled)) => self.set_client_error(ClientBodyError::Stalled),
@@ -201,7 +206,8 @@ impl Body for ClientBody {
 pub(crate) struct StreamingBody {
     body: ClientBody,
     /// Removes reserved headers from the body's trailers.
-    sanitizer: Arc<Sanitizer>,
+    pub(crate) sanitizer: Arc<Sanitizer>,
+    account: net::Account,
     /// What was read before the body is sent, and whether nothing follows.
     read_ahead: VecDeque<Frame<Bytes>>,
     ended: bool,
@@ -224,6 +230,7 @@ impl StreamingBody {
         body: ClientBody,
         body_stats: Arc<BodyStats>,
         sanitizer: Arc<Sanitizer>,
+        account: net::Account,
         idle_timeout: Duration,
         grpc: bool,
     ) -> Self {
@@ -232,6 +239,7 @@ impl StreamingBody {
         Self {
             body,
             sanitizer,
+            account,
             read_ahead: VecDeque::new(),
             ended: false,
             body_stats,
@@ -324,6 +332,9 @@ impl StreamingBody {
         self.idle_timer = None;
         if let Some(trailers) = polled.as_mut().and_then(|frame| frame.as_mut().ok()?.trailers_mut()) {
             self.sanitizer.sanitize_trailers(trailers);
+        }
+        if let Some(chunk) = polled.as_mut().and_then(|frame| frame.as_mut().ok()?.data_mut()) {
+            overload::reserve_chunk(&self.account, chunk);
         }
         self.body_stats.record(polled.as_ref());
         if let (Some(messages), Some(Ok(frame))) = (&mut self.messages, &polled)

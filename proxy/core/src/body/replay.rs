@@ -63,12 +63,14 @@ struct Buffered {
     trailers: Option<Box<HeaderMap>>,
     budget: RetryBufferBudget,
     permit: Option<OwnedSemaphorePermit>,
+    /// At a gateway, all bytes count against the client's connection.
+    reservation: net::Reservation,
 }
 
 impl RetryBuffer {
     /// The buffer, and the body of the first attempt.
     pub(crate) fn new(body: StreamingBody, budget: RetryBufferBudget) -> (Self, Replay) {
-        let buffered = Some(Buffered::new(budget));
+        let buffered = Some(Buffered::new(budget, &body.account));
         let shared = Arc::new(Mutex::new(SharedBody { body, attempt: 0, buffered, ended: false }));
         (Self(shared.clone()), Replay { shared, attempt: 0, data: Bytes::new(), trailers: None })
     }
@@ -94,8 +96,14 @@ impl Drop for RetryBuffer {
 }
 
 impl Buffered {
-    fn new(budget: RetryBufferBudget) -> Self {
-        Self { data: Vec::new(), trailers: None, budget, permit: None }
+    fn new(budget: RetryBufferBudget, account: &net::Account) -> Self {
+        Self {
+            data: Vec::new(),
+            trailers: None,
+            budget,
+            permit: None,
+            reservation: account.reserve(net::Usage::default()),
+        }
     }
 
     /// `None` if the frame exceeds the limit or the budget.
@@ -113,6 +121,7 @@ impl Buffered {
             }
         }
         self.data.extend_from_slice(data);
+        self.reservation.resize(self.data.capacity());
         Some(self)
     }
 }
@@ -163,8 +172,16 @@ mod tests {
     #[test]
     fn large_bodies_share_the_budget_until_their_last_attempt() {
         let budget = RetryBufferBudget::new(&Limits { retry_buffer_total_bytes_max: 100, ..Limits::default() });
-        let buffer = |bytes| Buffered::new(budget.clone()).with(&Frame::data(vec![0; bytes].into()));
-        let body = StreamingBody::new(ClientBody::Empty, Arc::default(), Arc::default(), Duration::MAX, true);
+        let buffer =
+            |bytes| Buffered::new(budget.clone(), &net::Account::default()).with(&Frame::data(vec![0; bytes].into()));
+        let body = StreamingBody::new(
+            ClientBody::Empty,
+            Arc::default(),
+            Arc::default(),
+            net::Account::default(),
+            Duration::MAX,
+            true,
+        );
         let (first, _streaming) = RetryBuffer::new(body, budget.clone());
         first.0.lock().buffered = buffer(GUARANTEED_BYTES + 100);
         assert!(buffer(GUARANTEED_BYTES).is_some());

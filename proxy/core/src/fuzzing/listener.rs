@@ -96,6 +96,7 @@ impl TestListener {
         HttpConnection {
             shared: Arc::new(shared),
             worker: 0,
+            account: net::Account::default(),
             role: Role::of(&config),
             config,
             policy_version: 0,

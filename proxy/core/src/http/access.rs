@@ -1,6 +1,6 @@
 //! Re-authorizes an in-flight request when policies or routes change, or its API key expires.
 //!
-//! - When the listener changes, the request's original head passes the new filters that control access. The request pauses
+//! - When the listener or the route's own filters change, the request's original head passes the new filters that control access. The request pauses
 //!   meanwhile, and is aborted if they deny it. The other requests of its connection are not affected.
 //! - An external authorization service is called again only if it did not check the request before, or if its
 //!   settings have changed. It then gets no body.
@@ -155,7 +155,13 @@ impl RequestAuthorization {
         let connection = self.begin();
         // After a denial, new routes must not interrupt the local reply.
         let forwarded = self.grant.forwarded.take();
-        let needs_filters = has_expired || connection.policy_version != policy_version;
+        let has_other_filters = self
+            .grant
+            .authorized
+            .as_mut()
+            .zip(forwarded.as_ref())
+            .is_some_and(|(authorized, forwarded)| authorized.follow_route(&connection, forwarded));
+        let needs_filters = has_expired || has_other_filters || connection.policy_version != policy_version;
         if let Some(authorized) = self.grant.authorized.as_mut().filter(|_| needs_filters) {
             authorized.authorize(&connection).await?;
         }
@@ -191,6 +197,18 @@ impl ForwardedRequest {
 }
 
 impl AuthorizedRequest {
+    /// Takes the route that the request would get now, if that route has other filters of its own. Returns whether it has.
+    fn follow_route(&mut self, connection: &HttpConnection, forwarded: &ForwardedRequest) -> bool {
+        let head = if let RoutedBy::FilteredHead(head) = &forwarded.routed_by { head } else { &self.head };
+        let request = RequestView::new(head, &connection.downstream.info);
+        let snapshot = connection.shared.snapshot.load();
+        let now =
+            snapshot.route_table(&connection.config.routes, request.authority).and_then(|table| table.route(&request));
+        let version = |route: &Arc<Route>| route.filters.own.as_ref().map(|own| own.version);
+        let changed = now.filter(|now| version(now) != self.route.as_ref().and_then(version));
+        changed.inspect(|now| self.route = Some(Arc::clone(now))).is_some()
+    }
+
     async fn authorize(&mut self, connection: &HttpConnection) -> Result<(), Failure> {
         // After a denial, the expiry must not interrupt the local reply, too.
         self.key_expiry = None;
@@ -224,6 +242,9 @@ impl AuthorizedRequest {
                 };
                 decision = authz_check.decide(&mut request, response.clone());
                 self.checks.push(ExtAuthzResult { authorizer, response });
+            }
+            if let Decision::Password(check) = decision {
+                decision = connection.shared.password_checks.verify(check, request.client()).await;
             }
             if let Decision::ApiProducts(products) = &decision {
                 products

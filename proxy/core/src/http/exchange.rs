@@ -90,6 +90,8 @@ pub(super) struct Routed {
     pub(super) cluster: Result<Arc<Cluster>, StatusCode>,
     /// The hash and the `set-cookie` header of a new affinity cookie, if that has chosen the cluster.
     pub(super) new_session: Option<Box<(u64, http::HeaderValue)>>,
+    /// The key of the endpoint that the client's session names, if the route has session persistence.
+    pub(super) session: Option<u64>,
 }
 
 impl Routed {
@@ -114,7 +116,10 @@ impl Exchange {
         let body = body_stats.map_or(RequestBody::Empty, |stats| {
             let sanitizer = connection.config.sanitizer.clone();
             let idle_timeout = connection.shared.limits.body_timeout;
-            RequestBody::Streaming(StreamingBody::new(body, stats, sanitizer, idle_timeout, record.grpc).into())
+            RequestBody::Streaming(
+                StreamingBody::new(body, stats, sanitizer, connection.account.clone(), idle_timeout, record.grpc)
+                    .into(),
+            )
         });
         Box::new(Self {
             snapshot: connection.shared.snapshot.load_full(),

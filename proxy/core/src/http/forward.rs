@@ -3,7 +3,7 @@
 //! 1. The timeout covers all attempts together, and the response's body.
 //! 2. A failed attempt is retried, if the retry policy and the cluster's circuit breaker allow it.
 //! 3. The circuit breaker for requests rejects an attempt immediately, and queues nothing.
-//! 4. The per-try timeout covers one attempt, up to the response's head.
+//! 4. The per-try timeout covers one attempt, up to the response's head. The idle timeout begins anew with each attempt.
 //! 5. The load balancer chooses the attempt's endpoint.
 
 use std::{
@@ -28,7 +28,7 @@ use super::{
     response_body::ResponseBody,
 };
 use crate::{
-    body::{BodyStats, RequestBody, RetryBuffer, RetryBufferBudget},
+    body::{BodyStats, IdleTimer, RequestBody, RetryBuffer, RetryBufferBudget},
     downstream::Instance,
     upstream::{
         BreakerResource, Cluster, DownstreamContext, Endpoint, LoadBalancerContext, Multiplexing, Permit,
@@ -46,6 +46,9 @@ pub(super) struct ForwardOptions<'a> {
     /// The hash of the request's key, for consistent hashing.
     pub(super) hash: Option<u64>,
     pub(super) timeout: Option<Duration>,
+    pub(super) idle_timeout: Option<Duration>,
+    /// The [`Endpoint::session_key`] that the client's session names.
+    pub(super) session: Option<u64>,
     pub(super) retry: Option<&'a RetryPolicy>,
     /// Whether a failed attempt may be retried. If not, only the per-try timeout of the retry policy applies.
     pub(super) may_retry: bool,
@@ -65,6 +68,7 @@ pub(super) struct Attempts {
     /// The address and the labels of the last attempt's endpoint.
     pub(super) upstream: Option<SocketAddr>,
     pub(super) labels: Option<PeerLabelsId>,
+    pub(super) session_key: u64,
     /// The request among those in flight, so that a hung or abandoned one counts for its endpoint.
     pub(super) in_flight: Option<InFlightId>,
     /// The endpoints of the attempts before the last.
@@ -130,7 +134,9 @@ impl<'a> UpstreamRequest<'a> {
         let policy = self.options.retry.filter(|_| self.options.may_retry);
         let is_multiplexed = self.options.downstream.multiplexing == Multiplexing::Begins;
         let protocol = if is_multiplexed { Protocol::Negotiated } else { config.http.protocol };
-        let replays = policy.is_some_and(|policy| policy.needs_replay(protocol, self.head.version));
+        let replays = policy.is_some_and(|policy| {
+            policy.needs_replay(protocol, self.head.version) || policy.retries_idempotent(&self.head.method)
+        });
         let buffer = replays.then(|| self.buffer_body()).flatten();
         let per_try_timeout = self.options.retry.and_then(|policy| policy.per_try_timeout);
         let mut retry_permit = None;
@@ -141,7 +147,16 @@ impl<'a> UpstreamRequest<'a> {
             if retries == 0 {
                 breakers.record_request(&config.thresholds);
             }
-            let outcome = within(per_try_timeout, pin!(self.attempt(permit))).await;
+            let options = self.options;
+            let outcome = {
+                let attempt = pin!(self.attempt(permit));
+                match options.idle_timeout {
+                    None => within(per_try_timeout, attempt).await,
+                    Some(limit) => {
+                        within(per_try_timeout, Box::pin(unless_idle(limit, options, attempt)).as_mut()).await.flatten()
+                    }
+                }
+            };
             let outcome = outcome.unwrap_or_else(|| Err(self.record_no_response(Failure::PerTryTimeout)));
             let Some(policy) = policy.filter(|policy| self.should_retry(policy, &outcome)) else { return outcome };
             if retries >= policy.retries {
@@ -197,7 +212,9 @@ impl<'a> UpstreamRequest<'a> {
             Err(Failure::Connect(_)) => on_connect_failure,
             Err(Failure::Unsent) => any_error || on.reset || on.reset_before_request,
             Err(Failure::RefusedStream) => any_error || on.reset || on.refused_stream,
-            Err(Failure::Reset | Failure::BadResponse | Failure::PerTryTimeout) => any_error || on.reset,
+            Err(Failure::Reset | Failure::BadResponse | Failure::PerTryTimeout) => {
+                any_error || on.reset || policy.retries_idempotent(&self.head.method)
+            }
             Err(_) => false,
         }
     }
@@ -236,6 +253,8 @@ impl<'a> UpstreamRequest<'a> {
             return Ok(Some(self.cluster.instance(instance).ok_or(Failure::NoInstance)?.clone()));
         }
         let pinned = self.options.downstream.pinned.and_then(|pinned| pinned.endpoint_in(self.cluster));
+        let session = self.options.session.filter(|_| self.attempts.count == 0);
+        let pinned = pinned.or_else(|| self.cluster.balancer.of_session(session?, now).cloned());
         Ok(pinned.or_else(|| self.cluster.balancer.pick(now, self.balancer_context()).cloned()))
     }
 
@@ -255,6 +274,7 @@ impl<'a> UpstreamRequest<'a> {
         attempts.retried.extend(attempts.labels.replace(labels));
         attempts.count += 1;
         attempts.upstream = Some(endpoint.address);
+        attempts.session_key = endpoint.session_key;
         if let Some(in_flight) = attempts.in_flight {
             endpoint.telemetry.shard(self.worker).attempt_began(in_flight, labels);
         }
@@ -316,6 +336,26 @@ impl<'a> UpstreamRequest<'a> {
         }
         failure
     }
+}
+
+/// Runs an attempt with an idle timeout, which then continues in the response's body. `None` if it expires.
+async fn unless_idle(
+    limit: Duration,
+    options: &ForwardOptions<'_>,
+    attempt: impl Future<Output = Outcome>,
+) -> Option<Outcome> {
+    let mut timer = IdleTimer::new(limit);
+    let upload = options.upload.map(|(body_stats, _)| body_stats);
+    let mut outcome = tokio::select! {
+        biased;
+        outcome = attempt => outcome,
+        () = std::future::poll_fn(|cx| timer.poll_expired(cx, upload)) => return None,
+    };
+    if let Ok(response) = &mut outcome {
+        timer.restart();
+        response.body.idle_timer = Some(Box::new(timer));
+    }
+    Some(outcome)
 }
 
 /// Sends a request of the proxy itself, without retries.

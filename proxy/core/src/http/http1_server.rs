@@ -150,6 +150,7 @@ impl Server {
         let shared = self.shared.clone();
         let mut begun = false;
         let mut is_draining = false;
+        let mut partial_head = None;
         self.timer.set(idle);
         poll_fn(|cx| {
             let mut state = shared.0.lock();
@@ -163,6 +164,10 @@ impl Server {
                 if !begun && !socket.input.is_empty() {
                     begun = true;
                     self.timer.set(limit);
+                }
+                if begun {
+                    let reserve = || self.connection.account.reserve(net::Usage::default());
+                    partial_head.get_or_insert_with(reserve).resize(socket.input.capacity());
                 }
                 match socket.poll_fill(cx)? {
                     Poll::Ready(0) if begun => {

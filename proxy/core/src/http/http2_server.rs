@@ -18,7 +18,8 @@ use codecs::{
     BufferedSocket,
     http1::date,
     http2::{
-        Cork, FlowControl, Incoming, Outgoing, Pinger, SendBodyError, TunnelStream, Windows, strip_connection_headers,
+        Cork, FlowControl, FrameMeter, Incoming, Outgoing, Pinger, SendBodyError, TunnelStream, Windows,
+        strip_connection_headers,
     },
 };
 use futures_util::FutureExt;
@@ -51,13 +52,14 @@ use super::{
 };
 use crate::{
     body::{ClientBody, RequestBody},
+    overload,
     poll_on_wake::PollOnWake,
 };
 
 /// How often a mesh client is pinged, and how long it has to respond. TCP keepalive detects other dead clients.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from_secs(30));
 /// Locally reset streams, whose state is kept for a second. Trailers that are in flight on an evicted one would close
-/// the connection.
+/// the connection. A connection with few concurrent streams keeps ten times their number.
 const RESET_STREAMS_MAX: usize = 10_000;
 /// Stream errors that a client may cause on one connection. Each queues an `RST_STREAM`, which takes memory until the client
 /// reads it.
@@ -81,7 +83,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let pinger = Pinger::default();
     let flow_control = FlowControl::new(windows, client.shared.window_budget.clone(), pinger.clone());
     let rewriter = client.downstream.destination.is_some().then(AuthorityRewriter::default);
-    let cork = Cork::new(LingeringSocket { socket, rewriter, linger_timer: None });
+    let meter = client.account.has_budget().then(FrameMeter::default);
+    let cork = Cork::new(LingeringSocket { socket, rewriter, meter, linger_timer: None });
     let handshake = builder(&client, streams_max, windows).handshake(cork.clone());
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let keepalive = client.downstream.info.peer_identity.is_some().then_some(KEEP_ALIVE);
@@ -92,6 +95,10 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
     let mut ignores_goaway = PollOnWake::new(ignores_goaway);
     let mut streams = JoinSet::new();
+    let mut buffers = client.account.reserve(net::Usage::default());
+    let mut expansion = overload::HeaderExpansion::default();
+    let read_bytes = || cork.with_stream(|socket| socket.meter.as_ref().map_or(u64::MAX, FrameMeter::read_bytes));
+    let mut is_bomb = |head: &RequestHead| expansion.is_bomb(head, read_bytes);
     let ended = loop {
         let served = poll_fn(|cx| {
             while streams.try_join_next().is_some() {}
@@ -99,7 +106,19 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
                 connection.set_target_window_size(connection_window);
                 stream_window.is_none_or(|bytes| connection.set_initial_window_size(bytes).is_ok())
             });
-            cork.batch(cx, |cx| poll_streams(cx, &mut connection, &flow_control, &versions, &mut streams))
+            let polled = cork.batch(cx, |cx| {
+                poll_streams(cx, &mut connection, &flow_control, &versions, &mut streams, &mut is_bomb)
+            });
+            if let Some((in_h2, coalesces)) =
+                cork.with_stream(|socket| Some(socket.meter.as_mut()?.end_poll(streams.len())))
+            {
+                if coalesces {
+                    flow_control.coalesce();
+                }
+                buffers
+                    .resize(overload::CONNECTION_BYTES + in_h2 + cork.buffered_bytes() + flow_control.buffered_bytes());
+            }
+            polled
         });
         tokio::select! {
             biased;
@@ -122,6 +141,7 @@ fn poll_streams(
     flow_control: &FlowControl,
     versions: &ConnectionVersions,
     streams: &mut JoinSet<()>,
+    mut is_bomb: impl FnMut(&RequestHead) -> bool,
 ) -> Poll<Result<(), h2::Error>> {
     // Further uploads could stall each other. A proxy opens another connection for them; some applications would not.
     if !flow_control.cover_streams(streams.len() + 1) && versions.borrow().downstream.info.peer_identity.is_some() {
@@ -134,6 +154,10 @@ fn poll_streams(
             let (head, stream) = request.into_parts();
             let incoming = Incoming::new(stream, &head.headers, flow_control);
             let mut head = RequestHead::from(head);
+            if is_bomb(&head) {
+                versions.borrow().account.count_as_shed();
+                return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
+            }
             let (body, tunnel_input) = if head.method == Method::CONNECT {
                 from_connect(&mut head);
                 (ClientBody::Empty, Some(incoming))
@@ -142,8 +166,13 @@ fn poll_streams(
             };
             let mut access = RequestAuthorization::of_stream(versions.clone());
             let exchange = Exchange::new(access.begin(), head, body, Arc::default());
+            let account = exchange.connection.account.clone();
             // Boxed, since spawning and completing a task copy its future several times.
-            streams.spawn(Box::pin(serve_stream(exchange, access, tunnel_input, respond)));
+            let mut served = Box::pin(serve_stream(exchange, access, tunnel_input, respond));
+            streams.spawn(poll_fn(move |cx| {
+                ready!(account.poll_turn(cx));
+                served.as_mut().poll(cx)
+            }));
         }
     }
     Poll::Pending
@@ -275,7 +304,7 @@ fn builder(connection: &HttpConnection, streams_max: u32, windows: Windows) -> B
         .initial_window_size(windows.stream)
         .initial_connection_window_size(windows.connection)
         .max_send_buffer_size(windows.stream as usize)
-        .max_concurrent_reset_streams(RESET_STREAMS_MAX)
+        .max_concurrent_reset_streams(RESET_STREAMS_MAX.min(10 * streams_max as usize))
         .max_local_error_reset_streams(Some(STREAM_ERRORS_MAX))
         // A client may cancel all its calls at once. More resets than that in one read are a Rapid Reset attack.
         .max_pending_accept_reset_streams(streams_max as usize);
@@ -298,15 +327,20 @@ struct LingeringSocket {
     socket: BufferedSocket,
     /// Only for a captured application, whose `:authority` does not choose the service.
     rewriter: Option<AuthorityRewriter>,
+    /// Only at a gateway.
+    meter: Option<FrameMeter>,
     /// When it stops discarding.
     linger_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl AsyncRead for LingeringSocket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { socket, rewriter, .. } = self.get_mut();
+        let Self { socket, rewriter, meter, .. } = self.get_mut();
         let before = buffer.filled().len();
         ready!(Pin::new(socket).poll_read(cx, buffer))?;
+        if let Some(meter) = meter {
+            meter.read(&buffer.filled()[before..]);
+        }
         if let Some(rewriter) = rewriter {
             rewriter.rewrite(&mut buffer.filled_mut()[before..]);
         }

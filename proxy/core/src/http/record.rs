@@ -26,7 +26,11 @@ use super::{
     limits::{CLIENT_CLOSED, usage_status},
     reply::{Failure, Outcome},
 };
-use crate::body::{BodyStats, GrpcMessages};
+use crate::{
+    body::{BodyStats, GrpcMessages},
+    concurrency::ConcurrencyPermit,
+    overload,
+};
 
 /// A client that disconnects after it has waited this long for the rest of a response has timed out.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -34,7 +38,7 @@ const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded
 /// too.
 pub(super) struct RequestRecord {
-    connection: Arc<HttpConnection>,
+    pub(super) connection: Arc<HttpConnection>,
     pub(super) started: Instant,
     /// The client's workload.
     pub(super) source: PeerLabelsId,
@@ -63,6 +67,10 @@ pub(super) struct RequestRecord {
     stream_latency: Option<Duration>,
     _active: net::ActiveRequestGuard,
     _open: OpenRequest,
+    _reserved: Option<net::Reservation>,
+    pub(super) client_version: Version,
+    /// Counts the request among those of its client, if its route limits them.
+    pub(super) concurrency: Option<Box<ConcurrencyPermit>>,
     /// Copies of the heads, and much else. Only if a log, a trace, a tap or a command operator needs them.
     details: Option<Box<StreamInfo>>,
     trace: Option<Box<Trace>>,
@@ -109,6 +117,9 @@ impl RequestRecord {
             stream_latency: None,
             _active: connection.activity.begin(),
             _open: OpenRequest::begin(),
+            _reserved: overload::reserve_request(&connection.account, head),
+            client_version: head.version,
+            concurrency: None,
             details: None,
             trace: None,
             api_call: None,

@@ -16,7 +16,8 @@ use super::{
     compression::BodyCompressor, grpc_web::ResponseEncoder, record::RequestRecord, reply::Failure, tunnel::Tunnel,
 };
 use crate::{
-    body::BodyError,
+    body::{BodyError, IdleTimer},
+    overload,
     upstream::{H2Upload, PooledConnection, UpstreamBody},
 };
 
@@ -27,6 +28,7 @@ pub(crate) struct ResponseBody {
     pooled: Option<PooledConnection>,
     upload: Option<Box<H2Upload>>,
     deadline: Option<Pin<Box<Sleep>>>,
+    pub(super) idle_timer: Option<Box<IdleTimer>>,
     /// Runs while the request continues after its response.
     upload_timer: Option<Pin<Box<Sleep>>>,
     record: Option<Box<RequestRecord>>,
@@ -60,6 +62,7 @@ impl ResponseBody {
             pooled: None,
             upload: None,
             deadline: None,
+            idle_timer: None,
             upload_timer: None,
             record: None,
             encoder: None,
@@ -84,7 +87,8 @@ impl ResponseBody {
     pub(crate) fn take_tunnel(&mut self) -> Option<Tunnel> {
         match std::mem::replace(&mut self.inner, Inner::Empty) {
             Inner::Tunnel(endpoint) => {
-                Some(Tunnel { endpoint, pooled: self.pooled.take(), record: self.record.take() })
+                let idle_timeout = self.idle_timer.take().map(|timer| timer.limit);
+                Some(Tunnel { endpoint, idle_timeout, pooled: self.pooled.take(), record: self.record.take() })
             }
             other => {
                 self.inner = other;
@@ -252,10 +256,21 @@ impl ResponseBody {
         Ok(Some(Frame::data(data)))
     }
 
-    fn record_frame(&mut self, frame: &Frame<Bytes>) {
+    fn time_out(&mut self) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        (self.inner, self.pooled, self.deadline) = (Inner::Empty, None, None);
+        if let Some(record) = &mut self.record {
+            record.timed_out();
+        }
+        Poll::Ready(Some(Err(BodyError::Timeout)))
+    }
+
+    fn record_frame(&mut self, frame: &mut Frame<Bytes>) {
         let Some(record) = &mut self.record else { return };
-        if let Some(data) = frame.data_ref() {
+        if let Some(data) = frame.data_mut() {
             record.sent(data);
+            if record.client_version == http::Version::HTTP_2 || data.len() > overload::COVERED_CHUNK_BYTES {
+                overload::reserve_chunk(&record.connection.account, data);
+            }
         }
         if let Some(trailers) = frame.trailers_ref() {
             record.trailers(trailers);
@@ -272,13 +287,17 @@ impl Body for ResponseBody {
         if let Some(deadline) = &mut this.deadline
             && deadline.as_mut().poll(cx).is_ready()
         {
-            (this.inner, this.pooled, this.deadline) = (Inner::Empty, None, None);
-            if let Some(record) = &mut this.record {
-                record.timed_out();
-            }
-            return Poll::Ready(Some(Err(BodyError::Timeout)));
+            return this.time_out();
         }
         let polled = this.poll_upstream(cx);
+        if let Some(timer) = &mut this.idle_timer {
+            let upload = this.record.as_ref().and_then(|record| record.body_stats.as_deref());
+            if polled.is_ready() {
+                timer.restart();
+            } else if timer.poll_expired(cx, upload).is_ready() {
+                return this.time_out();
+            }
+        }
         if let (Poll::Pending, Some(record)) = (&polled, &mut this.record) {
             record.awaits_body();
         }
@@ -299,8 +318,8 @@ impl Body for ResponseBody {
             this.end();
         }
         this.release_at_end();
-        let frame = this.compressed(frame)?;
-        if let Some(frame) = &frame {
+        let mut frame = this.compressed(frame)?;
+        if let Some(frame) = &mut frame {
             this.record_frame(frame);
         }
         if matches!(this.inner, Inner::Empty)

@@ -71,7 +71,7 @@ static GATEWAY: Role = Role {
     requires_crlf: true,
     // As in nginx, a FIN always cancels the request.
     allows_half_close: false,
-    h2_streams_max: |limits| limits.h2_streams_max,
+    h2_streams_max: |limits| limits.gateway_h2_streams_max,
 };
 
 /// Protects a workload from its callers.

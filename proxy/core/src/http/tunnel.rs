@@ -21,6 +21,8 @@ use crate::{
 /// A tunnel to an endpoint that carries another protocol than HTTP from now on.
 pub(crate) struct Tunnel {
     pub(super) endpoint: Box<dyn ByteStream>,
+    /// The idle timeout of its route.
+    pub(super) idle_timeout: Option<std::time::Duration>,
     pub(super) pooled: Option<PooledConnection>,
     pub(super) record: Option<Box<RequestRecord>>,
 }
@@ -34,7 +36,8 @@ impl Tunnel {
         client: impl ByteStream,
     ) {
         let counters = telemetry::ByteCounters::default();
-        let timeouts = self.pooled.as_ref().map(PooledConnection::timeouts).unwrap_or_default();
+        let mut timeouts = self.pooled.as_ref().map(PooledConnection::timeouts).unwrap_or_default();
+        timeouts.idle = self.idle_timeout.or(timeouts.idle);
         let relayed = access.guard(pin!(tcp::relay(shared, client, self.endpoint, timeouts, &counters))).await;
         if let Some(record) = &mut self.record {
             let (received, sent) = counters.bytes();

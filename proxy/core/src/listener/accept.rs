@@ -36,6 +36,7 @@ use super::{
 use crate::{
     capture::{ApplicationState, redirected_from},
     downstream::Downstream,
+    overload,
     poll_on_wake::PollOnWake,
     reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
     worker::ProxyShared,
@@ -135,10 +136,14 @@ impl AcceptLoop {
             self.connections.spawn(async move {
                 // Pinned here, the future is not copied. It is most of an idle connection's memory.
                 let mut served = pin!(accept.serve(stream, address, &slot, drain));
+                let served = std::future::poll_fn(|cx| {
+                    std::task::ready!(slot.account().poll_turn(cx));
+                    served.as_mut().poll(cx)
+                });
                 tokio::select! {
                     biased;
-                    _ = PollOnWake::new(evicted) => tracing::debug!(peer = %address, "connection evicted for a new one"),
-                    served = served.as_mut() => if let Err(error) = served {
+                    _ = PollOnWake::new(evicted) => tracing::debug!(peer = %address, "connection evicted"),
+                    served = served => if let Err(error) = served {
                         tracing::debug!(peer = %address, %error, "connection closed");
                     },
                 }
@@ -163,6 +168,10 @@ impl AcceptLoop {
         drain: CancellationToken,
     ) -> Result<(), CloseReason> {
         stream.set_nodelay(true)?;
+        if slot.account().has_budget() {
+            overload::limit_unsent(&stream)?;
+        }
+        let _reserved = slot.account().reserve(net::Usage::bytes(overload::CONNECTION_BYTES));
         let mut local = stream.local_addr()?;
         let generation = self.current.load_full();
         if generation.config.use_original_dst {
@@ -406,8 +415,12 @@ impl AcceptLoop {
         identity: Option<&SpiffeId>,
         server_name: Option<Arc<str>>,
     ) -> Downstream {
+        let has_proxy_protocol = self.current.load().config.proxy_protocol;
         let info = ConnectionInfo {
             peer_address: addresses.0,
+            load_balancer: has_proxy_protocol.then(|| {
+                io.socket().peer_addr().ok().and_then(|peer| peer.as_socket()).map_or([0; 4].into(), |peer| peer.ip())
+            }),
             local_address: addresses.1,
             peer_identity: identity.map(|identity| identity.to_string().into()),
             certificate: ClientCertificate::new(io.peer_certificates()),

@@ -5,7 +5,7 @@
 use std::{
     fmt, fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::{Duration, Instant, SystemTime},
 };
 
@@ -19,10 +19,20 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The largest file. The configuration may name any path.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
+/// The certificate of a host that has no other. No client trusts it.
+static SELF_SIGNED: LazyLock<Option<SecretContent>> = LazyLock::new(|| {
+    let key = rcgen::KeyPair::generate().ok()?;
+    let mut parameters = rcgen::CertificateParams::new(["ingress.invalid".to_owned()]).ok()?;
+    parameters.distinguished_name.push(rcgen::DnType::CommonName, "meshstore default certificate");
+    let chain = parameters.self_signed(&key).ok()?.pem();
+    SecretContent::certificate_of_pem(chain.as_bytes(), key.serialize_pem().as_bytes()).ok()
+});
+
 /// A certificate, or the CAs of clients.
 pub(super) enum CurrentSecret {
     Sds(Arc<str>, Arc<ProxyShared>),
     Files(SecretFiles, Box<Mutex<LoadedFiles>>),
+    SelfSigned,
 }
 
 /// What files held when they were last usable.
@@ -40,6 +50,7 @@ impl CurrentSecret {
     pub(super) fn new(source: &SecretSource, shared: &Arc<ProxyShared>) -> Self {
         match source {
             SecretSource::Sds(name) => Self::Sds(name.clone(), shared.clone()),
+            SecretSource::SelfSigned => Self::SelfSigned,
             SecretSource::Files(files) => {
                 let mut loaded = LoadedFiles::default();
                 loaded.refresh(files, Instant::now());
@@ -52,6 +63,7 @@ impl CurrentSecret {
     pub(super) fn content(&self) -> Option<SecretContent> {
         match self {
             Self::Sds(name, shared) => shared.snapshot.load().secrets.get(name).cloned(),
+            Self::SelfSigned => SELF_SIGNED.clone(),
             Self::Files(files, loaded) => {
                 let mut loaded = loaded.lock();
                 loaded.refresh(files, Instant::now());
@@ -65,6 +77,7 @@ impl fmt::Debug for CurrentSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Sds(name, _) => name.fmt(f),
+            Self::SelfSigned => f.write_str("self-signed"),
             Self::Files(files, _) => files.fmt(f),
         }
     }

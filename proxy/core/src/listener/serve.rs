@@ -31,6 +31,7 @@ use crate::{
     capture::{CapturedRoutes, RequestedName},
     downstream::Downstream,
     http::{self, HttpConnection},
+    overload,
     poll_on_wake::PollOnWake,
     tcp::{
         self, ConnectAttempt,
@@ -180,6 +181,7 @@ impl ActiveConnection<'_> {
             peer_ip: self.downstream.info.peer_address.ip().to_canonical().to_string(),
             drain: self.http_drain.clone(),
             activity: self.slot.activity().clone(),
+            account: self.slot.account().clone(),
             pinned: previous.map(|previous| previous.pinned.clone()).unwrap_or_default(),
         })
     }
@@ -192,6 +194,7 @@ impl ActiveConnection<'_> {
     ) -> Result<(), CloseReason> {
         // The proxy cannot tell whether an idle connection is in use.
         let _active = self.slot.activity().begin();
+        let _reserved = overload::reserve_relay(self.slot.account());
         let listener = self.listener;
         let downstream = self.downstream.clone();
         if self.generation.config.direction == Direction::Outbound {

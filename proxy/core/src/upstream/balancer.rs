@@ -110,6 +110,12 @@ impl LoadBalancer {
         self.lb_endpoints.iter().map(|lb_endpoint| &lb_endpoint.endpoint)
     }
 
+    /// The endpoint with this [`Endpoint::session_key`], while it is healthy.
+    pub(crate) fn of_session(&self, key: u64, now: Instant) -> Option<&Arc<Endpoint>> {
+        let found = self.lb_endpoints.iter().find(|lb_endpoint| lb_endpoint.endpoint.session_key == key)?;
+        (found.healthy_since(now).is_some() && !found.endpoint.health.is_unreachable(now)).then_some(&found.endpoint)
+    }
+
     /// Chooses an endpoint. If none is healthy yet, waits for the first health checks, which have a timeout.
     pub(crate) async fn choose(&self, context: LoadBalancerContext<'_>) -> Option<&Arc<Endpoint>> {
         if let Some(endpoint) = self.pick(Instant::now(), context) {

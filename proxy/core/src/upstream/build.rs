@@ -26,7 +26,7 @@ use super::{
     tls_origination::{self, ClientCertificates},
     tunnel,
 };
-use crate::downstream::Instance;
+use crate::{downstream::Instance, overload::UpstreamBudget};
 
 /// One active xDS cluster.
 pub(crate) struct Cluster {
@@ -176,6 +176,7 @@ impl Cluster {
 pub(crate) struct ClusterBuilder {
     pub(crate) certificates: ClientCertificates,
     pub(crate) window_budget: WindowBudget,
+    pub(crate) upstream_budget: Option<Arc<UpstreamBudget>>,
     credentials: Credentials,
     telemetry: Arc<Telemetry>,
     limits: Limits,
@@ -189,6 +190,7 @@ impl ClusterBuilder {
         Self {
             certificates: ClientCertificates::default(),
             window_budget: WindowBudget::new(limits.h2_window_growth_bytes_max),
+            upstream_budget: UpstreamBudget::new(&limits),
             credentials,
             telemetry,
             limits,
@@ -299,6 +301,7 @@ impl ClusterBuilder {
             credentials: self.credentials.clone(),
             network,
             window_budget: self.window_budget.clone(),
+            upstream_budget: self.upstream_budget.clone(),
         }
     }
 }

@@ -28,7 +28,7 @@ use super::{
     proxy_protocol,
 };
 use crate::{
-    instance_check,
+    instance_check, overload,
     reauthentication::{self, ChannelBinding, OutboundBinding, PeerCertificate, ROTATION_INTERVAL},
 };
 
@@ -137,7 +137,7 @@ impl Endpoint {
         http: Option<HttpVersion>,
         client: Option<ClientAddresses>,
     ) -> Result<Connected, ConnectFailure> {
-        let tcp = self.connector.dial(self.address, client).await.map_err(|error| {
+        let tcp = self.connector.dial(self.address, http.is_some(), client).await.map_err(|error| {
             if error.kind() == io::ErrorKind::ConnectionRefused && self.address.ip().is_loopback() {
                 self.telemetry.refused_locally.notify_one();
                 return ConnectFailure::WorkloadClosed(error);
@@ -226,9 +226,21 @@ impl Connector {
     }
 
     /// Opens a TCP connection, and sends the PROXY protocol's header if the cluster has that.
-    async fn dial(&self, address: SocketAddr, client: Option<ClientAddresses>) -> io::Result<TcpStream> {
-        let mut tcp = self.network.connect(address, self.original_addresses(client)).await?;
+    async fn dial(
+        &self,
+        address: SocketAddr,
+        is_pooled: bool,
+        client: Option<ClientAddresses>,
+    ) -> io::Result<TcpStream> {
+        let mut tcp = if is_pooled && self.upstream_budget.is_some() {
+            overload::connect_resetting(address).await?
+        } else {
+            self.network.connect(address, self.original_addresses(client)).await?
+        };
         tcp.set_nodelay(true)?;
+        if self.upstream_budget.is_some() {
+            overload::limit_unsent(&tcp)?;
+        }
         let settings = &self.settings;
         let default = if matches!(settings.transport, Transport::Tls(_)) { MESH_KEEPALIVE } else { SERVER_KEEPALIVE };
         keep_alive(&SockRef::from(&tcp), &settings.keepalive.unwrap_or(default))?;
@@ -246,7 +258,7 @@ impl Connector {
         client: Option<ClientAddresses>,
     ) -> io::Result<TlsStream<TcpStream>> {
         let Ok(Some((connector, name))) = &self.tls else { return Err(io::ErrorKind::Unsupported.into()) };
-        let tcp = self.dial(address, client).await?;
+        let tcp = self.dial(address, false, client).await?;
         let offered =
             [self.istio_alpn(http), self.alpn(connector, http), vec![reauthentication::ALPN.to_vec()]].concat();
         connector.with_alpn(offered).connect(name.clone(), tcp).await

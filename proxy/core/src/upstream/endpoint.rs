@@ -24,6 +24,7 @@ use super::{
     ClientAddresses, connect::CertificateExpiry, outlier::OutlierState, pool::Pool,
     tls_origination::TlsOriginationError,
 };
+use crate::overload::UpstreamBudget;
 
 /// Opens connections to an endpoint. Endpoints of a cluster share it.
 #[derive(Clone)]
@@ -36,6 +37,8 @@ pub(crate) struct Connector {
     /// The network namespace of the endpoints. Only the workload's own ports may be in another one.
     pub(crate) network: WorkloadNetwork,
     pub(crate) window_budget: WindowBudget,
+    /// Only in a gateway.
+    pub(crate) upstream_budget: Option<Arc<UpstreamBudget>>,
 }
 
 /// The settings that a [`Connector`] is built from.
@@ -106,6 +109,8 @@ pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
     /// See [`EndpointId::instance`].
     instance: Option<u64>,
+    /// Names it in the cookie or header of a session, without showing its address. It is the same in every proxy.
+    pub(crate) session_key: u64,
     pub(crate) connector: Arc<Connector>,
     pub(crate) service: Service,
     pub(crate) workload: Workload,
@@ -140,6 +145,7 @@ impl Endpoint {
         Self {
             address,
             instance,
+            session_key: instance.unwrap_or_else(|| xds::xxhash(0, address.to_string().as_bytes())),
             connector,
             service,
             workload,

@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use codecs::{
-    BufferedSocket, Io,
+    BufferedSocket, ByteStream, Io,
     http1::{BodyLength, Decoded, Decoder, HeadLimits, OutgoingMessage, Parsed, take_response, yield_before_write},
 };
 use http::{Method, StatusCode};
@@ -30,6 +30,7 @@ use crate::body::{BodyError, RequestBody};
 const CLOSE_MARGIN: Duration = Duration::from_millis(500);
 
 /// A connection to an endpoint, which carries one request at a time.
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(crate) struct Client {
     socket: BufferedSocket,
     limits: HeadLimits,
@@ -45,6 +46,8 @@ pub(crate) struct Client {
     closes_at: Option<Instant>,
     /// Whether it has carried a request before.
     reused: bool,
+    /// See [`connect_resetting`](crate::overload::connect_resetting).
+    resets_on_close: bool,
 }
 
 /// Why the head of a response could not be read.
@@ -55,7 +58,7 @@ enum ReadFailure {
 }
 
 impl Client {
-    pub(crate) fn new(io: Io, head_bytes_max: usize) -> Self {
+    pub(crate) fn new(io: Io, head_bytes_max: usize, resets_on_close: bool) -> Self {
         let limits = HeadLimits { bytes: head_bytes_max, headers: usize::MAX, target_bytes: 0, requires_crlf: false };
         Self {
             socket: BufferedSocket::new(io),
@@ -68,6 +71,7 @@ impl Client {
             keep_alive: true,
             closes_at: None,
             reused: false,
+            resets_on_close,
         }
     }
 
@@ -146,6 +150,9 @@ impl Client {
         let whole_body = || (length == Some(last_chunk.len() as u64)).then(|| RequestBody::Full(last_chunk));
         match read {
             Ok(Parsed { head, length, keep_alive, .. }) => {
+                if std::mem::take(&mut self.resets_on_close) {
+                    self.socket.reset_on_close(false);
+                }
                 self.has_responded_early |= self.is_uploading();
                 self.decoder = length.into();
                 self.keep_alive = keep_alive;
@@ -318,7 +325,7 @@ mod tests {
     async fn used(headers: &str) -> (Client, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
-        let mut client = Client::new(Io::Plain(stream), 1024);
+        let mut client = Client::new(Io::Plain(stream), 1024, false);
         let (mut endpoint, _) = listener.accept().await.expect("accepted");
         endpoint.write_all(format!("HTTP/1.1 204 No Content\r\n{headers}\r\n").as_bytes()).await.expect("written");
         assert!(client.exchange(&RequestHead::default(), &mut Some(RequestBody::Empty), None).await.is_ok());

@@ -36,6 +36,7 @@ use super::{
     http1_client::Client,
     http2_client,
 };
+use crate::overload::{UpstreamBudget, UpstreamPermit};
 
 /// Idle and shared connections.
 #[derive(Default)]
@@ -398,7 +399,11 @@ impl Endpoint {
         if version == HttpVersion::Negotiated {
             self.declines_http2.store(!h2, Relaxed);
         }
+        let resets_on_close = self.connector.upstream_budget.is_some();
         if h2 {
+            if resets_on_close {
+                connected.io.socket().set_linger(None)?;
+            }
             let handshake = http2_client::Client::handshake(connected.io, &self.connector);
             let handshake = timeout(settings.connect_timeout, handshake).await.map_err(|_| ConnectFailure::Timeout)?;
             let (client, connection) = handshake.map_err(ConnectFailure::Http)?;
@@ -421,7 +426,7 @@ impl Endpoint {
             self.pools[worker].freed.notify_one();
             return Ok(Checkout::H2(stream));
         }
-        let client = Client::new(connected.io, settings.head_bytes_max);
+        let client = Client::new(connected.io, settings.head_bytes_max, resets_on_close);
         Ok(Checkout::H1(Box::new(Http1Connection {
             client,
             labels,
@@ -473,12 +478,14 @@ struct OpenConnectionGuard {
     pools: Weak<[Pool]>,
     worker: usize,
     _permit: Permit,
+    _budget: Option<UpstreamPermit>,
 }
 
 impl OpenConnectionGuard {
     fn new(endpoint: &Endpoint, worker: usize, permit: Permit) -> Self {
         endpoint.pools[worker].open.fetch_add(1, Relaxed);
-        Self { pools: Arc::downgrade(&endpoint.pools), worker, _permit: permit }
+        let budget = endpoint.connector.upstream_budget.as_ref().map(UpstreamBudget::acquire);
+        Self { pools: Arc::downgrade(&endpoint.pools), worker, _permit: permit, _budget: budget }
     }
 }
 

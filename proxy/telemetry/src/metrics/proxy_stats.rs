@@ -1,11 +1,12 @@
 //! Counters and flags of the proxy itself.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
 use agent::IssuanceCounters;
+use net::{ConnectionTable, Resource};
 use types::prometheus::Exposition;
 
 use crate::{Counter, SharedFlag, Telemetry};
@@ -35,12 +36,34 @@ pub struct ProxyStats {
     pub authz_misses: Counter,
     /// Failed checks for which a stale cached response was used.
     pub authz_masked_failures: Counter,
+    /// A gateway's client connections, with their budgets.
+    pub budgets: OnceLock<Arc<ConnectionTable>>,
+}
+
+fn write_budgets(connections: &ConnectionTable, exposition: &mut Exposition) {
+    let loads = Resource::ALL.map(|resource| ([("resource", resource.name())], connections.load(resource)));
+    let mut budget =
+        exposition.gauge("meshstore_gateway_budget", "What all clients together may hold: bytes or a count.");
+    for (labels, load) in &loads {
+        budget.with(labels, load.budget);
+    }
+    let mut used = exposition.gauge("meshstore_gateway_budget_used", "What all clients together hold now.");
+    for (labels, load) in &loads {
+        used.with(labels, load.used);
+    }
+    let mut shed = exposition.counter("meshstore_gateway_shed_total", "Connections closed or refused for a budget.");
+    for (labels, load) in &loads {
+        shed.with(labels, load.shed);
+    }
 }
 
 impl Telemetry {
     /// Writes the metrics of the proxy itself.
     pub(super) fn write_proxy_stats(&self, exposition: &mut Exposition) {
         let proxy_stats = &self.proxy_stats;
+        if let Some(connections) = proxy_stats.budgets.get() {
+            write_budgets(connections, exposition);
+        }
         for (name, help, value) in [
             ("meshstore_xds_accepted_total", "xDS resources accepted.", proxy_stats.xds_accepted.get()),
             ("meshstore_xds_rejected_total", "xDS resources rejected (NACK).", proxy_stats.xds_rejected.get()),

@@ -81,6 +81,11 @@ async fn enforce(exchange: &mut Exchange, first: Decision, mut position: usize) 
     let mut charges = Vec::new();
     let mut api_denial = None;
     while let Some(decision) = pending.take().or_else(|| next_decision(exchange, &mut position)) {
+        // A rate limit has to count the wrong credentials that a route's own filters reject.
+        if matches!(decision, Decision::Password(_) | Decision::ExtAuthz(_)) && !charges.is_empty() {
+            Box::pin(limits::charge(&exchange.connection.shared, &std::mem::take(&mut charges), &mut exchange.head))
+                .await?;
+        }
         match decision {
             Decision::Continue => {}
             Decision::LocalReply(local_reply) => return Err(Failure::Filter(Box::new(local_reply))),
@@ -105,6 +110,15 @@ async fn enforce(exchange: &mut Exchange, first: Decision, mut position: usize) 
                 let route = exchange.routed.as_ref().map(|routed| routed.route.name.clone()).unwrap_or_default();
                 // Before those of API products, so that a request beyond a rate limit takes no lease of a quota.
                 charges.splice(..0, limits.of_request(&exchange.filter_request(), &route));
+            }
+            Decision::Password(check) => {
+                let client = exchange.filter_request().client();
+                pending = Some(Box::pin(exchange.connection.shared.password_checks.verify(check, client)).await);
+            }
+            Decision::ClientLimits(of_route) => {
+                let client = exchange.filter_request().client();
+                exchange.record.concurrency =
+                    Box::pin(limits::admit(&exchange.connection.shared, &of_route, client)).await?;
             }
             Decision::ClearRouteCache => route::find_again(exchange),
         }
@@ -150,6 +164,11 @@ fn conclude(exchange: &mut Exchange, result: Result<(), Failure>) -> Result<(), 
         (&result, head.extensions.get(), &mut *body)
     {
         upload.limit(*bytes_max);
+    }
+    if let (Some(routed), RequestBody::Streaming(upload)) = (&routed, &mut *body)
+        && let Some(own) = &routed.route.filters.own
+    {
+        upload.sanitizer = own.sanitizer.clone();
     }
     if let Some(call) = head.extensions.get::<GrpcWebCall>() {
         grpc_web::translate_request(body, call.request);

@@ -1,6 +1,6 @@
 //! Finds out who the client is, and tells the next hop by the `x-forwarded-…` headers, the request ID and the hop count.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 
 use message::{
     Headers,
@@ -127,13 +127,7 @@ fn trusted_client(headers: &Headers, trusted: u32) -> Option<IpAddr> {
     let index = usize::try_from(trusted).ok()?.checked_sub(1)?;
     let lines = headers.get_all(X_FORWARDED_FOR).filter(|line| !line.is_empty());
     let entry = lines.flat_map(|line| line.split(|byte| *byte == b',')).nth_back(index)?;
-    Some(entry_address(entry).unwrap_or(Ipv4Addr::UNSPECIFIED.into()))
-}
-
-/// Parses an entry of `x-forwarded-for`. Azure's Application Gateway writes it with the client's port (traefik/traefik#11508).
-fn entry_address(entry: &[u8]) -> Option<IpAddr> {
-    let entry = str::from_utf8(entry.trim_ascii()).ok()?;
-    entry.trim_matches(['[', ']']).parse().or_else(|_| entry.parse().map(|with_port: SocketAddr| with_port.ip())).ok()
+    Some(xds::forwarded_address(entry))
 }
 
 #[cfg(test)]

@@ -19,7 +19,9 @@ pub(in crate::http) fn request(exchange: &mut Exchange) -> Flow<'_> {
     // Whether the request gets Envoy's headers for the timeout and the original host and path.
     let envoy_headers = connection.config.filters.envoy_headers;
     // The endpoint gets the path that the client has sent, where the configuration allows that.
-    let original = head.extensions.get::<OriginalPath>().filter(|_| connection.config.forwards_original_path(route));
+    let original = head.extensions.get::<OriginalPath>().filter(|original| {
+        connection.config.forwards_original_path(route) || connection.config.keeps_spelling(route, original)
+    });
     if let Some(target) = original.and_then(|original| original.in_place_of(&head.uri)) {
         head.uri = target;
     }
@@ -61,6 +63,7 @@ fn rewrite_path(head: &mut RequestHead, forward: &Forward, envoy_headers: bool) 
     let path = rewrite.apply(head.uri.path())?;
     let slash = if path.starts_with('/') { "" } else { "/" };
     let target = match head.uri.query() {
+        Some(query) if path.contains('?') => format!("{slash}{path}&{query}"),
         Some(query) => format!("{slash}{path}?{query}"),
         None => format!("{slash}{path}"),
     };

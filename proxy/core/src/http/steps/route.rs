@@ -1,6 +1,9 @@
 //! Finds the route of a request and its cluster, and responds if the route does not forward.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
 
 use bytes::Bytes;
 use http::{StatusCode, header::LOCATION};
@@ -66,21 +69,37 @@ fn choose_cluster(Exchange { connection, head, snapshot, record, .. }: &mut Exch
         record.keep_details(head);
     }
     let Action::Forward(forward) = &route.action else {
-        return Routed { route, cluster_index: 0, cluster: Err(StatusCode::NOT_FOUND), new_session: None };
+        return Routed {
+            route,
+            cluster_index: 0,
+            cluster: Err(StatusCode::NOT_FOUND),
+            new_session: None,
+            session: None,
+        };
     };
     // A user with session affinity stays on one version of a rollout (fluxcd/flagger#1198).
     let policy =
         forward.stable_cluster().and_then(|name| snapshot.clusters.get(name)?.config.http.hash_policy.as_ref());
     let client = || record.client.unwrap_or(connection.downstream.info.peer_address.ip());
     let (hash, cookie) = policy.and_then(|policy| policy.hash(head, client)).unzip();
-    let (cluster_index, entry) = forward.pick_cluster(hash);
+    let session = route.session.as_ref().and_then(|persistence| persistence.endpoint_of(head, SystemTime::now()));
+    let of_session = session.and_then(|key| {
+        let mut entries = route.action.cluster_entries().enumerate();
+        entries.find(|(_, entry)| {
+            snapshot
+                .clusters
+                .get(&entry.cluster)
+                .is_some_and(|one| one.balancer.of_session(key, Instant::now()).is_some())
+        })
+    });
+    let (cluster_index, entry) = of_session.unwrap_or_else(|| forward.pick_cluster(hash));
     let called = connection.downstream.destination.as_ref();
     let name = called.map_or(&entry.cluster, |called| called.cluster(&entry.cluster));
     let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.cluster_not_found_status);
     let service =
         cluster.as_ref().map_or_else(|_| service_of_missing(snapshot, name, called), |cluster| cluster.labels);
     record.routed(&route, name, service);
-    Routed { route, cluster_index, cluster, new_session: hash.zip(cookie.flatten()).map(Box::new) }
+    Routed { route, cluster_index, cluster, new_session: hash.zip(cookie.flatten()).map(Box::new), session }
 }
 
 /// A request for a missing subset counts for its service, and one for a missing host for the called service. `mesh top` names that.

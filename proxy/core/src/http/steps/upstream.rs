@@ -126,6 +126,8 @@ pub(in crate::http) async fn forward(exchange: &mut Exchange) -> Outcome {
         instance: downstream.destination.as_ref().and_then(|called| called.instance_in(&cluster.config.name)),
         hash,
         timeout: forward.timeout,
+        idle_timeout: forward.idle_timeout,
+        session: routed.session,
         retry: forward.retry.as_deref(),
         may_retry: exchange.hops.is_none_or(|hops| hops <= RETRYING_HOPS_MAX),
         upload: body_stats.as_deref().map(|stats| (stats, &connection.shared.retry_buffers)),
@@ -149,6 +151,11 @@ pub(in crate::http) async fn forward(exchange: &mut Exchange) -> Outcome {
     }
     let headers = &mut response.head.headers;
     headers.extend(cookie.flatten().map(|cookie| (SET_COOKIE, cookie)));
+    if let Some(persistence) =
+        routed.route.session.as_ref().filter(|_| routed.session != Some(record.attempts.session_key))
+    {
+        persistence.begin(record.attempts.session_key, std::time::SystemTime::now(), headers);
+    }
     if let Some(started) = started {
         headers.insert_number(X_ENVOY_UPSTREAM_SERVICE_TIME, started.elapsed().as_millis());
     }

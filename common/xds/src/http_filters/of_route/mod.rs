@@ -1,0 +1,89 @@
+//! The filters that one route has of its own. They run after the listener's filters, so they see the request's final route.
+//!
+//! Envoy's routes can only reconfigure filters that the listener has. Here, the routes without such filters pay nothing for them.
+
+mod basic_auth;
+mod client_certificate;
+mod clients;
+mod headers;
+
+use std::sync::Arc;
+
+use proto::{google::protobuf::Any, route::RouteFilters as Wire};
+
+use super::{Decision, FilterRequest, HttpFilter, RequestBodyLimit, cors, ext_authz};
+use crate::{
+    RecordedAttributes, Sanitizer,
+    wire::{XdsError, unpack},
+};
+
+pub use basic_auth::PasswordCheck;
+pub use clients::{ClientLimits, parse_range};
+
+/// A route's own filters.
+#[derive(Debug)]
+pub struct OwnFilters {
+    pub(super) filters: Vec<Arc<dyn HttpFilter>>,
+    /// Removes the headers that these filters set, and all trailers.
+    pub sanitizer: Arc<Sanitizer>,
+    /// A hash of their configuration.
+    pub version: u64,
+    /// Whether they keep some clients out.
+    pub(crate) restricts_access: bool,
+    pub(crate) keeps_path_spelling: bool,
+}
+
+impl OwnFilters {
+    /// Their key in a route's `typed_per_filter_config`.
+    pub const NAME: &str = "meshstore.route_filters";
+
+    pub(super) fn compile(config: &Any) -> Result<Self, XdsError> {
+        let wire: Wire = unpack(config)?;
+        let restricts_access =
+            wire.basic_auth.is_some() || !wire.external_auth.is_empty() || !wire.source_ranges.is_empty();
+        let body_limit = (wire.body_bytes_max > 0).then(|| Ok(Arc::new(RequestBodyLimit(wire.body_bytes_max)) as _));
+        let real_ip = wire.forwarded_headers.as_ref().and_then(clients::real_ip).transpose()?;
+        let mut filters = std::iter::empty()
+            .chain((!wire.cors.is_empty()).then(|| cors::compile_for_route(&wire.cors)))
+            .chain(wire.forwarded_headers.map(|settings| Ok(Arc::new(settings) as _)))
+            .chain(wire.client_certificate.map(client_certificate::compile))
+            .chain(wire.source_ranges.iter().map(clients::source_ranges))
+            .chain(body_limit)
+            .chain(wire.client_limits.map(clients::limits))
+            .chain(wire.basic_auth.iter().map(basic_auth::compile))
+            .chain(wire.external_auth.iter().map(ext_authz::compile_for_route))
+            .chain(wire.location_rewrite.iter().map(headers::location_rewrite))
+            .collect::<Result<Vec<Arc<dyn HttpFilter>>, _>>()?;
+        let mut sanitizer = Sanitizer::default();
+        sanitizer.reserve_all_trailers();
+        for filter in &filters {
+            filter.reserve_headers(&mut sanitizer);
+        }
+        let sanitizer = Arc::new(sanitizer);
+        // A trusted proxy may name the client in a header that the sanitizer removes, such as `X-Real-IP`.
+        filters.splice(..0, real_ip.into_iter().chain([sanitizer.clone() as _]));
+        let version = crate::xxhash(0, &config.value);
+        Ok(Self { filters, sanitizer, version, restricts_access, keeps_path_spelling: wire.keeps_path_spelling })
+    }
+
+    /// The clusters that they call.
+    pub(crate) fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.filters.iter().filter_map(|filter| filter.cluster())
+    }
+}
+
+/// The listener's sanitizer runs before the route is known, so the route's sanitizer is one of its filters.
+impl HttpFilter for Sanitizer {
+    fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
+        self.sanitize(request.head, false);
+        Decision::Continue
+    }
+
+    fn controls_access(&self) -> bool {
+        true
+    }
+
+    fn is_indeterminate(&self, _request: &FilterRequest<'_>, _recorded: RecordedAttributes) -> bool {
+        false
+    }
+}
